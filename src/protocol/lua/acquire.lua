@@ -2,21 +2,22 @@
 -- KEYS   lock, record, waiters, queue, [quarantine marker]
 -- ARGV   owner ID, TTL (ms), identity, notification channel ('' to skip the queue), [quarantine
 --        (ms)]
--- reply  granted: {1, fencing token, previous crash, last clean release}
+-- reply  granted: {1, fencing token, [previous crash, last clean release]}
 --        busy: {0, ms left, 1 if head of the queue, lock value, 'FENCING OWNER IDENTITY' or nil}
 --#include restart_quarantine.lua
 local lock, record, waiters, queue = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local owner, ttl = ARGV[1], ARGV[2]
 local fields = redis.call('HMGET', record, 'fencing', 'holder', 'crashed', 'released')
 local fencing, holder, crashed = fields[1] or 0, fields[2], fields[3]
-local value = redis.call('GET', lock)
+local is_contended = redis.call('EXISTS', lock, queue) > 0
+local value = is_contended and redis.call('GET', lock)
 if not value and holder then                               -- the last lease expired
   crashed = 'expired ' .. fencing .. ' ' .. holder
   redis.call('HSET', record, 'crashed', crashed)
   redis.call('HDEL', record, 'holder')
   holder = false
 end
-if value ~= owner and (value or redis.call('EXISTS', queue) == 1) then
+if is_contended and value ~= owner then
   --#include handoff.lua
   value = value or hand_off()                               -- the first waiter may be the caller
   if value and value ~= owner then
@@ -51,4 +52,7 @@ if value and tonumber(ttl) < 1000 then
   --#include queue.lua
   notify_head()
 end
-return {1, fencing, crashed, fields[4]}
+if crashed or fields[4] then
+  return {1, fencing, crashed, fields[4]}
+end
+return {1, fencing}
