@@ -419,7 +419,9 @@ impl From<Lost> for Error {
 }
 
 /// An extension trait for treating a contended lock as `None` rather than as an error.
-pub trait BusyAsNone<G> {
+///
+/// This trait is sealed.
+pub trait BusyAsNone<G>: private::Sealed {
     /// Maps [`WouldBlock`](ErrorKind::WouldBlock) and [`TimedOut`](ErrorKind::TimedOut) to
     /// `Ok(None)`, and wraps a guard in `Some`.
     ///
@@ -441,6 +443,12 @@ pub trait BusyAsNone<G> {
     /// # Ok(()) }
     /// ```
     fn busy_as_none(self) -> Result<Option<G>>;
+}
+
+mod private {
+    pub trait Sealed {}
+
+    impl<G> Sealed for super::Result<G> {}
 }
 
 impl<G> BusyAsNone<G> for Result<G> {
