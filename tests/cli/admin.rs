@@ -2,9 +2,9 @@
 
 use leasehold::testing::Server;
 use serde_json::Value;
+use test_support::prelude::*;
 
 use crate::running::{Running, bare, leasehold, output};
-use crate::support::{ask, eventually};
 
 fn show_json(server: &Server) -> Value {
     let shown = output(leasehold(server, &["show", "--json", "job"])).out;
@@ -64,7 +64,7 @@ fn show_lists_every_holder_and_waiter() {
 #[test]
 fn show_describes_a_lock_of_another_library() {
     let server = Server::start().unwrap();
-    ask::<()>(&server.url(), "SET other 1234 PX 60000");
+    server.query::<()>("SET other 1234 PX 60000");
     let text = output(leasehold(&server, &["show", "other"])).out;
     assert!(
         text.contains("foreign") && text.contains("expires in"),
@@ -75,11 +75,11 @@ fn show_describes_a_lock_of_another_library() {
 #[test]
 fn unlock_shows_the_value_of_a_foreign_key() {
     let server = Server::start().unwrap();
-    ask::<()>(&server.url(), "SET session logged-in PX 60000");
+    server.query::<()>("SET session logged-in PX 60000");
     let refused = output(leasehold(&server, &["unlock", "--force", "session"]));
     assert_eq!(refused.code, Some(64));
     assert!(refused.err.contains("logged-in"), "{}", refused.err);
-    assert_eq!(ask::<String>(&server.url(), "GET session"), "logged-in");
+    assert_eq!(server.query::<String>("GET session"), "logged-in");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn redlock_grants_locks_after_bootstrap() {
     let single = Server::start().unwrap();
     let shown = redlock(&["run", "--url", &single.url(), "job", "--", "echo", "ran"]);
     assert_eq!(shown.out, "ran\n", "{}", shown.err);
-    assert!(ask::<u64>(&single.url(), "DBSIZE") > 0);
+    assert!(single.query::<u64>("DBSIZE") > 0);
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use leasehold::testing::{Port, Server};
 
 use crate::running::{Output, at, bare, leasehold, output, script};
-use crate::support::ask;
 use tempfile::TempDir;
+use test_support::prelude::*;
 
 #[track_caller]
 fn assert_error(shown: &Output, code: i32, part: &str) {
@@ -113,7 +113,7 @@ fn server_that_cannot_be_used_is_explained() {
 #[test]
 fn data_of_another_program_is_not_changed() {
     let server = Server::start().unwrap();
-    ask::<()>(&server.url(), "SET job data");
+    server.query::<()>("SET job data");
     for arguments in [
         &["run", "job", "--", "true"][..],
         &["unlock", "--force", "--yes", "job"],
@@ -121,7 +121,7 @@ fn data_of_another_program_is_not_changed() {
         let refused = output(leasehold(&server, arguments));
         assert_error(&refused, 64, "choose another name");
     }
-    assert_eq!(ask::<String>(&server.url(), "GET job"), "data");
+    assert_eq!(server.query::<String>("GET job"), "data");
 }
 
 #[test]

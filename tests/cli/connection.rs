@@ -4,9 +4,9 @@ use std::thread;
 use std::time::Duration;
 
 use leasehold::testing::Server;
+use test_support::prelude::*;
 
 use crate::running::{Running, at, leasehold, output, script};
-use crate::support::{ask, eventually};
 
 #[test]
 fn timeout_flags_outlast_a_stall_that_exceeds_the_defaults() {
@@ -86,11 +86,11 @@ fn evicted_lock_mentions_eviction_and_doctor() {
         let run = ["run", ttl, "job", "-c", "echo up; read go"];
         let mut running = Running::start(leasehold(&server, &run));
         assert_eq!(running.expect_line(), "up");
-        ask::<()>(&server.url(), "CONFIG SET maxmemory 1");
+        server.query::<()>("CONFIG SET maxmemory 1");
         eventually("the lock is evicted", || {
-            !ask::<bool>(&server.url(), "EXISTS job")
+            !server.query::<bool>("EXISTS job")
         });
-        ask::<()>(&server.url(), "CONFIG SET maxmemory 0");
+        server.query::<()>("CONFIG SET maxmemory 0");
         running.write(input);
         assert_eq!(running.wait().code(), Some(75));
         let error = running.errors();

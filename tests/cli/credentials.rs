@@ -5,9 +5,9 @@ use std::process::Command;
 
 use leasehold::testing::Server;
 use tempfile::TempDir;
+use test_support::prelude::*;
 
 use crate::running::{Running, bare, leasehold, output};
-use crate::support::{ask, eventually};
 
 /// A server whose user `job` has the password `s3cret0`.
 struct Fixture {
@@ -29,7 +29,7 @@ impl Fixture {
     }
 
     fn query<T: redis::FromRedisValue>(&self, command: &str) -> T {
-        ask(&self.server.url(), command)
+        self.server.query(command)
     }
 
     fn write_password(&self, password: &str) {

@@ -1,14 +1,14 @@
 //! Messages and exit codes report what really happened.
 
 use leasehold::testing::Server;
+use test_support::prelude::*;
 
 use crate::running::{Running, leasehold, output, script};
-use crate::support::ask;
 
 #[test]
 fn user_data_is_never_rewritten() {
     let server = Server::start().unwrap();
-    ask::<()>(&server.url(), "SET max_ttl_job data");
+    server.query::<()>("SET max_ttl_job data");
     for (line, expected) in [
         ("run max_ttl_job -- true", "\"max_ttl_job\""),
         ("run --lease 1ms lease_max_ttl -- true", "\"lease_max_ttl\""),
@@ -39,8 +39,8 @@ fn lock_lost_behind_a_closed_connection_exits_with_75() {
     let run = ["run", "--ttl", "10m", "job", "-c", "echo up; read go"];
     let mut running = Running::start(leasehold(&server, &run));
     assert_eq!(running.expect_line(), "up");
-    ask::<()>(&server.url(), "CLIENT KILL TYPE normal");
-    ask::<()>(&server.url(), "SET job other PX 60000");
+    server.query::<()>("CLIENT KILL TYPE normal");
+    server.query::<()>("SET job other PX 60000");
     running.write("go\n");
     assert_eq!(running.wait().code(), Some(75));
 }

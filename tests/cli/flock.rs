@@ -6,9 +6,9 @@ use std::time::Duration;
 use leasehold::testing::Server;
 use rustix::process::Signal;
 use serde_json::Value;
+use test_support::prelude::*;
 
 use crate::running::{Output, Running, leasehold, output};
-use crate::support::eventually;
 
 fn cli(server: &Server, line: &str) -> Output {
     output(leasehold(server, &line.split(' ').collect::<Vec<_>>()))

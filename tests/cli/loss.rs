@@ -4,9 +4,9 @@
 
 use leasehold::testing::Server;
 use rustix::process::{Pid, Signal, test_kill_process};
+use test_support::prelude::*;
 
 use crate::running::{Running, at, leasehold, on_terminal};
-use crate::support::{Forwarder, ask, eventually};
 
 /// Exits on SIGTERM.
 const EXITS_ON_SIGTERM: &str =
@@ -17,13 +17,13 @@ const IGNORES_SIGTERM: &str = "trap '' TERM; sh -c 'echo up; while :; do sleep 0
 #[test]
 fn command_gets_sigterm_before_its_lease_expires() {
     let server = Server::start().unwrap();
-    let forwarder = Forwarder::new(server.port());
+    let proxy = Proxy::to(&server);
     let run = ["run", "--ttl", "3", "job", "-c", EXITS_ON_SIGTERM];
-    let mut running = Running::start(at(&forwarder.url(), &run));
+    let mut running = Running::start(at(&proxy.url(), &run));
     assert_eq!(running.expect_line(), "up");
-    forwarder.set_silent(true);
+    proxy.black_hole(true);
     assert_eq!(running.expect_line(), "signaled");
-    let left: i64 = ask(&server.url(), "PTTL job");
+    let left: i64 = server.query("PTTL job");
     assert!(left > 0, "{left}");
     assert_eq!(running.wait().code(), Some(75));
     let errors = running.errors();
@@ -135,7 +135,7 @@ fn command_that_hangs_is_terminated_in_time() {
         let mut running = Running::start(leasehold(&server, &run));
         assert_eq!(running.expect_line(), "up");
         assert_eq!(running.expect_line(), "signaled");
-        assert_eq!(ask::<u64>(&server.url(), "EXISTS job"), 1);
+        assert_eq!(server.query::<u64>("EXISTS job"), 1);
         running.write("go\n");
         assert_eq!(running.wait().code(), Some(75));
         let errors = running.errors();
@@ -164,14 +164,14 @@ fn run_that_was_stopped_for_too_long_terminates_its_command() {
 #[test]
 fn command_that_ignores_sigterm_does_not_outlive_its_lease() {
     let server = Server::start().unwrap();
-    let forwarder = Forwarder::new(server.port());
+    let proxy = Proxy::to(&server);
     let work = "trap '' TERM; echo $$; while :; do sleep 0.02; done";
     let run = ["run", "--ttl", "3", "job", "-c", work];
-    let mut running = Running::start(at(&forwarder.url(), &run));
+    let mut running = Running::start(at(&proxy.url(), &run));
     let shell = Pid::from_raw(running.expect_line().parse().unwrap()).unwrap();
-    forwarder.set_silent(true);
+    proxy.black_hole(true);
     eventually("it is killed", || test_kill_process(shell).is_err());
-    let left: i64 = ask(&server.url(), "PTTL job");
+    let left: i64 = server.query("PTTL job");
     assert!(left > 0, "{left}");
     assert_eq!(running.wait().code(), Some(75));
 }
@@ -179,15 +179,15 @@ fn command_that_ignores_sigterm_does_not_outlive_its_lease() {
 #[test]
 fn lock_is_released_when_the_server_recovers() {
     let server = Server::start().unwrap();
-    let forwarder = Forwarder::new(server.port());
+    let proxy = Proxy::to(&server);
     let work = "echo up; read go; exit 3";
     let run = ["run", "--verbose", "--ttl", "60", "job", "-c", work];
-    let mut running = Running::start(at(&forwarder.url(), &run));
+    let mut running = Running::start(at(&proxy.url(), &run));
     assert_eq!(running.expect_line(), "up");
-    forwarder.set_silent(true);
+    proxy.black_hole(true);
     running.write("go\n");
     running.wait_for_error("retrying for up to");
-    forwarder.set_silent(false);
+    proxy.black_hole(false);
     assert_eq!(running.wait().code(), Some(3));
-    assert_eq!(ask::<u64>(&server.url(), "EXISTS job"), 0);
+    assert_eq!(server.query::<u64>("EXISTS job"), 0);
 }

@@ -22,6 +22,3 @@ mod signals;
 mod terminal;
 mod tls;
 mod waiting;
-
-#[path = "../locks/support.rs"]
-mod support;

@@ -1,9 +1,9 @@
 //! Nested runs and exported environment variables.
 
 use leasehold::testing::Server;
+use test_support::prelude::*;
 
 use crate::running::{Output, Running, leasehold, output, script};
-use crate::support::eventually;
 
 /// Runs a script inside a `run` with these arguments.
 fn inside(server: &Server, outer: &[&str], inner: &str) -> Output {

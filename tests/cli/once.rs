@@ -11,10 +11,10 @@ use leasehold::testing::Server;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use test_support::prelude::*;
 
 use crate::running::{Running, leasehold, on_terminal, output};
 use crate::schedule::zone_at_hour;
-use crate::support::{ask, eventually};
 
 /// Returns the README's crontab entry without its schedule.
 fn crontab_line() -> &'static str {
@@ -100,12 +100,11 @@ fn old_completion_is_reported_without_keep() {
     for _ in 0..2 {
         assert_eq!(output(leasehold(&server, &forgotten)).err, "");
     }
-    let (seconds, _): (u64, u64) = ask(&server.url(), "TIME");
+    let (seconds, _): (u64, u64) = server.query("TIME");
     let last_night = (seconds - 24 * 3600) * 1_000_000;
-    ask::<()>(
-        &server.url(),
-        &format!("HSET {{job}}:lh:once:completion completed {last_night}"),
-    );
+    server.query::<()>(&format!(
+        "HSET {{job}}:lh:once:completion completed {last_night}"
+    ));
     let error = output(leasehold(&server, &forgotten)).err;
     assert!(
         error.contains("1day") && error.contains("--schedule"),

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use leasehold::testing::Server;
 use rustix::process::Signal;
 use tempfile::TempDir;
+use test_support::prelude::*;
 
 use crate::running::{Running, leasehold, on_terminal, output, script};
-use crate::support::{ask, eventually};
 
 /// Ignores signals, has children, and prints the CLI's PID.
 const STUBBORN: &str =
@@ -90,7 +90,7 @@ fn exclusion_survives_sigkill_to_the_process_group_with_and_without_tls_and_acls
     let server = Server::start_with(options.split(' ')).unwrap();
     let mut guide = include_str!("../../src/guide/servers.md").lines();
     let user = guide.find(|line| line.starts_with("ACL SETUSER locks"));
-    ask::<()>(&server.url(), user.unwrap());
+    server.query::<()>(user.unwrap());
     for url in [
         server.url(),
         format!("rediss://locks:PASSWORD@127.0.0.1:{port}"),

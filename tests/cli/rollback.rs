@@ -2,15 +2,15 @@
 
 use leasehold::Predecessor;
 use leasehold::testing::Server;
+use test_support::prelude::*;
 
 use crate::running::{leasehold, output};
-use crate::support::ask;
 
 #[test]
 fn failed_spawn_preserves_an_abandoned_predecessor() {
     let server = Server::start().unwrap();
     let crashed = server.client().mutex("job").lock().unwrap().into_owned();
-    ask::<()>(&server.url(), "DEL job");
+    server.query::<()>("DEL job");
     let run = output(leasehold(&server, &["run", "job", "--", "nosuch"]));
     assert_eq!(run.code, Some(127), "{}", run.err);
     let guard = server.client().mutex("job").try_lock().unwrap();

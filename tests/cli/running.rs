@@ -6,10 +6,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::{BOUND, eventually};
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use leasehold::testing::Server;
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::prelude::*;
 
 /// Returns a CLI command configured for `server`.
 pub(super) fn leasehold(server: &Server, arguments: &[&str]) -> Command {
@@ -142,7 +142,7 @@ impl Running {
 
     #[track_caller]
     pub(super) fn expect_line(&self) -> String {
-        match self.lines.recv_timeout(BOUND) {
+        match self.lines.recv_timeout(TIMEOUT) {
             Ok(line) => line,
             Err(e) => {
                 let errors: Vec<_> = self.errors.try_iter().collect();
@@ -154,7 +154,7 @@ impl Running {
     /// Waits for a line that contains `part`, and skips others.
     #[track_caller]
     pub(super) fn wait_for(&self, part: &str) -> String {
-        let until = Instant::now() + BOUND;
+        let until = Instant::now() + TIMEOUT;
         let mut before = Vec::new();
         while let Ok(line) = self.lines.recv_deadline(until) {
             if line.contains(part) {
@@ -169,7 +169,7 @@ impl Running {
     /// Waits for a line on standard error that contains `part`, and skips others.
     #[track_caller]
     pub(super) fn wait_for_error(&self, part: &str) {
-        let until = Instant::now() + BOUND;
+        let until = Instant::now() + TIMEOUT;
         let mut before = Vec::new();
         while let Ok(line) = self.errors.recv_deadline(until) {
             if line.contains(part) {
@@ -206,7 +206,7 @@ impl Running {
     /// Waits for the CLI and all of its descendants to exit.
     #[track_caller]
     pub(super) fn wait_for_descendants(&self) {
-        let until = Instant::now() + BOUND;
+        let until = Instant::now() + TIMEOUT;
         loop {
             match self.lines.recv_deadline(until) {
                 Ok(_) => {}
@@ -228,7 +228,7 @@ impl Drop for Running {
             return;
         }
         self.signal(Signal::TERM);
-        let until = Instant::now() + BOUND;
+        let until = Instant::now() + TIMEOUT;
         while Instant::now() < until && self.is_running() {
             thread::sleep(Duration::from_millis(5));
         }

@@ -16,8 +16,7 @@ use leasehold::{Client, ErrorKind};
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
-
-use crate::support::{BOUND, ask, eventually};
+use test_support::prelude::*;
 
 const OCCURRENCES: u32 = 200;
 const PERIOD: Duration = Duration::from_millis(130);
@@ -83,7 +82,7 @@ fn call((url, log, n, time): (&str, &Path, u32, SystemTime)) {
     let client = Client::open(url).unwrap();
     let job = client
         .once("job")
-        .with_ttl(BOUND)
+        .with_ttl(secs(60))
         .for_occurrence(time, time + PERIOD);
     match job.begin() {
         Ok(Some(run)) => {
@@ -116,7 +115,7 @@ fn call((url, log, n, time): (&str, &Path, u32, SystemTime)) {
             assert_eq!(error.kind(), ErrorKind::Missed, "{error}");
         }
     }
-    client.flush(BOUND);
+    client.flush(TIMEOUT);
 }
 
 fn spawn_caller(url: &str, log: &Path, n: u32, time: SystemTime) {
@@ -127,7 +126,10 @@ fn spawn_caller(url: &str, log: &Path, n: u32, time: SystemTime) {
         .unwrap();
     if output.status.signal() == Some(Signal::KILL.as_raw()) {
         // Shorten only a dead holder's lease, so that a slow machine cannot expire a live one.
-        assert!(ask::<bool>(url, "PEXPIRE {job}:lh:once 20"));
+        assert!(query::<bool>(
+            &mut test_support::connect(url),
+            "PEXPIRE {job}:lh:once 20"
+        ));
     } else {
         assert!(
             output.status.success(),

@@ -12,8 +12,8 @@ use leasehold::testing::Server;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::running::{Running, leasehold, script};
-use crate::support::{ask, eventually};
 use tempfile::TempDir;
+use test_support::prelude::*;
 
 const TERMINATION: [(Signal, i32); 4] = [
     (Signal::INT, 130),
@@ -94,7 +94,7 @@ fn command_keeps_the_lock_while_it_cleans_up() {
     assert!(server.client().mutex("job").is_locked().unwrap());
     running.write("go\n");
     assert_eq!(running.wait().code(), Some(7));
-    assert_eq!(ask::<u64>(&server.url(), "EXISTS job"), 0);
+    assert_eq!(server.query::<u64>("EXISTS job"), 0);
 }
 
 #[test]

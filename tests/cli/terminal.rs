@@ -6,9 +6,9 @@ use std::time::Duration;
 use leasehold::testing::Server;
 use rustix::process::{Pid, test_kill_process};
 use tempfile::TempDir;
+use test_support::prelude::*;
 
 use crate::running::{leasehold, on_terminal, script};
-use crate::support::eventually;
 
 #[test]
 fn command_reads_the_terminal_and_gets_ctrl_c_once() {

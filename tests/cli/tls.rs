@@ -5,9 +5,9 @@ use std::process::Command;
 
 use leasehold::testing::{Port, Server};
 use tempfile::TempDir;
+use test_support::prelude::*;
 
 use crate::running::{Output, bare, output};
-use crate::support::{ask, eventually};
 
 /// The extensions that the deployment guide recommends.
 const END_ENTITY: &str =
@@ -119,9 +119,13 @@ fn cluster_that_announces_an_ip_is_verified_against_the_mapped_host() {
     let tls = TlsServer::start(END_ENTITY, settings);
     let admin = tls.server.url();
     let slots: Vec<_> = (0..16384).map(|slot| slot.to_string()).collect();
-    ask::<()>(&admin, &format!("CLUSTER ADDSLOTS {}", slots.join(" ")));
+    query::<()>(
+        &mut test_support::connect(&admin),
+        &format!("CLUSTER ADDSLOTS {}", slots.join(" ")),
+    );
     eventually("the cluster is up", || {
-        ask::<String>(&admin, "CLUSTER INFO").contains("cluster_state:ok")
+        query::<String>(&mut test_support::connect(&admin), "CLUSTER INFO")
+            .contains("cluster_state:ok")
     });
     let flags = format!("--cluster {} --cacert server.crt", tls.url());
     assert_failed(&tls.run(&flags, &[]), 69, "--map-address");

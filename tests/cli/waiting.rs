@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use leasehold::testing::{Port, Server};
 use rustix::process::Signal;
+use test_support::prelude::*;
 
 use crate::running::{Running, at, leasehold, output};
-use crate::support::{ask, eventually};
 
 #[test]
 fn exit_status_is_that_of_the_command() {
@@ -106,7 +106,7 @@ fn command_reads_standard_input() {
 #[test]
 fn zero_wait_makes_one_full_attempt() {
     let server = Server::start().unwrap();
-    ask::<()>(&server.url(), "CLIENT PAUSE 500");
+    server.query::<()>("CLIENT PAUSE 500");
     let shown = output(leasehold(&server, &["run", "-w", "0", "job", "--", "true"]));
     assert_eq!(shown.code, Some(0), "{}", shown.err);
 }

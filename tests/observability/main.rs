@@ -1,0 +1,8 @@
+//! Inspection, diagnostics, logging and observers.
+
+mod bad_loggers;
+mod doctor;
+mod listing;
+mod logging;
+mod observer;
+mod participants;

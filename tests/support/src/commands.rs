@@ -1,0 +1,147 @@
+//! Raw Redis commands for arranging and inspecting server state.
+
+use redis::{Connection, FromRedisValue, RedisResult};
+
+use crate::prelude::*;
+
+/// Opens a raw connection whose operations time out after [`TIMEOUT`].
+#[track_caller]
+pub fn connect(url: &str) -> redis::Connection {
+    connect_with_timeout(url, TIMEOUT)
+}
+
+/// Like [`connect`], with a custom timeout.
+#[track_caller]
+pub fn connect_with_timeout(url: &str, timeout: Duration) -> redis::Connection {
+    let client = redis::Client::open(url).expect("a url");
+    let connection = loop {
+        match client.get_connection_with_timeout(timeout) {
+            Ok(connection) => break connection,
+            Err(error) if was_interrupted(&error) => {}
+            Err(error) => panic!("no connection: {error}"),
+        }
+    };
+    connection
+        .set_read_timeout(Some(timeout))
+        .expect("a read timeout");
+    connection
+        .set_write_timeout(Some(timeout))
+        .expect("a write timeout");
+    connection
+}
+
+/// Runs a whitespace-separated command such as `PTTL order:1`. Panics on error.
+#[track_caller]
+pub fn query<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+    let reply = try_query(connection, line);
+    reply.unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+/// Like [`query`], but returns the error instead of panicking.
+pub fn try_query<T: FromRedisValue>(connection: &mut Connection, line: &str) -> RedisResult<T> {
+    let mut command = redis::Cmd::new();
+    command.arg(line.split_whitespace().collect::<Vec<_>>());
+    loop {
+        match command.query(connection) {
+            Err(error) if was_interrupted(&error) => {}
+            result => return result,
+        }
+    }
+}
+
+/// Raw commands on a [`Server`].
+pub trait ServerExt {
+    fn connection(&self) -> Connection;
+
+    #[track_caller]
+    fn query<T: FromRedisValue>(&self, line: &str) -> T {
+        query(&mut self.connection(), line)
+    }
+}
+
+impl ServerExt for Server {
+    fn connection(&self) -> Connection {
+        connect(&self.url())
+    }
+}
+
+/// Whether the error is `EINTR`, which exiting children can cause in reads with a timeout.
+pub fn was_interrupted(error: &redis::RedisError) -> bool {
+    let interrupted = std::io::Error::from(rustix::io::Errno::INTR);
+    error.is_io_error() && error.to_string().contains(&interrupted.to_string())
+}
+
+/// Returns how many times the server has run `command`, including from scripts.
+pub fn command_calls(connection: &mut Connection, command: &str) -> u64 {
+    let stats: String = query(connection, "INFO commandstats");
+    let head = format!("cmdstat_{command}:calls=");
+    let line = stats.lines().find_map(|line| line.strip_prefix(&head));
+    line.and_then(|rest| rest.split(',').next())
+        .map_or(0, |calls| calls.parse().unwrap())
+}
+
+pub fn exists(connection: &mut redis::Connection, key: &str) -> bool {
+    redis::cmd("EXISTS")
+        .arg(key)
+        .query(connection)
+        .expect("EXISTS")
+}
+
+pub fn get(connection: &mut redis::Connection, key: &str) -> Option<String> {
+    redis::cmd("GET").arg(key).query(connection).expect("GET")
+}
+
+/// Returns the TTL in milliseconds, -1 for a persistent key, or -2 for a missing one.
+pub fn pttl(connection: &mut redis::Connection, key: &str) -> i64 {
+    redis::cmd("PTTL").arg(key).query(connection).expect("PTTL")
+}
+
+pub fn delete(connection: &mut redis::Connection, key: &str) -> bool {
+    redis::cmd("DEL").arg(key).query(connection).expect("DEL")
+}
+
+/// Acquires `key` with `SET NX PX`, as another lock library would.
+pub fn set_foreign_lock(connection: &mut redis::Connection, key: &str, ttl: Duration) {
+    let ttl = u64::try_from(ttl.as_millis()).expect("a ttl");
+    let mut set = redis::cmd("SET");
+    set.arg(key).arg("foreign").arg("NX").arg("PX").arg(ttl);
+    set.exec(connection).expect("SET");
+    assert_eq!(get(connection, key).as_deref(), Some("foreign"));
+}
+
+/// Returns an atomic snapshot of the keys that never expire.
+pub fn keys_without_ttl(connection: &mut redis::Connection) -> Vec<String> {
+    let look = "local bad = {} \
+        for _, key in ipairs(redis.call('KEYS', '*')) do \
+          if redis.call('PTTL', key) == -1 then bad[#bad + 1] = key end \
+        end \
+        return bad";
+    let mut eval = redis::cmd("EVAL");
+    eval.arg(look).arg(0).query(connection).expect("EVAL")
+}
+
+/// Server arguments for use with [`exhaust_memory`].
+pub const LOW_MEMORY_ARGS: [&str; 4] = ["--maxmemory", "8mb", "--maxmemory-policy", "noeviction"];
+
+/// Fills the server until every write fails with `OOM`.
+pub fn exhaust_memory(connection: &mut Connection) {
+    let mut n = 0;
+    let mut size = 1 << 20;
+    while size > 0 {
+        n += 1;
+        // This takes memory at the server without sending as many bytes.
+        let command = format!("SETRANGE filler-{n} {} x", size - 1);
+        match try_query::<()>(connection, &command) {
+            Ok(()) => {}
+            Err(e) if e.code() == Some("OOM") => size /= 2,
+            Err(e) => panic!("{e}"),
+        }
+    }
+    // The server may free some memory later, such as the buffer of a connection. A lower limit
+    // keeps it from using that.
+    query::<()>(connection, "CONFIG SET maxmemory 1mb");
+}
+
+pub fn lift_memory_limit(connection: &mut Connection) {
+    query::<()>(connection, "CONFIG SET maxmemory 0");
+}

@@ -1,0 +1,95 @@
+//! A stable address that follows the primary across failovers, like a managed endpoint.
+
+use std::io;
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+
+use crate::prelude::*;
+
+/// A TCP forwarder on loopback. Changing its target affects new connections only.
+pub struct Forwarder {
+    port: u16,
+    target: Arc<AtomicU16>,
+    is_closed: Arc<AtomicBool>,
+}
+
+impl Forwarder {
+    pub fn to(server: &Server) -> Forwarder {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let forwarder = Forwarder {
+            port: listener.local_addr().unwrap().port(),
+            target: Arc::new(AtomicU16::new(server.port())),
+            is_closed: Arc::default(),
+        };
+        let (target, is_closed) = (forwarder.target.clone(), forwarder.is_closed.clone());
+        thread::spawn(move || {
+            for client in listener.incoming().map_while(Result::ok) {
+                if is_closed.load(Ordering::SeqCst) {
+                    return;
+                }
+                let server = TcpStream::connect(("127.0.0.1", target.load(Ordering::SeqCst)));
+                let Ok(server) = server else { continue };
+                copy(client.try_clone().unwrap(), server.try_clone().unwrap());
+                copy(server, client);
+            }
+        });
+        forwarder
+    }
+
+    pub fn switch_to(&self, server: &Server) {
+        self.target.store(server.port(), Ordering::SeqCst);
+    }
+
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+
+    pub fn client(&self) -> Client {
+        Client::open(&format!("redis://{}/", self.address())).unwrap()
+    }
+}
+
+impl Drop for Forwarder {
+    fn drop(&mut self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        // Wakes the thread that accepts connections.
+        let _ = TcpStream::connect(("127.0.0.1", self.port));
+    }
+}
+
+fn copy(mut from: TcpStream, mut to: TcpStream) {
+    thread::spawn(move || {
+        let _ = io::copy(&mut from, &mut to);
+        let _ = to.shutdown(Shutdown::Both);
+        let _ = from.shutdown(Shutdown::Both);
+    });
+}
+
+/// Starts a primary, its replica, and a forwarder to the primary.
+pub fn primary_with_replica() -> (Server, Server, Forwarder) {
+    let old = Server::start_with(["--repl-diskless-sync-delay", "0"]).unwrap();
+    let port = old.port().to_string();
+    let new = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
+    let address = Forwarder::to(&old);
+    (old, new, address)
+}
+
+/// Performs a planned, lossless failover and repoints `address`.
+pub fn fail_over(old: &Server, new: &Server, address: &Forwarder) {
+    let mut primary = connect(&old.url());
+    eventually("the replica follows", || is_replica_synced(&mut primary));
+    query::<()>(&mut primary, "FAILOVER");
+    wait_for_promotion(new);
+    address.switch_to(new);
+}
+
+/// Promotes `new` without waiting for replication, so recent writes to `old` may be lost.
+pub fn promote(new: &Server, old: &Server, address: &Forwarder) {
+    query::<()>(&mut connect(&new.url()), "REPLICAOF NO ONE");
+    address.switch_to(new);
+    query::<()>(
+        &mut connect(&old.url()),
+        &format!("REPLICAOF 127.0.0.1 {}", new.port()),
+    );
+}

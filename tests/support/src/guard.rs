@@ -1,0 +1,105 @@
+//! A type-erased guard, and helpers for leases.
+
+use std::fmt::Debug;
+use std::ops::Deref;
+
+use crossbeam_channel::{RecvTimeoutError, TryRecvError};
+use leasehold::{Lease, Predecessor, Result};
+
+use crate::prelude::*;
+
+pub(super) trait Guard: Debug {
+    fn lease(&self) -> &Lease;
+    fn unlock(self: Box<Self>) -> Result<()>;
+}
+
+macro_rules! guards {
+    ($($guard:ident)*) => {
+        $(
+            impl Guard for leasehold::$guard {
+                fn lease(&self) -> &Lease {
+                    self
+                }
+
+                fn unlock(self: Box<Self>) -> Result<()> {
+                    leasehold::$guard::unlock(*self)
+                }
+            }
+        )*
+    };
+}
+
+impl Guard for leasehold::OnceRun {
+    fn lease(&self) -> &Lease {
+        self
+    }
+
+    fn unlock(self: Box<Self>) -> Result<()> {
+        self.fail(1)
+    }
+}
+
+guards! {
+    MutexGuard ReentrantMutexGuard FairMutexGuard RwLockWriteGuard RwLockReadGuard SemaphorePermit
+}
+
+/// A guard of any type.
+#[must_use]
+#[derive(Debug)]
+pub struct AnyGuard(Box<dyn Guard>);
+
+impl AnyGuard {
+    pub(super) fn new(guard: impl Guard + 'static) -> AnyGuard {
+        AnyGuard(Box::new(guard))
+    }
+
+    pub fn lease(&self) -> Lease {
+        self.0.lease().clone()
+    }
+
+    pub fn unlock(self) -> Result<()> {
+        self.0.unlock()
+    }
+}
+
+impl Deref for AnyGuard {
+    type Target = Lease;
+
+    fn deref(&self) -> &Lease {
+        self.0.lease()
+    }
+}
+
+/// Returns the previous holder's fencing token if it abandoned the lock.
+pub fn abandoned_token(lease: &Lease) -> Option<u64> {
+    match lease.predecessor() {
+        Predecessor::Abandoned {
+            fencing_token: token,
+            ..
+        } => Some(token.get()),
+        _ => None,
+    }
+}
+
+/// Returns the previous holder's fencing token if it panicked.
+pub fn panicked_token(lease: &Lease) -> Option<u64> {
+    match lease.predecessor() {
+        Predecessor::Panicked {
+            fencing_token: token,
+            ..
+        } => Some(token.get()),
+        _ => None,
+    }
+}
+
+/// Waits until the lock is lost or released.
+#[track_caller]
+pub fn wait_until_ended(lease: &Lease) {
+    let ended = lease.lost().recv_timeout(TIMEOUT);
+    assert_eq!(ended, Err(RecvTimeoutError::Disconnected));
+}
+
+/// Whether [`Lease::lost`] has fired.
+pub fn has_ended(lease: &Lease) -> bool {
+    lease.lost().try_recv() == Err(TryRecvError::Disconnected)
+}

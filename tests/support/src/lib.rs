@@ -1,0 +1,73 @@
+//! Fixtures and helpers shared by the test suites. Start with `use test_support::prelude::*`.
+
+#![allow(missing_docs, missing_debug_implementations)]
+
+mod child;
+mod cluster;
+mod commands;
+mod forwarder;
+mod guard;
+mod lock;
+mod matrix;
+mod proxy;
+mod redlock;
+mod scripts;
+mod sentinel;
+mod server;
+mod threads;
+mod time;
+#[cfg(feature = "tls")]
+mod tls;
+mod topology;
+
+pub use child::*;
+pub use cluster::*;
+pub use commands::*;
+pub use forwarder::*;
+pub use guard::*;
+pub use lock::*;
+pub use matrix::*;
+pub use proxy::*;
+pub use redlock::*;
+pub use scripts::*;
+pub use sentinel::*;
+pub use server::*;
+pub use threads::*;
+pub use time::*;
+#[cfg(feature = "tls")]
+pub use tls::*;
+pub use topology::*;
+
+/// Everything in this crate, plus the `std`, `leasehold` and `redis` items that most tests need.
+pub mod prelude {
+    pub use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+    pub use std::sync::{Arc, Barrier};
+    pub use std::thread;
+    pub use std::time::{Duration, Instant};
+
+    pub use leasehold::testing::Server;
+    pub use leasehold::{
+        CancellationToken, Client, ClientBuilder, ErrorKind, FencingToken, Lease, LockKind,
+        LockState, LossReason, Predecessor, Wait,
+    };
+    pub use redis::Connection;
+
+    pub use crate::*;
+}
+
+/// The return type of tests that use `?`.
+pub type TestResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Reports that a test cannot run in this environment: `return skip("requires root")`.
+///
+/// # Panics
+///
+/// Panics if `LEASEHOLD_CI` is set, because CI must run every test.
+#[track_caller]
+pub fn skip(reason: &str) {
+    assert!(
+        std::env::var_os("LEASEHOLD_CI").is_none(),
+        "cannot skip in CI: {reason}"
+    );
+    eprintln!("skipped: {reason}");
+}

@@ -1,0 +1,332 @@
+//! A uniform interface to every lock type.
+
+use crossbeam_channel::{Sender, bounded};
+use leasehold::{
+    Client, ErrorKind, FairMutex, Lease, LockInfo, LockKind, LockState, Mutex, Once,
+    ReentrantMutex, Result, RwLock, Semaphore, Wait,
+};
+use redis::Connection;
+
+use crate::prelude::*;
+
+/// Returns the error's kind, or `None` on success.
+pub fn error_kind<T>(result: Result<T>) -> Option<ErrorKind> {
+    result.err().map(|error| error.kind())
+}
+
+/// A lock type, together with the mode in which it is acquired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockType {
+    Mutex,
+    Reentrant,
+    Fair,
+    Write,
+    Read,
+    /// A job that is never completed.
+    Once,
+    /// The only permit of a semaphore.
+    Permit,
+    /// Two of a semaphore's three permits.
+    Permits,
+}
+
+/// Selects one of a lock's acquire methods.
+#[derive(Clone, Debug)]
+pub enum AcquireMethod {
+    Blocking,
+    Try,
+    For(Duration),
+    Until(Instant),
+    With(Wait),
+}
+
+impl LockType {
+    pub const ALL: [LockType; 8] = [
+        LockType::Mutex,
+        LockType::Reentrant,
+        LockType::Fair,
+        LockType::Write,
+        LockType::Read,
+        LockType::Once,
+        LockType::Permit,
+        LockType::Permits,
+    ];
+
+    /// Parses the `Debug` representation, as passed to a child process.
+    pub fn from_name(name: &str) -> LockType {
+        let named = |kind: &LockType| format!("{kind:?}") == name;
+        LockType::ALL.into_iter().find(named).expect("a kind")
+    }
+
+    pub fn of(self, client: &Client, name: &str) -> AnyLock {
+        let handle = match self {
+            LockType::Mutex => Handle::Mutex(client.mutex(name)),
+            LockType::Reentrant => Handle::Reentrant(client.reentrant_mutex(name)),
+            LockType::Fair => Handle::Fair(client.fair_mutex(name)),
+            LockType::Write | LockType::Read => Handle::Rw(client.rw_lock(name)),
+            LockType::Once => Handle::Once(client.once(name)),
+            LockType::Permit => Handle::Semaphore(client.semaphore(name, 1)),
+            LockType::Permits => Handle::Semaphore(client.semaphore(name, 3)),
+        };
+        AnyLock { kind: self, handle }
+    }
+
+    /// Returns a lock type that contends with this one.
+    pub fn conflicting(self) -> LockType {
+        match self {
+            LockType::Read => LockType::Write,
+            same => same,
+        }
+    }
+
+    pub fn is_counted(self) -> bool {
+        self.is_rw() || self.is_semaphore()
+    }
+
+    pub fn is_rw(self) -> bool {
+        matches!(self, LockType::Write | LockType::Read)
+    }
+
+    pub fn is_semaphore(self) -> bool {
+        matches!(self, LockType::Permit | LockType::Permits)
+    }
+
+    /// Whether several threads can hold the lock at once. Such locks do not record how their
+    /// holders ended.
+    pub fn is_shared(self) -> bool {
+        self.is_semaphore() || matches!(self, LockType::Read)
+    }
+
+    /// The expected [`LockInfo::kind`].
+    pub fn lock_kind(self) -> LockKind {
+        match self {
+            LockType::Mutex | LockType::Reentrant | LockType::Fair => LockKind::Mutex,
+            LockType::Write | LockType::Read => LockKind::RwLock,
+            LockType::Once => LockKind::Once,
+            LockType::Permit | LockType::Permits => LockKind::Semaphore,
+        }
+    }
+
+    /// The key that contains the lock.
+    pub fn key(self, name: &str) -> String {
+        match self {
+            kind if kind.is_rw() => format!("{{{name}}}:lh:rw"),
+            kind if kind.is_semaphore() => format!("{{{name}}}:lh:sem"),
+            LockType::Once => format!("{{{name}}}:lh:once"),
+            _ => name.to_owned(),
+        }
+    }
+
+    /// Whether `command` runs this script for this lock: `acquire`, `renew`, `release` or `leave`.
+    pub fn matches_script(self, part: &str, name: &str, command: &Request) -> bool {
+        let of_part = |script: &str| script.split('_').any(|key| key == part);
+        command.script().is_some_and(of_part)
+            && command
+                .keys()
+                .first()
+                .is_some_and(|key| key == self.key(name).as_bytes())
+    }
+
+    /// Whether the server has no lease of this lock.
+    pub fn is_free<T: Topology>(self, topology: &T, name: &str) -> bool {
+        let key = self.key(name);
+        let mut connection = topology.connection(&key);
+        if self.is_counted() {
+            leases(&mut connection, &key).is_empty()
+        } else {
+            !query::<bool>(&mut connection, &format!("EXISTS {key}"))
+        }
+    }
+
+    /// How many renewals the clients have sent.
+    pub fn renewals<T: Topology>(self, topology: &T, name: &str) -> usize {
+        topology
+            .proxy()
+            .count(|c| self.matches_script("renew", name, c))
+    }
+}
+
+/// The leases of a counted lock, including expired ones.
+fn leases(connection: &mut Connection, key: &str) -> Vec<String> {
+    let mut members: Vec<String> = query(connection, &format!("ZRANGE {key} 0 -1"));
+    members.retain(|member| member != "used");
+    members
+}
+
+#[derive(Clone, Debug)]
+enum Handle {
+    Mutex(Mutex),
+    Reentrant(ReentrantMutex),
+    Fair(FairMutex),
+    Rw(RwLock),
+    Once(Once),
+    Semaphore(Semaphore),
+}
+
+/// A handle of any type.
+#[derive(Clone, Debug)]
+pub struct AnyLock {
+    pub kind: LockType,
+    handle: Handle,
+}
+
+/// Calls the same method on a handle of any type.
+macro_rules! each {
+    ($lock:expr, $handle:ident => $do:expr) => {
+        match $lock {
+            Handle::Mutex($handle) => $do,
+            Handle::Reentrant($handle) => $do,
+            Handle::Fair($handle) => $do,
+            Handle::Rw($handle) => $do,
+            Handle::Once($handle) => $do,
+            Handle::Semaphore($handle) => $do,
+        }
+    };
+}
+
+/// Like [`each!`], for methods that return the handle.
+macro_rules! changed {
+    ($lock:expr, $handle:ident => $do:expr) => {
+        AnyLock {
+            kind: $lock.kind,
+            handle: match $lock.handle {
+                Handle::Mutex($handle) => Handle::Mutex($do),
+                Handle::Reentrant($handle) => Handle::Reentrant($do),
+                Handle::Fair($handle) => Handle::Fair($do),
+                Handle::Rw($handle) => Handle::Rw($do),
+                Handle::Once($handle) => Handle::Once($do),
+                Handle::Semaphore($handle) => Handle::Semaphore($do),
+            },
+        }
+    };
+}
+
+macro_rules! acquire {
+    ($handle:ident, $method:expr, $plain:ident, $try:ident, $try_for:ident, $until:ident, $with:ident $(, $n:expr)?) => {
+        match $method {
+            AcquireMethod::Blocking => $handle.$plain($($n)?).map(AnyGuard::new),
+            AcquireMethod::Try => $handle.$try($($n)?).map(AnyGuard::new),
+            AcquireMethod::For(d) => $handle.$try_for($($n,)? d).map(AnyGuard::new),
+            AcquireMethod::Until(i) => $handle.$until($($n,)? i).map(AnyGuard::new),
+            AcquireMethod::With(wait) => $handle.$with($($n,)? wait).map(AnyGuard::new),
+        }
+    };
+}
+
+impl AnyLock {
+    pub fn acquire(&self, method: AcquireMethod) -> Result<AnyGuard> {
+        match &self.handle {
+            Handle::Mutex(m) => {
+                acquire! { m, method, lock, try_lock, try_lock_for, try_lock_until, lock_with }
+            }
+            Handle::Reentrant(m) => {
+                acquire! { m, method, lock, try_lock, try_lock_for, try_lock_until, lock_with }
+            }
+            Handle::Fair(m) => {
+                acquire! { m, method, lock, try_lock, try_lock_for, try_lock_until, lock_with }
+            }
+            Handle::Rw(rw) if self.kind == LockType::Write => {
+                acquire! { rw, method, write, try_write, try_write_for, try_write_until, write_with }
+            }
+            Handle::Rw(rw) => {
+                acquire! { rw, method, read, try_read, try_read_for, try_read_until, read_with }
+            }
+            Handle::Once(once) => {
+                let run = match method {
+                    AcquireMethod::Blocking => once.begin(),
+                    AcquireMethod::Try => once.try_begin(),
+                    AcquireMethod::For(d) => once.try_begin_for(d),
+                    AcquireMethod::Until(i) => once.try_begin_until(i),
+                    AcquireMethod::With(wait) => once.begin_with(wait),
+                };
+                run.map(|run| AnyGuard::new(run.expect("it is never completed")))
+            }
+            Handle::Semaphore(s) if self.kind == LockType::Permit => {
+                acquire! { s, method, acquire, try_acquire, try_acquire_for, try_acquire_until, acquire_with }
+            }
+            Handle::Semaphore(s) => {
+                acquire! { s, method, acquire_many, try_acquire_many, try_acquire_many_for, try_acquire_many_until, acquire_many_with, 2 }
+            }
+        }
+    }
+
+    pub fn lock(&self) -> Result<AnyGuard> {
+        self.acquire(AcquireMethod::Blocking)
+    }
+
+    pub fn try_lock(&self) -> Result<AnyGuard> {
+        self.acquire(AcquireMethod::Try)
+    }
+
+    pub fn try_lock_for(&self, timeout: Duration) -> Result<AnyGuard> {
+        self.acquire(AcquireMethod::For(timeout))
+    }
+
+    pub fn with_ttl(self, ttl: Duration) -> AnyLock {
+        changed!(self, handle => handle.with_ttl(ttl))
+    }
+
+    pub fn with_fixed_lease(self, lease: Duration) -> AnyLock {
+        changed!(self, handle => handle.with_fixed_lease(lease))
+    }
+
+    pub fn with_max_hold(self, max: Duration) -> AnyLock {
+        changed!(self, handle => handle.with_max_hold(max))
+    }
+
+    pub fn name(&self) -> &str {
+        each!(&self.handle, handle => handle.name())
+    }
+
+    pub fn is_locked(&self) -> Result<bool> {
+        match &self.handle {
+            Handle::Mutex(handle) => handle.is_locked(),
+            Handle::Reentrant(handle) => handle.is_locked(),
+            Handle::Fair(handle) => handle.is_locked(),
+            Handle::Rw(handle) => handle.is_locked(),
+            Handle::Semaphore(handle) => handle.is_locked(),
+            Handle::Once(once) => Ok(once.inspect()?.state == LockState::Held),
+        }
+    }
+
+    pub fn inspect(&self) -> Result<LockInfo> {
+        each!(&self.handle, handle => handle.inspect())
+    }
+
+    pub fn force_unlock(&self) -> Result<bool> {
+        each!(&self.handle, handle => handle.force_unlock())
+    }
+
+    pub fn waiters(&self) -> u64 {
+        self.inspect().unwrap().waiter_count
+    }
+
+    /// Acquires the lock on a background thread.
+    #[track_caller]
+    pub fn hold_in_background(&self) -> BackgroundHolder {
+        let (lock, (tell, told), (end, ended)) = (self.clone(), bounded(1), bounded::<()>(1));
+        let thread = thread::spawn(move || {
+            let held = lock.lock().unwrap();
+            tell.send(held.lease()).unwrap();
+            // A failed test drops the sender without sending.
+            let _ = ended.recv();
+            held.unlock()
+        });
+        let lease = told.recv().expect("the lock is acquired");
+        BackgroundHolder { lease, end, thread }
+    }
+}
+
+/// A lock that another thread holds until this is unlocked or dropped.
+pub struct BackgroundHolder {
+    pub lease: Lease,
+    end: Sender<()>,
+    thread: thread::JoinHandle<Result<()>>,
+}
+
+impl BackgroundHolder {
+    pub fn unlock(self) -> Result<()> {
+        drop(self.end);
+        self.thread.join().unwrap()
+    }
+}

@@ -1,0 +1,41 @@
+//! Runs a test case across lock types and topologies.
+
+use std::fmt::Debug;
+
+use crate::prelude::*;
+
+/// Runs all cases concurrently. Each thread is named after its case, which labels its panic.
+pub fn for_each<C: Debug + Send>(cases: impl IntoIterator<Item = C>, test: impl Fn(C) + Sync) {
+    thread::scope(|scope| {
+        for case in cases {
+            let thread = thread::Builder::new().name(format!("{case:?}"));
+            thread.spawn_scoped(scope, || test(case)).unwrap();
+        }
+    });
+}
+
+/// Runs `test` on fresh servers for each lock type that the topology supports.
+pub fn for_each_lock_type<T: Topology>(test: fn(&T, LockType)) {
+    let is_supported =
+        |kind: &LockType| T::HAS_QUEUE || matches!(kind, LockType::Mutex | LockType::Reentrant);
+    let kinds = LockType::ALL.into_iter().filter(is_supported);
+    for_each(kinds, |kind| test(&T::with_args([]), kind));
+}
+
+/// Defines one test per topology, which runs the function `$case` for each lock type.
+#[macro_export]
+macro_rules! matrix {
+    ($case:ident) => {
+        $crate::matrix!($case, standalone: Standalone, sentinel: Sentinel, cluster: Cluster, redlock: Redlock);
+    };
+    ($case:ident, $($name:ident: $topology:ident),+) => {
+        mod $case {
+            $(
+                #[test]
+                fn $name() {
+                    $crate::for_each_lock_type::<$crate::$topology>(super::$case);
+                }
+            )+
+        }
+    };
+}

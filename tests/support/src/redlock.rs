@@ -1,0 +1,55 @@
+//! Redlock fixtures.
+
+use std::ops::Range;
+
+use redis::Connection;
+
+use crate::prelude::*;
+
+/// Independent Redlock nodes, each behind its own proxy.
+pub struct RedlockFixture {
+    pub nodes: Vec<ProxiedServer>,
+}
+
+impl RedlockFixture {
+    /// Starts this many servers, which may vote at once.
+    pub fn start(count: usize) -> RedlockFixture {
+        let fixture = RedlockFixture::without_bootstrap(count);
+        fixture.client().bootstrap().unwrap();
+        fixture
+    }
+
+    /// Starts nodes that are still in restart quarantine.
+    pub fn without_bootstrap(count: usize) -> RedlockFixture {
+        RedlockFixture {
+            nodes: (0..count).map(|_| ProxiedServer::start()).collect(),
+        }
+    }
+
+    pub fn builder(&self) -> ClientBuilder {
+        Client::builder().redlock(self.nodes.iter().map(|node| node.proxy.url()))
+    }
+
+    pub fn client(&self) -> Client {
+        self.builder().build().unwrap()
+    }
+
+    /// Partitions a node from all clients, or heals the partition.
+    pub fn set_partitioned(&self, node: usize, on: bool) {
+        let proxy = &self.nodes[node].proxy;
+        proxy.refuse(on);
+        proxy.disconnect_all();
+    }
+
+    /// Opens a raw connection that bypasses any proxy.
+    pub fn connection(&self, node: usize) -> Connection {
+        self.nodes[node].connection()
+    }
+
+    /// How many of these nodes have the key.
+    pub fn count_with_key(&self, nodes: Range<usize>, key: &str) -> usize {
+        let has =
+            |node: &usize| query::<bool>(&mut self.connection(*node), &format!("EXISTS {key}"));
+        nodes.filter(has).count()
+    }
+}

@@ -1,0 +1,151 @@
+//! Sentinel and replication fixtures.
+
+use std::collections::HashMap;
+
+use redis::Connection;
+
+use crate::prelude::*;
+
+/// The state of a server, as a sentinel reports it.
+type Fields = HashMap<String, String>;
+
+pub const SERVICE_NAME: &str = "mymaster";
+
+/// Starts a sentinel that monitors the primary on `port`.
+pub fn start_sentinel(port: u16, quorum: usize, down_after_ms: u64) -> Server {
+    let sentinel = Server::start_sentinel(&format!(
+        "sentinel monitor {SERVICE_NAME} 127.0.0.1 {port} {quorum}\n\
+         sentinel down-after-milliseconds {SERVICE_NAME} {down_after_ms}\n\
+         sentinel failover-timeout {SERVICE_NAME} 5000\n"
+    ))
+    .unwrap();
+    // Sentinels look for replicas every ten seconds. Since version 7.0, they can do it more often.
+    let often = "SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500";
+    let _ = try_query::<()>(&mut connect(&sentinel.url()), often);
+    sentinel
+}
+
+/// Whether a replica is acknowledging the primary's writes.
+pub fn is_replica_synced(primary: &mut Connection) -> bool {
+    query::<()>(primary, "SET probe of PX 100");
+    let is_counted = query::<u64>(primary, "WAIT 1 100") == 1;
+    is_counted && !query::<String>(primary, "INFO replication").contains(",offset=0,")
+}
+
+/// Waits until three sentinels have discovered each other, the primary and its replica.
+pub fn wait_for_discovery(sentinels: &[Server]) {
+    let mut connections: Vec<_> = sentinels.iter().map(|s| connect(&s.url())).collect();
+    eventually_within(secs(30), "the sentinels know all servers", || {
+        connections.iter_mut().all(|connection| {
+            let primary = format!("SENTINEL MASTER {SERVICE_NAME}");
+            let known: Fields = query(connection, &primary);
+            let replicas: Vec<Fields> =
+                query(connection, &format!("SENTINEL REPLICAS {SERVICE_NAME}"));
+            known["num-other-sentinels"] == "2"
+                && known["flags"] == "master"
+                && replicas.len() == 1
+                && replicas[0]["flags"] == "slave"
+                && replicas[0]["master-link-status"] == "ok"
+        })
+    });
+}
+
+/// Waits until `replica` has become a primary.
+pub fn wait_for_promotion(replica: &Server) {
+    eventually_within(secs(180), "a failover", || {
+        // A server that changes its role closes its connections.
+        let client = redis::Client::open(replica.url()).expect("a url");
+        let connection = client.get_connection_with_timeout(TIMEOUT);
+        let role = connection.and_then(|mut c| try_query::<String>(&mut c, "INFO replication"));
+        role.is_ok_and(|role| role.contains("role:master"))
+    });
+}
+
+/// Waits until a majority of the sentinels report `primary` as the primary.
+pub fn wait_for_agreement(sentinels: &[Server], primary: &Server) {
+    let port = primary.port().to_string();
+    eventually("most sentinels name the new master", || {
+        let says = |s: &&Server| {
+            let spec = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {SERVICE_NAME}");
+            let spec: Vec<String> = query(&mut connect(&s.url()), &spec);
+            spec[1] == port
+        };
+        sentinels.iter().filter(says).count() * 2 > sentinels.len()
+    });
+}
+
+/// A primary (`servers[0]`), a replica, and three sentinels behind proxies.
+pub struct SentinelFixture {
+    pub proxies: Vec<Proxy>,
+    pub sentinels: Vec<Server>,
+    pub servers: [Server; 2],
+}
+
+impl SentinelFixture {
+    pub fn start() -> SentinelFixture {
+        SentinelFixture::with_args([])
+    }
+
+    pub fn with_args<const N: usize>(args: [&str; N]) -> SentinelFixture {
+        // The primary must not wait for more replicas before it synchronizes this one.
+        let no_sync_delay = ["--repl-diskless-sync-delay", "0"];
+        let args: Vec<_> = no_sync_delay.iter().chain(&args).copied().collect();
+        let primary = Server::start_with(args.iter().copied()).unwrap();
+        let port = primary.port().to_string();
+        let follows = ["--replicaof", "127.0.0.1", &port];
+        let replica = Server::start_with(args.iter().chain(&follows).copied()).unwrap();
+        let sentinels: Vec<_> = (0..3)
+            .map(|_| start_sentinel(primary.port(), 2, 1000))
+            .collect();
+        let proxies = sentinels
+            .iter()
+            .map(|s| Proxy::start(format!("127.0.0.1:{}", s.port())))
+            .collect();
+        let fixture = SentinelFixture {
+            proxies,
+            sentinels,
+            servers: [primary, replica],
+        };
+        fixture.wait_for_replica();
+        fixture
+    }
+
+    /// Waits until the replica is in sync and known to every sentinel.
+    pub fn wait_for_replica(&self) {
+        wait_for_discovery(&self.sentinels);
+        eventually("the replica follows", || {
+            is_replica_synced(&mut self.connection())
+        });
+    }
+
+    pub fn addresses(&self) -> Vec<String> {
+        let of = |p: &Proxy| format!("127.0.0.1:{}", p.port());
+        self.proxies.iter().map(of).collect()
+    }
+
+    pub fn builder(&self) -> ClientBuilder {
+        Client::builder().sentinel(SERVICE_NAME, self.addresses())
+    }
+
+    /// Opens a raw connection that bypasses any proxy.
+    pub fn connection(&self) -> Connection {
+        connect(&self.servers[0].url())
+    }
+
+    /// Stops the replication without telling the replica. Only the primary has later writes.
+    pub fn stop_replication(&self) {
+        let mut primary = self.connection();
+        query::<()>(&mut primary, "ACL SETUSER default -psync -sync -replconf");
+        query::<u64>(&mut primary, "CLIENT KILL TYPE replica");
+        eventually("the replica is cut off", || {
+            let replication: String = query(&mut primary, "INFO replication");
+            replication.contains("connected_slaves:0")
+        });
+    }
+
+    /// Waits until the second server is promoted and a majority of the sentinels agree.
+    pub fn wait_for_failover(&self) {
+        wait_for_promotion(&self.servers[1]);
+        wait_for_agreement(&self.sentinels, &self.servers[1]);
+    }
+}

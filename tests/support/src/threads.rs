@@ -1,0 +1,51 @@
+//! Helpers for running and counting threads.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::panic::resume_unwind;
+use std::thread::JoinHandle;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::prelude::*;
+
+/// The kernel sets this flag before `join` returns, but may list the thread for a moment longer.
+const PF_EXITING: u32 = 4;
+
+/// Returns the IDs of the threads whose names start with `prefix`. Linux keeps 15 bytes of a name.
+pub fn live_threads(pid: u32, prefix: &str) -> BTreeSet<u32> {
+    fs::read_dir(format!("/proc/{pid}/task"))
+        .unwrap()
+        .filter_map(|task| {
+            let stat = fs::read_to_string(task.ok()?.path().join("stat")).ok()?;
+            let (id, rest) = stat.split_once(" (")?;
+            let (name, fields) = rest.rsplit_once(") ")?;
+            let flags: u32 = fields.split(' ').nth(6).unwrap().parse().unwrap();
+            (name.starts_with(prefix) && flags & PF_EXITING == 0).then(|| id.parse().unwrap())
+        })
+        .collect()
+}
+
+/// How many threads this process has; `None` where the system has no `/proc`.
+pub fn thread_count() -> Option<usize> {
+    fs::read_dir("/proc/self/task").ok().map(Iterator::count)
+}
+
+/// Runs CPU-heavy tests one at a time, so that they do not starve timing-sensitive ones.
+pub fn serialize_cpu_heavy() -> MutexGuard<'static, ()> {
+    static BUSY: Mutex<()> = Mutex::new(());
+    BUSY.lock()
+}
+
+/// Runs `f` on another thread, so that deadlock detection treats it as a separate holder.
+#[track_caller]
+pub fn on_other_thread<T: Send>(f: impl FnOnce() -> T + Send) -> T {
+    thread::scope(|scope| scope.spawn(f).join()).unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+/// Joins a thread, propagating its panic. Panics if it is still running after a minute.
+#[track_caller]
+pub fn join_thread<T>(thread: JoinHandle<T>) -> T {
+    eventually_within(secs(60), "the thread finishes", || thread.is_finished());
+    thread.join().unwrap_or_else(|panic| resume_unwind(panic))
+}

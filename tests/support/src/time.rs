@@ -1,0 +1,106 @@
+//! Polling and timing assertions.
+
+use std::sync::Once;
+
+use parking_lot::Mutex;
+
+use crate::prelude::*;
+
+/// How long to wait for something that must happen. Shorter than the default TTL, so that an
+/// expiring lease cannot hide a missing release.
+pub const TIMEOUT: Duration = secs(20);
+
+const POLL_INTERVAL: Duration = ms(2);
+const STALL_PROBE_INTERVAL: Duration = ms(20);
+const MAX_OVERRUN: Duration = secs(1);
+
+/// When the stall monitor woke up late, and by how much.
+static STALLS: Mutex<Vec<(Instant, Duration)>> = Mutex::new(Vec::new());
+
+pub const fn ms(n: u64) -> Duration {
+    Duration::from_millis(n)
+}
+
+pub const fn secs(n: u64) -> Duration {
+    Duration::from_secs(n)
+}
+
+/// Polls `condition` until it holds. Panics after [`TIMEOUT`].
+#[track_caller]
+pub fn eventually(what: &str, condition: impl FnMut() -> bool) {
+    eventually_within(TIMEOUT, what, condition);
+}
+
+/// Like [`eventually`], with a custom timeout.
+#[track_caller]
+pub fn eventually_within(timeout: Duration, what: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(
+            start.elapsed() < timeout,
+            "timed out after {timeout:?} waiting until {what}"
+        );
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns how long `f` took, and its result.
+pub fn timed<T>(f: impl FnOnce() -> T) -> (Duration, T) {
+    monitor_stalls();
+    let start = Instant::now();
+    let result = f();
+    (start.elapsed(), result)
+}
+
+/// Asserts that an operation took at least `limit`, and at most one second more plus any scheduler
+/// stalls. Call it right after measuring the operation with [`timed`].
+#[track_caller]
+pub fn assert_in_time(elapsed: Duration, limit: Duration, what: &str) {
+    assert!(
+        elapsed >= limit,
+        "{what}: returned after {elapsed:?}, before {limit:?}"
+    );
+    if elapsed < limit + MAX_OVERRUN {
+        return;
+    }
+    let start = Instant::now() - elapsed;
+    // Lets the monitor record a stall that has only just ended.
+    thread::sleep(5 * STALL_PROBE_INTERVAL);
+    let stalled: Duration = STALLS
+        .lock()
+        .iter()
+        .filter(|(at, _)| *at >= start)
+        .map(|(_, stall)| *stall)
+        .sum();
+    assert!(
+        elapsed < limit + MAX_OVERRUN + stalled,
+        "{what}: took {elapsed:?}, expected {limit:?} (scheduler stalls: {stalled:?})"
+    );
+}
+
+/// Starts the stall monitor, except in child processes, which may count or limit their threads.
+fn monitor_stalls() {
+    static STARTED: Once = Once::new();
+    if crate::child::is_child() {
+        return;
+    }
+    STARTED.call_once(|| {
+        thread::spawn(|| {
+            loop {
+                let due = Instant::now() + STALL_PROBE_INTERVAL;
+                thread::sleep(STALL_PROBE_INTERVAL);
+                let stall = due.elapsed();
+                if stall > POLL_INTERVAL {
+                    STALLS.lock().push((Instant::now(), stall));
+                }
+            }
+        });
+    });
+}
+
+/// Builds a client with a long TTL and I/O timeouts, so that only a deadline ends a wait early.
+pub fn client_with_long_timeouts(builder: ClientBuilder) -> Client {
+    let minute = Duration::from_secs(60);
+    let builder = builder.io_timeout(minute).connect_timeout(minute);
+    builder.ttl(minute).build().unwrap()
+}

@@ -1,0 +1,304 @@
+//! Minimal deployments of each topology, with all client traffic through one proxy.
+
+use std::collections::VecDeque;
+use std::thread::{self, JoinHandle};
+
+use leasehold::testing::{Server, entries};
+use leasehold::{Client, ClientBuilder, ErrorKind};
+use parking_lot::Mutex;
+use redis::Connection;
+
+use crate::prelude::*;
+
+/// A deployment with a [`Proxy`] between the servers and the clients under test.
+pub trait Topology: Sync {
+    /// How many commands an acquire sends in its one round trip.
+    const COMMANDS: usize = 1;
+
+    /// Whether waiters are queued on the server.
+    const HAS_QUEUE: bool = true;
+
+    /// The error reported when no server is reachable.
+    const OUTAGE_ERROR: ErrorKind = ErrorKind::Unavailable;
+
+    fn start() -> Self;
+
+    /// Starts the servers with these arguments.
+    fn with_args<const N: usize>(args: [&str; N]) -> Self;
+
+    /// Builds clients that connect through the proxy.
+    fn builder(&self) -> ClientBuilder {
+        builder_from_spec(&self.spec())
+    }
+
+    /// Like [`builder`](Self::builder), but authenticates as an ACL user.
+    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder;
+
+    /// Serializes the topology and its addresses for [`builder_from_spec`].
+    fn spec(&self) -> String;
+
+    /// Returns a client that bypasses the proxy.
+    fn direct_client(&self) -> Client;
+
+    fn proxy(&self) -> &Proxy;
+
+    /// Opens a raw connection that bypasses any proxy.
+    fn connection(&self, key: &str) -> Connection;
+}
+
+/// Returns a builder for a [`Topology::spec`], typically in a child process.
+pub fn builder_from_spec(spec: &str) -> ClientBuilder {
+    match spec.split_once(' ') {
+        Some(("replicated", url)) => Client::builder().url(url).min_replicas(1),
+        Some(("sentinel", all)) => Client::builder().sentinel(SERVICE_NAME, all.split(',')),
+        Some(("cluster", url)) => Client::builder().cluster([url]),
+        Some(("redlock", urls)) => Client::builder().redlock(urls.split(',')),
+        _ => Client::builder().url(spec),
+    }
+}
+
+/// One server.
+pub type Standalone = ProxiedServer;
+
+impl Topology for Standalone {
+    fn start() -> ProxiedServer {
+        ProxiedServer::start()
+    }
+
+    fn with_args<const N: usize>(args: [&str; N]) -> ProxiedServer {
+        ProxiedServer::with_args(args)
+    }
+
+    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
+        let port = self.proxy.port();
+        Client::builder().url(&format!("redis://{user}:{password}@127.0.0.1:{port}/"))
+    }
+
+    fn spec(&self) -> String {
+        self.proxy.url()
+    }
+
+    fn direct_client(&self) -> Client {
+        ProxiedServer::direct_client(self)
+    }
+
+    fn proxy(&self) -> &Proxy {
+        &self.proxy
+    }
+
+    fn connection(&self, _: &str) -> Connection {
+        ProxiedServer::connection(self)
+    }
+}
+
+/// A primary and a replica that must acknowledge each lease.
+pub struct Replicated {
+    pub node: ProxiedServer,
+    pub replica: Server,
+}
+
+impl Topology for Replicated {
+    /// The script, and WAIT.
+    const COMMANDS: usize = 2;
+
+    fn start() -> Replicated {
+        Replicated::with_args([])
+    }
+
+    fn with_args<const N: usize>(args: [&str; N]) -> Replicated {
+        // The primary must not wait for more replicas before it synchronizes this one.
+        let no_sync_delay = ["--repl-diskless-sync-delay", "0"];
+        let args = no_sync_delay.iter().chain(&args).copied();
+        let node = ProxiedServer::from_server(Server::start_with(args).unwrap());
+        let port = node.server.port().to_string();
+        let replica = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
+        let mut primary = node.connection();
+        eventually("the replica follows", || is_replica_synced(&mut primary));
+        Replicated { node, replica }
+    }
+
+    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
+        self.node.builder_as(user, password).min_replicas(1)
+    }
+
+    fn spec(&self) -> String {
+        format!("replicated {}", self.node.spec())
+    }
+
+    fn direct_client(&self) -> Client {
+        let url = self.node.server.url();
+        Client::builder().url(&url).min_replicas(1).build().unwrap()
+    }
+
+    fn proxy(&self) -> &Proxy {
+        &self.node.proxy
+    }
+
+    fn connection(&self, _: &str) -> Connection {
+        self.node.connection()
+    }
+}
+
+/// A primary and one sentinel, which announces the proxy's address.
+pub struct Sentinel {
+    node: ProxiedServer,
+    sentinel: Server,
+}
+
+impl Topology for Sentinel {
+    fn start() -> Sentinel {
+        Sentinel::with_args([])
+    }
+
+    fn with_args<const N: usize>(args: [&str; N]) -> Sentinel {
+        let node = ProxiedServer::with_args(args);
+        // There is no replica, so the sentinel can't replace this primary.
+        let sentinel = start_sentinel(node.proxy.port(), 1, 60_000);
+        // The proxy has recognized both connections of the sentinel.
+        eventually("the sentinel watches the server", || {
+            node.proxy.sentinel_connections() >= 2
+        });
+        Sentinel { node, sentinel }
+    }
+
+    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
+        let primary = format!("redis://{user}:{password}@{SERVICE_NAME}");
+        Client::builder().sentinel(&primary, [self.address()])
+    }
+
+    fn spec(&self) -> String {
+        format!("sentinel {}", self.address())
+    }
+
+    fn direct_client(&self) -> Client {
+        self.node.direct_client()
+    }
+
+    fn proxy(&self) -> &Proxy {
+        &self.node.proxy
+    }
+
+    fn connection(&self, _: &str) -> Connection {
+        self.node.connection()
+    }
+}
+
+impl Sentinel {
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.sentinel.port())
+    }
+}
+
+/// A single-shard cluster. See [`ClusterFixture`] for multiple shards.
+pub struct Cluster(ProxiedServer);
+
+/// A cluster node serves two seconds after its start at the earliest. So the tests start nodes
+/// before they need them.
+static WARM_NODES: Mutex<VecDeque<JoinHandle<ProxiedServer>>> = Mutex::new(VecDeque::new());
+const MAX_WARM_NODES: usize = 12;
+
+impl Cluster {
+    fn begin<const N: usize>(args: [&str; N]) -> ProxiedServer {
+        let node = ProxiedServer::with_args(["--cluster-enabled", "yes"].into_iter().chain(args));
+        assign_slots(&mut node.connection(), node.proxy.port(), 0..16_384);
+        node
+    }
+
+    fn serving(node: ProxiedServer) -> Cluster {
+        let mut connection = node.connection();
+        eventually("the cluster serves", || is_cluster_ready(&mut connection));
+        Cluster(node)
+    }
+}
+
+impl Topology for Cluster {
+    fn start() -> Cluster {
+        let begun = {
+            let mut ahead = WARM_NODES.lock();
+            while ahead.len() <= MAX_WARM_NODES {
+                ahead.push_back(thread::spawn(|| Cluster::begin([])));
+            }
+            ahead.pop_front().expect("a node")
+        };
+        Cluster::serving(begun.join().expect("the node starts"))
+    }
+
+    fn with_args<const N: usize>(args: [&str; N]) -> Cluster {
+        Cluster::serving(Cluster::begin(args))
+    }
+
+    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
+        let port = self.0.proxy.port();
+        Client::builder().cluster([format!("redis://{user}:{password}@127.0.0.1:{port}/")])
+    }
+
+    fn spec(&self) -> String {
+        format!("cluster {}", self.0.proxy.url())
+    }
+
+    fn direct_client(&self) -> Client {
+        self.0.direct_client()
+    }
+
+    fn proxy(&self) -> &Proxy {
+        &self.0.proxy
+    }
+
+    fn connection(&self, _: &str) -> Connection {
+        self.0.connection()
+    }
+}
+
+/// Redlock over a single node. See [`RedlockFixture`] for multiple nodes.
+pub struct Redlock(ProxiedServer);
+
+impl Topology for Redlock {
+    const HAS_QUEUE: bool = false;
+    const OUTAGE_ERROR: ErrorKind = ErrorKind::Quorum;
+
+    fn start() -> Redlock {
+        Redlock::with_args([])
+    }
+
+    fn with_args<const N: usize>(args: [&str; N]) -> Redlock {
+        let node = ProxiedServer::with_args(args);
+        let quorum = Client::builder().redlock([node.server.url()]);
+        quorum.build().unwrap().bootstrap().unwrap();
+        Redlock(node)
+    }
+
+    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
+        let port = self.0.proxy.port();
+        Client::builder().redlock([format!("redis://{user}:{password}@127.0.0.1:{port}/")])
+    }
+
+    fn spec(&self) -> String {
+        format!("redlock {}", self.0.proxy.url())
+    }
+
+    fn direct_client(&self) -> Client {
+        let quorum = Client::builder().redlock([self.0.server.url()]);
+        quorum.build().unwrap()
+    }
+
+    fn proxy(&self) -> &Proxy {
+        &self.0.proxy
+    }
+
+    fn connection(&self, _: &str) -> Connection {
+        self.0.connection()
+    }
+}
+
+/// Waits until `client` is blocked on `lock`.
+#[track_caller]
+pub fn wait_for_waiter<T: Topology>(client: &Client, lock: &AnyLock) {
+    eventually("a client waits", || {
+        if T::HAS_QUEUE {
+            lock.waiters() >= 1
+        } else {
+            // The second entry appears once a node has reported contention.
+            entries(client) > 1
+        }
+    });
+}
