@@ -186,6 +186,7 @@ const LATENCY: Duration = Duration::from_millis(200);
 #[test]
 #[ignore = "child process entry point"]
 fn connect_slowly() {
+    exit_with_parent();
     let ping =
         |host| Client::open(&format!("redis://job:s3cret@{host}:{}", child_args()[0]))?.ping();
     assert!(ping("six.test").unwrap() >= LATENCY);

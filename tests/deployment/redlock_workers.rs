@@ -19,6 +19,7 @@ fn next_thread_id() -> u64 {
 #[test]
 #[ignore = "child process entry point"]
 fn cycle() {
+    exit_with_parent();
     // A single wait for the hung node would outlast the test.
     let builder = Client::builder().redlock(child_args()).io_timeout(secs(60));
     let client = builder.max_ttl(secs(3600)).ttl(secs(3600)).build().unwrap();

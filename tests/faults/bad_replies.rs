@@ -50,6 +50,7 @@ static PANICS: AtomicUsize = AtomicUsize::new(0);
 #[test]
 #[ignore = "child process entry point"]
 fn play() {
+    exit_with_parent();
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         PANICS.fetch_add(1, Ordering::SeqCst);

@@ -22,6 +22,7 @@ fn assert_succeeds(role: impl Fn() + Copy, args: &[&str]) {
 #[test]
 #[ignore = "child process entry point"]
 fn lock_in_destructor() {
+    exit_with_parent();
     fn lock_all(client: &Client) {
         let (lock, mutex) = (client.rw_lock("a"), client.reentrant_mutex("b"));
         let _readers = [lock.read().unwrap(), lock.read().unwrap()];
@@ -86,6 +87,7 @@ fn forbid_new_threads() {
 #[test]
 #[ignore = "child process entry point"]
 fn exhaust_threads() {
+    exit_with_parent();
     // Even a panic that the library catches must fail the test.
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");

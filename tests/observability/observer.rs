@@ -171,6 +171,7 @@ fn observer_is_dropped_after_the_client_and_its_guards() {
 #[test]
 #[ignore = "child process entry point"]
 fn fork() {
+    exit_with_parent();
     let notes = Arc::new(Notes::default());
     let builder = leasehold::Client::builder().url(&child_args()[0]);
     let client = builder.observer(forward_to(notes.clone())).build().unwrap();

@@ -93,6 +93,7 @@ fn background_release_waits_for_a_stuck_watchdog() {
 #[test]
 #[ignore = "child process entry point"]
 fn hold_many() {
+    exit_with_parent();
     let pid = process::id();
     let before = live_threads(pid, "");
     let client = Client::open(&child_args()[0]).unwrap();

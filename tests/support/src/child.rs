@@ -76,6 +76,8 @@ pub fn in_fork(f: impl FnOnce()) {
 }
 
 /// Makes this child exit when its parent dies. [`child_args`] and [`recv_line`] imply it.
+///
+/// The first call spawns a thread, so make it before counting or limiting threads.
 pub fn exit_with_parent() {
     parent_lines();
 }
