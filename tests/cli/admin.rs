@@ -1,171 +1,158 @@
-//! `show`, `unlock`, `bootstrap`, and the generated documentation.
+//! Subcommands for inspection and administration.
 
-use leasehold::testing::Server;
-use serde_json::Value;
-use test_support::prelude::*;
+use std::{fs, process};
 
-use crate::running::{Running, bare, leasehold, output};
+use crate::prelude::*;
 
-fn show_json(server: &Server) -> Value {
-    let shown = output(leasehold(server, &["show", "--json", "job"])).out;
-    serde_json::from_str(&shown).unwrap()
+#[rstest]
+fn show_describes_every_lock_with_the_name(cli: Cli) -> TestResult {
+    assert_eq!(cli.json("show job")[0]["state"], "free");
+    let mut holder = cli.spawn("run job -- sh -c 'echo $LEASEHOLD_FENCING_TOKEN; read line'");
+    let token = holder.stdout.expect("\n");
+    assert_contains(&cli.ok("show job"), &["sh@", &token, "mutex"]);
+
+    let _permit = cli.client.semaphore("job", 2).acquire()?;
+    let locks = cli.json("show job");
+    assert_eq!(locks[0]["fencing_token"].to_string(), token);
+    assert!((1.0..=30.0).contains(&locks[0]["expires_in"].as_f64().unwrap()));
+    assert_eq!(locks[1]["kind"], "semaphore");
+    assert_eq!(locks[1]["holder_count"], 1);
+    Ok(())
 }
 
-#[test]
-fn show_describes_all_locks_of_a_name() {
-    let server = Server::start().unwrap();
-    let free = show_json(&server);
-    assert_eq!(free[0]["state"], "free");
-
-    let work = "echo $LEASEHOLD_FENCING_TOKEN; read go";
-    let holder = Running::start(leasehold(&server, &["run", "job", "--", "sh", "-c", work]));
-    let token = holder.expect_line();
-    let text = output(leasehold(&server, &["show", "job"])).out;
-    assert!(
-        text.contains("sh@") && text.contains(&token) && text.contains("mutex"),
-        "{text}"
-    );
-    let json = show_json(&server);
-    assert_eq!(json[0]["fencing_token"].to_string(), token);
-    assert!(json[0]["expires_in"].as_f64().unwrap() <= 30.0);
-
-    let _permit = server.client().semaphore("job", 2).acquire().unwrap();
-    let json = show_json(&server);
-    assert_eq!(json[1]["kind"], "semaphore");
-    assert_eq!(json[1]["holder_count"], 1);
-}
-
-#[test]
-fn show_lists_every_holder_and_waiter() {
-    let server = Server::start().unwrap();
-    let semaphore = server.client().semaphore("job", 2);
-    let _permits =
-        ["first", "second"].map(|label| semaphore.clone().with_label(label).acquire().unwrap());
-    let _waiters = [("true", 1), ("echo", 2)].map(|(program, count)| {
-        let waiter = Running::start(leasehold(
-            &server,
-            &["run", "--permits", "2", "job", "--", program],
-        ));
-        eventually("the waiter is queued", || {
-            semaphore.inspect().unwrap().waiter_count == count
-        });
+#[rstest]
+fn show_lists_holders_and_waiters_in_order(cli: Cli) {
+    let semaphore = || cli.client.semaphore("job", 2);
+    let _permits = ["one", "two"].map(|label| semaphore().with_label(label).acquire().unwrap());
+    let _waiters = [("true", 1), ("echo", 2)].map(|(program, position)| {
+        let waiter = cli.spawn(&format!("run --permits 2 job -- {program}"));
+        wait_for_queue(position, || semaphore().inspect());
         waiter
     });
-    let text = output(leasehold(&server, &["show", "job"])).out;
-    let labels = |role| -> Vec<_> {
-        text.lines()
-            .filter_map(|line| line.strip_prefix(role)?.trim().split('@').next())
-            .collect()
-    };
-    assert_eq!(labels("holder"), ["first", "second"], "{text}");
-    assert_eq!(labels("waiter"), ["true", "echo"], "{text}");
-}
-
-#[test]
-fn show_describes_a_lock_of_another_library() {
-    let server = Server::start().unwrap();
-    server.query::<()>("SET other 1234 PX 60000");
-    let text = output(leasehold(&server, &["show", "other"])).out;
-    assert!(
-        text.contains("foreign") && text.contains("expires in"),
-        "{text}"
-    );
-}
-
-#[test]
-fn unlock_shows_the_value_of_a_foreign_key() {
-    let server = Server::start().unwrap();
-    server.query::<()>("SET session logged-in PX 60000");
-    let refused = output(leasehold(&server, &["unlock", "--force", "session"]));
-    assert_eq!(refused.code, Some(64));
-    assert!(refused.err.contains("logged-in"), "{}", refused.err);
-    assert_eq!(server.query::<String>("GET session"), "logged-in");
-}
-
-#[test]
-fn unlock_needs_a_confirmation_and_names_the_holder() {
-    let server = Server::start().unwrap();
-    let client = server.client();
-    let guard = client.mutex("job").lock().unwrap();
-    for arguments in [&["unlock", "job"][..], &["unlock", "--force", "job"]] {
-        let refused = output(leasehold(&server, arguments));
-        assert_eq!(refused.code, Some(64));
-        assert_eq!(refused.err.lines().count(), 1, "{}", refused.err);
-        assert!(client.mutex("job").is_locked().unwrap());
+    let text = cli.ok("show job");
+    for (role, expected) in [("holder", ["one", "two"]), ("waiter", ["true", "echo"])] {
+        let rows = text.lines().filter_map(|line| line.strip_prefix(role));
+        let labels = rows.filter_map(|row| row.trim().split('@').next());
+        assert!(labels.eq(expected), "{text}");
     }
-    let unlock = ["unlock", "--force", "--yes", "job"];
-    let done = output(leasehold(&server, &unlock));
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    let process = format!("/{}/", std::process::id());
-    assert!(
-        done.out.contains("revoked") && done.out.contains(&process),
-        "{}",
-        done.out
-    );
-    assert!(!client.mutex("job").is_locked().unwrap());
-    assert!(guard.unlock().is_err());
-    let again = output(leasehold(&server, &unlock));
-    assert!(again.out.contains("not locked"), "{}", again.out);
 }
 
-#[test]
-fn unlock_revokes_only_the_chosen_kind() {
-    let server = Server::start().unwrap();
-    let client = server.client();
-    let _guard = client.mutex("job").lock().unwrap();
-    let _reading = client.rw_lock("job").read().unwrap();
-    let unlock = ["unlock", "--force", "--yes", "--kind", "rw-lock", "job"];
-    let done = output(leasehold(&server, &unlock));
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    assert!(client.mutex("job").is_locked().unwrap());
-    assert!(!client.rw_lock("job").is_locked().unwrap());
+#[rstest]
+fn foreign_lock_is_described_before_it_is_revoked(cli: Cli) {
+    cli.redis("SET session logged-in PX 60000");
+    assert_contains(&cli.ok("show session"), &["foreign", "expires in"]);
+    cli.fails("unlock --force session", 64, "logged-in");
+    assert_eq!(cli.server.query::<String>("GET session"), "logged-in");
 }
 
-#[test]
-fn redlock_grants_locks_after_bootstrap() {
-    let servers: Vec<Server> = (0..3).map(|_| Server::start().unwrap()).collect();
-    let urls: Vec<String> = servers.iter().map(Server::url).collect();
-    let redlock = |arguments: &[&str]| {
-        let mut command = bare(arguments);
-        command.env("LEASEHOLD_REDLOCK", urls.join(","));
-        output(command)
-    };
-    let run = ["run", "-n", "job", "--", "echo", "ran"];
-    let refused = redlock(&run);
-    assert_eq!(refused.code, Some(69));
-    assert!(refused.err.contains("bootstrap"), "{}", refused.err);
-    assert_eq!(refused.err.lines().count(), 1, "{}", refused.err);
-    assert_eq!(redlock(&["bootstrap"]).code, Some(64));
-    let done = redlock(&["bootstrap", "--yes"]);
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    assert_eq!(redlock(&run).out, "ran\n");
-    for (flag, code) in [("-x", 0), ("-s", 64)] {
-        assert_eq!(
-            redlock(&["run", flag, "job", "--", "true"]).code,
-            Some(code)
-        );
+#[rstest]
+fn list_prints_an_escaped_table_or_json(cli: Cli) -> TestResult {
+    let guard = cli.mutex().lock()?;
+    let token = u64::from(guard.fencing_token());
+    let _reader = cli.client.rw_lock("x\ny\u{1b}[2J").read()?;
+    let table = cli.ok("list");
+    let rows: Vec<_> = table.lines().collect();
+    assert_eq!(rows.len(), 3, "{table}");
+    assert!(rows[0].starts_with("NAME") && rows[1].starts_with("job"));
+    assert!(rows[1].ends_with(&token.to_string()), "{table}");
+    assert!(rows[2].starts_with(r"x\ny\u{1b}[2J"), "{table}");
+
+    let locks = cli.json("list 'j*'");
+    assert_eq!(locks.as_array().unwrap().len(), 1);
+    assert_eq!(locks[0]["fencing_token"], token);
+    assert_eq!(locks[0]["predecessor"]["outcome"], "clean");
+    assert_eq!(cli.ok("list --json 'nothing*'"), "[]\n");
+    Ok(())
+}
+
+#[rstest]
+fn unlock_requires_confirmation_and_names_the_holder(cli: Cli) {
+    let guard = cli.mutex().lock().unwrap();
+    cli.fails("unlock job", 64, "--force");
+    cli.fails("unlock --force job", 64, "--yes");
+    assert!(cli.is_locked());
+    let pid = format!("/{}/", process::id());
+    assert_contains(&cli.ok("unlock --force --yes job"), &["revoked", &pid]);
+    assert!(guard.unlock().unwrap_err().is_lost());
+    assert_contains(&cli.ok("unlock --force --yes job"), &["not locked"]);
+}
+
+#[rstest]
+fn unlock_revokes_only_the_given_kind(cli: Cli) -> TestResult {
+    let _guards = (cli.mutex().lock()?, cli.rw_lock().read()?);
+    cli.ok("unlock --force --yes --kind rw-lock job");
+    assert!(cli.is_locked() && !cli.rw_lock().is_locked()?);
+    Ok(())
+}
+
+#[rstest]
+fn set_permits_resizes_a_semaphore_in_use(cli: Cli) {
+    let _holder = cli.hold("run --permits 1");
+    cli.run("run -n --permits 2 job -- true").code(1);
+    cli.ok("set-permits job 2");
+    cli.ok("run -n --permits 2 job -- true");
+}
+
+#[rstest]
+fn set_permits_applies_until_reset(cli: Cli) -> TestResult {
+    let semaphore = cli.client.semaphore("job", 10);
+    for (argument, available) in [("2", 1), ("--reset", 9)] {
+        cli.ok(&format!("set-permits job {argument}"));
+        let _permit = semaphore.acquire()?;
+        assert_eq!(semaphore.available_permits()?, available);
     }
-
-    // A flag has precedence over the environment.
-    let single = Server::start().unwrap();
-    let shown = redlock(&["run", "--url", &single.url(), "job", "--", "echo", "ran"]);
-    assert_eq!(shown.out, "ran\n", "{}", shown.err);
-    assert!(single.query::<u64>("DBSIZE") > 0);
+    Ok(())
 }
 
-#[test]
-fn one_command_writes_completions_and_manual_pages() {
-    let directory = tempfile::TempDir::new().unwrap();
-    let place = directory.path().to_str().unwrap();
-    let done = output(bare(&["install-docs", place]));
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    let read = |file: &str| std::fs::read_to_string(directory.path().join(file)).unwrap();
-    let bash = read("bash-completion/completions/leasehold.bash");
-    assert!(bash.contains("hold-at-least"));
+#[rstest]
+fn doctor_fails_on_unsafe_configuration(cli: Cli) -> TestResult {
+    let findings = cli.run("doctor --json");
+    findings.stdout(contains("--restart-quarantine"));
+    let server = Server::start_with(["--appendonly", "yes"])?;
+    cli.ok(&format!("doctor --url {}", server.url()));
+
+    cli.redis("CONFIG SET maxmemory 100mb");
+    cli.redis("CONFIG SET maxmemory-policy allkeys-lru");
+    let report = cli.run("doctor").code(1).stdout(contains("unsafe"));
+    report.stdout(contains("allkeys-lru"));
+    let report = cli.run("doctor --json").code(1);
+    let findings: serde_json::Value = serde_json::from_slice(&report.get_output().stdout)?;
+    assert!(findings[0]["severity"] == "unsafe" && findings[0]["remedy"].is_string());
+    Ok(())
+}
+
+#[rstest]
+fn bootstrap_ends_the_restart_quarantine(cli: Cli) {
+    let run = "run -n --restart-quarantine --max-ttl 30s job -- true";
+    assert_contains(&cli.fails(run, 69, "restart quarantine"), &["bootstrap"]);
+    cli.ok("run -n job -- true");
+    cli.ok("bootstrap --yes --restart-quarantine --max-ttl 30s");
+    cli.ok(run);
+}
+
+#[rstest]
+fn redlock_grants_exclusive_locks_after_bootstrap(mut cli: Cli) {
+    let nodes = [(); 3].map(|()| Server::start().unwrap());
+    let urls = nodes.each_ref().map(Server::url);
+    cli.env.remove("LEASEHOLD_URL");
+    cli.set("LEASEHOLD_REDLOCK", urls.join(","));
+    cli.fails("run -n job -- true", 69, "bootstrap");
+    // A flag takes precedence over the environment.
+    cli.ok(&format!("run -n --url {} job -- true", cli.server.url()));
+    cli.fails("bootstrap", 64, "--yes");
+    cli.ok("bootstrap --yes");
+    assert_eq!(cli.ok("run -n job -- echo ran"), "ran\n");
+    cli.ok("run -x job -- true");
+    cli.run("run -s job -- true").code(64);
+}
+
+#[rstest]
+fn install_docs_writes_completions_and_man_pages(cli: Cli) {
+    cli.ok("install-docs .");
+    let read = |file: &str| fs::read_to_string(cli.path(file)).unwrap();
+    assert!(read("bash-completion/completions/leasehold.bash").contains("hold-at-least"));
     for page in ["leasehold", "leasehold-run", "leasehold-once"] {
         let text = read(&format!("man/man1/{page}.1"));
-        for section in ["EXIT STATUS", "ENVIRONMENT", "EXAMPLES"] {
-            assert!(text.contains(section), "{page}: {section}");
-        }
+        assert_contains(&text, &["EXIT STATUS", "ENVIRONMENT", "EXAMPLES"]);
     }
 }

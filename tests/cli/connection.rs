@@ -1,102 +1,200 @@
-//! Timeout and label flags, and the wording of configuration errors.
+//! Connection options: timeouts, labels, credentials and TLS.
 
-use std::thread;
-use std::time::Duration;
+use std::{fs, mem};
 
-use leasehold::testing::Server;
-use test_support::prelude::*;
+use crate::prelude::*;
 
-use crate::running::{Running, at, leasehold, output, script};
+#[rstest]
+#[case::during_auth("--connect-timeout", "//job:secret@")]
+#[case::during_request("--io-timeout", "//")]
+fn timeout_flag_outlasts_a_stall(mut cli: Cli, #[case] flag: &str, #[case] prefix: &str) {
+    cli.redis("ACL SETUSER job on >secret ~* +@all");
+    cli.set("LEASEHOLD_URL", cli.server.url().replace("//", prefix));
+    cli.server.pause().unwrap();
+    let mut list = cli.spawn(&format!("list {flag} 60"));
+    cli.fails("list", 69, "timed out");
+    thread::sleep(secs(1));
+    cli.server.resume().unwrap();
+    list.finish().success();
+}
 
-#[test]
-fn timeout_flags_outlast_a_stall_that_exceeds_the_defaults() {
-    let server = Server::start_with(["--requirepass", "s3cret"]).unwrap();
-    let open = Server::start().unwrap();
-    let authenticated = format!("redis://:s3cret@127.0.0.1:{}/", server.port());
-    // The first server stalls during AUTH, and the second during a request.
-    for (server, url, flag) in [
-        (&server, authenticated, "--connect-timeout=60"),
-        (&open, open.url(), "--io-timeout=60"),
-    ] {
-        server.pause().unwrap();
-        let mut patient = Running::start(at(&url, &["list", flag]));
-        let shown = output(at(&url, &["list"]));
-        thread::sleep(Duration::from_secs(1));
-        server.resume().unwrap();
-        assert!(shown.err.contains("timed out"), "{shown:?}");
-        assert!(patient.wait().success(), "{flag}: {}", patient.errors());
+#[rstest]
+#[case("run", "nightly@")]
+#[case("run --label manual", "manual@")]
+#[case("--label manual run", "manual@")]
+fn label_flag_overrides_its_variable(mut cli: Cli, #[case] args: &str, #[case] label: &str) {
+    cli.set("LEASEHOLD_LABEL", "nightly");
+    let _holder = cli.hold(args);
+    assert_contains(&cli.ok("show job"), &[label]);
+}
+
+#[rstest]
+fn min_replicas_is_enforced(cli: Cli) {
+    cli.fails("run -n --min-replicas 1 job -- true", 69, "replicas");
+}
+
+#[rstest]
+fn help_names_variables_without_their_values(cli: Cli) {
+    let names = "URL USER PASSWORD_FILE CACERT CERT KEY INSECURE MAP_ADDRESS CONNECT_TIMEOUT \
+                 IO_TIMEOUT LABEL";
+    for variable in names.split(' ').map(|name| format!("LEASEHOLD_{name}")) {
+        let mut help = cli.sh(&format!("{variable}=secret leasehold run --help >&2"));
+        assert_contains(&stderr(help.finish()), &[&variable]);
     }
 }
 
-#[test]
-fn label_flag_overrides_its_variable_on_either_side_of_the_subcommand() {
-    let server = Server::start().unwrap();
-    for (run, expected) in [
-        ("run", "nightly"),
-        ("run --label manual", "manual"),
-        ("--label manual run", "manual"),
-    ] {
-        let line = format!("LEASEHOLD_LABEL=nightly $LEASEHOLD {run} job -- $LEASEHOLD show job");
-        let shown = output(script(&server, "sh", &line));
-        assert!(shown.out.contains(expected), "{run}: {shown:?}");
-    }
+#[rstest]
+fn password_in_the_url_is_never_logged(mut cli: Cli) {
+    cli.redis("CONFIG SET requirepass secret");
+    let url = cli.server.url();
+    cli.set("LEASEHOLD_URL", url.replace("//", "//:secret@"));
+    let log = stderr(cli.run("run --verbose job -- true").success());
+    assert_contains(&log, &["token"]);
+    cli.set("LEASEHOLD_URL", url.replace("//", "//:wrong-secret@"));
+    cli.fails("run -n job -- true", 69, "password");
+    cli.fails("show job", 69, "password");
 }
 
-#[test]
-fn errors_name_flags_instead_of_library_options() {
-    let server = Server::start().unwrap();
-    for line in [
-        "run --connect-timeout 0",
-        "run --io-timeout 1h",
-        "run --label \t",
-        "run --map-address a=b",
-        "run --user job",
-        "run --cert file",
-        "run --key file",
-        "run --max-hold 1ms",
-        "run --max-ttl 1m",
-        "run --hold-at-least 0",
-        "run --restart-quarantine --cluster redis://localhost",
-        "run --min-replicas 1 --redlock redis://localhost",
-        "once --keep 1ms",
-    ] {
-        let words: Vec<_> = line.split(' ').chain(["job", "--", "true"]).collect();
-        let shown = output(leasehold(&server, &words));
-        assert_eq!(shown.code, Some(64), "{shown:?}");
-        assert!(
-            shown.err.contains(words[1]) && !shown.err.contains('_'),
-            "{shown:?}"
-        );
-    }
-    let run = ["run", "--max-hold=1ms", "\": max_hold", "--", "true"];
-    let error = output(leasehold(&server, &run)).err;
-    assert!(
-        error.contains(r#""\": max_hold": --max-hold is"#),
-        "{error}"
-    );
-    let findings = output(leasehold(&server, &["doctor", "--json"])).out;
-    assert!(findings.contains("--restart-quarantine"), "{findings}");
+fn with_password_file() -> Cli {
+    let mut cli = cli();
+    cli.redis("ACL SETUSER job on >secret ~* &* +@all");
+    // The CLI must not succeed anonymously.
+    cli.redis("ACL SETUSER default -@scripting");
+    cli.write("password", "secret\r\n");
+    cli.set("LEASEHOLD_USER", "job");
+    cli.set("LEASEHOLD_PASSWORD_FILE", "password");
+    cli
 }
 
-#[test]
-fn evicted_lock_mentions_eviction_and_doctor() {
-    // With the short TTL a renewal detects the loss; with the long one the release does.
-    for (ttl, input) in [("--ttl=6", ""), ("--ttl=10m", "go\n")] {
-        let server = Server::start_with(["--maxmemory-policy", "volatile-lru"]).unwrap();
-        let run = ["run", ttl, "job", "-c", "echo up; read go"];
-        let mut running = Running::start(leasehold(&server, &run));
-        assert_eq!(running.expect_line(), "up");
-        server.query::<()>("CONFIG SET maxmemory 1");
-        eventually("the lock is evicted", || {
-            !server.query::<bool>("EXISTS job")
+#[rstest]
+#[case::with_forced_reconnects(10, true)]
+#[case::with_a_stale_file(4, false)]
+fn job_survives_password_rotation(#[case] rotations: u32, #[case] reconnect: bool) {
+    let cli = with_password_file();
+    let mut admin = connect(&cli.server.url());
+    let mut run = cli.hold("run --ttl 6 --verbose");
+    for n in 0..rotations {
+        cli.redis(&format!("ACL SETUSER job resetpass >secret{n}"));
+        if reconnect {
+            cli.write("password", format!("secret{n}\n"));
+            assert!(query::<u32>(&mut admin, "CLIENT KILL USER job") > 0);
+        }
+        let mut previous = i64::MAX;
+        eventually("the lease is renewed", || {
+            thread::sleep(ms(50));
+            let ttl = pttl(&mut admin, "job");
+            ttl > mem::replace(&mut previous, ttl)
         });
-        server.query::<()>("CONFIG SET maxmemory 0");
-        running.write(input);
-        assert_eq!(running.wait().code(), Some(75));
-        let error = running.errors();
-        assert!(
-            error.contains("evict") && error.contains("'leasehold doctor'"),
-            "{error}"
-        );
+    }
+    assert_contains(&stderr(run.send("\n").finish().success()), &["job"]);
+    assert!(!exists(&mut admin, "job"));
+}
+
+#[test]
+fn rejected_password_is_reported_on_renewal_and_on_acquire() {
+    let cli = with_password_file();
+    let mut run = cli.hold("run --ttl 6");
+    cli.redis("ACL SETUSER job resetpass >other");
+    cli.redis("CLIENT KILL USER job");
+    assert_contains(&stderr(run.finish().code(75)), &["WRONGPASS"]);
+    let run = cli.run("run --verbose job -- echo ran");
+    assert_contains(&stderr(run.code(69).stdout("")), &["WRONGPASS"]);
+}
+
+/// Writes `ca.crt`, `ca.key`, `client.crt` and `client.key`.
+fn with_certificates() -> (Cli, CertificateAuthority) {
+    let (mut cli, ca) = (cli(), CertificateAuthority::generate());
+    let client = ca.sign(&["client"], false);
+    for (name, identity) in [("ca", ca.self_signed()), ("client", client)] {
+        cli.write(&format!("{name}.crt"), identity.certificate);
+        cli.write(&format!("{name}.key"), identity.key);
+    }
+    cli.env.remove("LEASEHOLD_URL");
+    cli.set("LEASEHOLD_CONNECT_TIMEOUT", "30");
+    (cli, ca)
+}
+
+#[track_caller]
+fn assert_rejected(cli: &Cli, flags: &str, code: i32, text: &str) {
+    let error = cli.fails(&format!("run -n {flags} job -- echo ran"), code, text);
+    assert!(!error.contains('_'), "Rust identifier in: {error}");
+}
+
+/// envoyproxy/ratelimit#328
+#[test]
+fn client_certificate_comes_from_flags_or_variables() {
+    let (mut cli, ca) = with_certificates();
+    let server = TlsServer::start(&ca, &ca.sign(&["localhost"], false), true);
+    cli.set("REDIS_URL", server.url());
+    assert_rejected(&cli, "", 69, "--cacert");
+    assert_rejected(&cli, "--cacert ca.crt", 69, "--cert");
+    let run = "run --verbose --cacert ca.crt --cert client.crt --key client.key job -- true";
+    let log = stderr(cli.run(run).success());
+    let key = fs::read_to_string(cli.path("client.key")).unwrap();
+    assert!(!key.lines().any(|line| log.contains(line)), "{log}");
+
+    cli.set("LEASEHOLD_CERT", "client.crt");
+    cli.set("LEASEHOLD_KEY", "client.key");
+    cli.ok("run -n --insecure job -- true");
+    cli.set("LEASEHOLD_CACERT", "ca.crt");
+    cli.ok("run -n job -- true");
+}
+
+#[test]
+fn ca_certificate_on_the_server_requires_insecure() {
+    let (mut cli, ca) = with_certificates();
+    let server = TlsServer::start(&ca, &ca.self_signed(), false);
+    cli.set("REDIS_URL", server.url());
+    assert_rejected(&cli, "--cacert ca.crt", 69, "--insecure");
+    cli.ok("run -n --insecure job -- true");
+    cli.set("LEASEHOLD_INSECURE", "1");
+    cli.ok("run -n job -- true");
+    cli.set("LEASEHOLD_INSECURE", "false");
+    assert_rejected(&cli, "", 69, "certificate");
+    cli.set("LEASEHOLD_INSECURE", "flase");
+    assert_rejected(&cli, "", 64, "--insecure");
+}
+
+#[test]
+fn self_signed_certificate_from_the_deployment_guide_is_accepted() {
+    let (cli, ca) = with_certificates();
+    let openssl = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out crt -subj /CN=redis \
+                   -addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE";
+    cli.sh(openssl).finish().success();
+    let [certificate, key] = ["crt", "key"].map(|file| fs::read_to_string(cli.path(file)).unwrap());
+    let server = TlsServer::start(&ca, &Identity { certificate, key }, false);
+    cli.ok(&format!("list --cacert crt --url {}", server.url()));
+}
+
+#[test]
+fn announced_ip_is_verified_against_the_mapped_host() {
+    let (mut cli, ca) = with_certificates();
+    let args = ["--cluster-enabled", "yes", "--tls-cluster", "yes"];
+    let node = TlsServer::start_with(&ca, &ca.sign(&["localhost"], false), false, &args);
+    let mut admin = connect(&node.server.url());
+    assign_slots(&mut admin, node.port, 0..SLOTS);
+    eventually("the cluster is ready", || is_cluster_ready(&mut admin));
+    let flags = format!("--cluster {} --cacert ca.crt", node.url());
+    assert_rejected(&cli, &flags, 69, "--map-address");
+    let rules = "--map-address '*=localhost' --map-address a=b";
+    cli.ok(&format!("run -n {flags} {rules} job -- true"));
+    cli.set("LEASEHOLD_MAP_ADDRESS", "a=b,127.0.0.1=localhost");
+    cli.ok(&format!("run -n {flags} job -- true"));
+}
+
+#[rstest]
+#[case("--password-file", "", "/dev/stdin")]
+#[case("--cacert", "", "corrupt")]
+#[case("--cert", "--key client.key", "corrupt")]
+#[case("--key", "--cert client.crt", "ca.key")]
+fn invalid_file_is_reported_by_name(#[case] flag: &str, #[case] rest: &str, #[case] invalid: &str) {
+    let (cli, _) = with_certificates();
+    let corrupt = "-----BEGIN CERTIFICATE-----\nsecretAA\n-----END CERTIFICATE-----\n";
+    cli.write("corrupt", corrupt);
+    cli.write("empty", "\n");
+    cli.write("binary", b"secret\xff");
+    for file in ["missing", ".", "empty", "binary", "/dev/zero", invalid] {
+        let flags = format!("--url rediss://localhost:1 {flag} {file} {rest}");
+        assert_rejected(&cli, &flags, 64, &format!("{flag} {file:?}: "));
     }
 }

@@ -1,24 +1,30 @@
-//! End-to-end tests of the CLI, with real signals, terminals and process groups.
+//! End-to-end tests of the `leasehold` binary, with real signals, terminals and process groups.
+//!
+//! This suite covers what the CLI adds to the library: flags, output, exit codes and supervision of
+//! the command. Arguments are written in shell syntax, and the lock is usually named `job`.
+
+mod fixture;
+mod process;
 
 mod admin;
-mod bad_input;
 mod connection;
-mod credentials;
-mod environment;
-mod error_reporting;
-mod flock;
-mod kinds;
+mod errors;
+mod exclusive;
 mod loss;
-mod monitoring;
 mod nested;
 mod once;
-mod permits;
 mod reaper;
-mod rollback;
-mod running;
-mod schedule;
+mod run;
 mod schedule_chaos;
 mod signals;
 mod terminal;
-mod tls;
-mod waiting;
+
+mod prelude {
+    pub(crate) use predicates::str::contains;
+    pub(crate) use rstest::rstest;
+    pub(crate) use rustix::process::Signal;
+    pub(crate) use test_support::prelude::*;
+
+    pub(crate) use crate::fixture::*;
+    pub(crate) use crate::process::*;
+}

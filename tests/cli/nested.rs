@@ -1,47 +1,9 @@
-//! Nested runs and exported environment variables.
+//! Deadlock detection for a run inside another run's command.
 
-use leasehold::testing::Server;
-use test_support::prelude::*;
+use crate::prelude::*;
 
-use crate::running::{Output, Running, leasehold, output, script};
-
-/// Runs a script inside a `run` with these arguments.
-fn inside(server: &Server, outer: &[&str], inner: &str) -> Output {
-    let mut command = script(server, "sh", "exec $LEASEHOLD \"$@\"");
-    command
-        .arg("sh")
-        .args(outer)
-        .args(["--", "sh", "-c", inner]);
-    output(command)
-}
-
-#[test]
-fn command_finds_the_name_and_the_fencing_token_in_its_environment() {
-    let server = Server::start().unwrap();
-    let inner = "echo $LEASEHOLD_NAME $LEASEHOLD_FENCING_TOKEN $LEASEHOLD_HELD";
-    let mut last = 0;
-    for _ in 0..3 {
-        let shown = inside(&server, &["run", "job"], inner);
-        let words: Vec<&str> = shown.out.split_whitespace().collect();
-        assert_eq!((shown.code, words[0], words[2]), (Some(0), "job", "true"));
-        let token: u64 = words[1].parse().unwrap();
-        assert!(token > last);
-        last = token;
-    }
-}
-
-/// In containers, many processes have PID 1.
-#[test]
-fn lock_name_distinguishes_runs_with_the_same_pid() {
-    let server = Server::start().unwrap();
-    let inner = "LEASEHOLD_RUNS=$(echo \"$LEASEHOLD_RUNS\" | sed 's/\"job\"/\"other\"/') $LEASEHOLD run -w 1 job -- true";
-    let shown = inside(&server, &["run", "job"], inner);
-    assert_eq!(shown.code, Some(1), "{}", shown.err);
-}
-
-#[test]
-fn inner_run_that_would_wait_for_the_outer_one_fails() {
-    let server = Server::start().unwrap();
+#[rstest]
+fn waiting_for_an_enclosing_run_is_a_deadlock(cli: Cli) {
     for (outer, inner) in [
         ("run", "run"),
         ("once", "once"),
@@ -50,91 +12,66 @@ fn inner_run_that_would_wait_for_the_outer_one_fails() {
         ("run", "run -s"),
         ("run -s", "run"),
         ("run -s", "run --fair"),
-        ("run", "run -x"),
         ("run -x", "run -x"),
-        ("run -x", "run -s"),
-        ("run -s", "run -x"),
         ("run --permits 1", "run --permits 1"),
-        // With another lock in between.
-        ("run", "run other -- $LEASEHOLD run"),
+        ("run", "run other -- leasehold run"),
     ] {
-        let arguments: Vec<&str> = outer.split(' ').chain(["job"]).collect();
-        let inner = format!("$LEASEHOLD {inner} job -- true");
-        let shown = inside(&server, &arguments, &inner);
-        assert_eq!(shown.code, Some(64), "{outer}, {inner}: {}", shown.err);
-        assert!(
-            shown.err.contains("\"job\"") && shown.err.contains("waits for this process"),
-            "{}",
-            shown.err
-        );
-        assert_eq!(shown.err.lines().count(), 1, "{}", shown.err);
+        let run = format!("{outer} job -- leasehold {inner} job -- true");
+        assert_contains(&cli.fails(&run, 64, "waits for this process"), &["\"job\""]);
     }
 }
 
-#[test]
-fn inner_run_that_does_not_wait_finds_the_lock_busy() {
-    let server = Server::start().unwrap();
-    let shown = inside(&server, &["run", "job"], "$LEASEHOLD run -n job -- true");
-    assert_eq!(shown.code, Some(1));
+#[rstest]
+fn nonblocking_inner_run_finds_the_lock_busy(cli: Cli) {
+    cli.run("run job -- leasehold run -n job -- true").code(1);
 }
 
-#[test]
-fn inner_run_may_have_another_lock_or_share_the_outer_one() {
-    let server = Server::start().unwrap();
+#[rstest]
+fn inner_run_may_acquire_a_different_or_shared_lock(cli: Cli) {
     let other = Server::start().unwrap();
-    let at_other = format!("run --url {} job", other.url());
     for (outer, inner) in [
-        ("run", "run other"),
-        ("run", "run --namespace test job"),
-        ("run", &at_other),
-        ("run -s", "run -s job"),
-        ("run --permits 4", "run --permits 4 job"),
+        ("", "other"),
+        ("", "--namespace test job"),
+        ("", &format!("--url {} job", other.url())),
+        ("-s", "-s job"),
+        ("--permits 4", "--permits 4 job"),
     ] {
-        let arguments: Vec<&str> = outer.split(' ').chain(["job"]).collect();
-        let shown = inside(&server, &arguments, &format!("$LEASEHOLD {inner} -- true"));
-        assert_eq!(shown.code, Some(0), "{outer}, {inner}: {}", shown.err);
+        cli.ok(&format!("run {outer} job -- leasehold run {inner} -- true"));
     }
 }
 
-#[test]
-fn inner_reader_behind_a_queued_writer_is_a_deadlock() {
-    let server = Server::start().unwrap();
-    let line = "exec $LEASEHOLD run -s job -c 'echo up; read go; $LEASEHOLD run -s job -- true'";
-    let mut outer = Running::start(script(&server, "sh", line));
-    assert_eq!(outer.expect_line(), "up");
-    let mut writer = Running::start(leasehold(&server, &["run", "-x", "job", "--", "true"]));
-    let lock = server.client().rw_lock("job");
-    eventually("the writer is queued", || {
-        lock.inspect().unwrap().waiter_count == 1
-    });
-    outer.write("go\n");
-    assert_eq!(outer.wait().code(), Some(64));
-    assert_eq!(writer.wait().code(), Some(0));
+/// In containers, many processes have PID 1.
+#[rstest]
+fn lock_name_distinguishes_runs_with_the_same_pid(cli: Cli) {
+    let rename = r#"LEASEHOLD_RUNS=$(echo "$LEASEHOLD_RUNS" | sed 's/"job"/"other"/')"#;
+    let script = format!("echo up; {rename} leasehold run -w 1 job -- true");
+    cli.start("run", &script).finish().code(1);
 }
 
-#[test]
-fn inner_run_waits_for_a_permit_of_an_unrelated_holder() {
-    let server = Server::start().unwrap();
-    let semaphore = server.client().semaphore("job", 2);
+#[rstest]
+fn inner_reader_behind_a_queued_writer_is_a_deadlock(cli: Cli) {
+    let mut outer = cli.start("run -s", "echo up; read line; leasehold run -s job -- true");
+    let mut writer = cli.spawn("run job -- true");
+    wait_for_queue(1, || cli.rw_lock().inspect());
+    outer.send("\n").finish().code(64);
+    writer.finish().success();
+}
+
+#[rstest]
+fn inner_run_waits_for_the_permit_of_an_unrelated_holder(cli: Cli) {
+    let semaphore = cli.client.semaphore("job", 2);
     let permit = semaphore.acquire().unwrap();
-    let line = "exec $LEASEHOLD run --permits 2 job -- $LEASEHOLD run --permits 2 job -- true";
-    let mut outer = Running::start(script(&server, "sh", line));
-    eventually("the inner run is queued", || {
-        semaphore.inspect().unwrap().waiter_count == 1
-    });
-    permit.unlock().unwrap();
-    assert_eq!(outer.wait().code(), Some(0));
+    let mut outer = cli.spawn("run --permits 2 job -- leasehold run --permits 2 job -- true");
+    wait_for_queue(1, || semaphore.inspect());
+    drop(permit);
+    outer.finish().success();
 }
 
-/// Such a process still has the environment of the command.
-#[test]
-fn process_that_outlives_its_run_can_wait_for_the_lock() {
-    let server = Server::start().unwrap();
-    let work = "(while kill -0 $PPID 2>&-; do sleep 0.01; done; $LEASEHOLD run job -- echo ran) &";
-    let run = "exec $LEASEHOLD run --hold-at-least 1.5 job -- sh -c \"$0\"";
-    let mut command = script(&server, "sh", run);
-    command.arg(work);
-    let mut running = Running::start(command);
-    assert_eq!(running.wait().code(), Some(0));
-    assert_eq!(running.expect_line(), "ran");
+/// The background process still has the command's environment.
+#[rstest]
+fn process_that_outlives_its_run_waits_for_the_cooldown(cli: Cli) {
+    let script = "exec 3<&0; (read line <&3; leasehold run job -- echo ran) & echo up";
+    let mut outer = cli.start("run --hold-at-least 2", script);
+    assert!(outer.wait().success());
+    outer.send("\n").finish().stdout("up\nran\n");
 }

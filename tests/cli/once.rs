@@ -1,205 +1,192 @@
 //! `leasehold once`: several hosts start a job, and one of them runs it.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::Command;
-use std::thread;
-use std::time::Duration;
+use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fs, io, net::TcpListener};
 
-use leasehold::testing::Server;
-use rustix::process::Signal;
-use serde_json::{Value, json};
-use tempfile::TempDir;
-use test_support::prelude::*;
+use serde_json::json;
 
-use crate::running::{Running, leasehold, on_terminal, output};
-use crate::schedule::zone_at_hour;
+use crate::prelude::*;
 
-/// Returns the README's crontab entry without its schedule.
-fn crontab_line() -> &'static str {
-    let readme = include_str!("../../README.md");
-    let line = readme
-        .lines()
-        .find_map(|line| line.strip_prefix("0 3 * * * "));
-    line.expect("README has a line for a crontab")
+fn unix_time() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
-/// Three hosts run the line as cron does. Returns their exit statuses, sorted.
-fn three_hosts(server: &Server, zone: &str, home: &Path) -> Vec<Option<i32>> {
-    let program = Path::new(env!("CARGO_BIN_EXE_leasehold")).parent().unwrap();
-    let path = format!("/usr/bin:/bin:{}:{}", program.display(), home.display());
-    let host = || {
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", crontab_line()]).current_dir(home);
-        shell.env_clear().env("PATH", &path).env("HOME", home);
-        shell.env("LEASEHOLD_URL", server.url()).env("TZ", zone);
-        output(shell).code
-    };
-    let mut codes: Vec<_> = thread::scope(|scope| {
-        let hosts = [(); 3].map(|()| scope.spawn(host));
-        hosts.into_iter().map(|host| host.join().unwrap()).collect()
-    });
-    codes.sort_unstable();
-    codes
+/// Returns a value for `$TZ` in which it is now `hour` o'clock.
+fn zone_at_hour(hour: u64) -> String {
+    let offset = (unix_time() - hour * 3600) % 86_400;
+    let (hours, minutes, seconds) = (offset / 3600, offset / 60 % 60, offset % 60);
+    format!("TEST{hours}:{minutes:02}:{seconds:02}")
 }
 
-#[test]
-fn crontab_line_of_readme_runs_a_job_once_a_day() {
-    let server = Server::start().unwrap();
-    let zone = zone_at_hour(9);
-    let home = TempDir::new().unwrap();
-    let script = home.path().join("report.sh");
-    // Fails on the first run only.
-    let text = "#!/bin/sh\necho run >> log; test $(wc -l < log) -gt 1 || exit 3\n";
-    fs::write(&script, text).unwrap();
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    let runs = || {
-        fs::read_to_string(home.path().join("log"))
-            .unwrap()
-            .lines()
-            .count()
-    };
+/// Runs the job and returns its scheduled time.
+fn run_occurrence(cli: &Cli, flags: &str) -> SystemTime {
+    let time = cli.ok(&format!("once {flags} job -c 'echo $LEASEHOLD_OCCURRENCE'"));
+    humantime::parse_rfc3339(time.trim()).unwrap()
+}
 
-    assert_eq!(
-        three_hosts(&server, &zone, home.path()),
-        [Some(0), Some(0), Some(3)]
-    );
-    assert_eq!(runs(), 2, "another host repeats a run that failed");
-    assert_eq!(three_hosts(&server, &zone, home.path()), [Some(0); 3]);
-    assert_eq!(runs(), 2, "the job has succeeded today");
-
-    let history = server.client().once("report").history().unwrap();
+#[rstest]
+fn readme_crontab_entry_succeeds_once_a_day(mut cli: Cli) {
+    let mut readme = include_str!("../../README.md").lines();
+    let entry = readme.find_map(|line| line.strip_prefix("0 3 * * * "));
+    let fails_once = "#!/bin/sh\necho run >> log; test $(wc -l < log) -gt 1 || exit 3\n";
+    cli.write_executable("report.sh", fails_once);
+    cli.set("TZ", zone_at_hour(9));
+    let script = format!("HOME=$PWD; PATH=$PATH:$PWD; {}", entry.unwrap());
+    for expected in [[0, 0, 3], [0, 0, 0]] {
+        let hosts = [(); 3].map(|()| cli.sh(&script));
+        let mut codes = hosts.map(|mut host| host.wait().code().unwrap());
+        codes.sort_unstable();
+        assert_eq!(codes, expected);
+        assert_eq!(fs::read_to_string(cli.path("log")).unwrap(), "run\nrun\n");
+    }
+    let history = cli.client.once("report").history().unwrap();
     assert!(history[0].occurrence.is_some());
 }
 
-#[test]
-fn once_honors_nonblock() {
-    let server = Server::start().unwrap();
-    let once = ["once", "--keep", "1h", "job", "-c", "echo up; read go"];
-    let mut holder = Running::start(leasehold(&server, &once));
-    assert_eq!(holder.expect_line(), "up");
-    let second = ["once", "-n", "--keep", "1h", "job", "--", "true"];
-    assert_eq!(output(leasehold(&server, &second)).code, Some(1));
-    holder.write("go\n");
-    assert_eq!(holder.wait().code(), Some(0));
-    assert_eq!(output(leasehold(&server, &second)).code, Some(0));
-    let show = output(leasehold(&server, &["show", "job"]));
-    assert!(show.out.contains("completed"), "{}", show.out);
-    let forget = ["forget", "job"];
-    assert_eq!(output(leasehold(&server, &forget)).code, Some(0));
-    let failing = ["once", "-n", "--keep", "1h", "job", "-c", "exit 9"];
-    assert_eq!(output(leasehold(&server, &failing)).code, Some(9));
+#[rstest]
+fn job_is_busy_while_running_and_then_skipped_until_forgotten(cli: Cli) {
+    let second = "once -n --keep 1h job -c 'exit 9'";
+    let mut first = cli.hold("once --keep 1h");
+    cli.run(second).code(1);
+    first.send("\n").finish().success();
+    cli.ok(second);
+    assert_contains(&cli.ok("show job"), &["completed"]);
+    cli.ok("forget job");
+    cli.run(second).code(9);
 }
 
 /// Otherwise a nightly job would silently run only once a week.
-#[test]
-fn old_completion_is_reported_without_keep() {
-    let server = Server::start().unwrap();
-    let forgotten = ["once", "job", "--", "true"];
-    for _ in 0..2 {
-        assert_eq!(output(leasehold(&server, &forgotten)).err, "");
-    }
-    let (seconds, _): (u64, u64) = server.query("TIME");
-    let last_night = (seconds - 24 * 3600) * 1_000_000;
-    server.query::<()>(&format!(
-        "HSET {{job}}:lh:once:completion completed {last_night}"
-    ));
-    let error = output(leasehold(&server, &forgotten)).err;
-    assert!(
-        error.contains("1day") && error.contains("--schedule"),
-        "{error}"
-    );
-    let explicit = ["once", "--keep", "7d", "job", "--", "true"];
-    assert_eq!(output(leasehold(&server, &explicit)).err, "");
+#[rstest]
+fn old_completion_is_reported_without_keep(cli: Cli) {
+    cli.run("once job -- true").success().stderr("");
+    cli.run("once job -- false").success().stderr("");
+    let (key, yesterday) = ("{job}:lh:once:completion", unix_time() - 86_400);
+    cli.redis(&format!("HSET {key} completed {yesterday}000000"));
+    let warning = stderr(cli.run("once job -- false").success());
+    assert_contains(&warning, &["1day", "--schedule"]);
+    cli.run("once --keep 7d job -- false").success().stderr("");
 }
 
-fn await_waiters(server: &Server, count: u64) {
-    let job = server.client().once("job");
-    eventually("the callers are queued", || {
-        job.inspect().unwrap().waiter_count == count
-    });
-}
-
-#[test]
-fn job_that_outlasts_its_retention_runs_once() {
-    for (keep, millis) in [("50ms", 100), ("1s", 1500), ("3s", 2850)] {
-        let server = Server::start().unwrap();
-        let start = |work| {
-            Running::start(leasehold(
-                &server,
-                &["once", "--keep", keep, "job", "-c", work],
-            ))
-        };
-        let mut holder = start("echo up; read go");
-        holder.wait_for("up");
-        let waiters = [start("exit 9"), start("exit 9")];
-        await_waiters(&server, 2);
-        thread::sleep(Duration::from_millis(millis));
-        holder.write("go\n");
-        for mut host in waiters.into_iter().chain([holder]) {
-            assert_eq!(host.wait().code(), Some(0), "{keep}: {}", host.errors());
-        }
+#[rstest]
+#[case("50ms", 100)]
+#[case("1s", 1500)]
+#[case("3s", 2850)]
+fn job_that_outlasts_its_retention_runs_once(cli: Cli, #[case] keep: &str, #[case] millis: u64) {
+    let mut holder = cli.hold(&format!("once --keep {keep}"));
+    let waiters = [(); 2].map(|()| cli.spawn(&format!("once --keep {keep} job -- false")));
+    wait_for_queue(2, || cli.client.once("job").inspect());
+    thread::sleep(ms(millis));
+    holder.send("\n").finish().success();
+    for mut waiter in waiters {
+        waiter.finish().success();
     }
 }
 
-#[test]
-fn graceful_exit_after_sigterm_leaves_the_job_to_a_waiter() {
-    let server = Server::start().unwrap();
-    let start = |work| Running::start(leasehold(&server, &["once", "job", "-c", work]));
-    let mut holder = start("trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done");
-    holder.wait_for("up");
-    let mut waiter = start("echo took over");
-    await_waiters(&server, 1);
+#[rstest]
+fn graceful_exit_after_sigterm_leaves_the_job_to_a_waiter(cli: Cli) {
+    let mut holder = cli.start("once", &format!("trap 'exit 0' TERM; {IDLE}"));
+    let mut waiter = cli.spawn("once job -- echo ran");
+    wait_for_queue(1, || cli.client.once("job").inspect());
     holder.signal(Signal::TERM);
-    assert_eq!(holder.wait().code(), Some(143));
-    holder.wait_for_error("not completed");
-    waiter.wait_for("took over");
-    assert_eq!(waiter.wait().code(), Some(0));
+    holder.finish().code(143).stderr(contains("not completed"));
+    waiter.finish().success().stdout("ran\n");
 }
 
-#[test]
-fn history_and_show_report_attempts() {
-    let server = Server::start().unwrap();
-    let cli = |arguments: &[&str]| output(leasehold(&server, arguments));
-    let json =
-        |command| serde_json::from_str::<Value>(&cli(&[command, "job", "--json"]).out).unwrap();
-    assert_eq!(json("history"), json!([]));
-    cli(&["once", "job", "--", "/no/such/program"]);
-    cli(&["once", "job", "-c", "exit 2"]);
-    cli(&["once", "job", "-c", "exit 3"]);
-    let show = cli(&["show", "job"]).out;
-    assert!(
-        show.contains("last attempt  failed (exit code 3)"),
-        "{show}"
-    );
-    assert_eq!(json("show")[0]["state"], "free");
+#[rstest]
+fn history_and_show_report_attempts(cli: Cli) {
+    assert_eq!(cli.json("history job"), json!([]));
+    cli.run("once job -- /no/such/program").code(127);
+    cli.run("once job -c 'exit 3'").code(3);
+    assert_contains(&cli.ok("show job"), &["last attempt  failed (exit code 3)"]);
+    assert_eq!(cli.json("show job")[0]["state"], "free");
 
-    cli(&["once", "job", "--", "sleep", "0.1"]);
-    let history = json("history");
-    let attempts = history.as_array().unwrap().iter();
-    let outcomes: Value = attempts
-        .map(|attempt| json!([attempt["outcome"], attempt["exit_code"]]))
-        .collect();
-    assert_eq!(
-        outcomes,
-        json!([
-            ["succeeded", null],
-            ["failed", 3],
-            ["failed", 2],
-            ["failed", 127]
-        ])
-    );
+    cli.ok("once job -- sleep 0.1");
+    let history = cli.json("history job");
+    let attempts = history.as_array().unwrap();
+    let column = |key| json!(Vec::from_iter(attempts.iter().map(|attempt| &attempt[key])));
+    assert_eq!(column("outcome"), json!(["succeeded", "failed", "failed"]));
+    assert_eq!(column("exit_code"), json!([null, 3, 127]));
     assert!(history[0]["duration"].as_f64().unwrap() >= 0.1);
-    assert_eq!(json("show")[0]["last_attempt"], history[0]);
+    assert_eq!(cli.json("show job")[0]["last_attempt"], history[0]);
 
-    let host = rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned();
-    let table = cli(&["history", "job"]).out;
-    assert_eq!(table.matches(&format!("@{host}/")).count(), 4, "{table}");
-    let terminal = on_terminal(&leasehold(&server, &["once", "job", "--", "false"]));
-    terminal.wait_for(&format!("completed on {host} at 2"));
-    terminal.wait_for("ended with 0");
+    let uname = rustix::system::uname();
+    let host = uname.nodename().to_string_lossy();
+    let table = cli.ok("history job");
+    assert_eq!(table.matches(&format!("@{host}/")).count(), 3, "{table}");
+    let mut skipped = cli.terminal("leasehold once job -- false");
+    skipped.stdout.expect(&format!("completed on {host} at 2"));
+    skipped.finish().success();
+}
+
+#[rstest]
+fn late_rerun_does_not_suppress_the_next_occurrence(mut cli: Cli) {
+    let nightly = "--schedule '0 3 * * *'";
+    let failing = format!("once {nightly} job -c 'exit 9'");
+    cli.set("TZ", zone_at_hour(9));
+    cli.run(&failing).code(9);
+    let rerun = run_occurrence(&cli, nightly);
+    assert_eq!(rerun.elapsed().unwrap().as_secs() / 3600, 6);
+    cli.run(&failing).success().stderr("");
+
+    // Changing the time zone makes it 03:00 again while the rerun is still retained.
+    cli.set("TZ", zone_at_hour(3));
+    assert!(run_occurrence(&cli, nightly) > rerun);
+    cli.ok(&failing);
+    cli.ok("forget job");
+    cli.run(&failing).code(9);
+}
+
+#[rstest]
+fn timezone_flag_overrides_local_time(mut cli: Cli) {
+    cli.set("TZ", "EST5");
+    let once = "once --schedule @daily --timezone Asia/Kolkata job -c 'echo $LEASEHOLD_OCCURRENCE'";
+    assert_contains(&cli.ok(once), &["T18:30:00Z\n"]);
+}
+
+#[rstest]
+fn early_start_waits_for_the_occurrence(cli: Cli) {
+    let due = UNIX_EPOCH + secs((unix_time() / 5 + 1) * 5);
+    let start = due - ms(490);
+    thread::sleep(start.duration_since(SystemTime::now()).unwrap_or_default());
+    let occurrence = run_occurrence(&cli, "--every 5s");
+    assert!(occurrence >= due);
+    let history = cli.client.once("job").history().unwrap();
+    assert_eq!(history[0].occurrence, Some(occurrence));
+    assert!(history[0].runner.since >= occurrence);
+}
+
+#[rstest]
+fn waiter_behind_an_overrun_reports_a_missed_occurrence(cli: Cli) {
+    let _overrun = cli.hold("once");
+    cli.fails("once --every 2s -E0 job -- true", 75, "missed");
+    assert_eq!(cli.client.once("job").inspect().unwrap().waiter_count, 0);
+}
+
+#[rstest]
+fn invalid_schedule_is_rejected_before_connecting(mut cli: Cli) -> TestResult {
+    let socket = TcpListener::bind("127.0.0.1:0")?;
+    socket.set_nonblocking(true)?;
+    cli.set("LEASEHOLD_URL", format!("redis://{}", socket.local_addr()?));
+    for (flags, text) in [
+        ("--schedule '0 3 * *'", "five fields"),
+        ("--schedule '0 0 3 * * *'", "five fields"),
+        ("--schedule '0 24 * * *'", "--schedule"),
+        ("--schedule '*/0 * * * *'", "--schedule"),
+        ("--schedule @reboot", "--schedule"),
+        ("--schedule '0 0 30 2 *'", "never fires"),
+        ("--schedule @daily --timezone Mars/Base", "--timezone"),
+        ("--schedule @daily --every 1h", "cannot be used"),
+        ("--timezone UTC --every 1h", "cannot be used"),
+        ("--timezone UTC", "--schedule"),
+        ("--every 0", "--every"),
+        ("--every '1s 1us'", "--every"),
+        ("--every 1h --keep 0", "--keep"),
+    ] {
+        cli.fails(&format!("once {flags} job -- true"), 64, text);
+    }
+    cli.set("TZ", "Mars/Base");
+    cli.fails("once --schedule @daily job -- true", 64, "$TZ");
+    let error = socket.accept().unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+    Ok(())
 }

@@ -7,22 +7,17 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{env, thread};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use leasehold::testing::Server;
-use leasehold::{Client, ErrorKind};
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use test_support::prelude::*;
 
+use Event::*;
+
 const OCCURRENCES: u32 = 200;
-const PERIOD: Duration = Duration::from_millis(130);
-/// Makes the test binary act as one caller.
-const CALLER: &str = "LEASEHOLD_TEST_CALLER";
-const TEST: &str = "schedule_chaos::three_hosts_run_200_occurrences";
+const PERIOD: Duration = ms(130);
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum Event {
@@ -51,12 +46,9 @@ fn delays(n: u32) -> Vec<f64> {
 
 fn read(log: &Path) -> Vec<(u32, Event)> {
     let text = fs::read_to_string(log).unwrap();
-    let lines = text
-        .split_inclusive('\n')
-        .filter(|line| line.ends_with('\n'));
-    lines
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect()
+    let complete = &text[..text.rfind('\n').unwrap_or(0)];
+    let parse = |line| serde_json::from_str(line).unwrap();
+    complete.lines().map(parse).collect()
 }
 
 fn count(events: &[(u32, Event)], kind: Event) -> usize {
@@ -66,52 +58,50 @@ fn count(events: &[(u32, Event)], kind: Event) -> usize {
 /// Returns how many callers of the occurrences before `end` have no outcome yet.
 fn pending(log: &Path, end: u32) -> usize {
     let callers = (0..end.min(OCCURRENCES)).flat_map(delays).count();
-    callers
-        - read(log)
-            .iter()
-            .filter(|(n, event)| *n < end && *event != Event::Started)
-            .count()
+    let is_outcome = |&(n, event): &(u32, Event)| n < end && event != Started;
+    callers - read(log).into_iter().filter(is_outcome).count()
 }
 
-fn call((url, log, n, time): (&str, &Path, u32, SystemTime)) {
+#[test]
+#[ignore = "child process entry point"]
+fn caller() {
+    let args = child_args();
+    let (url, log, n, time): (&str, &Path, u32, _) = serde_json::from_str(&args[0]).unwrap();
     let record = |event: Event| {
         let line = serde_json::to_string(&(n, event)).unwrap() + "\n";
         let mut file = File::options().append(true).open(log).unwrap();
         file.write_all(line.as_bytes()).unwrap();
     };
     let client = Client::open(url).unwrap();
-    let job = client
-        .once("job")
-        .with_ttl(secs(60))
-        .for_occurrence(time, time + PERIOD);
-    match job.begin() {
+    let job = client.once("job").with_ttl(secs(60));
+    match job.for_occurrence(time, time + PERIOD).begin() {
         Ok(Some(run)) => {
-            record(Event::Started);
+            record(Started);
             thread::sleep(PERIOD / 5);
-            match count(&read(log), Event::Started) % 16 {
+            match count(&read(log), Started) % 16 {
                 2 | 8 | 9 => {
-                    record(Event::Failed);
+                    record(Failed);
                     run.fail(1).unwrap();
                 }
                 3 => {
                     // This would never end if waiters piled up behind the overrun.
                     eventually("the other callers give up", || pending(log, n + 3) == 1);
-                    record(Event::Overran);
+                    record(Overran);
                     run.complete().unwrap();
                 }
                 5 => {
-                    record(Event::Killed);
+                    record(Killed);
                     kill_process(getpid(), Signal::KILL).unwrap();
                 }
                 _ => {
-                    record(Event::Succeeded);
+                    record(Succeeded);
                     run.complete().unwrap();
                 }
             }
         }
-        Ok(None) => record(Event::Skipped),
+        Ok(None) => record(Skipped),
         Err(error) => {
-            record(Event::Missed);
+            record(Missed);
             assert_eq!(error.kind(), ErrorKind::Missed, "{error}");
         }
     }
@@ -119,37 +109,25 @@ fn call((url, log, n, time): (&str, &Path, u32, SystemTime)) {
 }
 
 fn spawn_caller(url: &str, log: &Path, n: u32, time: SystemTime) {
-    let output = Command::new(env::current_exe().unwrap())
-        .args(["--exact", TEST])
-        .env(CALLER, serde_json::to_string(&(url, log, n, time)).unwrap())
-        .output()
-        .unwrap();
-    if output.status.signal() == Some(Signal::KILL.as_raw()) {
+    let args = serde_json::to_string(&(url, log, n, time)).unwrap();
+    let mut child = Child::builder(caller).arg(args).spawn();
+    let status = child.wait(secs(120)).expect("the caller exits");
+    if status.signal() == Some(Signal::KILL.as_raw()) {
         // Shorten only a dead holder's lease, so that a slow machine cannot expire a live one.
-        assert!(query::<bool>(
-            &mut test_support::connect(url),
-            "PEXPIRE {job}:lh:once 20"
-        ));
+        assert!(query::<bool>(&mut connect(url), "PEXPIRE {job}:lh:once 20"));
     } else {
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stdout)
-        );
+        child.assert_success(TIMEOUT);
     }
 }
 
 #[test]
 fn three_hosts_run_200_occurrences() {
-    if let Ok(caller) = env::var(CALLER) {
-        return call(serde_json::from_str(&caller).unwrap());
-    }
     let server = Server::start().unwrap();
     let directory = TempDir::new().unwrap();
     let (url, log) = (&server.url(), &directory.path().join("log"));
     File::create(log).unwrap();
 
-    let first = UNIX_EPOCH + Duration::from_secs(UNIX_EPOCH.elapsed().unwrap().as_secs() + 1);
+    let first = UNIX_EPOCH + secs(UNIX_EPOCH.elapsed().unwrap().as_secs() + 1);
     let mut starts = Vec::new();
     for n in 0..OCCURRENCES {
         for delay in delays(n) {
@@ -168,36 +146,25 @@ fn three_hosts_run_200_occurrences() {
     let (mut running, mut completed) = (None, None);
     for &(n, event) in &events {
         match event {
-            Event::Started => {
+            Started => {
                 assert_eq!(running.replace(n), None, "{n} overlaps another run");
                 assert!(completed < Some(n), "{n} ran after {completed:?} completed");
             }
-            Event::Succeeded | Event::Overran => completed = running.take(),
-            Event::Failed | Event::Killed => running = None,
-            Event::Skipped => assert!(completed >= Some(n), "{n} was skipped but not completed"),
-            Event::Missed => {}
+            Succeeded | Overran => completed = running.take(),
+            Failed | Killed => running = None,
+            Skipped => assert!(completed >= Some(n), "{n} was skipped but not completed"),
+            Missed => {}
         }
     }
     assert_eq!(pending(log, OCCURRENCES), 0);
-    for kind in [
-        Event::Succeeded,
-        Event::Overran,
-        Event::Failed,
-        Event::Killed,
-        Event::Skipped,
-        Event::Missed,
-    ] {
+    for kind in [Succeeded, Overran, Failed, Killed, Skipped, Missed] {
         println!("{kind:?}: {}", count(&events, kind));
         assert!(count(&events, kind) > 0, "no caller ended as {kind:?}");
     }
     let job = server.client().once("job");
     assert_eq!(job.inspect().unwrap().waiter_count, 0);
-    assert_eq!(
-        job.get().unwrap().unwrap().occurrence(),
-        completed.map(|n| first + PERIOD * n)
-    );
-    assert_eq!(
-        job.history().unwrap().len(),
-        count(&events, Event::Started).min(20)
-    );
+    let last = job.get().unwrap().unwrap().occurrence();
+    assert_eq!(last, completed.map(|n| first + PERIOD * n));
+    let attempts = count(&events, Started);
+    assert_eq!(job.history().unwrap().len(), attempts.min(20));
 }

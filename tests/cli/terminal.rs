@@ -1,154 +1,135 @@
-//! Job control and progress reporting at a terminal.
+//! Job control, interactive messages and `watch` at a terminal.
 
-use std::thread;
-use std::time::Duration;
+use std::os::unix::process::ExitStatusExt;
 
-use leasehold::testing::Server;
-use rustix::process::{Pid, test_kill_process};
-use tempfile::TempDir;
-use test_support::prelude::*;
+use crate::prelude::*;
 
-use crate::running::{leasehold, on_terminal, script};
+const CTRL_C: &str = "\x03";
+const CTRL_S: &str = "\x13";
+const CTRL_Z: &str = "\x1a";
+const CTRL_BACKSLASH: &str = "\x1c";
+const END: &str = "\x1b[F";
 
-#[test]
-fn command_reads_the_terminal_and_gets_ctrl_c_once() {
-    let server = Server::start().unwrap();
-    let work = "import signal, time\n\
-        signaled = []\n\
-        signal.signal(signal.SIGINT, lambda *_: signaled.append(1))\n\
-        print('got', input(), flush=True)\n\
-        while not signaled: time.sleep(0.01)\n\
-        time.sleep(0.5)\n\
-        print('signaled', len(signaled))\n\
-        exit(4)";
-    let run = ["run", "job", "--", "python3", "-c", work];
-    let mut terminal = on_terminal(&leasehold(&server, &run));
-    terminal.write("hello\n");
-    terminal.wait_for("got hello");
-    terminal.write("\x03"); // Ctrl-C
-    terminal.wait_for("signaled 1");
-    terminal.wait_for("ended with 4");
-    assert!(!server.client().mutex("job").is_locked().unwrap());
+#[rstest]
+fn command_reads_the_terminal_and_receives_ctrl_c_once(cli: Cli) {
+    let traps = "trap 'n=$((n + 1)); echo signaled' INT; trap 'exit $((40 + n))' USR1";
+    cli.write("script", format!("{traps}; read line && {IDLE}"));
+    let mut run = cli.terminal("exec leasehold run job -- sh script");
+    run.send("\n").stdout.expect("up");
+    // Pausing the CLI keeps a forwarded signal from being coalesced with the terminal's.
+    run.signal(Signal::STOP);
+    run.send(CTRL_C).stdout.expect("signaled");
+    run.signal(Signal::CONT);
+    thread::sleep(ms(300));
+    run.signal(Signal::USR1).finish().code(41);
+    assert!(!cli.is_locked());
 }
 
-#[test]
-fn ctrl_z_stops_the_job_and_fg_continues_it() {
-    let server = Server::start().unwrap();
-    let work = "read a; echo up; read a; exit 6";
-    let run = format!("$LEASEHOLD run job -- sh -c '{work}'");
-    let jobs = format!("set -m; {run}; echo stopped $?; fg; echo done $?");
-    let mut terminal = on_terminal(&script(&server, "bash", &jobs));
-    terminal.write("begin\n");
-    terminal.wait_for("up");
-    terminal.write("\x1a"); // Ctrl-Z
-    terminal.wait_for("stopped 14"); // 128 + SIGTSTP or SIGSTOP
-    terminal.write("again\n");
-    terminal.wait_for("done 6");
+#[rstest]
+fn ctrl_z_suspends_the_job_and_fg_resumes_it(cli: Cli) {
+    let run = "leasehold run job -c 'read line; echo up; read line; exit 6'";
+    let mut shell = cli.terminal(&format!("set -m; {run}; echo stopped $?; fg"));
+    shell.send("\n").stdout.expect("up");
+    let stopped = format!("stopped {}", 128 + libc::SIGTSTP);
+    shell.send(CTRL_Z).stdout.expect(&stopped);
+    shell.send("\n").finish().code(6);
 }
 
-#[test]
-fn waiting_user_sees_the_holder() {
-    let server = Server::start().unwrap();
-    let client = server.client();
-    let guard = client.mutex("job").lock().unwrap();
-    let terminal = on_terminal(&leasehold(&server, &["run", "job", "--", "echo", "ran"]));
-    let line = terminal.wait_for("since");
-    let process = format!("/{}/", std::process::id());
-    assert!(line.contains(&process), "{line}");
-    guard.unlock().unwrap();
-    terminal.wait_for("ran");
-    terminal.wait_for("ended with 0");
-    // So does a user that does not want to wait.
-    let _guard = client.mutex("job").lock().unwrap();
-    let refused = on_terminal(&leasehold(&server, &["run", "-n", "job", "--", "true"]));
-    refused.wait_for("is held by");
-    refused.wait_for("ended with 1");
+#[rstest]
+fn ctrl_c_cancels_the_wait(cli: Cli) {
+    let guard = cli.mutex().lock().unwrap();
+    let mut run = cli.terminal("exec leasehold run job -- true");
+    run.stdout.expect("waited");
+    assert_eq!(run.send(CTRL_C).wait().signal(), Some(libc::SIGINT));
+    drop(guard);
+    assert!(!cli.is_locked());
 }
 
-/// Otherwise a user who stops the output would block all other hosts.
-#[test]
-fn command_starts_while_ctrl_s_has_stopped_the_terminal() {
-    let server = Server::start().unwrap();
-    let guard = server.client().mutex("job").lock().unwrap();
-    let directory = TempDir::new().unwrap();
-    let mark = directory.path().join("started");
-    let touch = ["run", "job", "--", "touch", mark.to_str().unwrap()];
-    let mut terminal = on_terminal(&leasehold(&server, &touch));
-    terminal.wait_for("waited");
-    terminal.write("\x13"); // Ctrl-S
-    // By then the next line is due, and can't be written.
-    thread::sleep(Duration::from_secs(2));
-    guard.unlock().unwrap();
-    eventually("the command has started", || mark.exists());
+/// A shell aborts a loop only if its child dies from the signal.
+#[rstest]
+#[case("for i in 1 2; do leasehold run job -- sed s/x/up/; done", CTRL_C, 2)]
+#[case("exec leasehold run job -- sed s/x/up/", CTRL_BACKSLASH, 3)]
+fn keyboard_signal_is_reraised(#[case] script: &str, #[case] key: &str, #[case] signal: i32) {
+    let cli = cli();
+    let mut shell = cli.terminal(script);
+    shell.send("x\n").stdout.expect("up");
+    assert_eq!(shell.send(key).wait().signal(), Some(signal));
+    assert!(!cli.is_locked());
 }
 
-#[test]
-fn ctrl_c_cancels_a_wait() {
-    let server = Server::start().unwrap();
-    let guard = server.client().mutex("job").lock().unwrap();
-    let mut terminal = on_terminal(&leasehold(&server, &["run", "job", "--", "echo", "ran"]));
-    terminal.wait_for("waited");
-    terminal.write("\x03");
-    terminal.wait_for("ended with -2"); // SIGINT
-    guard.unlock().unwrap();
-    assert!(!server.client().mutex("job").is_locked().unwrap());
+#[rstest]
+fn exit_code_130_is_not_mistaken_for_a_signal(cli: Cli) {
+    let mut run = cli.terminal("exec leasehold run job -c 'exit 130'");
+    run.finish().code(130);
 }
 
-/// A shell aborts a loop only if its child dies from SIGINT.
-#[test]
-fn ctrl_c_terminates_the_loop_around_run() {
-    let server = Server::start().unwrap();
-    let run = "$LEASEHOLD run job -- sh -c 'echo up; exec sleep 60'";
-    let jobs = format!("for i in 1 2 3; do {run}; done; echo went on");
-    let mut terminal = on_terminal(&script(&server, "bash", &jobs));
-    terminal.wait_for("up");
-    terminal.write("\x03");
-    terminal.wait_for("ended with -2");
-    assert!(!server.client().mutex("job").is_locked().unwrap());
-}
-
-#[test]
-fn ctrl_backslash_terminates_the_script_around_run() {
-    let server = Server::start().unwrap();
-    let run = "$LEASEHOLD run job -- sh -c 'echo up; exec sleep 60'";
-    // bash would ignore this key.
-    let jobs = format!("ulimit -c 0; {run}; echo went on");
-    let mut terminal = on_terminal(&script(&server, "sh", &jobs));
-    terminal.wait_for("up");
-    terminal.write("\x1c");
-    terminal.wait_for("ended with -3");
-}
-
-#[test]
-fn script_continues_after_a_command_that_exits_with_130() {
-    let server = Server::start().unwrap();
-    let jobs = "$LEASEHOLD run job -- sh -c 'exit 130'; echo went on after $?";
-    on_terminal(&script(&server, "bash", jobs)).wait_for("went on after 130");
-}
-
-#[test]
-fn watch_restores_the_terminal_after_a_signal() {
-    let server = Server::start().unwrap();
-    let watch = "timeout --foreground --preserve-status 1.5 $LEASEHOLD watch";
-    let jobs = format!("{watch}; echo ended $?; stty -a");
-    let terminal = on_terminal(&script(&server, "bash", &jobs));
-    terminal.wait_for("ended 143");
-    let echo = terminal.wait_for("echo ");
-    assert!(!echo.contains("-echo "), "{echo}");
+/// Otherwise a user who pauses the output would block all other hosts.
+#[rstest]
+fn command_starts_while_output_is_paused(cli: Cli) {
+    let guard = cli.mutex().lock().unwrap();
+    let mut run = cli.terminal("leasehold run job -- touch started");
+    run.stdout.expect("waited");
+    run.send(CTRL_S);
+    // Lets the next progress update block.
+    thread::sleep(secs(2));
+    drop(guard);
+    eventually("the command starts", || cli.path("started").exists());
 }
 
 /// Under `nohup` the CLI has a controlling terminal but must still signal all descendants.
-#[test]
-fn all_processes_of_a_command_end_after_nohup() {
-    let server = Server::start().unwrap();
-    let work = "sleep 600 & echo child $! up; wait";
-    let run = format!("nohup $LEASEHOLD run job -- sh -c '{work}' </dev/null | cat &");
-    let end = "read go; pkill -TERM -P $$ -f 'run job'; wait; ps -o comm= $go; echo over";
-    let mut terminal = on_terminal(&script(&server, "bash", &format!("{run} {end}")));
-    let line = terminal.wait_for(" up");
-    let child = line.split_whitespace().rev().nth(1).unwrap().to_owned();
-    terminal.write(&format!("{child}\n"));
-    terminal.wait_for("over");
-    let child = Pid::from_raw(child.parse().unwrap()).unwrap();
-    eventually("the child has ended", || test_kill_process(child).is_err());
+#[rstest]
+fn signal_reaches_all_descendants_under_nohup(cli: Cli) {
+    let run = "nohup leasehold run job -c 'sleep 60 & kill $PPID; wait' </dev/null";
+    let mut shell = cli.terminal(&format!("set -o pipefail; {run} | cat"));
+    shell.finish().code(143);
+}
+
+#[rstest]
+fn holder_is_shown_on_conflict_and_while_waiting(cli: Cli) {
+    let guard = cli.mutex().lock().unwrap();
+    let mut run = cli.terminal("leasehold run -n job -- true");
+    run.finish().code(1).stdout(contains("is held by"));
+    let mut run = cli.terminal("leasehold run job -c 'exit 7'");
+    run.stdout.expect(&format!("/{}/", std::process::id()));
+    run.stdout.expect("since");
+    drop(guard);
+    run.finish().code(7);
+}
+
+/// The command shares the shell job's process group, so its children cannot be signaled.
+#[rstest]
+fn loss_warns_that_children_may_survive(cli: Cli) {
+    let mut run = cli.terminal("leasehold run --ttl 3 job -c 'echo up; read line'");
+    run.stdout.expect("up");
+    assert!(cli.mutex().force_unlock().unwrap());
+    run.finish().code(75).stdout(contains("may keep running"));
+}
+
+#[rstest]
+fn overridden_permits_flag_is_reported(cli: Cli) {
+    cli.ok("set-permits job 2");
+    let mut run = cli.terminal("leasehold run --permits 10 job -c 'read line'");
+    run.stdout.expect("is ignored");
+    run.send("\n").finish().success();
+}
+
+#[rstest]
+fn watch_scrolls_to_the_last_lock_and_quits(cli: Cli) {
+    let names = (0..40).map(|n| format!("job-{n}"));
+    let names = names.chain(["job-zenith".into()]);
+    let _guards = Vec::from_iter(names.map(|name| cli.client.mutex(name).lock().unwrap()));
+    let mut watch = cli.terminal("leasehold watch 'j*'");
+    watch.stdout.expect("mutex");
+    watch.send(END).stdout.expect("zenith");
+    watch.send("q").finish().success();
+}
+
+#[rstest]
+fn watch_restores_the_terminal_after_a_signal(cli: Cli) {
+    let mut shell = cli.terminal("sh -c 'echo $$; exec leasehold watch'; echo code $?; stty -a");
+    let pid = shell.stdout.expect("\n");
+    shell.stdout.expect("NAME");
+    cli.sh(&format!("kill {pid}")).finish().success();
+    shell.stdout.expect("code 143");
+    shell.finish().stdout(contains(" echo "));
 }

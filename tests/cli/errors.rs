@@ -1,0 +1,178 @@
+//! Every error is a single actionable line without credentials, as [`Cli::fails`] asserts.
+
+use leasehold::testing::Port;
+
+use crate::prelude::*;
+
+#[rstest]
+fn usage_error_explains_the_mistake(cli: Cli) {
+    for (args, text) in [
+        ("", "no command"),
+        ("--unknown", "'--unknown' found; see 'leasehold --help'"),
+        ("run --unknown job -- true", "--unknown"),
+        ("run --unknown job -- show", "'leasehold run --help'"),
+        ("unlock job", "'leasehold unlock --help'"),
+        ("run job", "'leasehold run NAME -- COMMAND'"),
+        ("lock job", "'leasehold run NAME -- COMMAND'"),
+        ("once job", "'leasehold once NAME -- COMMAND'"),
+        ("run job true", "put -- before"),
+        ("once --keep 20h job true", "put -- before"),
+        ("run job -c true -- true", "cannot be used with"),
+        ("run -s -x job -- true", "cannot be used with"),
+        ("run -E 300 job -- true", "0..=255"),
+        ("run -w soon job -- true", "seconds"),
+        ("run -w -1 job -- true", "-1"),
+        ("run --permits 0 job -- true", "'0' for '--permits"),
+        ("run --ttl 1ms job -- true", "between 50 ms and 365 days"),
+        ("run '' -- true", "empty"),
+        ("run a:lh:b -- true", ":lh:"),
+        ("show a:lh:b", ":lh:"),
+        ("list --url redis://:secret@a --redlock b", "only one of"),
+        ("run --sentinel mymaster job -- true", "comma"),
+        ("set-permits job", "required"),
+        ("set-permits job 2 --reset", "cannot be used with"),
+        ("watch", "leasehold list"),
+    ] {
+        cli.fails(args, 64, text);
+    }
+}
+
+#[rstest]
+fn usage_error_redacts_credentials(cli: Cli) {
+    cli.fails("'redis://:a secret@host/'", 64, "unrecognized subcommand");
+    cli.fails("run --ttl redis://:secret@host/", 64, "seconds");
+}
+
+#[rstest]
+fn invalid_option_is_reported_by_its_flag(cli: Cli) {
+    for args in [
+        "run --connect-timeout 0",
+        "run --io-timeout 1h",
+        "run --label '\t'",
+        "run --map-address a=b",
+        "run --user job",
+        "run --cert file",
+        "run --key file",
+        "run --max-hold 1ms",
+        "run --max-ttl 1m",
+        "run --hold-at-least 0",
+        "run --restart-quarantine --cluster redis://localhost",
+        "run --min-replicas 1 --redlock redis://localhost",
+        "once --ttl 1ms",
+        "once --lease 1ms",
+        "once --max-hold 1ms",
+        "once --max-ttl 1ms",
+        "once --keep 1ms",
+    ] {
+        let flag = args.split(' ').nth(1).unwrap();
+        let error = cli.fails(&format!("{args} job -- true"), 64, flag);
+        assert!(!error.contains('_'), "Rust identifier in: {error}");
+    }
+}
+
+#[rstest]
+fn max_ttl_limits_every_lease(cli: Cli, #[values("ttl", "lease", "hold-at-least")] flag: &str) {
+    let run = format!("run --restart-quarantine --{flag} 61s job -- true");
+    cli.fails(&run, 64, "--max-ttl");
+}
+
+#[rstest]
+fn user_data_that_resembles_an_option_is_not_rewritten(cli: Cli) {
+    cli.redis("SET max_ttl_job data");
+    cli.fails("run max_ttl_job -- true", 64, "\"max_ttl_job\"");
+    cli.fails("run --lease 1ms lease_ttl -- true", 64, "\"lease_ttl\"");
+    cli.fails("run job -- ./min_replicas", 127, "./min_replicas");
+    cli.fails("restart_quarantine", 64, "'restart_quarantine'");
+    let run = r#"run --max-hold 1ms '": max_hold' -- true"#;
+    cli.fails(run, 64, r#""\": max_hold": --max-hold is"#);
+}
+
+#[rstest]
+fn spawn_failure_is_explained(cli: Cli) {
+    cli.write_executable("crlf", "#!/bin/sh\r\n");
+    cli.write("plain", "#!/bin/sh\n");
+    for (program, code, text) in [
+        ("no-such-program", 127, "$PATH"),
+        ("/no/such/program", 127, "$PATH"),
+        ("./crlf", 127, "#! line"),
+        ("./plain", 126, "chmod +x"),
+        ("\"$PWD\"", 126, "chmod +x"),
+    ] {
+        cli.fails(&format!("run job -- {program}"), code, text);
+        assert!(!cli.is_locked(), "{program}");
+    }
+}
+
+#[rstest]
+fn missing_or_malformed_url_is_explained(mut cli: Cli) {
+    cli.env.remove("LEASEHOLD_URL");
+    cli.fails("run -n job -- true", 64, "--url");
+    for url in [
+        "http://:secret@127.0.0.1/",
+        "me:secret@host",
+        "redis://:secret@127.0.0.1:port/",
+        "redis://secret:4711#secret@127.0.0.1/",
+        "secret",
+    ] {
+        cli.set("LEASEHOLD_URL", url);
+        cli.fails("run -n job -- true", 64, "redis://");
+    }
+}
+
+#[rstest]
+fn unreachable_server_is_reported_once(mut cli: Cli) {
+    let port = Port::reserve().unwrap();
+    let url = format!("redis://:secret@127.0.0.1:{}/", port.number());
+    cli.set("LEASEHOLD_URL", url);
+    cli.fails("run -n job -- true", 69, "refused");
+    let mut waiter = cli.spawn("run job -- true");
+    waiter.stderr.expect("refused the connection");
+    // Leaves time for more attempts.
+    thread::sleep(secs(2));
+    let log = stderr(waiter.signal(Signal::TERM).finish().code(143));
+    assert_eq!(log.lines().count(), 1, "{log}");
+}
+
+#[rstest]
+fn conflicting_key_is_left_intact(cli: Cli) {
+    cli.redis("SET job data");
+    cli.fails("run job -- true", 64, "choose another name");
+    cli.fails("unlock --force --yes job", 64, "choose another name");
+    assert_eq!(cli.server.query::<String>("GET job"), "data");
+}
+
+#[rstest]
+fn closed_standard_streams_are_not_an_error(cli: Cli) {
+    cli.run("run job -- true <&-").success().stderr("");
+    cli.run("run job -- true <&- >&- 2>&-").success();
+    cli.run("--help >&-").success().stderr("");
+    // `yes` exits once the pipe is broken.
+    let mut pipeline = cli.sh("(yes; leasehold show job; echo $? >&2) | true");
+    pipeline.finish().stderr("0\n");
+}
+
+#[rstest]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /dev/full")]
+fn write_failure_exits_with_74(cli: Cli) {
+    cli.fails("list --json >/dev/full", 74, "No space left");
+}
+
+/// Limits threads through address space, because `ulimit -u` is per user and exempts root.
+#[rstest]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires ulimit -v")]
+fn thread_limit_is_reported_without_a_panic(mut cli: Cli) {
+    const STACK_KIB: u64 = 512 * 1024;
+    cli.set("MALLOC_ARENA_MAX", "1");
+    cli.set("RUST_MIN_STACK", (STACK_KIB * 1024).to_string());
+    let required = (0..16).find(|threads| {
+        let limit = threads * STACK_KIB + STACK_KIB / 2;
+        let mut run = cli.sh(&format!("ulimit -v {limit}; leasehold run -n job -- true"));
+        let (error, succeeded) = (stderr(run.finish()), run.wait().success());
+        assert!(!error.contains("panicked"), "{error}");
+        if !succeeded {
+            assert_contains(&stderr(run.finish().code(69)), &["thread", "os error"]);
+        }
+        succeeded
+    });
+    assert!(required > Some(0), "{required:?}");
+}

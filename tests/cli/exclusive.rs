@@ -1,0 +1,83 @@
+//! An exclusive run holds the mutex and the write lock as one lock.
+
+use crate::prelude::*;
+
+/// Spawns a run and waits until it is queued for the read-write lock.
+fn enqueue(cli: &Cli, flags: &str) -> Process {
+    let run = cli.spawn(&format!("run {flags} job -c 'echo up; read line'"));
+    wait_for_queue(1, || cli.rw_lock().inspect());
+    run
+}
+
+#[rstest]
+fn busy_write_lock_rolls_back_the_mutex_without_a_cooldown(cli: Cli) {
+    let _reader = cli.rw_lock().read().unwrap();
+    for flags in ["-n", "-w 1", "-w 1 --lease 2h"] {
+        let run = format!("run --verbose {flags} --hold-at-least 1h job -- true");
+        cli.run(&run).code(1).stderr(contains("is held by"));
+        assert!(!cli.is_locked(), "{flags}");
+    }
+    let mut run = enqueue(&cli, "--hold-at-least 1h");
+    run.signal(Signal::TERM).finish().code(143);
+    assert!(!cli.is_locked());
+}
+
+#[rstest]
+#[case::mutex(|cli: &Cli| cli.mutex().force_unlock().unwrap())]
+#[case::write_lock(|cli: &Cli| cli.rw_lock().force_unlock().unwrap())]
+fn losing_either_lock_releases_the_other(cli: Cli, #[case] revoke: fn(&Cli) -> bool) {
+    let mut run = cli.hold("run --ttl 3");
+    assert!(revoke(&cli));
+    run.finish().code(75);
+    assert!(!cli.is_locked() && !cli.rw_lock().is_locked().unwrap());
+}
+
+#[rstest]
+fn hold_limit_excludes_the_wait_for_readers(cli: Cli, #[values("lease", "max-hold")] flag: &str) {
+    let reader = cli.rw_lock().read().unwrap();
+    let mut run = enqueue(&cli, &format!("--{flag} 3"));
+    thread::sleep(secs(3));
+    drop(reader);
+    run.stdout.expect("up");
+    assert!(cli.is_locked());
+    run.finish().code(75).stderr(contains(format!("--{flag}")));
+}
+
+#[rstest]
+fn mutex_revoked_during_the_wait_for_readers_is_reacquired(cli: Cli) -> TestResult {
+    let reader = cli.rw_lock().read()?;
+    let mut run = enqueue(&cli, "--ttl 3 --verbose");
+    assert!(cli.mutex().force_unlock()?);
+    let guard = cli.mutex().lock()?;
+    run.stderr.expect("lost");
+    reader.unlock()?;
+    wait_for_queue(1, || cli.mutex().inspect());
+    guard.unlock()?;
+    run.stdout.expect("up");
+    Ok(())
+}
+
+#[test]
+fn admin_commands_treat_the_pair_as_one_lock() {
+    for (first, second, kind, filter) in [
+        ("-x", "-s", "mutex", ""),
+        ("-x", "-s", "mutex", "--kind mutex"),
+        ("-s", "-x", "rw_lock", ""),
+    ] {
+        let cli = cli();
+        let script = "echo up; echo $LEASEHOLD_FENCING_TOKEN; read line";
+        let mut holder = cli.start(&format!("run {first} --ttl 1h"), script);
+        let token = holder.stdout.expect("\n");
+        let mut waiter = enqueue(&cli, second);
+        for locks in [cli.json("list"), cli.json("show job")] {
+            assert_eq!(locks.as_array().unwrap().len(), 1, "{locks}");
+            assert_eq!(locks[0]["kind"], kind);
+            assert_eq!(locks[0]["waiter_count"], 1);
+            assert_eq!(locks[0]["fencing_token"].to_string(), token);
+        }
+        let revoked = cli.ok(&format!("unlock --force --yes job {filter}"));
+        assert_eq!(revoked.lines().count(), 1, "{revoked}");
+        waiter.stdout.expect("up");
+        assert_eq!(cli.is_locked(), second == "-x");
+    }
+}

@@ -1,0 +1,124 @@
+//! `leasehold run`: choosing a lock, waiting for it, and spawning the command.
+
+use crate::prelude::*;
+
+#[rstest]
+#[case("exit 0", 0)]
+#[case("exit 3", 3)]
+#[case("exit 255", 255)]
+#[case("kill -KILL $$", 137)]
+#[case("kill -TERM $$", 143)]
+fn exit_status_is_propagated(cli: Cli, #[case] script: &str, #[case] code: i32) {
+    let run = cli.run(&format!("run job -c '{script}'"));
+    run.code(code).stderr("");
+    assert!(!cli.is_locked());
+}
+
+#[rstest]
+fn command_receives_the_name_and_an_increasing_fencing_token(cli: Cli) {
+    let run = "run job -c 'echo $LEASEHOLD_NAME $LEASEHOLD_HELD $LEASEHOLD_FENCING_TOKEN'";
+    let tokens: [u64; 3] = [run; 3].map(|run| {
+        let line = cli.ok(run);
+        let token = line.strip_prefix("job true ").expect(&line);
+        token.trim().parse().unwrap()
+    });
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
+
+/// Shells and flock(1) do the same.
+#[rstest]
+fn script_without_a_shebang_runs_in_the_shell(mut cli: Cli, #[values("task", "-x")] name: &str) {
+    let path = format!("bin/{name}");
+    std::fs::create_dir(cli.path("bin")).unwrap();
+    cli.write_executable(&path, "echo $1 $LEASEHOLD_NAME");
+    cli.write(name, "echo not on the PATH");
+    let search_path = format!("{}:{}", cli.path("bin").display(), cli.env["PATH"]);
+    cli.set("PATH", search_path);
+    for program in [name, &path] {
+        assert_eq!(cli.ok(&format!("run job -- {program} arg")), "arg job\n");
+    }
+}
+
+#[rstest]
+#[case::default("", &["", "-x", "-s"], 1)]
+#[case::exclusive("-x", &["", "-s"], 1)]
+#[case::fair("--fair", &["", "-s"], 1)]
+#[case::exclusive_fair("-x --fair", &["-s"], 1)]
+#[case::reader_and_writer("-s", &["", "-x", "--fair"], 1)]
+#[case::readers("-s", &["-s"], 0)]
+#[case::one_permit("--permits 1", &["--permits 1"], 1)]
+#[case::two_permits("--permits 2", &["--permits 2"], 0)]
+fn flags_select_the_lock(cli: Cli, #[case] held: &str, #[case] others: &[&str], #[case] code: i32) {
+    let _holder = cli.hold(&format!("run {held}"));
+    for flags in others {
+        cli.run(&format!("run -n {flags} job -- true")).code(code);
+    }
+}
+
+/// cron would mail any output.
+#[rstest]
+fn flock_flags_exit_silently_if_a_rust_mutex_is_held(cli: Cli) {
+    let _guard = cli.mutex().lock().unwrap();
+    for (flags, code, wait) in [
+        ("-n", 1, 0),
+        ("--nonblock -E 9", 9, 0),
+        ("--nonblocking", 1, 0),
+        ("--nb --close", 1, 0),
+        ("-xno", 1, 0),
+        ("-e -w0", 1, 0),
+        ("--exclusive --timeout .8", 1, 800),
+        ("--wait 800ms --conflict-exit-code 0", 0, 800),
+    ] {
+        let (elapsed, run) = timed(|| cli.run(&format!("run {flags} job --command 'echo ran'")));
+        run.code(code).stdout("").stderr("");
+        assert!(elapsed >= ms(wait), "{flags}: {elapsed:?}");
+    }
+    let verbose = cli.run("run --verbose -n job -- true");
+    verbose.code(1).stderr(contains("\"job\" is held by"));
+}
+
+#[rstest]
+fn waiter_runs_after_the_release_and_inherits_standard_input(cli: Cli) {
+    let guard = cli.mutex().lock().unwrap();
+    let mut run = cli.spawn("run -w 1m job -- head -n 1");
+    wait_for_queue(1, || cli.mutex().inspect());
+    drop(guard);
+    run.send("input\n").finish().success().stdout("input\n");
+}
+
+#[rstest]
+fn zero_wait_makes_one_full_attempt(cli: Cli) {
+    cli.redis("CLIENT PAUSE 500");
+    cli.ok("run -w 0 job -- true");
+}
+
+#[rstest]
+#[case::mutex("")]
+#[case::namespaced("-x --namespace x")]
+#[case::semaphore("--permits 1")]
+fn cooldown_starts_only_if_the_command_was_spawned(cli: Cli, #[case] flags: &str) {
+    let run = format!("run -n --hold-at-least 1h {flags} job");
+    cli.run(&format!("{run} -- no-such-program")).code(127);
+    cli.run(&format!("{run} -- echo")).success().stdout("\n");
+    cli.run(&format!("{run} -- echo")).code(1).stdout("");
+}
+
+#[rstest]
+fn verbose_conflict_reports_the_cooldown(cli: Cli) {
+    cli.ok("run --hold-at-least 1h job -- true");
+    let run = cli.run("run --verbose -n job -- true");
+    run.code(1).stderr(contains("in cooldown for another"));
+}
+
+#[rstest]
+fn failed_spawn_preserves_an_abandoned_predecessor(cli: Cli) -> TestResult {
+    let crashed = cli.server.client().mutex("job").lock()?.into_owned();
+    cli.redis("DEL job");
+    cli.run("run job -- no-such-program").code(127);
+    let guard = cli.mutex().try_lock()?;
+    let Predecessor::Abandoned { fencing_token, .. } = guard.predecessor() else {
+        panic!("{:?}", guard.predecessor());
+    };
+    assert_eq!(*fencing_token, crashed.fencing_token());
+    Ok(())
+}
