@@ -21,6 +21,8 @@ fn usage_error_explains_the_mistake(cli: Cli) {
         ("run -s -x job -- true", "cannot be used with"),
         ("run -E 300 job -- true", "0..=255"),
         ("run -w soon job -- true", "seconds"),
+        ("run -w soon job -- true", "'soon'"),
+        ("run -w : job -- true", "leasehold: invalid value ':'"),
         ("run -w -1 job -- true", "-1"),
         ("run --permits 0 job -- true", "'0' for '--permits"),
         ("run --ttl 1ms job -- true", "between 50 ms and 365 days"),
@@ -38,9 +40,28 @@ fn usage_error_explains_the_mistake(cli: Cli) {
 }
 
 #[rstest]
-fn usage_error_redacts_credentials(cli: Cli) {
-    cli.fails("'redis://:a secret@host/'", 64, "unrecognized subcommand");
-    cli.fails("run --ttl redis://:secret@host/", 64, "seconds");
+#[case::url("redis://:secret@host/")]
+#[case::no_scheme("user:secret@host")]
+#[case::no_host("user:secret")]
+#[case::no_user("secret@host")]
+#[case::assignment("PASSWORD=secret")]
+#[case::quote("redis://:a'  secret@host/")]
+#[case::control_characters("user:secret\x01\x1b[0m\n@host")]
+fn usage_error_redacts_credentials(mut cli: Cli, #[case] argument: &str) {
+    cli.set("ARG", argument);
+    for (prefix, text) in [
+        ("", "unrecognized subcommand '…'; see"),
+        ("help ", "unrecognized subcommand '…'"),
+        ("show job ", "unexpected argument '…'"),
+        ("list --url:", "unexpected argument '…'"),
+        ("list --json=", "'…' for '--json'"),
+        ("unlock --kind ", "possible values"),
+        ("run --ttl ", "seconds"),
+        ("once --timezone ", "'…' for '--timezone"),
+        ("list --map-address =", "'--map-address <FROM=TO>'"),
+    ] {
+        cli.fails(&format!("{prefix}\"$ARG\""), 64, text);
+    }
 }
 
 #[rstest]

@@ -2,6 +2,7 @@
 
 use std::env;
 
+use anstream::adapter::strip_str;
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
@@ -15,7 +16,7 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8> {
         let _ = error.print();
         return Ok(0);
     }
-    let text = error.render().to_string();
+    let text = render_redacted(error);
     let message = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand => {
             "no command given"
@@ -29,7 +30,7 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8> {
     // clap suggests `--` for values with a leading hyphen, but here `--` starts the command.
     let message = message.split("tip: to pass").next().unwrap_or(message);
     let words = message.trim_start_matches("error: ").split_whitespace();
-    let message = redact_urls(&words.collect::<Vec<_>>().join(" "));
+    let message = words.collect::<Vec<_>>().join(" ");
     let command = command();
     let is_flag = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(argument)) => argument.starts_with('-'),
@@ -61,13 +62,24 @@ fn command() -> Option<String> {
     arguments.find(|argument| commands.find_subcommand(argument).is_some())
 }
 
-/// Redacts URLs, which may contain credentials. clap quotes them, and they may contain spaces.
-fn redact_urls(text: &str) -> String {
-    match text.split_once("://") {
-        Some((before, url)) => {
-            let after = url.split_once("' ").map_or("", |(_, after)| after);
-            format!("{before}://…' {}", redact_urls(after))
+/// Renders `error`, omitting the rejected argument if it may contain credentials.
+fn render_redacted(error: &clap::Error) -> String {
+    let text = error.render().to_string();
+    let rejected = error.get(match error.kind() {
+        ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+        ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        _ => ContextKind::InvalidValue,
+    });
+    match rejected {
+        Some(ContextValue::String(argument)) if may_contain_credentials(argument) => {
+            // Rendering strips control characters, and a value parser may repeat the argument.
+            text.replace(&strip_str(argument).to_string(), "…")
         }
-        None => text.to_owned(),
+        _ => text,
     }
+}
+
+/// Matches URLs, `user:password`, `password@host` and `KEY=value`, but not a lone separator.
+fn may_contain_credentials(argument: &str) -> bool {
+    argument.len() > 1 && argument.contains([':', '@', '='])
 }
