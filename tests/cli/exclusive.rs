@@ -44,6 +44,17 @@ fn hold_limit_excludes_the_wait_for_readers(cli: Cli, #[values("lease", "max-hol
 }
 
 #[rstest]
+fn hold_at_least_includes_the_wait_for_readers_as_documented(cli: Cli) {
+    let reader = cli.rw_lock().read().unwrap();
+    let mut run = enqueue(&cli, "--hold-at-least 2");
+    thread::sleep(secs(2));
+    drop(reader);
+    run.send("\n").finish().success();
+    assert!(!cli.is_locked());
+    assert_contains(&cli.ok("run --help"), &["waiting for --shared holders"]);
+}
+
+#[rstest]
 fn mutex_revoked_during_the_wait_for_readers_is_reacquired(cli: Cli) -> TestResult {
     let reader = cli.rw_lock().read()?;
     let mut run = enqueue(&cli, "--ttl 3 --verbose");

@@ -286,6 +286,9 @@ pub(crate) struct Lock {
     #[arg(long, group = "kind")]
     pub(crate) fair: bool,
     /// Keep the lock or permit in cooldown until this long after it was acquired
+    ///
+    /// Time spent waiting for --shared holders counts toward this duration, so a long wait can use
+    /// up the cooldown before the command starts.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with_all = ["shared", "fair"])]
     pub(crate) hold_at_least: Option<Duration>,
 }
