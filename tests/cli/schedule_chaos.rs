@@ -18,6 +18,8 @@ use Event::*;
 
 const OCCURRENCES: u32 = 200;
 const PERIOD: Duration = ms(130);
+/// Keeps processes from piling up on a loaded machine.
+const MAX_CALLERS: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum Event {
@@ -72,8 +74,8 @@ fn caller() {
         let mut file = File::options().append(true).open(log).unwrap();
         file.write_all(line.as_bytes()).unwrap();
     };
-    let client = Client::open(url).unwrap();
-    let job = client.once("job").with_ttl(secs(60));
+    let client = client_with_long_timeouts(Client::builder().url(url));
+    let job = client.once("job");
     match job.for_occurrence(time, time + PERIOD).begin() {
         Ok(Some(run)) => {
             record(Started);
@@ -111,7 +113,9 @@ fn caller() {
 fn spawn_caller(url: &str, log: &Path, n: u32, time: SystemTime) {
     let args = serde_json::to_string(&(url, log, n, time)).unwrap();
     let mut child = Child::builder(caller).arg(args).spawn();
-    let status = child.wait(secs(120)).expect("the caller exits");
+    // Blocks until the caller closes its output, which is cheaper than polling for its exit.
+    assert_eq!(child.try_recv_line(secs(120)), None);
+    let status = child.wait(TIMEOUT).expect("the caller exits");
     if status.signal() == Some(Signal::KILL.as_raw()) {
         // Shorten only a dead holder's lease, so that a slow machine cannot expire a live one.
         assert!(query::<bool>(&mut connect(url), "PEXPIRE {job}:lh:once 20"));
@@ -136,9 +140,14 @@ fn three_hosts_run_200_occurrences() {
     }
     starts.sort();
     thread::scope(|scope| {
+        let mut callers = Vec::<thread::ScopedJoinHandle<()>>::new();
         for (start, n) in starts {
             thread::sleep(start.duration_since(SystemTime::now()).unwrap_or_default());
-            scope.spawn(move || spawn_caller(url, log, n, first + PERIOD * n));
+            eventually("a caller exits", || {
+                callers.retain(|caller| !caller.is_finished());
+                callers.len() < MAX_CALLERS
+            });
+            callers.push(scope.spawn(move || spawn_caller(url, log, n, first + PERIOD * n)));
         }
     });
 
