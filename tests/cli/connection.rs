@@ -169,9 +169,11 @@ fn self_signed_certificate_from_the_deployment_guide_is_accepted() {
 #[test]
 fn announced_ip_is_verified_against_the_mapped_host() {
     let (mut cli, ca) = with_certificates();
-    let args = ["--cluster-enabled", "yes", "--tls-cluster", "yes"];
+    let args = ["--cluster-enabled", "yes"];
     let node = TlsServer::start_with(&ca, &ca.sign(&["localhost"], false), false, &args);
     let mut admin = connect(&node.server.url());
+    // At startup, this would derive the bus port from the TLS port, where a conflict is fatal.
+    query::<()>(&mut admin, "CONFIG SET tls-cluster yes");
     assign_slots(&mut admin, node.port, 0..SLOTS);
     eventually("the cluster is ready", || is_cluster_ready(&mut admin));
     let flags = format!("--cluster {} --cacert ca.crt", node.url());
