@@ -1,160 +1,127 @@
-//! Rotating credentials, and held locks while new connections cannot authenticate.
+//! Credential rotation, and held locks while new connections cannot authenticate.
 
 use std::error::Error as _;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
-use std::thread;
 
-use leasehold::{Client, ClientBuilder, Credentials, Error, ErrorKind, LossReason};
+use leasehold::{ConnectionManager, Credentials, Error};
 use parking_lot::Mutex;
+use rstest::rstest;
 use test_support::prelude::*;
 
-fn set_password(scene: &ProxiedServer, version: u32) {
-    scene.query::<()>(&format!(
-        "ACL SETUSER job on resetpass >s3cret{version} ~* &* +@all"
-    ));
+use crate::helpers::*;
+
+fn set_password(node: &ProxiedServer, version: usize) {
+    let rules = format!("on resetpass >s3cret{version} ~* &* +@all");
+    node.query::<()>(&format!("ACL SETUSER job {rules}"));
 }
 
-fn authenticated(scene: &ProxiedServer) -> ClientBuilder {
-    set_password(scene, 0);
-    let url = scene.proxy.url().replace("://", "://job:s3cret0@");
-    Client::builder().url(&url).ttl(ms(3000))
-}
-
-fn await_renewals(client: &Client, count: u64) {
-    let target = client.metrics().renewals + count;
-    eventually_within(secs(30), "leases are renewed", || {
-        client.metrics().renewals >= target
-    });
+fn authenticated(node: &ProxiedServer) -> ClientBuilder {
+    set_password(node, 0);
+    node.builder_as("job", "s3cret0").ttl(secs(3))
 }
 
 /// See envoyproxy/ratelimit#1224.
 #[test]
-fn held_locks_share_one_connection_after_a_password_change() {
-    let scene = ProxiedServer::start();
-    let client = authenticated(&scene).build().unwrap();
-    let guards: Vec<_> = (0..8)
-        .map(|i| client.mutex(format!("job{i}")).lock().unwrap())
-        .collect();
-    let run = client.once("once").begin().unwrap().unwrap();
-    set_password(&scene, 1);
-    await_renewals(&client, 9 * 4);
-    run.transaction::<()>(redis::pipe().set("data", 1)).unwrap();
-    run.complete().unwrap();
-    for guard in guards {
-        guard.unlock().unwrap();
-    }
+fn held_locks_share_one_connection_after_a_password_change() -> TestResult {
+    let node = ProxiedServer::start();
+    let client = authenticated(&node).build()?;
+    let lock = |i| client.mutex(format!("job:{i}")).lock().unwrap();
+    let guards: Vec<_> = (0..8).map(lock).collect();
+    let run = client.once("once").begin()?.unwrap();
+    set_password(&node, 1);
+    wait_for_renewals(&client, 9 * 4);
+    run.transaction::<()>(redis::pipe().set("data", 1))?;
+    run.complete()?;
+    Ok(guards.into_iter().try_for_each(|guard| guard.unlock())?)
 }
 
-matrix!(held_lock_survives_a_failing_provider, standalone: Standalone, sentinel: Sentinel, cluster: Cluster);
-fn held_lock_survives_a_failing_provider<T: Topology>(servers: &T, kind: LockType) {
-    let failures = Arc::new(AtomicU32::new(0));
-    let is_failing = failures.clone();
-    let client = servers
-        .builder()
-        .ttl(ms(3000))
-        .credentials_provider(move || {
-            if is_failing.load(SeqCst) > 0 {
-                return Err("the vault is sealed".into());
-            }
+#[rstest]
+#[case::standalone(Standalone::start())]
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::with_args([]))]
+fn held_lock_survives_a_failing_provider(#[case] servers: impl Topology) -> TestResult {
+    try_each(LockType::ALL, |kind| {
+        let vault = Arc::new(());
+        let handle = Arc::downgrade(&vault);
+        let builder = servers.builder().credentials_provider(move || {
+            handle.upgrade().ok_or("the vault is gone")?;
             Ok(Credentials::new("any").with_username("default"))
-        })
-        .build()
-        .unwrap();
-    let guard = kind.of(&client, "job").lock().unwrap();
-    failures.store(1, SeqCst);
-    await_renewals(&client, 1);
-    guard.unlock().unwrap();
+        });
+        let client = builder.ttl(secs(6)).build()?;
+        let guard = kind.of(&client, &format!("{kind:?}")).lock()?;
+        drop(vault);
+        wait_for_renewals(&client, 1);
+        Ok(guard.unlock()?)
+    })
 }
 
 #[test]
-fn invalidated_connection_serves_only_held_locks() {
-    let scene = ProxiedServer::start();
-    let client = authenticated(&scene).build().unwrap();
-    let guard = client.mutex("job").lock().unwrap();
-    await_renewals(&client, 1);
-    set_password(&scene, 1);
-    assert!(
-        scene
-            .proxy
-            .rule(is_renewal, Action::DisconnectBeforeRequest, Times::Once)
-            .wait_hit(TIMEOUT)
-    );
-    await_renewals(&client, 1);
-    assert_eq!(
-        error_kind(client.mutex("other").try_lock()),
-        Some(ErrorKind::AccessDenied)
-    );
-    await_renewals(&client, 1);
-    guard.unlock().unwrap();
+fn invalidated_connection_serves_only_held_locks() -> TestResult {
+    let node = ProxiedServer::start();
+    let client = authenticated(&node).build()?;
+    let guard = client.mutex("job").lock()?;
+    wait_for_renewals(&client, 1);
+    set_password(&node, 1);
+    assert!(inject_once(&node, "renew", Action::DisconnectBeforeRequest).wait_hit(TIMEOUT));
+    wait_for_renewals(&client, 1);
+    assert_fails(probe(&client, "other"), ErrorKind::AccessDenied);
+    wait_for_renewals(&client, 1);
+    Ok(guard.unlock()?)
 }
 
 #[test]
-fn demotion_prevents_the_fallback_and_the_loss_reports_why() {
-    let scene = ProxiedServer::start();
-    let client = authenticated(&scene).build().unwrap();
-    let guard = client.mutex("job").lock().unwrap();
-    await_renewals(&client, 1);
-    set_password(&scene, 1);
-    let demoted = Action::ReplaceReply(b"-READONLY replica\r\n".to_vec());
-    scene.proxy.rule(is_renewal, demoted, Times::Once);
-    eventually_within(secs(30), "the lock is lost", || !guard.is_held());
+fn demotion_prevents_the_fallback_and_the_loss_reports_why() -> TestResult {
+    let node = ProxiedServer::start();
+    let client = authenticated(&node).build()?;
+    let guard = client.mutex("job").lock()?;
+    wait_for_renewals(&client, 1);
+    set_password(&node, 1);
+    inject_once(&node, "renew", reply("-READONLY replica"));
+    wait_until_ended(&guard);
     let lost = guard.check().unwrap_err();
     assert_eq!(lost.reason(), LossReason::Expired);
     let source = lost.source().unwrap().downcast_ref::<Error>().unwrap();
-    assert!(lost.to_string().contains(&source.to_string()), "{lost}");
+    assert_contains(&lost, &source.to_string());
     let error = guard.unlock().unwrap_err();
     assert!(error.source().is_some());
-    assert!(!format!("{lost:?} {error:?}").contains("s3cret"));
+    assert_no_secret((lost, error));
+    Ok(())
+}
+
+#[rstest]
+#[case::error(|| Err("sealed".into()), "sealed")]
+#[case::panic(|| panic!("broken"), "panicked")]
+fn provider_failure_is_access_denied(
+    #[case] provider: fn() -> TestResult<Credentials>,
+    #[case] message: &str,
+) {
+    let node = ProxiedServer::start();
+    let builder = node.builder().credentials_provider(provider);
+    let error = assert_fails_fast(builder.connect_timeout(TIMEOUT), ErrorKind::AccessDenied);
+    assert_contains(error, message);
 }
 
 #[test]
-fn provider_error_or_panic_is_access_denied() {
-    let scene = ProxiedServer::start();
-    for (builder, expected) in [
-        (
-            scene
-                .builder()
-                .credentials_provider(|| Err("sealed".into())),
-            "sealed",
-        ),
-        (
-            scene.builder().credentials_provider(|| panic!("broken")),
-            "panicked",
-        ),
-    ] {
-        let client = builder.connect_timeout(TIMEOUT).build().unwrap();
-        let error = client.mutex("job").lock().unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::AccessDenied);
-        assert!(error.to_string().contains(expected), "{error}");
-    }
+fn hung_provider_blocks_neither_renewals_nor_callers() -> TestResult {
+    static GATE: Mutex<()> = Mutex::new(());
+    let node = ProxiedServer::start();
+    let builder = authenticated(&node).credentials_provider(|| {
+        drop(GATE.try_lock_for(secs(60)));
+        Ok(Credentials::new("s3cret0"))
+    });
+    let client = builder.clone().ttl(secs(6)).build()?;
+    let guard = client.mutex("job").lock()?;
+    let _closed = GATE.lock();
+    let (elapsed, result) = timed(|| builder.build()?.ping());
+    assert_fails(result, ErrorKind::Unavailable);
+    assert!(elapsed < secs(10), "{elapsed:?}");
+    wait_for_renewals(&client, 1);
+    Ok(guard.unlock()?)
 }
 
-#[test]
-fn hung_provider_blocks_neither_renewals_nor_callers() {
-    let scene = ProxiedServer::start();
-    let gate = Arc::new(Mutex::new(()));
-    let provider_gate = gate.clone();
-    let builder = authenticated(&scene)
-        .ttl(ms(6000))
-        .credentials_provider(move || {
-            drop(provider_gate.try_lock_for(secs(60)));
-            Ok(Credentials::new("s3cret0"))
-        });
-    let client = builder.clone().build().unwrap();
-    let guard = client.mutex("job").lock().unwrap();
-    let _closed = gate.lock();
-    let (took, result) = timed(|| builder.build().unwrap().ping());
-    assert_eq!(error_kind(result), Some(ErrorKind::Unavailable));
-    assert!(took < secs(10), "{took:?}");
-    await_renewals(&client, 1);
-    guard.unlock().unwrap();
-}
-
-static LOG: Mutex<String> = Mutex::new(String::new());
+const FALLBACK_WARNING: &str = "existing connections";
 
 /// Records all messages, and never returns from the warning about the fallback.
-struct Logger;
+struct Logger(Mutex<String>);
 
 impl log::Log for Logger {
     fn enabled(&self, _: &log::Metadata<'_>) -> bool {
@@ -163,8 +130,8 @@ impl log::Log for Logger {
 
     fn log(&self, record: &log::Record<'_>) {
         let message = record.args().to_string();
-        LOG.lock().push_str(&message);
-        while message.contains("existing connections") {
+        self.0.lock().push_str(&message);
+        while message.contains(FALLBACK_WARNING) {
             thread::park();
         }
     }
@@ -173,41 +140,59 @@ impl log::Log for Logger {
 }
 
 #[test]
-#[ignore = "child process entry point"]
-fn rotate() {
-    exit_with_parent();
-    static VERSION: AtomicU32 = AtomicU32::new(0);
-    log::set_logger(&Logger).unwrap();
-    log::set_max_level(log::LevelFilter::Trace);
-    let scene = ProxiedServer::start();
-    let current = || Credentials::new(format!("s3cret{}", VERSION.load(SeqCst)));
-    let builder = authenticated(&scene).credentials_provider(move || Ok(current()));
-    let client = builder.clone().build().unwrap();
-    let guard = client.mutex("job").lock().unwrap();
-    set_password(&scene, 1);
-    await_renewals(&client, 2);
-    eventually("the fallback is logged", || {
-        LOG.lock().contains("existing connections")
+fn lock_survives_ten_rotations_without_leaking_a_secret() {
+    static LOG: Logger = Logger(Mutex::new(String::new()));
+    static VERSION: AtomicUsize = AtomicUsize::new(0);
+    let current = || Credentials::new(format!("s3cret{}", VERSION.load(Ordering::SeqCst)));
+    let warnings = || LOG.0.lock().matches(FALLBACK_WARNING).count();
+    isolated(|| -> TestResult {
+        log::set_logger(&LOG).unwrap();
+        log::set_max_level(log::LevelFilter::Trace);
+        let node = ProxiedServer::start();
+        let builder = authenticated(&node).credentials_provider(move || Ok(current()));
+        let client = builder.clone().build()?;
+        let guard = client.mutex("job").lock()?;
+        set_password(&node, 1);
+        wait_for_renewals(&client, 2);
+        eventually("the fallback is logged", || warnings() > 0);
+        for version in 1..=10 {
+            set_password(&node, version);
+            assert!(node.query::<u32>("CLIENT KILL USER job") > 0);
+            assert_no_secret(assert_fails(client.ping(), ErrorKind::AccessDenied).source());
+            VERSION.store(version, Ordering::SeqCst);
+            wait_for_renewals(&client, 1);
+        }
+        assert_no_secret((builder, &client, &guard, current()));
+        guard.unlock()?;
+        assert_no_secret(LOG.0.lock());
+        assert_eq!(warnings(), 1);
+        Ok(())
     });
-    for version in 1..=10 {
-        set_password(&scene, version);
-        assert!(scene.query::<u32>("CLIENT KILL USER job") > 0);
-        let error = client.ping().unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::AccessDenied);
-        log::info!("{error:?} {:?} {:?}", error.source(), current());
-        VERSION.store(version, SeqCst);
-        await_renewals(&client, 1);
-    }
-    log::info!("{builder:?} {client:?} {guard:?}");
-    guard.unlock().unwrap();
-    let log = LOG.lock().clone();
-    assert!(!log.contains("s3cret"), "{log}");
-    assert_eq!(log.matches("existing connections").count(), 1);
-    drop(scene);
-    send_line("done");
 }
 
 #[test]
-fn lock_survives_ten_rotations_without_leaking_a_secret() {
-    Child::builder(rotate).spawn().wait_for("done", secs(120));
+fn debug_output_shows_names_but_no_password() -> TestResult {
+    let server = Server::start_with(["--requirepass", SECRET])?;
+    let url = with_credentials(&server.url(), "default:s3cret");
+    let builder = Client::builder().url(&url).namespace("billing");
+    let client = builder.clone().build()?;
+    let mutex = client.mutex("order:1");
+    let guard = mutex.lock()?;
+    let manager = ConnectionManager::open(&url)?;
+    let pool = r2d2::Pool::builder().max_size(1).build(manager.clone())?;
+    let port = &server.port().to_string();
+    for (output, expected) in [
+        (format!("{builder:?}"), "billing"),
+        (format!("{client:?}"), port),
+        (format!("{mutex:?}"), "order:1"),
+        (format!("{guard:?}"), "order:1"),
+        (format!("{manager:?}"), port),
+        (format!("{pool:?}"), port),
+        (format!("{:?}", *pool.get()?), port),
+        (format!("{:?}", mutex.inspect()?), "order:1"),
+    ] {
+        assert_contains(&output, expected);
+        assert_no_secret(output);
+    }
+    Ok(())
 }

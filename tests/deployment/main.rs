@@ -1,26 +1,20 @@
-//! Topologies, failover, authentication, TLS and interoperability.
+//! Behavior that depends on how Redis is deployed and reached: multi-node topologies, failover,
+//! client configuration, authentication, TLS, other lock libraries, and the test server.
+//!
+//! Behavior that is the same on every topology belongs in the conformance suite.
 
-mod clients;
+mod acl;
+mod address_failover;
 mod cluster;
+mod configuration;
 mod credentials;
-mod deciding_vote;
-mod discovery;
-mod failover_by_address;
-mod fenced;
-mod install;
-mod interop;
+mod helpers;
 mod managed_servers;
-mod planned_failover;
-mod python;
-mod quorum;
-#[cfg(target_os = "linux")]
-mod redlock_workers;
-mod replica_acknowledgment;
-mod replicas;
-mod replicated;
-mod rights;
+mod redis_py;
+mod redlock;
+mod replication;
+mod restart_quarantine;
 mod sentinel;
-mod server;
-mod settings;
 mod slot_migration;
+mod test_server;
 mod tls;

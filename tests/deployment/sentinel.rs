@@ -1,377 +1,327 @@
-//! Masters that sentinels watch: failovers, partitions, and wrong settings.
+//! Sentinel: failover, split brain, loss of the majority, and discovery.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
-
-use leasehold::testing::{Server, entries};
-use leasehold::{Client, ErrorKind, LossReason, Predecessor};
+use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::fenced::Fenced;
+use crate::helpers::*;
 
-const SECOND: Duration = Duration::from_secs(1);
-
-#[test]
-fn locks_and_waits_survive_a_failover() {
-    let watched = SentinelFixture::start();
-    let holder = watched.builder().ttl(20 * SECOND).build().unwrap();
-    let waiter = watched.builder().ttl(20 * SECOND).build().unwrap();
-    let lock = holder.mutex("job");
-    let held = lock.lock().unwrap();
-    let fixed = holder.rw_lock("table").read().unwrap();
-    let token = held.fencing_token();
-    eventually("the replica has all writes", || {
-        is_replica_synced(&mut watched.connection())
-    });
-    thread::scope(|scope| {
-        let waits = scope.spawn(|| {
-            let guard = waiter.mutex("job").lock().unwrap();
-            (guard.fencing_token(), guard.predecessor().clone())
-        });
-        eventually("a thread waits", || entries(&waiter) > 0);
-        watched.servers[0].kill().unwrap();
-        watched.wait_for_failover();
-        let before = holder.metrics().renewals;
-        eventually_within(secs(20), "renewed at the new master", || {
-            holder.metrics().renewals > before + 1
-        });
-        held.verify().unwrap();
-        fixed.verify().unwrap();
-        assert!(!waits.is_finished());
-        held.unlock().unwrap();
-        let (next, predecessor) = waits.join().unwrap();
-        assert!(next > token);
-        assert_eq!(predecessor, Predecessor::Clean);
-    });
-    assert_eq!((holder.metrics().lost, waiter.metrics().lost), (0, 0));
-    // The new master grants new locks, too.
-    let next = holder.mutex("other").lock().unwrap();
-    assert!(query::<bool>(
-        &mut connect(&watched.servers[1].url()),
-        "EXISTS other"
-    ));
-    next.unlock().unwrap();
+fn wait_for_sync(fixture: &SentinelFixture) {
+    let mut primary = fixture.connection();
+    eventually("the replica is in sync", || is_replica_synced(&mut primary));
 }
 
-/// The new master grants the lock to a second client. The fenced resource then refuses writes of the first client.
-#[test]
-fn lock_that_the_new_master_does_not_know_is_lost_and_fenced() {
-    let watched = SentinelFixture::start();
-    let ttl = 6 * SECOND;
-    let first = watched.builder().ttl(ttl).build().unwrap();
-    let second = watched.builder().ttl(ttl).build().unwrap();
-    let resource = Fenced::new();
-    watched.stop_replication();
-    let held = first.mutex("job").lock().unwrap();
-    assert!(resource.write(held.fencing_token(), "first"));
-    watched.servers[0].kill().unwrap();
-    watched.wait_for_failover();
-    let mut new = connect(&watched.servers[1].url());
-    assert!(
-        !query::<bool>(&mut new, "EXISTS job"),
-        "the new master knows the lock"
-    );
-    let granted = on_other_thread(|| {
-        let guard = second.mutex("job").try_lock_for(secs(20)).unwrap();
-        assert!(resource.write(guard.fencing_token(), "second"));
-        guard.fencing_token()
-    });
-    assert!(granted > held.fencing_token());
-    let told = held.lost().recv_timeout(secs(20));
-    assert!(
-        told.is_err_and(|e| e.is_disconnected()),
-        "the loss was not signalled"
-    );
-    assert!(held.check().is_err());
-    assert!(!resource.write(held.fencing_token(), "first again"));
-    assert_eq!(resource.read(), "second");
-    assert_eq!(held.unlock().unwrap_err().kind(), ErrorKind::Lost);
-    assert_eq!(first.metrics().lost, 1);
+fn request_failover(fixture: &SentinelFixture) {
+    fixture.sentinels[0].query::<()>(&format!("SENTINEL FAILOVER {SERVICE_NAME}"));
 }
 
-/// The master works and would renew the lock, but without a majority of the sentinels the client must not trust it.
-#[test]
-fn holder_without_a_majority_of_the_sentinels_loses_its_lock() {
-    let watched = SentinelFixture::start();
-    let client = watched.builder().ttl(6 * SECOND).build().unwrap();
-    let held = client.mutex("job").lock().unwrap();
-    watched.proxies[0].black_hole(true);
-    let before = client.metrics().renewals;
-    eventually_within(
-        secs(20),
-        "the lock is renewed with two of three sentinels",
-        || client.metrics().renewals > before,
-    );
-    watched.proxies[1].black_hole(true);
-    wait_until_ended(&held);
-    let error = client.mutex("other").try_lock_for(SECOND).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert!(error.to_string().contains("sentinels"), "{error}");
-    for proxy in &watched.proxies[..2] {
-        proxy.black_hole(false);
-    }
-    drop(client.mutex("other").try_lock_for(secs(20)).unwrap());
+/// A primary that never fails over, and three sentinels behind proxies.
+struct Monitored {
+    proxies: [Proxy; 3],
+    sentinels: [Server; 3],
+    primary: Server,
 }
 
-#[test]
-fn clients_leave_a_master_that_becomes_a_replica() {
-    let watched = SentinelFixture::start();
-    let client = watched.builder().ttl(10 * SECOND).build().unwrap();
-    let waiter = watched.builder().ttl(10 * SECOND).build().unwrap();
-    let held = client.mutex("job").lock().unwrap();
-    thread::scope(|scope| {
-        let waits = scope.spawn(|| waiter.mutex("job").lock().map(drop));
-        eventually("a thread waits", || entries(&waiter) > 0);
-        eventually("the replica has all writes", || {
-            is_replica_synced(&mut watched.connection())
-        });
-        let mut sentinel = connect(&watched.sentinels[2].url());
-        query::<()>(&mut sentinel, &format!("SENTINEL FAILOVER {SERVICE_NAME}"));
-        watched.wait_for_failover();
-        let before = client.metrics().renewals;
-        eventually_within(secs(20), "renewed at the new master", || {
-            client.metrics().renewals > before + 1
-        });
-        held.verify().unwrap();
-        held.unlock().unwrap();
-        waits.join().unwrap().unwrap();
-    });
-    drop(client.mutex("new").lock().unwrap());
-    let mut new = connect(&watched.servers[1].url());
-    assert!(query::<bool>(&mut new, "EXISTS {new}:lh"));
-    assert_eq!(client.metrics().lost, 0);
-}
-
-/// The old master was silent during the failover. For some seconds it still believes that it is the master.
-#[test]
-fn clients_do_not_use_an_old_master_that_is_back() {
-    let watched = SentinelFixture::start();
-    let [one, other] = [(); 2].map(|()| watched.builder().ttl(3600 * SECOND).build().unwrap());
-    let before = one.mutex("before").lock().unwrap();
-    let given_back = one.mutex("given back").lock().unwrap();
-    let fixed = one.mutex("fixed").with_fixed_lease(60 * SECOND);
-    let fixed = fixed.lock().unwrap();
-    eventually("the replica has all writes", || {
-        is_replica_synced(&mut watched.connection())
-    });
-    drop(one.mutex("job").lock().unwrap());
-    watched.servers[0].pause().unwrap();
-    watched.wait_for_failover();
-    let held = other.mutex("job").try_lock_for(secs(20)).unwrap();
-    query::<()>(&mut connect(&watched.servers[1].url()), "DEL before");
-    watched.servers[0].resume().unwrap();
-    let is_master = query::<Vec<redis::Value>>(&mut connect(&watched.servers[0].url()), "ROLE");
-    assert_eq!(is_master[0], redis::Value::BulkString(b"master".to_vec()));
-    given_back.unlock().unwrap();
-    drop(other.mutex("given back").try_lock().unwrap());
-    fixed.extend(3600 * SECOND).unwrap();
-    let left: i64 = query(&mut connect(&watched.servers[1].url()), "PTTL fixed");
-    assert!(left > 60_000, "{left} ms at the new master");
-    let error = on_other_thread(|| one.mutex("job").try_lock().map(drop)).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::WouldBlock, "{error}");
-    // The old master still has the lock.
-    assert_eq!(
-        before.verify().unwrap_err().loss_reason(),
-        Some(LossReason::Revoked)
-    );
-    held.unlock().unwrap();
-}
-
-/// The client has asked the sentinels a moment before they agreed on a new master. Then the old one comes back.
-#[test]
-fn busy_client_does_not_use_an_old_master_that_was_restarted() {
-    let watched = SentinelFixture::start();
-    let client = watched.builder().build().unwrap();
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_over.load(Ordering::SeqCst) {
-                let _ = client.mutex("job").try_lock();
-            }
-        });
-        watched.servers[0].kill().unwrap();
-        watched.wait_for_failover();
-        // Requests that are under way end in this time.
-        thread::sleep(SECOND / 5);
-        watched.servers[0].restart().unwrap();
-        let (mut old, start, mut keys) = (watched.connection(), Instant::now(), 0);
-        while start.elapsed() < SECOND {
-            let now = try_query::<u64>(&mut old, "DBSIZE");
-            // Later the sentinels make it a replica, which has all keys of its master.
-            match try_query::<String>(&mut old, "INFO replication") {
-                Ok(role) if role.contains("role:master") => keys = now.unwrap(),
-                _ => break,
-            }
+impl Monitored {
+    fn start() -> Monitored {
+        let primary = Server::start().unwrap();
+        let sentinels = [(); 3].map(|()| start_sentinel(primary.port(), 2, 60_000));
+        Monitored {
+            proxies: sentinels.each_ref().map(Proxy::to),
+            sentinels,
+            primary,
         }
-        is_over.store(true, Ordering::SeqCst);
-        assert_eq!(keys, 0, "the old master granted a lock");
-    });
-}
-
-#[test]
-fn wrong_names_and_addresses_are_refused_without_io() {
-    for (master, sentinels) in [
-        ("mymaster", &[][..]),
-        ("mymaster", &["h:1", "redis://h:1/"]),
-        ("mymaster", &["h", "h:26379"]),
-        ("", &["h:1"]),
-        ("mymaster", &["http://h:1"]),
-        ("mymaster", &["redis://u:s3cret@[nonsense"]),
-    ] {
-        let sentinels = sentinels.iter().map(|s| s.to_string());
-        let result = Client::builder().sentinel(master, sentinels).build();
-        let error = result.unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::InvalidOptions, "{error}");
-        assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
     }
-}
 
-#[test]
-fn master_that_the_sentinels_do_not_know_is_reported_at_once() {
-    let watched = SentinelFixture::start();
-    let wrong = Client::builder().sentinel("yourmaster", watched.addresses());
-    let wrong = wrong.build().unwrap();
-    let (took, error) = timed(|| wrong.mutex("job").lock().unwrap_err());
-    assert_eq!(error.kind(), ErrorKind::InvalidOptions, "{error}");
-    assert!(error.to_string().contains("\"yourmaster\""), "{error}");
-    assert!(took < secs(10), "{took:?}");
-}
-
-#[test]
-fn sentinels_that_are_all_down_are_unavailable() {
-    let closed = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
-    let client = Client::builder()
-        .sentinel(SERVICE_NAME, closed)
-        .build()
-        .unwrap();
-    let error = client.mutex("job").try_lock().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert_eq!(error.nodes().len(), 3, "{error:?}");
-}
-
-#[test]
-fn sentinels_and_master_may_have_different_logins() {
-    let watched = SentinelFixture::start();
-    for sentinel in &watched.sentinels {
-        query::<()>(
-            &mut connect(&sentinel.url()),
-            "ACL SETUSER eye on >l00k ~* &* +@all",
-        );
+    fn builder(&self, service: &str) -> ClientBuilder {
+        Client::builder().sentinel(service, self.proxies.iter().map(Proxy::url))
     }
-    let as_user = "ACL SETUSER batch on >s3cret ~* &* +@all";
-    query::<()>(&mut watched.connection(), as_user);
-    let at = |login: &str| {
-        let with = |a: &String| format!("redis://{login}@{a}");
-        watched.addresses().iter().map(with).collect::<Vec<_>>()
-    };
-    let master = format!("redis://batch:s3cret@{SERVICE_NAME}");
-    let client = Client::builder()
-        .sentinel(&master, at("eye:l00k"))
-        .build()
-        .unwrap();
-    let guard = client.mutex("job").lock().unwrap();
-    let who: String = query(&mut watched.connection(), "CLIENT LIST");
-    assert!(who.contains("user=batch"), "{who}");
-    guard.unlock().unwrap();
-    for (master, login) in [
-        (format!("redis://batch:wr0ng@{SERVICE_NAME}"), "eye:l00k"),
-        (master, "eye:wr0ng"),
-    ] {
-        let client = Client::builder()
-            .sentinel(&master, at(login))
-            .build()
-            .unwrap();
-        let error = client.mutex("job").lock().unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::AccessDenied, "{error}");
-        let text = format!("{error} {error:?} {client:?}");
-        for password in ["s3cret", "l00k", "wr0ng"] {
-            assert!(!text.contains(password), "{text}");
+
+    fn set_unresponsive(&self, count: usize) {
+        for (i, proxy) in self.proxies.iter().enumerate() {
+            proxy.black_hole(i < count);
         }
     }
 }
 
-/// Many masters are called `mymaster`.
-#[test]
-fn masters_with_the_same_name_have_separate_locks() {
-    let servers = [(); 2].map(|()| Server::start().unwrap());
-    let eyes = servers
-        .each_ref()
-        .map(|s| start_sentinel(s.port(), 1, 60_000));
-    let [one, other] = eyes.each_ref().map(|eye| {
-        let address = format!("127.0.0.1:{}", eye.port());
-        Client::builder()
-            .sentinel(SERVICE_NAME, [address])
-            .build()
-            .unwrap()
-    });
-    let held = one.mutex("job").lock().unwrap();
-    other.mutex("job").lock().unwrap().unlock().unwrap();
-    held.unlock().unwrap();
+#[rstest]
+#[case::crash(|fixture: &SentinelFixture| fixture.servers[0].kill().unwrap())]
+#[case::demotion(request_failover)]
+fn holders_and_waiters_survive_a_failover(#[case] trigger: fn(&SentinelFixture)) -> TestResult {
+    let fixture = SentinelFixture::start();
+    let (holder, other) = (fixture.builder().build()?, fixture.builder().build()?);
+    let guard = LockType::Mutex.of(&holder, "job").lock()?;
+    let reader = holder.rw_lock("table").read()?;
+    let waiter = spawn_waiter(LockType::Mutex.of(&other, "job"));
+    wait_for_sync(&fixture);
+    trigger(&fixture);
+    fixture.wait_for_failover();
+
+    wait_for_renewals(&holder, 2);
+    reader.verify()?;
+    let next = assert_handoff(guard, waiter)?;
+    assert_eq!(*next.predecessor(), Predecessor::Clean);
+    let _guard = holder.mutex("new").lock()?;
+    assert!(fixture.servers[1].query::<bool>("EXISTS new"));
+    Ok(())
 }
 
 #[test]
-fn databases_of_one_master_have_separate_locks() {
-    let server = Server::start().unwrap();
-    let eye = start_sentinel(server.port(), 1, 60_000);
-    let [one, two] = [1, 2].map(|db| {
-        let (master, address) = (
-            format!("redis://{SERVICE_NAME}/{db}"),
-            format!("127.0.0.1:{}", eye.port()),
-        );
-        Client::builder()
-            .sentinel(&master, [address])
-            .build()
-            .unwrap()
-    });
-    // One thread has both, which would be a deadlock if they were the same lock.
-    let _one = one.mutex("job").try_lock().unwrap();
-    let _two = two.mutex("job").try_lock().unwrap();
+fn unreplicated_lock_is_lost_and_its_holder_is_fenced() -> TestResult {
+    let db = rusqlite::Connection::open_in_memory()?;
+    db.execute_batch("CREATE TABLE resource AS SELECT 0 AS token")?;
+    let update = "UPDATE resource SET token = ?1 WHERE token <= ?1";
+    let write = |lease: &Lease| db.execute(update, [lease.fencing_token().get()]);
+
+    let fixture = SentinelFixture::start();
+    let client = fixture.builder().ttl(secs(6)).build()?;
+    fixture.stop_replication();
+    let stale = client.mutex("job").lock()?.into_owned();
+    assert_eq!(write(&stale)?, 1);
+    fixture.servers[0].kill()?;
+    fixture.wait_for_failover();
+    assert!(!fixture.servers[1].query::<bool>("EXISTS job"));
+
+    let next = fixture.builder().build()?.mutex("job").lock()?;
+    assert_eq!((write(&next)?, write(&stale)?), (1, 0));
+    wait_until_ended(&stale);
+    assert_fails(stale.unlock(), ErrorKind::Lost);
+    assert_eq!(client.metrics().lost, 1);
+    Ok(())
 }
 
-/// The time limit is for all of them together.
 #[test]
-fn silent_sentinels_delay_a_request_only_once() {
-    let watched = SentinelFixture::start();
-    let limit = Duration::from_secs(6);
-    let client = watched.builder().io_timeout(limit).build().unwrap();
-    for proxy in &watched.proxies {
-        proxy.black_hole(true);
+fn resumed_former_primary_is_not_used() -> TestResult {
+    let fixture = SentinelFixture::start();
+    let [old, new] = &fixture.servers;
+    let client = fixture.builder().ttl(secs(3600)).build()?;
+    let revoked = client.mutex("revoked").lock()?;
+    let released = client.mutex("released").lock()?;
+    let extended = client.mutex("extended").with_fixed_lease(secs(60)).lock()?;
+    wait_for_sync(&fixture);
+    old.pause()?;
+    fixture.wait_for_failover();
+    let _guard = fixture.builder().build()?.mutex("job").lock()?;
+    new.query::<()>("DEL revoked");
+    old.resume()?;
+    assert_contains(old.query::<String>("INFO replication"), "role:master");
+
+    released.unlock()?;
+    assert!(!new.query::<bool>("EXISTS released"));
+    extended.extend(secs(3600))?;
+    assert!(new.query::<i64>("TTL extended") > 60);
+    assert_fails(probe(&client, "job"), ErrorKind::WouldBlock);
+    let error = revoked.verify().unwrap_err();
+    assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
+    Ok(())
+}
+
+/// A busy client last queries the sentinels just before they agree on the new primary.
+#[test]
+fn restarted_former_primary_is_not_used() -> TestResult {
+    let fixture = SentinelFixture::start();
+    let client = fixture.builder().build()?;
+    let [old, new] = &fixture.servers;
+    old.kill()?;
+    thread::scope(|scope| {
+        let failover = scope.spawn(|| fixture.wait_for_failover());
+        while !failover.is_finished() {
+            let _ = probe(&client, "busy");
+            thread::sleep(ms(10));
+        }
+    });
+    old.restart()?;
+    let _guard = client.mutex("job").lock()?;
+    assert!(new.query::<bool>("EXISTS job"));
+    Ok(())
+}
+
+/// Follows "Planned failover" in the guide. Calls `split_brain` while both servers are primaries.
+fn planned_failover<R>(fixture: &SentinelFixture, split_brain: impl FnOnce() -> R) -> R {
+    let (mut old, new) = (fixture.connection(), &fixture.servers[1]);
+    query::<()>(&mut old, "CLIENT PAUSE 60000 WRITE");
+    eventually("the replica catches up", || {
+        let info: redis::InfoDict = query(&mut old, "INFO replication");
+        let field = |name| info.get::<String>(name).unwrap();
+        field("slave0").contains(&format!(",offset={},", field("master_repl_offset")))
+    });
+    request_failover(fixture);
+    wait_for_promotion(new);
+    let result = split_brain();
+    wait_for_agreement(&fixture.sentinels, new);
+    query::<()>(&mut old, &format!("REPLICAOF 127.0.0.1 {}", new.port()));
+    query::<()>(&mut old, "CLIENT UNPAUSE");
+    result
+}
+
+#[rstest]
+fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResult {
+    let fixture = SentinelFixture::start();
+    for server in &fixture.servers {
+        server.query::<()>(&format!("CONFIG SET min-replicas-to-write {min_replicas}"));
     }
-    let (took, outcome) = timed(|| client.ping());
-    assert_eq!(outcome.unwrap_err().kind(), ErrorKind::Unavailable);
-    assert!(took < 5 * limit / 2, "{took:?}");
+    // The procedure must finish within this time, so restore Sentinel's default.
+    let down_after = format!("SENTINEL SET {SERVICE_NAME} down-after-milliseconds 30000");
+    for sentinel in &fixture.sentinels {
+        sentinel.query::<()>(&down_after);
+    }
+    // A lock that reappears must not expire during the test.
+    let client = || fixture.builder().ttl(secs(600)).build().unwrap();
+    let [holder, releaser, runner, acquirer, other] = [(); 5].map(|()| client());
+    let held = holder.mutex("held").lock()?;
+    let released = releaser.mutex("released").lock()?.into_owned();
+    let (job, (complete, completion_due)) = (runner.once("job"), crossbeam_channel::bounded(1));
+    let completion = thread::spawn(move || {
+        let run = job.begin()?.unwrap();
+        completion_due.recv().unwrap();
+        run.complete()
+    });
+    let job = LockType::Once.of(&runner, "job");
+    eventually("the job runs", || job.is_locked().unwrap());
+
+    let (release, acquire) = planned_failover(&fixture, || {
+        complete.send(()).unwrap();
+        let acquire = move || acquirer.mutex("acquired").lock().unwrap().into_owned();
+        (thread::spawn(|| released.unlock()), thread::spawn(acquire))
+    });
+    let acquired = join_thread(acquire);
+    assert_fails(probe(&other, "acquired"), ErrorKind::WouldBlock);
+    assert_fails(probe(&other, "held"), ErrorKind::WouldBlock);
+    // A release that reaches the old primary fails, and is retried in the background.
+    for result in [join_thread(release), join_thread(completion), held.unlock()] {
+        if result.is_err() {
+            assert_fails(result, ErrorKind::Unavailable);
+        }
+    }
+    assert!(other.once("job").try_begin_for(TIMEOUT)?.is_none());
+    other.mutex("released").try_lock_for(TIMEOUT)?.unlock()?;
+    other.mutex("held").try_lock_for(TIMEOUT)?.unlock()?;
+    Ok(acquired.unlock()?)
 }
 
-/// Each renewal asks the sentinels. If all threads did this one after the other, the last ones would learn of their loss minutes late.
+/// Holds many locks, because querying the sentinels for each in turn would report losses late.
 #[test]
-fn silent_sentinels_do_not_hide_the_loss_of_many_locks() {
-    let watched = SentinelFixture::start();
-    let client = watched.builder().ttl(6 * SECOND).build().unwrap();
+fn renewals_need_a_majority() -> TestResult {
+    let fixture = Monitored::start();
+    let client = fixture.builder(SERVICE_NAME).ttl(secs(6)).build()?;
     let lock = |i| client.mutex(format!("job:{i}")).lock().unwrap();
-    let held: Vec<_> = (0..60).map(lock).collect();
-    for proxy in &watched.proxies {
-        proxy.black_hole(true);
-    }
-    let start = Instant::now();
-    held.iter().for_each(|guard| wait_until_ended(guard));
-    drop(held);
-    let took = start.elapsed();
-    assert!(took < secs(30), "{took:?}");
+    let mut guards = vec![lock(0)];
+    fixture.set_unresponsive(1);
+    wait_for_renewals(&client, 1);
+    fixture.set_unresponsive(0);
+    guards.extend((1..60).map(lock));
+
+    fixture.set_unresponsive(2);
+    let (elapsed, ()) = timed(|| guards.into_iter().for_each(|g| wait_until_ended(&g)));
+    assert!(elapsed < TIMEOUT, "{elapsed:?}");
+    let error = assert_fails(probe(&client, "other"), ErrorKind::Unavailable);
+    assert_contains(error, "sentinels");
+    fixture.set_unresponsive(0);
+    Ok(client.mutex("other").try_lock_for(TIMEOUT)?.unlock()?)
 }
 
-/// The old master may be cut off together with the client. It would accept both, and the new master would never learn of them.
+/// The primary may be partitioned together with the client, and already replaced.
 #[test]
-fn downgrade_and_completion_need_a_majority_of_the_sentinels() {
-    let watched = SentinelFixture::start();
-    let client = watched.builder().build().unwrap();
-    let writer = client.rw_lock("rw").write().unwrap();
-    let run = client.once("job").begin().unwrap().expect("an open job");
-    for proxy in &watched.proxies {
-        proxy.black_hole(true);
+fn only_a_release_works_without_a_majority() -> TestResult {
+    let fixture = Monitored::start();
+    let client = || fixture.builder(SERVICE_NAME).build();
+    let mutex = client()?.mutex("job");
+    let guard = mutex.lock()?;
+    let writer = client()?.rw_lock("job").write()?;
+    let run = client()?.once("job").begin()?.unwrap();
+    fixture.sentinels[1].kill()?;
+    fixture.sentinels[2].kill()?;
+    assert_fails(writer.downgrade(), ErrorKind::Unavailable);
+    assert_fails(run.complete(), ErrorKind::Unavailable);
+    thread::sleep(ms(600)); // Outlasts the cached address.
+    assert_fails(mutex.inspect(), ErrorKind::Unavailable);
+    assert_fails(guard.verify(), ErrorKind::Unavailable);
+    assert_fails(mutex.force_unlock(), ErrorKind::Unavailable);
+    Ok(guard.unlock()?)
+}
+
+#[test]
+fn unresponsive_sentinel_costs_half_an_io_timeout() -> TestResult {
+    let fixture = Monitored::start();
+    let client = fixture.builder(SERVICE_NAME).io_timeout(secs(3)).build()?;
+    fixture.set_unresponsive(3);
+    let (elapsed, result) = timed(|| client.ping());
+    assert_in_time(elapsed, 3 * ms(1500), "ping");
+    assert_fails(result, ErrorKind::Unavailable);
+    Ok(())
+}
+
+#[test]
+fn service_name_is_never_dialed() -> TestResult {
+    let decoy = ProxiedServer::start();
+    let service = format!("redis://:s3cret@localhost:{}", decoy.proxy.port());
+    let client = || Client::builder().sentinel(&service, CLOSED).build();
+    let errors = [
+        error_kind(client()?.mutex("job").try_lock_for(secs(1))),
+        error_kind(client()?.mutex("job").force_unlock()),
+        error_kind(client()?.mutex("job").inspect()),
+        error_kind(client()?.rw_lock("job").force_unlock()),
+        error_kind(client()?.rw_lock("job").inspect()),
+        error_kind(client()?.once("job").get()),
+        error_kind(client()?.once("job").forget()),
+        error_kind(client()?.semaphore("job", 1).set_permits(2)),
+        error_kind(client()?.list("*")),
+    ];
+    assert_eq!(errors, [Some(ErrorKind::Unavailable); 9]);
+    assert_eq!(probe(&client()?, "job").unwrap_err().nodes().len(), 3);
+    assert_eq!(decoy.proxy.connections_total(), 0);
+    Ok(())
+}
+
+#[test]
+fn errors_cite_the_discovered_address() -> TestResult {
+    let fixture = Monitored::start();
+    let client = fixture.builder(SERVICE_NAME).build()?;
+    fixture.primary.query::<()>("LPUSH job data");
+    let conflict = probe(&client, "job").unwrap_err();
+    fixture.primary.kill()?;
+    for error in [conflict, probe(&client, "job").unwrap_err()] {
+        assert_contains(&error, &format!("127.0.0.1:{}", fixture.primary.port()));
+        assert!(!format!("{error:?}").contains(":6379"), "{error:?}");
     }
-    let error = writer.downgrade().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    let error = run.complete().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+    Ok(())
+}
+
+#[test]
+fn unknown_service_fails_fast() {
+    let fixture = Monitored::start();
+    let error = assert_fails_fast(fixture.builder("typo"), ErrorKind::InvalidOptions);
+    assert_contains(error, "\"typo\"");
+}
+
+#[test]
+fn sentinels_and_primary_have_separate_credentials() -> TestResult {
+    let fixture = Monitored::start();
+    let (primary, sentinels) = (&fixture.primary, fixture.sentinels.each_ref());
+    primary.query::<()>("ACL SETUSER job on >s3cret1 ~* &* +@all");
+    for sentinel in sentinels {
+        sentinel.query::<()>("ACL SETUSER monitor on >s3cret2 ~* &* +@all");
+    }
+    let builder = |job: u8, monitor: u8| {
+        let monitor = format!("monitor:s3cret{monitor}");
+        let urls = sentinels.map(|s| with_credentials(&s.url(), &monitor));
+        Client::builder().sentinel(&format!("redis://job:s3cret{job}@{SERVICE_NAME}"), urls)
+    };
+    let client = builder(1, 2).build()?;
+    probe(&client, "job")?;
+    assert_contains(primary.query::<String>("CLIENT LIST"), "user=job");
+    assert_no_secret(client);
+    assert_fails_fast(builder(0, 2), ErrorKind::AccessDenied);
+    assert_fails_fast(builder(1, 0), ErrorKind::AccessDenied);
+    Ok(())
+}
+
+#[test]
+fn deadlock_detection_distinguishes_deployments_and_databases() -> TestResult {
+    let (first, second) = (Monitored::start(), Monitored::start());
+    let mut guards = Vec::new();
+    for (fixture, db) in [(&first, 1), (&first, 2), (&second, 1)] {
+        let builder = fixture.builder(&format!("redis://{SERVICE_NAME}/{db}"));
+        guards.push(builder.build()?.mutex("job").lock()?);
+    }
+    Ok(())
 }

@@ -1,9 +1,11 @@
-//! Renewals and releases while a cluster slot is migrating, and completions that arrive late.
+//! Locks whose cluster slot is migrating, and the late completions that this can cause.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
-use leasehold::{AttemptOutcome, Client, ErrorKind, Predecessor};
+use leasehold::AttemptOutcome;
+use rstest::rstest;
 use test_support::prelude::*;
+
+use crate::cluster::nodes_with;
+use crate::helpers::*;
 
 /// The keys that have already moved to the target node.
 #[derive(Clone, Copy, Debug)]
@@ -16,180 +18,258 @@ enum Moved {
 
 const STAGES: [Moved; 4] = [Moved::Nothing, Moved::Lock, Moved::Record, Moved::Both];
 
-/// A cluster in which the slot of the lock `name` migrates from node 0 to node 1.
-struct Migration {
-    client: Client,
-    name: String,
-    cluster: ClusterFixture,
+/// The slot of the lock `name`, which is about to migrate from node 0 to node 1.
+struct Slot<'a> {
+    cluster: &'a ClusterFixture,
+    name: &'a str,
+    moved: Moved,
 }
 
-impl Migration {
-    fn new() -> Migration {
-        let cluster = ClusterFixture::start(2, 0);
-        Migration {
-            client: cluster.builder().build().unwrap(),
-            name: cluster.name_on("job", 0),
-            cluster,
-        }
-    }
-
-    /// Runs `f` in the middle of the migration.
-    fn during<R>(&self, kind: LockType, moved: Moved, f: impl FnOnce() -> R) -> R {
-        let (slot, lock) = (self.cluster.slot(&self.name), kind.key(&self.name));
+impl Slot<'_> {
+    /// Migrates the slot, and runs `f` partway through.
+    fn migrate<R>(&self, kind: LockType, f: impl FnOnce() -> R) -> R {
+        let (slot, lock) = (self.cluster.slot(self.name), kind.key(self.name));
+        let move_keys = |filter: &dyn Fn(&str) -> bool| {
+            let list = format!("CLUSTER GETKEYSINSLOT {slot} 100");
+            let keys: Vec<String> = self.cluster.nodes[0].query(&list);
+            for key in keys.iter().filter(|key| filter(key)) {
+                self.cluster.migrate_key(key, 0, 1);
+            }
+        };
         self.cluster.begin_migration(slot, 0, 1);
-        self.move_keys(|key| match moved {
+        move_keys(&|key| match self.moved {
             Moved::Nothing => false,
             Moved::Lock => key == lock,
             Moved::Record => key != lock,
             Moved::Both => true,
         });
         let result = f();
-        self.move_keys(|_| true);
+        move_keys(&|_| true);
         self.cluster.finish_migration(slot, 1);
         result
     }
+}
 
-    fn move_keys(&self, filter: impl Fn(&str) -> bool) {
-        let keys: Vec<String> = self.cluster.nodes[0].query("KEYS *");
-        for key in keys.iter().filter(|key| filter(key)) {
-            self.cluster.migrate_key(key, 0, 1);
-        }
-    }
+/// Runs `test` with a new client and slot for each stage.
+fn at_stages(stages: &[Moved], test: impl Fn(Client, Slot<'_>) -> TestResult) -> TestResult {
+    let cluster = &ClusterFixture::start(2, 0);
+    stages.iter().try_for_each(|&moved| {
+        println!("stage: {moved:?}");
+        let name = &cluster.name_on(&format!("{moved:?}"), 0);
+        test(
+            cluster.builder().build()?,
+            Slot {
+                cluster,
+                name,
+                moved,
+            },
+        )
+    })
+}
+
+fn last_request(node: &ProxiedServer, script: &str) -> Arc<Request> {
+    let mut requests = node.proxy.commands().into_iter();
+    requests.rfind(|request| request.runs(script)).unwrap()
 }
 
 #[test]
-fn delayed_extend_does_not_shorten_the_lease() {
-    let it = Migration::new();
-    let guard = it
-        .client
-        .mutex(&it.name)
-        .with_fixed_lease(secs(30))
-        .lock()
-        .unwrap();
-    let node = &it.cluster.nodes[0];
-    it.during(LockType::Mutex, Moved::Record, || {
-        guard.extend(secs(40)).unwrap();
-        let delayed = node.proxy.commands().into_iter().rfind(|c| is_renewal(c));
-        guard.extend(secs(300)).unwrap();
-        node.replay(&delayed.unwrap());
-        assert!(node.ttl(&it.name) > secs(200));
-        guard.extend(secs(20)).unwrap();
-        assert!(node.ttl(&it.name) <= secs(20));
-    });
+fn holders_and_waiters_follow_the_slot() -> TestResult {
+    at_stages(&[Moved::Both], |other, slot| {
+        try_each(LockType::ALL, |kind| {
+            let holder = slot.cluster.builder().ttl(secs(6)).build()?;
+            let name = &slot.cluster.name_on(&format!("{kind:?}"), 0);
+            let guard = kind.conflicting().of(&holder, name).lock()?;
+            let waiter = spawn_waiter(kind.of(&other, name));
+            Slot { name, ..slot }.migrate(kind, || ());
+            wait_for_renewals(&holder, 2);
+            let (elapsed, _) = timed(|| assert_handoff(guard, waiter).unwrap());
+            assert!(elapsed < secs(3), "{elapsed:?}");
+            Ok(kind.of(&other, name).try_lock()?.unlock()?)
+        })
+    })
 }
 
 #[test]
-fn clean_release_is_not_reported_as_abandoned() {
-    for_each(STAGES, |moved| {
-        let it = Migration::new();
-        let mutex = it.client.mutex(&it.name);
-        let guard = mutex.lock().unwrap();
-        it.during(LockType::Mutex, moved, || guard.unlock())
-            .unwrap();
-        let next = mutex.try_lock_for(TIMEOUT).unwrap();
-        assert_eq!(*next.predecessor(), Predecessor::Clean);
-    });
-}
-
-#[test]
-fn panic_releases_the_lock_and_is_reported() {
-    for_each(STAGES, |moved| {
-        let it = Migration::new();
-        let mutex = it.client.mutex(&it.name);
-        let guard = mutex.lock().unwrap();
-        let work = AssertUnwindSafe(move || {
-            let _guard = guard;
-            std::panic::resume_unwind(Box::new(()))
+fn split_keys_are_renewed_and_released() -> TestResult {
+    at_stages(&[Moved::Lock, Moved::Record], |client, slot| {
+        let names = [slot.name.to_owned(), format!("{{{}}}sibling", slot.name)];
+        let multi = client.multi_mutex(names.clone()).with_ttl(secs(6));
+        let guard = multi.lock()?;
+        slot.migrate(LockType::Mutex, || {
+            wait_for_renewals(&client, 4);
+            guard.unlock().unwrap();
+            assert!(names.iter().all(|n| nodes_with(slot.cluster, n).is_empty()));
+            // An acquire needs all of its keys on one node.
+            assert_fails(probe(&client, slot.name), ErrorKind::Unavailable);
         });
-        let _ = it.during(LockType::Mutex, moved, || catch_unwind(work));
-        assert_eq!(it.client.metrics().release_errors, 0);
-        let next = mutex.try_lock_for(TIMEOUT).unwrap();
-        let predecessor = next.predecessor();
-        assert!(
-            matches!(predecessor, Predecessor::Panicked { .. }),
-            "{predecessor:?}"
-        );
-    });
+        Ok(multi.try_lock_for(TIMEOUT)?.unlock()?)
+    })
+}
+
+/// Pruning deletes the queue, and the server aborts a script that reads a missing key.
+#[rstest]
+#[case::mutex(LockType::Mutex, "lh")]
+#[case::rw_lock(LockType::Write, "lh:rw")]
+fn release_survives_a_dead_waiter(#[case] kind: LockType, #[case] infix: &str) -> TestResult {
+    at_stages(&[Moved::Nothing], |client, slot| {
+        let (source, name) = (&slot.cluster.nodes[0], slot.name);
+        let guard = kind.of(&client, name).lock()?;
+        source.query::<()>(&format!("ZADD {{{name}}}:{infix}:queue 1 dead"));
+        source.query::<()>(&format!("HSET {{{name}}}:{infix}:waiters dead 1"));
+        slot.migrate(kind, || {
+            let error = error_kind(guard.unlock());
+            assert!(matches!(error, None | Some(ErrorKind::Unavailable)));
+            let is_free = || nodes_with(slot.cluster, &kind.key(name)).is_empty();
+            eventually("the lock is released", is_free);
+            Ok(())
+        })
+    })
 }
 
 #[test]
-fn release_starts_the_cooldown() {
-    for_each(STAGES, |moved| {
-        let it = Migration::new();
-        let mutex = it.client.mutex(&it.name).with_hold_at_least(secs(300));
-        let guard = mutex.lock().unwrap();
-        it.during(LockType::Mutex, moved, || guard.unlock())
-            .unwrap();
-        assert_eq!(error_kind(mutex.try_lock()), Some(ErrorKind::WouldBlock));
-        assert!(it.cluster.nodes[1].ttl(&it.name) > secs(200));
-    });
+fn delayed_extend_does_not_shorten_the_lease() -> TestResult {
+    at_stages(&[Moved::Record], |client, slot| {
+        let source = &slot.cluster.nodes[0];
+        let guard = client.mutex(slot.name).with_fixed_lease(secs(30)).lock()?;
+        slot.migrate(LockType::Mutex, || {
+            guard.extend(secs(40))?;
+            let delayed = last_request(source, "renew");
+            guard.extend(secs(300))?;
+            source.replay(&delayed);
+            assert!(source.ttl(slot.name) > secs(200));
+            guard.extend(secs(20))?;
+            assert!(source.ttl(slot.name) <= secs(20));
+            Ok(())
+        })
+    })
 }
 
 #[test]
-fn completion_is_stored_with_its_result() {
-    for_each(STAGES, |moved| {
-        let it = Migration::new();
-        let once = it.client.once(&it.name);
-        let run = once.begin().unwrap().unwrap();
-        it.during(LockType::Once, moved, || run.complete_with("42"))
-            .unwrap();
-        assert!(once.try_begin().unwrap().is_none());
-        assert!(it.client.flush(TIMEOUT));
-        assert_eq!(once.get().unwrap().unwrap().value(), b"42");
-        assert_eq!(
-            once.history().unwrap()[0].outcome,
-            AttemptOutcome::Succeeded
-        );
-    });
+fn clean_release_is_recorded() -> TestResult {
+    at_stages(&STAGES, |client, slot| {
+        let guard = client.mutex(slot.name).lock()?;
+        slot.migrate(LockType::Mutex, || guard.unlock())?;
+        let next = client.mutex(slot.name).try_lock_for(TIMEOUT)?;
+        assert_eq!(*next.predecessor(), Predecessor::Clean);
+        Ok(())
+    })
 }
 
 #[test]
-fn failure_is_recorded_in_the_history() {
-    for_each(STAGES, |moved| {
-        let it = Migration::new();
-        let once = it.client.once(&it.name).every(secs(3600));
-        let run = once.begin().unwrap().unwrap();
-        it.during(LockType::Once, moved, || run.fail(3)).unwrap();
-        assert_eq!(
-            once.history().unwrap()[0].outcome,
-            AttemptOutcome::Failed { exit_code: Some(3) }
-        );
-        assert!(once.try_begin().unwrap().is_some());
-    });
+fn panic_is_recorded() -> TestResult {
+    at_stages(&STAGES, |client, slot| {
+        let guard = client.mutex(slot.name).lock()?;
+        slot.migrate(LockType::Mutex, || drop_while_panicking(guard));
+        assert_eq!(client.metrics().release_errors, 0);
+        let next = client.mutex(slot.name).try_lock_for(TIMEOUT)?;
+        assert!(panicked_token(&next).is_some(), "{:?}", next.predecessor());
+        Ok(())
+    })
+}
+
+#[test]
+fn release_starts_the_cooldown() -> TestResult {
+    at_stages(&STAGES, |client, slot| {
+        let mutex = client.mutex(slot.name).with_hold_at_least(secs(300));
+        let guard = mutex.lock()?;
+        slot.migrate(LockType::Mutex, || guard.unlock())?;
+        assert_fails(mutex.try_lock(), ErrorKind::WouldBlock);
+        assert!(slot.cluster.nodes[1].ttl(slot.name) > secs(200));
+        Ok(())
+    })
+}
+
+#[test]
+fn duplicate_release_does_not_restart_the_cooldown() -> TestResult {
+    at_stages(&[Moved::Nothing], |client, slot| {
+        let (source, name) = (&slot.cluster.nodes[0], slot.name);
+        let guard = client.mutex(name).with_hold_at_least(secs(300)).lock()?;
+        slot.migrate(LockType::Mutex, || {
+            guard.unlock()?;
+            source.query::<()>(&format!("EXPIRE {name} 100"));
+            let duplicate = last_request(source, "release_key");
+            assert_eq!(source.replay(&duplicate), redis::Value::Int(1));
+            assert!(source.ttl(name) <= secs(100));
+            Ok(())
+        })
+    })
+}
+
+/// The first attempt deletes the key, so the retry is redirected to the target node.
+#[test]
+fn interrupted_release_is_indeterminate_after_a_redirect() -> TestResult {
+    at_stages(&[Moved::Nothing], |client, slot| {
+        let (source, guard) = (&slot.cluster.nodes[0], client.mutex(slot.name).lock()?);
+        inject_once(source, "release_key", Action::DisconnectBeforeReply);
+        let result = slot.migrate(LockType::Mutex, || guard.unlock());
+        assert_fails(result, ErrorKind::Indeterminate);
+        Ok(())
+    })
+}
+
+#[test]
+fn completion_is_stored_with_its_result() -> TestResult {
+    at_stages(&STAGES, |client, slot| {
+        let once = client.once(slot.name);
+        let run = once.begin()?.unwrap();
+        slot.migrate(LockType::Once, || run.complete_with("42"))?;
+        assert!(once.try_begin()?.is_none());
+        assert!(client.flush(TIMEOUT));
+        assert_eq!(once.get()?.unwrap().value(), b"42");
+        assert_eq!(once.history()?[0].outcome, AttemptOutcome::Succeeded);
+        Ok(())
+    })
+}
+
+#[test]
+fn failure_is_recorded_in_the_history() -> TestResult {
+    at_stages(&STAGES, |client, slot| {
+        let once = client.once(slot.name).every(secs(3600));
+        let run = once.begin()?.unwrap();
+        slot.migrate(LockType::Once, || run.fail(3))?;
+        let failed = AttemptOutcome::Failed { exit_code: Some(3) };
+        assert_eq!(once.history()?[0].outcome, failed);
+        assert!(once.try_begin()?.is_some());
+        Ok(())
+    })
 }
 
 /// The completion is stored, but the release is interrupted and retried after the migration.
 #[test]
-fn resumed_completion_does_not_restore_an_invalidated_value() {
-    let it = Migration::new();
-    let run = it.client.once(&it.name).begin().unwrap().unwrap();
-    let (source, target) = (&it.cluster.nodes[0], &it.cluster.nodes[1]);
-    source.proxy.rule(
-        |c| c.runs("once_record_attempt"),
-        Action::DropRequest,
-        Times::Always,
-    );
-    target.proxy.rule(
-        |c| c.runs("once_release") || c.runs("once_record_attempt"),
-        Action::DropRequest,
-        Times::Always,
-    );
-    it.during(LockType::Once, Moved::Nothing, || run.complete_with("42"))
-        .unwrap_err();
-    let once = it.cluster.builder().build().unwrap().once(&it.name);
-    assert!(once.invalidate(&once.get().unwrap().unwrap()).unwrap());
-    assert_eq!(once.history().unwrap()[0].outcome, AttemptOutcome::Running);
-    let retry = source
-        .proxy
-        .commands()
-        .into_iter()
-        .rfind(|c| c.runs("once_release"));
-    assert_eq!(target.replay(&retry.unwrap()), redis::Value::Int(1));
-    assert!(once.get().unwrap().is_none());
+fn resumed_completion_does_not_restore_an_invalidated_value() -> TestResult {
+    at_stages(&[Moved::Nothing], |client, slot| {
+        let (source, target) = (&slot.cluster.nodes[0], &slot.cluster.nodes[1]);
+        let run = client.once(slot.name).begin()?.unwrap();
+        inject(source, "once_record_attempt", Action::DropRequest);
+        inject(target, "once_record_attempt", Action::DropRequest);
+        inject(target, "once_release", Action::DropRequest);
+        slot.migrate(LockType::Once, || run.complete_with("42").unwrap_err());
+        let once = slot.cluster.builder().build()?.once(slot.name);
+        assert!(once.invalidate(&once.get()?.unwrap())?);
+        assert_eq!(once.history()?[0].outcome, AttemptOutcome::Running);
+        let retry = last_request(source, "once_release");
+        assert_eq!(target.replay(&retry), redis::Value::Int(1));
+        assert!(once.get()?.is_none());
+        Ok(())
+    })
 }
 
 #[test]
-fn late_completion_is_accepted_only_if_nobody_intervened() {
+fn late_completion_survives_a_migration() -> TestResult {
+    at_stages(&[Moved::Nothing], |client, slot| {
+        let once = client.once(slot.name);
+        let run = once.begin()?.unwrap();
+        slot.cluster.nodes[0].query::<()>(&format!("PEXPIRE {} 0", LockType::Once.key(slot.name)));
+        let result = slot.migrate(LockType::Once, || run.complete_with("42"));
+        assert_fails(result, ErrorKind::Unavailable);
+        assert!(client.flush(TIMEOUT));
+        assert_eq!(once.get()?.unwrap().value(), b"42");
+        Ok(())
+    })
+}
+
+#[test]
+fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
     #[derive(Debug, PartialEq)]
     enum Rival {
         Absent,
@@ -200,20 +280,16 @@ fn late_completion_is_accepted_only_if_nobody_intervened() {
     }
     use Rival::*;
 
-    for_each([Absent, Holds, Released, Expired, ForceUnlocked], |rival| {
-        let scene = ProxiedServer::start();
-        let (client, once) = (scene.client(), scene.direct_client().once("job"));
-        let expire = || {
-            let key = LockType::Once.key("job");
-            query::<()>(&mut scene.connection(), &format!("PEXPIRE {key} 1"));
-            eventually("the lease expires", || !scene.exists(&key));
-        };
-        let run = client.once("job").begin().unwrap().unwrap();
-        scene.proxy.refuse(true);
-        scene.proxy.disconnect_all();
+    try_each([Absent, Holds, Released, Expired, ForceUnlocked], |rival| {
+        let node = ProxiedServer::start();
+        let (client, once) = (node.client(), node.direct_client().once("job"));
+        let expire = || node.query::<()>("PEXPIRE {job}:lh:once 0");
+        let run = client.once("job").begin()?.unwrap();
+        node.proxy.refuse(true);
+        node.proxy.disconnect_all();
         run.complete_with("42").unwrap_err();
         if rival == ForceUnlocked {
-            assert!(once.force_unlock().unwrap());
+            assert!(once.force_unlock()?);
         }
         expire();
         let acquires = matches!(rival, Holds | Released | Expired);
@@ -223,60 +299,10 @@ fn late_completion_is_accepted_only_if_nobody_intervened() {
             Expired => expire(),
             _ => {}
         }
-        scene.proxy.refuse(false);
+        node.proxy.refuse(false);
         assert!(client.flush(TIMEOUT));
-        assert_eq!(
-            once.get().unwrap().map(|done| done.value().to_vec()),
-            (rival == Absent).then(|| b"42".to_vec())
-        );
-    });
-}
-
-#[test]
-fn late_completion_survives_a_migration() {
-    let it = Migration::new();
-    let once = it.client.once(&it.name);
-    let run = once.begin().unwrap().unwrap();
-    it.cluster.nodes[0].query::<()>(&format!("PEXPIRE {} 0", LockType::Once.key(&it.name)));
-    let result = it.during(LockType::Once, Moved::Nothing, || run.complete_with("42"));
-    assert!(it.client.flush(TIMEOUT));
-    assert_eq!(once.get().unwrap().unwrap().value(), b"42");
-    assert_eq!(error_kind(result), Some(ErrorKind::Unavailable));
-}
-
-/// The first attempt deletes the key, so the retry is redirected to the target node.
-#[test]
-fn interrupted_release_is_indeterminate_after_a_redirect() {
-    let it = Migration::new();
-    let guard = it.client.mutex(&it.name).lock().unwrap();
-    let node = &it.cluster.nodes[0];
-    let source = include_str!("../../src/protocol/lua/release_key.lua");
-    load_scripts(&mut node.connection(), [source].into_iter());
-    let lock_only = [it.name.clone().into_bytes()];
-    node.proxy.rule(
-        move |c| c.keys() == lock_only,
-        Action::DisconnectBeforeReply,
-        Times::Once,
-    );
-    let result = it.during(LockType::Mutex, Moved::Nothing, || guard.unlock());
-    assert_eq!(error_kind(result), Some(ErrorKind::Indeterminate));
-}
-
-#[test]
-fn duplicate_release_does_not_restart_the_cooldown() {
-    let it = Migration::new();
-    let guard = it
-        .client
-        .mutex(&it.name)
-        .with_hold_at_least(secs(300))
-        .lock()
-        .unwrap();
-    let node = &it.cluster.nodes[0];
-    it.during(LockType::Mutex, Moved::Nothing, || {
-        guard.unlock().unwrap();
-        node.query::<()>(&format!("EXPIRE {} 100", it.name));
-        let reply = node.replay(node.proxy.commands().last().unwrap());
-        assert_eq!(reply, redis::Value::Int(1));
-        assert!(node.ttl(&it.name) <= secs(100));
-    });
+        let value = once.get()?.map(|done| done.value().to_vec());
+        assert_eq!(value, (rival == Absent).then(|| b"42".to_vec()));
+        Ok(())
+    })
 }

@@ -1,119 +1,105 @@
-//! Locks over TLS, and certificates that can't be trusted.
+//! TLS connections and certificate verification.
 
-use std::time::Duration;
-
-use leasehold::{Client, ClientBuilder, ErrorKind};
 use test_support::prelude::*;
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::helpers::*;
 
-fn at(secured: &TlsServer) -> ClientBuilder {
-    Client::builder().url(&secured.url())
+fn start(require_client_cert: bool) -> (CertificateAuthority, TlsServer) {
+    let ca = CertificateAuthority::generate();
+    let server = TlsServer::start(&ca, &ca.sign(&["localhost"], false), require_client_cert);
+    (ca, server)
+}
+
+fn trusting(ca: &CertificateAuthority, url: &str) -> ClientBuilder {
+    let builder = Client::builder().url(url).tls_roots(ca.root_pem());
+    builder.connect_timeout(secs(5)) // Handshakes are slow in debug builds.
 }
 
 #[test]
-fn locks_are_renewed_and_waited_for_over_tls() {
-    let papers = CertificateAuthority::generate();
-    let secured = TlsServer::start(&papers, &papers.sign(&["localhost"], false), false);
-    let client = || {
-        // Handshakes are slow without optimisation.
-        let client = at(&secured).tls_roots(papers.root_pem()).ttl(9 * SECOND);
-        client.build().unwrap()
+fn renewals_and_handoffs_work() -> TestResult {
+    let (ca, server) = start(false);
+    renew_and_hand_off(trusting(&ca, &server.url()))
+}
+
+#[test]
+fn client_certificate_is_presented() -> TestResult {
+    let (ca, server) = start(true);
+    let anonymous = || trusting(&ca, &server.url());
+    let signed_by = |ca: &CertificateAuthority| {
+        let Identity { certificate, key } = ca.sign(&["job"], false);
+        anonymous().tls_identity(certificate, key)
     };
-    let (one, other) = (client(), client());
-    let held = one.mutex("job").lock().unwrap();
-    std::thread::scope(|scope| {
-        let waits = scope.spawn(|| other.mutex("job").lock().map(|g| g.fencing_token()));
-        let renewals = one.metrics().renewals;
-        eventually("the lock is renewed", || one.metrics().renewals > renewals);
-        held.verify().unwrap();
-        let token = held.fencing_token();
-        held.unlock().unwrap();
-        assert!(waits.join().unwrap().unwrap() > token);
-    });
-    assert!(!one.mutex("job").is_locked().unwrap());
-    assert_eq!(one.metrics().lost, 0);
-}
-
-#[test]
-fn server_may_ask_for_the_certificate_of_the_client() {
-    let papers = CertificateAuthority::generate();
-    let secured = TlsServer::start(&papers, &papers.sign(&["localhost"], false), true);
-    let me = papers.sign(&["batch"], false);
-    let with = || at(&secured).tls_roots(papers.root_pem());
-    let known = with().tls_identity(me.certificate, me.key).build().unwrap();
-    known.mutex("job").lock().unwrap().unlock().unwrap();
-
-    let strange = CertificateAuthority::generate().sign(&["batch"], false);
-    let strange = with().tls_identity(strange.certificate, strange.key);
-    for (who, builder) in [("nobody", with()), ("a stranger", strange)] {
-        let client = builder.build().unwrap();
-        let (took, error) = timed(|| client.mutex("job").try_lock().unwrap_err());
-        // Some servers close the connection without an error.
-        let kinds = [ErrorKind::AccessDenied, ErrorKind::Unavailable];
-        assert!(kinds.contains(&error.kind()), "{who}: {error}");
-        if error.kind() == ErrorKind::AccessDenied {
-            assert!(error.hint().unwrap().contains("tls_identity"), "{error:?}");
+    for builder in [anonymous(), signed_by(&CertificateAuthority::generate())] {
+        let error = probe(&builder.build()?, "job").unwrap_err();
+        // Some servers close the connection without sending an alert.
+        if error.kind() != ErrorKind::Unavailable {
+            assert_eq!(error.kind(), ErrorKind::AccessDenied, "{error}");
+            assert_contains(error.hint().unwrap(), "tls_identity");
         }
-        assert!(took < secs(10), "{took:?}");
+    }
+    Ok(probe(&signed_by(&ca).build()?, "job")?)
+}
+
+#[test]
+fn untrusted_certificate_fails_fast() {
+    let ca = CertificateAuthority::generate();
+    let expired = ca.sign(&["localhost"], true);
+    let wrong_name = ca.sign(&["elsewhere"], false);
+    let unknown_issuer = CertificateAuthority::generate().sign(&["localhost"], false);
+    for identity in [expired, wrong_name, unknown_issuer] {
+        let server = TlsServer::start(&ca, &identity, false);
+        let error = assert_fails_fast(trusting(&ca, &server.url()), ErrorKind::AccessDenied);
+        assert_contains(error, "certificate");
     }
 }
 
+/// See heroku/roadmap#148.
 #[test]
-fn untrusted_certificate_is_access_denied_at_once() {
-    let papers = CertificateAuthority::generate();
-    let good = papers.sign(&["localhost"], false);
-    for (own, roots) in [
-        (papers.sign(&["localhost"], true), papers.root_pem()),
-        (papers.sign(&["elsewhere"], false), papers.root_pem()),
-        (good, CertificateAuthority::generate().root_pem()),
-    ] {
-        let secured = TlsServer::start(&papers, &own, false);
-        let client = at(&secured).tls_roots(roots).build().unwrap();
-        let (took, error) = timed(|| client.mutex("job").lock().unwrap_err());
-        assert_eq!(error.kind(), ErrorKind::AccessDenied, "{error}");
-        assert!(error.to_string().contains("certificate"), "{error}");
-        assert!(took < secs(10), "{took:?}");
+fn ca_certificate_on_the_server_needs_insecure_mode() -> TestResult {
+    let ca = CertificateAuthority::generate();
+    let server = TlsServer::start(&ca, &ca.self_signed(), false);
+    let url = server.url();
+    let error = trusting(&ca, &url).build()?.ping().unwrap_err();
+    assert_contains(error.hint().unwrap(), "CA:FALSE");
+    assert_contains(error.hint().unwrap(), "tls_insecure");
+    for builder in [Client::builder().url(&url), trusting(&ca, &url)] {
+        probe(&builder.tls_insecure(true).build()?, "job")?;
     }
+    Ok(())
 }
 
 #[test]
-fn port_with_or_without_tls_by_mistake_is_unavailable() {
-    let papers = CertificateAuthority::generate();
-    let secured = TlsServer::start(&papers, &papers.sign(&["localhost"], false), false);
-    let plain = secured.server.port();
-    let builder = Client::builder().url(&format!("rediss://localhost:{plain}/"));
-    let client = builder.tls_roots(papers.root_pem()).build().unwrap();
-    let error = client.mutex("job").try_lock().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert!(error.hint().unwrap().contains("use redis://"), "{error}");
-    let client = Client::open(&format!("redis://localhost:{}/", secured.port)).unwrap();
-    let (took, error) = on_other_thread(|| timed(|| client.mutex("job").try_lock().unwrap_err()));
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert!(took < secs(10), "{took:?}");
+fn url_alone_cannot_disable_verification() {
+    let builder = Client::builder().url("rediss://localhost/#insecure");
+    assert_invalid(builder.clone());
+    builder.tls_insecure(true).build().unwrap();
 }
 
 #[test]
-fn text_that_is_no_certificate_is_refused() {
-    let papers = CertificateAuthority::generate();
-    let me = papers.sign(&["batch"], false);
+fn wrong_scheme_is_unavailable() -> TestResult {
+    let (ca, tls) = start(false);
+    let client = trusting(&ca, &format!("rediss://localhost:{}", tls.server.port())).build()?;
+    let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
+    assert_contains(error.hint().unwrap(), "use redis://");
+    let client = Client::open(&format!("redis://localhost:{}", tls.port))?;
+    assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
+    Ok(())
+}
+
+#[test]
+fn invalid_options_are_rejected() {
+    let ca = CertificateAuthority::generate();
+    let Identity { certificate, key } = ca.sign(&["job"], false);
     let tls = || Client::builder().url("rediss://localhost/");
-    for (builder, says) in [
+    for (builder, expected) in [
         (tls().tls_roots("not PEM"), "tls_roots"),
         (tls().tls_roots(""), "tls_roots"),
-        (tls().tls_identity("", me.key.clone()), "tls_identity"),
-        (tls().tls_identity(me.certificate, "s3cret"), "tls_identity"),
-        (
-            Client::builder()
-                .url("redis://localhost/")
-                .tls_roots(papers.root_pem()),
-            "without TLS",
-        ),
+        (tls().tls_identity("", key), "tls_identity"),
+        (tls().tls_identity(certificate, SECRET), "tls_identity"),
+        (trusting(&ca, "redis://localhost/"), "without TLS"),
     ] {
-        let error = builder.build().unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::InvalidOptions, "{error}");
+        let error = assert_invalid(builder);
         assert!(!error.to_string().contains("tls_"), "{error}");
-        let text = format!("{error:?} {:?}", error.option());
-        assert!(text.contains(says) && !text.contains("s3cret"), "{text}");
+        assert_contains(format!("{error:?} {:?}", error.option()), expected);
     }
 }

@@ -1,0 +1,133 @@
+//! The ACL permissions that the guide lists are both sufficient and necessary.
+
+use rstest::rstest;
+use test_support::prelude::*;
+
+use crate::helpers::*;
+
+const GUIDE: &str = include_str!("../../src/guide/servers.md");
+
+fn documented_acl() -> String {
+    let line = GUIDE.lines().find(|line| line.starts_with("ACL SETUSER"));
+    line.unwrap().replace("PASSWORD", SECRET)
+}
+
+/// Starts a server with the documented user, modified by `rules`. Returns that user's URL too.
+fn start(rules: &str) -> (Server, String) {
+    let server = Server::start().unwrap();
+    server.query::<()>("ACL SETUSER locks reset");
+    server.query::<()>(&format!("{} {rules}", documented_acl()));
+    let url = with_credentials(&server.url(), "locks:s3cret");
+    (server, url)
+}
+
+fn client(url: &str) -> Client {
+    let builder = Client::builder().url(url).namespace("billing");
+    builder.build().unwrap()
+}
+
+/// Calls every operation of every lock type, and returns the first error.
+fn use_everything(url: &str) -> leasehold::Result<()> {
+    let (client, other) = (client(url), client(url));
+    for kind in LockType::ALL {
+        let lock = kind.of(&client, &format!("{kind:?}"));
+        let rival = kind.conflicting().of(&other, lock.name());
+        let guard = lock.lock()?;
+        guard.verify()?;
+        let waiter = thread::spawn(move || rival.try_lock_for(TIMEOUT)?.unlock());
+        let is_queued = || lock.inspect().map_or(true, |info| info.waiter_count > 0);
+        eventually("it is queued", || is_queued() || waiter.is_finished());
+        lock.inspect()?;
+        guard.unlock()?;
+        join_thread(waiter)?;
+
+        let fixed = lock.clone().with_fixed_lease(secs(30)).lock()?;
+        fixed.extend(secs(60))?;
+        assert!(lock.force_unlock()?);
+        let error = fixed.unlock().unwrap_err();
+        if error.loss_reason() != Some(LossReason::Revoked) {
+            return Err(error);
+        }
+        lock.try_lock_for(TIMEOUT)?.unlock()?;
+    }
+    let write = redis::pipe().set("billing:data", 1).clone();
+    let once = client.once("job");
+    once.call_once(|run| run.transaction::<()>(&write))?;
+    once.get()?;
+    once.history()?;
+    once.forget()?;
+    let writer = client.rw_lock("job").write()?;
+    writer.transaction::<()>(&write)?;
+    writer.downgrade()?.unlock()?;
+    client.semaphore("job", 2).set_permits(3)?;
+    client.ping().map(drop)
+}
+
+#[test]
+fn documented_permissions_are_sufficient() -> TestResult {
+    let (_server, url) = start("");
+    use_everything(&url)?;
+    try_each(LockType::ALL, |kind| {
+        let (client, name) = (client(&url), format!("{kind:?}"));
+        let guard = kind.of(&client, &name).with_ttl(secs(6)).lock()?;
+        wait_for_renewals(&client, 1);
+        Ok(guard.unlock()?)
+    })
+}
+
+#[test]
+fn each_documented_permission_is_necessary() {
+    // Without these, waiters fall back to polling.
+    let is_required = |command: &&str| !["publish", "subscribe"].contains(command);
+    for command in documented_acl().split(" +").skip(1).filter(is_required) {
+        println!("without {command}");
+        let (_server, url) = start(&format!("-{command}"));
+        let error = assert_fails(use_everything(&url), ErrorKind::Unsupported);
+        assert!(!error.is_retryable());
+        assert_contains(format!("{error:?}"), "ACL permissions");
+    }
+}
+
+#[rstest]
+#[case("+info", Some(ErrorKind::AccessDenied))]
+#[case("~leasehold:lh:boot", Some(ErrorKind::Unsupported))]
+#[case("~leasehold:lh:boot +info", None)]
+fn redlock_needs_two_more_permissions(#[case] rules: &str, #[case] expected: Option<ErrorKind>) {
+    assert!(GUIDE.contains(rules));
+    let (_server, url) = start(rules);
+    let builder = Client::builder().redlock([url]).namespace("billing");
+    let result = builder.build().and_then(|client| {
+        client.bootstrap()?;
+        let guard = client.mutex("job").lock()?;
+        guard.verify()?;
+        guard.unlock()
+    });
+    assert_eq!(error_kind(result), expected);
+}
+
+#[rstest]
+#[case("EVALSHA", "EVALSHA")]
+#[case("TIME", "script")]
+fn disabled_command_is_unsupported(#[case] command: &str, #[case] message: &str) {
+    let server = Server::start_with(["--rename-command", command, ""]).unwrap();
+    let error = assert_fails(probe(&server.client(), "job"), ErrorKind::Unsupported);
+    assert_contains(error, message);
+}
+
+#[test]
+fn lock_survives_a_temporarily_revoked_permission() -> TestResult {
+    let (server, url) = start("");
+    let client = client(&url);
+    let guard = client.mutex("job").with_ttl(secs(9)).lock()?;
+    server.query::<()>("ACL SETUSER locks -get");
+    eventually("a renewal fails", || client.metrics().renewal_failures > 0);
+    server.query::<()>("ACL SETUSER locks +get");
+    wait_for_renewals(&client, 1);
+    Ok(guard.unlock()?)
+}
+
+#[test]
+fn key_outside_the_namespace_is_access_denied() {
+    let (_server, url) = start("");
+    assert_fails_fast(Client::builder().url(&url), ErrorKind::AccessDenied);
+}

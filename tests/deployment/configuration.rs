@@ -1,0 +1,212 @@
+//! URLs, pools and options. A setting either takes effect or is rejected.
+
+use leasehold::{ConnectionManager, Credentials};
+use rstest::rstest;
+use test_support::prelude::*;
+
+use crate::helpers::*;
+
+const YEAR: Duration = secs(365 * 86_400);
+
+fn at(url: &str) -> ClientBuilder {
+    Client::builder().url(url)
+}
+
+fn standalone() -> ClientBuilder {
+    at(CLOSED[0])
+}
+
+fn redlock() -> ClientBuilder {
+    Client::builder().redlock(CLOSED)
+}
+
+#[rstest]
+#[case(Client::builder(), "no server")]
+#[case(at("http://h"), "not a Redis URL")]
+#[case(standalone().ttl(ms(49)), "ttl")]
+#[case(standalone().ttl(YEAR + ms(1)), "ttl")]
+#[case(standalone().io_timeout(Duration::ZERO), "io_timeout")]
+#[case(standalone().connect_timeout(secs(61)), "connect_timeout")]
+#[case(standalone().pool_size(0), "pool_size")]
+#[case(standalone().pool_size(1001), "pool_size")]
+#[case(standalone().namespace(&"n".repeat(257)), "namespace")]
+#[case(standalone().namespace("a\nb"), "namespace")]
+#[case(standalone().label(&"l".repeat(129)), "label")]
+#[case(standalone().max_ttl(secs(60)), "max_ttl applies only to Redlock")]
+#[case(Client::builder().cluster([""; 0]), "no cluster node")]
+#[case(Client::builder().cluster(["redis://h/2"]), "selects a database")]
+#[case(Client::builder().cluster(["http://h"]), "not a Redis URL")]
+#[case(Client::builder().redlock([""; 0]), "no Redlock node")]
+#[case(Client::builder().redlock(["127.0.0.1"]), "not a Redis URL")]
+#[case(redlock().min_replicas(1), "min_replicas")]
+#[case(redlock().ttl(secs(120)), "maximum TTL")]
+#[case(redlock().max_ttl(secs(1)), "maximum TTL")]
+fn invalid_option_is_named(#[case] builder: ClientBuilder, #[case] message: &str) {
+    assert_contains(assert_invalid(builder), message);
+}
+
+#[rstest]
+#[case(standalone().ttl(ms(50)).io_timeout(ms(1)))]
+#[case(standalone().ttl(YEAR).connect_timeout(secs(60)).pool_size(1000))]
+#[case(standalone().namespace(&"n".repeat(256)).label(&"l".repeat(128)))]
+fn limits_are_inclusive(#[case] builder: ClientBuilder) {
+    builder.build().unwrap();
+}
+
+#[rstest]
+#[case::no_service("", &["h:1"])]
+#[case::no_sentinel("main", &[])]
+#[case::duplicate("main", &["h:1", "redis://h:1/"])]
+#[case::duplicate_default_port("main", &["h", "h:26379"])]
+#[case::scheme("main", &["http://h:1"])]
+#[case::malformed("main", &["redis://u:s3cret@[nonsense"])]
+#[case::password_as_host("main", &["localhost", "password=s3cret"])]
+fn invalid_sentinels_are_rejected(#[case] service: &str, #[case] sentinels: &[&str]) {
+    assert_invalid(Client::builder().sentinel(service, sentinels.iter().copied()));
+}
+
+#[test]
+fn duplicate_redlock_node_is_rejected() {
+    let urls = ["redis://h:1", "redis://h:2", "redis://user:s3cret@h:1/"];
+    let error = assert_invalid(Client::builder().redlock(urls));
+    assert_contains(error, "h:1/0 is listed twice");
+}
+
+#[test]
+fn max_ttl_limits_fixed_leases_and_cooldowns() {
+    let mutex = || redlock().build().unwrap().mutex("job");
+    let fixed = mutex().with_fixed_lease(secs(120));
+    assert_fails(fixed.try_lock(), ErrorKind::InvalidOptions);
+    let cooldown = mutex().with_hold_at_least(secs(120));
+    assert_fails(cooldown.try_lock(), ErrorKind::InvalidOptions);
+}
+
+#[test]
+fn options_without_an_effect_are_rejected() -> TestResult {
+    let pool = r2d2::Pool::builder().test_on_check_out(false);
+    let pool = pool.build(ConnectionManager::open(CLOSED[0])?)?;
+    let pooled = || Client::builder().pool(pool.clone());
+    pooled().build()?;
+    assert_invalid(pooled().pool_size(2));
+    assert_invalid(pooled().tls_insecure(true));
+    assert_invalid(pooled().credentials_provider(|| Ok(Credentials::new(""))));
+    assert_invalid(standalone().tls_insecure(true));
+    for builder in [pooled(), standalone(), redlock()] {
+        assert_invalid(builder.address_mapping(|host, port| (host.into(), port)));
+    }
+    Ok(())
+}
+
+#[test]
+fn building_a_client_and_validating_names_do_no_io() -> TestResult {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    listener.set_nonblocking(true)?;
+    let client = Client::open(&format!("redis://{}", listener.local_addr()?))?;
+    let multi = client.multi_mutex(["a", "x}y"]);
+    assert_fails(multi.lock(), ErrorKind::InvalidName);
+    assert!(listener.accept().is_err(), "the client connected");
+    Ok(())
+}
+
+#[test]
+fn url_and_connection_info_select_the_user_and_database() -> TestResult {
+    let server = Server::start()?;
+    let mut admin = server.connection();
+    query::<()>(&mut admin, "ACL SETUSER a:b on >p@ss/w:rd?#% ~* &* +@all");
+    query::<()>(&mut admin, "ACL SETUSER default off");
+    let url = with_credentials(&server.url(), "a%3Ab:p%40ss%2Fw%3Ard%3F%23%25") + "3";
+    renew_and_hand_off(at(&url))?;
+    let info = redis::Client::open(&*url)?.get_connection_info().clone();
+    let client = Client::builder().connection(info).build()?;
+    let _guard = client.mutex("job").lock()?;
+    assert!(exists(&mut connect(&url), "job"));
+    assert_eq!(query::<u64>(&mut admin, "DBSIZE"), 0);
+    Ok(())
+}
+
+#[test]
+fn missing_database_fails_fast() {
+    let server = Server::start().unwrap();
+    assert_fails_fast(at(&(server.url() + "9999")), ErrorKind::InvalidOptions);
+}
+
+#[test]
+fn unix_socket_is_supported() -> TestResult {
+    let server = Server::start()?;
+    let socket = server.unix_socket().unwrap().display().to_string();
+    let builder = at(&format!("redis+unix://{socket}?db=2"));
+    renew_and_hand_off(builder.clone())?;
+    server.kill()?;
+    let error = assert_fails(probe(&builder.build()?, "job"), ErrorKind::Unavailable);
+    assert_contains(error, &socket);
+    Ok(())
+}
+
+#[test]
+fn custom_pool_is_used() -> TestResult {
+    let server = Server::start()?;
+    let pool = r2d2::Pool::builder().max_size(2).min_idle(Some(0));
+    let pool = pool.build(ConnectionManager::open(&server.url())?)?;
+    let client = Client::builder().pool(pool.clone()).build()?;
+    let cycle = |i| client.mutex(format!("job:{}", i % 5)).lock()?.unlock();
+    try_each(0..8, |i| Ok((i..i + 20).try_for_each(cycle)?))?;
+    let _exhausted = [pool.get()?, pool.get()?];
+    let result = client.mutex("job").try_lock_for(ms(200));
+    assert_fails(result, ErrorKind::Unavailable);
+    Ok(())
+}
+
+#[test]
+fn default_and_custom_pools_reconnect_after_a_restart() -> TestResult {
+    let server = Server::start()?;
+    let manager = ConnectionManager::open(&server.url())?;
+    let builder = Client::builder().pool(r2d2::Pool::builder().max_size(1).build(manager)?);
+    let (default, custom) = (server.client(), builder.clone().build()?);
+    for _ in 0..2 {
+        server.restart()?;
+        default.ping()?;
+        custom.mutex("job").lock()?.unlock()?;
+    }
+    server.kill()?;
+    assert_fails(default.ping(), ErrorKind::Unavailable);
+    let (elapsed, _) = timed(|| assert_fails(builder.build(), ErrorKind::Unavailable));
+    assert!(elapsed < secs(10), "waited for r2d2's 30 s timeout");
+    Ok(())
+}
+
+#[test]
+fn holder_keeps_its_label_but_no_control_characters() -> TestResult {
+    let server = Server::start()?;
+    for label in ["a@b/c,d;e: f", "{x}%d \\n \"q\" 'q'", "日本 🦀"] {
+        let labeled = at(&server.url()).label(label).build()?.mutex("job");
+        let thread = thread::Builder::new().name("two\nlines\u{7f} and;all".into());
+        let _guard = join_thread(thread.spawn(move || labeled.lock().unwrap().into_owned())?);
+        let mutex = server.client().mutex("job");
+        let holder = mutex.inspect()?.holders[0].to_string();
+        let suffix = format!("/{}/twolines and;all", std::process::id());
+        assert!(holder.starts_with(&format!("{label}@")), "{holder:?}");
+        assert!(holder.ends_with(&suffix), "{holder:?}");
+        mutex.force_unlock()?;
+        let predecessor = format!("{:?}", mutex.lock()?.predecessor());
+        assert_contains(predecessor, &format!("{holder:?}"));
+    }
+    Ok(())
+}
+
+#[test]
+fn explicit_permit_limit_survives_idle_periods() -> TestResult {
+    let server = Server::start()?;
+    let semaphore = server.client().semaphore("job", 10);
+    semaphore.set_permits(2)?;
+    for _ in 0..2 {
+        let permits = [semaphore.try_acquire()?, semaphore.try_acquire()?];
+        assert_fails(semaphore.try_acquire(), ErrorKind::WouldBlock);
+        drop(permits);
+        assert_eq!(semaphore.available_permits()?, 2);
+        let hours = server.query::<i64>("TTL {job}:lh:sem:record") / 3600;
+        assert!((167..=168).contains(&hours), "retained for {hours} h");
+    }
+    semaphore.reset_permits()?;
+    assert_eq!(semaphore.available_permits()?, 10);
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! Assertions and steps shared by this suite.
+
+use std::fmt::{Debug, Display};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::thread::JoinHandle;
+
+use leasehold::{Error, Result};
+use test_support::prelude::*;
+
+/// URLs on which nothing listens.
+pub(crate) const CLOSED: [&str; 3] = [
+    "redis://127.0.0.1:1",
+    "redis://127.0.0.1:2",
+    "redis://127.0.0.1:3",
+];
+
+/// Every password in this suite contains this text, which no output may reveal.
+pub(crate) const SECRET: &str = "s3cret";
+
+pub(crate) fn with_credentials(url: &str, credentials: &str) -> String {
+    url.replace("://", &format!("://{credentials}@"))
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: impl Display, expected: &str) {
+    let text = text.to_string();
+    assert!(text.contains(expected), "no {expected:?} in: {text}");
+}
+
+#[track_caller]
+pub(crate) fn assert_no_secret(value: impl Debug) {
+    assert!(!format!("{value:?}").contains(SECRET), "{value:?}");
+}
+
+/// Returns the error, which must be of the given kind and must not reveal a password.
+#[track_caller]
+pub(crate) fn assert_fails<T: Debug>(result: Result<T>, kind: ErrorKind) -> Error {
+    let error = result.unwrap_err();
+    assert_eq!(error.kind(), kind, "{error:?}");
+    assert_no_secret(&error);
+    error
+}
+
+/// Asserts that a blocking acquire of `job` fails instead of retrying for one TTL.
+#[track_caller]
+pub(crate) fn assert_fails_fast(builder: ClientBuilder, kind: ErrorKind) -> Error {
+    let client = builder.ttl(secs(60)).build().unwrap();
+    let (elapsed, result) = timed(|| client.mutex("job").lock());
+    assert!(elapsed < secs(10), "{elapsed:?}");
+    assert_fails(result, kind)
+}
+
+#[track_caller]
+pub(crate) fn assert_invalid(builder: ClientBuilder) -> Error {
+    assert_fails(builder.build(), ErrorKind::InvalidOptions)
+}
+
+/// Acquires and releases a mutex without waiting, on another thread to avoid deadlock detection.
+pub(crate) fn probe(client: &Client, name: &str) -> Result<()> {
+    on_other_thread(|| client.mutex(name).try_lock()?.unlock())
+}
+
+/// Returns once a thread is queued for `lock`. It will acquire, verify and release the lock.
+#[track_caller]
+pub(crate) fn spawn_waiter(lock: AnyLock) -> JoinHandle<Result<Lease>> {
+    let observer = lock.clone();
+    let waiter = thread::spawn(move || {
+        let guard = lock.lock()?;
+        guard.verify()?;
+        let lease = guard.lease();
+        guard.unlock().map(|()| lease)
+    });
+    eventually("the waiter is queued", || observer.waiters() == 1);
+    waiter
+}
+
+/// Asserts that `guard` is still valid, and that releasing it hands the lock to `waiter`.
+pub(crate) fn assert_handoff(guard: AnyGuard, waiter: JoinHandle<Result<Lease>>) -> Result<Lease> {
+    guard.verify()?;
+    assert!(!waiter.is_finished(), "{:?}", waiter.join());
+    let token = guard.fencing_token();
+    guard.unlock()?;
+    let next = join_thread(waiter)?;
+    assert!(next.fencing_token() > token);
+    Ok(next)
+}
+
+/// Renews a lock and hands it to a second client, which uses every kind of connection.
+pub(crate) fn renew_and_hand_off(builder: ClientBuilder) -> TestResult {
+    let holder = builder.clone().ttl(secs(6)).build()?;
+    let guard = LockType::Mutex.of(&holder, "job").lock()?;
+    let waiter = spawn_waiter(LockType::Mutex.of(&builder.build()?, "job"));
+    wait_for_renewals(&holder, 1);
+    assert_handoff(guard, waiter)?;
+    Ok(())
+}
+
+#[track_caller]
+pub(crate) fn wait_for_renewals(client: &Client, count: u64) {
+    let target = client.metrics().renewals + count;
+    let is_renewed = || client.metrics().renewals >= target;
+    eventually_within(secs(30), "the leases are renewed", is_renewed);
+}
+
+pub(crate) fn drop_while_panicking<G>(guard: G) {
+    let _ = catch_unwind(AssertUnwindSafe(move || {
+        let _guard = guard;
+        resume_unwind(Box::new(()))
+    }));
+}
+
+/// Like [`for_each`], for cases that use `?`.
+pub(crate) fn try_each<C: Debug + Send>(
+    cases: impl IntoIterator<Item = C>,
+    test: impl Fn(C) -> TestResult + Sync,
+) -> TestResult {
+    for_each(cases, |case| test(case).unwrap());
+    Ok(())
+}
+
+/// Applies `action` to the next call of `script`.
+pub(crate) fn inject_once(
+    node: &ProxiedServer,
+    script: &'static str,
+    action: Action,
+) -> RuleHandle {
+    node.proxy.rule(|r| r.runs(script), action, Times::Once)
+}
+
+/// Applies `action` to every call of `script`.
+pub(crate) fn inject(node: &ProxiedServer, script: &'static str, action: Action) -> RuleHandle {
+    node.proxy.rule(|r| r.runs(script), action, Times::Always)
+}
+
+pub(crate) fn delay_replies(node: &ProxiedServer, delay: Duration) -> RuleHandle {
+    let action = Action::DelayReply(delay);
+    node.proxy.rule(|_| true, action, Times::Always)
+}
+
+pub(crate) fn reply(resp: &str) -> Action {
+    Action::ReplaceReply(format!("{resp}\r\n").into())
+}

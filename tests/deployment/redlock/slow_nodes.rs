@@ -1,0 +1,211 @@
+//! Redlock waits for a slow node only when its vote decides the outcome.
+
+use std::ops::Range;
+
+use leasehold::{Mutex, MutexGuard, Result};
+use rstest::rstest;
+use test_support::prelude::*;
+
+use super::{black_hole, start, wait_for_copies};
+use crate::helpers::*;
+
+#[test]
+fn slow_minority_adds_no_latency() -> TestResult {
+    let redlock = RedlockFixture::start(5);
+    let client = redlock.builder().io_timeout(secs(10)).build()?;
+    let cycle = |_| client.mutex("job").lock().unwrap().unlock().unwrap();
+    cycle(0);
+    black_hole(&redlock, 1..2, true);
+    let delay = delay_replies(&redlock.nodes[3], secs(2));
+    let (elapsed, ()) = timed(|| (0..20).for_each(cycle));
+    assert!(elapsed < secs(20), "{elapsed:?}");
+    black_hole(&redlock, 1..2, false);
+    delay.remove();
+    wait_for_copies(&redlock, 0);
+    Ok(())
+}
+
+/// The node receives its backlog in arbitrary order, after the clients have been dropped.
+#[test]
+fn unresponsive_node_neither_blocks_contenders_nor_keeps_a_key() {
+    let redlock = RedlockFixture::start(3);
+    black_hole(&redlock, 2..3, true);
+    for_each(0..2, |_| {
+        let (mutex, start) = (redlock.client().mutex("job"), Instant::now());
+        // Outlasts two I/O timeouts, so that the backlog spans several connections.
+        for _ in (0..).take_while(|&round| round < 50 || start.elapsed() < secs(5)) {
+            mutex.try_lock_for(TIMEOUT).unwrap().unlock().unwrap();
+        }
+    });
+    black_hole(&redlock, 2..3, false);
+    for node in &redlock.nodes {
+        eventually("the backlog drains", || node.proxy.connections() == 0);
+        assert!(!node.exists("job"));
+    }
+}
+
+#[test]
+fn unresponsive_majority_is_an_outage_even_if_the_lock_is_held() -> TestResult {
+    let (redlock, holder) = start(5);
+    let client = redlock.builder().io_timeout(ms(500)).build()?;
+    drop(client.mutex("warm-up").lock()?);
+    let _guard = holder.mutex("held").lock()?;
+    black_hole(&redlock, 2..5, true);
+    for name in ["held", "held", "held", "job"] {
+        let (elapsed, error) = timed(|| assert_fails(probe(&client, name), ErrorKind::Quorum));
+        assert!(elapsed < secs(5), "{elapsed:?}");
+        assert!(error.nodes().len() >= 3, "{error:?}");
+    }
+    wait_for_copies(&redlock, 0);
+    black_hole(&redlock, 2..5, false);
+    Ok(())
+}
+
+#[rstest]
+fn timeout_is_honored(#[values(0..1, 1..2, 1..3, 0..3)] slow: Range<usize>) -> TestResult {
+    let (redlock, holder) = start(3);
+    let client = client_with_long_timeouts(redlock.builder());
+    probe(&client, "warm-up")?;
+    let mut guards = vec![holder.mutex("held").lock()?.into_owned()];
+    let mut attempt = |free: &str| {
+        for name in ["held", free] {
+            let (elapsed, result) = timed(|| client.mutex(name).try_lock_for(ms(200)));
+            assert_in_time(elapsed.max(ms(200)), ms(200), free);
+            guards.extend(result.map(MutexGuard::into_owned));
+        }
+    };
+    black_hole(&redlock, slow.clone(), true);
+    attempt("unresponsive");
+    black_hole(&redlock, slow.clone(), false);
+    for delay in [ms(90), ms(210)] {
+        let nodes = redlock.nodes[slow.clone()].iter();
+        let rules: Vec<_> = nodes.map(|node| delay_replies(node, delay)).collect();
+        attempt(&format!("{delay:?}"));
+        rules.iter().for_each(RuleHandle::remove);
+    }
+    Ok(())
+}
+
+/// See redsync#37, #71 and #80, node-redlock#296, and the `redlock` crate.
+#[test]
+fn lease_expires_on_the_client_before_any_node() -> TestResult {
+    let (redlock, client) = start(3);
+    let guard = client.mutex("job").with_fixed_lease(secs(20)).lock()?;
+    wait_for_copies(&redlock, 3);
+    for node in &redlock.nodes {
+        delay_replies(node, ms(500));
+    }
+    for lease in [20, 30, 10].map(secs) {
+        guard.extend(lease)?;
+        for node in &redlock.nodes {
+            let limit = node.ttl("job").min(lease - ms(500));
+            assert!(guard.is_held() && guard.remaining() <= limit, "{guard:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn reordered_extend_does_not_shorten_the_quorum_lease() -> TestResult {
+    let (redlock, client) = start(3);
+    let guard = client.mutex("job").with_fixed_lease(secs(60)).lock()?;
+    let late = &redlock.nodes[2];
+    let rule = inject_once(late, "renew", Action::DropRequest);
+    guard.extend(secs(13))?;
+    assert!(rule.wait_hit(TIMEOUT));
+    redlock.set_partitioned(1, true);
+    eventually("extend succeeds", || guard.extend(secs(60)).is_ok());
+    late.replay(&late.first_request("renew", "job"));
+    let mut ttls = [0, 1, 2].map(|node| redlock.nodes[node].ttl("job"));
+    ttls.sort();
+    assert!(guard.remaining() <= ttls[1], "{guard:?} {ttls:?}");
+    Ok(())
+}
+
+/// Limits the quorum to nodes 0 and 1, of which node 1 replies late to `script`.
+fn slow_voter(redlock: &RedlockFixture, script: &'static str) -> RuleHandle {
+    let nodes = &redlock.nodes;
+    inject(&nodes[2], "acquire", Action::DisconnectBeforeRequest);
+    inject(&nodes[1], script, Action::DelayReply(ms(300)))
+}
+
+#[rstest]
+#[case::second_round("raise", |_, guard: MutexGuard| guard.verify())]
+#[case::extend("renew", |_, guard: MutexGuard| guard.extend(secs(30)))]
+#[case::release("release", |_, guard: MutexGuard| guard.unlock())]
+#[case::force_unlock("force_unlock", |m: Mutex, _guard| m.force_unlock().map(|held| assert!(held)))]
+fn operation_waits_for_the_deciding_vote(
+    #[case] script: &'static str,
+    #[case] operation: fn(Mutex, MutexGuard) -> Result<()>,
+) -> TestResult {
+    let (redlock, client) = start(3);
+    let rule = slow_voter(&redlock, script);
+    // Node 0 issues the higher fencing token, so the slow node needs a second round.
+    redlock.nodes[0].query::<()>("HSET {job}:lh fencing 8000000000000000");
+    let mutex = client.mutex("job").with_fixed_lease(secs(20));
+    operation(mutex.clone(), mutex.try_lock()?)?;
+    assert!(rule.hits() > 0);
+    Ok(())
+}
+
+#[test]
+fn renewal_waits_for_the_deciding_vote() {
+    let (redlock, client) = start(3);
+    slow_voter(&redlock, "renew");
+    let _guard = client.mutex("job").with_ttl(secs(6)).lock().unwrap();
+    wait_for_renewals(&client, 1);
+    assert_eq!(client.metrics().renewal_failures, 0);
+}
+
+#[test]
+fn release_waits_for_the_vote_that_proves_a_loss() {
+    let (redlock, client) = start(5);
+    redlock.set_partitioned(4, true);
+    inject(&redlock.nodes[0], "release", Action::DelayReply(ms(300)));
+    let result = client.mutex("job").with(|_| {
+        wait_for_copies(&redlock, 4);
+        (0..3).for_each(|i| redlock.nodes[i].query("DEL job"));
+    });
+    assert_fails(result, ErrorKind::Lost);
+}
+
+#[test]
+fn flush_waits_for_the_slowest_node() {
+    let (redlock, client) = start(3);
+    inject_once(&redlock.nodes[2], "release", Action::DelayRequest(ms(500)));
+    probe(&client, "job").unwrap();
+    assert!(client.flush(TIMEOUT));
+    assert_eq!(redlock.count_with_key(0..3, "job"), 0);
+}
+
+#[rstest]
+#[cfg(target_os = "linux")]
+fn requests_spawn_no_threads(#[values(false, true)] hung_node: bool) {
+    // Thread IDs come from a counter, so a gap reveals even threads that have already exited.
+    let next_thread_id = || {
+        let id = format!("{:?}", on_other_thread(|| thread::current().id()));
+        id.trim_matches(|c: char| !c.is_numeric()).parse::<u64>()
+    };
+    isolated(|| -> TestResult {
+        let servers = [Server::start()?, Server::start()?, Server::start()?];
+        let builder = Client::builder().redlock(servers.iter().map(Server::url));
+        let client = client_with_long_timeouts(builder);
+        client.bootstrap()?;
+        let mutex = client.mutex("job");
+        mutex.lock()?.unlock()?;
+        assert!(client.flush(TIMEOUT));
+        let (threads, start) = (live_threads(std::process::id(), ""), Instant::now());
+        if hung_node {
+            servers[0].pause()?;
+        }
+        (0..100).try_for_each(|_| mutex.lock()?.unlock())?;
+        assert_eq!(live_threads(std::process::id(), ""), threads);
+
+        // An acquire may spawn a watchdog, so count spawns with requests that hold no lock.
+        let before = next_thread_id()?;
+        assert!((0..100).all(|_| !mutex.is_locked().unwrap()));
+        assert_eq!(next_thread_id()?, before + 1);
+        assert!(start.elapsed() < TIMEOUT, "waited for the hung node");
+        Ok(servers[0].resume()?)
+    });
+}

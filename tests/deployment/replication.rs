@@ -1,0 +1,245 @@
+//! Replica acknowledgment (`min_replicas`), and clients that are connected to a replica.
+
+use leasehold::testing::entries;
+use rstest::rstest;
+use test_support::prelude::*;
+
+use crate::helpers::*;
+
+fn start() -> (Replicated, Client) {
+    let servers = Replicated::start();
+    let client = servers.builder().pool_size(16).build().unwrap();
+    (servers, client)
+}
+
+fn lock_of(kind: LockType, client: &Client) -> AnyLock {
+    kind.of(client, &format!("{kind:?}"))
+}
+
+fn assert_rolled_back(servers: &Replicated, lock: &AnyLock, error: &leasehold::Error) {
+    assert_eq!(error.kind(), ErrorKind::Replication, "{error}");
+    assert_contains(error, &format!("{:?}", lock.name()));
+    assert_contains(error, "0 of the 1 required replicas");
+    assert!(error.is_retryable() && error.nodes().len() == 1);
+    eventually("it is free", || lock.kind.is_free(servers, lock.name()));
+}
+
+#[test]
+fn unacknowledged_acquire_is_rolled_back() -> TestResult {
+    let (servers, client) = start();
+    servers.replica.pause()?;
+    for_each(LockType::ALL, |kind| {
+        let lock = lock_of(kind, &client);
+        assert_rolled_back(&servers, &lock, &lock.try_lock().unwrap_err());
+        // Long enough for several attempts.
+        let (elapsed, error) = timed(|| lock.try_lock_for(secs(4)).unwrap_err());
+        assert_in_time(elapsed, secs(4), lock.name());
+        assert_rolled_back(&servers, &lock, &error);
+    });
+    eventually("nothing leaks", || entries(&client) == 0);
+    assert_eq!(client.metrics().lost, 0);
+    Ok(())
+}
+
+/// A release hands the lock over without waiting for replicas, so the waiter has to.
+#[test]
+fn unacknowledged_handoff_is_rolled_back() -> TestResult {
+    let (servers, client) = start();
+    let holder = servers.node.direct_client();
+    try_each(LockType::ALL, |kind| {
+        let lock = lock_of(kind, &client);
+        let rival = kind.conflicting().of(&holder, lock.name());
+        let guard = rival.lock()?;
+        thread::scope(|scope| {
+            let waiter = scope.spawn(|| lock.try_lock_for(secs(6)).unwrap_err());
+            eventually("the waiter is queued", || rival.waiters() == 1);
+            servers.replica.pause()?;
+            guard.unlock()?;
+            assert_rolled_back(&servers, &lock, &waiter.join().unwrap());
+            Ok(())
+        })
+    })
+}
+
+/// After a failover, polls may still reach the old primary while confirmations reach the new one.
+#[test]
+fn grant_is_rolled_back_if_its_confirmation_finds_no_lock() -> TestResult {
+    let (servers, client) = start();
+    let _guard = servers.node.direct_client().mutex("job").lock()?;
+    let waiter = spawn_waiter(LockType::Mutex.of(&client, "job"));
+    let not_held = inject_once(&servers.node, "renew", reply(":0"));
+    servers.proxy().reset_counts();
+    servers.node.query::<()>("DEL job");
+    join_thread(waiter)?;
+    assert_eq!(not_held.hits(), 1);
+    assert!(servers.proxy().count(is_leave) > 0);
+    Ok(())
+}
+
+#[test]
+fn blocking_acquire_retries_until_the_replica_returns() -> TestResult {
+    let (servers, client) = start();
+    servers.replica.pause()?;
+    let locks = LockType::ALL.map(|kind| lock_of(kind, &client));
+    let waiters = locks.map(|lock| thread::spawn(move || lock.lock()?.unlock()));
+    let attempts = || servers.proxy().count(|r| r.name() == "WAIT");
+    eventually("the waiters retry", || attempts() >= 2 * waiters.len());
+    assert!(!waiters.iter().any(|waiter| waiter.is_finished()));
+    servers.replica.resume()?;
+    Ok(waiters.into_iter().try_for_each(join_thread)?)
+}
+
+#[test]
+fn acquire_continues_after_a_demotion_during_wait() -> TestResult {
+    try_each([LockType::Mutex, LockType::Write], |kind| {
+        let servers = Replicated::start();
+        let lock = kind.of(&client_with_long_timeouts(servers.builder()), "job");
+        servers.replica.pause()?;
+        let wait = AcquireMethod::With(Wait::for_duration(secs(30)).through_outages());
+        let waiter = thread::spawn(move || lock.acquire(wait).map(drop));
+        let clients = || servers.node.query::<String>("INFO clients");
+        eventually("WAIT blocks", || clients().contains("blocked_clients:1"));
+        servers.node.query::<()>("REPLICAOF 127.0.0.1 1");
+        servers.node.query::<()>("REPLICAOF NO ONE");
+        servers.replica.resume()?;
+        Ok(join_thread(waiter)?)
+    })
+}
+
+#[test]
+fn unacknowledged_renewal_does_not_count() -> TestResult {
+    let servers = Replicated::start();
+    let client = servers.builder().ttl(secs(6)).io_timeout(ms(200)).build()?;
+    let guards = LockType::ALL.map(|kind| lock_of(kind, &client).lock().unwrap());
+    let count = guards.len() as u64;
+    servers.replica.pause()?;
+    let failures = || client.metrics().renewal_failures;
+    eventually("renewals fail", || failures() > count);
+    servers.replica.resume()?;
+    wait_for_renewals(&client, 2 * count);
+    assert!(guards.iter().all(|guard| guard.is_held()));
+
+    servers.replica.pause()?;
+    for guard in &guards {
+        wait_until_ended(guard);
+        assert_eq!(guard.check().unwrap_err().reason(), LossReason::Expired);
+    }
+    eventually("each loss counts", || client.metrics().lost == count);
+    Ok(())
+}
+
+#[test]
+fn unacknowledged_extend_does_not_count() -> TestResult {
+    try_each(LockType::ALL, |kind| {
+        let (servers, client) = start();
+        let guard = kind.of(&client, "job").with_fixed_lease(secs(30)).lock()?;
+        // Without its record, a mutex has no other key to refresh.
+        servers.node.query::<()>("DEL {job}:lh");
+        servers.replica.pause()?;
+        assert_fails(guard.extend(secs(300)), ErrorKind::Replication);
+        // This one changes nothing on the primary, and its connection has no earlier writes.
+        servers.proxy().disconnect_all();
+        assert_fails(guard.extend(secs(200)), ErrorKind::Replication);
+        assert!(guard.is_held() && guard.remaining() < secs(30));
+        servers.replica.resume()?;
+        eventually("extend succeeds", || guard.extend(secs(300)).is_ok());
+        assert!(guard.remaining() > secs(200));
+        Ok(())
+    })
+}
+
+/// Pauses the replica. With `retry`, the next call of `script` is repeated on a new connection,
+/// where `WAIT` does not cover the writes of the first attempt.
+fn stall_replica(servers: &Replicated, script: &'static str, retry: bool) {
+    servers.replica.pause().unwrap();
+    if retry {
+        inject_once(&servers.node, script, Action::DisconnectBeforeReply);
+    }
+}
+
+#[rstest]
+fn completion_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestResult {
+    let (servers, client) = start();
+    let run = client.once("job").begin()?.unwrap();
+    stall_replica(&servers, "release", retry);
+    assert_fails(run.complete(), ErrorKind::Replication);
+    servers.replica.resume()?;
+    assert!(client.once("job").begin()?.is_none());
+    Ok(())
+}
+
+#[rstest]
+fn downgrade_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestResult {
+    let (servers, client) = start();
+    let writer = client.rw_lock("job").write()?;
+    stall_replica(&servers, "permits_downgrade", retry);
+    assert_fails(writer.downgrade(), ErrorKind::Replication);
+    eventually("it is free", || LockType::Write.is_free(&servers, "job"));
+    servers.replica.resume()?;
+    Ok(client.rw_lock("job").try_write_for(TIMEOUT)?.unlock()?)
+}
+
+#[test]
+fn set_permits_and_invalidate_need_acknowledgment() -> TestResult {
+    let (servers, client) = start();
+    let (once, semaphore) = (client.once("job"), client.semaphore("job", 10));
+    let value = once.get_or_try_init(|_| Ok::<_, leasehold::Error>("42"))?;
+    stall_replica(&servers, "permits_set_limit", true);
+    assert_fails(once.invalidate(&value), ErrorKind::Replication);
+    assert_fails(semaphore.set_permits(2), ErrorKind::Replication);
+    Ok(())
+}
+
+#[test]
+fn partial_acknowledgment_is_reported() -> TestResult {
+    let servers = Replicated::start();
+    let builder = servers.builder().min_replicas(2).io_timeout(secs(6));
+    let error = assert_fails(probe(&builder.build()?, "job"), ErrorKind::Replication);
+    assert_contains(error, "1 of the 2 required replicas");
+    eventually("it is rolled back", || !servers.node.exists("job"));
+    Ok(())
+}
+
+#[test]
+fn denied_wait_command_is_unsupported() {
+    let (servers, client) = start();
+    servers.node.query::<()>("ACL SETUSER default -wait");
+    for kind in LockType::ALL {
+        let error = assert_fails(kind.of(&client, "job").try_lock(), ErrorKind::Unsupported);
+        assert_contains(error, "wait");
+        assert!(kind.is_free(&servers, "job"), "{kind:?}");
+    }
+}
+
+/// See alturkovic/distributed-lock#37.
+#[test]
+fn replica_is_read_only_until_promoted() -> TestResult {
+    let (servers, primary) = start();
+    let replica = servers.replica.client();
+    assert_fails(probe(&replica, "job"), ErrorKind::Unavailable);
+    let guard = primary.mutex("held").lock()?;
+    let info = replica.mutex("held").inspect()?;
+    assert_eq!(info.fencing_token, Some(guard.fencing_token()));
+    let waiter = thread::spawn(move || replica.mutex("job").lock()?.unlock());
+    servers.replica.query::<()>("REPLICAOF NO ONE");
+    Ok(join_thread(waiter)?)
+}
+
+#[test]
+fn locks_survive_a_temporary_demotion() -> TestResult {
+    try_each(["yes", "no"], |stale_reads| {
+        let node = ProxiedServer::with_args(["--replica-serve-stale-data", stale_reads]);
+        let client = node.client_with_ttl(secs(15));
+        let renewed = client.mutex("renewed").lock()?;
+        let released = client.mutex("released").lock()?;
+        // The server keeps its data, because its new primary is unreachable.
+        node.query::<()>("REPLICAOF 127.0.0.1 1");
+        assert_fails(released.unlock(), ErrorKind::Unavailable);
+        eventually("a renewal fails", || client.metrics().renewal_failures > 0);
+        node.query::<()>("REPLICAOF NO ONE");
+        wait_for_renewals(&client, 1);
+        let next = client.mutex("released").try_lock_for(TIMEOUT)?;
+        assert_eq!(*next.predecessor(), Predecessor::Clean);
+        Ok(renewed.unlock()?)
+    })
+}
