@@ -1,28 +1,95 @@
-//! The library does not abort its host process, print panics, or claim process-wide state early.
+//! Processes that are paused, exit abruptly, lock in destructors, or exhaust a resource.
 
-use std::cell::OnceCell;
+use std::any::Any;
+use std::cell::{OnceCell, RefCell};
 use std::error::Error as _;
-use std::{io, iter, thread};
+use std::{io, iter};
 
-use leasehold::{Client, ErrorKind, Event};
-use rustix::process::{Resource, Rlimit, getuid, setrlimit};
-use test_support::prelude::*;
+use leasehold::ErrorKind::{Lost, Unavailable};
+use leasehold::{ConnectionManager, Event};
+use rustix::process::{Resource, getrlimit, getuid, setrlimit};
 
-#[track_caller]
-fn assert_succeeds(role: impl Fn() + Copy, args: &[&str]) {
-    let mut child = args
-        .iter()
-        .fold(Child::builder(role), |child, arg| child.arg(arg))
-        .spawn();
-    let status = child.wait(TIMEOUT).expect("the child exits");
-    let stderr = child.stderr();
-    assert!(status.success(), "{args:?}: {status}: {stderr}");
+use crate::util::*;
+
+/// Acquires `job` with the given TTL in seconds, and then follows the parent's instruction.
+#[test]
+#[ignore = "child process entry point"]
+fn holder() -> TestResult {
+    let args = child_args();
+    let builder = Client::builder().url(&args[0]).io_timeout(TIMEOUT);
+    let client = builder.ttl(secs(args[1].parse()?)).build()?;
+    let guard = client.mutex("job").try_lock()?;
+    send_line("locked");
+    if recv_line() == "exit" {
+        spawn_waiter(&client);
+        wait_for_renewal(&client);
+        std::process::exit(3);
+    }
+    assert!(guard.check().is_err());
+    assert_fails(guard.unlock(), Lost);
+    Ok(())
+}
+
+/// RedLock.net#93, redis-semaphore#24, redisson#4698.
+#[test]
+fn process_paused_past_its_ttl_has_lost_the_lock() {
+    let redis = ProxiedServer::start();
+    let mut child = Child::builder(holder).arg(redis.spec()).arg(6).spawn();
+    child.wait_for("locked", TIMEOUT);
+    let owner: String = redis.query("GET job");
+    child.pause();
+    wait_until_free(&redis, "job");
+    // The local deadline wins even if a backup restores the key.
+    redis.query::<()>(&format!("SET job {owner} PX 600000"));
+    child.send_line("expect a loss");
+    child.resume();
+    child.assert_success(TIMEOUT);
 }
 
 #[test]
-#[ignore = "child process entry point"]
-fn lock_in_destructor() {
-    exit_with_parent();
+fn read_interrupted_by_a_signal_is_resumed() {
+    let redis = ProxiedServer::start();
+    let delayed = redis.proxy.once(is_acquire, DelayReply(secs(2)));
+    let child = Child::builder(holder).arg(redis.spec()).arg(600).spawn();
+    assert!(delayed.wait_hit(TIMEOUT));
+    child.pause();
+    child.resume();
+    child.wait_for("locked", TIMEOUT);
+}
+
+#[test]
+fn exit_abandons_held_locks() -> TestResult {
+    let redis = ProxiedServer::start();
+    let mut child = Child::builder(holder).arg(redis.spec()).arg(6).spawn();
+    child.send_line("exit");
+    assert_eq!(child.wait(TIMEOUT).unwrap().code(), Some(3));
+    let guard = redis.client().mutex("job").try_lock_for(TIMEOUT)?;
+    assert!(abandoned_token(&guard).is_some());
+    Ok(())
+}
+
+#[test]
+fn guards_in_thread_locals_are_released_at_thread_exit() -> TestResult {
+    thread_local!(static GUARDS: RefCell<Vec<Box<dyn Any>>> = RefCell::default());
+    let server = Server::start()?;
+    let client = server.client();
+    on_other_thread(|| {
+        let store = |guard: Box<dyn Any>| GUARDS.with_borrow_mut(|guards| guards.push(guard));
+        // Some of the library's thread-locals are initialized before `GUARDS`, and others after.
+        for kind in [&[LockType::Reentrant, LockType::Read][..], &LockType::ALL].concat() {
+            let lock = kind.of(&client, &format!("{kind:?}"));
+            store(Box::new(lock.lock().unwrap()));
+        }
+        store(Box::new(client.multi_mutex(["a", "b"]).lock().unwrap()));
+    });
+    eventually("the destructors have run", || entries(&client) == 0);
+    assert!(client.list("*")?.iter().all(|lock| !lock.is_locked()));
+    assert_eq!(client.metrics().release_errors, 0);
+    Ok(())
+}
+
+#[test]
+fn reentrant_locks_work_in_thread_local_destructors() {
     fn lock_all(client: &Client) {
         let (lock, mutex) = (client.rw_lock("a"), client.reentrant_mutex("b"));
         let _readers = [lock.read().unwrap(), lock.read().unwrap()];
@@ -35,122 +102,118 @@ fn lock_in_destructor() {
             lock_all(&self.0);
         }
     }
-    thread_local! {
-        static BEFORE: OnceCell<LockOnDrop> = const { OnceCell::new() };
-        static AFTER: OnceCell<LockOnDrop> = const { OnceCell::new() };
-    }
     // Whatever the destruction order, one of the two outlives the library's thread-locals.
-    let worker = thread::spawn(|| {
-        let client = Client::open(&child_args()[0]).unwrap();
-        for key in [&BEFORE, &AFTER] {
-            key.with(|cell| lock_all(&cell.get_or_init(|| LockOnDrop(client.clone())).0));
-        }
+    thread_local!(static BEFORE: OnceCell<LockOnDrop> = OnceCell::default());
+    thread_local!(static AFTER: OnceCell<LockOnDrop> = OnceCell::default());
+    isolated(|| {
+        let server = Server::start().unwrap();
+        let client = server.client();
+        on_other_thread(|| {
+            for key in [&BEFORE, &AFTER] {
+                key.with(|cell| lock_all(&cell.get_or_init(|| LockOnDrop(client.clone())).0));
+            }
+        });
+        assert!(client.list("*").unwrap().is_empty());
     });
-    worker.join().unwrap();
-}
-
-#[test]
-fn reentrant_locks_work_in_thread_local_destructors() {
-    let scene = ProxiedServer::start();
-    assert_succeeds(lock_in_destructor, &[&scene.server.url()]);
-    assert!(scene.client().list("*").unwrap().is_empty());
-}
-
-#[test]
-#[ignore = "child process entry point"]
-fn build_tls_client() {
-    exit_with_parent();
-    let _client = Client::open("rediss://127.0.0.1:1/").unwrap();
-    assert!(rustls::crypto::CryptoProvider::get_default().is_none());
 }
 
 #[test]
 fn building_a_tls_client_installs_no_crypto_provider() {
-    assert_succeeds(build_tls_client, &[]);
+    isolated(|| {
+        let _client = Client::open("rediss://127.0.0.1:1/").unwrap();
+        assert!(rustls::crypto::CryptoProvider::get_default().is_none());
+    });
 }
 
-fn forbid_new_threads() {
-    if getuid().is_root() {
-        // SAFETY: `setuid` has no memory preconditions. Root is exempt from the limit below.
-        assert_eq!(unsafe { libc::setuid(65534) }, 0);
+/// Each step has its own timeout, so the test requires progress but no particular throughput.
+#[test]
+fn five_thousand_threads_share_one_mutex() -> TestResult {
+    const THREADS: usize = 5000;
+    static COUNTER: parking_lot::Mutex<usize> = parking_lot::Mutex::new(0);
+    let server = Server::start()?;
+    let client = client_with_long_timeouts(Client::builder().url(&server.url()));
+    let mutex = client.mutex("job").with_ttl(LONG_TTL);
+    let gate = mutex.lock()?;
+    let (sender, results) = crossbeam_channel::unbounded();
+    for _ in 0..THREADS {
+        let (mutex, sender) = (mutex.clone(), sender.clone());
+        let increment = |_: &_| *COUNTER.try_lock().expect("mutual exclusion") += 1;
+        let builder = thread::Builder::new().stack_size(256 << 10);
+        builder.spawn(move || sender.send(mutex.with(increment)))?;
     }
-    setrlimit(
-        Resource::Nproc,
-        Rlimit {
-            current: Some(0),
-            maximum: Some(0),
-        },
-    )
-    .unwrap();
+    for count in 1..=THREADS {
+        eventually("another thread is queued", || queued(&client) >= count);
+    }
+    assert_eq!(*COUNTER.lock(), 0);
+    gate.unlock()?;
+    for _ in 0..THREADS {
+        results.recv_timeout(TIMEOUT)??;
+    }
+    assert_eq!((*COUNTER.lock(), entries(&client)), (THREADS, 0));
+    Ok(())
+}
+
+/// Runs `f` with the soft limit of `resource` set to zero.
+fn without<T>(resource: Resource, f: impl FnOnce() -> T) -> T {
+    let original = getrlimit(resource);
+    let mut exhausted = original;
+    exhausted.current = Some(0);
+    setrlimit(resource, exhausted).unwrap();
+    let result = f();
+    setrlimit(resource, original).unwrap();
+    result
 }
 
 #[test]
-#[ignore = "child process entry point"]
-fn exhaust_threads() {
-    exit_with_parent();
-    // Even a panic that the library catches must fail the test.
-    std::panic::set_hook(Box::new(|panic| {
-        eprintln!("{panic}");
-        std::process::exit(1);
-    }));
-    let args = child_args();
-    let builder = match &args[1..] {
-        [url] => Client::builder().url(url),
-        urls => Client::builder().redlock(urls),
-    };
-    let lock = |client: Client| client.mutex("job").try_lock().map(drop);
-    let result = match args[0].as_str() {
-        "before build" => {
-            forbid_new_threads();
-            builder.build().and_then(lock)
-        }
-        "after build" => {
-            let client = builder.build().unwrap();
-            forbid_new_threads();
-            lock(client)
-        }
-        _ => {
-            // An existing pool leaves the observer's thread as the only one to spawn.
-            let manager = leasehold::ConnectionManager::open(&args[1]).unwrap();
-            let builder = Client::builder().pool(r2d2::Pool::new(manager).unwrap());
-            forbid_new_threads();
-            builder.observer(|_: &Event| {}).build().map(drop)
-        }
-    };
-    let error = result.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+#[cfg_attr(not(target_os = "linux"), ignore = "requires Linux resource limits")]
+fn locks_are_renewed_without_free_file_descriptors() {
+    isolated(|| -> TestResult {
+        let server = Server::start()?;
+        let (connected, unconnected) = (server.client(), server.client());
+        let guard = connected.mutex("held").with_ttl(secs(9)).lock()?;
+        wait_for_renewal(&connected);
+        without(Resource::Nofile, || {
+            assert_fails(unconnected.mutex("job").try_lock(), Unavailable);
+            wait_for_renewal(&connected);
+            wait_for_renewal(&connected);
+        });
+        unconnected.mutex("job").lock()?.unlock()?;
+        Ok(guard.unlock()?)
+    });
+}
+
+#[track_caller]
+fn assert_spawn_fails<T>(f: impl FnOnce() -> leasehold::Result<T>) {
+    let error = assert_fails(without(Resource::Nproc, f), Unavailable);
     assert!(error.to_string().contains("thread"), "{error:?}");
-    let cause = iter::successors(error.source(), |&e| e.source())
-        .find_map(|e| e.downcast_ref::<io::Error>());
-    assert_eq!(
-        cause.and_then(io::Error::raw_os_error),
-        Some(libc::EAGAIN),
-        "{error:?}"
-    );
+    let mut causes = iter::successors(error.source(), |&e| e.source());
+    let errno = causes.find_map(|e| e.downcast_ref::<io::Error>()?.raw_os_error());
+    assert_eq!(errno, Some(libc::EAGAIN), "{error:?}");
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs a thread limit")]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires Linux resource limits")]
 fn spawn_failure_is_reported_with_its_cause() {
-    let scene = ProxiedServer::start();
-    for when in ["before build", "after build"] {
-        assert_succeeds(exhaust_threads, &[when, &scene.server.url()]);
-    }
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs a thread limit")]
-fn spawn_failure_on_redlock_is_reported_with_its_cause() {
-    let nodes = RedlockFixture::start(3);
-    let [a, b, c] = [0, 1, 2].map(|i| nodes.nodes[i].server.url());
-    for when in ["before build", "after build"] {
-        assert_succeeds(exhaust_threads, &[when, &a, &b, &c]);
-    }
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs a thread limit")]
-fn spawn_failure_of_the_observer_is_reported_with_its_cause() {
-    let scene = ProxiedServer::start();
-    assert_succeeds(exhaust_threads, &["observer", &scene.server.url()]);
+    isolated(|| -> TestResult {
+        // Even a panic that the library catches must fail the test.
+        std::panic::set_hook(Box::new(|panic| {
+            eprintln!("{panic}");
+            std::process::exit(1);
+        }));
+        if getuid().is_root() {
+            // SAFETY: `setuid` has no memory preconditions. Root is exempt from the thread limit.
+            assert_eq!(unsafe { libc::setuid(65534) }, 0);
+        }
+        // Every call fails before it connects.
+        let urls = [1, 2, 3].map(|port| format!("redis://127.0.0.1:{port}/"));
+        for spec in [&urls[0], &format!("redlock {}", urls.join(","))] {
+            assert_spawn_fails(|| builder_from_spec(spec).build());
+            let client = builder_from_spec(spec).build()?;
+            assert_spawn_fails(|| client.mutex("job").try_lock());
+        }
+        let pool = r2d2::Pool::builder().build_unchecked(ConnectionManager::open(&urls[0])?);
+        let builder = Client::builder().pool(pool).observer(|_: &Event| {});
+        assert_spawn_fails(|| builder.build());
+        Ok(())
+    });
 }

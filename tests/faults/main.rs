@@ -1,18 +1,15 @@
-//! Network, server and process faults.
+//! How a client behaves when the network, the server or its own process fails.
+//!
+//! Each test injects a specific fault. Failovers belong in `deployment`, randomized faults in
+//! `chaos`, and the contract that all lock types share in `conformance`.
 
-mod bad_replies;
-mod bad_servers;
-mod full_server;
+mod cleanup;
+mod connections;
 mod host_process;
-mod invariants_bounds;
-mod invariants_deadline;
-mod invariants_drop;
-mod invariants_renewal;
-mod lost_replies;
-mod odd_runs;
-mod one_way_partition;
-mod renewal_and_loss;
-mod servers;
-mod stale_connections;
-mod time_limits;
-mod waiting;
+mod lease_validity;
+mod malformed_replies;
+mod notifications;
+mod renewal;
+mod server_errors;
+mod timeouts;
+mod util;

@@ -1,0 +1,218 @@
+//! A failed acquire or release returns promptly and leaves no orphaned lock.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use leasehold::ErrorKind::{Lost, Script, Unavailable, Unsupported};
+
+use crate::util::*;
+
+const IO_TIMEOUT: Duration = secs(1);
+
+fn setup() -> (ProxiedServer, Client) {
+    let redis = ProxiedServer::start();
+    let builder = redis.builder().ttl(LONG_TTL).io_timeout(IO_TIMEOUT);
+    (redis, builder.build().unwrap())
+}
+
+#[test]
+fn acquire_is_rolled_back_after_a_script_error() {
+    let redis = ProxiedServer::start();
+    for reply in ["-ERR halfway", "+unexpected", ":1", "*1\r\n:1"] {
+        redis.proxy.once(is_acquire, reply_with(reply));
+        assert_fails(redis.client().mutex("job").try_lock(), Script);
+        wait_until_free(&redis, "job");
+    }
+}
+
+#[test]
+fn acquire_is_rolled_back_if_an_acl_aborts_the_script() -> TestResult {
+    let redis = ProxiedServer::start();
+    // Only a contended acquire calls `GET`.
+    redis.query::<()>("ZADD {get}:lh:queue 1 waiter");
+    for denied in ["hmget", "exists", "get", "set", "time", "hset", "pexpire"] {
+        redis.query::<()>(&format!(
+            "ACL SETUSER {denied} on >pw ~* &* +@all -{denied}"
+        ));
+        let client = redis.builder_as(denied, "pw").build()?;
+        assert_fails(client.mutex(denied).try_lock(), Unsupported);
+        wait_until_free(&redis, denied);
+    }
+    Ok(())
+}
+
+#[test]
+fn acquire_is_rolled_back_even_if_its_retry_cannot_connect() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder().pool_size(1));
+    client.ping()?;
+    let granted = redis.proxy.once(is_acquire, DropReply);
+    let attempt = thread::spawn(move || client.mutex("job").try_lock().map(drop));
+    assert!(granted.wait_hit(TIMEOUT));
+    redis.proxy.refuse(true);
+    redis.proxy.disconnect_all();
+    assert_fails(join_thread(attempt), Unavailable);
+    assert!(redis.exists("job"));
+    redis.proxy.refuse(false);
+    wait_until_free(&redis, "job");
+    Ok(())
+}
+
+/// redisson#4109, #5358.
+#[test]
+fn cleanup_is_retried_until_confirmed_and_outlives_the_client() -> TestResult {
+    let (redis, client) = setup();
+    let proxy = &redis.proxy;
+    let guard = client.mutex("released").lock()?;
+    let is_cleanup = |r: &Request| is_leave(r) || is_release(r);
+    let outage = proxy.always(is_cleanup, DisconnectBeforeRequest);
+    proxy.once(is_acquire, DropReply);
+    assert_fails(client.mutex("unconfirmed").try_lock(), Unavailable);
+    drop((guard, client));
+    assert!(outage.wait_hits(outage.hits() + 8, TIMEOUT));
+    assert!(redis.exists("released") && redis.exists("unconfirmed"));
+    outage.remove();
+    wait_until_free(&redis, "released");
+    wait_until_free(&redis, "unconfirmed");
+    eventually("the connections are closed", || proxy.connections() == 0);
+    Ok(())
+}
+
+#[test]
+fn flush_waits_for_background_releases() -> TestResult {
+    let (redis, client) = setup();
+    let outage = redis.proxy.always(is_release, DropRequest);
+    assert_fails(client.mutex("job").lock()?.unlock(), Unavailable);
+    assert!(!within(ms(100), || client.flush(ms(100))));
+    outage.remove();
+    assert!(client.flush(TIMEOUT));
+    assert!(!redis.exists("job"));
+    Ok(())
+}
+
+/// The process may exit right after completing its job.
+#[test]
+fn completion_is_not_deferred_after_a_failed_release() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client();
+    let run = client.once("job").begin()?.unwrap();
+    redis.proxy.once(is_release, DropRequest);
+    assert_fails(client.mutex("other").lock()?.unlock(), Unavailable);
+    Ok(run.complete()?)
+}
+
+#[test]
+fn delayed_release_does_not_extend_the_cooldown() -> TestResult {
+    let (redis, client) = setup();
+    let guard = client.mutex("job").with_hold_at_least(secs(60)).lock()?;
+    let start = Instant::now();
+    // Each attempt takes at least a second.
+    redis.proxy.rule(is_release, DropRequest, Times::N(5));
+    assert_fails(guard.unlock(), Unavailable);
+    assert!(client.flush(TIMEOUT));
+    assert!(redis.query::<String>("GET job").starts_with("cooldown"));
+    let end = start.elapsed() + redis.ttl("job");
+    assert!(end < secs(63), "{end:?}");
+    Ok(())
+}
+
+#[rstest]
+#[case::mutex(LockType::Mutex)]
+#[case::writer(LockType::Write)]
+fn release_delivered_after_expiry_is_clean(#[case] kind: LockType) -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(secs(4));
+    let lock = kind.of(&client, "job");
+    let is_release = move |r: &Request| kind.matches_script("release", "job", r);
+    let outage = redis.proxy.always(is_release, DropRequest);
+    assert_fails(lock.lock()?.unlock(), Unavailable);
+    thread::sleep(redis.ttl(&kind.key("job")).min(secs(4)));
+    eventually("the lease expires", || !lock.is_locked().unwrap());
+    outage.remove();
+    assert!(client.flush(TIMEOUT));
+    assert_eq!(*lock.lock()?.predecessor(), Predecessor::Clean);
+    Ok(())
+}
+
+#[test]
+fn writer_that_unlocks_after_expiry_has_abandoned_the_lock() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client();
+    let lock = client.rw_lock("job");
+    let writer = lock.clone().with_fixed_lease(secs(1)).write()?;
+    wait_until_ended(&writer);
+    eventually("the lease expires", || !lock.is_locked().unwrap());
+    assert_fails(writer.unlock(), Lost);
+    assert!(client.flush(TIMEOUT));
+    assert!(abandoned_token(&*lock.write()?).is_some());
+    Ok(())
+}
+
+#[test]
+fn locally_expired_lease_is_released_without_a_cooldown() -> TestResult {
+    let (redis, client) = setup();
+    let guard = client
+        .mutex("job")
+        .with_hold_at_least(2 * LONG_TTL)
+        .lock()?;
+    suspend(&client, LONG_TTL);
+    assert_fails(guard.unlock(), Lost);
+    wait_until_free(&redis, "job");
+    assert!(abandoned_token(&*client.mutex("job").lock()?).is_some());
+    Ok(())
+}
+
+#[test]
+fn dropping_an_expired_guard_does_not_release_the_next_holder() -> TestResult {
+    let (redis, client) = setup();
+    let guard = client.mutex("job").lock()?;
+    suspend(&client, LONG_TTL);
+    redis.query::<()>("DEL job");
+    let next = hold_job(&redis);
+    let release = redis.watch(is_release);
+    drop(guard);
+    assert!(release.wait_hit(TIMEOUT));
+    Ok(next.unlock()?)
+}
+
+#[test]
+fn failed_release_while_unwinding_does_not_abort() -> TestResult {
+    let (redis, client) = setup();
+    let guards = lock_many(&client, 3)?;
+    redis.server.kill()?;
+    let _ = catch_unwind(AssertUnwindSafe(|| {
+        let _guards = guards;
+        resume_unwind(Box::new(()));
+    }));
+    assert_eq!((entries(&client), client.metrics().release_errors), (0, 3));
+    Ok(())
+}
+
+#[rstest]
+fn dropping_many_guards_costs_one_timeout(#[values(false, true)] renewing: bool) -> TestResult {
+    let (redis, client) = setup();
+    let guards = lock_many(&client, 50)?;
+    redis.proxy.black_hole(true);
+    if renewing {
+        suspend(&client, LONG_TTL / 2);
+        eventually("renewals fail", || client.metrics().renewal_failures > 2);
+    }
+    // One timeout for the renewal in flight, and one for the release.
+    within(2 * IO_TIMEOUT, || drop(guards));
+    redis.proxy.black_hole(false);
+    (0..50).for_each(|i| wait_until_free(&redis, &format!("job-{i}")));
+    assert_eq!(client.metrics().lost, 0);
+    Ok(())
+}
+
+#[test]
+fn drop_during_an_unanswered_renewal_releases_the_lock() -> TestResult {
+    let (redis, client) = setup();
+    let renewal = redis.proxy.always(is_renewal, DropReply);
+    let guard = client.mutex("job").lock()?;
+    suspend(&client, LONG_TTL / 2);
+    assert!(renewal.wait_hit(TIMEOUT));
+    within(IO_TIMEOUT, || drop(guard));
+    wait_until_free(&redis, "job");
+    assert_eq!(client.metrics().lost, 0);
+    Ok(())
+}

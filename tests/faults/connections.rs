@@ -1,0 +1,177 @@
+//! Connections that are closed while idle, break during a request, or deliver no replies.
+
+use std::marker::PhantomData;
+
+use leasehold::ErrorKind::{Indeterminate, Lost};
+use rstest_reuse::{apply, template};
+
+use crate::util::*;
+
+/// Connections are validated after one second of idle time.
+const IDLE: Duration = ms(1100);
+
+#[template]
+#[rstest]
+#[case::standalone(PhantomData::<Standalone>)]
+#[case::sentinel(PhantomData::<Sentinel>)]
+#[case::cluster(PhantomData::<Cluster>)]
+#[case::redlock(PhantomData::<Redlock>)]
+fn topologies<T: Topology>(#[case] _topology: PhantomData<T>) {}
+
+fn proxied_lock(servers: &impl Topology, kind: LockType) -> AnyLock {
+    kind.of(&servers.builder().ttl(secs(60)).build().unwrap(), "job")
+}
+
+fn script(kind: LockType, name: &'static str) -> impl Fn(&Request) -> bool {
+    move |request| kind.matches_script(name, "job", request)
+}
+
+#[apply(topologies)]
+fn unlock_on_a_stale_connection_reports_the_loss<T: Topology>(#[case] _topology: PhantomData<T>) {
+    for_each_lock_type::<T>(|servers, kind| {
+        let guard = proxied_lock(servers, kind).lock().unwrap();
+        servers.proxy().disconnect_all();
+        let rival = kind.conflicting().of(&servers.direct_client(), "job");
+        assert!(rival.force_unlock().unwrap());
+        let next = rival.hold_in_background();
+        thread::sleep(IDLE);
+        assert_fails(guard.unlock(), Lost);
+        next.unlock().unwrap();
+    });
+}
+
+#[rstest]
+#[case::standalone(PhantomData::<Standalone>)]
+#[case::sentinel(PhantomData::<Sentinel>)]
+#[case::cluster(PhantomData::<Cluster>)]
+fn fifo_survives_a_server_idle_timeout<T: Topology>(#[case] _topology: PhantomData<T>) {
+    for_each_lock_type::<T>(|servers, kind| {
+        let raw = || servers.connection("job");
+        query::<()>(&mut raw(), "CONFIG SET timeout 2");
+        let lock = kind.conflicting().of(&servers.direct_client(), "job");
+        let guard = lock.lock().unwrap();
+        let enqueue = |kind, position| {
+            let waiter = proxied_lock(servers, kind);
+            let waiter = thread::spawn(move || waiter.lock().unwrap().fencing_token());
+            eventually("the waiter is queued", || lock.waiters() == position);
+            waiter
+        };
+        let first = enqueue(kind, 1);
+        // A new connection times out no earlier than the waiter's pooled one.
+        let mut canary = raw();
+        query::<()>(&mut canary, "CLIENT SETNAME canary");
+        eventually("idle connections are closed", || {
+            thread::sleep(ms(100));
+            !query::<String>(&mut raw(), "CLIENT LIST").contains("canary")
+        });
+        let second = enqueue(kind.conflicting(), 2);
+        guard.unlock().unwrap();
+        assert!(join_thread(first) < join_thread(second));
+    });
+}
+
+#[test]
+fn stale_sentinel_connection_does_not_fail_try_lock() -> TestResult {
+    let server = Server::start()?;
+    let sentinel = start_sentinel(server.port(), 1, 60_000);
+    let proxy = Proxy::to(&sentinel);
+    let client = client_with_long_timeouts(Client::builder().sentinel(SERVICE_NAME, [proxy.url()]));
+    client.ping()?;
+    // Both outlast the cached discovery. Only the first triggers idle validation.
+    for idle in [IDLE, ms(600)] {
+        proxy.disconnect_all();
+        thread::sleep(idle);
+        client.mutex("job").try_lock()?.unlock()?;
+    }
+    Ok(())
+}
+
+#[apply(topologies)]
+fn interrupted_unlocks_are_indeterminate<T: Topology>(#[case] _topology: PhantomData<T>) {
+    for_each_lock_type::<T>(|servers, kind| {
+        let (lock, proxy) = (proxied_lock(servers, kind), servers.proxy());
+        let guard = lock.lock().unwrap();
+        proxy.once(script(kind, "force"), DisconnectBeforeReply);
+        assert_fails(lock.force_unlock(), Indeterminate);
+        assert!(kind.is_free(servers, "job"));
+        proxy.once(script(kind, "release"), DisconnectBeforeReply);
+        assert_fails(guard.unlock(), Indeterminate);
+    });
+}
+
+#[test]
+fn interrupted_release_after_a_closure_is_indeterminate() {
+    let redis = ProxiedServer::start();
+    redis.proxy.once(is_release, DisconnectBeforeReply);
+    let mutex = redis.client().mutex("job");
+    assert_fails(mutex.with(|_| redis.query::<()>("DEL job")), Indeterminate);
+}
+
+#[test]
+fn interrupted_multi_mutex_unlock_is_indeterminate() -> TestResult {
+    let redis = ProxiedServer::start();
+    let guard = redis.client().multi_mutex(["a", "b"]).lock()?;
+    redis.query::<()>("DEL a");
+    let releases_a = runs_on("release", "a");
+    redis.proxy.once(releases_a, DisconnectBeforeReply);
+    assert_fails(guard.unlock(), Indeterminate);
+    assert!(!redis.exists("b"));
+    Ok(())
+}
+
+#[test]
+fn interrupted_forget_is_indeterminate() -> TestResult {
+    let redis = ProxiedServer::start();
+    let once = redis.client().once("job");
+    once.begin()?.unwrap().complete()?;
+    let is_discard = |r: &Request| r.runs("once_discard");
+    redis.proxy.once(is_discard, DisconnectBeforeReply);
+    assert_fails(once.forget(), Indeterminate);
+    Ok(())
+}
+
+#[apply(topologies)]
+fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
+    for_each_lock_type::<T>(|servers, kind| {
+        // Only the acquire script is cached.
+        query::<()>(&mut servers.connection("job"), "SCRIPT FLUSH");
+        let direct = servers.direct_client();
+        let _other = kind.of(&direct, "other").lock().unwrap();
+        let partitioned = AtomicBool::new(false);
+        let from_acquire_on = move |request: &Request| {
+            let is_acquire = kind.matches_script("acquire", "job", request);
+            partitioned.fetch_or(is_acquire, Ordering::SeqCst) || is_acquire
+        };
+        servers.proxy().always(from_acquire_on, DropReply);
+        assert_fails(proxied_lock(servers, kind).try_lock(), T::OUTAGE_ERROR);
+        eventually("the grant is rolled back", || kind.is_free(servers, "job"));
+        let info = kind.of(&direct, "job").inspect().unwrap();
+        assert!(info.fencing_token.is_some(), "the lock was never granted");
+    });
+}
+
+#[apply(topologies)]
+fn background_release_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
+    for_each_lock_type::<T>(|servers, kind| {
+        query::<()>(&mut servers.connection("job"), "SCRIPT FLUSH");
+        let guard = proxied_lock(servers, kind).lock().unwrap();
+        servers.proxy().once(script(kind, "release"), DropRequest);
+        servers.proxy().always(any_request, DropReply);
+        assert_fails(guard.unlock(), T::OUTAGE_ERROR);
+        eventually("the lock is released", || kind.is_free(servers, "job"));
+    });
+}
+
+/// The waiter polls on a separate connection, so its pooled connection is idle when it times out.
+#[test]
+fn rollback_on_an_idle_connection_sends_no_ping() {
+    let redis = ProxiedServer::start();
+    let _holder = hold_job(&redis);
+    let mutex = redis.client().fair_mutex("job");
+    mutex.try_lock_for(ms(2500)).unwrap_err();
+    eventually("the waiter leaves", || redis.proxy.count(is_leave) > 0);
+    let requests = redis.proxy.commands();
+    let leave = requests.iter().position(|r| is_leave(r)).unwrap();
+    assert_eq!(requests[leave].name(), "EVAL");
+    assert_ne!(requests[leave - 1].name(), "PING");
+}

@@ -1,0 +1,159 @@
+//! A holder never relies on a lease that the server may no longer have.
+
+use leasehold::ErrorKind::{LeaseTooShort, Lost, TimedOut, Unavailable};
+
+use crate::util::*;
+
+/// Advances the client's clock while the next call of `script` is in flight.
+fn suspend_during(script: &'static str, redis: &ProxiedServer, client: &Client, by: Duration) {
+    let client = client.clone();
+    let hook = move |r: &Request| r.runs(script).then(|| suspend(&client, by)).is_some();
+    redis.proxy.once(hook, DelayReply(Duration::ZERO));
+}
+
+#[track_caller]
+fn assert_server_outlasts(redis: &ProxiedServer, lease: &Lease, margin: Duration) {
+    let (remote, local) = (redis.ttl("job"), lease.remaining());
+    assert!(local + margin <= remote, "{local:?} of {remote:?}");
+    lease.verify().unwrap();
+}
+
+#[test]
+fn lease_leaves_a_margin_for_clock_drift() -> TestResult {
+    let redis = ProxiedServer::start();
+    let guard = redis.client_with_ttl(LONG_TTL).mutex("job").lock()?;
+    assert_server_outlasts(&redis, &guard, LONG_TTL / 100);
+    Ok(())
+}
+
+#[test]
+fn lease_starts_when_its_request_is_sent() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(LONG_TTL);
+    let latency = LONG_TTL / 10;
+    let max_remaining = LONG_TTL - LONG_TTL / 100 - latency;
+
+    suspend_during("acquire", &redis, &client, latency);
+    let guard = client.mutex("job").lock()?;
+    assert!(guard.remaining() <= max_remaining);
+
+    suspend_during("renew", &redis, &client, latency);
+    suspend(&client, LONG_TTL / 3);
+    eventually("the lease is renewed", || client.metrics().renewals > 0);
+    assert!(guard.remaining() <= max_remaining);
+
+    let fixed = client.mutex("fixed").with_fixed_lease(LONG_TTL).lock()?;
+    suspend_during("renew", &redis, &client, latency);
+    fixed.extend(LONG_TTL)?;
+    assert!(fixed.remaining() <= max_remaining);
+    Ok(())
+}
+
+#[test]
+fn grant_that_arrives_expired_is_rolled_back() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(LONG_TTL);
+    suspend_during("acquire", &redis, &client, LONG_TTL);
+    assert_fails(client.mutex("job").try_lock(), LeaseTooShort);
+    wait_until_free(&redis, "job");
+    // A blocking call retries instead.
+    suspend_during("acquire", &redis, &client, LONG_TTL);
+    join_thread(spawn_waiter(&client))?;
+    assert_eq!(entries(&client), 0);
+    Ok(())
+}
+
+#[test]
+fn renewal_confirmed_after_the_deadline_does_not_revive_the_lease() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(LONG_TTL);
+    suspend_during("renew", &redis, &client, LONG_TTL / 2);
+    let guard = client.mutex("job").lock()?;
+    suspend(&client, LONG_TTL / 2);
+    eventually("the watchdog reports a loss", || client.metrics().lost == 1);
+    assert_eq!(client.metrics().renewals, 0);
+    wait_until_ended(&guard);
+    assert_fails(guard.unlock(), Lost);
+    Ok(())
+}
+
+#[test]
+fn waiting_for_an_own_expired_lock_is_not_a_deadlock() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(LONG_TTL);
+    let guard = client.mutex("job").lock()?;
+    // Only the client's clock moves, so the server still has the lease.
+    suspend(&client, LONG_TTL);
+    assert_fails(client.mutex("job").try_lock_for(secs(2)), TimedOut);
+    assert_fails(guard.unlock(), Lost);
+    Ok(())
+}
+
+#[test]
+fn shortening_a_lease_wakes_the_watchdog() -> TestResult {
+    let redis = ProxiedServer::start();
+    let mutex = redis.client().mutex("job").with_fixed_lease(LONG_TTL);
+    let guard = mutex.lock()?;
+    // Lets the watchdog go to sleep with the original deadline.
+    thread::sleep(ms(200));
+    guard.extend(secs(2))?;
+    within(secs(2), || wait_until_ended(&guard));
+    Ok(())
+}
+
+#[rstest]
+#[case::shortening(LONG_TTL, secs(60))]
+#[case::lengthening(secs(60), LONG_TTL / 2)]
+fn delayed_extend_does_not_undercut_a_later_one(
+    #[case] initial: Duration,
+    #[case] min_remaining: Duration,
+) -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client();
+    let guard = client.mutex("job").with_fixed_lease(initial).lock()?;
+    redis.proxy.once(is_renewal, DropRequest);
+    assert_fails(guard.extend(secs(120)), Unavailable);
+    guard.extend(LONG_TTL)?;
+    assert!(guard.remaining() > min_remaining);
+    redis.replay(&redis.first_request("renew", "job"));
+    assert_server_outlasts(&redis, &guard, Duration::ZERO);
+    Ok(())
+}
+
+#[test]
+fn concurrent_extends_agree_with_the_server() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder());
+    let guard = client.mutex("job").with_fixed_lease(LONG_TTL).lock()?;
+    // The longer extension runs first, but its reply is delayed.
+    let delayed = redis.proxy.once(is_renewal, DelayReply(ms(500)));
+    let lease = guard.lease();
+    let longer = thread::spawn(move || lease.extend(LONG_TTL));
+    assert!(delayed.wait_hit(TIMEOUT));
+    guard.extend(secs(60))?;
+    join_thread(longer)?;
+    assert_server_outlasts(&redis, &guard, Duration::ZERO);
+    Ok(())
+}
+
+/// redisson#3712, redis-semaphore#175.
+#[rstest]
+#[case::deleted(&["DEL job"], "none")]
+#[case::renamed(&["RENAME job other"], "none")]
+#[case::overwritten(&["SET job other PX 600000"], "string")]
+#[case::retyped(&["RPUSH list data", "RENAME list job"], "list")]
+fn revocation_is_final(#[case] commands: &[&str], #[case] key_type: &str) -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(secs(9));
+    let guard = client.mutex("job").lock()?;
+    let owner: String = redis.query("GET job");
+    commands.iter().for_each(|command| redis.query(command));
+    wait_until_ended(&guard);
+    assert_eq!(redis.query::<String>("TYPE job"), key_type);
+    redis.query::<()>(&format!("SET job {owner} PX 600000"));
+    assert_fails(guard.verify(), Lost);
+    let error = assert_fails(guard.unlock(), Lost);
+    assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
+    assert_eq!(client.metrics().lost, 1);
+    Ok(())
+}

@@ -1,0 +1,94 @@
+//! The watchdog retries a failed renewal until the lease expires.
+
+use std::sync::OnceLock;
+
+use crate::util::*;
+
+/// redisson#775, #2515, #3194.
+#[test]
+fn failed_renewals_are_retried() {
+    let errors = [
+        "-BUSY Redis is busy running a script.",
+        "-LOADING Redis is loading the dataset in memory",
+        "-READONLY You can't write against a read only replica.",
+        "-MISCONF Redis is not able to persist on disk.",
+        "-OOM command not allowed when used memory > 'maxmemory'.",
+        "-NOREPLICAS Not enough good replicas to write.",
+        "-TRYAGAIN Multiple keys request during rehashing of slot",
+        "-CLUSTERDOWN Hash slot not served",
+        "-MASTERDOWN Link with MASTER is down",
+        "-UNKILLABLE Sorry the script already executed write commands.",
+        "-NOSCRIPT No matching script. Please use EVAL.",
+        "-MOVED 3999 127.0.0.1:1",
+        "-NOAUTH Authentication required.",
+        "-NOPERM this user has no permissions to run the 'evalsha' command",
+        "-ERR max number of clients reached",
+        "-ERR something new",
+    ];
+    let mut faults = vec![DropRequest, DropReply, DuplicateRequest, DeliverAfterClose];
+    faults.extend([DisconnectBeforeRequest, DisconnectBeforeReply]);
+    faults.push(DelayReply(secs(3)));
+    faults.extend(errors.map(reply_with));
+    let redis = ProxiedServer::start();
+    for_each(faults.into_iter().enumerate(), |(i, fault)| {
+        let name = format!("job-{i}");
+        let is_renewal = runs_on("renew", &name);
+        let rule = redis.proxy.rule(is_renewal, fault, Times::N(2));
+        let client = redis.client_with_ttl(secs(15));
+        let guard = client.mutex(name).lock().unwrap();
+        assert!(rule.wait_hits(2, TIMEOUT));
+        eventually("renewals resume", || client.metrics().renewals >= 2);
+        guard.unlock().unwrap();
+    });
+}
+
+#[test]
+fn lock_survives_an_outage_of_half_its_ttl() -> TestResult {
+    const TTL: Duration = secs(18);
+    let redis = ProxiedServer::start();
+    // In the worst case, the outage begins just as a renewal is due.
+    let start = OnceLock::new();
+    let in_outage =
+        move |r: &Request| is_renewal(r) && start.get_or_init(Instant::now).elapsed() < TTL / 2;
+    let outage = redis.proxy.always(in_outage, DropRequest);
+    let client = redis.client_with_ttl(TTL);
+    let guard = client.mutex("job").lock()?;
+    wait_for_renewal(&client);
+    assert!(outage.hits() >= 2, "{}", outage.hits());
+    Ok(guard.unlock()?)
+}
+
+/// redisson#6483, #6962.
+#[test]
+fn unanswered_renewals_do_not_affect_other_locks() -> TestResult {
+    let redis = ProxiedServer::start();
+    redis.proxy.always(runs_on("renew", "job-7"), DropRequest);
+    let mut guards = lock_many(&redis.client_with_ttl(secs(9)), 20)?;
+    wait_until_ended(&guards.remove(7));
+    for guard in guards {
+        assert!(redis.renewals(guard.name()) > 0);
+        guard.unlock()?;
+    }
+    Ok(())
+}
+
+/// Advancing the clock makes all renewals due at once, without a deadline for the machine to meet.
+#[test]
+fn hundreds_of_locks_survive_a_partition() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(LONG_TTL);
+    let guards = lock_many(&client, 300)?;
+    let failures = || client.metrics().renewal_failures;
+    redis.proxy.black_hole(true);
+    suspend(&client, LONG_TTL / 2);
+    for count in 1..=9 {
+        eventually("another renewal fails", || failures() >= count);
+    }
+    redis.proxy.black_hole(false);
+    for guard in &guards {
+        eventually("the lease is renewed", || guard.remaining() > LONG_TTL / 2);
+    }
+    // Watchdogs that are queued for a connection keep their place instead of timing out.
+    assert!(failures() < 150, "{:?}", client.metrics());
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! The shared prelude, plus shorthands for injecting faults.
+
+use std::thread::JoinHandle;
+
+pub(crate) use leasehold::testing::{entries, queued, suspend};
+use leasehold::{Error, Result};
+pub(crate) use rstest::rstest;
+pub(crate) use test_support::Action::*;
+pub(crate) use test_support::prelude::*;
+
+/// Outlasts every test, so that an expiring lease cannot cause or hide a failure.
+pub(crate) const LONG_TTL: Duration = secs(3600);
+
+pub(crate) trait Inject<M> {
+    fn once(&self, matches: M, action: Action) -> RuleHandle;
+    fn always(&self, matches: M, action: Action) -> RuleHandle;
+}
+
+impl<M: Fn(&Request) -> bool + Send + Sync + 'static> Inject<M> for Proxy {
+    fn once(&self, matches: M, action: Action) -> RuleHandle {
+        self.rule(matches, action, Times::Once)
+    }
+
+    fn always(&self, matches: M, action: Action) -> RuleHandle {
+        self.rule(matches, action, Times::Always)
+    }
+}
+
+pub(crate) fn any_request(_: &Request) -> bool {
+    true
+}
+
+pub(crate) fn named(name: &'static str) -> impl Fn(&Request) -> bool {
+    move |request| request.name() == name
+}
+
+pub(crate) fn reply_with(line: &str) -> Action {
+    ReplaceReply(format!("{line}\r\n").into_bytes())
+}
+
+#[track_caller]
+pub(crate) fn assert_fails<T>(result: Result<T>, kind: ErrorKind) -> Error {
+    let error = result.map(drop).unwrap_err();
+    assert_eq!(error.kind(), kind, "{error}");
+    error
+}
+
+/// Asserts that `f` returns within `limit`, with the tolerance of [`assert_in_time`].
+#[track_caller]
+pub(crate) fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
+    let (elapsed, result) = timed(f);
+    assert_in_time(elapsed.max(limit), limit, "upper bound");
+    result
+}
+
+/// Holds the mutex `job` on another thread, bypassing the proxy.
+pub(crate) fn hold_job(redis: &ProxiedServer) -> BackgroundHolder {
+    let client = redis.direct_client_with_ttl(LONG_TTL);
+    LockType::Mutex.of(&client, "job").hold_in_background()
+}
+
+/// Locks and unlocks the mutex `job` on another thread.
+pub(crate) fn spawn_waiter(client: &Client) -> JoinHandle<Result<()>> {
+    let mutex = client.mutex("job");
+    thread::spawn(move || mutex.lock()?.unlock())
+}
+
+/// Returns the number of clients that are queued for the mutex `job`.
+pub(crate) fn queue_len(redis: &ProxiedServer) -> usize {
+    redis.query("ZCARD {job}:lh:queue")
+}
+
+pub(crate) fn lock_many(client: &Client, count: usize) -> Result<Vec<leasehold::MutexGuard>> {
+    let lock = |i| client.mutex(format!("job-{i}")).lock();
+    (0..count).map(lock).collect()
+}
+
+#[track_caller]
+pub(crate) fn wait_for_renewal(client: &Client) {
+    let before = client.metrics().renewals;
+    eventually("a lease is renewed", || client.metrics().renewals > before);
+}
+
+#[track_caller]
+pub(crate) fn wait_until_free(redis: &ProxiedServer, name: &str) {
+    let mut raw = redis.connection();
+    eventually(&format!("{name} is free"), || !exists(&mut raw, name));
+}
