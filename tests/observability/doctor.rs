@@ -1,16 +1,16 @@
-//! `Client::doctor` finds settings that can break locks, and nothing else.
+//! `Client::doctor` reports the settings that can break locks, and nothing else.
 
-use std::thread;
-use std::time::{Duration, SystemTime};
-
-use leasehold::testing::Server;
-use leasehold::{Client, ErrorKind, Finding, Severity};
+use leasehold::Finding;
+use leasehold::Severity::{self, Advisory, Unsafe};
 use test_support::prelude::*;
 
-/// A server that keeps its locks after a restart.
-const LASTING: [&str; 2] = ["--appendonly", "yes"];
+fn healthy_server() -> (ProxiedServer, Client) {
+    let redis = ProxiedServer::with_args(["--appendonly", "yes"]);
+    let client = client_with_long_timeouts(redis.builder());
+    (redis, client)
+}
 
-/// All findings, except that a busy machine is slow.
+/// Omits the latency finding, which depends on the machine's load.
 fn findings(client: &Client) -> Vec<Finding> {
     let mut findings = client.doctor().unwrap();
     assert!(findings.iter().all(|finding| !finding.remedy.is_empty()));
@@ -18,232 +18,158 @@ fn findings(client: &Client) -> Vec<Finding> {
     findings
 }
 
-/// Whether there is a finding with these words, and whether it is unsafe.
-fn says(client: &Client, what: &str) -> Option<bool> {
-    let findings = findings(client);
-    let found = findings
-        .iter()
-        .find(|finding| finding.message.contains(what));
-    found.map(|finding| finding.severity == Severity::Unsafe)
+/// Returns the severity of the first finding that mentions `text`.
+fn severity(client: &Client, text: &str) -> Option<Severity> {
+    let mut findings = findings(client).into_iter();
+    Some(findings.find(|f| f.message.contains(text))?.severity)
+}
+
+fn intercept(redis: &ProxiedServer, command: &'static str, action: Action) {
+    let matches = move |request: &Request| request.name() == command;
+    redis.proxy.rule(matches, action, Times::Always);
 }
 
 #[test]
-fn well_configured_server_has_no_findings() {
-    let scene = ProxiedServer::with_args(LASTING);
-    let client = scene.client();
+fn healthy_server_has_no_findings_and_accumulates_no_keys() {
+    let (redis, client) = healthy_server();
     for _ in 0..3 {
         let findings = findings(&client);
         assert!(findings.is_empty(), "{findings:?}");
     }
-    let keys: Vec<String> = scene.query("KEYS *");
-    assert!(keys.len() <= 1, "{keys:?}");
+    assert!(redis.query::<usize>("DBSIZE") <= 1);
 }
 
 #[test]
-fn slow_server_is_found() {
-    let scene = ProxiedServer::with_args(LASTING);
-    let slow = Action::DelayReply(Duration::from_millis(15));
-    let pings = |command: &Request| command.name() == "PING";
-    scene.proxy.rule(pings, slow, Times::Always);
-    let findings = scene.client().doctor().unwrap();
+fn reports_high_latency() {
+    let (redis, client) = healthy_server();
+    intercept(&redis, "PING", Action::DelayReply(ms(15)));
+    let findings = client.doctor().unwrap();
     assert!(findings.iter().any(|f| f.message.contains("is slow")));
 }
 
-/// redis-py#552: locks worked behind a proxy, which closed the connection after some commands. The network was blamed.
+/// redis-py#552: a proxy disconnected on unsupported commands, and the network was blamed.
 #[test]
-fn command_that_a_proxy_refuses_is_named() {
-    let scene = ProxiedServer::with_args(LASTING);
-    let refused = ["SUBSCRIBE", "TIME", "INFO", "SCAN"];
-    let is_refused = move |c: &Request| refused.contains(&c.name());
-    let close = Action::DisconnectBeforeRequest;
-    scene.proxy.rule(is_refused, close, Times::Always);
-    let client = scene.client();
-    let held = scene.direct_client().mutex("job").lock().unwrap();
-    thread::scope(|scope| {
-        let waiter = scope.spawn(|| client.mutex("job").lock().map(drop));
-        let is_waiting = || client.mutex("job").inspect().unwrap().waiter_count == 1;
-        eventually("a thread waits", is_waiting);
-        held.unlock().unwrap();
-        waiter.join().unwrap().unwrap();
-    });
-    assert_eq!(says(&client, "in response to TIME"), Some(true));
+fn names_the_command_that_a_proxy_rejects() -> TestResult {
+    let (redis, client) = healthy_server();
+    for command in ["SUBSCRIBE", "TIME", "INFO", "SCAN"] {
+        intercept(&redis, command, Action::DisconnectBeforeRequest);
+    }
+    assert_eq!(severity(&client, "in response to TIME"), Some(Unsafe));
     let error = client.list("*").unwrap_err();
     assert!(error.to_string().contains("in response to SCAN"), "{error}");
+    // Locking still works, even under contention.
+    set_foreign_lock(&mut redis.connection(), "job", secs(2));
+    Ok(client.mutex("job").try_lock_for(TIMEOUT)?.unlock()?)
 }
 
 #[test]
-fn eviction_policy_and_full_memory_are_found() {
-    let scene = ProxiedServer::with_args(LASTING);
-    let client = scene.client();
-    scene.query::<()>("CONFIG SET maxmemory-policy volatile-ttl");
-    assert_eq!(says(&client, "volatile-ttl"), Some(false));
-    scene.query::<()>("CONFIG SET maxmemory 1gb");
-    assert_eq!(says(&client, "volatile-ttl"), Some(true));
-    scene.query::<()>("CONFIG SET maxmemory-policy noeviction");
-    assert_eq!(says(&client, "maxmemory"), None);
-    let memory: String = scene.query("INFO memory");
-    let used = memory.lines().find_map(|l| l.strip_prefix("used_memory:"));
-    let used: u64 = used.unwrap().trim().parse().unwrap();
-    scene.query::<()>(&format!("CONFIG SET maxmemory {used}"));
-    assert_eq!(says(&client, "nearly out of memory"), Some(false));
+fn reports_eviction_and_memory_pressure() {
+    let (redis, client) = healthy_server();
+    redis.query::<()>("CONFIG SET maxmemory-policy volatile-ttl");
+    assert_eq!(severity(&client, "volatile-ttl"), Some(Advisory));
+    redis.query::<()>("CONFIG SET maxmemory 1gb");
+    assert_eq!(severity(&client, "volatile-ttl"), Some(Unsafe));
+    redis.query::<()>("CONFIG SET maxmemory-policy noeviction");
+    assert_eq!(severity(&client, "memory"), None);
+    let info: redis::InfoDict = redis.query("INFO memory");
+    let used: u64 = info.get("used_memory").unwrap();
+    redis.query::<()>(&format!("CONFIG SET maxmemory {used}"));
+    assert_eq!(severity(&client, "nearly out of memory"), Some(Advisory));
 }
 
 #[test]
-fn server_without_persistence_is_found_unless_restart_quarantine_is_on() {
-    let server = Server::start().unwrap();
-    assert_eq!(says(&server.client(), "append-only file"), Some(true));
-    let careful = Client::builder()
-        .url(&server.url())
-        .restart_quarantine(true);
-    let careful = careful.build().unwrap();
-    assert_eq!(says(&careful, "append-only file"), None);
-    assert_eq!(says(&careful, "no lock can be acquired"), Some(true));
-    careful.bootstrap().unwrap();
-    assert_eq!(says(&careful, ""), None);
+fn reports_missing_persistence_unless_restarts_are_quarantined() -> TestResult {
+    let redis = ProxiedServer::start();
+    assert_eq!(severity(&redis.client(), "append-only file"), Some(Unsafe));
+    let client = redis.builder().restart_quarantine(true).build()?;
+    assert_eq!(severity(&client, "append-only file"), None);
+    assert_eq!(severity(&client, "no lock can be acquired"), Some(Unsafe));
+    client.bootstrap()?;
+    assert!(findings(&client).is_empty());
+    Ok(())
 }
 
 #[test]
-fn replicas_are_found_unless_min_replicas_is_set() {
-    let args = ["--repl-diskless-sync-delay", "0", LASTING[0], LASTING[1]];
-    let master = Server::start_with(args).unwrap();
-    let client = master.client();
-    assert_eq!(says(&client, "replica"), None);
-    let port = master.port().to_string();
-    let replica = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
-    let mut raw = connect(&master.url());
-    eventually_within(secs(30), "the replica follows", || {
-        query::<String>(&mut raw, "INFO replication").contains("state=online")
-    });
-    assert_eq!(says(&replica.client(), "is a replica"), Some(true));
-    assert_eq!(says(&client, "has replicas"), Some(true));
-    let careful = Client::builder().url(&master.url()).min_replicas(1);
-    assert_eq!(says(&careful.build().unwrap(), "has replicas"), None);
+fn reports_replicas_unless_min_replicas_is_set() {
+    let servers = Replicated::start();
+    let (primary, replica) = (servers.node.client(), servers.replica.client());
+    assert_eq!(severity(&replica, "is a replica"), Some(Unsafe));
+    assert_eq!(severity(&primary, "has replicas"), Some(Unsafe));
+    let acknowledged = client_with_long_timeouts(servers.node.builder().min_replicas(1));
+    assert_eq!(severity(&acknowledged, "has replicas"), None);
 }
 
 #[test]
-fn min_replicas_to_write_is_recommended_until_it_is_set() {
-    let watched = SentinelFixture::start();
-    let client = watched.builder().build().unwrap();
-    let is_recommended = || {
-        let findings = findings(&client);
-        findings
-            .iter()
-            .any(|f| f.remedy.contains("min-replicas-to-write 1"))
-    };
+fn recommends_min_replicas_to_write_until_it_is_set() {
+    let servers = SentinelFixture::start();
+    let client = client_with_long_timeouts(servers.builder());
+    let setting = "min-replicas-to-write 1";
+    let is_recommended = || findings(&client).iter().any(|f| f.remedy.contains(setting));
     assert!(is_recommended());
-    query::<()>(
-        &mut watched.connection(),
-        "CONFIG SET min-replicas-to-write 1",
-    );
+    query::<()>(&mut servers.connection(), &format!("CONFIG SET {setting}"));
     assert!(!is_recommended());
     // Replication is still asynchronous.
-    assert_eq!(says(&client, "has replicas"), Some(true));
+    assert_eq!(severity(&client, "has replicas"), Some(Unsafe));
 }
 
 #[test]
-fn old_version_and_wrong_clock_are_found() {
-    let scene = ProxiedServer::with_args(LASTING);
-    let client = scene.client();
-    let replace = |command: &'static str, reply: String| {
-        let reply = Action::ReplaceReply(reply.into_bytes());
-        let is_it = move |c: &Request| c.name() == command;
-        scene.proxy.rule(is_it, reply, Times::Once);
-    };
-    let info: String = scene.query("INFO");
-    let line = info.lines().find(|l| l.starts_with("redis_version:"));
-    let old = info.replace(line.unwrap(), "redis_version:5.0.14");
-    replace("INFO", format!("${}\r\n{old}\r\n", old.len()));
-    assert_eq!(says(&client, "version 5.0.14"), Some(true));
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let early = (now.unwrap().as_secs() - 300).to_string();
-    replace(
-        "TIME",
-        format!("*2\r\n${}\r\n{early}\r\n$1\r\n0\r\n", early.len()),
-    );
-    assert_eq!(says(&client, "clock that differs"), Some(false));
+fn reports_clock_skew_and_an_old_version() {
+    let (redis, client) = healthy_server();
+    let (now, _): (u64, u64) = redis.query("TIME");
+    let time = format!("*2\r\n$10\r\n{}\r\n$1\r\n0\r\n", now - 300);
+    intercept(&redis, "TIME", Action::ReplaceReply(time.into()));
+    assert_eq!(severity(&client, "clock that differs"), Some(Advisory));
+
+    let info: String = redis.query("INFO");
+    let info = info.replace("redis_version:", "redis_version:5.0.14\r\nactual:");
+    let info = format!("${}\r\n{info}\r\n", info.len());
+    intercept(&redis, "INFO", Action::ReplaceReply(info.into()));
+    assert_eq!(severity(&client, "version 5.0.14"), Some(Unsafe));
 }
 
 #[test]
-fn missing_rights_are_found_and_no_password_is_shown() {
-    let server = Server::start_with(LASTING).unwrap();
-    let mut raw = connect(&server.url());
-    let url = format!("redis://locks:s3cret@127.0.0.1:{}/", server.port());
-    let client = Client::open(&url).unwrap();
-    for (missing, says, is_unsafe) in [
-        ("pexpire", "no lock can be acquired", true),
-        ("info", "INFO", false),
+fn reports_missing_acl_permissions_without_the_password() {
+    let (redis, _) = healthy_server();
+    let client = client_with_long_timeouts(redis.builder_as("app", "s3cret"));
+    for (denied, text, expected) in [
+        ("pexpire", "no lock can be acquired", Unsafe),
+        ("info", "INFO", Advisory),
     ] {
-        query::<()>(
-            &mut raw,
-            &format!("ACL SETUSER locks reset on >s3cret ~* &* +@all -{missing}"),
-        );
+        redis.query::<()>(&format!(
+            "ACL SETUSER app reset on >s3cret ~* &* +@all -{denied}"
+        ));
+        assert_eq!(severity(&client, text), Some(expected));
         let findings = findings(&client);
         assert_eq!(findings.len(), 1, "{findings:?}");
-        assert!(findings[0].message.contains(says), "{findings:?}");
-        assert_eq!(
-            findings[0].severity == Severity::Unsafe,
-            is_unsafe,
-            "{findings:?}"
-        );
         assert!(!format!("{findings:?}").contains("s3cret"), "{findings:?}");
     }
-    query::<()>(&mut raw, "ACL SETUSER locks >0ther <s3cret");
-    query::<u64>(&mut raw, "CLIENT KILL USER locks");
+    redis.query::<()>("ACL SETUSER app >other <s3cret");
+    redis.query::<()>("CLIENT KILL USER app");
     let error = client.doctor().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::AccessDenied, "{error}");
     assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
 }
 
 #[test]
-fn incomplete_cluster_is_found() {
+fn reports_an_unassigned_cluster_slot() {
     let cluster = ClusterFixture::start(2, 0);
-    let client = cluster.builder().build().unwrap();
-    assert_eq!(says(&client, "cluster is down"), None);
-    query::<()>(&mut cluster.nodes[1].connection(), "CLUSTER DELSLOTS 16383");
-    eventually("the missing slot is found", || {
-        says(&client, "cluster is down") == Some(true)
-    });
+    let client = client_with_long_timeouts(cluster.builder());
+    let finding = || severity(&client, "cluster is down");
+    assert_eq!(finding(), None);
+    cluster.nodes[1].query::<()>("CLUSTER DELSLOTS 16383");
+    eventually("the slot is reported", || finding() == Some(Unsafe));
 }
 
 #[test]
-fn quorum_server_that_is_down_is_found() {
-    let quorum = RedlockFixture::without_bootstrap(3);
-    let client = quorum.client();
-    assert_eq!(says(&client, "no lock can be acquired"), Some(true));
+fn reports_quarantined_and_unreachable_redlock_nodes() {
+    let redlock = RedlockFixture::without_bootstrap(3);
+    let client = redlock.client();
+    assert_eq!(severity(&client, "no lock can be acquired"), Some(Unsafe));
     client.bootstrap().unwrap();
-    assert_eq!(says(&client, ""), None);
-    quorum.set_partitioned(1, true);
-    assert_eq!(says(&client, "cannot be examined"), Some(true));
-    quorum.set_partitioned(0, true);
-    quorum.set_partitioned(2, true);
-    assert!(client.doctor().is_err());
-}
-
-/// Durations are numbers of seconds, and tokens are numbers.
-#[test]
-fn lock_info_metrics_and_findings_can_be_serialized() {
-    let server = Server::start().unwrap();
-    let builder = Client::builder().url(&server.url()).label("desk");
-    let client = builder.build().unwrap();
-    let guard = client.semaphore("pool", 3).acquire().unwrap();
-    let locks = serde_json::to_value(client.list("*").unwrap()).unwrap();
-    let lock = &locks[0];
-    assert_eq!(
-        (&lock["name"], &lock["state"]),
-        (&"pool".into(), &"held".into())
-    );
-    assert_eq!(lock["fencing_token"], guard.fencing_token().get());
-    assert_eq!(lock["predecessor"]["outcome"], "clean");
-    assert!(
-        lock["holders"][0]["since"].as_f64().unwrap() > 1.7e9,
-        "{lock}"
-    );
-    assert!(lock["expires_in"].as_f64().unwrap() > 15.0, "{lock}");
-    let metrics = serde_json::to_value(client.metrics()).unwrap();
-    assert_eq!(metrics["acquired"], 1);
-    let findings = serde_json::to_value(client.doctor().unwrap()).unwrap();
-    assert_eq!(findings[0]["severity"], "unsafe");
-    let token = serde_json::to_string(&guard.fencing_token()).unwrap();
-    let back: leasehold::FencingToken = serde_json::from_str(&token).unwrap();
-    assert_eq!(back, guard.fencing_token());
+    assert!(findings(&client).is_empty());
+    redlock.set_partitioned(1, true);
+    assert_eq!(severity(&client, "cannot be examined"), Some(Unsafe));
+    redlock.set_partitioned(0, true);
+    redlock.set_partitioned(2, true);
+    assert_eq!(error_kind(client.doctor()), Some(ErrorKind::Unavailable));
 }

@@ -1,112 +1,163 @@
-//! The log messages of a client. A process has only one logger, so the test runs in a process of its own.
+//! What the client logs, and its isolation from a logger that panics or blocks.
 
-use std::time::Duration;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use leasehold::Client;
-use log::Level;
+use log::Level::{self, Debug, Warn};
 use parking_lot::Mutex;
+use rstest::rstest;
 use test_support::prelude::*;
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Entry {
     level: Level,
-    text: String,
-    name: String,
-    token: String,
+    message: String,
+    name: Option<String>,
+    token: Option<String>,
 }
 
-static NOTES: Mutex<Vec<Entry>> = Mutex::new(Vec::new());
+static LOG: Mutex<Vec<Entry>> = Mutex::new(Vec::new());
 
-struct Logger;
+/// Records each message, and then passes it to a hook.
+struct Logger(fn(&str));
 
 impl log::Log for Logger {
-    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-        true
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        metadata.target() == "leasehold"
     }
 
     fn log(&self, record: &log::Record<'_>) {
-        if record.target() != "leasehold" {
-            return;
+        if self.enabled(record.metadata()) {
+            let field = |key: &str| record.key_values().get(key.into()).map(|v| v.to_string());
+            LOG.lock().push(Entry {
+                level: record.level(),
+                message: record.args().to_string(),
+                name: field("name"),
+                token: field("fencing_token"),
+            });
+            self.0(&record.args().to_string());
         }
-        let field = |key: &str| {
-            let value = record.key_values().get(key.into());
-            value.map_or_else(String::new, |value| value.to_string())
-        };
-        NOTES.lock().push(Entry {
-            level: record.level(),
-            text: record.args().to_string(),
-            name: field("name"),
-            token: field("fencing_token"),
-        });
     }
 
     fn flush(&self) {}
 }
 
-/// Waits for the messages about the lock `name`, and returns their levels. All have its fencing token.
-#[track_caller]
-fn levels_of(name: &str, token: leasehold::FencingToken, count: usize) -> Vec<Level> {
-    let of_lock = || {
-        let notes = NOTES.lock();
-        let of_lock = notes.iter().filter(|entry| entry.name == name);
-        of_lock.cloned().collect::<Vec<_>>()
-    };
-    eventually(name, || of_lock().len() >= count);
-    let notes = of_lock();
-    for entry in &notes {
-        let is_complete = entry.token == token.to_string() && entry.text.contains(name);
-        assert!(is_complete, "{entry:?}");
+fn with_logger(hook: fn(&str), test: impl FnOnce(&ProxiedServer, Client) -> TestResult) {
+    isolated(|| {
+        log::set_logger(Box::leak(Box::new(Logger(hook)))).unwrap();
+        log::set_max_level(log::LevelFilter::Trace);
+        let redis = ProxiedServer::start();
+        test(&redis, redis.client_with_ttl(secs(9)))
+    });
+}
+
+fn always_panic(_: &str) {
+    resume_unwind(Box::new(()));
+}
+
+fn block_on_renewal_failure(message: &str) {
+    if message.contains("was not renewed") {
+        thread::sleep(Duration::MAX);
     }
-    notes.into_iter().map(|entry| entry.level).collect()
+}
+
+fn logged(text: &str) -> usize {
+    let log = LOG.lock();
+    log.iter().filter(|e| e.message.contains(text)).count()
+}
+
+fn fail_next_renewal(redis: &ProxiedServer) {
+    let loading = Action::ReplaceReply(b"-LOADING wait\r\n".to_vec());
+    redis.proxy.rule(is_renewal, loading, Times::Once);
+}
+
+#[track_caller]
+fn assert_levels(lease: &Lease, expected: [Level; 2]) {
+    let name = format!("{:?}", lease.name());
+    eventually("both messages are logged", || logged(&name) >= 2);
+    let mut levels = Vec::new();
+    for entry in LOG.lock().iter().filter(|e| e.message.contains(&name)) {
+        assert_eq!(entry.name.as_deref(), Some(lease.name()));
+        assert_eq!(entry.token, Some(lease.fencing_token().to_string()));
+        levels.push(entry.level);
+    }
+    assert_eq!(levels, expected);
 }
 
 #[test]
-#[ignore = "child process entry point"]
-fn log_all() {
-    exit_with_parent();
-    log::set_logger(&Logger).expect("the first logger");
-    log::set_max_level(log::LevelFilter::Trace);
-    let scene = ProxiedServer::start();
-    let (client, second) = (scene.client(), Duration::from_secs(1));
+fn events_are_logged_once_with_name_and_fencing_token() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |redis, client| {
+        let lease = client.mutex("released").lock()?.lease();
+        assert_levels(&lease, [Debug, Debug]);
 
-    let guard = client.mutex("good").lock().unwrap();
-    let token = guard.fencing_token();
-    guard.unlock().unwrap();
-    assert_eq!(levels_of("good", token, 2), [Level::Debug; 2]);
+        let guard = client.mutex("expired").with_fixed_lease(secs(2)).lock()?;
+        let expired = guard.lease();
+        assert_levels(&expired, [Debug, Warn]);
+        assert!(guard.check().is_err() && guard.verify().is_err());
+        drop(guard);
 
-    // A thread holds this lock for too long, and does not check it.
-    let fixed = client.mutex("fixed").with_fixed_lease(second);
-    let guard = fixed.lock().unwrap();
-    let token = guard.fencing_token();
-    levels_of("fixed", token, 2);
-    assert!(guard.check().is_err() && guard.verify().is_err());
-    drop(guard);
-    let levels = levels_of("fixed", token, 2);
-    assert_eq!(levels, [Level::Debug, Level::Warn], "the loss, once");
+        let guard = client.mutex("revoked").lock()?;
+        let lease = guard.lease();
+        redis.query::<()>("DEL revoked");
+        drop(guard);
+        assert_levels(&lease, [Debug, Warn]);
 
-    let guard = client.mutex("taken").lock().unwrap();
-    let token = guard.fencing_token();
-    let _: i64 = scene.query("DEL taken");
-    drop(guard);
-    assert_eq!(levels_of("taken", token, 2), [Level::Debug, Level::Warn]);
+        fail_next_renewal(redis);
+        assert_levels(&*client.mutex("retried").lock()?, [Debug, Warn]);
+        assert_levels(&expired, [Debug, Warn]);
 
-    let loading = Action::ReplaceReply(b"-LOADING soon\r\n".to_vec());
-    let is_renewal = |c: &Request| c.runs_on("renew", "renewed");
-    scene.proxy.rule(is_renewal, loading, Times::Once);
-    let guard = client.mutex("renewed").with_ttl(6 * second).lock().unwrap();
-    let token = guard.fencing_token();
-    assert_eq!(levels_of("renewed", token, 2), [Level::Debug, Level::Warn]);
+        let denied = redis.builder_as("", "s3cret").build()?.mutex("job").lock();
+        assert_eq!(error_kind(denied), Some(ErrorKind::AccessDenied));
+        assert!(!format!("{:?}", LOG.lock()).contains("s3cret"));
+        Ok(())
+    });
+}
 
-    let url = scene.proxy.url().replace("//", "//:s3cret@");
-    assert!(Client::open(&url).unwrap().mutex("job").lock().is_err());
-    let all = format!("{:?}", NOTES.lock());
-    assert!(!all.contains("s3cret"), "{all}");
-    send_line("done");
+#[rstest]
+#[case::panicking(always_panic)]
+#[case::blocked(block_on_renewal_failure)]
+fn faulty_logger_does_not_affect_renewal_or_release(#[case] hook: fn(&str)) {
+    with_logger(hook, |redis, client| {
+        fail_next_renewal(redis);
+        let guard = client.mutex("job").lock()?;
+        eventually("the failure is logged", || logged("was not renewed") > 0);
+        let other = client.mutex("other").lock()?;
+        redis.wait_for_renewals(&guard, 2);
+        drop(guard);
+        assert!(!redis.exists("job"));
+        eventually("other locks are renewed", || redis.renewals("other") >= 2);
+        Ok(other.unlock()?)
+    });
 }
 
 #[test]
-fn lock_events_and_failures_are_logged_with_name_and_token() {
-    let mut child = Child::builder(log_all).spawn();
-    child.wait_for("done", secs(120));
-    assert!(child.wait(TIMEOUT).is_some_and(|status| status.success()));
+fn panicking_logger_does_not_affect_lock_or_drop() {
+    with_logger(always_panic, |redis, client| {
+        drop(client.mutex("job").lock()?);
+        let guard = client.mutex("job").lock()?;
+        // A second panic would abort the process.
+        let _ = catch_unwind(AssertUnwindSafe(move || {
+            let _guard = guard;
+            resume_unwind(Box::new(()));
+        }));
+        assert!(!redis.exists("job"));
+        assert_eq!((logged("acquired"), logged("released")), (2, 2));
+        assert_eq!(leasehold::testing::entries(&client), 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn panicking_logger_does_not_stop_the_subscriber() {
+    with_logger(always_panic, |redis, client| {
+        let guard = redis.direct_client().mutex("job").lock()?;
+        let subscribe = redis.watch(|request| request.name() == "SUBSCRIBE");
+        let waiter = thread::spawn(move || client.mutex("job").lock().map(drop));
+        assert!(subscribe.wait_hit(TIMEOUT));
+        redis.proxy.disconnect_all();
+        eventually("it is logged", || logged("subscription interrupted") > 0);
+        assert!(subscribe.wait_hits(2, TIMEOUT));
+        guard.unlock()?;
+        Ok(join_thread(waiter)?)
+    });
 }

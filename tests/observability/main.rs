@@ -1,8 +1,9 @@
-//! Inspection, diagnostics, logging and observers.
+//! What operators can see: diagnostics, listings, lock details, logs and events.
+//!
+//! The `inspect` fields and metrics that all lock types share are tested in `conformance`.
 
-mod bad_loggers;
 mod doctor;
+mod inspection;
 mod listing;
 mod logging;
 mod observer;
-mod participants;
