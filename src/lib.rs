@@ -57,7 +57,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-// tests/threads compiles this crate on threads that a scheduler controls.
+// tests/models/interleavings compiles this crate against a controlled thread scheduler.
 #[cfg(interleaved)]
 extern crate interleaved as std;
 

@@ -1,0 +1,127 @@
+//! Runs the client against a real server while shuttle randomizes the thread schedule.
+//!
+//! `LEASEHOLD_INTERLEAVINGS` sets the number of schedules per test.
+
+mod harness;
+mod history;
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::Duration;
+
+use harness::{CriticalSection, TTL, explore, join_all};
+use leasehold::testing::{lose, suspend};
+use leasehold::{Client, Lease};
+use shuttle::rand::Rng;
+use shuttle::thread;
+
+fn yield_randomly() {
+    for _ in 0..shuttle::rand::thread_rng().gen_range(0..30) {
+        thread::yield_now();
+    }
+}
+
+/// Locks twice on each of three threads. During its first critical section, each thread calls
+/// `fault` with its index.
+fn contend(client: &Client, name: &str, fault: fn(usize, &Client, &Lease)) {
+    let section = CriticalSection::default();
+    let threads = [0, 1, 2].map(|index| {
+        let (mutex, client, section) = (client.mutex(name), client.clone(), section.clone());
+        thread::spawn(move || {
+            let guard = mutex.lock().unwrap();
+            section.run(&guard, || {
+                yield_randomly();
+                fault(index, &client, &guard);
+            });
+            drop(guard);
+            section.run(&mutex.lock().unwrap(), yield_randomly);
+        })
+    });
+    join_all(client, threads);
+}
+
+#[test]
+fn released_lock_is_not_renewed() {
+    let renewals = explore(|client, name| {
+        let mutex = client.mutex(name).with_ttl(Duration::from_millis(50));
+        let clock = client.clone();
+        // Each jump is a third of the TTL, which makes a renewal due.
+        let ticker = thread::spawn(move || {
+            for _ in 0..10 {
+                yield_randomly();
+                suspend(&clock, Duration::from_millis(17));
+            }
+        });
+        for _ in 0..10 {
+            let _guard = mutex.lock().unwrap();
+            yield_randomly();
+        }
+        join_all(&client, [ticker]);
+    });
+    assert!(renewals > 0, "no renewal was recorded");
+}
+
+#[test]
+fn local_handoff_preserves_mutual_exclusion() {
+    explore(|client, name| contend(&client, name, |_, _, _| {}));
+}
+
+#[test]
+fn loss_during_handoff_preserves_mutual_exclusion() {
+    explore(|client, name| {
+        contend(&client, name, |index, client, lease| match index {
+            0 => lose(lease),
+            1 => suspend(client, TTL),
+            _ => {}
+        });
+    });
+}
+
+#[test]
+fn guard_outlives_its_client() {
+    explore(|client, name| {
+        let guard = client.mutex(name).lock().unwrap().into_owned();
+        let holder = thread::spawn(move || {
+            yield_randomly();
+            guard.check().unwrap();
+            guard.unlock().unwrap();
+        });
+        suspend(&client, TTL / 3 + Duration::from_millis(10)); // Makes a renewal due.
+        drop(client);
+        holder.join().unwrap();
+    });
+}
+
+#[test]
+fn panicking_holder_releases_the_lock() {
+    explore(|client, name| {
+        let section = CriticalSection::default();
+        let (mutex, shared) = (client.mutex(name), section.clone());
+        let panicking = thread::spawn(move || {
+            let result = catch_unwind(AssertUnwindSafe(|| {
+                let guard = mutex.lock().unwrap();
+                shared.run(&guard, yield_randomly);
+                resume_unwind(Box::new(()));
+            }));
+            assert!(result.unwrap_err().is::<()>(), "unexpected panic");
+        });
+        for _ in 0..2 {
+            section.run(&client.mutex(name).lock().unwrap(), || {});
+        }
+        join_all(&client, [panicking]);
+    });
+}
+
+#[test]
+fn timed_out_waiter_promotes_the_next() {
+    explore(|client, name| {
+        let mutex = client.mutex(name);
+        let guard = mutex.lock().unwrap();
+        // A different TTL rules out a local handoff.
+        let timed = mutex.clone().with_ttl(2 * TTL);
+        let timed = thread::spawn(move || drop(timed.try_lock_for(Duration::from_millis(5))));
+        let blocking = thread::spawn(move || drop(mutex.lock().unwrap()));
+        yield_randomly();
+        drop(guard);
+        join_all(&client, [timed, blocking]);
+    });
+}

@@ -1,0 +1,17 @@
+//! Bounded model checking of `src/backend/redlock.rs` and its Lua scripts.
+//!
+//! Two clients contend for one lock on three nodes. Requests can be dropped, delayed, duplicated
+//! and reordered, and clients can crash at any point. A node can lose its data or restart from a
+//! stale snapshot. One node's clock runs a minute ahead.
+//!
+//! The tests verify the invariants in every reachable state. As negative controls, they also
+//! disable each safeguard and expect a counterexample, which `-- --nocapture` prints.
+//!
+//! The model does not cover clock jumps or drift, keys deleted by an operator, or an acquire that
+//! arrives after its final rollback and is left to expire.
+#![cfg(test)]
+
+mod model;
+mod node;
+mod properties;
+mod state;

@@ -1,0 +1,110 @@
+//! The property tests and their negative controls.
+
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
+
+use crate::server::Server;
+use crate::simulation::Kind::{self, Mutex, Semaphore};
+use crate::simulation::{Fate, LONG_TTL, SHORT_TTL, Simulation, Step};
+
+/// Faults are rare, so that clients make enough progress to reach interesting states.
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let byte = any::<u8>;
+    let step = prop_oneof![
+        4 => (1..5_u8).prop_map(Step::RoundTrips),
+        6 => (byte(), byte()).prop_map(|(id, choice)| Step::Client(id, choice)),
+        3 => select(&[1, 50, 300, 700, 1100, 4000, 6000]).prop_map(Step::AdvanceMillis),
+        5 => byte().prop_map(|n| Step::Request(n, Fate::Deliver)),
+        1 => byte().prop_map(|n| Step::Request(n, Fate::Duplicate)),
+        1 => byte().prop_map(|n| Step::Request(n, Fate::Drop)),
+        5 => byte().prop_map(|n| Step::Reply(n, Fate::Deliver)),
+        1 => byte().prop_map(|n| Step::Reply(n, Fate::Drop)),
+        3 => byte().prop_map(|n| Step::Notification(n, Fate::Deliver)),
+        1 => byte().prop_map(|n| Step::Notification(n, Fate::Duplicate)),
+        1 => byte().prop_map(|n| Step::Notification(n, Fate::Drop)),
+        1 => any::<bool>().prop_map(Step::OutOfMemory),
+        2 => Just(Step::SendRollbacks),
+    ];
+    prop::collection::vec(step, 1..100)
+}
+
+fn config() -> ProptestConfig {
+    ProptestConfig {
+        failure_persistence: None,
+        max_shrink_iters: 20_000,
+        ..ProptestConfig::default()
+    }
+}
+
+fn check_invariants(kind: Kind) {
+    let server = Server::new();
+    proptest!(config(), |(steps in steps(), ttl in select(&[SHORT_TTL, LONG_TTL]))| {
+        Simulation::new(&server, kind, ttl).run(&steps).map_err(TestCaseError::fail)?;
+    });
+}
+
+#[test]
+fn mutex_has_at_most_one_holder() {
+    check_invariants(Mutex);
+}
+
+#[test]
+fn semaphore_never_exceeds_its_limit() {
+    check_invariants(Semaphore);
+}
+
+#[test]
+fn crash_is_reported_to_the_next_holder() {
+    let server = Server::new();
+    proptest!(config(), |(steps in steps())| {
+        let mut simulation = Simulation::new(&server, Mutex, SHORT_TTL);
+        simulation.is_reliable = true;
+        simulation.run(&steps).map_err(TestCaseError::fail)?;
+    });
+}
+
+#[test]
+fn unresponsive_waiter_is_skipped() {
+    let server = Server::new();
+    let eval = |script, args: [&str; 4]| server.eval(script, &args.map(String::from)).unwrap();
+    let acquire = |owner| eval("acquire", [owner, "60000", owner, "channel"]);
+    acquire("holder");
+    acquire("unresponsive");
+    acquire("waiter");
+    server.redis().elapsed_ms += 3500;
+    acquire("waiter");
+    eval("release", ["holder", "", "0", ""]);
+    let notification = ("channel".to_owned(), "waiter".to_owned());
+    assert_eq!(server.redis().published, [notification]);
+}
+
+/// Negative controls: each injected bug must cause the expected violation, not just any failure.
+#[test]
+fn injected_bugs_are_detected() {
+    for (kind, old, new, violation) in [
+        // A rollback keeps a lock that was granted to the caller.
+        (Mutex, "if not hand_off() then", "if false then", "liveness"),
+        // A reservation outlasts an unresponsive waiter.
+        (Mutex, "'PX', GRACE", "'PX', 60000", "liveness"),
+        // Any client can release or renew the lock.
+        (Mutex, "~= ARGV[1] then", "== 'x' then", "exclusion"),
+        // Fencing tokens leave no room for local handoffs.
+        (Mutex, "fencing + 32", "fencing + 1", "fencing"),
+        // The limit is off by one.
+        (Semaphore, "<= limit", "<= limit + 1", "exclusion"),
+        // A duplicate release returns its permits twice.
+        (Semaphore, "= had == 1 and redis", "= redis", "accounting"),
+    ] {
+        let server = Server::with_mutation(old, new);
+        let mut runner = TestRunner::deterministic();
+        let cases = (steps(), select(&[SHORT_TTL, LONG_TTL]));
+        let is_detected = (0..5000).any(|_| {
+            let (steps, ttl) = cases.new_tree(&mut runner).unwrap().current();
+            let result = Simulation::new(&server, kind, ttl).run(&steps);
+            result.is_err_and(|error| error.starts_with(violation))
+        });
+        assert!(is_detected, "no {violation} violation without {old:?}");
+    }
+}

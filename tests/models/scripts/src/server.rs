@@ -1,0 +1,121 @@
+//! Executes the scripts in an embedded Lua 5.1, with the same type conversions as Redis.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::HashMap;
+use std::fs;
+use std::rc::Rc;
+
+use mlua::{Function, IntoLua, Lua, MultiValue, Value};
+
+use crate::redis::{Redis, Reply, Result};
+
+const SCRIPT_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../src/protocol/lua");
+
+pub(crate) struct Server {
+    redis: Rc<RefCell<Redis>>,
+    lua: Lua,
+    scripts: HashMap<String, Function>,
+}
+
+impl Server {
+    pub(crate) fn new() -> Self {
+        Self::with_mutation("", "")
+    }
+
+    /// Loads the scripts with every occurrence of `old` replaced by `new`.
+    pub(crate) fn with_mutation(old: &str, new: &str) -> Self {
+        let redis = Rc::new(RefCell::new(Redis::default()));
+        let lua = Lua::new();
+        let api = ["call", "pcall"].map(|name| {
+            let redis = redis.clone();
+            let function = lua.create_function(move |lua, command: MultiValue| {
+                let command: Vec<_> = command.iter().map(to_argument).collect();
+                let args: Vec<_> = command[1..].iter().map(String::as_str).collect();
+                match redis.borrow_mut().call(&command[0], &args) {
+                    Ok(reply) => reply.into_lua(lua),
+                    Err(error) if name == "call" => Err(mlua::Error::runtime(error)),
+                    Err(error) => HashMap::from([("err", error)]).into_lua(lua),
+                }
+            });
+            (name, function.unwrap())
+        });
+        lua.globals().set("redis", HashMap::from(api)).unwrap();
+
+        let mut scripts = HashMap::new();
+        let mut is_mutated = false;
+        for entry in fs::read_dir(SCRIPT_DIR).unwrap() {
+            let file = entry.unwrap().file_name().into_string().unwrap();
+            let source = expand_includes(&file);
+            is_mutated |= source.contains(old);
+            let chunk = lua.load(source.replace(old, new)).set_name(&file);
+            scripts.insert(file.replace(".lua", ""), chunk.into_function().unwrap());
+        }
+        assert!(is_mutated, "no script contains {old:?}");
+        Self {
+            redis,
+            lua,
+            scripts,
+        }
+    }
+
+    pub(crate) fn redis(&self) -> RefMut<'_, Redis> {
+        self.redis.borrow_mut()
+    }
+
+    /// Runs a script on the keys of the simulation's only lock.
+    pub(crate) fn eval(&self, script: &str, args: &[String]) -> Result<Reply> {
+        self.redis().script_has_written = false;
+        let keys = ["lock", "record", "waiters", "queue"];
+        self.lua.globals().set("KEYS", keys).unwrap();
+        self.lua.globals().set("ARGV", args).unwrap();
+        let result = self.scripts[script].call(());
+        to_reply(result.map_err(|error| error.to_string())?)
+    }
+}
+
+fn expand_includes(file: &str) -> String {
+    let source = fs::read_to_string(format!("{SCRIPT_DIR}/{file}")).expect(file);
+    let expand = |line: &str| match line.trim().strip_prefix("--#include ") {
+        Some(file) => expand_includes(file),
+        None => format!("{line}\n"),
+    };
+    source.lines().map(expand).collect()
+}
+
+/// Formats numbers at full precision, unlike Lua's `tostring`.
+fn to_argument(value: &Value) -> String {
+    match value {
+        Value::Integer(n) => n.to_string(),
+        Value::Number(n) => n.to_string(),
+        Value::String(text) => text.to_string_lossy(),
+        other => panic!("invalid command argument: {other:?}"),
+    }
+}
+
+/// Truncates numbers to integers, and arrays at their first `nil`.
+fn to_reply(value: Value) -> Result<Reply> {
+    Ok(match value {
+        Value::Integer(n) => Reply::Int(n),
+        Value::Number(n) => Reply::Int(n as i64),
+        Value::String(text) => Reply::Text(text.to_string_lossy()),
+        Value::Table(table) => {
+            if let Some(error) = table.get("err").unwrap() {
+                return Err(error);
+            }
+            let items = table.sequence_values().map(|item| to_reply(item.unwrap()));
+            Reply::List(items.collect::<Result<_>>()?)
+        }
+        _ => Reply::Nil,
+    })
+}
+
+impl IntoLua for Reply {
+    fn into_lua(self, lua: &Lua) -> mlua::Result<Value> {
+        match self {
+            Reply::Nil => Ok(Value::Boolean(false)),
+            Reply::Int(n) => Ok(Value::Number(n as f64)),
+            Reply::Text(text) => text.into_lua(lua),
+            Reply::List(items) => items.into_lua(lua),
+        }
+    }
+}
