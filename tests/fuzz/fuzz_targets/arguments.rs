@@ -1,4 +1,4 @@
-//! Whatever is said on the command line is understood or refused, on one line.
+//! Parsing CLI arguments never panics.
 #![no_main]
 #![allow(dead_code, unreachable_pub)]
 
@@ -30,7 +30,7 @@ mod term;
 use clap::Parser;
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|words: Vec<&str>| {
-    let all = ["leasehold"].into_iter().chain(words);
-    drop(args::Args::try_parse_from(all));
+fuzz_target!(|arguments: Vec<&str>| {
+    let argv = ["leasehold"].into_iter().chain(arguments);
+    drop(args::Args::try_parse_from(argv));
 });

@@ -1,4 +1,4 @@
-//! Whatever a server answers is an answer or an error.
+//! Decoding a server reply never panics.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! A URL is one, or is refused with a reason that has no password in it.
+//! Parsing a URL never panics, and its errors never reveal the password.
 #![no_main]
 
 use leasehold::fuzzing::url;
@@ -8,9 +8,9 @@ const PASSWORD: &str = "s3cr3t";
 
 fuzz_target!(|parts: (&str, &str)| {
     url(parts.0);
-    let (before, after) = parts;
-    if let Some(error) = url(&format!("redis://{before}:{PASSWORD}@{after}")) {
-        let said = format!("{error} {error:?}");
-        assert!(!said.contains(PASSWORD), "{said}");
+    let (user, address) = parts;
+    if let Some(error) = url(&format!("redis://{user}:{PASSWORD}@{address}")) {
+        let message = format!("{error} {error:?}");
+        assert!(!message.contains(PASSWORD), "{message}");
     }
 });
