@@ -11,11 +11,11 @@ use std::time::Duration;
 use leasehold::testing::Server; // Requires the `testing` feature.
 use leasehold::{Client, Completion, Once, Result};
 
-static LOGINS: AtomicU32 = AtomicU32::new(0);
+static TOKENS_ISSUED: AtomicU32 = AtomicU32::new(0);
 
 /// Stands in for an OAuth endpoint. Returns a token and its lifetime.
-fn log_in() -> (String, Duration) {
-    let serial = LOGINS.fetch_add(1, SeqCst) + 1;
+fn fetch_token() -> (String, Duration) {
+    let serial = TOKENS_ISSUED.fetch_add(1, SeqCst) + 1;
     (format!("token-{serial}"), Duration::from_secs(3600))
 }
 
@@ -26,7 +26,7 @@ fn call_api(token: &[u8]) -> u16 {
 
 fn access_token(shared: &Once) -> Result<Completion> {
     shared.get_or_try_init(|run| {
-        let (token, lifetime) = log_in();
+        let (token, lifetime) = fetch_token();
         run.set_lifetime(lifetime * 9 / 10)?; // Leaves a margin for requests in flight.
         Ok(token)
     })
@@ -54,7 +54,7 @@ fn main() -> Result<()> {
     for host in hosts {
         assert_eq!(host.join().unwrap()?, 200);
     }
-    assert_eq!(LOGINS.load(SeqCst), 2);
-    println!("ten clients shared one login and one refresh");
+    assert_eq!(TOKENS_ISSUED.load(SeqCst), 2);
+    println!("ten clients shared one access token and refreshed it once");
     Ok(())
 }

@@ -4,12 +4,13 @@
 //! cargo run --example quickstart
 //! ```
 //!
-//! Uses the server at `$REDIS_URL` if that is set. Otherwise it starts one.
+//! Uses the server at `$REDIS_URL` if it is set, and starts a temporary one otherwise.
 
 mod support;
 
+use std::collections::HashMap;
 use std::io::{self, BufRead, BufReader};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 use std::{env, thread};
 
@@ -28,14 +29,14 @@ pub(crate) fn work(label: &str, url: &str, namespace: &str) -> Result<()> {
     loop {
         let guard = client.mutex("ledger").lock()?; // Released when the guard is dropped.
         if let Predecessor::Abandoned { .. } = guard.predecessor() {
-            println!("{label} takes over from a process whose lease expired");
+            println!("{label}: taking over after the previous holder's lease expired");
         }
         match settle_next_month(label, &guard, namespace) {
             Ok(true) => {}
             Ok(false) => return Ok(()),
             // Safe to retry, because the next attempt reads the ledger again.
             Err(error) if matches!(error.kind(), ErrorKind::Lost | ErrorKind::Indeterminate) => {
-                println!("{label} retries: {error}");
+                println!("{label}: retrying: {error}");
             }
             Err(error) => return Err(error.into()),
         }
@@ -50,7 +51,7 @@ fn settle_next_month(label: &str, guard: &MutexGuard, namespace: &str) -> leaseh
     if month > 12 {
         return Ok(false);
     }
-    println!("{label} works on month {month}");
+    println!("{label}: settling month {month}");
     thread::sleep(Duration::from_millis(60));
     // Commits only if the lock is still held, however long this process was paused.
     let () = guard.transaction(redis::pipe().rpush(&ledger, month))?;
@@ -62,47 +63,39 @@ fn main() -> Result<()> {
     if let [_, label, url, namespace] = &args[..] {
         return work(label, url, namespace);
     }
-    println!(
-        "Four processes settle twelve months. They share a lock, so that one of them works at a time."
-    );
-    println!(
-        "One process will be killed while it holds the lock. The others continue when it expires.\n"
-    );
-    let setup = Setup::new("quickstart")?;
-    let (lines, output) = io::pipe()?;
-    let start = |label: &&str| -> Result<(String, Child)> {
-        let mut process = Command::new(env::current_exe()?);
-        process.args([*label, &setup.url, &setup.namespace]);
-        Ok((
-            label.to_string(),
-            process.stdout(output.try_clone()?).spawn()?,
-        ))
-    };
-    let processes = ["Anna", "Ben", "Carla", "David"].iter().map(start);
-    let mut processes = processes.collect::<Result<Vec<_>>>()?;
-    drop(output); // so that the lines end with the last process
+    println!("Four worker processes settle twelve months under one distributed lock.");
+    println!("One is killed while holding it. The others take over when its lease expires.\n");
+    let setup = Setup::new()?;
+    let (reader, writer) = io::pipe()?;
+    let mut workers = HashMap::new();
+    for label in ["worker-1", "worker-2", "worker-3", "worker-4"] {
+        let worker = Command::new(env::current_exe()?)
+            .args([label, &setup.url, &setup.namespace])
+            .stdout(writer.try_clone()?)
+            .spawn()?;
+        workers.insert(label, worker);
+    }
+    drop(writer); // The reader now reaches EOF when the last worker exits.
 
-    let mut killed = None;
-    for line in BufReader::new(lines).lines() {
+    let mut has_killed = false;
+    for line in BufReader::new(reader).lines() {
         let line = line?;
         println!("{line}");
-        if killed.is_none() && line.ends_with("month 5") {
-            let at = processes
-                .iter()
-                .position(|(label, _)| line.starts_with(label));
-            let (label, mut process) = processes.remove(at.ok_or("an unknown process")?);
-            process.kill()?;
-            process.wait()?;
-            println!("{label} was killed");
-            killed = Some(label);
+        if !has_killed && let Some(label) = line.strip_suffix(": settling month 5") {
+            let mut worker = workers.remove(label).ok_or("unknown worker")?;
+            worker.kill()?;
+            worker.wait()?;
+            println!("{label}: killed");
+            has_killed = true;
         }
     }
-    for (_, mut process) in processes {
-        assert!(process.wait()?.success());
+    assert!(has_killed);
+    for worker in workers.values_mut() {
+        assert!(worker.wait()?.success());
     }
     let read = redis::Cmd::lrange(format!("{}:months", setup.namespace), 0, -1);
     let settled: Vec<u32> = read.query(&mut redis::Client::open(&*setup.url)?)?;
     assert_eq!(settled, Vec::from_iter(1..=12));
-    println!("\nAll twelve months are settled, each exactly once.");
+    println!("\nAll twelve months were settled exactly once.");
     Ok(())
 }

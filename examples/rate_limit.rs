@@ -4,23 +4,22 @@
 //! cargo run --example rate_limit
 //! ```
 
-mod support;
-
 use std::time::{Duration, Instant};
 
-use support::Setup;
+use leasehold::Client;
+use leasehold::testing::Server; // Requires the `testing` feature.
 
 fn main() -> leasehold::Result<()> {
-    let setup = Setup::new("rate-limit")?;
+    let server = Server::start()?;
+    let client = Client::open(&server.url())?;
+
+    // Each permit stays unavailable for a full period, even if it is dropped earlier.
     let period = Duration::from_millis(500);
-    let limit = setup
-        .client()?
-        .semaphore("requests", 5)
-        .with_hold_at_least(period);
+    let limiter = client.semaphore("requests", 5).with_hold_at_least(period);
     let start = Instant::now();
     for request in 1..=15 {
-        drop(limit.acquire()?);
-        println!("request {request} after {:.1?}", start.elapsed());
+        drop(limiter.acquire()?);
+        println!("request {request} admitted at {:.1?}", start.elapsed());
     }
     assert!(start.elapsed() >= 2 * period);
     Ok(())

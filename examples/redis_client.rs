@@ -4,7 +4,8 @@
 //! cargo run --example redis_client
 //! ```
 
-use leasehold::testing::Server;
+use leasehold::testing::Server; // Requires the `testing` feature.
+use redis::Commands;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = Server::start_with(["--requirepass", "secret"])?;
@@ -13,12 +14,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let info = redis.get_connection_info().clone();
     let client = leasehold::Client::builder().connection(info).build()?;
-    let guard = client.mutex("stock:4711").lock()?;
+    let guard = client.mutex("stock:tea").lock()?;
 
-    let keys: Vec<String> = redis::cmd("KEYS")
-        .arg("stock:*")
-        .query(&mut redis.get_connection()?)?;
-    println!("{keys:?}, fencing token {}", guard.fencing_token());
-    assert_eq!(keys, ["stock:4711"]);
+    // The lock is an ordinary key in the existing client's database.
+    let owner: String = redis.get_connection()?.get("stock:tea")?;
+    println!("owner ID {owner}, fencing token {}", guard.fencing_token());
     Ok(())
 }

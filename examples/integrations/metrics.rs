@@ -4,7 +4,7 @@
 //! cargo run -p leasehold-examples --bin metrics
 //! ```
 
-use leasehold::testing::Server;
+use leasehold::testing::Server; // Requires the `testing` feature.
 use metrics_exporter_prometheus::PrometheusBuilder;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

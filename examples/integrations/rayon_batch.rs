@@ -52,11 +52,10 @@ fn sum_partition(run: &OnceRun, partition: u64) -> Result<()> {
         let start = (partition * CHUNKS + chunk) * CHUNK_SIZE;
         let sum: u64 = (start..start + CHUNK_SIZE).into_par_iter().sum();
         // The result and its checkpoint commit together, so no chunk is counted twice.
-        let () = run.transaction(redis::pipe().hincr("{batch}:sums", partition, sum).hset(
-            "{batch}:checkpoints",
-            partition,
-            chunk + 1,
-        ))?;
+        let mut write = redis::pipe();
+        write.hincr("{batch}:sums", partition, sum);
+        write.hset("{batch}:checkpoints", partition, chunk + 1);
+        let () = run.transaction(&write)?;
         if chunk == 1 && env::var_os("SIMULATE_CRASH").is_some() {
             process::exit(9); // Runs no destructors, so the locks are left to expire.
         }

@@ -1,7 +1,7 @@
 //! Leader election, where followers learn the leader's address from the lock's label.
 //!
 //! ```text
-//! cargo run --example leader
+//! cargo run --example leader_election
 //! ```
 
 use std::collections::HashMap;

@@ -2,21 +2,19 @@
 //! mutex per device assigns one to each.
 //!
 //! ```text
-//! cargo run --example devices
+//! cargo run --example resource_pool
 //! ```
-
-mod support;
 
 use std::thread;
 use std::time::Duration;
 
-use leasehold::{BusyAsNone, Client, MutexGuard, SemaphorePermit};
-use support::Setup;
+use leasehold::testing::Server; // Requires the `testing` feature.
+use leasehold::{BusyAsNone, Client, MutexGuard, Result, SemaphorePermit};
 
 const DEVICES: u32 = 3;
 
 /// Blocks until a device is available.
-fn acquire_device(client: &Client) -> leasehold::Result<(u32, SemaphorePermit, MutexGuard)> {
+fn acquire_device(client: &Client) -> Result<(u32, SemaphorePermit, MutexGuard)> {
     let permit = client.semaphore("devices", DEVICES).acquire()?;
     loop {
         for device in 0..DEVICES {
@@ -29,27 +27,26 @@ fn acquire_device(client: &Client) -> leasehold::Result<(u32, SemaphorePermit, M
     }
 }
 
-fn work(worker: u32, client: &Client) -> leasehold::Result<()> {
+fn work(worker: u32, client: &Client) -> Result<()> {
     for _ in 0..4 {
         let (device, _permit, guard) = acquire_device(client)?;
         guard.check()?; // Check before each step: a device cannot verify fencing tokens.
-        println!("worker {worker} uses device {device}");
+        println!("worker {worker} is using device {device}");
         thread::sleep(Duration::from_millis(20));
         guard.unlock()?; // Fails if the lock was lost while the device was in use.
     }
     Ok(())
 }
 
-fn main() -> leasehold::Result<()> {
-    let setup = Setup::new("devices")?;
-    thread::scope(|scope| {
-        let start = |worker| {
-            scope.spawn({
-                let setup = &setup;
-                move || work(worker, &setup.client()?)
-            })
-        };
-        let mut workers = [1, 2, 3, 4, 5].map(start).into_iter();
-        workers.try_for_each(|worker| worker.join().expect("thread panicked"))
-    })
+fn main() -> Result<()> {
+    let server = Server::start()?;
+    let mut workers = Vec::new();
+    for worker in 1..=5 {
+        let client = Client::open(&server.url())?;
+        workers.push(thread::spawn(move || work(worker, &client)));
+    }
+    for worker in workers {
+        worker.join().unwrap()?;
+    }
+    Ok(())
 }
