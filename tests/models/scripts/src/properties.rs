@@ -5,6 +5,7 @@ use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
+use crate::redis::Reply;
 use crate::server::Server;
 use crate::simulation::Kind::{self, Mutex, Semaphore};
 use crate::simulation::{Fate, LONG_TTL, SHORT_TTL, Simulation, Step};
@@ -78,6 +79,18 @@ fn unresponsive_waiter_is_skipped() {
     eval("release", ["holder", "", "0", ""]);
     let notification = ("channel".to_owned(), "waiter".to_owned());
     assert_eq!(server.redis().published, [notification]);
+}
+
+/// Short random searches can miss this schedule.
+#[test]
+fn duplicate_release_does_not_affect_the_next_holder() {
+    let server = Server::new();
+    let eval = |script, args: [&str; 4]| server.eval(script, &args.map(String::from)).unwrap();
+    eval("acquire", ["first", "60000", "identity", ""]);
+    assert_eq!(eval("release", ["first", "", "0", ""]), Reply::Int(1));
+    eval("acquire", ["second", "60000", "identity", ""]);
+    assert_eq!(eval("release", ["first", "", "0", ""]), Reply::Int(0));
+    assert_eq!(eval("release", ["second", "", "0", ""]), Reply::Int(1));
 }
 
 /// Negative controls: each injected bug must cause the expected violation, not just any failure.
