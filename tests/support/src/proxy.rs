@@ -1,29 +1,29 @@
 //! A RESP-aware proxy that drops, delays, duplicates or replaces requests and replies.
 
-mod link;
+mod connection;
 mod replies;
 mod resp;
 mod rules;
 mod shared;
 
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
-
-use parking_lot::Mutex;
+use std::time::Duration;
+use std::{io, mem};
 
 use leasehold::testing::{Port, Server};
-use link::Link;
+use parking_lot::Mutex;
+
+use crate::{eventually_within, spawn_named};
+use connection::Connection;
 use rules::Rule;
 pub use rules::{Action, Request, RuleHandle, Times};
-use shared::Shared;
+use shared::{Shared, Stats};
 
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Dropping the proxy closes all connections and joins all threads.
+/// A fault-injecting TCP proxy. Dropping it closes all connections and joins all threads.
 #[derive(Debug)]
 pub struct Proxy {
     port: Port,
@@ -33,20 +33,19 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy for the server at `upstream`, such as `127.0.0.1:6379`. The server need not
-    /// run yet.
+    /// Starts a proxy to `upstream`, such as `127.0.0.1:6379`, which need not be listening yet.
     pub fn start(upstream: impl Into<String>) -> Proxy {
         let upstream = upstream.into();
         let upstream: SocketAddr = upstream
             .parse()
-            .unwrap_or_else(|_| panic!("no socket address: {upstream}"));
-        let (port, listener) = listen_somewhere();
+            .unwrap_or_else(|_| panic!("invalid socket address: {upstream}"));
+        let (port, listener) = bind_reserved_port();
         let proxy = Proxy {
             port,
             shared: Arc::new(Shared::new(upstream)),
             acceptor: Mutex::default(),
         };
-        proxy.accept_on(listener);
+        proxy.spawn_acceptor(listener);
         proxy
     }
 
@@ -59,9 +58,9 @@ impl Proxy {
         self.port.number()
     }
 
-    /// The address to give to clients instead of the server's.
+    /// Returns the URL for connecting through the proxy.
     pub fn url(&self) -> String {
-        format!("redis://127.0.0.1:{}/", self.port.number())
+        format!("redis://{}/", self.address())
     }
 
     /// Applies `action` to matching requests. The oldest rule that is not exhausted wins.
@@ -72,147 +71,127 @@ impl Proxy {
         times: Times,
     ) -> RuleHandle {
         let rule = Arc::new(Rule::new(matches, action, times));
-        self.shared.add(&rule);
+        self.shared
+            .update(|state| state.rules.push(Arc::clone(&rule)));
         RuleHandle {
             rule,
             shared: Arc::clone(&self.shared),
         }
     }
 
-    /// The commands that the clients have sent, in order of arrival. Beyond 64 MiB, the oldest are
-    /// deleted.
+    /// Returns the request log, oldest first. Only the most recent 64 MiB are retained.
     pub fn commands(&self) -> Vec<Arc<Request>> {
         self.shared
-            .read(|state| state.log.iter().cloned().collect())
+            .read(|state| state.stats.log.iter().cloned().collect())
     }
 
-    /// How many of the [`commands`](Self::commands) match. Panics if some have been deleted.
-    pub fn count(&self, mut wanted: impl FnMut(&Request) -> bool) -> usize {
+    /// Counts the matching requests in the log. Panics if the log has been truncated.
+    pub fn count(&self, mut matches: impl FnMut(&Request) -> bool) -> usize {
         assert!(
-            !self.shared.read(|state| state.log_overflow),
-            "too many commands to count: call reset_counts sooner"
+            !self.shared.read(|state| state.stats.log_truncated),
+            "request log was truncated; call `reset_counts` earlier"
         );
         self.commands()
             .iter()
-            .filter(|command| wanted(command))
+            .filter(|request| matches(request))
             .count()
     }
 
-    /// How often a client sent something while it awaited no reply. A pipeline counts once.
+    /// Returns the number of round trips. A pipeline counts as one.
     pub fn round_trips(&self) -> usize {
-        self.shared.read(|state| state.round_trips)
+        self.shared.read(|state| state.stats.round_trips)
     }
 
-    /// How many clients are connected now.
+    /// Returns the number of open client connections.
     pub fn connections(&self) -> usize {
-        self.shared.open_connections()
+        self.shared.count_connections(Connection::is_open_client)
     }
 
-    /// How many connections sentinels have. These do not count as clients.
+    /// Returns the number of open connections from sentinels, which are exempt from rules and
+    /// excluded from all other counters.
     pub fn sentinel_connections(&self) -> usize {
-        self.shared.open_sentinels()
+        self.shared.count_connections(Connection::is_sentinel)
     }
 
-    /// How many clients have connected since the start or the last
+    /// Returns the number of client connections accepted since the last
     /// [`reset_counts`](Self::reset_counts).
     pub fn connections_total(&self) -> usize {
-        self.shared.read(|state| state.connections_total)
+        self.shared.read(|state| state.stats.connections)
     }
 
     /// Resets all counters and the log, but not the rules and their hits.
     pub fn reset_counts(&self) {
-        self.shared.change(|state| {
-            state.log.clear();
-            state.log_size = 0;
-            state.log_overflow = false;
-            state.round_trips = 0;
-            state.connections_total = 0;
-        });
+        self.shared.update(|state| state.stats = Stats::default());
     }
 
-    /// Closes all connections. Held and delayed requests are lost. New connections are accepted.
+    /// Closes all existing connections, discarding any withheld or delayed requests.
     pub fn disconnect_all(&self) {
-        // Clients may be connected already although the acceptor has not accepted them yet.
-        // Connections are accepted in order, so wait until a new one is accepted.
+        // Drain the listen backlog first. It is FIFO, so once the wakeup connection has been
+        // accepted, all earlier connections are registered.
         if self.acceptor.lock().is_some()
-            && let Ok(bell) = self.ring().and_then(|bell| bell.local_addr())
+            && let Ok(wakeup) = self.wake_acceptor().and_then(|wakeup| wakeup.local_addr())
         {
-            self.shared
-                .wait_until(LISTEN_TIMEOUT, |state| !state.bells.contains(&bell));
+            self.shared.wait_until(LISTEN_TIMEOUT, |state| {
+                !state.pending_wakeups.contains(&wakeup)
+            });
         }
-        let links: Vec<_> = self
-            .shared
-            .read(|state| state.links.values().cloned().collect());
-        for link in links {
-            link.close(&self.shared);
+        for conn in self.shared.read(|state| state.connections.clone()) {
+            conn.close(&self.shared);
         }
     }
 
     /// Silently drops all traffic on existing connections, like an expired NAT entry.
     pub fn black_hole_existing(&self) {
-        self.shared.change(|state| {
-            for link in state.links.values() {
-                link.is_forgotten.store(true, Ordering::SeqCst);
+        self.shared.update(|state| {
+            for conn in &state.connections {
+                conn.black_hole();
             }
         });
     }
 
-    /// While on, the port refuses connections. Open connections stay open.
+    /// Starts or stops refusing new connections. Existing connections are unaffected.
     pub fn refuse(&self, on: bool) {
+        let address = self.address();
         if on {
             self.stop_accepting();
-            // If another test starts a child process now, the child has the listening socket until
-            // it executes its program.
-            let deadline = Instant::now() + LISTEN_TIMEOUT;
-            let port = self.port.number();
-            while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok() {
-                assert!(
-                    Instant::now() < deadline,
-                    "port {port} still accepts connections"
-                );
-                thread::sleep(Duration::from_millis(2));
-            }
-            return;
+            // A child process forked by another test keeps the listener open until it calls `exec`.
+            eventually_within(LISTEN_TIMEOUT, &format!("{address} is closed"), || {
+                TcpStream::connect(address).is_err()
+            });
+        } else if self.acceptor.lock().is_none() {
+            self.shared.update(|state| state.refusing = false);
+            // Another test may briefly bind the port to check whether it is free.
+            eventually_within(LISTEN_TIMEOUT, &format!("{address} can be bound"), || {
+                TcpListener::bind(address)
+                    .map(|listener| self.spawn_acceptor(listener))
+                    .is_ok()
+            });
         }
-        if self.acceptor.lock().is_some() {
-            return;
-        }
-        let deadline = Instant::now() + LISTEN_TIMEOUT;
-        let listener = loop {
-            match TcpListener::bind((Ipv4Addr::LOCALHOST, self.port.number())) {
-                Ok(listener) => break listener,
-                // Another test may use the port for a moment, to check whether it is free.
-                Err(error) => assert!(Instant::now() < deadline, "{:?}: {error}", self.port),
-            }
-            thread::sleep(Duration::from_millis(2));
-        };
-        self.shared.change(|state| state.refusing = false);
-        self.accept_on(listener);
     }
 
-    /// While on, connections are accepted and stay open, but no byte passes in either direction.
-    /// The bytes arrive afterwards.
+    /// Suspends or resumes forwarding in both directions. Connections are still accepted, and
+    /// pending data is delivered when forwarding resumes.
     pub fn black_hole(&self, on: bool) {
-        self.shared.change(|state| state.black_hole = on);
+        self.shared.update(|state| state.black_hole = on);
     }
 
-    fn accept_on(&self, listener: TcpListener) {
+    fn address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.port()).into()
+    }
+
+    fn spawn_acceptor(&self, listener: TcpListener) {
         let shared = Arc::clone(&self.shared);
-        let acceptor = thread::Builder::new()
-            .name("proxy".into())
-            .spawn(move || accept(&shared, &listener));
-        *self.acceptor.lock() = Some(acceptor.expect("a thread"));
+        let acceptor = spawn_named("proxy", move || accept_loop(&shared, &listener));
+        *self.acceptor.lock() = Some(acceptor);
     }
 
-    /// Connects to the proxy itself, because only a connection makes a blocked accept return.
-    fn ring(&self) -> io::Result<TcpStream> {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port.number()));
-        // Hold the lock, so that the acceptor can't see the connection before its address is in
-        // `bells`.
-        self.shared.change(|state| {
-            let bell = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
-            state.bells.insert(bell.local_addr()?);
-            Ok(bell)
+    /// Unblocks the acceptor thread by connecting to the listener.
+    fn wake_acceptor(&self) -> io::Result<TcpStream> {
+        // Connect under the lock, so that the acceptor cannot mistake the wakeup for a client.
+        self.shared.update(|state| {
+            let wakeup = TcpStream::connect_timeout(&self.address(), Duration::from_secs(1))?;
+            state.pending_wakeups.insert(wakeup.local_addr()?);
+            Ok(wakeup)
         })
     }
 
@@ -220,9 +199,9 @@ impl Proxy {
         let Some(acceptor) = self.acceptor.lock().take() else {
             return;
         };
-        self.shared.change(|state| state.refusing = true);
-        // Without this connection the acceptor never ends, so joining it would block.
-        if let Ok(_bell) = self.ring() {
+        self.shared.update(|state| state.refusing = true);
+        // If the wakeup fails, the acceptor stays blocked and joining it would hang.
+        if let Ok(_wakeup) = self.wake_acceptor() {
             let _ = acceptor.join();
         }
     }
@@ -232,65 +211,59 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         self.stop_accepting();
         self.disconnect_all();
-        for link in self
-            .shared
-            .change(|state| std::mem::take(&mut state.threads))
-        {
-            let _ = link.join();
+        for thread in self.shared.update(|state| mem::take(&mut state.threads)) {
+            let _ = thread.join();
         }
     }
 }
 
-/// Reserves the port, so that no server of another test uses it while the proxy refuses
-/// connections.
-fn listen_somewhere() -> (Port, TcpListener) {
+/// The reservation keeps other tests from taking the port while the proxy refuses connections.
+fn bind_reserved_port() -> (Port, TcpListener) {
     loop {
-        let port = Port::reserve().expect("a free port");
+        let port = Port::reserve().expect("failed to reserve a port");
         if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port.number())) {
             return (port, listener);
         }
     }
 }
 
-fn accept(shared: &Arc<Shared>, listener: &TcpListener) {
+fn accept_loop(shared: &Arc<Shared>, listener: &TcpListener) {
     loop {
         let accepted = listener.accept();
         let peer = accepted.as_ref().ok().map(|(_, peer)| *peer);
-        let (refusing, is_bell) = shared.change(|state| {
+        let (refusing, is_wakeup) = shared.update(|state| {
             (
                 state.refusing,
-                peer.is_some_and(|peer| state.bells.remove(&peer)),
+                peer.is_some_and(|peer| state.pending_wakeups.remove(&peer)),
             )
         });
         if refusing {
-            shared.change(|state| state.bells.clear());
+            shared.update(|state| state.pending_wakeups.clear());
             return;
         }
         match accepted {
-            Ok(_) if is_bell => {}
-            Ok((client, _)) => serve(shared, client),
-            // The process is probably out of file descriptors. Trying again at once would only keep
-            // a core busy.
+            Ok(_) if is_wakeup => {}
+            Ok((client, _)) => spawn_connection(shared, client),
+            // Probably out of file descriptors. Back off instead of spinning.
             Err(_) => thread::sleep(Duration::from_millis(5)),
         }
     }
 }
 
-fn serve(shared: &Arc<Shared>, client: TcpStream) {
-    let _ = client.set_nodelay(true);
-    let link = shared.change(|state| {
-        state.connections_total += 1;
-        state.last_id += 1;
-        let link = Arc::new(Link::new(state.last_id, client));
-        state.links.insert(state.last_id, Arc::clone(&link));
-        link
+fn spawn_connection(shared: &Arc<Shared>, client: TcpStream) {
+    let conn = Arc::new(Connection::new(client));
+    shared.update(|state| {
+        state.stats.connections += 1;
+        state.connections.push(Arc::clone(&conn));
     });
-    let theirs = Arc::clone(shared);
-    let thread = thread::Builder::new()
-        .name("proxy-link".into())
-        .spawn(move || link.run(&theirs))
-        .expect("a thread");
-    shared.change(|state| {
+    let thread = spawn_named("proxy-link", {
+        let shared = Arc::clone(shared);
+        move || {
+            conn.run(&shared);
+            shared.update(|state| state.connections.retain(|other| !Arc::ptr_eq(other, &conn)));
+        }
+    });
+    shared.update(|state| {
         state.threads.retain(|thread| !thread.is_finished());
         state.threads.push(thread);
     });

@@ -26,15 +26,15 @@ pub fn live_threads(pid: u32, prefix: &str) -> BTreeSet<u32> {
         .collect()
 }
 
-/// How many threads this process has; `None` where the system has no `/proc`.
+/// Returns the number of threads in this process, or `None` if `/proc` is unavailable.
 pub fn thread_count() -> Option<usize> {
     fs::read_dir("/proc/self/task").ok().map(Iterator::count)
 }
 
 /// Runs CPU-heavy tests one at a time, so that they do not starve timing-sensitive ones.
 pub fn serialize_cpu_heavy() -> MutexGuard<'static, ()> {
-    static BUSY: Mutex<()> = Mutex::new(());
-    BUSY.lock()
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock()
 }
 
 /// Runs `f` on another thread, so that deadlock detection treats it as a separate holder.
@@ -48,4 +48,9 @@ pub fn on_other_thread<T: Send>(f: impl FnOnce() -> T + Send) -> T {
 pub fn join_thread<T>(thread: JoinHandle<T>) -> T {
     eventually_within(secs(60), "the thread finishes", || thread.is_finished());
     thread.join().unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+pub(crate) fn spawn_named(name: &str, f: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
+    let builder = thread::Builder::new().name(name.to_owned());
+    builder.spawn(f).expect("failed to spawn a thread")
 }

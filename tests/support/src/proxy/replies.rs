@@ -1,4 +1,4 @@
-//! Finds the request that a reply belongs to, and what to do with the reply.
+//! Matches replies to the requests that are in flight on a connection.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -8,147 +8,117 @@ use super::resp;
 use super::rules::{Request, Rule};
 
 #[derive(Clone, Debug)]
-pub(super) enum Fate {
-    Relay,
+pub(super) enum ReplyAction {
+    Forward,
     Drop,
-    Cut,
+    Disconnect,
     Delay(Duration),
     Replace(Vec<u8>),
-    /// The reply is kept until the duplicate request is answered, too.
-    Stash,
-    Unstash,
-    /// The reply to a request that was delivered after its client had hung up.
-    Delivered,
+    /// Withholds the reply until the server has also executed the duplicate request.
+    Buffer,
+    /// Sends the withheld reply in place of the duplicate's.
+    SendBuffered,
 }
 
-#[derive(Debug)]
-pub(super) struct Pending {
-    fate: Fate,
-    rule: Option<Arc<Rule>>,
-    is_subscription: bool,
-    expect: Expect,
-}
-
-/// What to do with one reply.
-#[derive(Debug)]
-pub(super) struct Answer {
-    pub(super) fate: Fate,
-    /// The rule that gets a hit.
+pub(super) struct MatchedReply {
+    pub(super) action: ReplyAction,
+    /// The rule to credit with a hit. Set only for the first reply to a request.
     pub(super) rule: Option<Arc<Rule>>,
-    /// Whether this is the last reply to the request.
+    /// Whether this reply completes the request. Pub/Sub commands get one reply per channel.
     pub(super) is_last: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Expect {
-    Replies(usize),
-    /// One reply for each subscribed channel of this kind, or a single reply if there is none.
-    Unsubscribed(&'static str),
+#[derive(Debug)]
+struct PendingRequest {
+    action: ReplyAction,
+    rule: Option<Arc<Rule>>,
+    is_pubsub: bool,
+    remaining: ReplyCount,
 }
 
-impl Pending {
-    pub(super) fn new(command: &Request, fate: Fate, rule: Option<Arc<Rule>>) -> Pending {
-        let channels = command.args.len().saturating_sub(1);
-        let expect = match (command.name(), channels) {
-            ("UNSUBSCRIBE", 0) => Expect::Unsubscribed("subscribe"),
-            ("PUNSUBSCRIBE", 0) => Expect::Unsubscribed("psubscribe"),
-            ("SUNSUBSCRIBE", 0) => Expect::Unsubscribed("ssubscribe"),
-            (name, n) if name.ends_with("SUBSCRIBE") && n > 0 => Expect::Replies(n),
-            _ => Expect::Replies(1),
-        };
-        Pending {
-            fate,
-            rule,
-            is_subscription: command.name().ends_with("SUBSCRIBE"),
-            expect,
-        }
-    }
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum ReplyCount {
+    Exactly(usize),
+    /// One reply per subscription of this kind, and at least one.
+    PerSubscription(&'static str),
 }
 
-/// The requests that await a reply on one connection, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Replies {
-    pending: VecDeque<Pending>,
-    /// The kind and the channel of each subscription.
-    subscribed: HashSet<(String, Vec<u8>)>,
+pub(super) struct ReplyTracker {
+    pending: VecDeque<PendingRequest>,
+    /// The kind (such as `psubscribe`) and channel of each active subscription.
+    subscriptions: HashSet<(String, Vec<u8>)>,
 }
 
-impl Replies {
-    pub(super) fn push(&mut self, pending: Pending) {
-        self.pending.push_back(pending);
+impl ReplyTracker {
+    pub(super) fn push(&mut self, request: &Request, action: ReplyAction, rule: Option<Arc<Rule>>) {
+        let is_pubsub = request.name().ends_with("SUBSCRIBE");
+        let remaining = match (request.name(), request.args.len() - 1) {
+            ("UNSUBSCRIBE", 0) => ReplyCount::PerSubscription("subscribe"),
+            ("PUNSUBSCRIBE", 0) => ReplyCount::PerSubscription("psubscribe"),
+            ("SUNSUBSCRIBE", 0) => ReplyCount::PerSubscription("ssubscribe"),
+            (_, channels @ 1..) if is_pubsub => ReplyCount::Exactly(channels),
+            _ => ReplyCount::Exactly(1),
+        };
+        self.pending.push_back(PendingRequest {
+            action,
+            rule,
+            is_pubsub,
+            remaining,
+        });
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// Returns what to do with this reply. Returns `None` if it answers no request: then it is a
-    /// message to a subscriber, or the server refuses the connection.
-    pub(super) fn fate_of(&mut self, reply: &[u8]) -> Option<Answer> {
-        let strings = resp::strings(reply);
-        let kind = strings
-            .first()
-            .map(|kind| String::from_utf8_lossy(kind).into_owned());
-        let kind = kind.unwrap_or_default();
-        let is_subscriber = !self.subscribed.is_empty();
-        if reply.first() == Some(&b'>') && !kind.ends_with("subscribe")
-            || is_subscriber && matches!(kind.as_str(), "message" | "pmessage" | "smessage")
-        {
+    /// Attributes `frame` to the oldest pending request. Returns `None` for an unsolicited frame,
+    /// such as a Pub/Sub message or an error that rejects the connection.
+    pub(super) fn match_reply(&mut self, frame: &[u8]) -> Option<MatchedReply> {
+        let fields = resp::bulk_strings(frame);
+        let kind = String::from_utf8_lossy(fields.first().copied().unwrap_or_default());
+        let is_push = frame.starts_with(b">") && !kind.ends_with("subscribe");
+        let is_message = matches!(&*kind, "message" | "pmessage" | "smessage");
+        if is_push || (is_message && !self.subscriptions.is_empty()) {
             return None;
         }
-        let subscribed = |kind: &str| {
-            self.subscribed
-                .iter()
-                .filter(|(other, _)| other == kind)
-                .count()
+        let request = self.pending.front_mut()?;
+        let remaining = match request.remaining {
+            ReplyCount::Exactly(n) => n,
+            ReplyCount::PerSubscription(kind) => {
+                let active = self.subscriptions.iter().filter(|(k, _)| k == kind);
+                active.count().max(1)
+            }
         };
-        let pending = self.pending.front_mut()?;
-        let left = match pending.expect {
-            Expect::Replies(n) => n,
-            Expect::Unsubscribed(kind) => subscribed(kind).max(1),
-        };
-        pending.expect = Expect::Replies(left - 1);
-        let fate = match &mut pending.fate {
-            // Replace only the first reply to the request.
-            Fate::Replace(bytes) => Fate::Replace(std::mem::take(bytes)),
-            fate => fate.clone(),
-        };
-        let answer = Answer {
-            fate,
-            rule: pending.rule.take(),
-            is_last: left == 1,
-        };
-        if pending.is_subscription {
-            self.note_subscription(&kind, strings.get(1).copied());
-        }
-        Some(answer)
-    }
-
-    /// Removes the oldest request if all its replies have come. Call this after
-    /// [`fate_of`](Self::fate_of) and before the reply is sent, because the next request may follow
-    /// at once.
-    pub(super) fn settle(&mut self) {
-        if self
-            .pending
-            .front()
-            .is_some_and(|pending| matches!(pending.expect, Expect::Replies(0)))
+        request.remaining = ReplyCount::Exactly(remaining - 1);
+        if request.is_pubsub
+            && let Some(channel) = fields.get(1)
         {
-            self.pending.pop_front();
+            let subscription = (kind.replace("unsubscribe", "subscribe"), channel.to_vec());
+            if kind.ends_with("unsubscribe") {
+                self.subscriptions.remove(&subscription);
+            } else {
+                self.subscriptions.insert(subscription);
+            }
         }
+        let action = match &mut request.action {
+            // The replacement is sent once, even if the request has several replies.
+            ReplyAction::Replace(bytes) => ReplyAction::Replace(std::mem::take(bytes)),
+            action => action.clone(),
+        };
+        Some(MatchedReply {
+            action,
+            rule: request.rule.take(),
+            is_last: remaining == 1,
+        })
     }
 
-    fn note_subscription(&mut self, kind: &str, channel: Option<&[u8]>) {
-        let Some(channel) = channel else { return };
-        match kind {
-            "subscribe" | "psubscribe" | "ssubscribe" => {
-                self.subscribed
-                    .insert((kind.to_owned(), channel.to_owned()));
-            }
-            "unsubscribe" | "punsubscribe" | "sunsubscribe" => {
-                self.subscribed
-                    .remove(&(kind.replacen("unsub", "sub", 1), channel.to_owned()));
-            }
-            _ => {}
+    /// Removes the oldest request if all of its replies have arrived. Call this before forwarding
+    /// the reply, so that the client's next request counts as a new round trip.
+    pub(super) fn pop_completed(&mut self) {
+        let oldest = self.pending.front();
+        if oldest.is_some_and(|request| request.remaining == ReplyCount::Exactly(0)) {
+            self.pending.pop_front();
         }
     }
 }

@@ -1,96 +1,73 @@
-//! Finds the ends of requests and replies in a stream of bytes.
+//! RESP framing. The proxy forwards frames verbatim, so it needs their boundaries, which
+//! `redis::Parser` does not expose.
 
-/// The peer does not speak RESP.
-#[derive(Debug)]
-pub(super) struct Malformed;
+use std::{io, iter};
 
-type Parsed<T> = Result<Option<T>, Malformed>;
-
-/// The first request in `bytes` and its length, or `None` if it is not complete yet.
-pub(super) fn request(bytes: &[u8]) -> Parsed<(Vec<Vec<u8>>, usize)> {
-    let Some((head, mut at)) = line(bytes, 0) else {
-        return Ok(None);
-    };
-    if head.first() != Some(&b'*') {
-        let words = head
-            .split(|byte| *byte == b' ')
-            .filter(|word| !word.is_empty());
-        return Ok(Some((words.map(<[u8]>::to_vec).collect(), at)));
-    }
-    let mut args = Vec::new();
-    for _ in 0..number(&head[1..])? {
-        let Some((head, start)) = line(bytes, at) else {
+/// Splits the first frame off `input`, or returns `None` if it is incomplete.
+pub(super) fn next_frame<'a>(input: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
+    let mut rest = *input;
+    let mut remaining = 1;
+    while remaining > 0 {
+        let Some(header) = next_line(&mut rest) else {
             return Ok(None);
         };
-        if head.first() != Some(&b'$') {
-            return Err(Malformed);
-        }
-        let length = usize::try_from(number(&head[1..])?).map_err(|_| Malformed)?;
-        let Some(arg) = bytes.get(start..start + length) else {
-            return Ok(None);
-        };
-        args.push(arg.to_vec());
-        at = start + length + 2;
-    }
-    Ok((at <= bytes.len()).then_some((args, at)))
-}
-
-/// The length of the first reply in `bytes`, with all that is nested in it.
-pub(super) fn reply(bytes: &[u8]) -> Parsed<usize> {
-    let mut at = 0;
-    let mut expected = 1;
-    while expected > 0 {
-        let Some((head, next)) = line(bytes, at) else {
-            return Ok(None);
-        };
-        let (kind, rest) = head.split_first().ok_or(Malformed)?;
-        at = next;
-        expected -= 1;
-        match kind {
-            b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => {}
-            b'$' | b'=' | b'!' => {
-                // A negative length means null.
-                if let Ok(length) = usize::try_from(number(rest)?) {
-                    at += length + 2;
+        remaining -= 1;
+        match header {
+            [b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(', ..] | b"$-1" | b"*-1" => {}
+            [b'$' | b'=' | b'!', len @ ..] => {
+                if rest.split_off(..parse_len(len)? + 2).is_none() {
+                    return Ok(None);
                 }
             }
-            b'*' | b'~' | b'>' => expected += number(rest)?.max(0),
-            b'%' => expected += 2 * number(rest)?.max(0),
-            _ => return Err(Malformed),
+            [b'*' | b'~' | b'>', len @ ..] => remaining += parse_len(len)?,
+            [b'%', len @ ..] => remaining += 2 * parse_len(len)?,
+            _ => return Err(io::ErrorKind::InvalidData.into()),
         }
     }
-    Ok((at <= bytes.len()).then_some(at))
+    Ok(input.split_off(..input.len() - rest.len()))
 }
 
-/// The first strings of an array. Redis sends messages to subscribers in this form.
-pub(super) fn strings(reply: &[u8]) -> Vec<&[u8]> {
-    let mut strings = Vec::new();
-    let mut at = match line(reply, 0) {
-        Some((head, next)) if matches!(head.first(), Some(b'*' | b'>')) => next,
-        _ => return strings,
-    };
-    while let Some((head, start)) = line(reply, at)
-        && let Some((b'$', length)) = head.split_first()
-        && let Ok(length) = number(length)
-        && let Ok(length) = usize::try_from(length)
-        && let Some(string) = reply.get(start..start + length)
-    {
-        strings.push(string);
-        at = start + length + 2;
+/// Like [`next_frame`], but treats anything other than an array as an inline command.
+pub(super) fn next_request<'a>(input: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
+    if input.starts_with(b"*") {
+        next_frame(input)
+    } else {
+        Ok(line_end(input).and_then(|end| input.split_off(..=end)))
     }
-    strings
 }
 
-/// The line that starts at `at`, and where the next one starts.
-fn line(bytes: &[u8], at: usize) -> Option<(&[u8], usize)> {
-    let rest = bytes.get(at..)?;
-    let end = rest.iter().position(|byte| *byte == b'\n')?;
-    Some((rest[..end].trim_ascii_end(), at + end + 1))
+/// Returns the command name and arguments of a request.
+pub(super) fn args(request: &[u8]) -> Vec<&[u8]> {
+    if request.starts_with(b"*") {
+        bulk_strings(request)
+    } else {
+        let words = request.trim_ascii_end().split(|&byte| byte == b' ');
+        words.filter(|word| !word.is_empty()).collect()
+    }
 }
 
-fn number(digits: &[u8]) -> Result<i64, Malformed> {
-    std::str::from_utf8(digits)
-        .ok()
-        .and_then(|digits| digits.parse().ok())
-        .ok_or(Malformed)
+/// Returns the leading bulk strings of an array or push frame.
+pub(super) fn bulk_strings(mut frame: &[u8]) -> Vec<&[u8]> {
+    let Some([b'*' | b'>', ..]) = next_line(&mut frame) else {
+        return Vec::new();
+    };
+    iter::from_fn(|| {
+        let len = parse_len(next_line(&mut frame)?.strip_prefix(b"$")?).ok()?;
+        frame.split_off(..len + 2)?.get(..len)
+    })
+    .collect()
+}
+
+fn next_line<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let end = line_end(input)?;
+    Some(input.split_off(..=end)?.trim_ascii_end())
+}
+
+fn line_end(input: &[u8]) -> Option<usize> {
+    input.iter().position(|&byte| byte == b'\n')
+}
+
+fn parse_len(digits: &[u8]) -> io::Result<usize> {
+    let digits = String::from_utf8_lossy(digits);
+    digits.parse().map_err(io::Error::other)
 }

@@ -1,37 +1,37 @@
-//! Rules: which commands meet which fault, and how often.
+//! Fault injection rules.
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use super::resp;
 use super::shared::Shared;
 
-/// A command as a client sent it.
+/// A command sent by a client.
 #[derive(Clone, Debug)]
 pub struct Request {
     name: String,
-    /// The arguments, beginning with the command's name.
+    /// The command name, followed by its arguments.
     pub args: Vec<Vec<u8>>,
 }
 
 impl Request {
-    pub(super) fn new(args: Vec<Vec<u8>>) -> Request {
-        let name = args
-            .first()
-            .map(|name| String::from_utf8_lossy(name).to_uppercase());
-        Request {
-            name: name.unwrap_or_default(),
-            args,
-        }
+    /// Returns `None` for an empty request, which Redis ignores.
+    pub(super) fn parse(raw: &[u8]) -> Option<Request> {
+        let args = resp::args(raw);
+        Some(Request {
+            name: String::from_utf8_lossy(args.first()?).to_uppercase(),
+            args: args.into_iter().map(Vec::from).collect(),
+        })
     }
 
-    /// The name in capitals.
+    /// Returns the command name in uppercase.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether an argument contains the text. The source of an EVAL is an argument, too.
+    /// Whether any argument, including the script source of an `EVAL`, contains `text`.
     pub fn contains(&self, text: &str) -> bool {
         let text = text.as_bytes();
         text.is_empty()
@@ -41,6 +41,7 @@ impl Request {
                 .any(|arg| arg.windows(text.len()).any(|window| window == text))
     }
 
+    /// Returns the approximate memory usage in bytes.
     pub(super) fn size(&self) -> usize {
         self.args.iter().map(|arg| arg.len() + 32).sum()
     }
@@ -49,30 +50,29 @@ impl Request {
 /// The fault to inject into a matching request.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// The request never reaches the server, and there is no reply.
+    /// Drops the request before it reaches the server.
     DropRequest,
-    /// The server executes the command, but the reply never reaches the client.
+    /// Forwards the request and drops its reply.
     DropReply,
-    /// The client's connection is closed, and the command never reaches the server.
+    /// Disconnects the client instead of forwarding the request.
     DisconnectBeforeRequest,
-    /// The server executes the command. When the reply comes, the client's connection is closed
-    /// instead.
+    /// Forwards the request, then disconnects the client instead of forwarding the reply.
     DisconnectBeforeReply,
-    /// The request reaches the server this much later, even if the client has hung up. Later
-    /// requests on the same connection wait behind it.
+    /// Delays the request and those queued behind it. They are delivered even if the client
+    /// disconnects in the meantime.
     DelayRequest(Duration),
-    /// The reply, and all later ones on the connection, reach the client this much later.
+    /// Delays the reply and those queued behind it.
     DelayReply(Duration),
-    /// The request reaches the server twice. The client gets the first reply.
+    /// Forwards the request twice. The client receives only the first reply.
     DuplicateRequest,
-    /// The request, and all later ones on the connection, reach the server after the client has
-    /// closed the connection. The replies are dropped.
+    /// Withholds this and all subsequent requests on the connection until the client disconnects,
+    /// then forwards them and drops their replies.
     DeliverAfterClose,
-    /// The server executes the command, but the client gets these bytes as the reply. They should
-    /// be valid RESP.
+    /// Forwards the request and replaces its reply with these raw bytes.
     ReplaceReply(Vec<u8>),
 }
 
+/// How many matching requests a rule applies to.
 #[derive(Clone, Copy, Debug)]
 pub enum Times {
     Once,
@@ -84,8 +84,8 @@ type Matcher = Box<dyn Fn(&Request) -> bool + Send + Sync>;
 
 pub(super) struct Rule {
     matches: Matcher,
-    action: Action,
-    left: AtomicUsize,
+    pub(super) action: Action,
+    remaining: AtomicUsize,
     hits: AtomicUsize,
 }
 
@@ -104,7 +104,7 @@ impl Rule {
         action: Action,
         times: Times,
     ) -> Rule {
-        let left = match times {
+        let remaining = match times {
             Times::Once => 1,
             Times::N(n) => n,
             Times::Always => usize::MAX,
@@ -112,24 +112,23 @@ impl Rule {
         Rule {
             matches: Box::new(matches),
             action,
-            left: AtomicUsize::new(left),
+            remaining: AtomicUsize::new(remaining),
             hits: AtomicUsize::new(0),
         }
     }
 
-    /// Returns the fault if `command` matches, and uses up one of the rule's times.
-    pub(super) fn take(&self, command: &Request) -> Option<&Action> {
-        if self.left.load(Ordering::SeqCst) == 0 || !(self.matches)(command) {
-            return None;
-        }
-        let less = |left: usize| match left {
-            usize::MAX => Some(left),
-            _ => left.checked_sub(1),
-        };
-        self.left
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, less)
-            .ok()
-            .map(|_| &self.action)
+    /// Consumes one use of the rule if it matches `request` and is not exhausted.
+    pub(super) fn try_claim(&self, request: &Request) -> bool {
+        self.remaining.load(Ordering::SeqCst) > 0
+            && (self.matches)(request)
+            && self
+                .remaining
+                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
+                .is_ok()
+    }
+
+    pub(super) fn record_hit(&self, shared: &Shared) {
+        shared.update(|_| self.hits.fetch_add(1, Ordering::SeqCst));
     }
 }
 
@@ -147,25 +146,20 @@ impl RuleHandle {
         self.rule.hits.load(Ordering::SeqCst)
     }
 
+    /// Waits for the first hit. Returns `false` on timeout.
     pub fn wait_hit(&self, timeout: Duration) -> bool {
         self.wait_hits(1, timeout)
     }
 
+    /// Waits until there have been at least `hits` hits. Returns `false` on timeout.
     pub fn wait_hits(&self, hits: usize, timeout: Duration) -> bool {
         self.shared.wait_until(timeout, |_| self.hits() >= hits)
     }
 
     /// Removes the rule. Requests that already matched are still affected.
     pub fn remove(&self) {
-        self.rule.left.store(0, Ordering::SeqCst);
-        self.shared.forget(&self.rule);
-    }
-}
-
-impl Shared {
-    pub(super) fn hit(&self, rule: Option<&Arc<Rule>>) {
-        if let Some(rule) = rule {
-            self.change(|_| rule.hits.fetch_add(1, Ordering::SeqCst));
-        }
+        self.rule.remaining.store(0, Ordering::SeqCst);
+        self.shared
+            .update(|state| state.rules.retain(|rule| !Arc::ptr_eq(rule, &self.rule)));
     }
 }
