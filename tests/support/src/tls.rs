@@ -10,17 +10,17 @@ use leasehold::testing::{Port, Server};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
 };
-
 use tempfile::TempDir;
 
-/// A TLS terminator. It prints its port and forwards the decrypted data. It ends when its standard
-/// input is closed.
+const MAX_PORT_ATTEMPTS: u32 = 10;
+
+/// A TLS-terminating proxy that prints its port on startup and exits when stdin is closed.
 const TERMINATOR: &str = "
 import asyncio, ssl, sys, threading, os
-cert, key, ca, ask, port = sys.argv[1:]
+cert, key, ca, auth_clients, port = sys.argv[1:]
 context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ca)
 context.load_cert_chain(cert, key)
-if ask == 'yes': context.verify_mode = ssl.CERT_REQUIRED
+if auth_clients == 'yes': context.verify_mode = ssl.CERT_REQUIRED
 async def copy(reader, writer):
     try:
         while data := await reader.read(65536):
@@ -29,8 +29,8 @@ async def copy(reader, writer):
     except OSError: pass
     finally: writer.close()
 async def serve(reader, writer):
-    up, down = await asyncio.open_connection('127.0.0.1', int(port))
-    await asyncio.gather(copy(reader, down), copy(up, writer))
+    upstream_reader, upstream_writer = await asyncio.open_connection('127.0.0.1', int(port))
+    await asyncio.gather(copy(reader, upstream_writer), copy(upstream_reader, writer))
 async def main():
     server = await asyncio.start_server(serve, '127.0.0.1', 0, ssl=context)
     print(server.sockets[0].getsockname()[1], flush=True)
@@ -45,7 +45,7 @@ pub struct CertificateAuthority {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-/// A certificate and its key, as PEM.
+/// A PEM-encoded certificate and private key.
 pub struct Identity {
     pub certificate: String,
     pub key: String,
@@ -56,8 +56,8 @@ impl CertificateAuthority {
         let directory = TempDir::new().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        // The authority needs a unique name. Otherwise it is confused with its certificates or with
-        // another authority.
+        // Issuers are looked up by subject name, so it must differ from those of leaf certificates
+        // and other CAs.
         let name = format!("authority {}", directory.path().display());
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().unwrap();
@@ -71,7 +71,7 @@ impl CertificateAuthority {
         self.issuer.pem()
     }
 
-    /// The CA's own certificate, which is like the output of `openssl req -x509`.
+    /// Returns the self-signed CA certificate, similar to one from `openssl req -x509`.
     pub fn self_signed(&self) -> Identity {
         Identity {
             certificate: self.root_pem(),
@@ -79,6 +79,7 @@ impl CertificateAuthority {
         }
     }
 
+    /// Issues a certificate with the given subject alternative names.
     pub fn sign(&self, names: &[&str], expired: bool) -> Identity {
         let names: Vec<_> = names.iter().map(|n| n.to_string()).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -100,12 +101,12 @@ impl CertificateAuthority {
     }
 }
 
-/// A server that listens for TLS at `port`.
+/// A server that accepts TLS connections on `port`.
 pub struct TlsServer {
     pub server: Server,
     pub port: u16,
     terminator: Option<Child>,
-    _port: Option<Port>,
+    _reservation: Option<Port>,
 }
 
 impl TlsServer {
@@ -117,11 +118,12 @@ impl TlsServer {
         Self::start_with(ca, identity, require_client_cert, &[])
     }
 
+    /// Like [`start`](Self::start), with extra server arguments.
     pub fn start_with(
         ca: &CertificateAuthority,
         identity: &Identity,
         require_client_cert: bool,
-        extra: &[&str],
+        extra_args: &[&str],
     ) -> TlsServer {
         let files = [
             ca.write("cert.pem", &identity.certificate),
@@ -129,45 +131,41 @@ impl TlsServer {
             ca.write("ca.pem", &ca.root_pem()),
         ];
         let auth_clients = if require_client_cert { "yes" } else { "no" };
-        let port = Port::reserve().unwrap();
-        let number = port.number().to_string();
-        let mut args: Vec<OsString> = vec!["--tls-port".into(), number.into()];
+        let mut args: Vec<OsString> = Vec::new();
         for (setting, file) in ["cert", "key", "ca-cert"].iter().zip(&files) {
             args.push(format!("--tls-{setting}-file").into());
             args.push(file.into());
         }
         args.extend(["--tls-auth-clients".into(), auth_clients.into()]);
-        args.extend(extra.iter().map(Into::into));
-        match Server::start_with(args) {
-            Ok(server) => TlsServer {
+        args.extend(extra_args.iter().map(Into::into));
+        match start_on_free_tls_port(&args) {
+            Ok((server, port)) => TlsServer {
                 server,
                 port: port.number(),
                 terminator: None,
-                _port: Some(port),
+                _reservation: Some(port),
             },
-            Err(error)
-                if error.to_string().contains("TLS") || error.to_string().contains("tls") =>
-            {
-                let server = Server::start_with(extra).unwrap();
-                let mut python = Command::new("python3");
-                python
+            Err(error) if is_tls_error(&error) => {
+                let server = Server::start_with(extra_args).unwrap();
+                let mut terminator = Command::new("python3")
                     .args(["-c", TERMINATOR])
                     .args(&files)
-                    .arg(auth_clients);
-                python.arg(server.port().to_string());
-                let piped = python.stdin(Stdio::piped()).stdout(Stdio::piped());
-                let mut terminator = piped.spawn().expect("python3");
+                    .args([auth_clients, &server.port().to_string()])
+                    .stdin(Stdio::piped())
+                    .stdout(Stdio::piped())
+                    .spawn()
+                    .expect("failed to spawn python3");
                 let mut line = String::new();
-                let out = terminator.stdout.take().expect("a pipe");
-                BufReader::new(out).read_line(&mut line).unwrap();
+                let stdout = terminator.stdout.take().unwrap();
+                BufReader::new(stdout).read_line(&mut line).unwrap();
                 TlsServer {
                     server,
-                    port: line.trim().parse().expect("a port"),
+                    port: line.trim().parse().expect("TLS terminator failed to start"),
                     terminator: Some(terminator),
-                    _port: None,
+                    _reservation: None,
                 }
             }
-            Err(error) => panic!("{error}"),
+            Err(error) => panic!("failed to start the TLS server: {error}"),
         }
     }
 
@@ -183,4 +181,26 @@ impl Drop for TlsServer {
             let _ = terminator.wait();
         }
     }
+}
+
+/// Retries with a new TLS port on a conflict. `Server::start_with` only varies the plaintext port.
+fn start_on_free_tls_port(args: &[OsString]) -> leasehold::Result<(Server, Port)> {
+    let mut attempt = 1;
+    loop {
+        let port = Port::reserve()?;
+        let port_args = ["--tls-port".into(), port.number().to_string().into()];
+        match Server::start_with(port_args.iter().chain(args)) {
+            Err(error) if is_port_conflict(&error) && attempt < MAX_PORT_ATTEMPTS => attempt += 1,
+            result => return Ok((result?, port)),
+        }
+    }
+}
+
+fn is_port_conflict(error: &leasehold::Error) -> bool {
+    error.to_string().contains("already in use")
+}
+
+/// Excludes port conflicts, for which the server log also mentions TLS.
+fn is_tls_error(error: &leasehold::Error) -> bool {
+    !is_port_conflict(error) && error.to_string().to_lowercase().contains("tls")
 }
