@@ -10,7 +10,6 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{ChildStdin, Command, ExitCode, ExitStatus, Stdio, Termination};
 use std::sync::{Arc, OnceLock};
-use std::thread::{self, sleep};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use parking_lot::Mutex;
@@ -18,16 +17,17 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::prelude::*;
 
-const ENTRY_POINT: &str = "LEASEHOLD_CHILD";
-const ARGS: &str = "LEASEHOLD_CHILD_ARGS";
+const ENTRY_POINT_VAR: &str = "LEASEHOLD_CHILD";
+const ARGS_VAR: &str = "LEASEHOLD_CHILD_ARGS";
 /// Unlikely in an argument, but allowed in an environment variable.
 const SEPARATOR: char = '\u{1f}';
-const MARK: &str = "@@ ";
+/// Distinguishes messages to the parent from other output.
+const MESSAGE_PREFIX: &str = "@@ ";
 const ISOLATED_TIMEOUT: Duration = secs(180);
 const ISOLATED_PASSED: &str = "isolated test passed";
 
 pub(super) fn is_child() -> bool {
-    env::var_os(ENTRY_POINT).is_some()
+    env::var_os(ENTRY_POINT_VAR).is_some()
 }
 
 /// Re-executes the current test alone in a child process, and runs `test` there.
@@ -42,7 +42,8 @@ pub fn isolated<R: Termination>(test: impl FnOnce() -> R) {
         send_line(ISOLATED_PASSED);
     } else {
         // The harness names each thread after its test.
-        let mut child = Child::for_test(thread::current().name().expect("a test thread")).spawn();
+        let mut child =
+            Child::for_test(thread::current().name().expect("not on a test thread")).spawn();
         child.wait_for(ISOLATED_PASSED, ISOLATED_TIMEOUT);
         child.assert_success(TIMEOUT);
     }
@@ -51,27 +52,27 @@ pub fn isolated<R: Termination>(test: impl FnOnce() -> R) {
 /// Runs `f` in a fork of this process and asserts that it does not panic. Call it only from a child
 /// process, where no other tests are running.
 pub fn in_fork(f: impl FnOnce()) {
-    // SAFETY: only this thread exists in the copy, so locks of other threads stay locked there. But
-    // the other threads sleep: the harness, the reader of standard input, watchdogs and pool
-    // threads. The copy ends by _exit, which runs no destructors.
+    // SAFETY: A lock held by another thread would stay locked in the fork, but the other threads
+    // (harness, stdin reader, watchdogs and pool workers) are idle. The fork terminates with
+    // `_exit`, which runs no destructors.
     #[allow(unsafe_code)]
     let pid = unsafe { libc::fork() };
     assert!(pid >= 0, "fork failed");
     if pid == 0 {
         let passed = catch_unwind(AssertUnwindSafe(f)).is_ok();
-        // SAFETY: it does not return, and has no conditions.
+        // SAFETY: `_exit` has no preconditions.
         #[allow(unsafe_code)]
         unsafe {
             libc::_exit(if passed { 0 } else { 1 })
         }
     }
     let pid = Pid::from_raw(pid).unwrap();
-    let mut ended = None;
-    eventually("the fork ends", || {
-        ended = waitpid(Some(pid), WaitOptions::NOHANG).unwrap();
-        ended.is_some()
+    let mut exited = None;
+    eventually("the forked process exits", || {
+        exited = waitpid(Some(pid), WaitOptions::NOHANG).unwrap();
+        exited.is_some()
     });
-    let (_, status) = ended.unwrap();
+    let (_, status) = exited.unwrap();
     assert_eq!(status.exit_status(), Some(0), "{status:?}");
 }
 
@@ -85,22 +86,22 @@ pub fn exit_with_parent() {
 /// Returns the arguments passed to [`ChildBuilder::arg`].
 pub fn child_args() -> Vec<String> {
     exit_with_parent();
-    let args = env::var(ARGS).unwrap_or_default();
+    let args = env::var(ARGS_VAR).unwrap_or_default();
     args.split(SEPARATOR).skip(1).map(str::to_owned).collect()
 }
 
-/// Sends a line to the other process.
+/// Sends a line to the parent.
 pub fn send_line(text: impl AsRef<str>) {
-    // The harness may have printed part of a line.
-    let line = format!("\n{MARK}{}\n", text.as_ref());
+    // The harness may have left a line unterminated.
+    let line = format!("\n{MESSAGE_PREFIX}{}\n", text.as_ref());
     let mut out = io::stdout().lock();
     let written = out.write_all(line.as_bytes()).and_then(|()| out.flush());
-    written.expect("the parent listens");
+    written.expect("failed to write to the parent");
 }
 
-/// Blocks until the other process sends a line, and returns it.
+/// Blocks until the parent sends a line, and returns it.
 pub fn recv_line() -> String {
-    parent_lines().recv().expect("a line from the parent")
+    parent_lines().recv().expect("the parent closed stdin")
 }
 
 fn parent_lines() -> &'static Receiver<String> {
@@ -108,17 +109,13 @@ fn parent_lines() -> &'static Receiver<String> {
     static LINES: OnceLock<Receiver<String>> = OnceLock::new();
     LINES.get_or_init(|| {
         let (sender, receiver) = unbounded();
-        let listen = move || {
+        spawn_named("child-stdin", move || {
             for line in io::stdin().lock().lines().map_while(Result::ok) {
                 let _ = sender.send(line);
             }
-            // The parent has ended, and nothing else would end this process.
+            // EOF means that the parent has exited. Do not linger as an orphan.
             std::process::exit(1);
-        };
-        thread::Builder::new()
-            .name("child-stdin".into())
-            .spawn(listen)
-            .expect("a thread");
+        });
         receiver
     })
 }
@@ -128,10 +125,9 @@ fn parent_lines() -> &'static Receiver<String> {
 pub struct Child {
     name: String,
     process: std::process::Child,
-    stdin: Option<ChildStdin>,
+    stdin: ChildStdin,
     lines: Receiver<String>,
-    /// All output, for failure messages.
-    printed: Arc<Mutex<String>>,
+    stdout: Arc<Mutex<String>>,
     stderr: Arc<Mutex<String>>,
 }
 
@@ -160,21 +156,21 @@ impl ChildBuilder {
     }
 
     pub fn spawn(mut self) -> Child {
-        let spawned = self.command.env(ARGS, &self.args).spawn();
+        let spawned = self.command.env(ARGS_VAR, &self.args).spawn();
         let mut process = spawned.unwrap_or_else(|error| panic!("child {}: {error}", self.name));
         let (sender, lines) = unbounded();
-        let printed = collect(process.stdout.take(), move |line| {
-            if let Some(message) = line.strip_prefix(MARK) {
+        let stdout = capture(process.stdout.take(), move |line| {
+            if let Some(message) = line.strip_prefix(MESSAGE_PREFIX) {
                 let _ = sender.send(message.to_owned());
             }
         });
-        let stderr = collect(process.stderr.take(), |_| ());
+        let stderr = capture(process.stderr.take(), |_| ());
         Child {
             name: self.name,
-            stdin: process.stdin.take(),
+            stdin: process.stdin.take().unwrap(),
             process,
             lines,
-            printed,
+            stdout,
             stderr,
         }
     }
@@ -187,13 +183,12 @@ impl Child {
         // Test names omit the crate name.
         let (_, name) = type_name_of_val(&entry_point)
             .split_once("::")
-            .expect("a function item");
+            .expect("entry point must be a function item");
         Child::for_test(name)
     }
 
     fn for_test(name: &str) -> ChildBuilder {
-        let this = env::current_exe().expect("the path of this program");
-        let mut command = Command::new(this);
+        let mut command = Command::new(env::current_exe().unwrap());
         command
             .args([
                 "--exact",
@@ -202,7 +197,7 @@ impl Child {
                 "--nocapture",
                 "--test-threads=1",
             ])
-            .env(ENTRY_POINT, name)
+            .env(ENTRY_POINT_VAR, name)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
@@ -217,16 +212,16 @@ impl Child {
         self.process.id()
     }
 
-    /// Blocks until the other process sends a line, and returns it.
+    /// Returns the child's next line. Panics on timeout.
     #[track_caller]
     pub fn recv_line(&self, timeout: Duration) -> String {
         match self.lines.recv_timeout(timeout) {
             Ok(line) => line,
-            Err(error) => self.fail(&missing("a line", timeout, error)),
+            Err(error) => self.fail(&describe_recv_error("a line", timeout, error)),
         }
     }
 
-    /// Reads lines until one is equal to `text`. Panics if that does not happen in time.
+    /// Discards lines until one equals `text`. Panics on timeout.
     #[track_caller]
     pub fn wait_for(&self, text: &str, timeout: Duration) {
         let deadline = Instant::now() + timeout;
@@ -234,33 +229,31 @@ impl Child {
             match self.lines.recv_deadline(deadline) {
                 Ok(line) if line == text => return,
                 Ok(_) => {}
-                Err(error) => self.fail(&missing(text, timeout, error)),
+                Err(error) => self.fail(&describe_recv_error(text, timeout, error)),
             }
         }
     }
 
-    /// Returns the next line if there is one in time.
+    /// Returns the child's next line, or `None` on timeout or EOF.
     pub fn try_recv_line(&self, timeout: Duration) -> Option<String> {
         self.lines.recv_timeout(timeout).ok()
     }
 
-    /// Sends a line to the other process.
+    /// Sends a line to the child.
     #[track_caller]
     pub fn send_line(&mut self, line: impl AsRef<str>) {
         let line = format!("{}\n", line.as_ref());
-        let stdin = self.stdin.as_mut().expect("its standard input is open");
-        if let Err(error) = stdin.write_all(line.as_bytes()) {
-            self.fail(&format!("does not listen: {error}"));
+        if let Err(error) = self.stdin.write_all(line.as_bytes()) {
+            self.fail(&format!("failed to write to stdin: {error}"));
         }
     }
 
-    /// The standard error output so far.
+    /// Returns the stderr output captured so far.
     pub fn stderr(&self) -> String {
         self.stderr.lock().clone()
     }
 
-    /// Sends `SIGSTOP`. On Linux, the process has stopped when this returns. On other systems, it
-    /// stops soon after.
+    /// Sends `SIGSTOP` and, on Linux, waits until the process has stopped.
     #[track_caller]
     pub fn pause(&self) {
         self.signal(Signal::STOP);
@@ -280,30 +273,30 @@ impl Child {
         self.signal(Signal::CONT);
     }
 
-    /// Sends any other signal. The process has not been reaped yet, so its pid is still valid.
+    /// Sends `signal`. The child must not have been reaped, since its PID could be reused.
     #[track_caller]
     pub fn signal(&self, signal: Signal) {
-        let pid = Pid::from_raw(self.pid().cast_signed()).expect("a pid");
+        let pid = Pid::from_raw(self.pid().cast_signed()).unwrap();
         if let Err(error) = kill_process(pid, signal) {
-            self.fail(&format!("cannot be signalled: {error}"));
+            self.fail(&format!("failed to send {signal:?}: {error}"));
         }
     }
 
-    /// Sends `SIGKILL`, and returns when the process has ended.
+    /// Sends `SIGKILL` and reaps the process.
     pub fn kill(&mut self) -> ExitStatus {
-        self.process.kill().expect("a child may be killed");
-        self.process.wait().expect("a child may be reaped")
+        self.process.kill().expect("failed to kill the child");
+        self.process.wait().expect("failed to reap the child")
     }
 
-    /// Returns the exit status if the process ends by itself in time.
+    /// Waits for the process to exit. Returns `None` on timeout.
     pub fn wait(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + timeout;
         loop {
-            let status = self.process.try_wait().expect("a child may be reaped");
+            let status = self.process.try_wait().expect("failed to reap the child");
             if status.is_some() || Instant::now() >= deadline {
                 return status;
             }
-            sleep(Duration::from_millis(2));
+            thread::sleep(ms(2));
         }
     }
 
@@ -317,16 +310,16 @@ impl Child {
         }
         // The harness also succeeds if no test matches.
         eventually("the harness finds the entry point", || {
-            self.printed.lock().contains("running 1 test")
+            self.stdout.lock().contains("running 1 test")
         });
     }
 
     #[track_caller]
-    fn fail(&self, what: &str) -> ! {
+    fn fail(&self, message: &str) -> ! {
         panic!(
-            "child {}: {what}\nstdout: {}\nstderr: {}",
+            "child {}: {message}\nstdout: {}\nstderr: {}",
             self.name,
-            self.printed.lock(),
+            self.stdout.lock(),
             self.stderr.lock()
         );
     }
@@ -338,30 +331,28 @@ impl Drop for Child {
     }
 }
 
-fn missing(what: &str, timeout: Duration, error: RecvTimeoutError) -> String {
+fn describe_recv_error(expected: &str, timeout: Duration, error: RecvTimeoutError) -> String {
     match error {
-        RecvTimeoutError::Timeout => format!("no {what:?} within {timeout:?}"),
-        RecvTimeoutError::Disconnected => format!("ended before {what:?}"),
+        RecvTimeoutError::Timeout => {
+            format!("timed out after {timeout:?} waiting for {expected:?}")
+        }
+        RecvTimeoutError::Disconnected => format!("exited before sending {expected:?}"),
     }
 }
 
-/// Reads the pipe to its end on another thread, so that the child never blocks on a full pipe.
-fn collect(
+/// Drains `pipe` on a background thread, so that the child never blocks on a write.
+fn capture(
     pipe: Option<impl Read + Send + 'static>,
-    mut each: impl FnMut(&str) + Send + 'static,
+    mut on_line: impl FnMut(&str) + Send + 'static,
 ) -> Arc<Mutex<String>> {
-    let all = Arc::new(Mutex::new(String::new()));
-    let collected = Arc::clone(&all);
-    let pipe = BufReader::new(pipe.expect("a piped stream"));
-    let read = move || {
+    let output = Arc::new(Mutex::new(String::new()));
+    let sink = Arc::clone(&output);
+    let pipe = BufReader::new(pipe.unwrap());
+    spawn_named("child-output", move || {
         for line in pipe.lines().map_while(Result::ok) {
-            *collected.lock() += &format!("{line}\n");
-            each(&line);
+            *sink.lock() += &format!("{line}\n");
+            on_line(&line);
         }
-    };
-    thread::Builder::new()
-        .name("child-output".into())
-        .spawn(read)
-        .expect("a thread");
-    all
+    });
+    output
 }

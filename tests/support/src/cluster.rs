@@ -7,8 +7,9 @@ use redis::Connection;
 use crate::prelude::*;
 
 pub const SLOTS: u16 = 16_384;
+const BUS_PORT_OFFSET: u16 = 10_000;
 
-/// Assigns these slots to a node, and makes it announce this port.
+/// Assigns `slots` to a node and makes it announce `port`.
 pub fn assign_slots(node: &mut Connection, port: u16, slots: Range<u16>) {
     query::<()>(node, "CONFIG SET cluster-announce-ip 127.0.0.1");
     query::<()>(node, &format!("CONFIG SET cluster-announce-port {port}"));
@@ -33,6 +34,7 @@ pub struct ClusterFixture {
 }
 
 impl ClusterFixture {
+    /// Starts `primaries` shards with `replicas` replicas each, and waits until they are ready.
     pub fn start(primaries: usize, replicas: usize) -> ClusterFixture {
         let args = [
             "--cluster-enabled",
@@ -45,52 +47,51 @@ impl ClusterFixture {
         let count = primaries * (1 + replicas);
         let nodes: Vec<_> = (0..count).map(|_| ProxiedServer::with_args(args)).collect();
         let fixture = ClusterFixture { nodes, primaries };
-        let bound = |n: usize| u16::try_from(usize::from(SLOTS) * n / primaries).unwrap();
+        let first_slot = |n: usize| u16::try_from(usize::from(SLOTS) * n / primaries).unwrap();
         for (n, node) in fixture.nodes.iter().enumerate() {
             let slots = if n < primaries {
-                bound(n)..bound(n + 1)
+                first_slot(n)..first_slot(n + 1)
             } else {
                 0..0
             };
             let mut connection = node.connection();
-            let bus = node.server.port() + 10_000;
+            let bus_port = node.server.port() + BUS_PORT_OFFSET;
             query::<()>(
                 &mut connection,
-                &format!("CONFIG SET cluster-announce-bus-port {bus}"),
+                &format!("CONFIG SET cluster-announce-bus-port {bus_port}"),
             );
-            // Otherwise the primaries agree on their epochs during the test. A replica that does
-            // not know the new epoch of its primary gets no votes.
+            // Assign distinct epochs up front. Resolving collisions during the test could leave a
+            // replica with a stale epoch, unable to win a failover election.
             query::<()>(
                 &mut connection,
                 &format!("CLUSTER SET-CONFIG-EPOCH {}", n + 1),
             );
-            // A replica connects to the address that its primary announces. The proxy can't forward
-            // replication.
+            // Replicas connect to the announced port, and the proxy cannot forward replication.
             let port = match replicas {
                 0 => node.proxy.port(),
                 _ => node.server.port(),
             };
             assign_slots(&mut connection, port, slots);
-            let first = &fixture.nodes[0].server;
+            let seed = &fixture.nodes[0].server;
             let meet = format!(
                 "CLUSTER MEET 127.0.0.1 {} {}",
-                first.port(),
-                first.port() + 10_000
+                seed.port(),
+                seed.port() + BUS_PORT_OFFSET
             );
             if n > 0 {
                 query::<()>(&mut connection, &meet);
             }
         }
         fixture.wait_for_all(|connection| {
-            let known: String = query(connection, "CLUSTER NODES");
-            known.lines().count() == count
-                && !known.contains("handshake")
-                && !known.contains("fail")
+            let nodes: String = query(connection, "CLUSTER NODES");
+            nodes.lines().count() == count
+                && !nodes.contains("handshake")
+                && !nodes.contains("fail")
         });
         for (n, node) in fixture.nodes.iter().enumerate().skip(primaries) {
-            let of = fixture.id((n - primaries) % primaries);
-            let replicate = format!("CLUSTER REPLICATE {of}");
-            eventually("the replica follows", || {
+            let primary_id = fixture.id((n - primaries) % primaries);
+            let replicate = format!("CLUSTER REPLICATE {primary_id}");
+            eventually("the replica accepts its primary", || {
                 try_query::<()>(&mut node.connection(), &replicate).is_ok()
             });
         }
@@ -102,7 +103,9 @@ impl ClusterFixture {
     fn wait_for_all(&self, condition: impl Fn(&mut Connection) -> bool) {
         for node in &self.nodes {
             let mut connection = node.connection();
-            eventually_within(secs(30), "all nodes agree", || condition(&mut connection));
+            eventually_within(secs(30), "the cluster converges", || {
+                condition(&mut connection)
+            });
         }
     }
 
@@ -110,15 +113,15 @@ impl ClusterFixture {
         let replicas = self.nodes.len() / self.primaries - 1;
         for primary in &self.nodes[..self.primaries] {
             let mut connection = primary.connection();
-            eventually_within(secs(30), "the replicas follow", || {
-                let told: String = query(&mut connection, "INFO replication");
-                told.matches("state=online").count() == replicas
+            eventually_within(secs(30), "all replicas are online", || {
+                let info: String = query(&mut connection, "INFO replication");
+                info.matches("state=online").count() == replicas
             });
         }
     }
 
     pub fn id(&self, node: usize) -> String {
-        query(&mut self.nodes[node].connection(), "CLUSTER MYID")
+        self.nodes[node].query("CLUSTER MYID")
     }
 
     pub fn builder(&self) -> ClientBuilder {
@@ -131,10 +134,7 @@ impl ClusterFixture {
     }
 
     pub fn slot(&self, key: &str) -> u16 {
-        query(
-            &mut self.nodes[0].connection(),
-            &format!("CLUSTER KEYSLOT {key}"),
-        )
+        self.nodes[0].query(&format!("CLUSTER KEYSLOT {key}"))
     }
 
     /// Returns a lock name with the given prefix that hashes to `primary`.
@@ -142,32 +142,29 @@ impl ClusterFixture {
         (0..)
             .map(|n| format!("{prefix}{n}"))
             .find(|name| self.primary_of(name) == primary)
-            .expect("a name")
+            .unwrap()
     }
 
-    /// Begins the migration of a slot from one primary to another.
+    /// Marks `slot` as migrating between two primaries, without moving any keys.
     pub fn begin_migration(&self, slot: u16, from: usize, to: usize) {
         let (source, target) = (self.id(from), self.id(to));
         let importing = format!("CLUSTER SETSLOT {slot} IMPORTING {source}");
-        query::<()>(&mut self.nodes[to].connection(), &importing);
+        self.nodes[to].query::<()>(&importing);
         let migrating = format!("CLUSTER SETSLOT {slot} MIGRATING {target}");
-        query::<()>(&mut self.nodes[from].connection(), &migrating);
+        self.nodes[from].query::<()>(&migrating);
     }
 
     pub fn migrate_key(&self, key: &str, from: usize, to: usize) {
         let port = self.nodes[to].server.port();
         let migrate = format!("MIGRATE 127.0.0.1 {port} {key} 0 5000");
-        assert_eq!(
-            query::<String>(&mut self.nodes[from].connection(), &migrate),
-            "OK"
-        );
+        assert_eq!(self.nodes[from].query::<String>(&migrate), "OK");
     }
 
     pub fn finish_migration(&self, slot: u16, to: usize) {
         let target = self.id(to);
         for node in &self.nodes[..self.primaries] {
-            let now = format!("CLUSTER SETSLOT {slot} NODE {target}");
-            query::<()>(&mut node.connection(), &now);
+            let assign = format!("CLUSTER SETSLOT {slot} NODE {target}");
+            node.query::<()>(&assign);
         }
     }
 }

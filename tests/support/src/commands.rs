@@ -6,27 +6,23 @@ use crate::prelude::*;
 
 /// Opens a raw connection whose operations time out after [`TIMEOUT`].
 #[track_caller]
-pub fn connect(url: &str) -> redis::Connection {
+pub fn connect(url: &str) -> Connection {
     connect_with_timeout(url, TIMEOUT)
 }
 
 /// Like [`connect`], with a custom timeout.
 #[track_caller]
-pub fn connect_with_timeout(url: &str, timeout: Duration) -> redis::Connection {
-    let client = redis::Client::open(url).expect("a url");
+pub fn connect_with_timeout(url: &str, timeout: Duration) -> Connection {
+    let client = redis::Client::open(url).unwrap();
     let connection = loop {
         match client.get_connection_with_timeout(timeout) {
             Ok(connection) => break connection,
             Err(error) if was_interrupted(&error) => {}
-            Err(error) => panic!("no connection: {error}"),
+            Err(error) => panic!("failed to connect to {url}: {error}"),
         }
     };
-    connection
-        .set_read_timeout(Some(timeout))
-        .expect("a read timeout");
-    connection
-        .set_write_timeout(Some(timeout))
-        .expect("a write timeout");
+    connection.set_read_timeout(Some(timeout)).unwrap();
+    connection.set_write_timeout(Some(timeout)).unwrap();
     connection
 }
 
@@ -74,50 +70,47 @@ pub fn was_interrupted(error: &redis::RedisError) -> bool {
 /// Returns how many times the server has run `command`, including from scripts.
 pub fn command_calls(connection: &mut Connection, command: &str) -> u64 {
     let stats: String = query(connection, "INFO commandstats");
-    let head = format!("cmdstat_{command}:calls=");
-    let line = stats.lines().find_map(|line| line.strip_prefix(&head));
+    let prefix = format!("cmdstat_{command}:calls=");
+    let line = stats.lines().find_map(|line| line.strip_prefix(&prefix));
     line.and_then(|rest| rest.split(',').next())
         .map_or(0, |calls| calls.parse().unwrap())
 }
 
-pub fn exists(connection: &mut redis::Connection, key: &str) -> bool {
-    redis::cmd("EXISTS")
-        .arg(key)
-        .query(connection)
-        .expect("EXISTS")
+pub fn exists(connection: &mut Connection, key: &str) -> bool {
+    redis::cmd("EXISTS").arg(key).query(connection).unwrap()
 }
 
-pub fn get(connection: &mut redis::Connection, key: &str) -> Option<String> {
-    redis::cmd("GET").arg(key).query(connection).expect("GET")
+pub fn get(connection: &mut Connection, key: &str) -> Option<String> {
+    redis::cmd("GET").arg(key).query(connection).unwrap()
 }
 
 /// Returns the TTL in milliseconds, -1 for a persistent key, or -2 for a missing one.
-pub fn pttl(connection: &mut redis::Connection, key: &str) -> i64 {
-    redis::cmd("PTTL").arg(key).query(connection).expect("PTTL")
+pub fn pttl(connection: &mut Connection, key: &str) -> i64 {
+    redis::cmd("PTTL").arg(key).query(connection).unwrap()
 }
 
-pub fn delete(connection: &mut redis::Connection, key: &str) -> bool {
-    redis::cmd("DEL").arg(key).query(connection).expect("DEL")
+pub fn delete(connection: &mut Connection, key: &str) -> bool {
+    redis::cmd("DEL").arg(key).query(connection).unwrap()
 }
 
 /// Acquires `key` with `SET NX PX`, as another lock library would.
-pub fn set_foreign_lock(connection: &mut redis::Connection, key: &str, ttl: Duration) {
-    let ttl = u64::try_from(ttl.as_millis()).expect("a ttl");
+pub fn set_foreign_lock(connection: &mut Connection, key: &str, ttl: Duration) {
+    let ttl = u64::try_from(ttl.as_millis()).unwrap();
     let mut set = redis::cmd("SET");
     set.arg(key).arg("foreign").arg("NX").arg("PX").arg(ttl);
-    set.exec(connection).expect("SET");
+    set.exec(connection).unwrap();
     assert_eq!(get(connection, key).as_deref(), Some("foreign"));
 }
 
 /// Returns an atomic snapshot of the keys that never expire.
-pub fn keys_without_ttl(connection: &mut redis::Connection) -> Vec<String> {
-    let look = "local bad = {} \
+pub fn keys_without_ttl(connection: &mut Connection) -> Vec<String> {
+    let script = "local persistent = {} \
         for _, key in ipairs(redis.call('KEYS', '*')) do \
-          if redis.call('PTTL', key) == -1 then bad[#bad + 1] = key end \
+          if redis.call('PTTL', key) == -1 then persistent[#persistent + 1] = key end \
         end \
-        return bad";
+        return persistent";
     let mut eval = redis::cmd("EVAL");
-    eval.arg(look).arg(0).query(connection).expect("EVAL")
+    eval.arg(script).arg(0).query(connection).unwrap()
 }
 
 /// Server arguments for use with [`exhaust_memory`].
@@ -129,7 +122,7 @@ pub fn exhaust_memory(connection: &mut Connection) {
     let mut size = 1 << 20;
     while size > 0 {
         n += 1;
-        // This takes memory at the server without sending as many bytes.
+        // `SETRANGE` allocates the value without transferring it.
         let command = format!("SETRANGE filler-{n} {} x", size - 1);
         match try_query::<()>(connection, &command) {
             Ok(()) => {}
@@ -137,8 +130,7 @@ pub fn exhaust_memory(connection: &mut Connection) {
             Err(e) => panic!("{e}"),
         }
     }
-    // The server may free some memory later, such as the buffer of a connection. A lower limit
-    // keeps it from using that.
+    // Lower the limit, so that writes still fail if the server frees memory such as client buffers.
     query::<()>(connection, "CONFIG SET maxmemory 1mb");
 }
 

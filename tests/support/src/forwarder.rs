@@ -30,8 +30,8 @@ impl Forwarder {
                 }
                 let server = TcpStream::connect(("127.0.0.1", target.load(Ordering::SeqCst)));
                 let Ok(server) = server else { continue };
-                copy(client.try_clone().unwrap(), server.try_clone().unwrap());
-                copy(server, client);
+                spawn_copy(client.try_clone().unwrap(), server.try_clone().unwrap());
+                spawn_copy(server, client);
             }
         });
         forwarder
@@ -53,12 +53,12 @@ impl Forwarder {
 impl Drop for Forwarder {
     fn drop(&mut self) {
         self.is_closed.store(true, Ordering::SeqCst);
-        // Wakes the thread that accepts connections.
+        // Unblock the acceptor thread.
         let _ = TcpStream::connect(("127.0.0.1", self.port));
     }
 }
 
-fn copy(mut from: TcpStream, mut to: TcpStream) {
+fn spawn_copy(mut from: TcpStream, mut to: TcpStream) {
     thread::spawn(move || {
         let _ = io::copy(&mut from, &mut to);
         let _ = to.shutdown(Shutdown::Both);
@@ -68,28 +68,25 @@ fn copy(mut from: TcpStream, mut to: TcpStream) {
 
 /// Starts a primary, its replica, and a forwarder to the primary.
 pub fn primary_with_replica() -> (Server, Server, Forwarder) {
-    let old = Server::start_with(["--repl-diskless-sync-delay", "0"]).unwrap();
-    let port = old.port().to_string();
-    let new = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
-    let address = Forwarder::to(&old);
-    (old, new, address)
+    let primary = Server::start_with(["--repl-diskless-sync-delay", "0"]).unwrap();
+    let port = primary.port().to_string();
+    let replica = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
+    let forwarder = Forwarder::to(&primary);
+    (primary, replica, forwarder)
 }
 
-/// Performs a planned, lossless failover and repoints `address`.
-pub fn fail_over(old: &Server, new: &Server, address: &Forwarder) {
+/// Performs a planned, lossless failover and repoints `forwarder`.
+pub fn fail_over(old: &Server, new: &Server, forwarder: &Forwarder) {
     let mut primary = connect(&old.url());
-    eventually("the replica follows", || is_replica_synced(&mut primary));
+    eventually("the replica is in sync", || is_replica_synced(&mut primary));
     query::<()>(&mut primary, "FAILOVER");
     wait_for_promotion(new);
-    address.switch_to(new);
+    forwarder.switch_to(new);
 }
 
 /// Promotes `new` without waiting for replication, so recent writes to `old` may be lost.
-pub fn promote(new: &Server, old: &Server, address: &Forwarder) {
-    query::<()>(&mut connect(&new.url()), "REPLICAOF NO ONE");
-    address.switch_to(new);
-    query::<()>(
-        &mut connect(&old.url()),
-        &format!("REPLICAOF 127.0.0.1 {}", new.port()),
-    );
+pub fn promote(new: &Server, old: &Server, forwarder: &Forwarder) {
+    new.query::<()>("REPLICAOF NO ONE");
+    forwarder.switch_to(new);
+    old.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", new.port()));
 }

@@ -12,7 +12,7 @@ pub struct RedlockFixture {
 }
 
 impl RedlockFixture {
-    /// Starts this many servers, which may vote at once.
+    /// Starts `count` nodes and bootstraps them to skip the restart quarantine.
     pub fn start(count: usize) -> RedlockFixture {
         let fixture = RedlockFixture::without_bootstrap(count);
         fixture.client().bootstrap().unwrap();
@@ -41,15 +41,13 @@ impl RedlockFixture {
         proxy.disconnect_all();
     }
 
-    /// Opens a raw connection that bypasses any proxy.
+    /// Opens a raw connection that bypasses the node's proxy.
     pub fn connection(&self, node: usize) -> Connection {
         self.nodes[node].connection()
     }
 
-    /// How many of these nodes have the key.
+    /// Counts the nodes in the range on which `key` exists.
     pub fn count_with_key(&self, nodes: Range<usize>, key: &str) -> usize {
-        let has =
-            |node: &usize| query::<bool>(&mut self.connection(*node), &format!("EXISTS {key}"));
-        nodes.filter(has).count()
+        nodes.filter(|&node| self.nodes[node].exists(key)).count()
     }
 }

@@ -61,18 +61,18 @@ pub fn script_names() -> impl Iterator<Item = &'static str> {
 }
 
 impl Request {
-    /// The name of the script, such as `acquire`. The command may contain its source or its hash.
+    /// Returns the name of the script that an `EVAL` or `EVALSHA` runs, such as `acquire`.
     pub fn script(&self) -> Option<&'static str> {
         let body = self.args.get(1)?.as_slice();
-        let is_it = |s: &&Script| match self.name() {
+        let matches = |s: &&Script| match self.name() {
             "EVALSHA" => body == s.sha.as_bytes(),
             "EVAL" => body == s.source.as_bytes(),
             _ => false,
         };
-        SCRIPTS.iter().find(is_it).map(|s| s.name.as_str())
+        SCRIPTS.iter().find(matches).map(|s| s.name.as_str())
     }
 
-    /// Whether the command runs `script`, or the script that wraps it for a `Once`.
+    /// Whether the request runs `script`, or the script that wraps it for a `Once`.
     pub fn runs(&self, script: &str) -> bool {
         self.script()
             .is_some_and(|name| name == script || name.strip_prefix("once_") == Some(script))
@@ -85,13 +85,13 @@ impl Request {
         let keys = self.args.get(3..3 + count).unwrap_or_default();
         let marker = b"leasehold:lh:boot";
         match keys {
-            [first, others @ ..] if first == marker => others,
-            [others @ .., last] if last == marker => others,
+            [first, rest @ ..] if first == marker => rest,
+            [rest @ .., last] if last == marker => rest,
             _ => keys,
         }
     }
 
-    /// Whether the command runs `script` for the lock `key`.
+    /// Whether the request runs `script` for the lock `key`.
     pub fn runs_on(&self, script: &str, key: &str) -> bool {
         self.runs(script)
             && self
@@ -102,40 +102,38 @@ impl Request {
 }
 
 /// Preloads scripts, so that their first call takes a single round trip.
-pub fn load_scripts<'a>(server: &mut Connection, scripts: impl Iterator<Item = &'a str>) {
+pub fn load_scripts<'a>(connection: &mut Connection, scripts: impl Iterator<Item = &'a str>) {
     let mut load = redis::pipe();
     for source in scripts {
         load.cmd("SCRIPT").arg("LOAD").arg(source).ignore();
     }
-    // Signals can only interrupt reads that have a timeout.
-    let timeout = server.set_read_timeout(None);
-    let loaded = timeout.and_then(|()| load.exec(server));
-    loaded.expect("the scripts are loaded");
-    let timeout = server.set_read_timeout(Some(TIMEOUT));
-    timeout.expect("a read timeout");
+    // Avoid `EINTR`, which only affects reads with a timeout.
+    connection.set_read_timeout(None).unwrap();
+    load.exec(connection).expect("failed to load the scripts");
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
 }
 
-pub fn is_acquire(command: &Request) -> bool {
-    command.runs("acquire")
+pub fn is_acquire(request: &Request) -> bool {
+    request.runs("acquire")
 }
 
-pub fn is_renewal(command: &Request) -> bool {
-    command.runs("renew")
+pub fn is_renewal(request: &Request) -> bool {
+    request.runs("renew")
 }
 
-pub fn is_release(command: &Request) -> bool {
-    command.runs("release")
+pub fn is_release(request: &Request) -> bool {
+    request.runs("release")
 }
 
-pub fn is_leave(command: &Request) -> bool {
-    command.runs("leave")
+pub fn is_leave(request: &Request) -> bool {
+    request.runs("leave")
 }
 
 /// Whether the request inspects or force-unlocks a lock.
-pub fn is_admin(command: &Request) -> bool {
+pub fn is_admin(request: &Request) -> bool {
     ["inspect", "force_unlock"]
         .iter()
-        .any(|script| command.runs(script))
+        .any(|script| request.runs(script))
 }
 
 /// Returns a matcher for requests that run `script` with `key` as their first key.

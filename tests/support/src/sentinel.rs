@@ -6,7 +6,7 @@ use redis::Connection;
 
 use crate::prelude::*;
 
-/// The state of a server, as a sentinel reports it.
+/// A sentinel's view of a server.
 type Fields = HashMap<String, String>;
 
 pub const SERVICE_NAME: &str = "mymaster";
@@ -19,30 +19,30 @@ pub fn start_sentinel(port: u16, quorum: usize, down_after_ms: u64) -> Server {
          sentinel failover-timeout {SERVICE_NAME} 5000\n"
     ))
     .unwrap();
-    // Sentinels look for replicas every ten seconds. Since version 7.0, they can do it more often.
-    let often = "SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500";
-    let _ = try_query::<()>(&mut connect(&sentinel.url()), often);
+    // Speed up replica discovery, which runs every 10 s by default. Requires Redis 7.0.
+    let shorten_periods = "SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500";
+    let _ = try_query::<()>(&mut connect(&sentinel.url()), shorten_periods);
     sentinel
 }
 
 /// Whether a replica is acknowledging the primary's writes.
 pub fn is_replica_synced(primary: &mut Connection) -> bool {
-    query::<()>(primary, "SET probe of PX 100");
-    let is_counted = query::<u64>(primary, "WAIT 1 100") == 1;
-    is_counted && !query::<String>(primary, "INFO replication").contains(",offset=0,")
+    query::<()>(primary, "SET probe 1 PX 100");
+    let acknowledged = query::<u64>(primary, "WAIT 1 100") == 1;
+    acknowledged && !query::<String>(primary, "INFO replication").contains(",offset=0,")
 }
 
 /// Waits until three sentinels have discovered each other, the primary and its replica.
 pub fn wait_for_discovery(sentinels: &[Server]) {
     let mut connections: Vec<_> = sentinels.iter().map(|s| connect(&s.url())).collect();
-    eventually_within(secs(30), "the sentinels know all servers", || {
+    eventually_within(secs(30), "Sentinel discovery completes", || {
         connections.iter_mut().all(|connection| {
-            let primary = format!("SENTINEL MASTER {SERVICE_NAME}");
-            let known: Fields = query(connection, &primary);
+            let command = format!("SENTINEL MASTER {SERVICE_NAME}");
+            let primary: Fields = query(connection, &command);
             let replicas: Vec<Fields> =
                 query(connection, &format!("SENTINEL REPLICAS {SERVICE_NAME}"));
-            known["num-other-sentinels"] == "2"
-                && known["flags"] == "master"
+            primary["num-other-sentinels"] == "2"
+                && primary["flags"] == "master"
                 && replicas.len() == 1
                 && replicas[0]["flags"] == "slave"
                 && replicas[0]["master-link-status"] == "ok"
@@ -52,9 +52,9 @@ pub fn wait_for_discovery(sentinels: &[Server]) {
 
 /// Waits until `replica` has become a primary.
 pub fn wait_for_promotion(replica: &Server) {
-    eventually_within(secs(180), "a failover", || {
-        // A server that changes its role closes its connections.
-        let client = redis::Client::open(replica.url()).expect("a url");
+    eventually_within(secs(180), "the replica is promoted", || {
+        // Reconnect on every poll, because a role change disconnects clients.
+        let client = redis::Client::open(replica.url()).unwrap();
         let connection = client.get_connection_with_timeout(TIMEOUT);
         let role = connection.and_then(|mut c| try_query::<String>(&mut c, "INFO replication"));
         role.is_ok_and(|role| role.contains("role:master"))
@@ -64,13 +64,13 @@ pub fn wait_for_promotion(replica: &Server) {
 /// Waits until a majority of the sentinels report `primary` as the primary.
 pub fn wait_for_agreement(sentinels: &[Server], primary: &Server) {
     let port = primary.port().to_string();
-    eventually("most sentinels name the new master", || {
-        let says = |s: &&Server| {
-            let spec = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {SERVICE_NAME}");
-            let spec: Vec<String> = query(&mut connect(&s.url()), &spec);
-            spec[1] == port
+    eventually("a majority reports the new primary", || {
+        let agrees = |s: &&Server| {
+            let command = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {SERVICE_NAME}");
+            let address: Vec<String> = s.query(&command);
+            address[1] == port
         };
-        sentinels.iter().filter(says).count() * 2 > sentinels.len()
+        sentinels.iter().filter(agrees).count() * 2 > sentinels.len()
     });
 }
 
@@ -87,20 +87,17 @@ impl SentinelFixture {
     }
 
     pub fn with_args<const N: usize>(args: [&str; N]) -> SentinelFixture {
-        // The primary must not wait for more replicas before it synchronizes this one.
+        // Start the initial sync immediately instead of waiting for more replicas.
         let no_sync_delay = ["--repl-diskless-sync-delay", "0"];
         let args: Vec<_> = no_sync_delay.iter().chain(&args).copied().collect();
         let primary = Server::start_with(args.iter().copied()).unwrap();
         let port = primary.port().to_string();
-        let follows = ["--replicaof", "127.0.0.1", &port];
-        let replica = Server::start_with(args.iter().chain(&follows).copied()).unwrap();
+        let replica_of = ["--replicaof", "127.0.0.1", &port];
+        let replica = Server::start_with(args.iter().chain(&replica_of).copied()).unwrap();
         let sentinels: Vec<_> = (0..3)
             .map(|_| start_sentinel(primary.port(), 2, 1000))
             .collect();
-        let proxies = sentinels
-            .iter()
-            .map(|s| Proxy::start(format!("127.0.0.1:{}", s.port())))
-            .collect();
+        let proxies = sentinels.iter().map(Proxy::to).collect();
         let fixture = SentinelFixture {
             proxies,
             sentinels,
@@ -113,31 +110,31 @@ impl SentinelFixture {
     /// Waits until the replica is in sync and known to every sentinel.
     pub fn wait_for_replica(&self) {
         wait_for_discovery(&self.sentinels);
-        eventually("the replica follows", || {
+        eventually("the replica is in sync", || {
             is_replica_synced(&mut self.connection())
         });
     }
 
     pub fn addresses(&self) -> Vec<String> {
-        let of = |p: &Proxy| format!("127.0.0.1:{}", p.port());
-        self.proxies.iter().map(of).collect()
+        let address = |p: &Proxy| format!("127.0.0.1:{}", p.port());
+        self.proxies.iter().map(address).collect()
     }
 
     pub fn builder(&self) -> ClientBuilder {
         Client::builder().sentinel(SERVICE_NAME, self.addresses())
     }
 
-    /// Opens a raw connection that bypasses any proxy.
+    /// Opens a raw connection to the initial primary.
     pub fn connection(&self) -> Connection {
         connect(&self.servers[0].url())
     }
 
-    /// Stops the replication without telling the replica. Only the primary has later writes.
+    /// Breaks the replication link, so that subsequent writes are lost in a failover.
     pub fn stop_replication(&self) {
         let mut primary = self.connection();
         query::<()>(&mut primary, "ACL SETUSER default -psync -sync -replconf");
         query::<u64>(&mut primary, "CLIENT KILL TYPE replica");
-        eventually("the replica is cut off", || {
+        eventually("the replica is disconnected", || {
             let replication: String = query(&mut primary, "INFO replication");
             replication.contains("connected_slaves:0")
         });

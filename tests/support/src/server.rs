@@ -7,7 +7,7 @@ use crate::prelude::*;
 /// A server behind a [`Proxy`], with the Lua scripts preloaded.
 #[derive(Debug)]
 pub struct ProxiedServer {
-    // Dropped first, so that its connections end before the server.
+    // Declared first, so that its connections close before the server is killed.
     pub proxy: Proxy,
     pub server: Server,
 }
@@ -17,19 +17,19 @@ impl ProxiedServer {
         ProxiedServer::with_args([])
     }
 
-    /// Starts a server with these arguments, and loads leasehold's scripts.
+    /// Starts a server with extra arguments.
     pub fn with_args<'a>(args: impl IntoIterator<Item = &'a str>) -> ProxiedServer {
         ProxiedServer::from_server(Server::start_with(args).unwrap())
     }
 
-    /// Uses a server that already runs.
+    /// Wraps a running server.
     pub fn from_server(server: Server) -> ProxiedServer {
         load_scripts(&mut connect(&server.url()), script_sources());
         let proxy = Proxy::to(&server);
         ProxiedServer { proxy, server }
     }
 
-    /// Builds clients that connect through the proxy.
+    /// Returns a builder for clients that connect through the proxy.
     pub fn builder(&self) -> ClientBuilder {
         Client::builder().url(&self.proxy.url())
     }
@@ -43,7 +43,7 @@ impl ProxiedServer {
         self.server.client()
     }
 
-    /// Opens a raw connection that bypasses any proxy.
+    /// Opens a raw connection that bypasses the proxy.
     pub fn connection(&self) -> Connection {
         connect(&self.server.url())
     }
@@ -53,15 +53,15 @@ impl ProxiedServer {
         query(&mut self.connection(), command)
     }
 
-    /// A client that goes through the proxy.
+    /// Returns a client with the given TTL that connects through the proxy.
     pub fn client_with_ttl(&self, ttl: Duration) -> Client {
-        self.builder().ttl(ttl).build().expect("a client")
+        self.builder().ttl(ttl).build().unwrap()
     }
 
     /// Returns a client with the given TTL that bypasses the proxy.
     pub fn direct_client_with_ttl(&self, ttl: Duration) -> Client {
         let builder = Client::builder().url(&self.server.url()).ttl(ttl);
-        builder.build().expect("a client")
+        builder.build().unwrap()
     }
 
     /// Adds a no-op rule whose hits count the matching requests that the server has executed.
@@ -70,39 +70,38 @@ impl ProxiedServer {
             .rule(matches, Action::DelayReply(Duration::ZERO), Times::Always)
     }
 
-    /// How many renewals of the lock `key` have been sent.
+    /// Returns the number of renewal requests recorded for `key`.
     pub fn renewals(&self, key: &str) -> usize {
         self.proxy.count(runs_on("renew", key))
     }
 
-    /// Waits until the lock `witness` has been renewed `n` more times.
+    /// Waits for `n` more renewal requests for `lease`. Panics if the lease is lost.
     #[track_caller]
-    pub fn wait_for_renewals(&self, witness: &Lease, n: usize) {
-        let key = witness.name();
+    pub fn wait_for_renewals(&self, lease: &Lease, n: usize) {
+        let key = lease.name();
         let before = self.renewals(key);
-        eventually("the witness is renewed", || {
-            witness.check().expect("the witness is held");
+        eventually("the lease is renewed", || {
+            lease.check().expect("lease lost while awaiting renewals");
             self.renewals(key) >= before + n
         });
     }
 
-    /// The first call of `script` on `key` that a client has sent through the proxy.
+    /// Returns the first recorded request that runs `script` on `key`.
     #[track_caller]
     pub fn first_request(&self, script: &str, key: &str) -> Arc<Request> {
-        let sent = self.proxy.commands();
-        let first = sent
+        self.proxy
+            .commands()
             .into_iter()
-            .find(|command| command.runs_on(script, key));
-        first.unwrap_or_else(|| panic!("no {script} of {key} was sent"))
+            .find(|request| request.runs_on(script, key))
+            .unwrap_or_else(|| panic!("no {script} request for {key:?} was recorded"))
     }
 
     /// Sends a copy of a recorded request to the server, simulating late delivery.
-    pub fn replay(&self, command: &Request) -> redis::Value {
-        let mut copy = redis::cmd(command.name());
-        for arg in &command.args[1..] {
-            copy.arg(&arg[..]);
-        }
-        copy.query(&mut self.connection()).unwrap()
+    pub fn replay(&self, request: &Request) -> redis::Value {
+        redis::cmd(request.name())
+            .arg(&request.args[1..])
+            .query(&mut self.connection())
+            .unwrap()
     }
 
     pub fn exists(&self, key: &str) -> bool {

@@ -27,18 +27,22 @@ pub const fn secs(n: u64) -> Duration {
 
 /// Polls `condition` until it holds. Panics after [`TIMEOUT`].
 #[track_caller]
-pub fn eventually(what: &str, condition: impl FnMut() -> bool) {
-    eventually_within(TIMEOUT, what, condition);
+pub fn eventually(description: &str, condition: impl FnMut() -> bool) {
+    eventually_within(TIMEOUT, description, condition);
 }
 
 /// Like [`eventually`], with a custom timeout.
 #[track_caller]
-pub fn eventually_within(timeout: Duration, what: &str, mut condition: impl FnMut() -> bool) {
+pub fn eventually_within(
+    timeout: Duration,
+    description: &str,
+    mut condition: impl FnMut() -> bool,
+) {
     let start = Instant::now();
     while !condition() {
         assert!(
             start.elapsed() < timeout,
-            "timed out after {timeout:?} waiting until {what}"
+            "timed out after {timeout:?} waiting until {description}"
         );
         thread::sleep(POLL_INTERVAL);
     }
@@ -55,10 +59,10 @@ pub fn timed<T>(f: impl FnOnce() -> T) -> (Duration, T) {
 /// Asserts that an operation took at least `limit`, and at most one second more plus any scheduler
 /// stalls. Call it right after measuring the operation with [`timed`].
 #[track_caller]
-pub fn assert_in_time(elapsed: Duration, limit: Duration, what: &str) {
+pub fn assert_in_time(elapsed: Duration, limit: Duration, description: &str) {
     assert!(
         elapsed >= limit,
-        "{what}: returned after {elapsed:?}, before {limit:?}"
+        "{description}: returned after {elapsed:?}, before {limit:?}"
     );
     if elapsed < limit + MAX_OVERRUN {
         return;
@@ -74,7 +78,7 @@ pub fn assert_in_time(elapsed: Duration, limit: Duration, what: &str) {
         .sum();
     assert!(
         elapsed < limit + MAX_OVERRUN + stalled,
-        "{what}: took {elapsed:?}, expected {limit:?} (scheduler stalls: {stalled:?})"
+        "{description}: took {elapsed:?}, expected {limit:?} (scheduler stalls: {stalled:?})"
     );
 }
 
@@ -100,7 +104,7 @@ fn monitor_stalls() {
 
 /// Builds a client with a long TTL and I/O timeouts, so that only a deadline ends a wait early.
 pub fn client_with_long_timeouts(builder: ClientBuilder) -> Client {
-    let minute = Duration::from_secs(60);
+    let minute = secs(60);
     let builder = builder.io_timeout(minute).connect_timeout(minute);
     builder.ttl(minute).build().unwrap()
 }
