@@ -1,27 +1,165 @@
-//! `FairMutex`.
+use leasehold::{FairMutexGuard, OwnedFairMutexGuard, Result};
 
-use std::sync::Mutex;
-use std::thread;
+use crate::helpers::*;
 
-use leasehold::testing::Server;
-use test_support::prelude::*;
+fn lock(client: &Client) -> Result<OwnedFairMutexGuard> {
+    let guard = client.fair_mutex("job").try_lock_for(TIMEOUT);
+    guard.map(FairMutexGuard::into_owned)
+}
+
+/// Holds the lock briefly, and returns the fencing token.
+fn take_turn(client: &Client) -> FencingToken {
+    let guard = lock(client).unwrap();
+    thread::sleep(ms(10));
+    guard.verify().unwrap();
+    guard.fencing_token()
+}
+
+/// python-redis-lock#58.
+#[test]
+fn is_fifo_across_clients_and_cannot_be_barged() -> TestResult {
+    let (server, client) = setup();
+    let clients = [(); 3].map(|()| server.client());
+    let mutex = client.fair_mutex("job");
+    let mut holder = LockType::Fair.of(&client, "job").hold_in_background();
+    let mut queue = Vec::new();
+    // A plain `Mutex` joins the same queue.
+    for kind in [LockType::Fair, LockType::Mutex, LockType::Fair] {
+        for lock in clients.iter().map(|client| kind.of(client, "job")) {
+            queue.push(enqueue(&server, &lock, AnyLock::hold_in_background));
+        }
+    }
+    assert_eq!(mutex.waiters()?, 9);
+    let mut foreign = server.connection();
+    for next in queue {
+        holder.unlock()?;
+        assert!(!query::<bool>(&mut foreign, "SET job foreign NX PX 60000"));
+        assert_err(mutex.try_lock(), WouldBlock);
+        holder = join_thread(next);
+    }
+    Ok(holder.unlock()?)
+}
 
 #[test]
-fn clients_get_it_in_the_order_in_which_they_came() {
-    let server = Server::start().unwrap();
-    let mutex = server.client().fair_mutex("job");
-    let held = mutex.lock().unwrap();
-    let order = Mutex::new(Vec::new());
-    thread::scope(|scope| {
-        for n in 0..5 {
-            let (server, order) = (&server, &order);
-            scope.spawn(move || {
-                let _guard = server.client().fair_mutex("job").lock().unwrap();
-                order.lock().unwrap().push(n);
-            });
-            eventually("it waits", || mutex.waiters().unwrap() == n + 1);
-        }
-        drop(held);
+fn queue_survives_a_foreign_lock() -> TestResult {
+    let (server, client) = setup();
+    let guard = lock(&client)?;
+    let queue = [(); 4].map(|()| enqueue(&server, &client, take_turn));
+    server.query::<()>("SET job foreign PX 60000");
+    assert!(server.watch(is_acquire).wait_hits(8, TIMEOUT));
+    assert_eq!(waiters(&server), 4);
+    assert_eq!(server.query::<String>("GETDEL job"), "foreign");
+    assert!(queue.map(join_thread).is_sorted());
+    assert_err(guard.unlock(), Lost);
+    Ok(())
+}
+
+/// consul#7523, rueidis#602.
+#[test]
+fn waiters_poll_slowly_and_a_release_wakes_only_one() -> TestResult {
+    const WAITERS: usize = 20;
+    let (server, client) = setup();
+    let guard = lock(&server.direct_client())?;
+    let queue = [(); WAITERS].map(|()| enqueue(&server, &client, take_turn));
+    let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
+    eventually("the client subscribes", || !channels().is_empty());
+    let start = Instant::now();
+    assert!(server.watch(is_acquire).wait_hits(4 * WAITERS, TIMEOUT));
+    assert!(start.elapsed() > ms(1500));
+
+    let start = Instant::now();
+    server.proxy.reset_counts();
+    guard.unlock()?;
+    assert!(queue.map(join_thread).is_sorted());
+    let polls = WAITERS as f64 * (start.elapsed().as_secs_f64() + 1.0);
+    let acquires = server.proxy.count(is_acquire);
+    assert!(acquires <= WAITERS + polls as usize, "{acquires} acquires");
+    assert_eq!(server.proxy.count(is_release), WAITERS);
+    Ok(())
+}
+
+/// redisson#1104, #2099, #4929, #6150. A 3 s reservation for each would add up to 36 s.
+#[test]
+fn killed_waiters_do_not_each_delay_the_queue() -> TestResult {
+    let (server, client) = setup();
+    let guard = lock(&client)?;
+    let mut process = spawn_process(&server, LockType::Fair, 12);
+    eventually("all threads are queued", || waiters(&server) == 12);
+    let next = enqueue(&server, &client, take_turn);
+    process.kill();
+    guard.unlock()?;
+    eventually_within(secs(15), "the queue advances", || next.is_finished());
+    join_thread(next);
+    assert_eq!(waiters(&server), 0);
+    Ok(())
+}
+
+#[test]
+fn killed_waiter_stops_being_counted() -> TestResult {
+    let (server, client) = setup();
+    let _guard = lock(&client)?;
+    let count = || client.fair_mutex("job").waiters().unwrap();
+    let mut process = spawn_process(&server, LockType::Fair, 1);
+    eventually("the waiter is counted", || count() == 1);
+    process.kill();
+    eventually("the waiter is no longer counted", || count() == 0);
+    Ok(())
+}
+
+/// redisson#4929, #6150.
+#[test]
+fn paused_waiter_is_skipped_and_requeues() -> TestResult {
+    let (server, client) = setup();
+    let guard = lock(&client)?;
+    let process = spawn_process(&server, LockType::Fair, 1);
+    eventually("the process is queued", || waiters(&server) == 1);
+    let next = enqueue(&server, &client, lock);
+    process.pause();
+    guard.unlock()?;
+    let guard = join_thread(next)?;
+    let token = guard.fencing_token().get();
+    process.resume();
+    eventually("the process requeues", || waiters(&server) == 1);
+    guard.unlock()?;
+    assert!(process.recv_line(TIMEOUT).parse::<u64>()? > token);
+    Ok(())
+}
+
+/// redisson#4595, #5019.
+#[test]
+fn cancelled_waiter_passes_on_its_reservation() -> TestResult {
+    let ((server, client), token) = (setup(), CancellationToken::new());
+    let guard = lock(&client)?;
+    let builder = server.builder().io_timeout(secs(1)).cancelled_by(&token);
+    let cancelled = enqueue(&server, &builder.build()?, lock);
+    let next = enqueue(&server, &server.direct_client(), lock);
+    let fault = Action::DropRequest;
+    let claim = server.proxy.rule(is_acquire, fault, Times::Always);
+    guard.unlock()?;
+    // Keep the reservation from expiring by itself.
+    server.query::<()>("EXPIRE job 3600");
+    assert!(claim.wait_hit(TIMEOUT));
+    token.cancel();
+    assert_err(join_thread(cancelled), Cancelled);
+    Ok(join_thread(next)?.unlock()?)
+}
+
+/// redisson#3829, #4153, #5989.
+#[test]
+fn waiters_make_progress_while_keys_are_deleted() -> TestResult {
+    const METADATA: &str = "{job}:lh {job}:lh:queue {job}:lh:waiters";
+    let (server, client) = setup();
+    let guard = lock(&client)?;
+    let queue = [(); 4].map(|()| enqueue(&server, &client, take_turn));
+    let mut connection = server.connection();
+    assert_eq!(server.query::<u32>(&format!("DEL job {METADATA}")), 4);
+    eventually("every waiter is served", || {
+        query::<()>(&mut connection, &format!("DEL {METADATA}"));
+        queue.iter().all(|waiter| waiter.is_finished())
     });
-    assert_eq!(*order.lock().unwrap(), [0, 1, 2, 3, 4]);
+    for waiter in queue {
+        assert!(join_thread(waiter) > guard.fencing_token());
+    }
+    assert_err(guard.unlock(), Lost);
+    Ok(())
 }

@@ -1,22 +1,21 @@
-//! The guarantees of each primitive. `cargo test --workspace` runs the other suites too.
+//! The guarantees of each primitive, one file per primitive.
+//!
+//! This is what a plain `cargo test` runs, so it must stay quick, pass on a loaded machine and need
+//! no extra dependencies. Behavior that all lock types share belongs in `tests/conformance`.
 
-mod every_lock;
-mod failures;
+mod helpers;
+
 mod fair_mutex;
-mod family;
-mod invariants_traits;
-mod jobs;
 mod multi_mutex;
 mod mutex;
-mod mutex_details;
 mod once;
-mod processes;
-mod quickstart;
-mod quorum;
 mod reentrant_mutex;
-mod rw_lock;
-mod scheduled_jobs;
+mod rwlock;
 mod semaphore;
-mod waiting;
+
+mod client;
+mod lease;
+mod quickstart;
+mod redlock;
 #[cfg(target_os = "linux")]
 mod watchdog;

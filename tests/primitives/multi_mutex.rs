@@ -1,63 +1,172 @@
-//! `MultiMutex`.
+use leasehold::{MultiMutex, Result};
 
-use std::time::Duration;
+use crate::helpers::*;
 
-use leasehold::testing::Server;
-use leasehold::{Client, ErrorKind};
-use test_support::prelude::*;
+const NAMES: [&str; 3] = ["a", "b", "c"];
 
-#[test]
-fn it_locks_all_names_or_none() {
-    let server = Server::start().unwrap();
-    let (ours, theirs) = (server.client(), server.client());
-    let both = ours.multi_mutex(["account:1", "account:2"]);
-    let second = theirs.mutex("account:2").lock().unwrap();
-    assert_eq!(both.try_lock().unwrap_err().kind(), ErrorKind::WouldBlock);
-    theirs
-        .mutex("account:1")
-        .try_lock()
-        .unwrap()
-        .unlock()
-        .unwrap();
-    second.unlock().unwrap();
+fn locked(server: &ProxiedServer) -> Vec<&'static str> {
+    NAMES.into_iter().filter(|key| server.exists(key)).collect()
+}
 
-    let guard = both.lock().unwrap();
-    for name in ["account:1", "account:2"] {
-        let refused = theirs.mutex(name).try_lock().unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::WouldBlock);
-    }
-    drop(guard);
-    drop(theirs.mutex("account:1").try_lock().unwrap());
+/// Locks and unlocks, and returns the fencing tokens.
+fn tokens(multi: &MultiMutex) -> Result<Vec<FencingToken>> {
+    let guard = multi.try_lock_for(TIMEOUT)?;
+    Ok(guard.leases().map(Lease::fencing_token).collect())
 }
 
 #[test]
-fn two_that_name_the_same_locks_in_another_order_do_not_deadlock() {
-    let server = Server::start().unwrap();
-    std::thread::scope(|scope| {
-        for names in [["a", "b"], ["b", "a"]] {
-            let client = server.client();
-            scope.spawn(move || {
-                for _ in 0..20 {
-                    drop(client.multi_mutex(names).lock().unwrap());
-                }
-            });
+fn has_one_lease_per_distinct_name() -> TestResult {
+    let (server, client) = setup();
+    let multi = client.multi_mutex(["c", "a", "b", "a"]);
+    let previous = tokens(&multi)?;
+    assert!(locked(&server).is_empty());
+    let guard = multi.lock()?;
+    assert_eq!(locked(&server), NAMES);
+    assert!(guard.leases().map(Lease::name).eq(NAMES));
+    for (lease, previous) in guard.leases().zip(previous) {
+        assert!(lease.fencing_token() > previous);
+        lease.verify()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn accepts_one_to_64_valid_names() -> TestResult {
+    let (server, client) = setup();
+    let multi = |count: u32| client.multi_mutex((0..count).map(|n| n.to_string()));
+    assert_err(multi(0).lock(), InvalidOptions);
+    assert_err(multi(65).lock(), InvalidOptions);
+    assert_err(client.multi_mutex(["a", "x}y"]).lock(), InvalidName);
+    assert_eq!(server.proxy.round_trips(), 0);
+    multi(1).lock()?.unlock()?;
+    multi(64).lock()?.unlock()?;
+    assert_eq!(entries(&client), 0);
+    Ok(())
+}
+
+#[test]
+fn try_lock_acquires_all_or_nothing() -> TestResult {
+    let (server, client) = setup();
+    for name in NAMES {
+        let _guard = client.mutex(name).lock()?.into_owned();
+        assert_err(client.multi_mutex(NAMES).try_lock(), WouldBlock);
+        assert_eq!(locked(&server), [name]);
+    }
+    Ok(())
+}
+
+/// The process may exit right after the error, before any background cleanup runs.
+#[test]
+fn rolls_back_before_reporting_a_timeout() {
+    let rolls_back_in_time = |timeout| {
+        let (server, client) = setup();
+        set_foreign_lock(&mut server.connection(), "c", HOUR);
+        let latency = Action::DelayRequest(ms(40));
+        server.proxy.rule(is_leave, latency, Times::Always);
+        let result = client.multi_mutex(NAMES).try_lock_for(timeout);
+        error_kind(result) == Some(TimedOut) && locked(&server) == ["c"]
+    };
+    // The rollback gets half a second, which one scheduler stall can use up.
+    assert!(
+        [ms(500), secs(1), secs(2)]
+            .into_iter()
+            .any(rolls_back_in_time)
+    );
+}
+
+#[test]
+fn order_of_names_cannot_cause_a_deadlock() {
+    let (server, section) = (ProxiedServer::start(), parking_lot::Mutex::new(()));
+    for_each(["a b c", "c b a", "b a b", "c a"], |names| {
+        let multi = server.direct_client().multi_mutex(names.split(' '));
+        for _ in 0..15 {
+            let _guard = multi.try_lock_for(TIMEOUT).unwrap();
+            let _section = section.try_lock().expect("a single holder");
+            thread::sleep(ms(1));
         }
     });
+    assert_eq!((locked(&server), waiters(&server)), (vec![], 0));
 }
 
 #[test]
-fn a_holder_learns_that_one_of_its_locks_is_lost() {
-    let server = Server::start().unwrap();
-    let ttl = Duration::from_secs(1);
-    let client = Client::builder().url(&server.url()).ttl(ttl);
-    let guard = client
-        .build()
-        .unwrap()
-        .multi_mutex(["a", "b"])
-        .lock()
-        .unwrap();
+fn deadlock_with_a_mutex_is_detected() -> TestResult {
+    let (server, client) = setup();
+    let a = client.mutex("a").lock()?;
+    let polls = server.watch(runs_on("acquire", "a"));
+    let waiter = enqueue(&server, &client, |client| {
+        let _c = client.mutex("c").lock()?;
+        tokens(&client.multi_mutex(["a", "b"]))
+    });
+    // By its second poll, the waiter has registered with the deadlock detector.
+    assert!(polls.wait_hits(2, TIMEOUT));
+    assert_err(client.mutex("c").lock(), Deadlock);
+    a.unlock()?;
+    join_thread(waiter)?;
+    assert_eq!(entries(&client), 0);
+    Ok(())
+}
+
+/// This is what prevents starvation.
+#[test]
+fn keeps_earlier_locks_and_its_queue_position_while_waiting() -> TestResult {
+    let (server, client) = setup();
+    let b = server.direct_client().fair_mutex("b");
+    let guard = b.lock()?;
+    let waiter = enqueue(&server, &client.multi_mutex(["c", "b", "a"]), tokens);
+    let later = enqueue(&server, &b, |b| b.lock().map(|guard| guard.fencing_token()));
+    assert!(server.watch(is_acquire).wait_hits(4, TIMEOUT));
+    assert_eq!(locked(&server), ["a", "b"]);
+    guard.unlock()?;
+    assert!(join_thread(waiter)?[1] < join_thread(later)?);
+    assert_eq!(server.proxy.count(runs_on("acquire", "a")), 1);
+    Ok(())
+}
+
+#[test]
+fn keeps_earlier_locks_during_an_outage() -> TestResult {
+    let (server, client) = setup();
+    let acquires_b = runs_on("acquire", "b");
+    let outage = server.proxy.rule(acquires_b, loading_error(), Times::N(3));
+    client.multi_mutex(NAMES).lock()?.unlock()?;
+    assert_eq!(outage.hits(), 3);
+    assert_eq!(server.proxy.count(runs_on("acquire", "a")), 1);
+    assert!(locked(&server).is_empty());
+    Ok(())
+}
+
+#[test]
+fn fails_if_an_earlier_lease_expires_before_the_last_is_granted() {
+    let (server, client) = setup();
+    simulate_latency(&server, &client, "a", 2 * HOUR);
+    simulate_latency(&server, &client, "b", 2 * HOUR);
+    let multi = client.multi_mutex(["a", "b"]).with_fixed_lease(3 * HOUR);
+    assert_err(multi.lock(), Lost);
+    assert!(!server.exists("b"));
+}
+
+#[test]
+fn losing_any_lock_is_signaled() -> TestResult {
+    let (server, client) = setup();
+    for name in NAMES {
+        let guard = client.multi_mutex(NAMES).with_ttl(SHORT_TTL).lock()?;
+        server.query::<()>(&format!("SET {name} foreign PX 60000"));
+        let signal = guard.lost().recv_timeout(TIMEOUT);
+        assert!(signal.unwrap_err().is_disconnected());
+        let message = guard.check().unwrap_err().to_string();
+        assert!(message.contains(&format!("{name:?}")), "{message}");
+        assert_err(guard.unlock(), Lost);
+        assert_eq!(server.query::<String>(&format!("GETDEL {name}")), "foreign");
+        assert!(locked(&server).is_empty());
+    }
+    Ok(())
+}
+
+#[test]
+fn unlock_continues_after_an_error() -> TestResult {
+    let (server, client) = setup();
+    let guard = client.multi_mutex(NAMES).lock()?;
     server.query::<()>("DEL b");
-    let told = guard.lost().recv_timeout(TIMEOUT).unwrap_err();
-    assert!(told.is_disconnected());
-    assert!(guard.check().is_err());
+    let error = guard.unlock().unwrap_err();
+    assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
+    Ok(client.multi_mutex(NAMES).try_lock()?.unlock()?)
 }

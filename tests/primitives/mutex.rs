@@ -1,137 +1,371 @@
-//! `Mutex`.
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
-use std::thread;
-use std::time::Duration;
+use leasehold::{BusyAsNone, Mutex, MutexGuard, OwnedMutexGuard, Result};
 
-use leasehold::testing::{Server, queued};
-use leasehold::{BusyAsNone, Client, ErrorKind, Predecessor};
-use test_support::prelude::*;
+use crate::helpers::*;
 
-#[test]
-fn a_dropped_guard_releases_it() {
-    let server = Server::start().unwrap();
-    let (ours, theirs) = (server.client().mutex("job"), server.client().mutex("job"));
-    let guard = ours.lock().unwrap();
-    assert_eq!(theirs.try_lock().unwrap_err().kind(), ErrorKind::WouldBlock);
-    assert!(theirs.try_lock().busy_as_none().unwrap().is_none());
-    drop(guard);
-    theirs.try_lock().unwrap().unlock().unwrap();
+fn lock(client: &Client) -> Result<OwnedMutexGuard> {
+    client.mutex("job").lock().map(MutexGuard::into_owned)
 }
 
-#[test]
-fn a_panic_releases_it_and_the_next_holder_is_told() {
-    let server = Server::start().unwrap();
-    let mutex = server.client().mutex("job");
-    let panicked = catch_unwind(AssertUnwindSafe(|| {
-        let _guard = mutex.lock().unwrap();
-        panic!("on purpose");
-    }));
-    assert!(panicked.is_err());
-    let guard = mutex.try_lock_for(TIMEOUT).unwrap();
-    let predecessor = guard.predecessor();
-    assert!(
-        matches!(predecessor, Predecessor::Panicked { .. }),
-        "{predecessor:?}"
-    );
-}
-
-#[test]
-fn a_thread_that_would_wait_for_itself_gets_an_error() {
-    let server = Server::start().unwrap();
-    let mutex = server.client().mutex("job");
-    let _guard = mutex.lock().unwrap();
-    assert_eq!(mutex.lock().unwrap_err().kind(), ErrorKind::Deadlock);
-    let error = mutex.try_lock().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::WouldBlock);
-    // Nobody has the lock, and waiting would do the job again.
-    assert!(!format!("{error:?}").contains("wait"), "{error}");
-}
-
-#[test]
-fn an_owned_guard_can_be_dropped_by_another_thread() {
-    let server = Server::start().unwrap();
-    let mutex = server.client().mutex("job");
-    let guard = mutex.lock().unwrap().into_owned();
-    thread::spawn(move || guard.unlock().unwrap())
-        .join()
-        .unwrap();
-    drop(mutex.try_lock().unwrap());
-}
-
-#[test]
-fn a_name_stays_taken_for_as_long_as_hold_at_least_says() {
-    let server = Server::start().unwrap();
-    let mutex = server.client().mutex("job");
-    let day = Duration::from_secs(24 * 3600);
-    let nightly = mutex.clone().with_hold_at_least(day);
-    nightly.try_lock().unwrap().unlock().unwrap();
-    assert_eq!(mutex.try_lock().unwrap_err().kind(), ErrorKind::WouldBlock);
-}
-
-#[test]
-fn a_fixed_lease_ends_unless_it_is_extended() {
-    let server = Server::start().unwrap();
-    let mutex = server.client().mutex("job");
-    let guard = mutex.clone().with_fixed_lease(secs(60)).lock().unwrap();
-    guard.extend(secs(120)).unwrap();
-    assert!(guard.remaining() > secs(60));
-    guard.unlock().unwrap();
-
-    let second = Duration::from_secs(1);
-    let guard = mutex.with_fixed_lease(second).lock().unwrap();
-    let told = guard.lost().recv_timeout(TIMEOUT).unwrap_err();
-    assert!(told.is_disconnected());
-    assert!(guard.unlock().unwrap_err().is_lost());
-}
-
-#[test]
-fn an_operator_can_see_and_take_away_a_lock() {
-    let server = Server::start().unwrap();
-    let guard = server.client().mutex("job").lock().unwrap();
-    let mutex = server.client().mutex("job");
-    let info = mutex.inspect().unwrap();
-    assert!(info.is_locked());
-    assert_eq!(info.fencing_token, Some(guard.fencing_token()));
-    assert!(mutex.force_unlock().unwrap());
-    assert!(!mutex.is_locked().unwrap());
-    assert!(guard.verify().is_err());
-}
-
-#[test]
-fn thread_with_other_options_gets_a_lock_of_its_own() {
-    let server = Server::start().unwrap();
-    let client = server.client();
-    let held = client.mutex("job").lock().unwrap();
-    thread::scope(|scope| {
-        let fixed = client.mutex("job").with_fixed_lease(secs(60));
-        let waits = scope.spawn(move || fixed.lock().unwrap().extend(TIMEOUT));
-        eventually("it waits", || queued(&client) == 1);
-        drop(held);
-        waits.join().unwrap().unwrap();
+fn drop_while_panicking<T>(value: T) {
+    let panics = AssertUnwindSafe(move || {
+        let _value = value;
+        resume_unwind(Box::new(()));
     });
+    catch_unwind(panics).unwrap_err();
 }
 
 #[test]
-fn lock_is_handed_over_at_most_31_times() {
-    let server = Server::start().unwrap();
-    let client = Client::builder().url(&server.url()).local_handoff(TIMEOUT);
-    let client = client.build().unwrap();
-    let tokens = Mutex::new(Vec::new());
-    thread::scope(|scope| {
-        for _ in 0..8 {
-            scope.spawn(|| {
-                for _ in 0..50 {
-                    let guard = client.mutex("job").lock().unwrap();
-                    tokens.lock().unwrap().push(guard.fencing_token().get());
+fn is_exclusive_until_the_guard_is_dropped() -> TestResult {
+    let (server, client) = setup();
+    let other = server.client().mutex("job");
+    let guard = lock(&client)?;
+    assert_err(other.try_lock(), WouldBlock);
+    assert!(other.try_lock().busy_as_none()?.is_none());
+    on_other_thread(|| drop(guard));
+    Ok(other.try_lock()?.unlock()?)
+}
+
+#[test]
+fn key_conflict_does_not_suggest_removing_the_key() {
+    let (server, client) = setup();
+    server.query::<()>("SET job data");
+    // It may be another library's lock.
+    let message = assert_err(lock(&client), KeyConflict);
+    assert!(!message.contains("remove"), "{message}");
+}
+
+#[test]
+fn force_unlock_releases_a_foreign_lock() -> TestResult {
+    let (server, client) = setup();
+    set_foreign_lock(&mut server.connection(), "job", HOUR);
+    let waiter = enqueue(&server, &client, lock);
+    let info = client.mutex("job").inspect()?;
+    assert_eq!((info.state, info.holders), (LockState::Foreign, vec![]));
+    assert!(client.mutex("job").force_unlock()?);
+    eventually_within(secs(10), "the waiter wakes", || waiter.is_finished());
+    Ok(join_thread(waiter)?.unlock()?)
+}
+
+mod leader_election {
+    use super::*;
+
+    fn stand_by(client: &Client) -> Result<OwnedMutexGuard> {
+        let mutex = client.mutex("job").with_ttl(SHORT_TTL);
+        let guard = mutex.lock_with(Wait::forever().through_outages())?;
+        Ok(guard.into_owned())
+    }
+
+    #[test]
+    fn standby_takes_over_from_a_killed_leader() -> TestResult {
+        let (server, client) = setup();
+        let mut leader = spawn_process(&server, LockType::Mutex, 1);
+        let token = leader.recv_line(TIMEOUT).parse()?;
+        let standby = enqueue(&server, &client, stand_by);
+        leader.kill();
+        let guard = join_thread(standby)?;
+        assert_eq!(abandoned_token(&guard), Some(token));
+        Ok(())
+    }
+
+    #[test]
+    fn standby_outlasts_an_outage_that_fails_an_ordinary_wait() -> TestResult {
+        let (server, client) = setup();
+        let leader = stand_by(&client)?;
+        let standby = enqueue(&server, &server.direct_client(), stand_by);
+        server.server.kill()?;
+        assert_err(client.mutex("other").with_ttl(secs(7)).lock(), Unavailable);
+        wait_until_ended(&leader);
+        server.server.restart()?;
+        assert!(join_thread(standby)?.fencing_token() > leader.fencing_token());
+        Ok(())
+    }
+}
+
+mod with {
+    use super::*;
+
+    #[test]
+    fn skips_the_closure_if_the_acquire_fails() -> TestResult {
+        let (server, client) = setup();
+        let with = |client: Client| client.mutex("job").with::<()>(|_| unreachable!());
+        let guard = client.mutex("job").lock()?;
+        assert_err(with(server.client()), Deadlock);
+        let _guard = guard.into_owned();
+        assert_times_out(|timeout| with(server.builder().max_wait(timeout).build()?));
+        Ok(())
+    }
+
+    /// redisson#4698.
+    #[test]
+    fn fails_if_the_lock_was_lost() {
+        let (_server, client) = setup();
+        let check = |name, lose: &dyn Fn(&Lease)| {
+            let error = client.mutex(name).with(lose).unwrap_err();
+            assert_eq!((error.kind(), error.name()), (Lost, Some(name)));
+        };
+        check("a", &lose);
+        check("b", &|_| suspend(&client, HOUR));
+        check("c", &|_| assert!(client.mutex("c").force_unlock().unwrap()));
+    }
+
+    #[test]
+    fn succeeds_if_only_the_release_times_out() -> TestResult {
+        let server = ProxiedServer::start();
+        let client = server.builder().io_timeout(secs(1)).build()?;
+        let fault = Action::DropRequest;
+        let dropped = server.proxy.rule(is_release, fault, Times::Always);
+        client.mutex("job").with(|_| ())?;
+        assert!(server.exists("job"));
+        dropped.remove();
+        eventually("the release is retried", || !server.exists("job"));
+        Ok(())
+    }
+}
+
+mod cooldown {
+    use super::*;
+
+    #[test]
+    fn delays_the_next_holder() -> TestResult {
+        let ((server, client), start) = (setup(), Instant::now());
+        let guard = client.mutex("job").with_hold_at_least(secs(1)).lock()?;
+        let waiter = enqueue(&server, &server.client(), lock);
+        guard.unlock()?;
+        assert_eq!(*join_thread(waiter)?.predecessor(), Predecessor::Clean);
+        assert!(start.elapsed() >= secs(1));
+        Ok(())
+    }
+
+    #[test]
+    fn is_skipped_after_a_long_enough_hold() -> TestResult {
+        let (server, client) = setup();
+        let mutex = client.mutex("job").with_ttl(WEEK).with_hold_at_least(HOUR);
+        mutex.with(|_| suspend(&client, HOUR))?;
+        assert!(!server.exists("job"));
+        Ok(())
+    }
+
+    #[test]
+    fn outlasts_the_ttl_even_after_a_panic() -> TestResult {
+        let (server, client) = setup();
+        let mutex = client.mutex("job").with_hold_at_least(HOUR);
+        for release in [drop, drop_while_panicking] {
+            release(mutex.lock()?);
+            assert!((HOUR - TIMEOUT..=HOUR).contains(&server.ttl("job")));
+            assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
+            let message = assert_err(mutex.try_lock(), WouldBlock);
+            assert!(message.contains("cooldown"), "{message}");
+            assert!(mutex.force_unlock()?);
+        }
+        assert!(panicked_token(&*mutex.lock()?).is_some());
+        Ok(())
+    }
+}
+
+mod panic {
+    use super::*;
+
+    #[test]
+    fn is_reported_to_the_next_holder_for_a_week() -> TestResult {
+        let (server, client) = setup();
+        let other = server.client().mutex("job");
+        drop_while_panicking(lock(&client)?);
+        assert!((WEEK - HOUR..=WEEK).contains(&server.ttl("{job}:lh")));
+
+        // Neither the earlier panic nor failed attempts hide the latest one.
+        let guard = lock(&client)?;
+        let token = guard.fencing_token().get();
+        assert_err(other.try_lock(), WouldBlock);
+        assert_times_out(|timeout| other.try_lock_for(timeout));
+        drop_while_panicking(guard);
+        assert_eq!(panicked_token(&*other.lock()?), Some(token));
+        Ok(())
+    }
+
+    #[test]
+    fn is_not_reported_unless_it_interrupts_the_critical_section() -> TestResult {
+        struct LockOnDrop(Mutex);
+        impl Drop for LockOnDrop {
+            fn drop(&mut self) {
+                drop(self.0.lock().unwrap());
+            }
+        }
+        let (_server, client) = setup();
+        client.mutex("job").with(|_| drop_while_panicking(()))?;
+        assert_eq!(*lock(&client)?.predecessor(), Predecessor::Clean);
+        drop_while_panicking(LockOnDrop(client.mutex("job")));
+        assert_eq!(*lock(&client)?.predecessor(), Predecessor::Clean);
+        Ok(())
+    }
+}
+
+mod deadlock {
+    use super::*;
+
+    #[test]
+    fn is_detected_on_relock() -> TestResult {
+        let (_server, client) = setup();
+        let mutex = client.mutex("job");
+        let _guard = mutex.lock()?;
+        assert_err(mutex.lock(), Deadlock);
+        let message = assert_err(mutex.try_lock(), WouldBlock);
+        assert!(!message.contains("wait"), "{message}");
+        Ok(())
+    }
+
+    #[test]
+    fn fails_exactly_one_thread_of_a_cycle() {
+        let (_server, client) = setup();
+        for threads in [2, 3] {
+            let (barrier, failures) = (Barrier::new(threads), AtomicUsize::new(0));
+            let mutex = |n: usize| client.mutex((n % threads).to_string());
+            for_each(0..threads, |n| {
+                let _guard = mutex(n).lock().unwrap();
+                barrier.wait();
+                if let Err(error) = mutex(n + 1).try_lock_for(TIMEOUT) {
+                    assert_eq!(error.kind(), Deadlock);
+                    failures.fetch_add(1, Ordering::SeqCst);
                 }
             });
+            assert_eq!((failures.into_inner(), entries(&client)), (1, 0));
         }
-    });
-    let tokens = tokens.into_inner().unwrap();
-    // A thread that gets the lock from another one has the next fencing token.
-    let chains = tokens.chunk_by(|token, next| token + 1 == *next);
-    let longest = chains.map(<[u64]>::len).max();
-    assert!(longest <= Some(32), "{longest:?}");
+    }
+
+    #[test]
+    fn is_not_caused_by_the_guard_of_a_lost_lock() -> TestResult {
+        let (server, client) = setup();
+        let mutex = client.mutex("job").with_ttl(SHORT_TTL);
+        let revoke = |lease: &Lease| {
+            server.query::<()>("DEL job");
+            assert_err(lease.verify(), Lost);
+        };
+        let expire = |_: &Lease| {
+            suspend(&client, SHORT_TTL);
+            server.query::<()>("DEL job");
+        };
+        for lose in [&lose as &dyn Fn(&Lease), &revoke, &expire] {
+            let lost = mutex.lock()?;
+            let waiter = enqueue_locally(&client, |client| lock(client)?.unlock());
+            lose(&lost);
+            let guard = mutex.lock()?;
+            assert!(guard.fencing_token() > lost.fencing_token());
+            assert_err(lost.unlock(), Lost);
+            assert_err(mutex.lock(), Deadlock);
+            guard.unlock()?;
+            join_thread(waiter)?;
+            assert_eq!(entries(&client), 0);
+        }
+        Ok(())
+    }
+}
+
+/// Threads of one client queue locally, and pass the lock on without a round trip.
+mod handoff {
+    use super::*;
+
+    fn setup_with_window(window: Duration) -> (ProxiedServer, Client) {
+        let server = ProxiedServer::start();
+        let builder = server.builder().local_handoff(window).label("me");
+        (server, client_with_long_timeouts(builder))
+    }
+
+    #[test]
+    fn is_fifo_and_stays_within_the_fencing_token_gap() -> TestResult {
+        let (server, client) = setup_with_window(TIMEOUT);
+        // As if the server's clock had been set back, so that only the gap separates tokens.
+        server.query::<()>("HSET {job}:lh fencing 8000000000000000");
+        let mut guard = lock(&client)?;
+        let threads = [(); 34].map(|()| enqueue_locally(&client, lock));
+        for (n, thread) in (1..).zip(threads) {
+            let previous = guard.fencing_token();
+            guard.unlock()?;
+            guard = join_thread(thread)?;
+            assert!(guard.fencing_token() > previous);
+            assert_eq!(server.proxy.count(is_acquire), 1 + n / 32, "thread {n}");
+        }
+        let last = guard.fencing_token();
+        guard.unlock()?;
+        assert_eq!((client.metrics().contended, entries(&client)), (34, 0));
+        assert!(lock(&server.client())?.fencing_token() > last);
+        Ok(())
+    }
+
+    #[test]
+    fn yields_to_other_clients_after_its_window() -> TestResult {
+        for window in [Duration::ZERO, secs(10)] {
+            let (server, client) = setup_with_window(window);
+            let token = |client: &Client| lock(client).map(|guard| guard.fencing_token());
+            let guard = lock(&client)?;
+            let local = enqueue_locally(&client, token);
+            let remote = enqueue(&server, &server.client(), token);
+            suspend(&client, window);
+            guard.unlock()?;
+            assert!(join_thread(remote)? < join_thread(local)?, "{window:?}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn requires_identical_options() -> TestResult {
+        let (server, client) = setup_with_window(TIMEOUT);
+        let plain = || client.mutex("job");
+        for custom in [
+            Mutex::with_ttl,
+            Mutex::with_fixed_lease,
+            Mutex::with_max_hold,
+        ] {
+            let custom = || custom(plain(), HOUR);
+            for (first, next) in [(plain(), custom()), (custom(), plain())] {
+                let guard = first.lock()?;
+                let waiter = enqueue_locally(&client, move |_| next.lock()?.unlock());
+                server.proxy.reset_counts();
+                guard.unlock()?;
+                join_thread(waiter)?;
+                assert_eq!(server.proxy.count(is_acquire), 1);
+            }
+        }
+        assert_eq!(client.metrics().contended, 6);
+        Ok(())
+    }
+
+    #[test]
+    fn reports_a_panic_to_the_next_thread_and_the_next_client() -> TestResult {
+        let (server, client) = setup_with_window(TIMEOUT);
+        let mut guard = lock(&client)?;
+        let local = enqueue_locally(&client, lock);
+        let remote = enqueue(&server, &server.direct_client(), lock);
+        for next in [local, remote] {
+            let token = guard.fencing_token().get();
+            drop_while_panicking(guard);
+            guard = join_thread(next)?;
+            assert_eq!(panicked_token(&guard), Some(token));
+            assert!(format!("{:?}", guard.predecessor()).contains("\"me@"));
+        }
+        assert_eq!(server.proxy.count(is_acquire), 1);
+        Ok(())
+    }
+
+    #[test]
+    fn racing_with_a_timeout_leaks_nothing() -> TestResult {
+        let server = Server::start()?;
+        let client = server.client();
+        let (mutex, section) = (client.mutex("job"), parking_lot::Mutex::new(()));
+        let start = Instant::now();
+        for_each(0..8, |thread| {
+            for round in (0..1000).take_while(|_| start.elapsed() < secs(2)) {
+                let timeout = Duration::from_micros(20 + (thread * 211 + round * 37) % 3000);
+                match mutex.try_lock_for(timeout) {
+                    Ok(_guard) => {
+                        let _section = section.try_lock().expect("a single holder");
+                        thread::sleep(Duration::from_micros(50));
+                    }
+                    Err(error) => assert!(matches!(error.kind(), TimedOut | Unavailable)),
+                }
+            }
+        });
+        assert_eq!(entries(&client), 0);
+        Ok(mutex.try_lock_for(TIMEOUT)?.unlock()?)
+    }
 }

@@ -4,16 +4,14 @@
 #[path = "../../examples/quickstart.rs"]
 mod example;
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::thread;
+use std::sync::atomic::Ordering::SeqCst;
 
-use leasehold::testing::Server;
 use test_support::prelude::*;
 
 /// Starts a proxy that calls `hook` before it forwards each command, beginning with the worker's
 /// first write to the ledger.
 fn intercept_from_first_write(server: &Server, hook: fn(&Request)) -> Proxy {
-    let proxy = Proxy::start(format!("127.0.0.1:{}", server.port()));
+    let proxy = Proxy::to(server);
     let has_written = AtomicBool::new(false);
     let observe = move |command: &Request| {
         has_written.fetch_or(command.name() == "RPUSH", SeqCst);
@@ -52,12 +50,9 @@ fn every_month_is_settled_once_when_a_writer_stalls_past_its_ttl() {
     });
     eventually("A stalls", || A_IS_STALLED.load(SeqCst));
     let b = thread::spawn(move || example::work("B", &url_b, "test"));
-    eventually_within(secs(60), "both finish", || {
-        a.is_finished() && b.is_finished()
-    });
+    join_thread(a).unwrap();
+    join_thread(b).unwrap();
 
-    let settled: Vec<u32> = query(&mut connect(&server.url()), "LRANGE test:months 0 -1");
+    let settled: Vec<u32> = server.query("LRANGE test:months 0 -1");
     assert_eq!(settled, Vec::from_iter(1..=12));
-    a.join().unwrap().unwrap();
-    b.join().unwrap().unwrap();
 }

@@ -1,59 +1,168 @@
-//! `Semaphore`.
+use leasehold::Semaphore;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
-use std::time::Duration;
-
-use leasehold::ErrorKind;
-use leasehold::testing::Server;
+use crate::helpers::*;
 
 #[test]
-fn no_more_permits_are_held_than_there_are() {
-    let server = Server::start().unwrap();
-    let held = AtomicUsize::new(0);
-    thread::scope(|scope| {
-        for n in 1..=5 {
-            let (server, held) = (&server, &held);
-            scope.spawn(move || {
-                let semaphore = server.client().semaphore("job", 3);
-                let wanted = n % 2 + 1;
-                for _ in 0..20 {
-                    let permit = semaphore.acquire_many(wanted).unwrap();
-                    let wanted = permit.permits() as usize;
-                    let before = held.fetch_add(wanted, Ordering::SeqCst);
-                    assert!(before + wanted <= 3, "{before} + {wanted}");
-                    thread::yield_now();
-                    held.fetch_sub(wanted, Ordering::SeqCst);
-                }
-            });
+fn never_grants_more_than_its_limit() {
+    let (server, held) = (ProxiedServer::start(), AtomicUsize::new(0));
+    for_each([1, 1, 2, 2, 2], |count| {
+        let semaphore = server.direct_client().semaphore("job", 3);
+        for _ in 0..10 {
+            let permit = semaphore.acquire_many(count).unwrap();
+            assert_eq!(permit.permits(), count);
+            let count = count as usize;
+            assert!(held.fetch_add(count, Ordering::SeqCst) + count <= 3);
+            thread::sleep(ms(1));
+            held.fetch_sub(count, Ordering::SeqCst);
         }
     });
 }
 
 #[test]
-fn a_permit_stays_taken_after_a_release_and_after_a_crash() {
-    let server = Server::start().unwrap();
-    let minute = Duration::from_secs(60);
-    let semaphore = server.client().semaphore("job", 2);
-    let semaphore = semaphore.with_ttl(minute / 60).with_hold_at_least(minute);
-    let _permit = semaphore.acquire().unwrap();
-    // If this process died now, the lease would last for long enough.
-    assert!(semaphore.inspect().unwrap().expires_in.unwrap() > minute);
-    semaphore.acquire().unwrap().unlock().unwrap();
-    assert_eq!(semaphore.available_permits().unwrap(), 0);
+fn large_request_is_not_overtaken() -> TestResult {
+    let (server, client) = setup();
+    let semaphore = client.semaphore("job", 3);
+    let two = semaphore.acquire_many(2)?;
+    assert_eq!(semaphore.available_permits()?, 1);
+    let [large, small] = [3, 1].map(|n| enqueue(&server, &semaphore, move |s| s.acquire_many(n)));
+    assert_err(semaphore.try_acquire(), WouldBlock);
+    two.unlock()?;
+    let large = join_thread(large)?;
+    assert_eq!(waiters(&server), 1);
+    large.unlock()?;
+    let _small = join_thread(small)?;
+    assert_eq!(semaphore.available_permits()?, 2);
+    Ok(())
 }
 
 #[test]
-fn the_number_of_permits_can_be_changed_for_all() {
-    let server = Server::start().unwrap();
-    let semaphore = server.client().semaphore("job", 2);
-    let _permit = semaphore.acquire().unwrap();
-    assert_eq!(semaphore.available_permits().unwrap(), 1);
-    semaphore.set_permits(3).unwrap();
-    let other = server.client().semaphore("job", 3);
-    let _both = other.try_acquire_many(2).unwrap();
-    assert_eq!(
-        other.try_acquire().unwrap_err().kind(),
-        ErrorKind::WouldBlock
-    );
+fn release_admits_as_many_waiters_as_fit() -> TestResult {
+    let (server, client) = setup();
+    let semaphore = client.semaphore("job", 4);
+    let all = semaphore.acquire_many(4)?;
+    let request = |n| enqueue(&server, &semaphore, move |s| s.acquire_many(n).unwrap());
+    let [admitted @ .., last] = [1, 2, 1, 1].map(request);
+    all.unlock()?;
+    assert_eq!(waiters(&server), 1);
+    let [_first, second, _third] = admitted.map(join_thread);
+    second.unlock()?;
+    let _last = join_thread(last);
+    assert_eq!(semaphore.available_permits()?, 1);
+    Ok(())
+}
+
+#[test]
+fn raising_the_limit_admits_waiters() -> TestResult {
+    let (server, client) = setup();
+    let semaphore = client.semaphore("job", 1);
+    let permit = semaphore.acquire()?;
+    let queue = [(); 2].map(|()| enqueue(&server, &semaphore, Semaphore::acquire));
+    semaphore.set_permits(3)?;
+    for admitted in queue.map(join_thread) {
+        admitted?.unlock()?;
+    }
+
+    // After a reset, a handle's limit applies once the semaphore is idle.
+    semaphore.reset_permits()?;
+    let larger = client.semaphore("job", 5);
+    assert_err(larger.try_acquire_many(3), WouldBlock);
+    permit.unlock()?;
+    Ok(larger.try_acquire_many(5)?.unlock()?)
+}
+
+#[test]
+fn lowering_the_limit_revokes_nothing() -> TestResult {
+    let (_server, client) = setup();
+    let semaphore = client.semaphore("job", 4);
+    let renewed = semaphore.clone().with_ttl(SHORT_TTL);
+    let [permits @ .., last] = [(); 4].map(|()| renewed.acquire().unwrap());
+    semaphore.set_permits(2)?;
+    wait_for_renewals(&client, 4);
+    for permit in permits {
+        assert_err(semaphore.try_acquire(), WouldBlock);
+        permit.unlock()?;
+    }
+    let _second = semaphore.try_acquire()?;
+    assert_err(semaphore.try_acquire(), WouldBlock);
+    Ok(last.unlock()?)
+}
+
+#[test]
+fn waiting_for_an_own_permit_is_not_a_deadlock() -> TestResult {
+    let (server, client) = setup();
+    let semaphore = client.semaphore("job", 1);
+    let permit = semaphore.acquire()?;
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            eventually("the holder is queued", || waiters(&server) == 1);
+            permit.unlock().unwrap();
+        });
+        Ok(semaphore.acquire()?.unlock()?)
+    })
+}
+
+/// redisson#2045, #5066, dv/redis-semaphore#13, #64.
+#[test]
+fn permits_of_a_killed_holder_expire_while_another_is_renewed() -> TestResult {
+    let (server, client) = setup();
+    let semaphore = client.semaphore("job", 3);
+    let renewed = semaphore.clone().with_ttl(SHORT_TTL).acquire()?;
+    let mut holder = spawn_process(&server, LockType::Permits, 1);
+    holder.recv_line(TIMEOUT);
+    let waiter = enqueue(&server, &semaphore, |s| s.try_acquire_many_for(2, TIMEOUT));
+    holder.kill();
+    join_thread(waiter)?.unlock()?;
+    assert_eq!(semaphore.available_permits()?, 2);
+    Ok(renewed.unlock()?)
+}
+
+#[test]
+fn deleting_the_key_revokes_holders_and_admits_waiters() -> TestResult {
+    let (server, client) = setup();
+    let semaphore = client.semaphore("job", 2);
+    let both = semaphore.clone().with_ttl(SHORT_TTL).acquire_many(2)?;
+    let waiter = enqueue(&server, &semaphore, Semaphore::acquire);
+    server.query::<()>("DEL {job}:lh:sem");
+    wait_until_ended(&both);
+    join_thread(waiter)?.unlock()?;
+    assert_err(both.unlock(), Lost);
+    assert_eq!(semaphore.available_permits()?, 2);
+    Ok(())
+}
+
+#[test]
+fn cooldown_acts_as_a_rate_limit() {
+    const PERIOD: Duration = ms(300);
+    let (server, starts) = (ProxiedServer::start(), parking_lot::Mutex::new(Vec::new()));
+    for_each(0..4, |_| {
+        let semaphore = server.direct_client().semaphore("job", 3);
+        let semaphore = semaphore.with_hold_at_least(PERIOD);
+        for _ in 0..4 {
+            // A fencing token is the server's time in microseconds.
+            let token = semaphore.acquire().unwrap().fencing_token();
+            starts.lock().push(Duration::from_micros(token.get()));
+        }
+    });
+    let mut starts = starts.into_inner();
+    starts.sort_unstable();
+    for window in starts.windows(4) {
+        assert!(window[3] - window[0] >= PERIOD, "{window:?}");
+    }
+}
+
+#[test]
+fn cooldown_is_not_shortened_by_a_crash_an_extension_or_a_release() -> TestResult {
+    let (_server, client) = setup();
+    let semaphore = client.semaphore("job", 1).with_hold_at_least(HOUR);
+    let expires_in = || semaphore.inspect().unwrap().expires_in.unwrap();
+    let permit = semaphore.clone().with_fixed_lease(secs(120)).acquire()?;
+    // If this process died now, the lease alone would have to cover the cooldown.
+    let granted_at = Duration::from_micros(permit.fencing_token().get());
+    assert!(expires_in() + std::time::UNIX_EPOCH.elapsed()? > granted_at + HOUR + ms(100));
+    permit.extend(secs(60))?;
+    assert!(permit.remaining() <= secs(60));
+    assert!(expires_in() > HOUR - TIMEOUT);
+    permit.unlock()?;
+    assert_eq!(semaphore.available_permits()?, 0);
+    Ok(())
 }

@@ -1,128 +1,88 @@
 //! Each held lock has a watchdog thread, which exits before the release is sent.
+//!
+//! Thread counts and limits are per process, so these tests run in child processes.
 
-use std::{process, thread};
+use std::process;
 
 use crossbeam_channel::{Receiver, unbounded};
-use leasehold::testing::{entries, suspend};
-use leasehold::{Client, Error, ErrorKind, LossReason};
+use leasehold::{Error, MutexGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
-use test_support::prelude::*;
 
-/// Thread counts and limits are per process, so these run in child processes.
+use crate::helpers::*;
 
-fn watchdogs(pid: u32) -> usize {
-    live_threads(pid, "leasehold-watch").len()
+fn watchdogs() -> usize {
+    live_threads(process::id(), "leasehold-watch").len()
 }
 
-fn spawn(role: impl Fn() + Copy, scene: &ProxiedServer) -> Child {
-    Child::builder(role).arg(scene.proxy.url()).spawn()
-}
-
-/// Counts the child's watchdogs whenever a release arrives, before the proxy forwards it.
-fn watchdogs_at_release(scene: &ProxiedServer, child: &Child) -> Receiver<usize> {
+/// Counts the watchdogs whenever a release reaches the proxy.
+fn watchdogs_at_release(server: &ProxiedServer) -> Receiver<usize> {
     let (sender, counts) = unbounded();
-    let pid = child.pid();
-    scene.watch(move |command| command.runs("release") && sender.send(watchdogs(pid)).is_ok());
+    server.watch(move |request| is_release(request) && sender.send(watchdogs()).is_ok());
     counts
 }
 
-#[test]
-#[ignore = "child process entry point"]
-fn drop_guard() {
-    let builder = Client::builder().url(&child_args()[0]).io_timeout(TIMEOUT);
-    let client = builder.ttl(secs(9)).build().unwrap();
-    let guard = client.mutex("m").lock().unwrap();
-    recv_line();
-    assert_eq!(client.metrics().renewals, 0, "the renewal is in flight");
-    drop(guard);
-    send_line("dropped");
-    recv_line();
-}
-
-#[test]
-fn watchdog_exits_before_the_release_reaches_the_server() {
-    let scene = ProxiedServer::start();
-    let renewal = scene
-        .proxy
-        .rule(is_renewal, Action::DelayReply(secs(1)), Times::Once);
-    let mut child = spawn(drop_guard, &scene);
-    let counts = watchdogs_at_release(&scene, &child);
+/// Returns a guard whose watchdog is waiting for a reply that takes `delay`.
+fn lock_and_stall_renewal(server: &ProxiedServer, client: &Client, delay: Duration) -> MutexGuard {
+    let delay = Action::DelayReply(delay);
+    let renewal = server.proxy.rule(is_renewal, delay, Times::Once);
+    // Makes the first renewal due immediately.
+    simulate_latency(server, client, "job", HOUR / 2);
+    let guard = client.mutex("job").with_ttl(HOUR).lock().unwrap();
     assert!(renewal.wait_hit(TIMEOUT));
-    assert_eq!(watchdogs(child.pid()), 1);
-
-    child.send_line("drop");
-    child.wait_for("dropped", TIMEOUT);
-    assert_eq!(counts.try_recv(), Ok(0));
-    assert!(!exists(&mut scene.connection(), "m"));
+    assert_eq!(watchdogs(), 1);
+    guard
 }
 
 #[test]
-#[ignore = "child process entry point"]
-fn defer_release() {
-    let builder = Client::builder().url(&child_args()[0]).io_timeout(secs(2));
-    let client = builder.ttl(secs(12)).build().unwrap();
-    let guard = client.mutex("m").lock().unwrap();
-    recv_line();
-    let error = guard.unlock().unwrap_err();
-    assert!(error.is_indeterminate(), "{error:?}");
-    assert!(client.flush(TIMEOUT));
-    send_line("flushed");
-    recv_line();
+fn exits_before_the_release_is_sent() {
+    isolated(|| {
+        let server = ProxiedServer::start();
+        let client = client_with_long_timeouts(server.builder());
+        let counts = watchdogs_at_release(&server);
+        drop(lock_and_stall_renewal(&server, &client, secs(1)));
+        assert_eq!(counts.try_recv(), Ok(0));
+        assert!(!server.exists("job"));
+    });
 }
 
 #[test]
 fn background_release_waits_for_a_stuck_watchdog() {
-    let scene = ProxiedServer::start();
-    // A slow NOSCRIPT reply followed by an unanswered EVAL outlasts one I/O timeout.
-    scene.query::<()>("SCRIPT FLUSH");
-    let renewal = scene
-        .proxy
-        .rule(is_renewal, Action::DelayReply(secs(1)), Times::Once);
-    scene.proxy.rule(is_renewal, Action::DropReply, Times::Once);
-    let mut child = spawn(defer_release, &scene);
-    let counts = watchdogs_at_release(&scene, &child);
-    assert!(renewal.wait_hit(TIMEOUT));
-    assert_eq!(watchdogs(child.pid()), 1);
-
-    child.send_line("unlock");
-    child.wait_for("flushed", TIMEOUT);
-    assert_eq!(counts.try_recv(), Ok(0));
-    assert!(!exists(&mut scene.connection(), "m"));
+    isolated(|| {
+        let server = ProxiedServer::start();
+        let client = server.builder().io_timeout(secs(2)).build().unwrap();
+        let counts = watchdogs_at_release(&server);
+        // A slow NOSCRIPT reply followed by an unanswered EVAL outlasts one I/O timeout.
+        server.query::<()>("SCRIPT FLUSH");
+        let is_eval = |request: &Request| is_renewal(request) && request.name() == "EVAL";
+        server.proxy.rule(is_eval, Action::DropReply, Times::Once);
+        let guard = lock_and_stall_renewal(&server, &client, secs(1));
+        assert!(guard.unlock().unwrap_err().is_indeterminate());
+        assert!(client.flush(TIMEOUT));
+        assert_eq!(counts.try_recv(), Ok(0));
+        assert!(!server.exists("job"));
+    });
 }
 
 #[test]
-#[ignore = "child process entry point"]
-fn hold_many() {
-    exit_with_parent();
-    let pid = process::id();
-    let before = live_threads(pid, "");
-    let client = Client::open(&child_args()[0]).unwrap();
-    let guards: Vec<_> = (0..100)
-        .map(|i| client.mutex(format!("m{i}")).lock().unwrap())
-        .collect();
-    eventually("100 watchdogs", || watchdogs(pid) == 100);
-    drop(guards);
-    assert_eq!(watchdogs(pid), 0);
+fn one_thread_runs_per_held_lock() {
+    isolated(|| -> TestResult {
+        let server = Server::start()?;
+        let threads = || live_threads(process::id(), "");
+        let (before, client) = (threads(), server.client());
+        let lock = |n: u32| client.mutex(n.to_string()).lock().unwrap();
+        let guards: Vec<_> = (0..100).map(lock).collect();
+        eventually("every lock has a watchdog", || watchdogs() == 100);
+        drop(guards);
+        assert_eq!(watchdogs(), 0);
 
-    // Contention spawns further threads, which must exit with their client.
-    let guard = client.mutex("m").lock().unwrap().into_owned();
-    let other = Client::open(&child_args()[0]).unwrap();
-    assert!(
-        other
-            .mutex("m")
-            .try_lock_for(secs(1))
-            .unwrap_err()
-            .is_busy()
-    );
-    drop((client, other));
-    guard.unlock().unwrap();
-    eventually("all threads exit", || live_threads(pid, "") == before);
-    send_line("done");
-}
-
-#[test]
-fn hundred_locks_have_a_hundred_watchdogs_until_released() {
-    spawn(hold_many, &ProxiedServer::start()).wait_for("done", TIMEOUT);
+        // Contention spawns further threads, which must exit with their client.
+        let guard = client.mutex("job").lock()?.into_owned();
+        assert_times_out(|timeout| server.client().mutex("job").try_lock_for(timeout));
+        drop(client);
+        guard.unlock()?;
+        eventually("all threads exit", || threads().is_subset(&before));
+        Ok(())
+    });
 }
 
 /// Runs `f` while this process cannot spawn threads.
@@ -131,109 +91,57 @@ fn without_new_threads<T>(f: impl FnOnce() -> T) -> T {
         // SAFETY: `setuid` has no memory preconditions. Root is exempt from the limit below.
         assert_eq!(unsafe { libc::setuid(65534) }, 0);
     }
-    let limit = getrlimit(Resource::Nproc);
-    setrlimit(
-        Resource::Nproc,
-        Rlimit {
-            current: Some(0),
-            ..limit
-        },
-    )
-    .unwrap();
+    let (limit, current) = (getrlimit(Resource::Nproc), Some(0));
+    setrlimit(Resource::Nproc, Rlimit { current, ..limit }).unwrap();
     let value = f();
     setrlimit(Resource::Nproc, limit).unwrap();
     value
 }
 
 fn is_spawn_failure(error: Error) -> bool {
-    error.kind() == ErrorKind::Unavailable && error.to_string().contains("failed to spawn")
+    error.kind() == Unavailable && error.to_string().contains("failed to spawn")
+}
+
+#[test]
+fn spawn_failure_fails_acquires_until_threads_are_available() {
+    let server = ProxiedServer::start();
+    let child = Child::builder(exhaust_threads).arg(server.proxy.url());
+    let mut child = child.spawn();
+    child.wait_for("first acquire failed", TIMEOUT);
+    assert_eq!(server.proxy.connections_total(), 0);
+    child.send_line("continue");
+    child.assert_success(2 * TIMEOUT);
 }
 
 #[test]
 #[ignore = "child process entry point"]
-fn fail_starter() {
-    let client = Client::open(&child_args()[0]).unwrap();
-    let mutex = client.mutex("m");
-    assert!(without_new_threads(|| mutex.lock()).is_err_and(is_spawn_failure));
-    assert_eq!(entries(&client), 0);
-    send_line("failed");
-    recv_line();
-    mutex.lock().unwrap().unlock().unwrap();
-    send_line("recovered");
-}
-
-#[test]
-fn starter_spawn_failure_fails_before_contacting_redis() {
-    let scene = ProxiedServer::start();
-    let mut child = spawn(fail_starter, &scene);
-    child.wait_for("failed", TIMEOUT);
-    assert_eq!(scene.proxy.connections_total(), 0);
-    child.send_line("retry");
-    child.wait_for("recovered", TIMEOUT);
-}
-
-#[test]
-#[ignore = "child process entry point"]
-fn fail_watchdog() {
-    let client = Client::open(&child_args()[0]).unwrap();
+fn exhaust_threads() -> TestResult {
+    let client = Client::open(&child_args()[0])?;
     let probe = client.mutex("probe");
-    probe.lock().unwrap().unlock().unwrap();
-    let survivor = without_new_threads(|| {
-        let short = client.mutex("short").with_ttl(secs(60)).lock().unwrap();
-        eventually("acquires fail", || {
-            probe.try_lock().is_err_and(is_spawn_failure)
-        });
-        short.check().unwrap();
-        suspend(&client, secs(60));
-        wait_until_ended(&short);
-        assert_eq!(short.check().unwrap_err().reason(), LossReason::Expired);
+    let acquire_fails = || probe.try_lock().is_err_and(is_spawn_failure);
+    assert!(without_new_threads(acquire_fails));
+    assert_eq!(entries(&client), 0);
+    send_line("first acquire failed");
+    recv_line();
+    probe.lock()?.unlock()?;
 
-        let mut survivor = None;
+    let mut survivor = None;
+    without_new_threads(|| {
+        // A lease without a watchdog still signals its expiry.
+        let guard = client.mutex("job").with_ttl(secs(60)).lock().unwrap();
+        eventually("acquires fail", acquire_fails);
+        guard.check().unwrap();
+        suspend(&client, secs(60));
+        wait_until_ended(&guard);
+        assert_eq!(guard.check().unwrap_err().reason(), LossReason::Expired);
+
         eventually("no lease awaits a watchdog", || {
             survivor = client.mutex("survivor").try_lock().ok();
             survivor.is_some()
         });
-        eventually("acquires fail again", || {
-            probe.try_lock().is_err_and(is_spawn_failure)
-        });
-        survivor.unwrap()
+        eventually("acquires fail again", acquire_fails);
     });
-    eventually("the spawn is retried", || watchdogs(process::id()) == 1);
+    eventually("the spawn is retried", || watchdogs() == 1);
     eventually("acquires succeed", || probe.try_lock().is_ok());
-    survivor.unlock().unwrap();
-    send_line("done");
-}
-
-#[test]
-fn watchdog_spawn_failure_fails_acquires_and_reports_expiry() {
-    spawn(fail_watchdog, &ProxiedServer::start()).wait_for("done", secs(40));
-}
-
-#[test]
-fn expiry_during_a_suspend_is_signaled() {
-    let scene = ProxiedServer::start();
-    let client = scene.client();
-    let guard = client
-        .mutex("m")
-        .with_fixed_lease(secs(3600))
-        .lock()
-        .unwrap();
-    // Let the watchdog go to sleep first.
-    thread::sleep(ms(200));
-    suspend(&client, secs(7200));
-    wait_until_ended(&guard);
-}
-
-#[test]
-fn guard_that_outlives_its_client_is_renewed_and_released() {
-    let scene = ProxiedServer::start();
-    let client = scene.client_with_ttl(secs(3));
-    let guard = client.mutex("m").lock().unwrap();
-    drop(client);
-    scene.wait_for_renewals(&guard, 2);
-    guard.unlock().unwrap();
-    assert!(!exists(&mut scene.connection(), "m"));
-    eventually("its connections are closed", || {
-        scene.proxy.connections() == 0
-    });
+    Ok(survivor.unwrap().unlock()?)
 }

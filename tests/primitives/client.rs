@@ -1,0 +1,103 @@
+//! Connection errors, and the auto traits of the client and everything it returns.
+
+use std::fmt::Debug;
+use std::io::{self, Write};
+use std::net::TcpListener;
+
+use crate::helpers::*;
+
+#[test]
+fn unreachable_server_is_named_in_the_error() -> TestResult {
+    let server = Server::start()?;
+    let mutex = server.client().mutex("job");
+    mutex.lock()?.unlock()?;
+    server.kill()?;
+    let message = assert_err(mutex.try_lock(), Unavailable);
+    assert!(message.contains(&server.port().to_string()), "{message}");
+    Ok(())
+}
+
+#[test]
+fn http_server_is_rejected() -> TestResult {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            // Closing with unread input would reset the connection.
+            thread::spawn(move || io::copy(&mut stream, &mut io::sink()));
+        }
+    });
+    assert!(Client::open(&format!("http://{address}/")).is_err());
+    let mutex = Client::open(&format!("redis://{address}/"))?.mutex("job");
+    let message = assert_err(mutex.try_lock(), Unavailable);
+    assert!(message.contains("Redis protocol"), "{message}");
+    Ok(())
+}
+
+#[test]
+fn wrong_password_is_reported_and_redacted() -> TestResult {
+    let server = Server::start_with(["--requirepass", "right"])?;
+    let client = Client::open(&format!("redis://:s3cret@127.0.0.1:{}/", server.port()))?;
+    let error = client.mutex("job").lock().unwrap_err();
+    assert_eq!(error.kind(), AccessDenied);
+    let output = format!("{error} {error:?} {client:?}");
+    assert!(!output.contains("s3cret"), "{output}");
+    Ok(())
+}
+
+#[test]
+fn cancellation_does_not_affect_held_locks() -> TestResult {
+    let (server, token) = (ProxiedServer::start(), CancellationToken::new());
+    let client = server.builder().cancelled_by(&token).build()?;
+    let guard = client.mutex("job").lock()?;
+    token.cancel();
+    guard.verify()?;
+    Ok(guard.unlock()?)
+}
+
+/// Checked at compile time.
+#[test]
+fn auto_traits() {
+    // If a type has the trait, both impls apply and the marker cannot be inferred.
+    trait NotSend<Marker> {}
+    impl<T> NotSend<()> for T {}
+    impl<T: Send> NotSend<u8> for T {}
+    trait NotClone<Marker> {}
+    impl<T> NotClone<()> for T {}
+    impl<T: Clone> NotClone<u8> for T {}
+
+    fn handle<T: Clone + Send + Sync + Debug + 'static>() {}
+    handle::<Client>();
+    handle::<Lease>();
+    handle::<CancellationToken>();
+    handle::<leasehold::ConnectionManager>();
+    handle::<leasehold::Mutex>();
+    handle::<leasehold::ReentrantMutex>();
+    handle::<leasehold::FairMutex>();
+    handle::<leasehold::RwLock>();
+    handle::<leasehold::Semaphore>();
+    handle::<leasehold::MultiMutex>();
+    handle::<leasehold::Once>();
+
+    fn error<T: std::error::Error + Send + Sync + 'static>() {}
+    error::<leasehold::Error>();
+    error::<leasehold::Lost>();
+
+    fn guard<T: NotSend<A> + NotClone<B> + Sync + Debug + 'static, A, B>() {}
+    guard::<leasehold::MutexGuard, _, _>();
+    guard::<leasehold::ReentrantMutexGuard, _, _>();
+    guard::<leasehold::FairMutexGuard, _, _>();
+    guard::<leasehold::RwLockReadGuard, _, _>();
+    guard::<leasehold::RwLockWriteGuard, _, _>();
+    guard::<leasehold::MultiMutexGuard, _, _>();
+    guard::<leasehold::OnceRun, _, _>();
+
+    fn owned_guard<T: NotClone<A> + Send + Sync + Debug + 'static, A>() {}
+    owned_guard::<leasehold::OwnedMutexGuard, _>();
+    owned_guard::<leasehold::OwnedFairMutexGuard, _>();
+    owned_guard::<leasehold::OwnedRwLockWriteGuard, _>();
+    owned_guard::<leasehold::OwnedMultiMutexGuard, _>();
+    owned_guard::<leasehold::OwnedOnceRun, _>();
+    owned_guard::<leasehold::SemaphorePermit, _>();
+}

@@ -1,0 +1,150 @@
+//! The lease behind every guard: exclusion, renewal, loss and fencing tokens.
+
+use leasehold::crossbeam_channel::{never, select};
+
+use crate::helpers::*;
+
+/// Returns one lock of each type that admits a single holder.
+fn exclusive_locks(client: &Client) -> [AnyLock; 6] {
+    use LockType::*;
+    [Mutex, Reentrant, Fair, Write, Permit, Once].map(|kind| kind.of(client, &format!("{kind:?}")))
+}
+
+#[test]
+fn holders_exclude_each_other_and_fencing_tokens_increase() {
+    let server = ProxiedServer::start();
+    let last_tokens = [0; 6].map(parking_lot::Mutex::new);
+    for_each(0..4, |_| {
+        let locks = exclusive_locks(&server.direct_client());
+        for (lock, last_token) in locks.iter().zip(&last_tokens) {
+            for _ in 0..10 {
+                let guard = lock.lock().unwrap();
+                let mut last = last_token.try_lock().expect("a single holder");
+                assert!(guard.fencing_token().get() > *last, "{lock:?}");
+                *last = guard.fencing_token().get();
+                thread::sleep(ms(1));
+            }
+        }
+    });
+}
+
+#[test]
+fn fencing_tokens_increase_across_data_loss() -> TestResult {
+    let (server, client) = setup();
+    for lock in exclusive_locks(&client) {
+        let before = lock.lock()?.fencing_token();
+        server.query::<()>("FLUSHALL");
+        assert!(lock.lock()?.fencing_token() > before, "{lock:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn is_renewed_past_its_ttl_until_revoked() {
+    let (server, client) = setup();
+    for_each(exclusive_locks(&client), |lock| {
+        let holder = server.direct_client_with_ttl(SHORT_TTL);
+        let guard = lock.kind.of(&holder, lock.name()).lock().unwrap();
+        wait_for_renewals(&holder, 4);
+        on_other_thread(|| assert_times_out(|timeout| lock.try_lock_for(timeout)));
+        guard.check().unwrap();
+
+        assert!(lock.force_unlock().unwrap());
+        wait_until_ended(&guard);
+        assert_eq!(guard.check().unwrap_err().reason(), LossReason::Revoked);
+        drop(lock.try_lock_for(TIMEOUT).unwrap());
+    });
+}
+
+#[test]
+fn ttl_comes_from_the_handle_then_the_client_then_the_default() -> TestResult {
+    let (server, client) = setup();
+    let custom = || server.client_with_ttl(secs(100)).mutex("job");
+    for (mutex, ttl) in [
+        (client.mutex("job"), secs(30)),
+        (custom(), secs(100)),
+        (custom().with_ttl(HOUR), HOUR),
+        (custom().with_fixed_lease(HOUR), HOUR),
+        (custom().with_max_hold(secs(70)), secs(70)),
+    ] {
+        let guard = mutex.lock()?;
+        let actual = server.ttl("job");
+        assert!((ttl / 2..=ttl).contains(&actual), "{actual:?} of {ttl:?}");
+        assert!(guard.remaining() <= actual);
+    }
+    Ok(())
+}
+
+#[test]
+fn deadline_starts_when_the_request_is_sent() -> TestResult {
+    let (server, client) = setup();
+    simulate_latency(&server, &client, "job", HOUR);
+    let guard = client.mutex("job").with_ttl(5 * HOUR).lock()?;
+    assert!(guard.remaining() < 4 * HOUR);
+    Ok(())
+}
+
+#[test]
+fn expires_when_the_server_is_unresponsive() -> TestResult {
+    let (server, client) = setup();
+    let guard = client.mutex("job").with_ttl(SHORT_TTL).lock()?;
+    server.proxy.black_hole(true);
+    wait_until_ended(&guard);
+    assert_eq!(guard.check().unwrap_err().reason(), LossReason::Expired);
+    drop(server.direct_client().mutex("job").try_lock_for(TIMEOUT)?);
+    Ok(())
+}
+
+/// Takes as long as the watchdog's longest sleep.
+#[test]
+fn expiry_during_a_suspend_is_signaled() -> TestResult {
+    let (_server, client) = setup();
+    let guard = client.mutex("job").with_fixed_lease(HOUR).lock()?;
+    // Let the watchdog go to sleep first.
+    assert!(guard.lost().recv_timeout(ms(200)).unwrap_err().is_timeout());
+    suspend(&client, 2 * HOUR);
+    wait_until_ended(&guard);
+    Ok(())
+}
+
+#[test]
+fn loss_wakes_every_selecting_thread() -> TestResult {
+    let (_server, client) = setup();
+    let guard = client.mutex("job").lock()?;
+    let work = |lease: &Lease| {
+        select! {
+            recv(never::<()>()) -> _ => unreachable!(),
+            recv(lease.lost()) -> _ => {}
+            default(TIMEOUT) => panic!("the loss was not signaled"),
+        }
+        assert!(lease.check().unwrap_err().to_string().contains("job"));
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| work(&guard));
+        scope.spawn(|| work(&guard.lease()));
+        lose(&guard);
+    });
+    Ok(())
+}
+
+#[test]
+fn outlives_its_client() -> TestResult {
+    let (server, client) = setup();
+    let guard = client.mutex("job").with_ttl(SHORT_TTL).lock()?;
+    drop(client);
+    server.wait_for_renewals(&guard, 2);
+    guard.unlock()?;
+    assert!(!server.exists("job"));
+    eventually("the connections close", || server.proxy.connections() == 0);
+    Ok(())
+}
+
+#[test]
+fn survives_the_late_rollback_of_an_earlier_attempt() -> TestResult {
+    let (server, client) = setup();
+    let fault = Action::DisconnectBeforeReply;
+    server.proxy.rule(is_acquire, fault, Times::Once);
+    let guard = client.mutex("job").try_lock_for(TIMEOUT)?;
+    server.replay(&server.first_request("leave", "job"));
+    Ok(guard.verify()?)
+}

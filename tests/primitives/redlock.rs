@@ -1,0 +1,74 @@
+//! The core rules of Redlock. `tests/deployment` covers its failure modes.
+
+use crate::helpers::*;
+
+#[test]
+fn acquire_requires_a_quorum() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let mutex = redlock.client().mutex("job");
+    redlock.nodes[0].query::<()>("SET job foreign PX 60000");
+    mutex.lock()?.unlock()?;
+    redlock.nodes[1].query::<()>("SET job foreign PX 60000");
+    assert_err(mutex.try_lock(), WouldBlock);
+    Ok(())
+}
+
+#[test]
+fn restarted_nodes_are_quarantined() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = redlock.client();
+    client.mutex("a").lock()?.unlock()?;
+    redlock.nodes[0].server.restart()?;
+    client.mutex("b").lock()?.unlock()?;
+    redlock.nodes[1].server.restart()?;
+    assert_err(client.mutex("c").try_lock(), Quorum);
+    Ok(())
+}
+
+#[test]
+fn highest_fencing_token_is_propagated_to_a_quorum() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let mutex = redlock.client().mutex("job");
+    redlock.nodes[0].query::<()>("HSET {job}:lh fencing 8000000000000000");
+    redlock.set_partitioned(2, true);
+    let token = mutex.lock()?.fencing_token();
+    assert!(token.get() > 8_000_000_000_000_000);
+    redlock.set_partitioned(2, false);
+    redlock.set_partitioned(0, true);
+    assert!(mutex.try_lock_for(TIMEOUT)?.fencing_token() > token);
+    Ok(())
+}
+
+#[test]
+fn late_propagation_does_not_lower_the_fencing_token() -> TestResult {
+    let server = Server::start()?;
+    let script = redis::Script::new(include_str!("../../src/protocol/lua/raise.lua"));
+    server.query::<()>("SET job owner PX 60000");
+    for (sent, stored) in [(9, 9), (10, 10), (9, 10)] {
+        let mut call = script.key(&["job", "{job}:lh"]);
+        call.arg("owner").arg(sent);
+        // No read timeout, so that a signal cannot interrupt the call.
+        call.invoke::<()>(&mut redis::Client::open(server.url())?)?;
+        assert_eq!(server.query::<u32>("HGET {job}:lh fencing"), stored);
+    }
+    Ok(())
+}
+
+#[test]
+fn only_the_first_release_waits_for_an_unresponsive_quorum() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = redlock.client();
+    let (first, second) = (client.mutex("a").lock()?, client.mutex("b").lock()?);
+    redlock.nodes[0].server.pause()?;
+    redlock.nodes[1].server.pause()?;
+    first.unlock().unwrap_err();
+    let error = second.unlock().unwrap_err();
+    assert!(error.to_string().contains("is unresponsive"), "{error}");
+    Ok(())
+}
+
+#[test]
+fn once_is_unsupported() {
+    let redlock = RedlockFixture::start(1);
+    assert_err(redlock.client().once("job").begin(), Unsupported);
+}
