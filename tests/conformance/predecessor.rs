@@ -1,140 +1,226 @@
-//! `predecessor()` and `last_end` neither hide a crash nor invent one.
+//! What a holder learns about the previous one after a release, panic, crash or rollback.
 
-use std::thread;
+use leasehold::Predecessor::{Clean, Panicked};
+use leasehold::testing::queued;
+use leasehold::{LockInfo, MutexGuard};
 
-use leasehold::testing::lose;
-use leasehold::{ErrorKind, MutexGuard, Predecessor};
-use test_support::prelude::*;
+use crate::fixture::*;
+
+const CHILD_TTL: Duration = ms(1500);
+
+#[test]
+#[ignore = "child process entry point"]
+fn hold_lock() -> TestResult {
+    let (builder, kind) = child_env();
+    let client = builder.ttl(CHILD_TTL).label("victim").build()?;
+    let guard = kind.of(&client, "job").lock()?;
+    send_line(guard.fencing_token().to_string());
+    recv_line();
+    Ok(guard.unlock()?)
+}
+
+#[apply(all_combinations)]
+fn first_use_and_release_are_clean(env: Env) -> TestResult {
+    assert_eq!(*env.named("new").try_lock()?.predecessor(), Clean);
+    let mut child = env.spawn(hold_lock);
+    child.send_line("release");
+    child.assert_success(TIMEOUT);
+    for _ in 0..2 {
+        assert_eq!(*env.lock.try_lock()?.predecessor(), Clean);
+    }
+    Ok(())
+}
+
+#[apply(all_combinations)]
+fn panic_releases_the_lock_and_is_reported_to_the_next_holder(env: Env) -> TestResult {
+    let guard = env.lock.lock()?;
+    let (lease, token) = (guard.lease(), env.crash_token(&guard));
+    panic_while_holding(guard);
+    assert!(env.is_free("job") && !lease.is_held());
+    assert_eq!(panicked_token(&try_contend(&env.rival)?), token);
+    // Unlocking a `Once` fails its run, which preserves the crash.
+    let preserved = token.filter(|_| env.kind == LockType::Once);
+    assert_eq!(panicked_token(&try_contend(&env.lock)?), preserved);
+    assert_eq!(env.client.metrics().lost, 0);
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn unlock_while_unwinding_counts_as_a_panic(env: Env) -> TestResult {
+    struct UnlockOnDrop(Option<AnyGuard>);
+    impl Drop for UnlockOnDrop {
+        fn drop(&mut self) {
+            let _ = self.0.take().map(AnyGuard::unlock);
+        }
+    }
+    panic_while_holding(UnlockOnDrop(Some(env.lock.lock()?)));
+    assert!(panicked_token(&try_contend(&env.rival)?).is_some());
+    Ok(())
+}
+
+/// redis-semaphore#13, redis-py#554
+#[apply(all_combinations)]
+fn killed_holder_is_replaced_after_its_ttl(env: Env) -> TestResult {
+    let mut child = env.spawn(hold_lock);
+    let token: u64 = child.recv_line(TIMEOUT).parse()?;
+    let info = env.lock.inspect()?;
+    assert_eq!(info.holders[0].label.as_deref(), Some("victim"));
+    let waiter = Contender::spawn(&env.rival);
+    env.wait_until_blocked(&env.direct);
+    child.kill();
+    let next = within(CHILD_TTL + secs(2), || waiter.join())?;
+    if env.kind.is_shared() {
+        assert_eq!(*next.predecessor(), Clean);
+    } else {
+        assert_eq!(abandoned_token(&next), Some(token));
+        assert!(format!("{:?}", next.predecessor()).contains("victim@"));
+    }
+    assert!(next.fencing_token().get() > token && env.is_free("job"));
+    Ok(())
+}
+
+#[apply(all_combinations)]
+fn killed_waiter_does_not_hide_a_panic(env: Env) -> TestResult {
+    let guard = env.rival.lock()?;
+    let token = (!env.rival.kind.is_shared()).then(|| guard.fencing_token().get());
+    let mut child = env.spawn(hold_lock);
+    eventually("the child waits", || {
+        env.calls("acquire", "job") > 0 && env.rival.waiters() == u64::from(env.has_queue)
+    });
+    child.kill();
+    eventually("it disconnects", || env.proxy().connections() == 0);
+    panic_while_holding(guard);
+    assert_eq!(panicked_token(&contend_for(&env.rival, TIMEOUT)?), token);
+    Ok(())
+}
 
 #[track_caller]
-fn assert_abandoned(predecessor: &Predecessor, by: leasehold::FencingToken) {
-    assert!(
-        matches!(predecessor, Predecessor::Abandoned { fencing_token: token, .. } if *token == by),
-        "{predecessor:?}"
-    );
+fn assert_free_after_panic(info: LockInfo) {
+    assert_eq!(info.state, LockState::Free);
+    assert!(matches!(info.predecessor, Panicked { .. }), "{info:?}");
 }
 
 #[test]
-fn multi_mutex_rollback_preserves_the_predecessor() {
-    let scene = ProxiedServer::start();
-    let crashed = scene.client().mutex("a").lock().unwrap();
-    let token = crashed.fencing_token();
+fn standalone_rollback_preserves_the_predecessor() -> TestResult {
+    let server = Server::start()?;
+    let client = server.client();
+    let (mutex, rw_lock, once) = (client.mutex("a"), client.rw_lock("a"), client.once("a"));
+    panic_while_holding((mutex.lock()?, rw_lock.write()?, once.begin()?));
+    mutex.try_lock()?.rollback()?;
+    client.fair_mutex("a").try_lock()?.rollback()?;
+    client.reentrant_mutex("a").try_lock()?.rollback()?;
+    client.multi_mutex(["a", "b"]).try_lock()?.rollback()?;
+    assert_free_after_panic(mutex.inspect()?);
+    rw_lock.try_write()?.rollback()?;
+    rw_lock.try_read()?.rollback()?;
+    assert_free_after_panic(rw_lock.inspect()?);
+    once.try_begin()?.unwrap().rollback()?;
+    assert_free_after_panic(once.inspect()?);
+    Ok(())
+}
+
+#[test]
+fn standalone_rollback_starts_no_cooldown() -> TestResult {
+    let server = Server::start()?;
+    let client = server.client();
+    let mutex = client.mutex("job").with_hold_at_least(secs(600));
+    mutex.lock()?.rollback()?;
+    mutex.try_lock()?.unlock()?;
+    assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
+    let semaphore = client.semaphore("job", 1).with_hold_at_least(secs(600));
+    semaphore.acquire()?.rollback()?;
+    semaphore.try_acquire()?.unlock()?;
+    assert_eq!(semaphore.available_permits()?, 0);
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn rollback_after_a_local_handoff_records_the_previous_outcome(env: Env) -> TestResult {
+    let client = env.builder().local_handoff(secs(60)).build()?;
+    let mutex = client.mutex("job");
+    let hand_off_and_roll_back = |guard, release: fn(MutexGuard)| {
+        env.proxy().reset_counts();
+        thread::scope(|scope| {
+            scope.spawn(|| mutex.lock().unwrap().rollback().unwrap());
+            eventually("the thread is queued", || queued(&client) == 1);
+            release(guard);
+        });
+        assert_eq!(env.calls("acquire", "job"), 0);
+    };
+    hand_off_and_roll_back(mutex.lock()?, panic_while_holding);
+    assert_free_after_panic(mutex.inspect()?);
+    hand_off_and_roll_back(mutex.lock()?, drop);
+    assert_eq!(*mutex.try_lock()?.predecessor(), Clean);
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn failed_multi_mutex_preserves_predecessors(env: Env) -> TestResult {
+    let crashed = env.direct.mutex("a").lock()?;
     lose(&crashed);
-    drop(crashed);
-    let _busy = scene.client().mutex("c").lock().unwrap();
-    let client = scene.client();
-    let all = client.multi_mutex(["a", "b", "c"]);
-    on_other_thread(|| {
-        assert_eq!(all.try_lock().unwrap_err().kind(), ErrorKind::WouldBlock);
-        assert_eq!(
-            all.try_lock_for(ms(300)).unwrap_err().kind(),
-            ErrorKind::TimedOut
-        );
-    });
-    assert_abandoned(client.mutex("a").lock().unwrap().predecessor(), token);
-    assert_eq!(
-        client.mutex("b").lock().unwrap().predecessor(),
-        &Predecessor::Clean
-    );
+    let _blocker = env.rival.hold_in_background();
+    let multi = env.client.multi_mutex(["a", "b", "job"]);
+    assert_err(multi.try_lock(), WouldBlock);
+    assert_err(multi.try_lock_for(secs(2)), TimedOut);
+    let next = env.named("a").lock()?;
+    assert_eq!(abandoned_token(&next), env.crash_token(&crashed));
+    assert_eq!(*env.named("b").lock()?.predecessor(), Clean);
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn waiting_multi_mutex_rolls_back_when_it_loses_a_lock(env: Env) -> TestResult {
+    let _blocker = env.rival.lock()?;
+    let multi = env.client.multi_mutex(["a", "b", "job"]).with_ttl(secs(3));
+    let waiter = thread::spawn(move || multi.lock().map(drop));
+    env.wait_until_blocked(&env.client);
+    assert!(env.direct.mutex("a").force_unlock()?);
+    let result = within(TIMEOUT, || join_thread(waiter));
+    assert_eq!(assert_lost(result, LossReason::Revoked).name(), Some("a"));
+    assert_eq!(*env.named("b").try_lock_for(TIMEOUT)?.predecessor(), Clean);
+    eventually("the queue is empty", || env.rival.waiters() == 0);
+    Ok(())
 }
 
 /// Acquires `job` while one node is unreachable, so that both of the others must grant it.
-fn lock_without(nodes: &RedlockFixture, excluded: usize) -> MutexGuard {
-    let urls = nodes.nodes.iter().enumerate().map(|(i, node)| {
-        if i == excluded {
-            node.proxy.url()
-        } else {
-            node.server.url()
-        }
-    });
-    nodes.set_partitioned(excluded, true);
-    let client = leasehold::Client::builder().redlock(urls).build().unwrap();
-    client.mutex("job").try_lock_for(TIMEOUT).unwrap()
+fn lock_without(redlock: &RedlockFixture, excluded: usize) -> Result<MutexGuard> {
+    let mut urls: Vec<_> = redlock.nodes.iter().map(|node| node.server.url()).collect();
+    urls[excluded] = redlock.nodes[excluded].proxy.url();
+    redlock.set_partitioned(excluded, true);
+    let client = Client::builder().redlock(urls).build()?;
+    client.mutex("job").try_lock_for(TIMEOUT)
 }
 
 #[test]
-fn redlock_node_that_missed_a_release_does_not_invent_a_crash() {
-    let nodes = RedlockFixture::start(3);
-    let guard = nodes.client().mutex("job").lock().unwrap();
-    eventually("all nodes grant", || nodes.count_with_key(0..3, "job") == 3);
-    nodes.set_partitioned(0, true);
-    guard.unlock().unwrap();
-    nodes.nodes[0].query::<()>("DEL job");
+fn redlock_mutex_reports_no_crash_when_a_node_missed_the_release() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let guard = redlock.client().mutex("job").lock()?;
+    eventually("all grant", || redlock.count_with_key(0..3, "job") == 3);
+    redlock.set_partitioned(0, true);
+    guard.unlock()?;
+    redlock.nodes[0].query::<()>("DEL job");
     // The stale node replies first. Its proxy stays closed, so the release never reaches it.
-    let mut urls = vec![nodes.nodes[0].server.url()];
-    for node in &nodes.nodes[1..] {
-        node.proxy.rule(
-            |c| c.runs("inspect"),
-            Action::DelayReply(ms(200)),
-            Times::Always,
-        );
-        urls.push(node.proxy.url());
+    let mut urls = vec![redlock.nodes[0].server.url()];
+    for ProxiedServer { proxy, .. } in &redlock.nodes[1..] {
+        proxy.rule(is_admin, Action::DelayReply(ms(200)), Times::Always);
+        urls.push(proxy.url());
     }
-    let client = leasehold::Client::builder().redlock(urls).build().unwrap();
-    assert_eq!(
-        client.mutex("job").inspect().unwrap().predecessor,
-        Predecessor::Clean
-    );
-    assert_eq!(lock_without(&nodes, 2).predecessor(), &Predecessor::Clean);
+    let client = Client::builder().redlock(urls).build()?;
+    assert_eq!(client.mutex("job").inspect()?.predecessor, Clean);
+    assert_eq!(*lock_without(&redlock, 2)?.predecessor(), Clean);
+    Ok(())
 }
 
 #[test]
-fn redlock_reports_a_crash_to_the_next_holder_only() {
-    let nodes = RedlockFixture::start(3);
-    let crashed = on_other_thread(|| {
-        let guard = lock_without(&nodes, 2);
-        let token = guard.fencing_token();
-        std::mem::forget(guard);
-        token
-    });
-    for node in &nodes.nodes {
+fn redlock_mutex_reports_a_crash_to_the_next_holder_only() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let crashed = lock_without(&redlock, 2)?.into_owned();
+    for node in &redlock.nodes {
         node.query::<()>("DEL job");
     }
-    let next = lock_without(&nodes, 0);
-    assert_abandoned(next.predecessor(), crashed);
-    next.unlock().unwrap();
-    assert_eq!(lock_without(&nodes, 1).predecessor(), &Predecessor::Clean);
-}
-
-#[test]
-fn inspect_shows_an_expired_mutex_holder() {
-    let scene = ProxiedServer::start();
-    let mutex = scene.client().mutex("job").with_fixed_lease(ms(600));
-    let guard = mutex.lock().unwrap();
-    eventually("the lease expires", || !mutex.is_locked().unwrap());
-    assert_abandoned(&mutex.inspect().unwrap().predecessor, guard.fencing_token());
-}
-
-#[test]
-fn inspect_shows_an_expired_writer() {
-    let scene = ProxiedServer::start();
-    let lock = scene.client().rw_lock("job").with_fixed_lease(ms(600));
-    let guard = lock.write().unwrap();
-    eventually("the lease expires", || !lock.is_locked().unwrap());
-    assert_abandoned(&lock.inspect().unwrap().predecessor, guard.fencing_token());
-}
-
-#[test]
-fn unlock_while_unwinding_counts_as_a_panic() {
-    struct UnlockOnDrop(Option<MutexGuard>);
-    impl Drop for UnlockOnDrop {
-        fn drop(&mut self) {
-            let _ = self.0.take().map(MutexGuard::unlock);
-        }
-    }
-    let scene = ProxiedServer::start();
-    let mutex = scene.client().mutex("job");
-    let holder = thread::spawn(move || {
-        let _guard = UnlockOnDrop(Some(mutex.lock().unwrap()));
-        panic!("in the critical section");
-    });
-    holder.join().unwrap_err();
-    let next = scene
-        .client()
-        .mutex("job")
-        .lock()
-        .unwrap()
-        .predecessor()
-        .clone();
-    assert!(matches!(next, Predecessor::Panicked { .. }), "{next:?}");
+    let next = lock_without(&redlock, 0)?;
+    assert_eq!(abandoned_token(&next), Some(crashed.fencing_token().get()));
+    next.unlock()?;
+    assert_eq!(*lock_without(&redlock, 1)?.predecessor(), Clean);
+    Ok(())
 }

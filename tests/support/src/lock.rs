@@ -55,7 +55,10 @@ impl LockType {
     /// Parses the `Debug` representation, as passed to a child process.
     pub fn from_name(name: &str) -> LockType {
         let named = |kind: &LockType| format!("{kind:?}") == name;
-        LockType::ALL.into_iter().find(named).expect("a kind")
+        LockType::ALL
+            .into_iter()
+            .find(named)
+            .expect("unknown lock type")
     }
 
     pub fn of(self, client: &Client, name: &str) -> AnyLock {
@@ -79,6 +82,7 @@ impl LockType {
         }
     }
 
+    /// Whether the server stores the leases in a sorted set instead of a string.
     pub fn is_counted(self) -> bool {
         self.is_rw() || self.is_semaphore()
     }
@@ -117,17 +121,17 @@ impl LockType {
         }
     }
 
-    /// Whether `command` runs this script for this lock: `acquire`, `renew`, `release` or `leave`.
-    pub fn matches_script(self, part: &str, name: &str, command: &Request) -> bool {
-        let of_part = |script: &str| script.split('_').any(|key| key == part);
-        command.script().is_some_and(of_part)
-            && command
+    /// Whether `request` runs an operation, such as `acquire` or `renew`, on the lock `name`.
+    pub fn matches_script(self, operation: &str, name: &str, request: &Request) -> bool {
+        let is_operation = |script: &str| script.split('_').any(|word| word == operation);
+        request.script().is_some_and(is_operation)
+            && request
                 .keys()
                 .first()
                 .is_some_and(|key| key == self.key(name).as_bytes())
     }
 
-    /// Whether the server has no lease of this lock.
+    /// Whether the server stores no lease for this lock.
     pub fn is_free<T: Topology>(self, topology: &T, name: &str) -> bool {
         let key = self.key(name);
         let mut connection = topology.connection(&key);
@@ -171,31 +175,31 @@ pub struct AnyLock {
 }
 
 /// Calls the same method on a handle of any type.
-macro_rules! each {
-    ($lock:expr, $handle:ident => $do:expr) => {
+macro_rules! dispatch {
+    ($lock:expr, $handle:ident => $body:expr) => {
         match $lock {
-            Handle::Mutex($handle) => $do,
-            Handle::Reentrant($handle) => $do,
-            Handle::Fair($handle) => $do,
-            Handle::Rw($handle) => $do,
-            Handle::Once($handle) => $do,
-            Handle::Semaphore($handle) => $do,
+            Handle::Mutex($handle) => $body,
+            Handle::Reentrant($handle) => $body,
+            Handle::Fair($handle) => $body,
+            Handle::Rw($handle) => $body,
+            Handle::Once($handle) => $body,
+            Handle::Semaphore($handle) => $body,
         }
     };
 }
 
-/// Like [`each!`], for methods that return the handle.
-macro_rules! changed {
-    ($lock:expr, $handle:ident => $do:expr) => {
+/// Like [`dispatch!`], for methods that return the handle.
+macro_rules! map_handle {
+    ($lock:expr, $handle:ident => $body:expr) => {
         AnyLock {
             kind: $lock.kind,
             handle: match $lock.handle {
-                Handle::Mutex($handle) => Handle::Mutex($do),
-                Handle::Reentrant($handle) => Handle::Reentrant($do),
-                Handle::Fair($handle) => Handle::Fair($do),
-                Handle::Rw($handle) => Handle::Rw($do),
-                Handle::Once($handle) => Handle::Once($do),
-                Handle::Semaphore($handle) => Handle::Semaphore($do),
+                Handle::Mutex($handle) => Handle::Mutex($body),
+                Handle::Reentrant($handle) => Handle::Reentrant($body),
+                Handle::Fair($handle) => Handle::Fair($body),
+                Handle::Rw($handle) => Handle::Rw($body),
+                Handle::Once($handle) => Handle::Once($body),
+                Handle::Semaphore($handle) => Handle::Semaphore($body),
             },
         }
     };
@@ -239,7 +243,7 @@ impl AnyLock {
                     AcquireMethod::Until(i) => once.try_begin_until(i),
                     AcquireMethod::With(wait) => once.begin_with(wait),
                 };
-                run.map(|run| AnyGuard::new(run.expect("it is never completed")))
+                run.map(|run| AnyGuard::new(run.expect("already completed")))
             }
             Handle::Semaphore(s) if self.kind == LockType::Permit => {
                 acquire! { s, method, acquire, try_acquire, try_acquire_for, try_acquire_until, acquire_with }
@@ -263,19 +267,19 @@ impl AnyLock {
     }
 
     pub fn with_ttl(self, ttl: Duration) -> AnyLock {
-        changed!(self, handle => handle.with_ttl(ttl))
+        map_handle!(self, handle => handle.with_ttl(ttl))
     }
 
     pub fn with_fixed_lease(self, lease: Duration) -> AnyLock {
-        changed!(self, handle => handle.with_fixed_lease(lease))
+        map_handle!(self, handle => handle.with_fixed_lease(lease))
     }
 
     pub fn with_max_hold(self, max: Duration) -> AnyLock {
-        changed!(self, handle => handle.with_max_hold(max))
+        map_handle!(self, handle => handle.with_max_hold(max))
     }
 
     pub fn name(&self) -> &str {
-        each!(&self.handle, handle => handle.name())
+        dispatch!(&self.handle, handle => handle.name())
     }
 
     pub fn is_locked(&self) -> Result<bool> {
@@ -290,11 +294,11 @@ impl AnyLock {
     }
 
     pub fn inspect(&self) -> Result<LockInfo> {
-        each!(&self.handle, handle => handle.inspect())
+        dispatch!(&self.handle, handle => handle.inspect())
     }
 
     pub fn force_unlock(&self) -> Result<bool> {
-        each!(&self.handle, handle => handle.force_unlock())
+        dispatch!(&self.handle, handle => handle.force_unlock())
     }
 
     pub fn waiters(&self) -> u64 {
@@ -304,29 +308,34 @@ impl AnyLock {
     /// Acquires the lock on a background thread.
     #[track_caller]
     pub fn hold_in_background(&self) -> BackgroundHolder {
-        let (lock, (tell, told), (end, ended)) = (self.clone(), bounded(1), bounded::<()>(1));
+        let (lock, (sender, acquired), (release, released)) =
+            (self.clone(), bounded(1), bounded::<()>(1));
         let thread = thread::spawn(move || {
-            let held = lock.lock().unwrap();
-            tell.send(held.lease()).unwrap();
-            // A failed test drops the sender without sending.
-            let _ = ended.recv();
-            held.unlock()
+            let guard = lock.lock().unwrap();
+            sender.send(guard.lease()).unwrap();
+            // Blocks until the sender is dropped.
+            let _ = released.recv();
+            guard.unlock()
         });
-        let lease = told.recv().expect("the lock is acquired");
-        BackgroundHolder { lease, end, thread }
+        let lease = acquired.recv().expect("failed to acquire");
+        BackgroundHolder {
+            lease,
+            release,
+            thread,
+        }
     }
 }
 
 /// A lock that another thread holds until this is unlocked or dropped.
 pub struct BackgroundHolder {
     pub lease: Lease,
-    end: Sender<()>,
+    release: Sender<()>,
     thread: thread::JoinHandle<Result<()>>,
 }
 
 impl BackgroundHolder {
     pub fn unlock(self) -> Result<()> {
-        drop(self.end);
+        drop(self.release);
         self.thread.join().unwrap()
     }
 }

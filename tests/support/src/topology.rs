@@ -12,7 +12,7 @@ use crate::prelude::*;
 
 /// A deployment with a [`Proxy`] between the servers and the clients under test.
 pub trait Topology: Sync {
-    /// How many commands an acquire sends in its one round trip.
+    /// Number of commands that an uncontended acquire sends.
     const COMMANDS: usize = 1;
 
     /// Whether waiters are queued on the server.
@@ -113,7 +113,7 @@ impl Topology for Replicated {
         let port = node.server.port().to_string();
         let replica = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
         let mut primary = node.connection();
-        eventually("the replica follows", || is_replica_synced(&mut primary));
+        eventually("the replica is in sync", || is_replica_synced(&mut primary));
         Replicated { node, replica }
     }
 
@@ -154,8 +154,8 @@ impl Topology for Sentinel {
         let node = ProxiedServer::with_args(args);
         // There is no replica, so the sentinel can't replace this primary.
         let sentinel = start_sentinel(node.proxy.port(), 1, 60_000);
-        // The proxy has recognized both connections of the sentinel.
-        eventually("the sentinel watches the server", || {
+        // A sentinel opens a command connection and a Pub/Sub connection.
+        eventually("the sentinel connects", || {
             node.proxy.sentinel_connections() >= 2
         });
         Sentinel { node, sentinel }
@@ -192,39 +192,38 @@ impl Sentinel {
 /// A single-shard cluster. See [`ClusterFixture`] for multiple shards.
 pub struct Cluster(ProxiedServer);
 
-/// A cluster node serves two seconds after its start at the earliest. So the tests start nodes
-/// before they need them.
+/// Nodes started ahead of time, because a new cluster rejects commands for two seconds.
 static WARM_NODES: Mutex<VecDeque<JoinHandle<ProxiedServer>>> = Mutex::new(VecDeque::new());
 const MAX_WARM_NODES: usize = 12;
 
 impl Cluster {
-    fn begin<const N: usize>(args: [&str; N]) -> ProxiedServer {
+    fn start_node<const N: usize>(args: [&str; N]) -> ProxiedServer {
         let node = ProxiedServer::with_args(["--cluster-enabled", "yes"].into_iter().chain(args));
         assign_slots(&mut node.connection(), node.proxy.port(), 0..16_384);
         node
     }
 
-    fn serving(node: ProxiedServer) -> Cluster {
+    fn when_ready(node: ProxiedServer) -> Cluster {
         let mut connection = node.connection();
-        eventually("the cluster serves", || is_cluster_ready(&mut connection));
+        eventually("the cluster is ready", || is_cluster_ready(&mut connection));
         Cluster(node)
     }
 }
 
 impl Topology for Cluster {
     fn start() -> Cluster {
-        let begun = {
-            let mut ahead = WARM_NODES.lock();
-            while ahead.len() <= MAX_WARM_NODES {
-                ahead.push_back(thread::spawn(|| Cluster::begin([])));
+        let node = {
+            let mut nodes = WARM_NODES.lock();
+            while nodes.len() <= MAX_WARM_NODES {
+                nodes.push_back(thread::spawn(|| Cluster::start_node([])));
             }
-            ahead.pop_front().expect("a node")
+            nodes.pop_front().unwrap()
         };
-        Cluster::serving(begun.join().expect("the node starts"))
+        Cluster::when_ready(node.join().expect("failed to start a node"))
     }
 
     fn with_args<const N: usize>(args: [&str; N]) -> Cluster {
-        Cluster::serving(Cluster::begin(args))
+        Cluster::when_ready(Cluster::start_node(args))
     }
 
     fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
@@ -262,8 +261,8 @@ impl Topology for Redlock {
 
     fn with_args<const N: usize>(args: [&str; N]) -> Redlock {
         let node = ProxiedServer::with_args(args);
-        let quorum = Client::builder().redlock([node.server.url()]);
-        quorum.build().unwrap().bootstrap().unwrap();
+        let builder = Client::builder().redlock([node.server.url()]);
+        builder.build().unwrap().bootstrap().unwrap();
         Redlock(node)
     }
 
@@ -277,8 +276,8 @@ impl Topology for Redlock {
     }
 
     fn direct_client(&self) -> Client {
-        let quorum = Client::builder().redlock([self.0.server.url()]);
-        quorum.build().unwrap()
+        let builder = Client::builder().redlock([self.0.server.url()]);
+        builder.build().unwrap()
     }
 
     fn proxy(&self) -> &Proxy {

@@ -1,0 +1,282 @@
+//! The test matrix, and the environment that each case runs in.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::thread::JoinHandle;
+
+pub(crate) use leasehold::ErrorKind::*;
+pub(crate) use leasehold::testing::{entries, lose, suspend};
+pub(crate) use leasehold::{Error, Result};
+pub(crate) use rstest::rstest;
+pub(crate) use rstest_reuse::{apply, template};
+pub(crate) use test_support::prelude::*;
+
+// Redlock supports only the lock types that need no server-side queue.
+#[template]
+#[rstest]
+#[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[case::standalone_reentrant_mutex(Env::start::<Standalone>(LockType::Reentrant))]
+#[case::standalone_fair_mutex(Env::start::<Standalone>(LockType::Fair))]
+#[case::standalone_rw_lock_write(Env::start::<Standalone>(LockType::Write))]
+#[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
+#[case::standalone_once(Env::start::<Standalone>(LockType::Once))]
+#[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
+#[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
+#[case::replicated_mutex(Env::start::<Replicated>(LockType::Mutex))]
+#[case::replicated_reentrant_mutex(Env::start::<Replicated>(LockType::Reentrant))]
+#[case::replicated_fair_mutex(Env::start::<Replicated>(LockType::Fair))]
+#[case::replicated_rw_lock_write(Env::start::<Replicated>(LockType::Write))]
+#[case::replicated_rw_lock_read(Env::start::<Replicated>(LockType::Read))]
+#[case::replicated_once(Env::start::<Replicated>(LockType::Once))]
+#[case::replicated_semaphore(Env::start::<Replicated>(LockType::Permit))]
+#[case::replicated_semaphore_many(Env::start::<Replicated>(LockType::Permits))]
+#[case::sentinel_mutex(Env::start::<Sentinel>(LockType::Mutex))]
+#[case::sentinel_reentrant_mutex(Env::start::<Sentinel>(LockType::Reentrant))]
+#[case::sentinel_fair_mutex(Env::start::<Sentinel>(LockType::Fair))]
+#[case::sentinel_rw_lock_write(Env::start::<Sentinel>(LockType::Write))]
+#[case::sentinel_rw_lock_read(Env::start::<Sentinel>(LockType::Read))]
+#[case::sentinel_once(Env::start::<Sentinel>(LockType::Once))]
+#[case::sentinel_semaphore(Env::start::<Sentinel>(LockType::Permit))]
+#[case::sentinel_semaphore_many(Env::start::<Sentinel>(LockType::Permits))]
+#[case::cluster_mutex(Env::start::<Cluster>(LockType::Mutex))]
+#[case::cluster_reentrant_mutex(Env::start::<Cluster>(LockType::Reentrant))]
+#[case::cluster_fair_mutex(Env::start::<Cluster>(LockType::Fair))]
+#[case::cluster_rw_lock_write(Env::start::<Cluster>(LockType::Write))]
+#[case::cluster_rw_lock_read(Env::start::<Cluster>(LockType::Read))]
+#[case::cluster_once(Env::start::<Cluster>(LockType::Once))]
+#[case::cluster_semaphore(Env::start::<Cluster>(LockType::Permit))]
+#[case::cluster_semaphore_many(Env::start::<Cluster>(LockType::Permits))]
+#[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
+#[case::redlock_reentrant_mutex(Env::start::<Redlock>(LockType::Reentrant))]
+fn all_combinations(#[case] env: Env) {}
+
+#[template]
+#[rstest]
+#[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[case::standalone_reentrant_mutex(Env::start::<Standalone>(LockType::Reentrant))]
+#[case::standalone_fair_mutex(Env::start::<Standalone>(LockType::Fair))]
+#[case::standalone_rw_lock_write(Env::start::<Standalone>(LockType::Write))]
+#[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
+#[case::standalone_once(Env::start::<Standalone>(LockType::Once))]
+#[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
+#[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
+fn standalone_locks(#[case] env: Env) {}
+
+#[template]
+#[rstest]
+#[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+fn standalone_mutex(#[case] env: Env) {}
+
+/// A dyn-compatible [`Topology`], so that each test is compiled only once.
+trait Servers: Sync {
+    fn proxy(&self) -> &Proxy;
+    fn connection(&self) -> Connection;
+    fn is_free(&self, kind: LockType, name: &str) -> bool;
+}
+
+impl<T: Topology> Servers for T {
+    fn proxy(&self) -> &Proxy {
+        Topology::proxy(self)
+    }
+
+    fn connection(&self) -> Connection {
+        Topology::connection(self, "job")
+    }
+
+    fn is_free(&self, kind: LockType, name: &str) -> bool {
+        kind.is_free(self, name)
+    }
+}
+
+/// Fresh servers, and two clients that contend for the lock `job`.
+pub(crate) struct Env {
+    pub kind: LockType,
+    /// The client under test, which connects through the proxy.
+    pub client: Client,
+    /// The lock under test, on `client`.
+    pub lock: AnyLock,
+    /// A client that bypasses the proxy.
+    pub direct: Client,
+    /// A lock on `direct` that conflicts with `lock`.
+    pub rival: AnyLock,
+    /// Authenticates as `restricted:secret`, an ACL user that the test must create.
+    pub restricted: ClientBuilder,
+    pub has_queue: bool,
+    pub outage: ErrorKind,
+    pub commands_per_acquire: usize,
+    spec: String,
+    servers: Box<dyn Servers>,
+}
+
+impl Env {
+    pub(crate) fn start<T: Topology + 'static>(kind: LockType) -> Env {
+        let servers = T::start();
+        let builder = servers.builder().io_timeout(TIMEOUT);
+        let client = builder.connect_timeout(TIMEOUT).build().unwrap();
+        let direct = servers.direct_client();
+        Env {
+            kind,
+            lock: kind.of(&client, "job"),
+            client,
+            rival: kind.conflicting().of(&direct, "job"),
+            direct,
+            restricted: servers.builder_as("restricted", "secret"),
+            has_queue: T::HAS_QUEUE,
+            outage: T::OUTAGE_ERROR,
+            commands_per_acquire: T::COMMANDS,
+            spec: servers.spec(),
+            servers: Box::new(servers),
+        }
+    }
+
+    pub(crate) fn builder(&self) -> ClientBuilder {
+        builder_from_spec(&self.spec)
+    }
+
+    pub(crate) fn proxy(&self) -> &Proxy {
+        self.servers.proxy()
+    }
+
+    pub(crate) fn connection(&self) -> Connection {
+        self.servers.connection()
+    }
+
+    #[track_caller]
+    pub(crate) fn query<T: redis::FromRedisValue>(&self, command: &str) -> T {
+        query(&mut self.connection(), command)
+    }
+
+    pub(crate) fn is_free(&self, name: &str) -> bool {
+        self.servers.is_free(self.kind, name)
+    }
+
+    /// Returns another lock of the type under test.
+    pub(crate) fn named(&self, name: &str) -> AnyLock {
+        self.kind.of(&self.client, name)
+    }
+
+    #[track_caller]
+    pub(crate) fn delete_key(&self) {
+        assert!(delete(&mut self.connection(), &self.kind.key("job")));
+    }
+
+    /// Counts the calls of `script` on the lock `name` that went through the proxy.
+    pub(crate) fn calls(&self, script: &str, name: &str) -> usize {
+        let matches = |request: &_| self.kind.matches_script(script, name, request);
+        self.proxy().count(matches)
+    }
+
+    /// The fencing token reported after `holder` crashes. Shared locks do not record crashes.
+    pub(crate) fn crash_token(&self, holder: &Lease) -> Option<u64> {
+        (!self.kind.is_shared()).then(|| holder.fencing_token().get())
+    }
+
+    /// Waits until `client` is blocked on `job`.
+    #[track_caller]
+    pub(crate) fn wait_until_blocked(&self, client: &Client) {
+        if self.has_queue {
+            wait_for_waiter::<Standalone>(client, &self.rival);
+        } else {
+            wait_for_waiter::<Redlock>(client, &self.rival);
+        }
+    }
+
+    /// Spawns a process whose entry point calls [`child_env`].
+    pub(crate) fn spawn(&self, entry_point: impl FnOnce() -> TestResult) -> Child {
+        let child = Child::builder(entry_point).arg(&self.spec);
+        child.arg(format!("{:?}", self.kind)).spawn()
+    }
+}
+
+pub(crate) fn child_env() -> (ClientBuilder, LockType) {
+    let args = child_args();
+    (builder_from_spec(&args[0]), LockType::from_name(&args[1]))
+}
+
+pub(crate) fn timed_methods(timeout: Duration) -> [AcquireMethod; 3] {
+    use AcquireMethod::{For, Until, With};
+    let deadline = Instant::now() + timeout;
+    [For(timeout), Until(deadline), With(timeout.into())]
+}
+
+pub(crate) fn all_methods() -> impl Iterator<Item = AcquireMethod> {
+    let untimed = [AcquireMethod::Blocking, AcquireMethod::Try];
+    untimed.into_iter().chain(timed_methods(TIMEOUT))
+}
+
+/// A thread that acquires, verifies and releases a lock. Being a separate thread, it triggers
+/// neither reentrancy nor deadlock detection.
+pub(crate) struct Contender(JoinHandle<Result<Lease>>);
+
+impl Contender {
+    pub(crate) fn spawn(lock: &AnyLock) -> Contender {
+        Contender::with(lock, AcquireMethod::For(TIMEOUT))
+    }
+
+    pub(crate) fn with(lock: &AnyLock, method: AcquireMethod) -> Contender {
+        let lock = lock.clone();
+        Contender(thread::spawn(move || {
+            let guard = lock.acquire(method)?;
+            let lease = guard.lease();
+            guard.verify()?;
+            guard.unlock().map(|()| lease)
+        }))
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        !self.0.is_finished()
+    }
+
+    /// Returns the released lease.
+    #[track_caller]
+    pub(crate) fn join(self) -> Result<Lease> {
+        join_thread(self.0)
+    }
+}
+
+pub(crate) fn try_contend(lock: &AnyLock) -> Result<Lease> {
+    Contender::with(lock, AcquireMethod::Try).join()
+}
+
+pub(crate) fn contend_for(lock: &AnyLock, timeout: Duration) -> Result<Lease> {
+    Contender::with(lock, AcquireMethod::For(timeout)).join()
+}
+
+#[track_caller]
+pub(crate) fn wait_for_renewals(client: &Client, count: u64) {
+    let target = client.metrics().renewals + count;
+    eventually("leases are renewed", || client.metrics().renewals >= target);
+}
+
+pub(crate) fn panic_while_holding<G>(guard: G) {
+    let _ = catch_unwind(AssertUnwindSafe(move || {
+        let _guard = guard;
+        resume_unwind(Box::new(()));
+    }));
+}
+
+#[track_caller]
+pub(crate) fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
+    let (elapsed, result) = timed(f);
+    assert!(elapsed < limit, "took {elapsed:?}");
+    result
+}
+
+#[track_caller]
+pub(crate) fn assert_err<T>(result: Result<T>, kind: ErrorKind) -> Error {
+    assert_err_in(result, &[kind])
+}
+
+#[track_caller]
+pub(crate) fn assert_err_in<T>(result: Result<T>, kinds: &[ErrorKind]) -> Error {
+    let error = result.map(drop).expect_err("unexpected success");
+    assert!(kinds.contains(&error.kind()), "not {kinds:?}: {error:?}");
+    error
+}
+
+#[track_caller]
+pub(crate) fn assert_lost<T>(result: Result<T>, reason: LossReason) -> Error {
+    let error = assert_err(result, Lost);
+    assert_eq!(error.loss_reason(), Some(reason));
+    assert!(error.is_lost() && !error.is_indeterminate(), "{error}");
+    error
+}

@@ -1,0 +1,79 @@
+//! A forked child cannot affect the locks that it inherits.
+
+use crate::fixture::*;
+
+#[test]
+#[ignore = "child process entry point"]
+fn fork_while_holding() -> TestResult {
+    let (builder, kind) = child_env();
+    let client = builder.ttl(secs(3)).build()?;
+    // Waiting starts the subscriber thread.
+    contend_for(&kind.of(&client, "busy"), ms(200)).unwrap_err();
+    let lock = kind.of(&client, "job");
+    let mut inherited = Some((lock.lock()?, kind.of(&client, "b").lock()?, lock, client));
+    in_fork(|| {
+        let start = Instant::now();
+        let (guard, dropped, lock, client) = inherited.take().unwrap();
+        for lock in [lock, kind.of(&client, "free")] {
+            for method in all_methods() {
+                assert_err(lock.acquire(method), Unsupported);
+            }
+            assert_err(lock.inspect(), Unsupported);
+            assert_err(lock.force_unlock(), Unsupported);
+        }
+        assert!(!guard.is_held() && guard.remaining().is_zero());
+        assert_err(guard.verify(), Lost);
+        assert_err(guard.unlock(), Lost);
+        drop((dropped, client));
+        assert!(start.elapsed() < secs(5));
+    });
+    let (first, second, lock, client) = inherited.unwrap();
+    wait_for_renewals(&client, 2);
+    for guard in [first, second] {
+        guard.verify()?;
+        guard.unlock()?;
+    }
+    lock.try_lock()?.unlock()?;
+    client.ping()?;
+    Ok(())
+}
+
+#[apply(all_combinations)]
+fn inherited_clients_and_guards_are_inert(env: Env) -> TestResult {
+    let _busy = env.rival.kind.of(&env.direct, "busy").lock()?;
+    env.spawn(fork_while_holding).assert_success(secs(60));
+    assert_eq!(env.calls("release", "job"), 2);
+    assert!(env.is_free("job") && env.is_free("b"));
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn build_client_in_fork() -> TestResult {
+    let build = || child_env().0.ttl(secs(3)).build().unwrap();
+    let _inherited = build().mutex("held").lock()?;
+    in_fork(|| {
+        // parking_lot still links to the stacks of the parent's parked threads, which libc would
+        // reuse. Occupy them to isolate the behavior under test.
+        for _ in 0..16 {
+            thread::spawn(|| thread::sleep(TIMEOUT));
+        }
+        let client = build();
+        // The inherited wait-for graph must not report a deadlock.
+        assert_err(client.mutex("held").try_lock_for(secs(2)), TimedOut);
+        let guard = client.mutex("job").lock().unwrap();
+        wait_for_renewals(&client, 1);
+        assert_err(build().mutex("job").try_lock_for(secs(2)), Deadlock);
+        guard.unlock().unwrap();
+        drop(client.mutex("owned").lock().unwrap().into_owned());
+    });
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn client_built_after_the_fork_works(env: Env) -> TestResult {
+    env.spawn(build_client_in_fork).assert_success(secs(60));
+    assert!(env.is_free("owned"));
+    assert_eq!(*env.lock.try_lock()?.predecessor(), Predecessor::Clean);
+    Ok(())
+}

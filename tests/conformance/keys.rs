@@ -1,0 +1,272 @@
+//! A lock's keys never overwrite foreign data, always expire, and share a hash slot.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
+use proptest::prelude::{Just, Strategy, any, prop, prop_oneof};
+use proptest::test_runner::{Config, TestRunner};
+
+use crate::fixture::*;
+
+/// Returns commands that store something other than a lock at `KEY`.
+fn foreign_data(kind: LockType) -> impl Iterator<Item = &'static str> {
+    let commands = [
+        "RPUSH KEY 1 2 3",
+        "SADD KEY 1 2 3",
+        "HSET KEY field value h1 2",
+        "HSET KEY s 1NN x 1,2,3,4,r",
+        "XADD KEY 1-1 field value",
+        "SET KEY data",
+    ];
+    // To the other lock types, this is a lock held through another library.
+    let expiring = kind.is_counted().then_some("SET KEY data PX 60000");
+    commands.into_iter().chain(expiring)
+}
+
+/// Overwrites `key` using `command`, and asserts that `test` leaves the value unchanged.
+fn assert_preserved<T>(env: &Env, key: &str, command: &str, test: impl FnOnce() -> T) {
+    let mut connection = env.connection();
+    let mut run = |line: &str| query::<redis::Value>(&mut connection, &line.replace("KEY", key));
+    let [.., before] = ["DEL KEY", command, "DUMP KEY"].map(&mut run);
+    test();
+    assert_eq!(run("DUMP KEY"), before, "{command}");
+    run("DEL KEY");
+}
+
+#[apply(all_combinations)]
+fn foreign_data_is_a_key_conflict(env: Env) -> TestResult {
+    let key = env.kind.key("job");
+    for command in foreign_data(env.kind) {
+        assert_preserved(&env, &key, command, || {
+            for method in all_methods() {
+                let error = assert_err(within(secs(5), || env.lock.acquire(method)), KeyConflict);
+                assert!(error.to_string().contains(&key) && !error.is_retryable());
+            }
+            assert_err(env.lock.force_unlock(), KeyConflict);
+            let info = env.lock.inspect().unwrap();
+            assert!(info.is_locked() && info.state == LockState::Foreign);
+        });
+    }
+    assert_eq!(entries(&env.client), 0);
+    Ok(env.lock.try_lock()?.unlock()?)
+}
+
+#[apply(all_combinations)]
+fn foreign_data_revokes_the_holder(env: Env) -> TestResult {
+    for command in foreign_data(env.kind) {
+        for detect in [AnyGuard::unlock, |guard: AnyGuard| guard.verify()] {
+            let guard = env.lock.try_lock_for(TIMEOUT)?;
+            let test = || assert_lost(detect(guard), LossReason::Revoked);
+            assert_preserved(&env, &env.kind.key("job"), command, test);
+        }
+    }
+    contend_for(&env.lock, TIMEOUT)?;
+    assert_eq!(env.client.metrics().release_errors, 0);
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn foreign_data_in_the_record_or_queue_is_a_key_conflict(env: Env) {
+    for key in ["{job}:lh", "{job}:lh:queue"] {
+        assert_preserved(&env, key, "RPUSH KEY a b", || {
+            assert_err(env.lock.lock(), KeyConflict);
+            assert_err(env.lock.try_lock(), KeyConflict);
+            assert_eq!(env.query::<Vec<String>>("KEYS *"), [key]);
+        });
+    }
+}
+
+#[apply(standalone_mutex)]
+fn wait_fails_when_the_key_becomes_persistent(env: Env) {
+    assert_preserved(&env, "job", "SET KEY foreign PX 60000", || {
+        let waiter = Contender::spawn(&env.lock);
+        env.wait_until_blocked(&env.client);
+        env.query::<()>("PERSIST job");
+        assert_err(within(secs(10), || waiter.join()), KeyConflict);
+    });
+}
+
+/// Runs one step of a mixed workload. Contention and injected faults make many of them fail.
+fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<()> {
+    fn hold<G>(_guard: G) {
+        thread::sleep(ms(120));
+    }
+    let (mutex, rw_lock) = (client.mutex("m"), client.rw_lock("m"));
+    let semaphore = client.semaphore("m", 2);
+    match step % 11 {
+        0 => drop(mutex.try_lock()?),
+        1 => hold(mutex.try_lock_for(ms(300))?),
+        2 => drop(mutex.with_hold_at_least(ms(40)).try_lock_for(ms(100))?),
+        3 => hold(mutex.with_fixed_lease(ms(50)).try_lock_for(ms(100))?),
+        4 => lose(&mutex.try_lock_for(ms(100))?.lease()),
+        5 => _ = mutex.force_unlock()?,
+        6 => drop(rw_lock.try_write_for(ms(200))?.downgrade()?),
+        7 => hold(rw_lock.try_read_for(ms(200))?),
+        8 => drop(semaphore.try_acquire_many_for(2, ms(50))?),
+        9 => semaphore.set_permits(1 + step % 3)?,
+        _ if step.is_multiple_of(2) => server.query("SET m foreign NX PX 50"),
+        _ => server.query("DEL {m}:lh {m}:lh:queue {m}:lh:rw {m}:lh:sem:record"),
+    }
+    Ok(())
+}
+
+/// redis-py#554, #818
+#[test]
+fn standalone_keys_have_a_ttl_at_all_times() {
+    let server = ProxiedServer::start();
+    let scripts = "acquire renew release leave force_unlock permits_acquire permits_renew \
+        permits_release permits_downgrade permits_set_limit";
+    let watch = |script: &'static str| {
+        let matches = move |request: &Request| request.runs(script);
+        // Lost replies cause rollbacks and repeated releases.
+        server.proxy.rule(matches, Action::DropReply, Times::N(3));
+        server.watch(matches)
+    };
+    let calls: Vec<_> = scripts.split(' ').map(watch).collect();
+    let is_covered = || calls.iter().all(|calls| calls.hits() >= 7);
+    let start = Instant::now();
+    let is_running = || !is_covered() && start.elapsed() < secs(60);
+    let work = |first| {
+        let builder = server.builder().io_timeout(ms(200)).ttl(ms(300));
+        let client = builder.build().unwrap();
+        for step in (first..).take_while(|_| is_running()) {
+            let _ = workload_step(&server, &client, step);
+        }
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| for_each(0..6, work));
+        let mut connection = server.connection();
+        while is_running() {
+            assert_eq!(keys_without_ttl(&mut connection), [""; 0]);
+        }
+    });
+    assert!(is_covered());
+}
+
+#[apply(standalone_mutex)]
+fn record_is_retained_for_an_hour_after_a_release_and_a_week_after_a_crash(env: Env) -> TestResult {
+    let minutes = || env.query::<u64>("TTL {job}:lh") / 60;
+    let almost_a_week = (7 * 24 - 1) * 60;
+    let guard = env.lock.lock()?;
+    assert!(minutes() > almost_a_week);
+    guard.unlock()?;
+    assert!((58..=60).contains(&minutes()));
+    let guard = env.named("job").with_ttl(secs(3)).lock()?;
+    wait_for_renewals(&env.client, 1);
+    lose(&guard);
+    assert!(minutes() > almost_a_week);
+    Ok(())
+}
+
+#[test]
+fn standalone_once_and_rw_lock_recreate_records_with_a_ttl() -> TestResult {
+    let server = Server::start()?;
+    let run = server.client().once("job").begin()?.unwrap();
+    let writer = server.client().rw_lock("job").write()?;
+    assert!(server.query::<bool>("DEL {job}:lh:once:record"));
+    assert!(server.query::<bool>("DEL {job}:lh:rw:record"));
+    run.complete_with("result")?;
+    let _reader = writer.downgrade()?;
+    assert_eq!(keys_without_ttl(&mut server.connection()), [""; 0]);
+    Ok(())
+}
+
+#[test]
+fn redlock_mutex_second_round_leaves_no_persistent_record() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    redlock.set_partitioned(2, true);
+    // Node 1 issues the higher fencing token, so node 0 has to be raised.
+    redlock.nodes[1].query::<()>("HSET {job}:lh fencing 8000000000000000");
+    let node = &redlock.nodes[0];
+    let raise = node.watch(|request| request.runs("raise"));
+    let _guard = redlock.client().mutex("job").lock()?;
+    assert!(raise.wait_hit(TIMEOUT) && node.query("DEL {job}:lh"));
+    // Replaying the request avoids racing with it.
+    let requests = node.proxy.commands();
+    node.replay(requests.iter().rfind(|r| r.runs("raise")).unwrap());
+    assert_ne!(node.query::<i64>("PTTL {job}:lh"), -1);
+    Ok(())
+}
+
+#[test]
+fn standalone_once_forget_deletes_the_result() -> TestResult {
+    let server = Server::start()?;
+    let once = server.client().once("job");
+    let is_stored = || server.query::<bool>("HEXISTS {job}:lh:once:completion value");
+    once.begin()?.unwrap().complete_with("result")?;
+    assert!(is_stored());
+    assert!(once.forget()? && !is_stored());
+    Ok(())
+}
+
+fn names() -> impl Strategy<Value = String> {
+    let part = prop_oneof![
+        6 => "[{}]",
+        4 => ":|:|%3A|:lh:",
+        4 => "[a-c]{1,3}",
+        1 => any::<char>().prop_map(String::from),
+    ];
+    prop::collection::vec(part, 1..7).prop_map(|parts| parts.concat())
+}
+
+fn call_every_script(client: &Client, name: &str) -> Result<()> {
+    let mutex = client.mutex(name).with_fixed_lease(secs(30));
+    let guard = mutex.try_lock()?;
+    guard.extend(secs(20))?;
+    for kind in [LockType::Mutex, LockType::Fair] {
+        contend_for(&kind.of(client, name), ms(20)).unwrap_err();
+    }
+    assert!(mutex.force_unlock()?);
+    drop(guard);
+    drop(mutex.try_lock_for(TIMEOUT)?);
+    let once = client.once(name);
+    once.begin()?.unwrap().rollback()?;
+    once.history()?;
+    once.try_begin()?.unwrap().complete()?;
+    assert!(once.get()?.is_some() && once.forget()?);
+    let rw_lock = client.rw_lock(name).with_fixed_lease(secs(30));
+    let reader = rw_lock.try_write()?.downgrade()?;
+    reader.extend(secs(20))?;
+    assert!(rw_lock.force_unlock()?);
+    let semaphore = client.semaphore(name, 3);
+    let permit = semaphore.try_acquire()?;
+    semaphore.set_permits(2)?;
+    permit.unlock()
+}
+
+#[test]
+fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
+    let server = ProxiedServer::start();
+    let oracle = Server::start_with(["--cluster-enabled", "yes"])?;
+    let (rejected, called) = (Cell::new(0), RefCell::new(BTreeSet::new()));
+    let printable = names().prop_filter("printable", |name| !name.contains(char::is_control));
+    let namespaces = prop_oneof![2 => Just(String::new()), 3 => printable];
+    let mut config = Config::with_cases(60);
+    config.failure_persistence = None;
+    TestRunner::new(config).run(&(namespaces, names()), |(namespace, name)| {
+        let proxy = Proxy::to(&server.server);
+        let builder = Client::builder().url(&proxy.url()).namespace(&namespace);
+        if let Err(error) = call_every_script(&builder.pool_size(1).build()?, &name) {
+            assert_eq!((error.kind(), proxy.round_trips()), (InvalidName, 0));
+            rejected.set(rejected.get() + 1);
+        }
+        let mut oracle = oracle.connection();
+        for request in proxy.commands() {
+            called.borrow_mut().extend(request.script());
+            let mut slots = BTreeSet::<u16>::new();
+            for key in request.keys() {
+                let args = ("KEYSLOT", key);
+                slots.insert(redis::cmd("CLUSTER").arg(args).query(&mut oracle)?);
+            }
+            assert!(slots.len() <= 1, "{request:?}");
+        }
+        Ok(())
+    })?;
+    assert!((6..50).contains(&rejected.get()), "{rejected:?}");
+    // These are used only by Redlock or during a slot migration.
+    let exempt = "bootstrap once_record_attempt once_store_completion raise release_key \
+        release_record";
+    called.borrow_mut().extend(exempt.split(' '));
+    assert_eq!(called.into_inner(), script_names().collect());
+    Ok(())
+}

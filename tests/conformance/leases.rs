@@ -1,0 +1,183 @@
+//! Renewal, expiry and revocation.
+
+use leasehold::LossReason::{FixedLeaseExpired, Revoked};
+
+use crate::fixture::*;
+
+const TTL: Duration = ms(1500);
+
+#[track_caller]
+fn assert_loss_is_final(guard: AnyGuard) {
+    for lease in [&*guard, &guard.lease()] {
+        assert_err(lease.check(), Lost);
+        assert!(!lease.is_held() && has_ended(lease) && lease.remaining().is_zero());
+        assert_err(lease.verify(), Lost);
+    }
+    assert_err(guard.unlock(), Lost);
+}
+
+/// Returns the `lost`, `overrun_leases` and `releases_refused` metrics.
+fn losses(env: &Env) -> (u64, u64, u64) {
+    let m = env.client.metrics();
+    (m.lost, m.overrun_leases, m.releases_refused)
+}
+
+/// redisson#7272, #7251
+#[apply(all_combinations)]
+fn watchdog_renews_until_release(env: Env) -> TestResult {
+    let guard = env.named("job").with_ttl(TTL).lock()?;
+    let start = Instant::now();
+    while start.elapsed() < TTL * 2 {
+        guard.check()?;
+        assert!(guard.remaining() <= TTL);
+        assert_err(try_contend(&env.rival), WouldBlock);
+        thread::sleep(TTL / 10);
+    }
+    guard.verify()?;
+    assert!(env.client.metrics().renewals >= 3);
+    guard.unlock()?;
+    let renewals = env.calls("renew", "job");
+    assert!(env.is_free("job"));
+
+    let _witness = env.named("witness").with_ttl(TTL).lock()?;
+    wait_for_renewals(&env.client, 2);
+    assert_eq!(env.calls("renew", "job"), renewals);
+    assert_eq!(losses(&env), (0, 0, 0));
+    Ok(())
+}
+
+#[apply(all_combinations)]
+fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
+    let guard = env.named("job").with_fixed_lease(secs(1)).lock()?;
+    assert!(guard.is_held() && !has_ended(&guard));
+    wait_until_ended(&guard.lease());
+    let error = assert_lost(guard.check(), FixedLeaseExpired);
+    assert!(error.to_string().contains("fixed lease"), "{error}");
+    assert_eq!(env.calls("renew", "job"), 0);
+
+    eventually("the key expires", || !env.rival.is_locked().unwrap());
+    let inspected = env.lock.inspect()?.predecessor;
+    let next = contend_for(&env.rival, TIMEOUT)?;
+    assert_eq!(abandoned_token(&next), env.crash_token(&guard));
+    assert_eq!(inspected, *next.predecessor());
+    assert_err(guard.extend(TIMEOUT), Lost);
+    assert_loss_is_final(guard);
+    assert_eq!(losses(&env), (1, 1, 0));
+    Ok(())
+}
+
+#[apply(all_combinations)]
+fn extend_moves_the_deadline_of_a_fixed_lease_only(env: Env) -> TestResult {
+    let guard = env.named("job").with_fixed_lease(secs(20)).lock()?;
+    for term in [40, 10, 30].map(secs) {
+        guard.extend(term)?;
+        let remote = env.lock.inspect()?.expires_in.unwrap();
+        let local = guard.remaining();
+        assert!(term - secs(5) < local && local < term, "{local:?}");
+        assert!(local <= remote, "{local:?} outlasts {remote:?}");
+        // Redlock nodes never shorten a lease.
+        assert!(remote <= term || !env.has_queue, "{remote:?}");
+    }
+    for term in [Duration::ZERO, ms(49), Duration::MAX] {
+        assert_err(guard.extend(term), InvalidOptions);
+    }
+    guard.verify()?;
+    guard.unlock()?;
+    let renewed = env.lock.lock()?;
+    assert_err(renewed.extend(secs(40)), InvalidOptions);
+    Ok(renewed.verify()?)
+}
+
+#[apply(all_combinations)]
+fn renewal_stops_at_max_hold(env: Env) -> TestResult {
+    let lock = env.named("job").with_ttl(TTL).with_max_hold(secs(2));
+    let start = Instant::now();
+    let guard = lock.lock()?;
+    within(secs(4), || {
+        wait_until_ended(&guard);
+        assert!(start.elapsed() > TTL && env.client.metrics().renewals >= 1);
+        contend_for(&env.rival, TIMEOUT)
+    })?;
+    assert_loss_is_final(guard);
+    assert_eq!(losses(&env), (1, 0, 0));
+    Ok(())
+}
+
+/// redisson#3712, redis-semaphore#175
+#[apply(all_combinations)]
+fn watchdog_detects_a_deleted_key(env: Env) -> TestResult {
+    let lock = env.named("job").with_ttl(TTL);
+    let guard = lock.lock()?;
+    env.delete_key();
+    wait_until_ended(&guard);
+    let error = assert_lost(guard.check(), Revoked);
+    assert!(error.to_string().contains("server"), "{error}");
+    eventually("no entry remains", || entries(&env.client) == 0);
+    let (token, renewals) = (guard.fencing_token(), env.calls("renew", "job"));
+    assert_loss_is_final(guard);
+    assert!(env.is_free("job"));
+    assert_eq!(env.calls("renew", "job"), renewals);
+
+    let next = lock.try_lock_for(TIMEOUT)?;
+    assert!(next.fencing_token() > token);
+    wait_for_renewals(&env.client, 2);
+    next.verify()?;
+    next.unlock()?;
+    assert_eq!(losses(&env), (1, 0, 0));
+    Ok(())
+}
+
+#[apply(all_combinations)]
+fn verify_and_unlock_detect_a_deleted_key(env: Env) -> TestResult {
+    let revoked_guard = || env.lock.lock().inspect(|_| env.delete_key());
+    let guard = revoked_guard()?;
+    guard.check()?;
+    assert_lost(guard.verify(), Revoked);
+    assert_loss_is_final(guard);
+    assert_eq!(losses(&env), (1, 0, 0));
+
+    let guard = revoked_guard()?;
+    let lease = guard.lease();
+    assert_lost(guard.unlock(), Revoked);
+    assert!(!lease.is_held() && has_ended(&lease));
+    assert_eq!(losses(&env), (1, 0, 1));
+
+    let guard = revoked_guard()?;
+    let next = env.rival.hold_in_background();
+    assert_lost(guard.unlock(), Revoked);
+    next.lease.verify()?;
+    Ok(next.unlock()?)
+}
+
+#[apply(all_combinations)]
+fn force_unlock_revokes_the_holder_and_admits_a_waiter(env: Env) -> TestResult {
+    assert!(!env.lock.force_unlock()?);
+    let guard = env.named("job").with_ttl(secs(3)).lock()?;
+    let waiter = Contender::spawn(&env.rival);
+    env.wait_until_blocked(&env.direct);
+    assert!(env.rival.force_unlock()?);
+    assert_eq!(abandoned_token(&waiter.join()?), env.crash_token(&guard));
+    wait_until_ended(&guard);
+    assert_loss_is_final(guard);
+    assert_eq!(losses(&env), (1, 0, 0));
+    assert!(!env.lock.is_locked()? && !env.lock.force_unlock()?);
+    Ok(())
+}
+
+#[apply(all_combinations)]
+fn suspension_and_injected_loss_end_the_lease(env: Env) -> TestResult {
+    let guard = env.lock.lock()?;
+    suspend(&env.client, secs(31));
+    assert!(!env.is_free("job"));
+    assert_loss_is_final(guard);
+    contend_for(&env.rival, TIMEOUT)?;
+
+    let guard = env.lock.lock()?;
+    lose(&guard);
+    assert!(has_ended(&guard));
+    let next = contend_for(&env.rival, TIMEOUT)?;
+    assert_eq!(abandoned_token(&next), env.crash_token(&guard));
+    assert_loss_is_final(guard);
+    assert_eq!(losses(&env), (2, 0, 0));
+    Ok(())
+}

@@ -1,0 +1,223 @@
+//! Lost, delayed and duplicated messages, and unresponsive servers.
+
+use test_support::Action::*;
+
+use crate::fixture::*;
+
+const IO_TIMEOUT: Duration = ms(300);
+const DELAY: Duration = ms(700);
+/// Outlasts the test, so that expiry cannot hide a leaked lease.
+const TTL: Duration = secs(60);
+const FAULTS: [Action; 7] = [
+    DropRequest,
+    DropReply,
+    DelayRequest(DELAY),
+    DelayReply(DELAY),
+    DisconnectBeforeReply,
+    DeliverAfterClose,
+    DuplicateRequest,
+];
+
+/// A fault in one script call, with a client and a lock name of its own.
+struct Scenario<'a> {
+    env: &'a Env,
+    script: &'static str,
+    fault: Action,
+    client: &'a Client,
+    lock: AnyLock,
+}
+
+impl Scenario<'_> {
+    fn inject(&self) -> RuleHandle {
+        let (kind, script, name) = (self.env.kind, self.script, self.lock.name().to_owned());
+        let matches = move |request: &_| kind.matches_script(script, &name, request);
+        let proxy = self.env.proxy();
+        proxy.rule(matches, self.fault.clone(), Times::Once)
+    }
+
+    fn rival(&self, client: &Client) -> AnyLock {
+        self.env.kind.conflicting().of(client, self.lock.name())
+    }
+
+    /// Accepts success, an outage, or one of `kinds`.
+    #[track_caller]
+    fn tolerate<T>(&self, result: Result<T>, kinds: &[ErrorKind]) {
+        if result.is_err() {
+            assert_err_in(result, &[kinds, &[self.env.outage]].concat());
+        }
+    }
+
+    /// Asserts that another client acquires the lock, and keeps it while stale messages arrive.
+    fn next_holder(&self, timeout: Duration) -> TestResult<Lease> {
+        let rival = self.rival(&self.env.direct);
+        let guard = rival.try_lock_for(timeout)?;
+        thread::sleep(DELAY);
+        guard.verify()?;
+        if let Some(permits) = rival.inspect()?.permits {
+            let spare = rival.kind == LockType::Permits;
+            assert_eq!(permits.available, u32::from(spare));
+        }
+        let lease = guard.lease();
+        guard.unlock()?;
+        eventually("the lock is free", || self.env.is_free(rival.name()));
+        Ok(lease)
+    }
+}
+
+/// Runs `test` concurrently for each fault, then checks the clients for leaks.
+fn run(env: &Env, script: &'static str, faults: &[Action], test: fn(Scenario) -> TestResult) {
+    let builder = env.builder().ttl(TTL).io_timeout(IO_TIMEOUT);
+    let build = |_| builder.clone().build().unwrap();
+    let clients: Vec<_> = faults.iter().map(build).collect();
+    for_each(faults.iter().cloned().enumerate(), |(i, fault)| {
+        let client = &clients[i];
+        let lock = env.kind.of(client, &format!("{script}{i}"));
+        let scenario = Scenario {
+            env,
+            script,
+            fault,
+            client,
+            lock,
+        };
+        test(scenario).expect(script);
+    });
+    for (client, fault) in clients.iter().zip(faults) {
+        assert_eq!(entries(client), 0, "leak after {fault:?} in {script}");
+    }
+}
+
+#[apply(all_combinations)]
+fn fault_in_any_script_preserves_mutual_exclusion(env: Env) {
+    let mut scripts = vec!["acquire", "renew", "release", "inspect", "force"];
+    // Counted locks dequeue with their release script.
+    scripts.extend((!env.kind.is_counted()).then_some("leave"));
+    for script in scripts {
+        run(&env, script, &FAULTS, call_every_script);
+    }
+}
+
+fn call_every_script(s: Scenario) -> TestResult {
+    let rule = s.inject();
+    let ttl = if s.script == "renew" { secs(3) } else { TTL };
+    let guard = s.lock.clone().with_ttl(ttl).try_lock_for(TIMEOUT)?;
+    let token = guard.fencing_token();
+    s.tolerate(guard.verify(), &[Replication, Indeterminate]);
+    s.tolerate(s.lock.inspect(), &[]);
+    let rival = s.rival(&s.env.builder().ttl(ttl).io_timeout(IO_TIMEOUT).build()?);
+    // Under load, a wait can time out before it has joined the queue.
+    eventually("a waiter dequeues", || {
+        assert_err_in(contend_for(&rival, ms(150)), &[TimedOut, s.env.outage]);
+        s.script != "leave" || rule.hits() > 0
+    });
+    if s.script == "renew" {
+        assert!(rule.wait_hit(TIMEOUT));
+        wait_for_renewals(s.client, 1);
+        guard.check()?;
+    } else if s.script == "force" {
+        s.tolerate(s.lock.force_unlock(), &[Replication, Indeterminate]);
+    }
+    s.tolerate(guard.unlock(), &[Lost, Indeterminate]);
+    assert!(rule.wait_hit(TIMEOUT), "{} was never called", s.script);
+    assert!(s.next_holder(TTL / 4)?.fencing_token() > token);
+    Ok(())
+}
+
+/// redisson#5358, #1966, #4109, #4822
+#[apply(all_combinations)]
+fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
+    run(&env, "acquire", &FAULTS, |s| {
+        eventually("the client connects", || s.lock.inspect().is_ok());
+        let (rule, name) = (s.inject(), s.lock.name());
+        let result = s.lock.try_lock();
+        assert!(rule.wait_hit(TIMEOUT));
+        if let Ok(guard) = result {
+            eventually("the server confirms it", || guard.verify().is_ok());
+            s.tolerate(guard.unlock(), &[Indeterminate]);
+        } else {
+            s.tolerate(result, &[Replication]);
+        }
+        // A delayed request must find the lock free, and still not take it.
+        thread::sleep(DELAY);
+        let next = s.rival(&s.env.direct).try_lock_for(secs(5))?;
+        assert_eq!(*next.predecessor(), Predecessor::Clean);
+        next.unlock()?;
+        eventually("the lock is free", || s.env.is_free(name));
+        assert_eq!(s.env.calls("renew", name), 0);
+        Ok(())
+    });
+}
+
+/// redisson#5066, DistributedLock#191
+#[apply(all_combinations)]
+fn repeated_release_does_not_affect_the_next_holder(env: Env) {
+    let faults = [DisconnectBeforeReply, DuplicateRequest, DropReply];
+    run(&env, "release", &faults, |s| {
+        let guard = s.lock.try_lock_for(TIMEOUT)?;
+        let rule = s.inject();
+        s.tolerate(within(secs(5), || guard.unlock()), &[Indeterminate]);
+        assert!(rule.wait_hit(TIMEOUT));
+        assert_eq!(*s.next_holder(TIMEOUT)?.predecessor(), Predecessor::Clean);
+        assert_eq!(s.client.metrics().releases_refused, 0);
+        Ok(())
+    });
+}
+
+/// redisson#2790, #2801, #543
+#[apply(all_combinations)]
+fn deadline_holds_when_the_server_is_unresponsive(env: Env) -> TestResult {
+    for phase in ["before connecting", "while connected"] {
+        env.proxy().black_hole(true);
+        let (elapsed, result) = timed(|| env.lock.try_lock_for(ms(600)));
+        env.proxy().black_hole(false);
+        assert_err(result, env.outage);
+        assert_in_time(elapsed, ms(600), phase);
+        contend_for(&env.rival, TIMEOUT)?;
+        eventually("no entry remains", || entries(&env.client) == 0);
+        contend_for(&env.lock, TIMEOUT)?;
+    }
+    let holder = env.rival.lock()?;
+    let start = Instant::now();
+    let waiter = Contender::with(&env.lock, AcquireMethod::For(ms(2400)));
+    env.wait_until_blocked(&env.client);
+    env.proxy().black_hole(true);
+    assert_err_in(waiter.join(), &[env.outage, TimedOut]);
+    assert_in_time(start.elapsed(), ms(2400), "while queued");
+    env.proxy().black_hole(false);
+    eventually("the queue is empty", || env.rival.waiters() == 0);
+    holder.verify()?;
+    holder.unlock()?;
+    Ok(env.rival.try_lock_for(TIMEOUT)?.unlock()?)
+}
+
+/// lettuce#2082: after a firewall dropped the pooled connections, each one cost a timeout.
+#[apply(standalone_mutex)]
+fn one_timeout_evicts_all_dead_connections(env: Env) -> TestResult {
+    let client = env.builder().pool_size(8).io_timeout(secs(5)).build()?;
+    let proxy = env.proxy();
+    // Slow replies force each thread onto its own connection.
+    proxy.rule(is_acquire, DelayReply(secs(1)), Times::Always);
+    let lock = |i| drop(client.mutex(format!("job{i}")).lock().unwrap());
+    for_each(0..8, lock);
+    assert!(proxy.connections() >= 8);
+    proxy.black_hole_existing();
+    lock(0);
+    for_each(0..8, |i| within(secs(5), || lock(i)));
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn many_leases_survive_an_outage_of_almost_half_their_ttl(env: Env) -> TestResult {
+    let client = env.builder().ttl(secs(18)).build()?;
+    let lock = |i| client.mutex(format!("job{i}")).lock().unwrap();
+    let guards: Vec<_> = (0..100).map(lock).collect();
+    wait_for_renewals(&client, 100);
+    env.proxy().refuse(true);
+    env.proxy().disconnect_all();
+    thread::sleep(secs(8));
+    env.proxy().refuse(false);
+    for guard in &guards {
+        eventually("the lease is renewed", || guard.remaining() > secs(12));
+    }
+    assert_eq!(client.metrics().lost, 0);
+    Ok(())
+}

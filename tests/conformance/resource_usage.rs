@@ -1,0 +1,185 @@
+//! Round trips, and leaks of local entries, threads, connections, channels and keys.
+
+use crate::fixture::*;
+
+#[apply(all_combinations)]
+fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestResult {
+    env.lock.lock()?.unlock()?;
+    let traffic = || [env.proxy().round_trips(), env.proxy().count(|_| true)];
+    let fixed = env.named("job").with_fixed_lease(secs(10));
+    let capped = env.named("job").with_max_hold(TIMEOUT);
+    for lock in [&env.lock, &fixed, &capped] {
+        for (i, method) in all_methods().enumerate() {
+            env.proxy().reset_counts();
+            let guard = lock.acquire(method)?;
+            guard.check()?;
+            assert!(guard.is_held() && !guard.remaining().is_zero());
+            assert_eq!(traffic(), [env.commands_per_acquire; 2]);
+            assert!(guard.name() == lock.name() && !env.is_free("job"));
+            guard.verify()?;
+
+            env.proxy().reset_counts();
+            if i % 2 == 0 {
+                guard.unlock()?;
+            } else {
+                drop(guard);
+            }
+            assert_eq!(traffic(), [1; 2]);
+            assert!(env.is_free("job"));
+        }
+    }
+    assert_eq!(env.proxy().connections(), 1);
+    Ok(())
+}
+
+/// Makes local and remote waiters succeed, a wait time out, and a lease expire.
+fn churn(lock: &AnyLock, rival: &AnyLock) -> TestResult<Option<AnyGuard>> {
+    let holder = rival.lock()?;
+    let waiters = [lock, lock, lock, rival].map(Contender::spawn);
+    assert_err_in(contend_for(lock, ms(20)), &[TimedOut, Unavailable, Quorum]);
+    holder.unlock()?;
+    for waiter in waiters {
+        waiter.join()?;
+    }
+    // Under load, this lease can expire before it is returned.
+    let expiring = lock.clone().with_fixed_lease(ms(50)).try_lock().ok();
+    Ok(expiring.inspect(|guard| wait_until_ended(guard)))
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn churn_and_drop_clients() -> TestResult {
+    let (builder, kind) = child_env();
+    let baseline = thread_count();
+    let names: usize = recv_line().parse()?;
+    let clients = [(); 2].map(|()| builder.clone().ttl(secs(5)).build().unwrap());
+    let workers = names.div_ceil(30);
+    for_each(0..workers, |worker| {
+        for name in (worker..names).step_by(workers).map(|i| format!("job{i}")) {
+            let rival = kind.conflicting().of(&clients[1], &name);
+            let _expired = churn(&kind.of(&clients[0], &name), &rival).unwrap();
+            if workers == 1 {
+                eventually("expiry frees its entry", || entries(&clients[0]) == 0);
+            }
+        }
+    });
+    for client in &clients {
+        eventually("no entry remains", || entries(client) == 0);
+    }
+    // Per client: three pool threads, the subscriber, the poller and eight watchdogs.
+    let limit = baseline.map(|count| count + 2 * (3 + 2 + 8));
+    eventually("idle threads exit", || thread_count() <= limit);
+    send_line("idle");
+    recv_line();
+    drop(clients);
+    eventually("all threads exit", || thread_count() <= baseline);
+    send_line("dropped");
+    // Exiting would close leaked connections.
+    recv_line();
+    Ok(())
+}
+
+fn assert_churn_leaves_only_records(env: &Env, names: usize) -> TestResult {
+    let mut child = env.spawn(churn_and_drop_clients);
+    child.send_line(names.to_string());
+    child.wait_for("idle", secs(120));
+    assert!((1..=2 * (8 + 3)).contains(&env.proxy().connections()));
+    child.send_line("drop");
+    child.wait_for("dropped", secs(40));
+    eventually("connections close", || env.proxy().connections() == 0);
+    let channels = || env.query::<Vec<String>>("PUBSUB CHANNELS leasehold:*");
+    eventually("channels close", || channels().is_empty());
+    for i in 0..names {
+        let lock = env.kind.of(&env.direct, &format!("job{i}"));
+        eventually("the last lease expires", || !lock.is_locked().unwrap());
+        assert_eq!(lock.waiters(), 0);
+        lock.try_lock()?.unlock()?;
+    }
+    // Redlock's restart quarantine marker is permanent.
+    env.query::<()>("DEL leasehold:lh:boot");
+    let keys: Vec<String> = env.query("KEYS *");
+    assert!(keys.iter().all(|key| key.contains(":lh")), "{keys:?}");
+    // A `Once` keeps its history in addition to the record.
+    let per_lock = if env.kind == LockType::Once { 2 } else { 1 };
+    assert_eq!(keys.len(), names * per_lock, "{keys:?}");
+    assert_eq!(keys_without_ttl(&mut env.connection()), [""; 0]);
+    Ok(())
+}
+
+/// redisson#2575, #3577, #4064, #7264
+#[apply(all_combinations)]
+fn dropped_clients_leave_only_expiring_records(env: Env) -> TestResult {
+    assert_churn_leaves_only_records(&env, 10)
+}
+
+#[apply(standalone_mutex)]
+fn usage_is_bounded_across_many_contended_names(env: Env) -> TestResult {
+    let _serial = serialize_cpu_heavy();
+    assert_churn_leaves_only_records(&env, 300)
+}
+
+#[apply(standalone_mutex)]
+fn connections_are_bounded_with_many_holders_and_waiters(env: Env) -> TestResult {
+    let token = CancellationToken::new();
+    let builder = env.builder().ttl(secs(9)).pool_size(4);
+    let client = builder.cancelled_by(&token).build()?;
+    let hold = |i| client.mutex(format!("held{i}")).lock().unwrap();
+    let guards: Vec<_> = (0..20).map(hold).collect();
+    let mut waiters = Vec::new();
+    for lock in (0..100).map(|i| env.kind.of(&client, &format!("job{i}"))) {
+        set_foreign_lock(&mut env.connection(), lock.name(), secs(600));
+        waiters.push(Contender::with(&lock, AcquireMethod::Blocking));
+        eventually("the thread waits", || lock.waiters() == 1);
+    }
+    wait_for_renewals(&client, 20);
+    guards.into_iter().try_for_each(|guard| guard.unlock())?;
+    // `Client` documents five connections in addition to the pool.
+    assert!(env.proxy().connections() <= 4 + 5);
+    token.cancel();
+    for waiter in waiters {
+        assert_err(waiter.join(), Cancelled);
+    }
+    eventually("no entry remains", || entries(&client) == 0);
+    drop(client);
+    eventually("connections close", || env.proxy().connections() == 0);
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn local_entries_are_removed_when_a_wait_or_lease_ends(env: Env) -> TestResult {
+    let assert_empty = |after| assert_eq!(entries(&env.client), 0, "after {after}");
+    set_foreign_lock(&mut env.connection(), "job", secs(60));
+    assert_err(env.lock.try_lock(), WouldBlock);
+    assert_empty("contention");
+    assert_err(env.lock.try_lock_for(secs(2)), TimedOut);
+    assert_empty("a timeout");
+    let token = CancellationToken::new();
+    let wait = || AcquireMethod::With(Wait::forever().cancelled_by(&token));
+    let waiters = [wait(), wait()].map(|wait| Contender::with(&env.lock, wait));
+    eventually("both threads wait", || entries(&env.client) >= 4);
+    token.cancel();
+    assert_eq!(waiters.map(|w| error_kind(w.join())), [Some(Cancelled); 2]);
+    assert_empty("cancellation");
+    env.delete_key();
+
+    let mutex = env.client.mutex("job");
+    let guard = mutex.lock()?;
+    assert_err(mutex.lock(), Deadlock);
+    let owned = guard.into_owned();
+    assert!(entries(&env.client) > 0);
+    drop(owned);
+    assert_empty("a release");
+    let revoked = mutex.lock()?;
+    env.delete_key();
+    assert_err(revoked.verify(), Lost);
+    assert_empty("revocation");
+    let expired = mutex.lock()?;
+    suspend(&env.client, secs(31));
+    assert!(!expired.is_held());
+    assert_empty("expiry");
+    drop((revoked, expired));
+    drop(mutex.with_hold_at_least(secs(60)).lock()?);
+    assert!(!env.is_free("job"));
+    assert_empty("a cooldown starts");
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! Lock names, options and semaphore limits.
+
+use crate::fixture::*;
+
+/// phpredis#640, redis#6800, python-redis-lock#73
+#[apply(all_combinations)]
+fn invalid_names_and_options_are_rejected_without_io(env: Env) {
+    for name in ["", "a}b", "{}x", "x:lh:y", &"x".repeat(1025)] {
+        let lock = env.named(name);
+        for method in all_methods() {
+            assert!(!assert_err(lock.acquire(method), InvalidName).is_retryable());
+        }
+        assert_err(lock.inspect(), InvalidName);
+        assert_err(lock.is_locked(), InvalidName);
+        assert_err(lock.force_unlock(), InvalidName);
+    }
+    let lock = || env.named("job");
+    let assert_rejected = |lock: AnyLock| {
+        for method in all_methods() {
+            let error = assert_err(lock.acquire(method), InvalidOptions);
+            assert_eq!(error.name(), Some("job"));
+        }
+    };
+    assert_rejected(lock().with_fixed_lease(secs(1)).with_max_hold(secs(1)));
+    assert_rejected(lock().with_max_hold(secs(1)).with_fixed_lease(secs(1)));
+    for duration in [Duration::ZERO, ms(49), secs(366 * 86_400), Duration::MAX] {
+        assert_rejected(lock().with_ttl(duration));
+        assert_rejected(lock().with_fixed_lease(duration));
+        assert_rejected(lock().with_max_hold(duration));
+    }
+    assert_eq!(env.proxy().connections_total(), 0);
+    assert_eq!(entries(&env.client), 0);
+    assert_eq!(env.client.metrics().acquired, 0);
+}
+
+#[apply(standalone_locks)]
+fn unusual_names_are_accepted(env: Env) -> TestResult {
+    let names = " |a b\r\n$1\r\n*0\u{1f}|{x}y|a{b|a{b}c}d|日本 🦀|%s%n\\\"'|-1";
+    for name in names.split('|').chain([&*"x".repeat(1024)]) {
+        let guard = env.named(name).lock()?;
+        assert_eq!(guard.name(), name);
+        let is_mutex = env.kind.lock_kind() == LockKind::Mutex;
+        assert_eq!(exists(&mut env.connection(), name), is_mutex, "{name:?}");
+        let rival = env.rival.kind.of(&env.direct, name);
+        let waiter = Contender::spawn(&rival);
+        eventually("the thread waits", || rival.waiters() == 1);
+        guard.unlock()?;
+        waiter.join()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn standalone_semaphore_rejects_impossible_permit_counts() -> TestResult {
+    let server = Server::start()?;
+    let [zero, three, eight] = [0, 3, 8].map(|limit| server.client().semaphore("job", limit));
+    within(secs(5), || {
+        assert_err(zero.acquire(), InvalidOptions);
+        assert_err(zero.try_acquire(), InvalidOptions);
+        assert_err(zero.acquire_many(0), InvalidOptions);
+        assert_err(three.set_permits(0), InvalidOptions);
+        for count in [0, 4, u32::MAX] {
+            assert_err(three.acquire_many(count), InvalidOptions);
+            assert_err(three.try_acquire_many(count), InvalidOptions);
+            assert_err(three.acquire_many_with(count, TIMEOUT), InvalidOptions);
+            assert_err(three.try_acquire_many_for(count, TIMEOUT), InvalidOptions);
+        }
+    });
+    let all = three.acquire_many(3)?;
+    assert_eq!((all.permits(), three.available_permits()?), (3, 0));
+    assert_err(three.try_acquire(), WouldBlock);
+    all.unlock()?;
+    // An idle semaphore adopts the caller's limit.
+    assert_eq!(three.available_permits()?, 3);
+    assert_eq!(eight.available_permits()?, 8);
+    Ok(())
+}
+
+#[test]
+fn standalone_semaphore_fails_only_waiters_above_a_lowered_limit() -> TestResult {
+    let env = Env::start::<Standalone>(LockType::Permits);
+    let holder = env.rival.lock()?;
+    let [large, small] = [(3, 1), (1, 2)].map(|(count, position)| {
+        let semaphore = env.client.semaphore("job", 3);
+        let waiter = thread::spawn(move || semaphore.acquire_many(count).map(drop));
+        eventually("the thread waits", || env.rival.waiters() == position);
+        waiter
+    });
+    env.direct.semaphore("job", 3).set_permits(2)?;
+    assert_err(within(secs(3), || join_thread(large)), InvalidOptions);
+    holder.unlock()?;
+    Ok(join_thread(small)?)
+}
+
+/// DistributedLock#78
+#[test]
+fn standalone_semaphore_prefers_the_stored_limit() -> TestResult {
+    let server = Server::start()?;
+    let [two, three, four] = [2, 3, 4].map(|limit| server.client().semaphore("job", limit));
+    let (first, second) = (two.acquire()?, three.acquire()?);
+    assert_err(three.try_acquire(), WouldBlock);
+    let permits = two.inspect()?.permits.unwrap();
+    assert_eq!((permits.available, permits.total), (0, 2));
+    two.set_permits(3)?;
+    let third = two.try_acquire()?;
+
+    // Lowering the limit revokes nothing, but blocks new holders.
+    three.set_permits(1)?;
+    first.verify()?;
+    drop((second, third));
+    assert_err(three.try_acquire(), WouldBlock);
+    first.unlock()?;
+    three.try_acquire()?.unlock()?;
+    three.reset_permits()?;
+    Ok(four.try_acquire_many(4)?.unlock()?)
+}

@@ -1,0 +1,174 @@
+//! Wait queues and wakeups.
+//!
+//! Latency tests check the fastest of several rounds: load can delay a wakeup, but cannot make a
+//! poll come early.
+
+use std::collections::BTreeSet;
+
+use crate::fixture::*;
+
+/// redisson#1763, #763. Missed notifications would cost at least 750 ms per round. Redlock has no
+/// notifications, and must be as fast by retrying.
+#[apply(all_combinations)]
+fn release_wakes_a_waiter_promptly(env: Env) -> TestResult {
+    let mut latency = Duration::ZERO;
+    for _ in 0..30 {
+        let holder = env.rival.lock()?;
+        let waiter = Contender::with(&env.lock, AcquireMethod::Blocking);
+        env.wait_until_blocked(&env.client);
+        holder.unlock()?;
+        latency += timed(|| waiter.join().unwrap()).0;
+    }
+    assert!(latency < secs(15), "{latency:?}");
+    assert_eq!(entries(&env.client), 0);
+    assert_eq!(env.client.metrics().contended, 30);
+    Ok(())
+}
+
+/// go-redis#1798
+#[apply(all_combinations)]
+fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
+    let client = client_with_long_timeouts(env.builder().pool_size(1));
+    let holder = env.rival.lock()?;
+    let waiters = [&env.kind.of(&client, "job"); 30].map(Contender::spawn);
+    eventually("all threads wait", || entries(&client) >= 30);
+    try_contend(&env.kind.of(&client, "free"))?;
+    assert!(waiters.iter().all(Contender::is_waiting));
+    assert!(env.proxy().connections() <= 4);
+    holder.unlock()?;
+    let token = |waiter: Contender| waiter.join().unwrap().fencing_token();
+    let tokens = within(secs(10), || waiters.map(token));
+    assert_eq!(BTreeSet::from(tokens).len(), 30);
+    assert!(env.proxy().connections() <= 4);
+    eventually("no entry remains", || entries(&client) == 0);
+    assert!(env.rival.waiters() == 0 && env.is_free("job"));
+    Ok(())
+}
+
+/// redislock#21
+#[apply(all_combinations)]
+fn wait_can_outlast_the_ttl(env: Env) -> TestResult {
+    let client = env.builder().ttl(ms(1500)).build()?;
+    let holder = env.rival.clone().with_ttl(ms(1500)).lock()?;
+    let waiter = Contender::with(&env.kind.of(&client, "job"), AcquireMethod::Blocking);
+    wait_for_renewals(&env.direct, 6);
+    assert_eq!(env.rival.waiters(), u64::from(env.has_queue));
+    assert!(waiter.is_waiting());
+    let token = holder.fencing_token();
+    holder.unlock()?;
+    assert!(waiter.join()?.fencing_token() > token);
+    Ok(())
+}
+
+#[apply(standalone_locks)]
+fn dead_waiter_is_pruned(env: Env, #[values(0, 1)] position: usize) -> TestResult {
+    let holder = env.rival.lock()?;
+    let size = |command, suffix| {
+        let keys: Vec<String> = env.query(&format!("KEYS *:{suffix}"));
+        Some(env.query::<usize>(&format!("{command} {}", keys.first()?)))
+    };
+    let has_length = |n| [size("ZCARD", "queue"), size("HLEN", "waiters")] == [Some(n); 2];
+    let proxy = Proxy::start(format!("127.0.0.1:{}", env.proxy().port()));
+    let token = CancellationToken::new();
+    let doomed = Client::builder().url(&proxy.url()).cancelled_by(&token);
+    let doomed = env.kind.of(&doomed.build()?, "job");
+    let mut waiters = Vec::new();
+    for i in 0..2 {
+        let lock = if i == position { &doomed } else { &env.lock };
+        waiters.push(Contender::with(lock, AcquireMethod::Blocking));
+        eventually("the thread is queued", || has_length(i + 1));
+    }
+    proxy.refuse(true);
+    proxy.disconnect_all();
+    thread::sleep(secs(3));
+    eventually("the dead waiter is pruned", || has_length(1));
+    token.cancel();
+    assert_err(waiters.remove(position).join(), Cancelled);
+    holder.unlock()?;
+    waiters.remove(0).join()?;
+    Ok(())
+}
+
+#[test]
+fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
+    let _serial = serialize_cpu_heavy();
+    let server = Server::start()?;
+    let client = server.client();
+    let holder = server.client().fair_mutex("job").lock()?;
+    let mutex = client.fair_mutex("job");
+    let spawn = |mutex: leasehold::FairMutex| thread::spawn(move || mutex.lock().map(drop));
+    let waiters = [&mutex; 500].map(Clone::clone).map(spawn);
+    eventually("all threads wait", || mutex.waiters().unwrap() == 500);
+    let lock_another = |i| client.mutex(format!("job{i}")).lock().map(drop);
+    within(TIMEOUT, || (0..1000).try_for_each(lock_another))?;
+    holder.unlock()?;
+    within(TIMEOUT, || waiters.into_iter().try_for_each(join_thread))?;
+    Ok(())
+}
+
+/// Asserts that `acquire`, which blocks its next call for `period`, can follow itself promptly.
+#[track_caller]
+fn assert_wakes_after(period: Duration, acquire: impl Fn()) {
+    let rounds = (0..20).map(|_| timed(|| (0..3).for_each(|_| acquire())).0 / 3);
+    let fastest = rounds.skip(1).min().unwrap();
+    assert!(fastest < period + ms(20), "{fastest:?} per acquisition");
+}
+
+#[apply(standalone_mutex)]
+fn expiry_wakes_a_waiter(env: Env) {
+    assert_wakes_after(ms(30), || {
+        env.query::<()>("SET job crashed PX 30");
+        drop(env.rival.lock().unwrap());
+    });
+}
+
+#[rstest]
+#[case::standalone_mutex(LockType::Mutex)]
+#[case::standalone_semaphore(LockType::Permit)]
+fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
+    let server = Server::start().unwrap();
+    let hold = |client: &Client, cooldown, duration| {
+        let work = |lease: &Lease| {
+            thread::sleep(duration);
+            Duration::from_micros(lease.fencing_token().get())
+        };
+        if kind.is_semaphore() {
+            let semaphore = client.semaphore("job", 1).with_hold_at_least(cooldown);
+            work(&semaphore.acquire().unwrap())
+        } else {
+            let mutex = client.mutex("job").with_hold_at_least(cooldown);
+            work(&mutex.lock().unwrap())
+        }
+    };
+    let clients = [&server; 4].map(Server::client);
+    assert_wakes_after(ms(20), || _ = hold(&clients[0], ms(20), ms(0)));
+
+    // These waiters last saw a full lease, which the release replaces with a short cooldown.
+    let mut starts = thread::scope(|scope| {
+        let spawn = |client| scope.spawn(move || [client; 12].map(|c| hold(c, ms(40), ms(10))));
+        let workers = clients.each_ref().map(spawn);
+        workers.map(|worker| worker.join().unwrap()).concat()
+    });
+    starts.sort_unstable();
+    let fastest = starts[..36].windows(9).map(|w| (w[8] - w[0]) / 8).min();
+    assert!(fastest.unwrap() < ms(70), "{fastest:?} per acquisition");
+}
+
+#[test]
+fn standalone_once_completion_wakes_all_waiters() {
+    let round = |_| {
+        let server = ProxiedServer::start();
+        let run = server.direct_client().once("job").begin().unwrap().unwrap();
+        let polls = server.watch(is_acquire);
+        let jobs = [(); 3].map(|()| server.client().once("job"));
+        let waiters = jobs.map(|job| thread::spawn(move || job.begin().unwrap().is_none()));
+        let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
+        eventually("the waiters subscribe", || channels().len() == 3);
+        // Complete just after a periodic poll, a full interval before the next one.
+        thread::sleep(ms(200));
+        assert!(polls.wait_hits(polls.hits() + 3, TIMEOUT));
+        run.complete().unwrap();
+        timed(|| assert!(waiters.into_iter().all(join_thread))).0
+    };
+    assert!((0..3).map(round).any(|latency| latency < ms(300)));
+}
