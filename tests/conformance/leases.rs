@@ -9,7 +9,7 @@ const TTL: Duration = ms(1500);
 #[track_caller]
 fn assert_loss_is_final(guard: AnyGuard) {
     for lease in [&*guard, &guard.lease()] {
-        assert_err(lease.check(), Lost);
+        assert_err(lease.check().map_err(Error::from), Lost);
         assert!(!lease.is_held() && has_ended(lease) && lease.remaining().is_zero());
         assert_err(lease.verify(), Lost);
     }
@@ -51,7 +51,7 @@ fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
     let guard = env.named("job").with_fixed_lease(secs(1)).lock()?;
     assert!(guard.is_held() && !has_ended(&guard));
     wait_until_ended(&guard.lease());
-    let error = assert_lost(guard.check(), FixedLeaseExpired);
+    let error = assert_lost(guard.check().map_err(Error::from), FixedLeaseExpired);
     assert!(error.to_string().contains("fixed lease"), "{error}");
     assert_eq!(env.calls("renew", "job"), 0);
 
@@ -59,7 +59,9 @@ fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
     let inspected = env.lock.inspect()?.predecessor;
     let next = contend_for(&env.rival, TIMEOUT)?;
     assert_eq!(abandoned_token(&next), env.crash_token(&guard));
-    assert_eq!(inspected, *next.predecessor());
+    // A permit never reports a crash, but `inspect` does if the holder had every permit.
+    let is_hidden = env.kind == LockType::Permit;
+    assert_eq!(inspected != *next.predecessor(), is_hidden, "{inspected:?}");
     assert_err(guard.extend(TIMEOUT), Lost);
     assert_loss_is_final(guard);
     assert_eq!(losses(&env), (1, 1, 0));
@@ -110,7 +112,7 @@ fn watchdog_detects_a_deleted_key(env: Env) -> TestResult {
     let guard = lock.lock()?;
     env.delete_key();
     wait_until_ended(&guard);
-    let error = assert_lost(guard.check(), Revoked);
+    let error = assert_lost(guard.check().map_err(Error::from), Revoked);
     assert!(error.to_string().contains("server"), "{error}");
     eventually("no entry remains", || entries(&env.client) == 0);
     let (token, renewals) = (guard.fencing_token(), env.calls("renew", "job"));

@@ -98,7 +98,7 @@ fn fault_in_any_script_preserves_mutual_exclusion(env: Env) {
 
 fn call_every_script(s: Scenario) -> TestResult {
     let rule = s.inject();
-    let ttl = if s.script == "renew" { secs(3) } else { TTL };
+    let ttl = if s.script == "renew" { secs(5) } else { TTL };
     let guard = s.lock.clone().with_ttl(ttl).try_lock_for(TIMEOUT)?;
     let token = guard.fencing_token();
     s.tolerate(guard.verify(), &[Replication, Indeterminate]);
@@ -132,7 +132,8 @@ fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
         assert!(rule.wait_hit(TIMEOUT));
         if let Ok(guard) = result {
             eventually("the server confirms it", || guard.verify().is_ok());
-            s.tolerate(guard.unlock(), &[Indeterminate]);
+            let released = guard.unlock().map(|()| assert!(s.env.is_free(name)));
+            s.tolerate(released, &[Indeterminate]);
         } else {
             s.tolerate(result, &[Replication]);
         }

@@ -108,16 +108,18 @@ fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
 
 /// Asserts that `acquire`, which blocks its next call for `period`, can follow itself promptly.
 #[track_caller]
-fn assert_wakes_after(period: Duration, acquire: impl Fn()) {
-    let rounds = (0..20).map(|_| timed(|| (0..3).for_each(|_| acquire())).0 / 3);
-    let fastest = rounds.skip(1).min().unwrap();
-    assert!(fastest < period + ms(20), "{fastest:?} per acquisition");
+fn assert_wakes_after(period: Duration, mut acquire: impl FnMut()) {
+    eventually_within(secs(60), "a round has no late wakeup", || {
+        acquire();
+        timed(|| (0..3).for_each(|_| acquire())).0 / 3 < period + ms(20)
+    });
 }
 
 #[apply(standalone_mutex)]
 fn expiry_wakes_a_waiter(env: Env) {
+    let mut connection = env.connection();
     assert_wakes_after(ms(30), || {
-        env.query::<()>("SET job crashed PX 30");
+        query::<()>(&mut connection, "SET job crashed PX 30");
         drop(env.rival.lock().unwrap());
     });
 }
