@@ -49,6 +49,8 @@ fn watchdog_renews_until_release(env: Env) -> TestResult {
 #[apply(all_combinations)]
 fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
     let guard = env.named("job").with_fixed_lease(secs(1)).lock()?;
+    // A retried acquire replicates its grant with a renewal.
+    env.proxy().reset_counts();
     assert!(guard.is_held() && !has_ended(&guard));
     wait_until_ended(&guard.lease());
     let error = assert_lost(guard.check().map_err(Error::from), FixedLeaseExpired);

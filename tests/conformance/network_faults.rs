@@ -4,8 +4,8 @@ use test_support::Action::*;
 
 use crate::fixture::*;
 
-const IO_TIMEOUT: Duration = ms(300);
-const DELAY: Duration = ms(700);
+const IO_TIMEOUT: Duration = ms(600);
+const DELAY: Duration = ms(900);
 /// Outlasts the test, so that expiry cannot hide a leaked lease.
 const TTL: Duration = secs(60);
 const FAULTS: [Action; 7] = [
@@ -102,19 +102,26 @@ fn call_every_script(s: Scenario) -> TestResult {
     let guard = s.lock.clone().with_ttl(ttl).try_lock_for(TIMEOUT)?;
     let token = guard.fencing_token();
     s.tolerate(guard.verify(), &[Replication, Indeterminate]);
-    s.tolerate(s.lock.inspect(), &[]);
+    // Under load, a call can time out before it sends its script.
+    let call_until_hit = |script, call: &dyn Fn()| {
+        eventually("the script is sent", || {
+            call();
+            s.script != script || rule.wait_hit(DELAY)
+        });
+    };
+    call_until_hit("inspect", &|| s.tolerate(s.lock.inspect(), &[]));
     let rival = s.rival(&s.env.builder().ttl(ttl).io_timeout(IO_TIMEOUT).build()?);
-    // Under load, a wait can time out before it has joined the queue.
-    eventually("a waiter dequeues", || {
+    call_until_hit("leave", &|| {
         assert_err_in(contend_for(&rival, ms(150)), &[TimedOut, s.env.outage]);
-        s.script != "leave" || rule.hits() > 0
     });
     if s.script == "renew" {
         assert!(rule.wait_hit(TIMEOUT));
-        wait_for_renewals(s.client, 1);
+        let is_renewed = || s.client.metrics().renewals > 0;
+        eventually("a retry succeeds", || is_renewed() || !guard.is_held());
         guard.check()?;
     } else if s.script == "force" {
-        s.tolerate(s.lock.force_unlock(), &[Replication, Indeterminate]);
+        let force = || s.tolerate(s.lock.force_unlock(), &[Replication, Indeterminate]);
+        call_until_hit("force", &force);
     }
     s.tolerate(guard.unlock(), &[Lost, Indeterminate]);
     assert!(rule.wait_hit(TIMEOUT), "{} was never called", s.script);

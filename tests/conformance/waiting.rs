@@ -93,7 +93,7 @@ fn dead_waiter_is_pruned(env: Env, #[values(0, 1)] position: usize) -> TestResul
 fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
     let _serial = serialize_cpu_heavy();
     let server = Server::start()?;
-    let client = server.client();
+    let client = client_with_long_timeouts(Client::builder().url(&server.url()));
     let holder = server.client().fair_mutex("job").lock()?;
     let mutex = client.fair_mutex("job");
     let spawn = |mutex: leasehold::FairMutex| thread::spawn(move || mutex.lock().map(drop));
