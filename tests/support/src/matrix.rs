@@ -21,21 +21,3 @@ pub fn for_each_lock_type<T: Topology>(test: fn(&T, LockType)) {
     let kinds = LockType::ALL.into_iter().filter(is_supported);
     for_each(kinds, |kind| test(&T::with_args([]), kind));
 }
-
-/// Defines one test per topology, which runs the function `$case` for each lock type.
-#[macro_export]
-macro_rules! matrix {
-    ($case:ident) => {
-        $crate::matrix!($case, standalone: Standalone, sentinel: Sentinel, cluster: Cluster, redlock: Redlock);
-    };
-    ($case:ident, $($name:ident: $topology:ident),+) => {
-        mod $case {
-            $(
-                #[test]
-                fn $name() {
-                    $crate::for_each_lock_type::<$crate::$topology>(super::$case);
-                }
-            )+
-        }
-    };
-}
