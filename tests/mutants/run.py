@@ -45,7 +45,7 @@ fn mutant(function: &str, id: &str) -> bool {
 CONDITION = """{{
     static SEEN: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
     let seen = SEEN.swap(true, std::sync::atomic::Ordering::Relaxed);
-    crate::mutant(if seen {{ "" }} else {{ "{function}" }}, r#"{name}"#)
+    mutant(if seen {{ "" }} else {{ "{function}" }}, r#"{name}"#)
 }}"""
 
 
@@ -108,10 +108,9 @@ def write_tree(changed):
 def build(mutants):
     """Compiles the mutants that are viable. Returns them, and the test executables."""
     while True:
-        files = {"src/lib.rs": (ROOT / "src/lib.rs").read_text() + SWITCH}
-        branches = {}
+        files, branches = {}, {}
         for mutant in sorted(mutants, key=lambda mutant: mutant.body, reverse=True):
-            text, at = files.get(mutant.file, mutant.source), mutant.body[0]
+            text, at = files.get(mutant.file, mutant.source + SWITCH), mutant.body[0]
             condition = CONDITION.format(**vars(mutant))
             branch = f"if {condition} {{ return {{\n{mutant.apply(*mutant.body)}}}; }}\n"
             files[mutant.file] = text[:at] + branch + text[at:]
