@@ -3,13 +3,19 @@
 //! The API follows [`std::sync`] and needs no async runtime. Each lock is a lease that a watchdog
 //! thread renews until its guard is dropped. If the holder crashes, the lease expires.
 //!
-//! ```no_run
-//! let client = leasehold::Client::open("redis://127.0.0.1:6379/")?;
+//! ```
+//! let url = "redis://127.0.0.1:6379/";
+//! # let server = leasehold::testing::Server::start()?;
+//! # let url = &server.url();
+//! let client = leasehold::Client::open(url)?;
 //! let mutex = client.mutex("order:12345");
 //!
 //! let guard = mutex.lock()?;
 //! println!("acquired with fencing token {}", guard.fencing_token());
+//! assert!(mutex.is_locked()?);
+//!
 //! drop(guard); // Joins the watchdog, then releases the lock.
+//! assert!(!mutex.is_locked()?);
 //! # Ok::<(), leasehold::Error>(())
 //! ```
 //!
@@ -53,7 +59,9 @@
 //!
 //! # Platform support
 //!
-//! Linux and macOS are supported. Elsewhere, lease deadlines may not account for system suspend.
+//! The crate is tested on x86-64 Linux. For macOS and Windows it is only type-checked, without the
+//! `tls` feature. The `testing` module requires Unix. On platforms other than Linux and macOS,
+//! lease deadlines may not account for system suspend.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

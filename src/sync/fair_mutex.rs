@@ -32,12 +32,18 @@ use crate::{Mutex, MutexGuard};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # let client = leasehold::Client::from_env()?;
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
 /// # fn print_document() {}
-/// let guard = client.fair_mutex("printer").lock()?;
+/// let printer = client.fair_mutex("printer");
+/// let guard = printer.lock()?;
 /// print_document();
+///
+/// // The mutex with the same name is locked too.
+/// assert!(client.mutex("printer").is_locked()?);
 /// guard.unlock()?;
+/// assert!(!printer.is_locked()?);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]

@@ -35,10 +35,13 @@ const MAX_LOCKS: usize = 64;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # let client = leasehold::Client::from_env()?;
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
 /// # fn transfer() {}
 /// let guard = client.multi_mutex(["account:7", "account:3"]).lock()?;
+/// assert!(client.mutex("account:3").is_locked()?);
+/// assert!(client.mutex("account:7").is_locked()?);
 /// transfer();
 /// guard.unlock()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

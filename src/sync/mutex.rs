@@ -45,19 +45,26 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # let client = leasehold::Client::from_env()?;
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
 /// # fn repair_order(_: leasehold::FencingToken) {}
 /// # fn update_order(_: leasehold::FencingToken) {}
 /// use leasehold::Predecessor;
 ///
-/// let guard = client.mutex("order:42").lock()?;
+/// let mutex = client.mutex("order:42");
+/// let guard = mutex.lock()?;
+/// let token = guard.fencing_token();
 /// if *guard.predecessor() != Predecessor::Clean {
-///     repair_order(guard.fencing_token());
+///     repair_order(token);
 /// }
 /// // The database must reject tokens lower than the highest it has seen.
-/// update_order(guard.fencing_token());
+/// update_order(token);
 /// guard.unlock()?;
+///
+/// let next = mutex.lock()?;
+/// assert!(next.fencing_token() > token);
+/// assert_eq!(*next.predecessor(), Predecessor::Clean);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -127,14 +134,16 @@ impl Mutex {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # let client = leasehold::Client::from_env()?;
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
     /// // The leader publishes its address.
     /// let _guard = client.mutex("leader").with_label("10.0.0.7:8080").lock()?;
     ///
     /// // Followers look it up.
     /// let info = client.mutex("leader").inspect()?;
     /// let address = info.holders.first().and_then(|holder| holder.label.as_deref());
+    /// assert_eq!(address, Some("10.0.0.7:8080"));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
@@ -153,17 +162,20 @@ impl Mutex {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # let client = leasehold::Client::from_env()?;
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
     /// # fn send_reminder() {}
     /// use leasehold::BusyAsNone;
     /// use std::time::Duration;
     ///
-    /// // Hosts whose schedulers fire up to a minute late skip the job.
     /// let mutex = client.mutex("reminder").with_hold_at_least(Duration::from_secs(60));
     /// if let Some(_guard) = mutex.try_lock().busy_as_none()? {
     ///     send_reminder();
     /// }
+    ///
+    /// // Hosts whose schedulers fire up to a minute late skip the job.
+    /// assert!(mutex.try_lock().busy_as_none()?.is_none());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
@@ -206,14 +218,17 @@ impl Mutex {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # let client = leasehold::Client::from_env()?;
-    /// # fn refresh_cache() {}
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # let mut refreshed = false;
+    /// # let mut refresh_cache = || refreshed = true;
     /// use leasehold::BusyAsNone;
     ///
     /// if let Some(_guard) = client.mutex("cache-refresh").try_lock().busy_as_none()? {
     ///     refresh_cache();
     /// }
+    /// # assert!(refreshed);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn try_lock(&self) -> Result<MutexGuard> {
@@ -251,13 +266,19 @@ impl Mutex {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # let client = leasehold::Client::from_env()?;
-    /// use leasehold::{CancellationToken, Wait};
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # let _leader = server.client().mutex("leader").lock()?.into_owned();
+    /// use leasehold::{CancellationToken, ErrorKind, Wait};
     ///
-    /// // Calling `shutdown.cancel()` on another thread interrupts the wait.
+    /// // Another host is the leader, so this one waits until it shuts down.
     /// let shutdown = CancellationToken::new();
-    /// let _guard = client.mutex("leader").lock_with(Wait::forever().cancelled_by(&shutdown))?;
+    /// let wait = Wait::forever().cancelled_by(&shutdown);
+    /// std::thread::spawn(move || shutdown.cancel());
+    ///
+    /// let result = client.mutex("leader").lock_with(wait);
+    /// assert_eq!(result.unwrap_err().kind(), ErrorKind::Cancelled);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
@@ -377,16 +398,21 @@ impl<B> MutexGuard<B> {
     ///
     /// # Examples
     ///
-    /// ```no_run
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # use redis::TypedCommands;
+    /// # let mut connection = redis::Client::open(server.url())?.get_connection()?;
+    /// # connection.set("stock", 3)?;
     /// use leasehold::redis;
-    /// # let client = leasehold::Client::from_env()?;
     ///
     /// let guard = client.mutex("lock:{stock}").lock()?;
     /// let (stock,): (i64,) = guard.transaction(redis::pipe().get("stock"))?;
     /// if stock > 0 {
     ///     let () = guard.transaction(redis::pipe().set("stock", stock - 1).ignore())?;
     /// }
-    /// # Ok::<(), leasehold::Error>(())
+    /// # assert_eq!(connection.get_int("stock")?, Some(2));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
         transaction(&[self.raw.lease()], pipeline)
@@ -423,10 +449,12 @@ impl<B> MutexGuard<B> {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # let client = leasehold::Client::from_env()?;
-    /// # fn database_is_ready() -> bool { true }
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # fn database_is_ready() -> bool { false }
     /// # fn migrate() {}
+    /// # leasehold::testing::lose(&client.mutex("migration").lock()?.lease());
     /// let guard = client.mutex("migration").lock()?;
     /// if database_is_ready() {
     ///     migrate();
@@ -434,6 +462,8 @@ impl<B> MutexGuard<B> {
     /// } else {
     ///     guard.rollback()?;
     /// }
+    /// # let next = client.mutex("migration").try_lock()?;
+    /// # assert!(matches!(next.predecessor(), leasehold::Predecessor::Abandoned { .. }));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn rollback(self) -> Result<()> {
@@ -446,15 +476,18 @@ impl<B> MutexGuard<B> {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # let client = leasehold::Client::from_env()?;
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
     /// # fn export() {}
-    /// let guard = client.mutex("export").lock()?.into_owned();
+    /// let mutex = client.mutex("export");
+    /// let guard = mutex.lock()?.into_owned();
     /// let worker = std::thread::spawn(move || {
     ///     export();
     ///     guard.unlock()
     /// });
     /// worker.join().expect("the worker panicked")?;
+    /// assert!(!mutex.is_locked()?);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn into_owned(self) -> OwnedMutexGuard {

@@ -35,8 +35,9 @@ const MAX_VALUE_BYTES: usize = 1 << 20;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # let client = leasehold::Client::from_env()?;
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
 /// # fn build_report() -> Result<(), Box<dyn std::error::Error>> { Ok(()) }
 /// use std::time::Duration;
 ///
@@ -44,6 +45,9 @@ const MAX_VALUE_BYTES: usize = 1 << 20;
 /// let hour = Duration::from_secs(3600);
 /// let nightly = client.once("report").every_with_offset(24 * hour, 3 * hour);
 /// nightly.call_once(|_run| build_report())?;
+///
+/// // Later calls skip the job until the next night.
+/// assert!(nightly.call_once(|_run| build_report())?.is_none());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -193,21 +197,24 @@ impl Once {
     ///
     /// # Examples
     ///
-    /// ```no_run
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
     /// # use std::time::Duration;
-    /// # let client = leasehold::Client::from_env()?;
-    /// # fn log_in() -> (String, Duration) { Default::default() }
-    /// # fn is_accepted(_: &[u8]) -> bool { true }
+    /// # fn log_in() -> (String, Duration) { ("secret".into(), Duration::from_secs(3600)) }
+    /// # fn is_accepted(_: &[u8]) -> bool { false }
     /// let shared = client.once("api-token");
     /// let token = shared.get_or_try_init(|run| {
     ///     let (token, lifetime) = log_in();
     ///     run.set_lifetime(lifetime)?;
     ///     Ok::<_, leasehold::Error>(token)
     /// })?;
+    /// # assert_eq!(shared.get()?.unwrap().value(), b"secret");
     /// if !is_accepted(token.value()) {
     ///     shared.invalidate(&token)?;
     /// }
-    /// # Ok::<(), leasehold::Error>(())
+    /// # assert!(shared.get()?.is_none());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn get_or_try_init<V: AsRef<[u8]>, E: From<Error>>(
         &self,

@@ -29,8 +29,9 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # let client = leasehold::Client::from_env()?;
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
 /// use leasehold::ReentrantMutex;
 ///
 /// fn charge_fee(account: &ReentrantMutex) -> leasehold::Result<()> {
@@ -42,7 +43,11 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// let account = client.reentrant_mutex("account:7");
 /// let guard = account.lock()?;
 /// charge_fee(&account)?;
+///
+/// // Only the last guard releases the lock.
+/// assert!(account.is_locked()?);
 /// guard.unlock()?;
+/// assert!(!account.is_locked()?);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]

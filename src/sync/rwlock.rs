@@ -37,16 +37,26 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # let client = leasehold::Client::from_env()?;
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
 /// # fn store_prices(_: leasehold::FencingToken) {}
 /// # fn export_prices() {}
-/// let writer = client.rw_lock("prices").write()?;
+/// use leasehold::ErrorKind;
+///
+/// let prices = client.rw_lock("prices");
+/// let writer = prices.write()?;
 /// store_prices(writer.fencing_token());
 ///
 /// // Admit other readers, but keep writers out until the export is done.
 /// let reader = writer.downgrade()?;
-/// export_prices();
+/// std::thread::scope(|scope| {
+///     scope.spawn(|| {
+///         assert!(prices.try_read().is_ok());
+///         assert_eq!(prices.try_write().unwrap_err().kind(), ErrorKind::WouldBlock);
+///     });
+///     export_prices();
+/// });
 /// reader.unlock()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

@@ -34,13 +34,18 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # let client = leasehold::Client::from_env()?;
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
 /// # fn upload() {}
 /// // Allow five concurrent uploads across all hosts.
 /// let uploads = client.semaphore("uploads", 5);
-/// let _permit = uploads.acquire()?;
+/// let permit = uploads.acquire()?;
+/// assert_eq!(uploads.available_permits()?, 4);
 /// upload();
+///
+/// drop(permit);
+/// assert_eq!(uploads.available_permits()?, 5);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -112,15 +117,17 @@ impl Semaphore {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # let client = leasehold::Client::from_env()?;
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
     /// # fn send_request() {}
     /// use std::time::Duration;
     ///
-    /// // Start at most ten requests per second across all hosts.
-    /// let limiter = client.semaphore("requests", 10).with_hold_at_least(Duration::from_secs(1));
+    /// // Start at most ten requests per minute across all hosts.
+    /// let limiter = client.semaphore("requests", 10).with_hold_at_least(Duration::from_secs(60));
     /// // Release right away, so that a slow request does not lower the rate.
     /// drop(limiter.acquire()?);
+    /// assert_eq!(limiter.available_permits()?, 9);
     /// send_request();
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
