@@ -1,0 +1,90 @@
+# shellcheck shell=bash
+# Shared setup for the steps, which run from the repository root.
+set -euo pipefail
+
+export LEASEHOLD_CI=1 # Tests fail instead of skipping when a prerequisite is missing.
+unset REDIS_URL LEASEHOLD_SERVER_BIN LEASEHOLD_PYTHON
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+export CARGO_TARGET_DIR=$target
+mkdir -p "$target/ci"
+
+default_server=$(sed -n 's/^pinned=//p' .ci/server)
+
+fail() { echo "error: $*" >&2 && exit 1; }
+have() { command -v "$1" >/dev/null; }
+
+# Usage: conda_create PREFIX PACKAGE...
+conda_create() {
+    local conda
+    conda=$(type -P micromamba || type -P mamba || type -P conda) ||
+        fail "micromamba, mamba or conda is required to install ${*:2}"
+    timeout -k 10 600 "$conda" create -q -y --override-channels -c conda-forge -p "$@"
+}
+
+# Installs conda-forge packages under target/ if necessary, and adds them to PATH.
+use_tools() {
+    local prefix=$target/ci/tools/${1/=/-}
+    if ! grep -qsxF "$prefix $*" "$prefix/.installed"; then
+        rm -rf "$prefix"
+        conda_create "$prefix" "$@"
+        echo "$prefix $*" >"$prefix/.installed"
+    fi
+    export PATH=$prefix/bin:$PATH
+}
+
+# Usage: use_server PACKAGE=VERSION
+use_server() {
+    use_tools "$1"
+    LEASEHOLD_SERVER_BIN=$(type -P "${1%=*}")
+    export LEASEHOLD_SERVER_BIN
+    "$LEASEHOLD_SERVER_BIN" --version | grep -F "v=${1#*=} " || fail "the server is not $1"
+}
+
+use_default_server() { use_server "$default_server"; }
+
+# Usage: use_rust VERSION [PACKAGE...]
+use_rust() {
+    # Keeps the system's linker, since only these two programs are taken from the environment.
+    local path=$PATH
+    use_tools "rust=$1" "${@:2}"
+    CARGO=$(type -P cargo) RUSTC=$(type -P rustc)
+    export CARGO RUSTC PATH=$path
+    "$RUSTC" --version | grep -F "rustc $1." || fail "rustc is not version $1"
+}
+
+use_redis_py() {
+    export LEASEHOLD_PYTHON=$target/ci/venv/bin/python
+    if ! "$LEASEHOLD_PYTHON" -c 'import redis' 2>/dev/null; then
+        python3 -c 'import ensurepip' 2>/dev/null || use_tools python
+        python3 -m venv --clear "$target/ci/venv"
+        "$LEASEHOLD_PYTHON" -m pip install --quiet 'redis>=5,<9'
+    fi
+}
+
+# Selects a separate target directory for builds whose output is never debugged.
+use_scratch_target() {
+    export CARGO_TARGET_DIR=$target/ci/$1 CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false
+}
+
+# Installs system packages that cannot be used from a private prefix.
+apt_install() {
+    local apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qq)
+    have apt-get || fail "install $* to run this step"
+    [ "$EUID" -eq 0 ] || apt=(sudo -n "${apt[@]}")
+    "${apt[@]}" update
+    "${apt[@]}" install -y --no-install-recommends "$@"
+}
+
+# Usage: run_tests SUITE [FILTER...]
+# Fails if any filter matches no tests. `--workspace` keeps the features of dependencies the same in
+# every step, so they are compiled once.
+run_tests() {
+    local command=(cargo test --locked --workspace --test "$1" --) tests filter
+    shift
+    tests=$("${command[@]}" --list | sed -n 's/: test$//p')
+    for filter; do
+        grep -qF "$filter" <<<"$tests" || fail "no test matches '$filter'"
+    done
+    "${command[@]}" "$@" | tee "$target/ci/tests.log"
+    grep -q '^test result: ok\. [1-9]' "$target/ci/tests.log" || fail "no tests ran"
+}
