@@ -58,7 +58,7 @@ impl Clock {
     }
 
     /// Simulates a system suspend of `duration`.
-    #[cfg_attr(not(feature = "testing"), allow(dead_code))]
+    #[cfg_attr(not(all(feature = "testing", unix)), allow(dead_code))]
     pub(crate) fn advance(&self, duration: Duration) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.offset.fetch_add(nanos, Ordering::Relaxed);

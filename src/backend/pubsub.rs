@@ -86,7 +86,7 @@ impl Subscription {
     }
 
     /// Returns the number of registered waiters.
-    #[cfg(feature = "testing")]
+    #[cfg(all(feature = "testing", unix))]
     pub(crate) fn waiting(&self) -> usize {
         self.shared.state.lock().waiters.len()
     }

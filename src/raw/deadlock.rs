@@ -105,7 +105,7 @@ pub(crate) fn is_held_by_current_thread(lock: &LockId, now: BootTime) -> bool {
 }
 
 /// Returns the number of entries for `server`.
-#[cfg(feature = "testing")]
+#[cfg(all(feature = "testing", unix))]
 pub(crate) fn entries(server: &str) -> usize {
     let graph = GRAPH.lock();
     let is_on_server = |lock: &&LockId| *lock.server == *server;

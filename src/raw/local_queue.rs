@@ -131,12 +131,12 @@ impl LocalQueues {
         }
     }
 
-    #[cfg(feature = "testing")]
+    #[cfg(all(feature = "testing", unix))]
     pub(crate) fn len(&self) -> usize {
         self.0.lock().len()
     }
 
-    #[cfg(feature = "testing")]
+    #[cfg(all(feature = "testing", unix))]
     pub(crate) fn waiting(&self) -> usize {
         self.0
             .lock()
