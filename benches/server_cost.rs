@@ -1,7 +1,7 @@
-//! The cost of a lock and its release for the server, in instructions: `cargo bench -p leasehold-benches --bench server_cost`.
+//! Counts the instructions that the server executes per lock and unlock. Requires Valgrind.
 //!
-//! `valgrind --tool=callgrind` counts them, so the results do not depend on the speed of the machine or on other programs. Each
-//! result is the difference of two runs of different length, divided by the number of locks between them.
+//! Unlike timings, the counts barely depend on machine load. Each result is the difference between
+//! a long and a short run, which cancels out the server's startup cost.
 
 use std::error::Error;
 use std::fs;
@@ -12,99 +12,104 @@ use std::time::{Duration, Instant};
 use leasehold::Client;
 use leasehold::testing::Port;
 
-type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-const SHORT: usize = 200;
-const LONG: usize = 1200;
+const SHORT_RUN: usize = 200;
+const LONG_RUN: usize = 1200;
 const CLIENTS: usize = 8;
 
-/// A server under callgrind, which counts its instructions.
-struct Counted {
+/// A server running under Callgrind.
+struct ProfiledServer {
     process: Child,
     url: String,
-    result: std::path::PathBuf,
+    profile: std::path::PathBuf,
 }
 
-impl Counted {
-    fn start() -> Outcome<Counted> {
+impl ProfiledServer {
+    fn start() -> Result<ProfiledServer> {
         let port = Port::reserve()?.number();
-        let result = std::env::temp_dir().join(format!("leasehold-server-cost-{port}"));
+        let profile = std::env::temp_dir().join(format!("leasehold-server-cost-{port}"));
         let process = Command::new("valgrind")
             .args(["--tool=callgrind", "--quiet"])
-            .arg(format!("--callgrind-out-file={}", result.display()))
+            .arg(format!("--callgrind-out-file={}", profile.display()))
             .args(["redis-server", "--save", "", "--hz", "1", "--port"])
             .arg(port.to_string())
             .stdout(Stdio::null())
             .spawn()
-            .map_err(|e| format!("valgrind and redis-server are needed: {e}"))?;
+            .map_err(|e| format!("failed to run valgrind: {e}"))?;
         let url = format!("redis://127.0.0.1:{port}/");
         let start = Instant::now();
         while Client::open(&url)?.ping().is_err() {
             if start.elapsed() > Duration::from_secs(60) {
-                return Err("the server does not start".into());
+                return Err("redis-server did not start within 60s".into());
             }
             thread::sleep(Duration::from_millis(50));
         }
-        Ok(Counted {
+        Ok(ProfiledServer {
             process,
             url,
-            result,
+            profile,
         })
     }
 
-    fn connection(&self) -> Outcome<redis::Connection> {
+    fn connection(&self) -> Result<redis::Connection> {
         Ok(redis::Client::open(&*self.url)?.get_connection()?)
     }
 
-    fn client(&self) -> Outcome<Client> {
+    fn client(&self) -> Result<Client> {
         let client = Client::builder().url(&self.url);
         let client = client.io_timeout(Duration::from_secs(10));
         Ok(client.ttl(Duration::from_secs(60)).build()?)
     }
 
-    /// Ends the server, and returns its instructions.
-    fn end(mut self) -> Outcome<u64> {
+    /// Shuts down the server and returns its instruction count.
+    fn shutdown(mut self) -> Result<u64> {
         // The server closes the connection without a reply.
         let _ = redis::cmd("SHUTDOWN")
             .arg("NOSAVE")
             .exec(&mut self.connection()?);
         self.process.wait()?;
-        let text = fs::read_to_string(&self.result)?;
-        fs::remove_file(&self.result)?;
+        let text = fs::read_to_string(&self.profile)?;
+        fs::remove_file(&self.profile)?;
         let total = text.lines().find_map(|line| line.strip_prefix("totals: "));
-        Ok(total.ok_or("no total")?.trim().parse()?)
+        Ok(total.ok_or("missing instruction count")?.trim().parse()?)
     }
 }
 
-/// Runs `work` with two numbers of locks, and prints the cost of a single lock.
-fn measure(name: &str, work: impl Fn(&Counted, usize) -> Outcome<()>) -> Outcome<()> {
+/// Prints the marginal cost of one acquisition in `work`.
+fn measure(name: &str, work: impl Fn(&ProfiledServer, usize) -> Result<()>) -> Result<()> {
     let total = |locks: usize| {
-        let server = Counted::start()?;
+        let server = ProfiledServer::start()?;
         work(&server, locks)?;
-        server.end()
+        server.shutdown()
     };
-    let each = (total(LONG)?.saturating_sub(total(SHORT)?)) / (LONG - SHORT) as u64;
-    println!("{name:<42} {each:>9} instructions");
+    let per_lock =
+        (total(LONG_RUN)?.saturating_sub(total(SHORT_RUN)?)) / (LONG_RUN - SHORT_RUN) as u64;
+    println!("{name:<42} {per_lock:>9} instructions");
     Ok(())
 }
 
-/// Eight clients want the same lock. More waiters are behind them in the queue.
-fn round(server: &Counted, locks: usize, waiters: usize) -> Outcome<()> {
+/// Eight clients contend for one lock, with `waiters` simulated waiters queued behind them.
+fn contended(server: &ProfiledServer, locks: usize, waiters: usize) -> Result<()> {
     let mut connection = server.connection()?;
     for waiter in 0..waiters {
-        let token = format!("waiter-{waiter}");
+        let owner = format!("waiter-{waiter}");
         let (arrival, last_poll) = (1e15 + waiter as f64, 1e15);
         let mut pipe = redis::pipe();
-        pipe.zadd("{round}:lh:queue", &token, arrival);
-        pipe.hset("{round}:lh:waiters", &token, format!("{last_poll} nobody"));
+        pipe.zadd("{contended}:lh:queue", &owner, arrival);
+        pipe.hset(
+            "{contended}:lh:waiters",
+            &owner,
+            format!("{last_poll} nobody"),
+        );
         pipe.exec(&mut connection)?;
     }
     let clients: Vec<Client> = (0..CLIENTS)
         .map(|_| server.client())
-        .collect::<Outcome<_>>()?;
+        .collect::<Result<_>>()?;
     thread::scope(|scope| {
-        let work = |client: &Client| -> Outcome<()> {
-            let mutex = client.fair_mutex("round");
+        let work = |client: &Client| -> Result<()> {
+            let mutex = client.fair_mutex("contended");
             for _ in 0..locks / CLIENTS {
                 mutex.lock()?.unlock()?;
             }
@@ -116,50 +121,53 @@ fn round(server: &Counted, locks: usize, waiters: usize) -> Outcome<()> {
             .collect();
         let mut results = threads
             .into_iter()
-            .map(|t| t.join().map_err(|_| "a panic")?);
+            .map(|t| t.join().map_err(|_| "a client thread panicked")?);
         results.try_for_each(|result| result)
     })
 }
 
-fn alone(
+fn uncontended(
     lock: impl Fn(&Client) -> leasehold::Result<()>,
-) -> impl Fn(&Counted, usize) -> Outcome<()> {
+) -> impl Fn(&ProfiledServer, usize) -> Result<()> {
     move |server, locks| {
         let client = server.client()?;
         Ok((0..locks).try_for_each(|_| lock(&client))?)
     }
 }
 
-fn main() -> Outcome<()> {
-    measure("SET NX PX and a script that deletes", |server, locks| {
+fn main() -> Result<()> {
+    measure("SET NX PX and compare-and-delete", |server, locks| {
         let mut connection = server.connection()?;
         let delete = redis::Script::new(
             "if redis.call('GET',KEYS[1])==ARGV[1] then return redis.call('DEL',KEYS[1]) else return 0 end",
         );
         for _ in 0..locks {
             let mut set = redis::cmd("SET");
-            set.arg("a").arg("token").arg("NX").arg("PX").arg(30_000);
+            set.arg("a").arg("owner").arg("NX").arg("PX").arg(30_000);
             set.exec(&mut connection)?;
-            delete.key("a").arg("token").invoke::<()>(&mut connection)?;
+            delete.key("a").arg("owner").invoke::<()>(&mut connection)?;
         }
         Ok(())
     })?;
-    measure("Mutex", alone(|client| client.mutex("a").lock()?.unlock()))?;
+    measure(
+        "Mutex",
+        uncontended(|client| client.mutex("a").lock()?.unlock()),
+    )?;
     measure(
         "Semaphore",
-        alone(|client| client.semaphore("a", 5).acquire()?.unlock()),
+        uncontended(|client| client.semaphore("a", 5).acquire()?.unlock()),
     )?;
     measure(
         "RwLock, reader",
-        alone(|client| client.rw_lock("a").read()?.unlock()),
+        uncontended(|client| client.rw_lock("a").read()?.unlock()),
     )?;
     measure(
         "RwLock, writer",
-        alone(|client| client.rw_lock("a").write()?.unlock()),
+        uncontended(|client| client.rw_lock("a").write()?.unlock()),
     )?;
     for waiters in [0, 100, 500, 10_000] {
-        let name = format!("eight clients in turn, {waiters} more wait");
-        measure(&name, |server, locks| round(server, locks, waiters))?;
+        let name = format!("FairMutex, 8 clients, {waiters} more waiters");
+        measure(&name, |server, locks| contended(server, locks, waiters))?;
     }
     Ok(())
 }

@@ -1,160 +1,222 @@
-//! The results, for people and for programs.
+//! Renders the results as Markdown.
 
-use std::fmt::Write;
+use std::process::Command;
+use std::{fs, thread};
 
-use crate::Outcome;
-use crate::build::OURS;
-use crate::run::{HOLDS, Measured};
+use crate::protocol::Result;
+use crate::scenarios::Metric::{self, *};
+use crate::scenarios::Scenario::{self, *};
+use crate::scenarios::{Subject, quantile};
+use crate::toolchain::Toolchain;
 
-/// When and where the results were measured.
-pub(crate) struct Machine {
-    pub(crate) date: String,
-    pub(crate) what: String,
-    pub(crate) server: String,
-}
+const SUMMARY: [(&str, Scenario, Metric); 7] = [
+    ("Uncontended (µs)", Uncontended, Latency),
+    ("Handoff (µs)", Handoff, Latency),
+    ("Locks/s, 1 ms hold", Contended, Throughput),
+    ("Locks/s, no hold", Saturated, Throughput),
+    ("Longest wait, 1 ms hold (ms)", Contended, LongestWait),
+    ("Idle requests/s", Idle, Requests),
+    ("Redlock (µs)", RedlockUncontended, Latency),
+];
 
-impl Machine {
-    pub(crate) fn of(url: &str) -> Outcome<Machine> {
-        let mut connection = redis::Client::open(url)?.get_connection()?;
-        let info: String = redis::cmd("INFO").arg("server").query(&mut connection)?;
-        let field = |name: &str| {
-            let line = info.lines().find_map(|l| l.strip_prefix(name));
-            line.map(|v| v.trim_start_matches(':').trim().to_owned())
-        };
-        let server = match field("valkey_version") {
-            Some(version) => format!("Valkey {version}"),
-            None => format!("Redis {}", field("redis_version").unwrap_or_default()),
-        };
-        let seconds: Vec<i64> = redis::cmd("TIME").query(&mut connection)?;
-        let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-        let model = cpu.lines().find_map(|l| l.strip_prefix("model name"));
-        let model = model.map_or("a machine", |m| m.trim_start_matches([' ', '\t', ':']));
-        let cores = std::thread::available_parallelism()?;
-        let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-        let kib = memory
-            .split_whitespace()
-            .nth(1)
-            .and_then(|k| k.parse::<f64>().ok());
-        let gib = kib.map_or(0.0, |k| k / 1024.0 / 1024.0);
-        Ok(Machine {
-            date: date(seconds.first().copied().unwrap_or(0)),
-            what: format!("{model}, {cores} cores, {gib:.0} GiB"),
-            server,
-        })
-    }
-}
+/// The description, our configuration, a prefix that selects the peers, the measurement, and the
+/// limit for the ratio of our result to the best peer's.
+#[rustfmt::skip]
+const TARGETS: [(&str, &str, &str, Scenario, Metric, f64); 11] = [
+    ("Uncontended latency", "leasehold", "rslock", Uncontended, Latency, 1.25),
+    ("Handoff", "leasehold", "", Handoff, Latency, 1.0),
+    ("Handoff", "leasehold-fair", "", Handoff, Latency, 1.0),
+    ("Longest wait, contended", "leasehold", "", Contended, LongestWait, 1.0),
+    ("Longest wait, contended", "leasehold-fair", "", Contended, LongestWait, 1.0),
+    ("Longest wait, saturated", "leasehold", "", Saturated, LongestWait, 1.0),
+    ("Longest wait, saturated", "leasehold-fair", "", Saturated, LongestWait, 1.0),
+    ("Fair throughput, contended", "leasehold-fair", "redisson-fair", Contended, Throughput, 1.0),
+    ("Fair throughput, saturated", "leasehold-fair", "redisson-fair", Saturated, Throughput, 1.0),
+    ("Redlock latency", "leasehold", "redsync", RedlockUncontended, Latency, 1.5),
+    ("Redlock throughput", "leasehold", "redsync", RedlockContended, Throughput, 1.0 / 1.5),
+];
 
-/// The date of a time in seconds since 1970, by an algorithm of Howard Hinnant ("chrono-compatible low-level date algorithms").
-fn date(seconds: i64) -> String {
-    let days = seconds / 86_400 + 719_468;
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let year = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 {
-        shifted + 3
-    } else {
-        shifted - 9
+pub(crate) fn machine(url: &str) -> Result<String> {
+    let info: redis::InfoDict = redis::cmd("INFO").query(&mut redis::Client::open(url)?)?;
+    let field = |name| info.get::<String>(name);
+    let server = match field("valkey_version") {
+        Some(version) => format!("Valkey {version}"),
+        None => format!("Redis {}", field("redis_version").unwrap_or_default()),
     };
-    let year = year + era * 400 + i64::from(month <= 2);
-    format!("{year}-{month:02}-{day:02}")
+    let cpus = fs::read_to_string("/proc/cpuinfo")?;
+    let model = cpus.lines().find_map(|l| l.strip_prefix("model name\t: "));
+    let load = fs::read_to_string("/proc/loadavg")?;
+    Ok(format!(
+        "{}, {server}, {}, {} cores, {}, initial load average {}",
+        String::from_utf8(Command::new("date").arg("+%F").output()?.stdout)?.trim(),
+        model.unwrap_or("unknown CPU"),
+        thread::available_parallelism()?,
+        field("os").unwrap_or_default(),
+        load.split(' ').next().unwrap_or_default(),
+    ))
 }
 
-/// Formats a number with its significant digits, and separates the thousands.
-pub(crate) fn number(x: f64) -> String {
-    if !x.is_finite() {
-        return "–".into();
-    }
-    if x < 10.0 {
-        return format!("{x:.1}");
-    }
-    let digits = format!("{x:.0}");
-    let mut out = String::new();
-    for (i, c) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i) % 3 == 0 {
-            out.push(',');
+pub(crate) fn render(subjects: &[Subject], setup: &[String]) -> String {
+    let mut out = String::from("# Peer benchmark results\n\n");
+    out += "Generated by `cargo bench -p leasehold-benches --bench peers`.\n\n";
+    out.extend(setup.iter().map(|line| format!("- {line}\n")));
+    out += "\n## Summary\n\nMedians for the strongest configuration of each lock.\n\n";
+    out += &summary(subjects);
+    out += "\n## Targets\n\nEach ratio compares our median with the best peer configuration's.\n\n";
+    out += &targets(subjects);
+    out += "\n## All results\n\nEach cell shows the median of the rounds and the min–max spread.\n";
+    out.extend(Scenario::ALL.map(|scenario| details(subjects, scenario)));
+    if subjects.iter().any(|subject| !subject.errors.is_empty()) {
+        out +=
+            "\n## Failures\n\nA † marks a scenario that failed in a round or during warm-up.\n\n";
+        for subject in subjects {
+            for (scenario, error) in &subject.errors {
+                out += &format!("- {}, {}: {error}\n", label(subject), scenario.id());
+            }
         }
-        out.push(c);
+    }
+    out + "\n" + include_str!("method.md")
+}
+
+fn summary(subjects: &[Subject]) -> String {
+    let score = |subject: &Subject| -> f64 {
+        let costs = SUMMARY[..5].iter().filter_map(|&(_, scenario, metric)| {
+            let failed = (subject.failures(scenario) > 0).then_some(f64::INFINITY);
+            cost(subject, scenario, metric).or(failed)
+        });
+        costs.product()
+    };
+    let libraries = subjects.chunk_by(|a, b| a.library.name == b.library.name);
+    let strongest = libraries.filter_map(|c| c.iter().min_by(|a, b| score(a).total_cmp(&score(b))));
+    let mut out = header("Library", &SUMMARY.map(|(title, ..)| title));
+    for subject in strongest {
+        let cells = SUMMARY.map(|(_, scenario, metric)| cell(subject, scenario, metric));
+        out += &format!("| {} | {} |\n", label(subject), cells.join(" | "));
     }
     out
 }
 
-pub(crate) fn table(machine: &Machine, measured: &[Measured]) -> String {
-    let mut out = String::new();
-    let Machine { date, what, server } = machine;
-    let _ = writeln!(out, "{date}, {server}, {what}; nothing is pinned.\n");
-    out.push_str("| library | version | hand-over, µs (p99) |");
-    for hold in HOLDS {
-        let _ = write!(out, " 8 processes, {hold} ms: a second (least) |");
-    }
-    out.push_str(" alone, µs |\n|---|---|---|---|---|---|---|\n");
-    for m in measured {
-        let name = match m.peer.language {
-            OURS => format!("**{}**", m.peer.shown),
-            language => format!("{} ({language})", m.peer.shown),
+fn targets(subjects: &[Subject]) -> String {
+    let rows = TARGETS.map(|(title, id, prefix, scenario, metric, limit)| {
+        let ours = subjects.iter().find(|subject| subject.id == id)?;
+        let (peer, _) = subjects
+            .iter()
+            .filter(|s| s.library.toolchain != Toolchain::Leasehold && s.id.starts_with(prefix))
+            .filter_map(|s| Some((s, cost(s, scenario, metric)?)))
+            .min_by(|a, b| a.1.total_cmp(&b.1))?;
+        let ratio_at = |our_q, peer_q| {
+            let ours = value(ours, scenario, metric, our_q).unwrap_or(f64::NAN);
+            Some(ours / value(peer, scenario, metric, peer_q)?)
         };
-        if let Some(trouble) = &m.trouble {
-            let _ = writeln!(
-                out,
-                "| {name} | {} | not available: {trouble} | | | | |",
-                m.version
-            );
-            continue;
-        }
-        let (p50, p99) = (number(m.handoff_us), number(m.handoff_p99_us));
-        let _ = write!(out, "| {name} | {} | {p50} ({p99}) |", m.version);
-        for (crowd, stuck) in m.crowds.iter().zip(&m.stuck[2..]) {
-            if *stuck {
-                out.push_str(" a waiter hung for 20 s |");
-                continue;
-            }
-            let rate = if crowd.per_second < 100.0 {
-                format!("{:.1}", crowd.per_second)
-            } else {
-                number(crowd.per_second)
-            };
-            let _ = write!(out, " {rate} ({:.2}) |", crowd.least);
-        }
-        let _ = writeln!(out, " {} |", number(m.pair_us));
-    }
+        let ratio = ratio_at(0.5, 0.5)?;
+        let (sign, met) = if metric == Throughput {
+            ('≥', ratio >= limit)
+        } else {
+            ('≤', ratio <= limit)
+        };
+        let verdict = if met && ours.failures(scenario) == 0 {
+            "met"
+        } else {
+            "**missed**"
+        };
+        let spread = ratio_at(0.0, 1.0)?..ratio_at(1.0, 0.0)?;
+        let note = if spread.contains(&limit) {
+            " (within spread)"
+        } else {
+            ""
+        };
+        let (ours, peer) = (label(ours), label(peer));
+        Some(format!(
+            "| {title} | {ours} | {peer} | {ratio:.2} | {sign} {limit:.2} | {verdict}{note} |\n"
+        ))
+    });
+    let mut out = header(
+        "Measurement",
+        &["Lock", "Peer", "Ratio", "Target", "Result"],
+    );
+    out.extend(rows.into_iter().flatten());
     out
 }
 
-impl Measured {
-    pub(crate) fn json(&self) -> String {
-        let number = |x: f64| {
-            if x.is_finite() {
-                format!("{x:.3}")
-            } else {
-                "null".into()
+fn details(subjects: &[Subject], scenario: Scenario) -> String {
+    let metrics: &[Metric] = match scenario {
+        Uncontended | RedlockUncontended | Handoff => &[Latency, TailLatency],
+        Contended | RedlockContended => &[Throughput, Fairness, LongestWait, Hold],
+        Saturated => &[Throughput, Fairness, LongestWait],
+        Idle => &[Requests, Commands, ServerCpu],
+    };
+    let mut rows = String::new();
+    for subject in subjects {
+        if subject.results.contains_key(&(scenario, metrics[0])) || subject.failures(scenario) > 0 {
+            rows += &format!("| {}", label(subject));
+            for &metric in metrics {
+                rows += &format!(" | {}", cell(subject, scenario, metric));
+                let spread = [0.0, 1.0].map(|q| value(subject, scenario, metric, q));
+                if let [Some(min), Some(max)] = spread {
+                    rows += &format!(" ({}–{})", number(min), number(max));
+                }
             }
-        };
-        let mut out = format!(
-            "{{\"library\":\"{}\",\"language\":\"{}\",\"version\":\"{}\"",
-            self.peer.shown, self.peer.language, self.version
-        );
-        if let Some(trouble) = &self.trouble {
-            let text = trouble.replace(['"', '\\', '\n'], " ");
-            let _ = write!(out, ",\"not_available\":\"{text}\"");
+            rows += " |\n";
         }
-        let _ = write!(
-            out,
-            ",\"pair_us\":{},\"handoff_us\":{},\"handoff_p99_us\":{}",
-            number(self.pair_us),
-            number(self.handoff_us),
-            number(self.handoff_p99_us)
-        );
-        for (hold, crowd) in HOLDS.iter().zip(&self.crowds) {
-            // Null means that a waiter hung.
-            let (rate, least) = (number(crowd.per_second), number(crowd.least));
-            let _ = write!(
-                out,
-                ",\"hold_{hold}ms_per_second\":{rate},\"hold_{hold}ms_least\":{least}"
-            );
-        }
-        out.push('}');
-        out
+    }
+    if rows.is_empty() {
+        return rows;
+    }
+    let titles = metrics.iter().map(|metric| match metric {
+        Latency => "p50 (µs)",
+        TailLatency => "p90 (µs)",
+        Throughput => "Locks/s",
+        Fairness => "Fairness",
+        LongestWait => "Longest wait (ms)",
+        Hold => "Mean hold (ms)",
+        Requests => "Requests/s",
+        Commands => "Commands/s",
+        ServerCpu => "Server CPU (%)",
+    });
+    let header = header("Library", &titles.collect::<Vec<_>>());
+    format!("\n### `{}`\n\n{header}{rows}", scenario.id())
+}
+
+fn value(subject: &Subject, scenario: Scenario, metric: Metric, q: f64) -> Option<f64> {
+    Some(quantile(subject.results.get(&(scenario, metric))?, q))
+}
+
+/// Returns the median, inverted for throughput so that lower is better.
+fn cost(subject: &Subject, scenario: Scenario, metric: Metric) -> Option<f64> {
+    let median = value(subject, scenario, metric, 0.5)?;
+    Some(if metric == Throughput {
+        median.recip()
+    } else {
+        median
+    })
+}
+
+fn cell(subject: &Subject, scenario: Scenario, metric: Metric) -> String {
+    let mut text = value(subject, scenario, metric, 0.5).map_or("–".into(), number);
+    if subject.failures(scenario) > 0 {
+        text.push('†');
+    }
+    text
+}
+
+fn label(subject: &Subject) -> String {
+    match subject.description {
+        "" => subject.library.name.into(),
+        description => format!("{} ({description})", subject.library.name),
+    }
+}
+
+fn header(first: &str, rest: &[&str]) -> String {
+    let rule = "---|".repeat(rest.len() + 1);
+    format!("| {first} | {} |\n|{rule}\n", rest.join(" | "))
+}
+
+fn number(value: f64) -> String {
+    match value.round() as u64 {
+        _ if value == 0.0 => "0".into(),
+        0..2 => format!("{value:.2}"),
+        2..20 => format!("{value:.1}"),
+        whole @ 20..1000 => whole.to_string(),
+        whole => format!("{},{:03}", whole / 1000, whole % 1000),
     }
 }

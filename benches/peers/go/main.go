@@ -1,139 +1,142 @@
-// Workers for three Go libraries. ../work.rs describes their input and output.
+// The worker for redsync, rueidislock and redislock. See ../protocol.rs for the protocol.
 package main
 
 import (
 	"bufio"
 	"context"
 	"fmt"
+	"math"
+	"net"
 	"net/url"
 	"os"
+	"runtime"
 	"strconv"
+	"strings"
+	"syscall"
 	"time"
+	_ "unsafe" // Required by go:linkname.
 
 	"github.com/bsm/redislock"
 	"github.com/go-redsync/redsync/v4"
+	syncredis "github.com/go-redsync/redsync/v4/redis"
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/rueidis"
 	"github.com/redis/rueidis/rueidislock"
-	"golang.org/x/sys/unix"
 )
 
-// The time on a clock that all processes share.
-func now() int64 {
-	var t unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &t); err != nil {
-		panic(err)
+const ttl = 30 * time.Second
+
+// now reads CLOCK_MONOTONIC without a system call, like the other workers.
+//
+//go:linkname now runtime.nanotime
+func now() int64
+
+// sleep avoids time.Sleep, which rounds up to milliseconds and would lengthen the holds.
+func sleep(nanos int64) {
+	remaining := syscall.NsecToTimespec(nanos)
+	for nanos > 0 && syscall.Nanosleep(&remaining, &remaining) == syscall.EINTR {
 	}
-	return t.Nano()
 }
 
-func must[T any](value T, err error) T {
+func check(err error) {
 	if err != nil {
 		panic(err)
 	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
 	return value
 }
 
-// Returns two functions. The first acquires a lock, and returns a function that releases it. The second closes the client.
-func locker(lib, address string) (func(name string) func(), func()) {
+func parse(word string) int64 {
+	return must(strconv.ParseInt(word, 10, 64))
+}
+
+func newLocker(library string, urls []string) func(name string) (unlock func()) {
 	ctx := context.Background()
-	client := redis.NewClient(&redis.Options{Addr: address})
-	switch lib {
-	case "redsync":
-		rs := redsync.New(goredis.NewPool(client))
+	switch library {
+	case "redsync-default", "redsync-1ms":
+		var pools []syncredis.Pool
+		for _, node := range urls {
+			pools = append(pools, goredis.NewPool(redis.NewClient(must(redis.ParseURL(node)))))
+		}
+		options := []redsync.Option{redsync.WithExpiry(ttl), redsync.WithTries(math.MaxInt)}
+		if library == "redsync-1ms" {
+			options = append(options, redsync.WithRetryDelay(time.Millisecond))
+		}
+		locks := redsync.New(pools...)
 		return func(name string) func() {
-			mutex := rs.NewMutex(name, redsync.WithExpiry(30*time.Second), redsync.WithTries(1<<30))
-			if err := mutex.Lock(); err != nil {
-				panic(err)
-			}
+			mutex := locks.NewMutex(name, options...)
+			check(mutex.Lock())
 			return func() { must(mutex.Unlock()) }
-		}, func() {}
-	case "redislock":
-		locks := redislock.New(client)
-		options := &redislock.Options{RetryStrategy: redislock.LinearBackoff(100 * time.Millisecond)}
-		return func(name string) func() {
-			bounded, cancel := context.WithTimeout(ctx, 10*time.Minute)
-			lock := must(locks.Obtain(bounded, name, 30*time.Second, options))
-			return func() {
-				if err := lock.Release(ctx); err != nil {
-					panic(err)
-				}
-				cancel()
-			}
-		}, func() {}
-	default:
+		}
+	case "rueidislock":
+		// Keep the default KeyMajority: with 1, version 1.0.80 hangs under contention.
 		locks := must(rueidislock.NewLocker(rueidislock.LockerOption{
-			ClientOption: rueidis.ClientOption{InitAddress: []string{address}},
-			KeyMajority:  1,
+			ClientOption:   rueidis.ClientOption{InitAddress: []string{must(url.Parse(urls[0])).Host}},
+			NoLoopTracking: true,
 		}))
 		return func(name string) func() {
-			_, cancel, err := locks.WithContext(ctx, name)
-			if err != nil {
-				panic(err)
-			}
-			return cancel
-		}, locks.Close
+			_, unlock, err := locks.WithContext(ctx, name)
+			check(err)
+			return unlock
+		}
+	case "redislock":
+		locks := redislock.New(redis.NewClient(must(redis.ParseURL(urls[0]))))
+		options := &redislock.Options{RetryStrategy: redislock.LinearBackoff(100 * time.Millisecond)}
+		return func(name string) func() {
+			lock := must(locks.Obtain(ctx, name, ttl, options))
+			return func() { check(lock.Release(ctx)) }
+		}
 	}
+	panic("unknown library: " + library)
 }
 
 func main() {
-	lib, mode, name := os.Args[1], os.Args[3], os.Args[6]
-	address := must(url.Parse(os.Args[2])).Host
-	hold := time.Duration(must(strconv.Atoi(os.Args[4]))) * time.Microsecond
-	seconds := must(strconv.ParseFloat(os.Args[5], 64))
-	lock, end := locker(lib, address)
-	for i := 0; i < 20; i++ {
-		lock(fmt.Sprintf("%s:warm:%d", name, os.Getpid()))()
+	library, singleThreaded := strings.CutSuffix(os.Args[2], "-1p")
+	if singleThreaded {
+		runtime.GOMAXPROCS(1)
 	}
-	fmt.Println("ready")
-	in := bufio.NewReader(os.Stdin)
-	if _, err := in.ReadString('\n'); err != nil {
-		os.Exit(1)
-	}
-	until := now() + int64(seconds*1e9)
-	ends := until
-	var times [][2]int64
-	for now() < until {
-		start := now()
-		unlock := lock(name)
-		got := now()
-		if mode == "turns" {
-			fmt.Println("got")
-			for now()-got < hold.Nanoseconds() {
+	harness := must(net.Dial("tcp", "127.0.0.1:"+os.Args[1]))
+	defer func() {
+		if err := recover(); err != nil {
+			fmt.Fprintf(harness, "error %q\n", err)
+			os.Exit(1)
+		}
+	}()
+	lock := newLocker(library, os.Args[3:])
+	var unlock func()
+	var samples []int64
+	for lines := bufio.NewScanner(harness); lines.Scan(); {
+		switch words := strings.Fields(lines.Text()); words[0] {
+		case "lock":
+			unlock = lock(words[1])
+			fmt.Fprintln(harness, now())
+		case "unlock":
+			releasing := now()
+			unlock()
+			fmt.Fprintln(harness, releasing)
+		case "run":
+			end, pause, holds := parse(words[2]), parse(words[3]), words[4:]
+			samples = samples[:0]
+			for i := 0; i == 0 || now() < end; i++ {
+				hold := parse(holds[i%len(holds)])
+				started := now()
+				unlock = lock(words[1])
+				acquired := now()
+				sleep(hold)
+				releasing := now()
+				unlock()
+				samples = append(samples, started, acquired, releasing, now())
+				sleep(pause)
 			}
-		} else if hold > 0 {
-			time.Sleep(hold)
-		}
-		gave := now()
-		unlock()
-		if mode == "turns" {
-			// Wait until the other worker has the lock.
-			if _, err := in.ReadString('\n'); err != nil {
-				until = 0
-			}
-		}
-		if mode == "pair" {
-			times = append(times, [2]int64{start, now()})
-		} else {
-			times = append(times, [2]int64{got, gave})
+			fmt.Fprintln(harness)
+		case "samples":
+			fmt.Fprintln(harness, strings.Trim(fmt.Sprint(samples), "[]"))
+		default:
+			panic("unknown command: " + words[0])
 		}
 	}
-	out := bufio.NewWriter(os.Stdout)
-	if mode == "hold" {
-		had := 0
-		for _, t := range times {
-			if t[0] < ends {
-				had++
-			}
-		}
-		fmt.Fprintln(out, had)
-	} else {
-		for _, t := range times {
-			fmt.Fprintln(out, t[0], t[1])
-		}
-	}
-	end()
-	fmt.Fprintln(out, "end")
-	out.Flush()
 }

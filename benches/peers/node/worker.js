@@ -1,60 +1,61 @@
-// Workers for two Node libraries. ../work.rs describes their input and output.
+// The worker for redis-semaphore and node-redlock. See ../protocol.rs for the protocol. It only
+// implements the commands that the interoperability check uses.
+const net = require('node:net');
 const readline = require('node:readline');
+const { setTimeout } = require('node:timers/promises');
 const Redis = require('ioredis');
+const { Mutex } = require('redis-semaphore');
+const { default: Redlock } = require('redlock');
 
-const [lib, url, mode, holdUs, seconds, name] = process.argv.slice(2);
-const hold = BigInt(holdUs) * 1000n;
-const now = () => process.hrtime.bigint();
-const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
+const TTL = 30000;
 
-// Runs `section` under the lock.
-function locker(client, name) {
-  if (lib === 'redis-semaphore') {
-    const { Mutex } = require('redis-semaphore');
-    return async (section) => {
-      const mutex = new Mutex(client, name, { lockTimeout: 30000, acquireTimeout: 600000 });
-      await mutex.acquire();
-      await section();
-      await mutex.release();
-    };
-  }
-  const { default: Redlock } = require('redlock');
-  const redlock = new Redlock([client], { retryCount: -1 });
-  return (section) => redlock.using([name], 30000, section);
+const [port, library, url] = process.argv.slice(2);
+const client = new Redis(url);
+const redlock = new Redlock([client], { retryCount: -1 });
+const now = process.hrtime.bigint;
+const sleep = (nanos) => setTimeout(Number(nanos) / 1e6);
+
+async function acquire(name) {
+  if (library === 'node-redlock') return redlock.acquire([name], TTL);
+  // redis-semaphore adds this prefix itself.
+  const key = name.replace(/^mutex:/, '');
+  const mutex = new Mutex(client, key, { lockTimeout: TTL, acquireTimeout: TTL });
+  await mutex.acquire();
+  return mutex;
 }
 
-async function main() {
-  const client = new Redis(url);
-  const lines = readline.createInterface({ input: process.stdin })[Symbol.asyncIterator]();
-  const warm = locker(client, `${name}:warm:${now()}`);
-  for (let i = 0; i < 20; i += 1) await warm(async () => {});
-  const locked = locker(client, name);
-  process.stdout.write('ready\n');
-  if ((await lines.next()).done) process.exit(1);
-  let until = now() + BigInt(Math.round(Number(seconds) * 1e9));
-  const ends = until;
-  const times = [];
-  while (now() < until) {
-    const start = now();
-    let got;
-    let gave;
-    await locked(async () => {
-      got = now();
-      if (mode === 'turns') {
-        process.stdout.write('got\n');
-        while (now() - got < hold);
-      } else if (hold > 0n) await sleep(Number(hold) / 1e6);
-      gave = now();
-    });
-    // Wait until the other worker has the lock.
-    if (mode === 'turns' && (await lines.next()).done) until = 0n;
-    times.push(mode === 'pair' ? [start, now()] : [got, gave]);
+async function run(name, end, pause, ...holds) {
+  const samples = [];
+  for (let i = 0; i === 0 || now() < BigInt(end); i += 1) {
+    const started = now();
+    const lock = await acquire(name);
+    const acquired = now();
+    await sleep(holds[i % holds.length]);
+    const releasing = now();
+    await lock.release();
+    samples.push(started, acquired, releasing, now());
+    await sleep(pause);
   }
-  const out = mode === 'hold' ? `${times.filter(([got]) => got < ends).length}\n` : times.map(([a, b]) => `${a} ${b}\n`).join('');
-  process.stdout.write(`${out}end\n`, () => process.exit(0));
+  return samples;
 }
 
-main().catch((e) => {
-  console.error(e);
-  process.exit(1);
-});
+async function serve(harness) {
+  let samples = [];
+  for await (const line of readline.createInterface({ input: harness })) {
+    const [command, ...args] = line.split(' ');
+    if (command === 'run') {
+      samples = await run(...args);
+      harness.write('\n');
+    } else if (command === 'samples') {
+      harness.write(`${samples.join(' ')}\n`);
+    } else {
+      throw new Error(`unknown command: ${command}`);
+    }
+  }
+}
+
+const harness = net.connect(Number(port), '127.0.0.1');
+serve(harness).then(
+  () => process.exit(0),
+  (error) => harness.end(`error ${error}\n`, () => process.exit(1)),
+);

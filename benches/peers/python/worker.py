@@ -1,59 +1,69 @@
-"""Workers for two Python libraries. ../work.rs describes their input and output."""
+"""The worker for python-redis-lock and redis-py. See ../protocol.rs for the protocol."""
+import socket
 import sys
-import time
+from itertools import cycle
+from time import monotonic_ns as now, sleep
 
 import redis
+import redis_lock
+
+TTL = 30
+
+port, library, url = sys.argv[1:]
+client = redis.Redis.from_url(url, socket_timeout=None)
+renew = library == "python-redis-lock"
 
 
-def locker(lib, url, name):
-    client = redis.Redis.from_url(url)
-    if lib == "redis-py":
-        return lambda: client.lock(name, timeout=30)
-    import redis_lock
-
-    return lambda: redis_lock.Lock(client, name, expire=30, auto_renewal=True)
-
-
-def main():
-    lib, url, mode, hold_us, seconds, name = sys.argv[1:]
-    hold, seconds = int(hold_us) / 1e6, float(seconds)
-    warm = locker(lib, url, name + ":warm:" + str(time.monotonic_ns()))
-    for _ in range(3):
-        lock = warm()
-        lock.acquire()
-        lock.release()
-    make = locker(lib, url, name)
-    print("ready", flush=True)
-    if not sys.stdin.readline():
-        return
-    until = time.monotonic() + seconds
-    ends = until * 1e9
-    times = []
-    while time.monotonic() < until:
-        lock = make()
-        start = time.monotonic_ns()
-        lock.acquire()
-        got = time.monotonic_ns()
-        if mode == "turns":
-            print("got", flush=True)
-            while time.monotonic_ns() - got < hold * 1e9:
-                pass
-        elif hold:
-            time.sleep(hold)
-        gave = time.monotonic_ns()
-        lock.release()
-        # Wait until the other worker has the lock.
-        if mode == "turns" and not sys.stdin.readline():
-            until = 0
-        if mode == "pair":
-            times.append((start, time.monotonic_ns()))
-        else:
-            times.append((got, gave))
-    if mode == "hold":
-        print(sum(got < ends for got, _ in times))
+def acquire(name):
+    if library == "redis-py":
+        lock = client.lock(name, timeout=TTL)
     else:
-        sys.stdout.write("".join(f"{a} {b}\n" for a, b in times))
-    print("end", flush=True)
+        lock = redis_lock.Lock(client, name, expire=TTL, auto_renewal=renew)
+    if not lock.acquire():
+        raise RuntimeError(f"failed to acquire {name}")
+    return lock
 
 
-main()
+def run(name, end, pause, *holds):
+    samples = []
+    for hold in cycle(holds):
+        started = now()
+        lock = acquire(name)
+        acquired = now()
+        if hold:
+            sleep(hold / 1e9)
+        releasing = now()
+        lock.release()
+        samples += started, acquired, releasing, now()
+        if pause:
+            sleep(pause / 1e9)
+        if now() >= end:
+            return samples
+
+
+def replies(lines):
+    for command, *args in map(str.split, lines):
+        if command == "lock":
+            held = acquire(args[0])
+            yield now()
+        elif command == "unlock":
+            releasing = now()
+            held.release()
+            yield releasing
+        elif command == "run":
+            samples = run(args[0], *map(int, args[1:]))
+            yield ""
+        elif command == "samples":
+            yield " ".join(map(str, samples))
+        else:
+            raise ValueError(f"unknown command: {command}")
+
+
+with socket.create_connection(("127.0.0.1", port)) as harness:
+    harness.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    try:
+        for reply in replies(harness.makefile()):
+            harness.sendall(f"{reply}\n".encode())
+    except Exception as error:
+        harness.sendall(f"error {error!r}\n".encode())
+        raise

@@ -1,43 +1,34 @@
-//! Workers for two Rust crates. ../work.rs describes their input and output.
+//! The rslock worker. It is a separate package to keep tokio out of the workspace.
+
+#[path = "../../protocol.rs"]
+mod protocol;
 
 use std::time::Duration;
 
-use redis_lock::sync::MultiResourceLock;
-use redlock::RedLock;
+const TTL: Duration = Duration::from_secs(30);
 
-include!("../../work.rs");
-
-fn main() {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let url = args[1].clone();
-    if args[0] == "redlock" {
-        let locks = RedLock::new(vec![url.as_str()]);
-        let locked = |name: &str, section: &mut dyn FnMut()| {
-            // The README of redlock does the same. Each call makes three attempts.
-            let lock = loop {
-                if let Ok(Some(lock)) = locks.lock(name.as_bytes(), 30_000) {
-                    break lock;
-                }
-            };
-            section();
-            locks.unlock(&lock);
-        };
-        return work(&args, locked);
+fn main() -> protocol::Result<()> {
+    let args: Vec<String> = std::env::args().collect();
+    let [_, port, library, urls @ ..] = &args[..] else {
+        return Err("usage: rslock-worker PORT LIBRARY URL...".into());
+    };
+    // This flavor drives the connection on the calling thread, which avoids cross-thread wakeups.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let mut manager = rslock::LockManager::new(urls.to_vec());
+    // rslock sleeps for a random whole number of milliseconds below the configured delay.
+    match library.as_str() {
+        "rslock-1ms" => manager.set_retry(u32::MAX, Duration::from_millis(3)),
+        "rslock-spin" => manager.set_retry(u32::MAX, Duration::from_millis(1)),
+        _ => {}
     }
-    let client = redis_0_27::Client::open(url).expect("a url");
-    redis_lock::sync::setup(&client).expect("its functions");
-    let mut locks = MultiResourceLock::new(&client).expect("a connection");
-    let expiration = Duration::from_secs(30);
-    work(&args, move |name, section| {
-        let names = [name.to_owned()];
-        let id = loop {
-            let (timeout, sleep) = (redis_lock::DEFAULT_TIMEOUT, redis_lock::DEFAULT_SLEEP);
-            let id = locks.acquire(&names, expiration, timeout, sleep);
-            if let Some(id) = id.expect("an answer") {
-                break id;
-            }
-        };
-        section();
-        locks.release(&id).expect("a release");
-    });
+    protocol::serve(
+        port,
+        |name| Ok(runtime.block_on(manager.acquire(name, TTL))?),
+        |guard| {
+            runtime.block_on(guard.release());
+            Ok(())
+        },
+    )
 }

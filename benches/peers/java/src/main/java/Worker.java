@@ -1,66 +1,125 @@
 import java.io.BufferedReader;
+import java.io.IOException;
 import java.io.InputStreamReader;
-import java.util.ArrayList;
+import java.net.Socket;
+import java.util.Arrays;
 import java.util.List;
+import java.util.concurrent.locks.LockSupport;
+import java.util.stream.Collectors;
+import java.util.stream.LongStream;
 import org.redisson.Redisson;
+import org.redisson.RedissonRedLock;
 import org.redisson.api.RLock;
+import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
-/** A worker for Redisson. ../work.rs describes its input and output. */
+/**
+ * The Redisson worker. See protocol.rs for the protocol.
+ *
+ * <p>All workers share one JVM so that it only has to warm up once. Each line on standard input
+ * holds the arguments of a new worker, which gets its own thread, client and connections.
+ */
 public final class Worker {
-    public static void main(String[] args) throws Exception {
-        String lib = args[0], mode = args[2], name = args[5];
-        long hold = Long.parseLong(args[3]) * 1000;
-        double seconds = Double.parseDouble(args[4]);
-        Config config = new Config();
-        config.useSingleServer().setAddress(args[1].replaceAll("/$", ""));
-        var client = Redisson.create(config);
-        boolean fair = lib.equals("redisson-fair");
-        RLock warm = client.getLock(name + ":warm:" + ProcessHandle.current().pid());
-        for (int i = 0; i < 200; i++) {
-            warm.lock();
-            warm.unlock();
-        }
-        RLock lock = fair ? client.getFairLock(name) : client.getLock(name);
-        System.out.println("ready");
-        BufferedReader in = new BufferedReader(new InputStreamReader(System.in));
-        if (in.readLine() == null) {
-            System.exit(1);
-        }
-        long until = System.nanoTime() + (long) (seconds * 1e9);
-        long ends = until;
-        List<long[]> times = new ArrayList<>();
-        while (until != Long.MIN_VALUE && System.nanoTime() < until) {
-            long start = System.nanoTime();
-            // Redisson renews this lock by its watchdog.
-            lock.lock();
-            long got = System.nanoTime();
-            if (mode.equals("turns")) {
-                System.out.println("got");
-                while (System.nanoTime() - got < hold) {
-                    Thread.onSpinWait();
-                }
-            } else if (hold > 0) {
-                Thread.sleep(hold / 1_000_000, (int) (hold % 1_000_000));
-            }
-            long gave = System.nanoTime();
-            lock.unlock();
-            // Wait until the other worker has the lock.
-            if (mode.equals("turns") && in.readLine() == null) {
-                until = Long.MIN_VALUE;
-            }
-            times.add(mode.equals("pair") ? new long[] {start, System.nanoTime()} : new long[] {got, gave});
-        }
-        StringBuilder out = new StringBuilder();
-        if (mode.equals("hold")) {
-            out.append(times.stream().filter(t -> t[0] < ends).count()).append('\n');
-        } else {
-            for (long[] t : times) {
-                out.append(t[0]).append(' ').append(t[1]).append('\n');
-            }
-        }
-        System.out.print(out.append("end\n"));
-        System.out.flush();
+    private final int port;
+    private final boolean fair;
+    private final List<RedissonClient> nodes;
+    private RLock held;
+    private LongStream.Builder samples;
+
+    private Worker(String[] args) {
+        port = Integer.parseInt(args[0]);
+        fair = args[1].equals("redisson-fair");
+        nodes = Arrays.stream(args).skip(2).map(Worker::connect).toList();
+    }
+
+    public static void main(String[] args) {
+        new BufferedReader(new InputStreamReader(System.in))
+                .lines()
+                .forEach(line -> new Thread(() -> new Worker(line.split(" ")).serve()).start());
         System.exit(0);
+    }
+
+    private static RedissonClient connect(String url) {
+        // The default pools (32 event loops, 24 connections) are oversized for a single caller.
+        Config config = new Config().setNettyThreads(1).setThreads(1);
+        config.setCheckLockSyncedSlaves(false);
+        config.useSingleServer()
+                .setAddress(url.replaceAll("/$", ""))
+                .setConnectionMinimumIdleSize(2);
+        return Redisson.create(config);
+    }
+
+    private void serve() {
+        try (var harness = new Socket("127.0.0.1", port)) {
+            harness.setTcpNoDelay(true);
+            var in = new BufferedReader(new InputStreamReader(harness.getInputStream()));
+            var out = harness.getOutputStream();
+            try {
+                for (String line; (line = in.readLine()) != null; ) {
+                    out.write((execute(line.split(" ")) + "\n").getBytes());
+                }
+            } catch (RuntimeException error) {
+                out.write(("error " + error + "\n").getBytes());
+                throw error;
+            }
+        } catch (IOException error) {
+            error.printStackTrace();
+        } finally {
+            nodes.forEach(RedissonClient::shutdown);
+        }
+    }
+
+    private String execute(String[] words) {
+        switch (words[0]) {
+            case "lock":
+                held = acquire(words[1]);
+                return Long.toString(System.nanoTime());
+            case "unlock":
+                long releasing = System.nanoTime();
+                held.unlock();
+                return Long.toString(releasing);
+            case "run":
+                long[] holds = Arrays.stream(words).skip(4).mapToLong(Long::parseLong).toArray();
+                run(words[1], Long.parseLong(words[2]), Long.parseLong(words[3]), holds);
+                return "";
+            case "samples":
+                return samples.build().mapToObj(Long::toString).collect(Collectors.joining(" "));
+            default:
+                throw new IllegalArgumentException("unknown command: " + words[0]);
+        }
+    }
+
+    private void run(String name, long end, long pause, long[] holds) {
+        samples = LongStream.builder();
+        for (int i = 0; i == 0 || System.nanoTime() < end; i++) {
+            long started = System.nanoTime();
+            RLock lock = acquire(name);
+            long acquired = System.nanoTime();
+            sleep(holds[i % holds.length]);
+            long releasing = System.nanoTime();
+            lock.unlock();
+            samples.add(started).add(acquired).add(releasing).add(System.nanoTime());
+            sleep(pause);
+        }
+    }
+
+    @SuppressWarnings("deprecation") // Redisson has deprecated its Redlock implementation.
+    private RLock acquire(String name) {
+        RLock lock;
+        if (nodes.size() > 1) {
+            RLock[] locks = nodes.stream().map(node -> node.getLock(name)).toArray(RLock[]::new);
+            lock = new RedissonRedLock(locks);
+        } else {
+            lock = fair ? nodes.get(0).getFairLock(name) : nodes.get(0).getLock(name);
+        }
+        lock.lock();
+        return lock;
+    }
+
+    /** Avoids Thread.sleep, which rounds to milliseconds before Java 21. */
+    private static void sleep(long nanos) {
+        for (long end = System.nanoTime() + nanos; nanos > 0; nanos = end - System.nanoTime()) {
+            LockSupport.parkNanos(nanos);
+        }
     }
 }

@@ -1,0 +1,90 @@
+//! The worker side of the line protocol, shared by the leasehold and rslock workers.
+//!
+//! A worker receives the arguments `PORT LIBRARY URL...`, creates one client, connects to the
+//! harness on `PORT`, and serves commands until the connection closes. Several URLs select Redlock.
+//!
+//! | Command | Action | Reply |
+//! |---|---|---|
+//! | `lock NAME` | Acquires the lock | When the acquire returned |
+//! | `unlock` | Releases it | When the release started |
+//! | `run NAME END PAUSE HOLD...` | Locks repeatedly until `END`, at least once | An empty line |
+//! | `samples` | | The start and end of each acquire and release in the last run |
+//!
+//! `run` cycles through the hold times and sleeps for `PAUSE` after each release. All times are in
+//! nanoseconds, and timestamps come from `CLOCK_MONOTONIC`. On failure, a worker replies with
+//! `error MESSAGE` and disconnects.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// Returns a timestamp that is comparable across processes.
+pub(crate) fn now() -> u64 {
+    let time = clock_gettime(ClockId::Monotonic);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+pub(crate) fn join(numbers: impl IntoIterator<Item = u64>) -> String {
+    let words: Vec<_> = numbers.into_iter().map(|n| n.to_string()).collect();
+    words.join(" ")
+}
+
+pub(crate) fn serve<G>(
+    port: &str,
+    lock: impl Fn(&str) -> Result<G>,
+    unlock: impl Fn(G) -> Result<()>,
+) -> Result<()> {
+    let (mut held, mut samples) = (None, Vec::new());
+    let mut execute = |line: &str| -> Result<String> {
+        match &line.split(' ').collect::<Vec<_>>()[..] {
+            ["lock", name] => {
+                held = Some(lock(name)?);
+                Ok(now().to_string())
+            }
+            ["unlock"] => {
+                let releasing = now();
+                unlock(held.take().ok_or("no lock is held")?)?;
+                Ok(releasing.to_string())
+            }
+            ["run", name, end, pause, holds @ ..] => {
+                let (end, pause) = (end.parse()?, Duration::from_nanos(pause.parse()?));
+                samples.clear();
+                for hold in holds.iter().cycle() {
+                    let hold = Duration::from_nanos(hold.parse()?);
+                    let started = now();
+                    let guard = lock(name)?;
+                    let acquired = now();
+                    sleep(hold);
+                    let releasing = now();
+                    unlock(guard)?;
+                    samples.extend([started, acquired, releasing, now()]);
+                    sleep(pause);
+                    if now() >= end {
+                        break;
+                    }
+                }
+                Ok(String::new())
+            }
+            ["samples"] => Ok(join(samples.drain(..))),
+            _ => Err(format!("unknown command: {line}").into()),
+        }
+    };
+
+    let mut stream = TcpStream::connect(format!("127.0.0.1:{port}"))?;
+    stream.set_nodelay(true)?;
+    for line in BufReader::new(stream.try_clone()?).lines() {
+        match execute(&line?) {
+            Ok(reply) => stream.write_all((reply + "\n").as_bytes())?,
+            Err(error) => {
+                writeln!(stream, "error {error}")?;
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! Runs workers against one lock and verifies mutual exclusion.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::protocol::{Result, join, now};
+use crate::worker::{Worker, is_timeout};
+
+/// The timestamps of one acquisition.
+pub(crate) struct Sample {
+    pub(crate) worker: usize,
+    pub(crate) started: u64,
+    pub(crate) acquired: u64,
+    pub(crate) releasing: u64,
+    pub(crate) released: u64,
+}
+
+pub(crate) struct History {
+    /// Every acquisition, including those that were still waiting when the run ended.
+    pub(crate) samples: Vec<Sample>,
+    /// The number of acquisitions per worker before the run ended.
+    pub(crate) counts: Vec<u32>,
+}
+
+/// Returns a new lock name, with the prefix that redis-semaphore requires.
+pub(crate) fn unique_name() -> String {
+    format!("mutex:{:016x}", fastrand::u64(..))
+}
+
+/// Has all workers contend for one lock. Hold times vary by ±50% around `hold`.
+pub(crate) fn run(
+    workers: &mut [Worker],
+    duration: Duration,
+    hold: Duration,
+    pause: Duration,
+) -> Result<History> {
+    let [length, hold, pause] = [duration, hold, pause].map(|time| time.as_nanos() as u64);
+    let (name, end) = (unique_name(), now() + length);
+    for worker in &mut *workers {
+        // Mirrored pairs give every worker the same mean.
+        let offsets = (0..32).map(|_| fastrand::u64(..=hold / 2));
+        let holds = join(offsets.flat_map(|offset| [hold - offset, hold + offset]));
+        worker.send(&format!("run {name} {end} {pause} {holds}"))?;
+    }
+    sleep(duration);
+    finish(workers)?;
+
+    // Collect the samples only now, so that formatting them cannot delay a waiter.
+    let (mut samples, mut counts) = (Vec::new(), vec![0; workers.len()]);
+    for (worker, count) in counts.iter_mut().enumerate() {
+        let timestamps = workers[worker].call("samples")?;
+        for &[started, acquired, releasing, released] in timestamps.as_chunks().0 {
+            if !(end - length..now()).contains(&started) {
+                return Err(format!("{} uses a different clock", workers[worker].id).into());
+            }
+            *count += u32::from(acquired < end);
+            samples.push(Sample {
+                worker,
+                started,
+                acquired,
+                releasing,
+                released,
+            });
+        }
+    }
+    samples.sort_by_key(|sample| sample.acquired);
+    if let Some([first, second]) = samples.windows(2).find(|s| s[1].acquired < s[0].releasing) {
+        let (first, second) = (workers[first.worker].id, workers[second.worker].id);
+        return Err(format!("mutual exclusion violated by {first} and {second}").into());
+    }
+    Ok(History { samples, counts })
+}
+
+/// Waits for every worker to finish its `run` command.
+pub(crate) fn finish(workers: &mut [Worker]) -> Result<()> {
+    let result = workers.iter_mut().try_for_each(|w| w.receive().map(drop));
+    if result.as_ref().is_err_and(|error| is_timeout(&**error)) {
+        // A worker that fails while it holds the lock blocks the others. Report the root cause.
+        workers.iter_mut().try_for_each(Worker::check_failure)?;
+    }
+    result
+}
