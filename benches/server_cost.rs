@@ -6,6 +6,7 @@
 use std::error::Error;
 use std::fs;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -107,10 +108,13 @@ fn contended(server: &ProfiledServer, locks: usize, waiters: usize) -> Result<()
     let clients: Vec<Client> = (0..CLIENTS)
         .map(|_| server.client())
         .collect::<Result<_>>()?;
+    // The clients must finish together. A straggler would hand the lock to a simulated waiter on
+    // every release, and then wait for that reservation to expire.
+    let started = AtomicUsize::new(0);
     thread::scope(|scope| {
         let work = |client: &Client| -> Result<()> {
             let mutex = client.fair_mutex("contended");
-            for _ in 0..locks / CLIENTS {
+            while started.fetch_add(1, Ordering::Relaxed) < locks {
                 mutex.lock()?.unlock()?;
             }
             Ok(())
@@ -139,7 +143,7 @@ fn main() -> Result<()> {
     measure("SET NX PX and compare-and-delete", |server, locks| {
         let mut connection = server.connection()?;
         let delete = redis::Script::new(
-            "if redis.call('GET',KEYS[1])==ARGV[1] then return redis.call('DEL',KEYS[1]) else return 0 end",
+            "if redis.call('GET',KEYS[1])==ARGV[1] then return redis.call('DEL',KEYS[1]) end",
         );
         for _ in 0..locks {
             let mut set = redis::cmd("SET");

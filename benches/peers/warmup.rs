@@ -12,7 +12,7 @@ const MIN_DURATION: Duration = Duration::from_secs(150);
 /// The number of cycles in each of the two windows that are compared.
 const WINDOW: usize = 5;
 const MAX_GAIN: f64 = 0.05;
-/// One cycle, with durations in milliseconds. `Saturated` runs the wait and wakeup paths most often.
+/// One cycle, with durations in milliseconds. `Saturated` exercises the wakeup path the most.
 const CYCLE: [(Scenario, u64); 6] = [
     (Scenario::Uncontended, 700),
     (Scenario::Saturated, 1200),

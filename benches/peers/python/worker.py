@@ -65,5 +65,5 @@ with socket.create_connection(("127.0.0.1", port)) as harness:
         for reply in replies(harness.makefile()):
             harness.sendall(f"{reply}\n".encode())
     except Exception as error:
-        harness.sendall(f"error {error!r}\n".encode())
+        harness.sendall(f"error {type(error).__name__}: {error}\n".encode())
         raise
