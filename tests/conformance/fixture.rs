@@ -1,6 +1,5 @@
 //! The test matrix, and the environment that each case runs in.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::JoinHandle;
 
 pub(crate) use leasehold::ErrorKind::*;
@@ -68,22 +67,12 @@ fn standalone_mutex(#[case] env: Env) {}
 
 /// A dyn-compatible [`Topology`], so that each test is compiled only once.
 trait Servers: Sync {
-    fn proxy(&self) -> &Proxy;
-    fn connection(&self) -> Connection;
-    fn is_free(&self, kind: LockType, name: &str) -> bool;
+    fn node(&self) -> &ProxiedServer;
 }
 
 impl<T: Topology> Servers for T {
-    fn proxy(&self) -> &Proxy {
-        Topology::proxy(self)
-    }
-
-    fn connection(&self) -> Connection {
-        Topology::connection(self, "job")
-    }
-
-    fn is_free(&self, kind: LockType, name: &str) -> bool {
-        kind.is_free(self, name)
+    fn node(&self) -> &ProxiedServer {
+        Topology::node(self)
     }
 }
 
@@ -133,11 +122,11 @@ impl Env {
     }
 
     pub(crate) fn proxy(&self) -> &Proxy {
-        self.servers.proxy()
+        &self.servers.node().proxy
     }
 
     pub(crate) fn connection(&self) -> Connection {
-        self.servers.connection()
+        self.servers.node().connection()
     }
 
     #[track_caller]
@@ -146,7 +135,7 @@ impl Env {
     }
 
     pub(crate) fn is_free(&self, name: &str) -> bool {
-        self.servers.is_free(self.kind, name)
+        self.kind.is_free(self.servers.node(), name)
     }
 
     /// Returns another lock of the type under test.
@@ -173,11 +162,14 @@ impl Env {
     /// Waits until `client` is blocked on `job`.
     #[track_caller]
     pub(crate) fn wait_until_blocked(&self, client: &Client) {
-        if self.has_queue {
-            wait_for_waiter::<Standalone>(client, &self.rival);
-        } else {
-            wait_for_waiter::<Redlock>(client, &self.rival);
-        }
+        eventually("a client waits", || {
+            if self.has_queue {
+                self.rival.waiters() >= 1
+            } else {
+                // The second entry appears once a node has reported contention.
+                entries(client) > 1
+            }
+        });
     }
 
     /// Spawns a process whose entry point calls [`child_env`].
@@ -242,35 +234,10 @@ pub(crate) fn contend_for(lock: &AnyLock, timeout: Duration) -> Result<Lease> {
 }
 
 #[track_caller]
-pub(crate) fn wait_for_renewals(client: &Client, count: u64) {
-    let target = client.metrics().renewals + count;
-    eventually("leases are renewed", || client.metrics().renewals >= target);
-}
-
-pub(crate) fn panic_while_holding<G>(guard: G) {
-    let _ = catch_unwind(AssertUnwindSafe(move || {
-        let _guard = guard;
-        resume_unwind(Box::new(()));
-    }));
-}
-
-#[track_caller]
 pub(crate) fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
     let (elapsed, result) = timed(f);
     assert!(elapsed < limit, "took {elapsed:?}");
     result
-}
-
-#[track_caller]
-pub(crate) fn assert_err<T>(result: Result<T>, kind: ErrorKind) -> Error {
-    assert_err_in(result, &[kind])
-}
-
-#[track_caller]
-pub(crate) fn assert_err_in<T>(result: Result<T>, kinds: &[ErrorKind]) -> Error {
-    let error = result.map(drop).expect_err("unexpected success");
-    assert!(kinds.contains(&error.kind()), "not {kinds:?}: {error:?}");
-    error
 }
 
 #[track_caller]

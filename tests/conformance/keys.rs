@@ -182,8 +182,7 @@ fn redlock_mutex_second_round_leaves_no_persistent_record() -> TestResult {
     let _guard = redlock.client().mutex("job").lock()?;
     assert!(raise.wait_hit(TIMEOUT) && node.query("DEL {job}:lh"));
     // Replaying the request avoids racing with it.
-    let requests = node.proxy.commands();
-    node.replay(requests.iter().rfind(|r| r.runs("raise")).unwrap());
+    node.replay(&node.last_request("raise"));
     assert_ne!(node.query::<i64>("PTTL {job}:lh"), -1);
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! Behavior that every lock type must have on every topology.
 //!
 //! A test applies a template from [`fixture`], which runs it once per combination on fresh servers.
-//! Filter by topology, lock type or both: `cluster`, `fair_mutex`, `cluster_fair_mutex`. Failovers
-//! and other behavior of a single topology belong in the `deployment` suite.
+//! Filter by topology, lock type or both: `cluster`, `fair_mutex`, `cluster_fair_mutex`. Each
+//! topology is minimal: one shard, one sentinel or one Redlock node. Failovers and other multi-node
+//! behavior belong in the `deployment` suite.
 
 mod acquisition;
 mod fixture;

@@ -32,7 +32,7 @@ impl Scenario<'_> {
         let (kind, script, name) = (self.env.kind, self.script, self.lock.name().to_owned());
         let matches = move |request: &_| kind.matches_script(script, &name, request);
         let proxy = self.env.proxy();
-        proxy.rule(matches, self.fault.clone(), Times::Once)
+        proxy.once(matches, self.fault.clone())
     }
 
     fn rival(&self, client: &Client) -> AnyLock {
@@ -203,7 +203,7 @@ fn one_timeout_evicts_all_dead_connections(env: Env) -> TestResult {
     let client = env.builder().pool_size(8).io_timeout(secs(5)).build()?;
     let proxy = env.proxy();
     // Slow replies force each thread onto its own connection.
-    proxy.rule(is_acquire, DelayReply(secs(1)), Times::Always);
+    proxy.always(is_acquire, DelayReply(secs(1)));
     let lock = |i| drop(client.mutex(format!("job{i}")).lock().unwrap());
     for_each(0..8, lock);
     assert!(proxy.connections() >= 8);
@@ -219,8 +219,7 @@ fn many_leases_survive_an_outage_of_almost_half_their_ttl(env: Env) -> TestResul
     let lock = |i| client.mutex(format!("job{i}")).lock().unwrap();
     let guards: Vec<_> = (0..100).map(lock).collect();
     wait_for_renewals(&client, 100);
-    env.proxy().refuse(true);
-    env.proxy().disconnect_all();
+    env.proxy().partition();
     thread::sleep(secs(8));
     env.proxy().refuse(false);
     for guard in &guards {

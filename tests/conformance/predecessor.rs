@@ -35,7 +35,7 @@ fn first_use_and_release_are_clean(env: Env) -> TestResult {
 fn panic_releases_the_lock_and_is_reported_to_the_next_holder(env: Env) -> TestResult {
     let guard = env.lock.lock()?;
     let (lease, token) = (guard.lease(), env.crash_token(&guard));
-    panic_while_holding(guard);
+    drop_while_panicking(guard);
     assert!(env.is_free("job") && !lease.is_held());
     assert_eq!(panicked_token(&try_contend(&env.rival)?), token);
     // Unlocking a `Once` fails its run, which preserves the crash.
@@ -53,7 +53,7 @@ fn unlock_while_unwinding_counts_as_a_panic(env: Env) -> TestResult {
             let _ = self.0.take().map(AnyGuard::unlock);
         }
     }
-    panic_while_holding(UnlockOnDrop(Some(env.lock.lock()?)));
+    drop_while_panicking(UnlockOnDrop(Some(env.lock.lock()?)));
     assert!(panicked_token(&try_contend(&env.rival)?).is_some());
     Ok(())
 }
@@ -89,7 +89,7 @@ fn killed_waiter_does_not_hide_a_panic(env: Env) -> TestResult {
     });
     child.kill();
     eventually("it disconnects", || env.proxy().connections() == 0);
-    panic_while_holding(guard);
+    drop_while_panicking(guard);
     assert_eq!(panicked_token(&contend_for(&env.rival, TIMEOUT)?), token);
     Ok(())
 }
@@ -105,7 +105,7 @@ fn standalone_rollback_preserves_the_predecessor() -> TestResult {
     let server = Server::start()?;
     let client = server.client();
     let (mutex, rw_lock, once) = (client.mutex("a"), client.rw_lock("a"), client.once("a"));
-    panic_while_holding((mutex.lock()?, rw_lock.write()?, once.begin()?));
+    drop_while_panicking((mutex.lock()?, rw_lock.write()?, once.begin()?));
     mutex.try_lock()?.rollback()?;
     client.fair_mutex("a").try_lock()?.rollback()?;
     client.reentrant_mutex("a").try_lock()?.rollback()?;
@@ -147,7 +147,7 @@ fn rollback_after_a_local_handoff_records_the_previous_outcome(env: Env) -> Test
         });
         assert_eq!(env.calls("acquire", "job"), 0);
     };
-    hand_off_and_roll_back(mutex.lock()?, panic_while_holding);
+    hand_off_and_roll_back(mutex.lock()?, drop_while_panicking);
     assert_free_after_panic(mutex.inspect()?);
     hand_off_and_roll_back(mutex.lock()?, drop);
     assert_eq!(*mutex.try_lock()?.predecessor(), Clean);
@@ -202,7 +202,7 @@ fn redlock_mutex_reports_no_crash_when_a_node_missed_the_release() -> TestResult
     // The stale node replies first. Its proxy stays closed, so the release never reaches it.
     let mut urls = vec![redlock.nodes[0].server.url()];
     for ProxiedServer { proxy, .. } in &redlock.nodes[1..] {
-        proxy.rule(is_admin, Action::DelayReply(ms(200)), Times::Always);
+        proxy.always(is_admin, Action::DelayReply(ms(200)));
         urls.push(proxy.url());
     }
     let client = Client::builder().redlock(urls).build()?;

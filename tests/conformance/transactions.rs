@@ -298,7 +298,7 @@ mod standalone {
         for _ in 0..2 {
             let result = guard.transaction::<()>(pipe().incr(DATA, 1));
             assert_lost(result, FixedLeaseExpired);
-            assert_eq!(server.proxy.count(|request| request.name() == "WATCH"), 1);
+            assert_eq!(server.proxy.count(named("WATCH")), 1);
         }
     }
 
@@ -383,8 +383,7 @@ mod standalone {
         let builder = server.builder().ttl(TTL).io_timeout(secs(1));
         let guard = Kind::Mutex.lock(&builder.connect_timeout(secs(1)).build().unwrap());
         // The four replies each arrive in time, but together they use up the budget.
-        let delay = DelayRequest(ms(550));
-        let rule = server.proxy.rule(|_| true, delay, Times::Always);
+        let rule = server.proxy.always(|_| true, DelayRequest(ms(550)));
         let error = guard.increment().unwrap_err();
         assert!(error.is_retryable() && !error.is_indeterminate(), "{error}");
         rule.remove();
@@ -396,7 +395,7 @@ mod standalone {
         for (fault, commits) in [(DisconnectBeforeReply, 1), (DisconnectBeforeRequest, 0)] {
             let (server, client) = start(TTL);
             let guard = kind.lock(&client);
-            server.proxy.rule(is_exec, fault, Times::Once);
+            server.proxy.once(is_exec, fault);
             let error = assert_err(guard.increment(), Indeterminate);
             assert!(!error.is_retryable() && !guard.lease.is_held());
             assert_lost(guard.increment(), IndeterminateTransaction);
@@ -432,7 +431,7 @@ mod standalone {
     fn once_does_not_complete_after_an_indeterminate_exec() {
         let (server, client) = start(TTL);
         let (once, proxy) = (client.once(LOCK), &server.proxy);
-        proxy.rule(is_exec, DisconnectBeforeRequest, Times::Once);
+        proxy.once(is_exec, DisconnectBeforeRequest);
         let run = once.begin().unwrap().unwrap();
         assert_err(run.transaction::<()>(pipe().incr(DATA, 1)), Indeterminate);
         assert_err(run.complete(), Lost);

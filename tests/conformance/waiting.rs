@@ -78,8 +78,7 @@ fn dead_waiter_is_pruned(env: Env, #[values(0, 1)] position: usize) -> TestResul
         waiters.push(Contender::with(lock, AcquireMethod::Blocking));
         eventually("the thread is queued", || has_length(i + 1));
     }
-    proxy.refuse(true);
-    proxy.disconnect_all();
+    proxy.partition();
     thread::sleep(secs(3));
     eventually("the dead waiter is pruned", || has_length(1));
     token.cancel();

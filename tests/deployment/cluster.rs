@@ -103,7 +103,7 @@ fn incomplete_redirect_is_not_followed() -> TestResult {
     let unknown_host = format!("?:{}", decoy.port());
     for target in [&unknown_host, "127.0.0.1:99999", "127.0.0.1"] {
         for code in ["MOVED", "ASK"] {
-            let redirect = reply(&format!("-{code} {} {target}", cluster.slot("job")));
+            let redirect = reply_with(&format!("-{code} {} {target}", cluster.slot("job")));
             let rule = inject(&cluster.nodes[0], "acquire", redirect);
             let error = probe(&cluster.builder().build()?, "job").unwrap_err();
             assert!(!error.to_string().contains(":6379/"), "{error}");

@@ -98,17 +98,6 @@ fn options_without_an_effect_are_rejected() -> TestResult {
 }
 
 #[test]
-fn building_a_client_and_validating_names_do_no_io() -> TestResult {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-    listener.set_nonblocking(true)?;
-    let client = Client::open(&format!("redis://{}", listener.local_addr()?))?;
-    let multi = client.multi_mutex(["a", "x}y"]);
-    assert_fails(multi.lock(), ErrorKind::InvalidName);
-    assert!(listener.accept().is_err(), "the client connected");
-    Ok(())
-}
-
-#[test]
 fn url_and_connection_info_select_the_user_and_database() -> TestResult {
     let server = Server::start()?;
     let mut admin = server.connection();

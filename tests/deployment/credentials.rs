@@ -75,7 +75,7 @@ fn demotion_prevents_the_fallback_and_the_loss_reports_why() -> TestResult {
     let guard = client.mutex("job").lock()?;
     wait_for_renewals(&client, 1);
     set_password(&node, 1);
-    inject_once(&node, "renew", reply("-READONLY replica"));
+    inject_once(&node, "renew", reply_with("-READONLY replica"));
     wait_until_ended(&guard);
     let lost = guard.check().unwrap_err();
     assert_eq!(lost.reason(), LossReason::Expired);

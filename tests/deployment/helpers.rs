@@ -1,7 +1,6 @@
 //! Assertions and steps shared by this suite.
 
 use std::fmt::{Debug, Display};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::JoinHandle;
 
 use leasehold::{Error, Result};
@@ -34,9 +33,8 @@ pub(crate) fn assert_no_secret(value: impl Debug) {
 
 /// Returns the error, which must be of the given kind and must not reveal a password.
 #[track_caller]
-pub(crate) fn assert_fails<T: Debug>(result: Result<T>, kind: ErrorKind) -> Error {
-    let error = result.unwrap_err();
-    assert_eq!(error.kind(), kind, "{error:?}");
+pub(crate) fn assert_fails<T>(result: Result<T>, kind: ErrorKind) -> Error {
+    let error = assert_err(result, kind);
     assert_no_secret(&error);
     error
 }
@@ -95,20 +93,6 @@ pub(crate) fn renew_and_hand_off(builder: ClientBuilder) -> TestResult {
     Ok(())
 }
 
-#[track_caller]
-pub(crate) fn wait_for_renewals(client: &Client, count: u64) {
-    let target = client.metrics().renewals + count;
-    let is_renewed = || client.metrics().renewals >= target;
-    eventually_within(secs(30), "the leases are renewed", is_renewed);
-}
-
-pub(crate) fn drop_while_panicking<G>(guard: G) {
-    let _ = catch_unwind(AssertUnwindSafe(move || {
-        let _guard = guard;
-        resume_unwind(Box::new(()))
-    }));
-}
-
 /// Like [`for_each`], for cases that use `?`.
 pub(crate) fn try_each<C: Debug + Send>(
     cases: impl IntoIterator<Item = C>,
@@ -124,19 +108,14 @@ pub(crate) fn inject_once(
     script: &'static str,
     action: Action,
 ) -> RuleHandle {
-    node.proxy.rule(|r| r.runs(script), action, Times::Once)
+    node.proxy.once(|r| r.runs(script), action)
 }
 
 /// Applies `action` to every call of `script`.
 pub(crate) fn inject(node: &ProxiedServer, script: &'static str, action: Action) -> RuleHandle {
-    node.proxy.rule(|r| r.runs(script), action, Times::Always)
+    node.proxy.always(|r| r.runs(script), action)
 }
 
 pub(crate) fn delay_replies(node: &ProxiedServer, delay: Duration) -> RuleHandle {
-    let action = Action::DelayReply(delay);
-    node.proxy.rule(|_| true, action, Times::Always)
-}
-
-pub(crate) fn reply(resp: &str) -> Action {
-    Action::ReplaceReply(format!("{resp}\r\n").into())
+    node.proxy.always(|_| true, Action::DelayReply(delay))
 }

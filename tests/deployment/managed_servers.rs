@@ -31,8 +31,8 @@ fn redirects_are_mapped() {
     let cluster = ClusterFixture::start(1, 0);
     let proxy = &cluster.nodes[0].proxy;
     let client = map_to(cluster.builder(), "127.0.0.1", proxy.port());
-    let moved = reply("-MOVED 0 127.0.0.1:1");
-    let rule = proxy.rule(|r| r.name() == "PING", moved, Times::Once);
+    let moved = reply_with("-MOVED 0 127.0.0.1:1");
+    let rule = proxy.once(named("PING"), moved);
     client.ping().unwrap();
     assert_eq!(rule.hits(), 1);
 }

@@ -153,7 +153,7 @@ fn distant_clients_have_one_winner() {
     let route = |site: usize, node: usize| {
         let proxy = Proxy::to(&redlock.nodes[node].server);
         let latency = ms(if site == node { 0 } else { 125 });
-        proxy.rule(|_| true, Action::DelayRequest(latency), Times::Always);
+        proxy.always(|_| true, Action::DelayRequest(latency));
         proxy.black_hole(node == 2);
         proxy
     };
@@ -251,8 +251,9 @@ fn fencing_tokens_increase_despite_malformed_replies() {
     let mut tokens = Vec::new();
     for (text, count) in [("z", 40), ("é", 20), ("-", 33), ("", 0)] {
         let garbage = format!("${}\r\n{}", text.len() * count, text.repeat(count));
-        let rule = inject(&redlock.nodes[2], "acquire", reply(&garbage));
+        let rule = inject(&redlock.nodes[2], "acquire", reply_with(&garbage));
         tokens.extend((0..5).map(|_| next_token(&redlock.client(), "job")));
+        assert!(rule.wait_hit(TIMEOUT));
         rule.remove();
     }
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
@@ -262,7 +263,7 @@ fn fencing_tokens_increase_despite_malformed_replies() {
 fn acquire_is_rolled_back_when_a_majority_is_out_of_memory() {
     let (redlock, client) = start(3);
     for node in &redlock.nodes[1..] {
-        inject(node, "acquire", reply("-OOM command not allowed"));
+        inject(node, "acquire", reply_with("-OOM command not allowed"));
     }
     assert_fails(probe(&client, "job"), ErrorKind::OutOfMemory);
     wait_for_copies(&redlock, 0);

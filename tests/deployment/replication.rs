@@ -67,7 +67,7 @@ fn grant_is_rolled_back_if_its_confirmation_finds_no_lock() -> TestResult {
     let (servers, client) = start();
     let _guard = servers.node.direct_client().mutex("job").lock()?;
     let waiter = spawn_waiter(LockType::Mutex.of(&client, "job"));
-    let not_held = inject_once(&servers.node, "renew", reply(":0"));
+    let not_held = inject_once(&servers.node, "renew", reply_with(":0"));
     servers.proxy().reset_counts();
     servers.node.query::<()>("DEL job");
     join_thread(waiter)?;
@@ -82,7 +82,7 @@ fn blocking_acquire_retries_until_the_replica_returns() -> TestResult {
     servers.replica.pause()?;
     let locks = LockType::ALL.map(|kind| lock_of(kind, &client));
     let waiters = locks.map(|lock| thread::spawn(move || lock.lock()?.unlock()));
-    let attempts = || servers.proxy().count(|r| r.name() == "WAIT");
+    let attempts = || servers.proxy().count(named("WAIT"));
     eventually("the waiters retry", || attempts() >= 2 * waiters.len());
     assert!(!waiters.iter().any(|waiter| waiter.is_finished()));
     servers.replica.resume()?;

@@ -5,11 +5,6 @@ use test_support::prelude::*;
 
 use crate::helpers::*;
 
-fn wait_for_sync(fixture: &SentinelFixture) {
-    let mut primary = fixture.connection();
-    eventually("the replica is in sync", || is_replica_synced(&mut primary));
-}
-
 fn request_failover(fixture: &SentinelFixture) {
     fixture.sentinels[0].query::<()>(&format!("SENTINEL FAILOVER {SERVICE_NAME}"));
 }
@@ -52,7 +47,7 @@ fn holders_and_waiters_survive_a_failover(#[case] trigger: fn(&SentinelFixture))
     let guard = LockType::Mutex.of(&holder, "job").lock()?;
     let reader = holder.rw_lock("table").read()?;
     let waiter = spawn_waiter(LockType::Mutex.of(&other, "job"));
-    wait_for_sync(&fixture);
+    wait_for_sync(&fixture.servers[0]);
     trigger(&fixture);
     fixture.wait_for_failover();
 
@@ -97,7 +92,7 @@ fn resumed_former_primary_is_not_used() -> TestResult {
     let revoked = client.mutex("revoked").lock()?;
     let released = client.mutex("released").lock()?;
     let extended = client.mutex("extended").with_fixed_lease(secs(60)).lock()?;
-    wait_for_sync(&fixture);
+    wait_for_sync(&fixture.servers[0]);
     old.pause()?;
     fixture.wait_for_failover();
     let _guard = fixture.builder().build()?.mutex("job").lock()?;

@@ -67,11 +67,6 @@ fn at_stages(stages: &[Moved], test: impl Fn(Client, Slot<'_>) -> TestResult) ->
     })
 }
 
-fn last_request(node: &ProxiedServer, script: &str) -> Arc<Request> {
-    let mut requests = node.proxy.commands().into_iter();
-    requests.rfind(|request| request.runs(script)).unwrap()
-}
-
 #[test]
 fn holders_and_waiters_follow_the_slot() -> TestResult {
     at_stages(&[Moved::Both], |other, slot| {
@@ -133,7 +128,7 @@ fn delayed_extend_does_not_shorten_the_lease() -> TestResult {
         let guard = client.mutex(slot.name).with_fixed_lease(secs(30)).lock()?;
         slot.migrate(LockType::Mutex, || {
             guard.extend(secs(40))?;
-            let delayed = last_request(source, "renew");
+            let delayed = source.last_request("renew");
             guard.extend(secs(300))?;
             source.replay(&delayed);
             assert!(source.ttl(slot.name) > secs(200));
@@ -187,7 +182,7 @@ fn duplicate_release_does_not_restart_the_cooldown() -> TestResult {
         slot.migrate(LockType::Mutex, || {
             guard.unlock()?;
             source.query::<()>(&format!("EXPIRE {name} 100"));
-            let duplicate = last_request(source, "release_key");
+            let duplicate = source.last_request("release_key");
             assert_eq!(source.replay(&duplicate), redis::Value::Int(1));
             assert!(source.ttl(name) <= secs(100));
             Ok(())
@@ -247,7 +242,7 @@ fn resumed_completion_does_not_restore_an_invalidated_value() -> TestResult {
         let once = slot.cluster.builder().build()?.once(slot.name);
         assert!(once.invalidate(&once.get()?.unwrap())?);
         assert_eq!(once.history()?[0].outcome, AttemptOutcome::Running);
-        let retry = last_request(source, "once_release");
+        let retry = source.last_request("once_release");
         assert_eq!(target.replay(&retry), redis::Value::Int(1));
         assert!(once.get()?.is_none());
         Ok(())
@@ -285,8 +280,7 @@ fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
         let (client, once) = (node.client(), node.direct_client().once("job"));
         let expire = || node.query::<()>("PEXPIRE {job}:lh:once 0");
         let run = client.once("job").begin()?.unwrap();
-        node.proxy.refuse(true);
-        node.proxy.disconnect_all();
+        node.proxy.partition();
         run.complete_with("42").unwrap_err();
         if rival == ForceUnlocked {
             assert!(once.force_unlock()?);

@@ -1,7 +1,5 @@
 //! A failed acquire or release returns promptly and leaves no orphaned lock.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-
 use leasehold::ErrorKind::{Lost, Script, Unavailable, Unsupported};
 
 use crate::util::*;
@@ -19,7 +17,7 @@ fn acquire_is_rolled_back_after_a_script_error() {
     let redis = ProxiedServer::start();
     for reply in ["-ERR halfway", "+unexpected", ":1", "*1\r\n:1"] {
         redis.proxy.once(is_acquire, reply_with(reply));
-        assert_fails(redis.client().mutex("job").try_lock(), Script);
+        assert_err(redis.client().mutex("job").try_lock(), Script);
         wait_until_free(&redis, "job");
     }
 }
@@ -34,7 +32,7 @@ fn acquire_is_rolled_back_if_an_acl_aborts_the_script() -> TestResult {
             "ACL SETUSER {denied} on >pw ~* &* +@all -{denied}"
         ));
         let client = redis.builder_as(denied, "pw").build()?;
-        assert_fails(client.mutex(denied).try_lock(), Unsupported);
+        assert_err(client.mutex(denied).try_lock(), Unsupported);
         wait_until_free(&redis, denied);
     }
     Ok(())
@@ -48,9 +46,8 @@ fn acquire_is_rolled_back_even_if_its_retry_cannot_connect() -> TestResult {
     let granted = redis.proxy.once(is_acquire, DropReply);
     let attempt = thread::spawn(move || client.mutex("job").try_lock().map(drop));
     assert!(granted.wait_hit(TIMEOUT));
-    redis.proxy.refuse(true);
-    redis.proxy.disconnect_all();
-    assert_fails(join_thread(attempt), Unavailable);
+    redis.proxy.partition();
+    assert_err(join_thread(attempt), Unavailable);
     assert!(redis.exists("job"));
     redis.proxy.refuse(false);
     wait_until_free(&redis, "job");
@@ -66,7 +63,7 @@ fn cleanup_is_retried_until_confirmed_and_outlives_the_client() -> TestResult {
     let is_cleanup = |r: &Request| is_leave(r) || is_release(r);
     let outage = proxy.always(is_cleanup, DisconnectBeforeRequest);
     proxy.once(is_acquire, DropReply);
-    assert_fails(client.mutex("unconfirmed").try_lock(), Unavailable);
+    assert_err(client.mutex("unconfirmed").try_lock(), Unavailable);
     drop((guard, client));
     assert!(outage.wait_hits(outage.hits() + 8, TIMEOUT));
     assert!(redis.exists("released") && redis.exists("unconfirmed"));
@@ -81,7 +78,7 @@ fn cleanup_is_retried_until_confirmed_and_outlives_the_client() -> TestResult {
 fn flush_waits_for_background_releases() -> TestResult {
     let (redis, client) = setup();
     let outage = redis.proxy.always(is_release, DropRequest);
-    assert_fails(client.mutex("job").lock()?.unlock(), Unavailable);
+    assert_err(client.mutex("job").lock()?.unlock(), Unavailable);
     assert!(!within(ms(100), || client.flush(ms(100))));
     outage.remove();
     assert!(client.flush(TIMEOUT));
@@ -96,7 +93,7 @@ fn completion_is_not_deferred_after_a_failed_release() -> TestResult {
     let client = redis.client();
     let run = client.once("job").begin()?.unwrap();
     redis.proxy.once(is_release, DropRequest);
-    assert_fails(client.mutex("other").lock()?.unlock(), Unavailable);
+    assert_err(client.mutex("other").lock()?.unlock(), Unavailable);
     Ok(run.complete()?)
 }
 
@@ -107,7 +104,7 @@ fn delayed_release_does_not_extend_the_cooldown() -> TestResult {
     let start = Instant::now();
     // Each attempt takes at least a second.
     redis.proxy.rule(is_release, DropRequest, Times::N(5));
-    assert_fails(guard.unlock(), Unavailable);
+    assert_err(guard.unlock(), Unavailable);
     assert!(client.flush(TIMEOUT));
     assert!(redis.query::<String>("GET job").starts_with("cooldown"));
     let end = start.elapsed() + redis.ttl("job");
@@ -124,7 +121,7 @@ fn release_delivered_after_expiry_is_clean(#[case] kind: LockType) -> TestResult
     let lock = kind.of(&client, "job");
     let is_release = move |r: &Request| kind.matches_script("release", "job", r);
     let outage = redis.proxy.always(is_release, DropRequest);
-    assert_fails(lock.lock()?.unlock(), Unavailable);
+    assert_err(lock.lock()?.unlock(), Unavailable);
     thread::sleep(redis.ttl(&kind.key("job")).min(secs(4)));
     eventually("the lease expires", || !lock.is_locked().unwrap());
     outage.remove();
@@ -141,7 +138,7 @@ fn writer_that_unlocks_after_expiry_has_abandoned_the_lock() -> TestResult {
     let writer = lock.clone().with_fixed_lease(secs(1)).write()?;
     wait_until_ended(&writer);
     eventually("the lease expires", || !lock.is_locked().unwrap());
-    assert_fails(writer.unlock(), Lost);
+    assert_err(writer.unlock(), Lost);
     assert!(client.flush(TIMEOUT));
     assert!(abandoned_token(&*lock.write()?).is_some());
     Ok(())
@@ -155,7 +152,7 @@ fn locally_expired_lease_is_released_without_a_cooldown() -> TestResult {
         .with_hold_at_least(2 * LONG_TTL)
         .lock()?;
     suspend(&client, LONG_TTL);
-    assert_fails(guard.unlock(), Lost);
+    assert_err(guard.unlock(), Lost);
     wait_until_free(&redis, "job");
     assert!(abandoned_token(&*client.mutex("job").lock()?).is_some());
     Ok(())
@@ -179,10 +176,7 @@ fn failed_release_while_unwinding_does_not_abort() -> TestResult {
     let (redis, client) = setup();
     let guards = lock_many(&client, 3)?;
     redis.server.kill()?;
-    let _ = catch_unwind(AssertUnwindSafe(|| {
-        let _guards = guards;
-        resume_unwind(Box::new(()));
-    }));
+    drop_while_panicking(guards);
     assert_eq!((entries(&client), client.metrics().release_errors), (0, 3));
     Ok(())
 }

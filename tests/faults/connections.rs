@@ -35,7 +35,7 @@ fn unlock_on_a_stale_connection_reports_the_loss<T: Topology>(#[case] _topology:
         assert!(rival.force_unlock().unwrap());
         let next = rival.hold_in_background();
         thread::sleep(IDLE);
-        assert_fails(guard.unlock(), Lost);
+        assert_err(guard.unlock(), Lost);
         next.unlock().unwrap();
     });
 }
@@ -46,7 +46,7 @@ fn unlock_on_a_stale_connection_reports_the_loss<T: Topology>(#[case] _topology:
 #[case::cluster(PhantomData::<Cluster>)]
 fn fifo_survives_a_server_idle_timeout<T: Topology>(#[case] _topology: PhantomData<T>) {
     for_each_lock_type::<T>(|servers, kind| {
-        let raw = || servers.connection("job");
+        let raw = || servers.connection();
         query::<()>(&mut raw(), "CONFIG SET timeout 2");
         let lock = kind.conflicting().of(&servers.direct_client(), "job");
         let guard = lock.lock().unwrap();
@@ -92,10 +92,10 @@ fn interrupted_unlocks_are_indeterminate<T: Topology>(#[case] _topology: Phantom
         let (lock, proxy) = (proxied_lock(servers, kind), servers.proxy());
         let guard = lock.lock().unwrap();
         proxy.once(script(kind, "force"), DisconnectBeforeReply);
-        assert_fails(lock.force_unlock(), Indeterminate);
+        assert_err(lock.force_unlock(), Indeterminate);
         assert!(kind.is_free(servers, "job"));
         proxy.once(script(kind, "release"), DisconnectBeforeReply);
-        assert_fails(guard.unlock(), Indeterminate);
+        assert_err(guard.unlock(), Indeterminate);
     });
 }
 
@@ -104,7 +104,7 @@ fn interrupted_release_after_a_closure_is_indeterminate() {
     let redis = ProxiedServer::start();
     redis.proxy.once(is_release, DisconnectBeforeReply);
     let mutex = redis.client().mutex("job");
-    assert_fails(mutex.with(|_| redis.query::<()>("DEL job")), Indeterminate);
+    assert_err(mutex.with(|_| redis.query::<()>("DEL job")), Indeterminate);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn interrupted_multi_mutex_unlock_is_indeterminate() -> TestResult {
     redis.query::<()>("DEL a");
     let releases_a = runs_on("release", "a");
     redis.proxy.once(releases_a, DisconnectBeforeReply);
-    assert_fails(guard.unlock(), Indeterminate);
+    assert_err(guard.unlock(), Indeterminate);
     assert!(!redis.exists("b"));
     Ok(())
 }
@@ -126,7 +126,7 @@ fn interrupted_forget_is_indeterminate() -> TestResult {
     once.begin()?.unwrap().complete()?;
     let is_discard = |r: &Request| r.runs("once_discard");
     redis.proxy.once(is_discard, DisconnectBeforeReply);
-    assert_fails(once.forget(), Indeterminate);
+    assert_err(once.forget(), Indeterminate);
     Ok(())
 }
 
@@ -134,7 +134,7 @@ fn interrupted_forget_is_indeterminate() -> TestResult {
 fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
     for_each_lock_type::<T>(|servers, kind| {
         // Only the acquire script is cached.
-        query::<()>(&mut servers.connection("job"), "SCRIPT FLUSH");
+        query::<()>(&mut servers.connection(), "SCRIPT FLUSH");
         let direct = servers.direct_client();
         let _other = kind.of(&direct, "other").lock().unwrap();
         let partitioned = AtomicBool::new(false);
@@ -143,7 +143,7 @@ fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
             partitioned.fetch_or(is_acquire, Ordering::SeqCst) || is_acquire
         };
         servers.proxy().always(from_acquire_on, DropReply);
-        assert_fails(proxied_lock(servers, kind).try_lock(), T::OUTAGE_ERROR);
+        assert_err(proxied_lock(servers, kind).try_lock(), T::OUTAGE_ERROR);
         eventually("the grant is rolled back", || kind.is_free(servers, "job"));
         let info = kind.of(&direct, "job").inspect().unwrap();
         assert!(info.fencing_token.is_some(), "the lock was never granted");
@@ -153,11 +153,11 @@ fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
 #[apply(topologies)]
 fn background_release_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
     for_each_lock_type::<T>(|servers, kind| {
-        query::<()>(&mut servers.connection("job"), "SCRIPT FLUSH");
+        query::<()>(&mut servers.connection(), "SCRIPT FLUSH");
         let guard = proxied_lock(servers, kind).lock().unwrap();
         servers.proxy().once(script(kind, "release"), DropRequest);
         servers.proxy().always(any_request, DropReply);
-        assert_fails(guard.unlock(), T::OUTAGE_ERROR);
+        assert_err(guard.unlock(), T::OUTAGE_ERROR);
         eventually("the lock is released", || kind.is_free(servers, "job"));
     });
 }

@@ -7,7 +7,7 @@ use std::{io, iter};
 
 use leasehold::ErrorKind::{Lost, Unavailable};
 use leasehold::{ConnectionManager, Event};
-use rustix::process::{Resource, getrlimit, getuid, setrlimit};
+use rustix::process::Resource;
 
 use crate::util::*;
 
@@ -22,11 +22,11 @@ fn holder() -> TestResult {
     send_line("locked");
     if recv_line() == "exit" {
         spawn_waiter(&client);
-        wait_for_renewal(&client);
+        wait_for_renewals(&client, 1);
         std::process::exit(3);
     }
     assert!(guard.check().is_err());
-    assert_fails(guard.unlock(), Lost);
+    assert_err(guard.unlock(), Lost);
     Ok(())
 }
 
@@ -153,17 +153,6 @@ fn five_thousand_threads_share_one_mutex() -> TestResult {
     Ok(())
 }
 
-/// Runs `f` with the soft limit of `resource` set to zero.
-fn without<T>(resource: Resource, f: impl FnOnce() -> T) -> T {
-    let original = getrlimit(resource);
-    let mut exhausted = original;
-    exhausted.current = Some(0);
-    setrlimit(resource, exhausted).unwrap();
-    let result = f();
-    setrlimit(resource, original).unwrap();
-    result
-}
-
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "requires Linux resource limits")]
 fn locks_are_renewed_without_free_file_descriptors() {
@@ -171,11 +160,11 @@ fn locks_are_renewed_without_free_file_descriptors() {
         let server = Server::start()?;
         let (connected, unconnected) = (server.client(), server.client());
         let guard = connected.mutex("held").with_ttl(secs(9)).lock()?;
-        wait_for_renewal(&connected);
-        without(Resource::Nofile, || {
-            assert_fails(unconnected.mutex("job").try_lock(), Unavailable);
-            wait_for_renewal(&connected);
-            wait_for_renewal(&connected);
+        wait_for_renewals(&connected, 1);
+        with_exhausted(Resource::Nofile, || {
+            assert_err(unconnected.mutex("job").try_lock(), Unavailable);
+            wait_for_renewals(&connected, 1);
+            wait_for_renewals(&connected, 1);
         });
         unconnected.mutex("job").lock()?.unlock()?;
         Ok(guard.unlock()?)
@@ -184,7 +173,7 @@ fn locks_are_renewed_without_free_file_descriptors() {
 
 #[track_caller]
 fn assert_spawn_fails<T>(f: impl FnOnce() -> leasehold::Result<T>) {
-    let error = assert_fails(without(Resource::Nproc, f), Unavailable);
+    let error = assert_err(without_new_threads(f), Unavailable);
     assert!(error.to_string().contains("thread"), "{error:?}");
     let mut causes = iter::successors(error.source(), |&e| e.source());
     let errno = causes.find_map(|e| e.downcast_ref::<io::Error>()?.raw_os_error());
@@ -200,10 +189,6 @@ fn spawn_failure_is_reported_with_its_cause() {
             eprintln!("{panic}");
             std::process::exit(1);
         }));
-        if getuid().is_root() {
-            // SAFETY: `setuid` has no memory preconditions. Root is exempt from the thread limit.
-            assert_eq!(unsafe { libc::setuid(65534) }, 0);
-        }
         // Every call fails before it connects.
         let urls = [1, 2, 3].map(|port| format!("redis://127.0.0.1:{port}/"));
         for spec in [&urls[0], &format!("redlock {}", urls.join(","))] {

@@ -4,13 +4,6 @@ use leasehold::ErrorKind::{LeaseTooShort, Lost, TimedOut, Unavailable};
 
 use crate::util::*;
 
-/// Advances the client's clock while the next call of `script` is in flight.
-fn suspend_during(script: &'static str, redis: &ProxiedServer, client: &Client, by: Duration) {
-    let client = client.clone();
-    let hook = move |r: &Request| r.runs(script).then(|| suspend(&client, by)).is_some();
-    redis.proxy.once(hook, DelayReply(Duration::ZERO));
-}
-
 #[track_caller]
 fn assert_server_outlasts(redis: &ProxiedServer, lease: &Lease, margin: Duration) {
     let (remote, local) = (redis.ttl("job"), lease.remaining());
@@ -33,17 +26,17 @@ fn lease_starts_when_its_request_is_sent() -> TestResult {
     let latency = LONG_TTL / 10;
     let max_remaining = LONG_TTL - LONG_TTL / 100 - latency;
 
-    suspend_during("acquire", &redis, &client, latency);
+    redis.suspend_during(is_acquire, &client, latency);
     let guard = client.mutex("job").lock()?;
     assert!(guard.remaining() <= max_remaining);
 
-    suspend_during("renew", &redis, &client, latency);
+    redis.suspend_during(is_renewal, &client, latency);
     suspend(&client, LONG_TTL / 3);
     eventually("the lease is renewed", || client.metrics().renewals > 0);
     assert!(guard.remaining() <= max_remaining);
 
     let fixed = client.mutex("fixed").with_fixed_lease(LONG_TTL).lock()?;
-    suspend_during("renew", &redis, &client, latency);
+    redis.suspend_during(is_renewal, &client, latency);
     fixed.extend(LONG_TTL)?;
     assert!(fixed.remaining() <= max_remaining);
     Ok(())
@@ -53,11 +46,11 @@ fn lease_starts_when_its_request_is_sent() -> TestResult {
 fn grant_that_arrives_expired_is_rolled_back() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(LONG_TTL);
-    suspend_during("acquire", &redis, &client, LONG_TTL);
-    assert_fails(client.mutex("job").try_lock(), LeaseTooShort);
+    redis.suspend_during(is_acquire, &client, LONG_TTL);
+    assert_err(client.mutex("job").try_lock(), LeaseTooShort);
     wait_until_free(&redis, "job");
     // A blocking call retries instead.
-    suspend_during("acquire", &redis, &client, LONG_TTL);
+    redis.suspend_during(is_acquire, &client, LONG_TTL);
     join_thread(spawn_waiter(&client))?;
     assert_eq!(entries(&client), 0);
     Ok(())
@@ -67,13 +60,13 @@ fn grant_that_arrives_expired_is_rolled_back() -> TestResult {
 fn renewal_confirmed_after_the_deadline_does_not_revive_the_lease() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(LONG_TTL);
-    suspend_during("renew", &redis, &client, LONG_TTL / 2);
+    redis.suspend_during(is_renewal, &client, LONG_TTL / 2);
     let guard = client.mutex("job").lock()?;
     suspend(&client, LONG_TTL / 2);
     eventually("the watchdog reports a loss", || client.metrics().lost == 1);
     assert_eq!(client.metrics().renewals, 0);
     wait_until_ended(&guard);
-    assert_fails(guard.unlock(), Lost);
+    assert_err(guard.unlock(), Lost);
     Ok(())
 }
 
@@ -84,8 +77,8 @@ fn waiting_for_an_own_expired_lock_is_not_a_deadlock() -> TestResult {
     let guard = client.mutex("job").lock()?;
     // Only the client's clock moves, so the server still has the lease.
     suspend(&client, LONG_TTL);
-    assert_fails(client.mutex("job").try_lock_for(secs(2)), TimedOut);
-    assert_fails(guard.unlock(), Lost);
+    assert_err(client.mutex("job").try_lock_for(secs(2)), TimedOut);
+    assert_err(guard.unlock(), Lost);
     Ok(())
 }
 
@@ -112,7 +105,7 @@ fn delayed_extend_does_not_undercut_a_later_one(
     let client = redis.client();
     let guard = client.mutex("job").with_fixed_lease(initial).lock()?;
     redis.proxy.once(is_renewal, DropRequest);
-    assert_fails(guard.extend(secs(120)), Unavailable);
+    assert_err(guard.extend(secs(120)), Unavailable);
     guard.extend(LONG_TTL)?;
     assert!(guard.remaining() > min_remaining);
     redis.replay(&redis.first_request("renew", "job"));
@@ -151,8 +144,8 @@ fn revocation_is_final(#[case] commands: &[&str], #[case] key_type: &str) -> Tes
     wait_until_ended(&guard);
     assert_eq!(redis.query::<String>("TYPE job"), key_type);
     redis.query::<()>(&format!("SET job {owner} PX 600000"));
-    assert_fails(guard.verify(), Lost);
-    let error = assert_fails(guard.unlock(), Lost);
+    assert_err(guard.verify(), Lost);
+    let error = assert_err(guard.unlock(), Lost);
     assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
     assert_eq!(client.metrics().lost, 1);
     Ok(())

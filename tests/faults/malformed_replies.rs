@@ -76,7 +76,7 @@ fn renewal_is_retried() {
     for_each_reply(|proxy, client, reply| {
         proxy.rule(is_renewal, reply, Times::N(2));
         let guard = client.mutex("job").with_ttl(secs(15)).lock()?;
-        wait_for_renewal(client);
+        wait_for_renewals(client, 1);
         assert!(client.metrics().renewal_failures > 0);
         Ok(guard.unlock()?)
     });

@@ -95,7 +95,7 @@ fn spurious_notifications_neither_grant_the_lock_nor_extend_the_wait() -> TestRe
     assert!(delivered > 20, "{delivered}");
     let (elapsed, result) = join_thread(waiter);
     assert_in_time(elapsed, secs(4), "try_lock_for");
-    assert_fails(result, ErrorKind::TimedOut);
+    assert_err(result, ErrorKind::TimedOut);
     Ok(holder.unlock()?)
 }
 

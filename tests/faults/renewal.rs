@@ -53,7 +53,7 @@ fn lock_survives_an_outage_of_half_its_ttl() -> TestResult {
     let outage = redis.proxy.always(in_outage, DropRequest);
     let client = redis.client_with_ttl(TTL);
     let guard = client.mutex("job").lock()?;
-    wait_for_renewal(&client);
+    wait_for_renewals(&client, 1);
     assert!(outage.hits() >= 2, "{}", outage.hits());
     Ok(guard.unlock()?)
 }

@@ -14,7 +14,7 @@ const PASSWORD: &str = "s3cret";
 /// Asserts that the error names the server, and that no part of it reveals the password.
 #[track_caller]
 fn assert_reported<T>(result: leasehold::Result<T>, kind: ErrorKind, port: u16) -> Error {
-    let error = assert_fails(result, kind);
+    let error = assert_err(result, kind);
     let is_transient = matches!(kind, Unavailable | OutOfMemory);
     assert_eq!(error.is_retryable(), is_transient, "{error}");
     assert!(error.to_string().contains(&port.to_string()), "{error}");
@@ -153,7 +153,7 @@ fn restart_without_persistence_revokes_locks_and_admits_waiters() -> TestResult 
     join_thread(waiter)?;
     wait_until_ended(&renewed);
     for guard in [guard, renewed] {
-        let error = assert_fails(guard.unlock(), Lost);
+        let error = assert_err(guard.unlock(), Lost);
         assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
     }
     Ok(())
@@ -176,7 +176,7 @@ fn holders_and_waiters_survive_a_restart_with_a_slow_load() -> TestResult {
     eventually("the waiter retries", || redis.proxy.connections_total() > 2);
     redis.server.restart()?;
     join_thread(waiter)?;
-    wait_for_renewal(&client);
+    wait_for_renewals(&client, 1);
     Ok(guard.unlock()?)
 }
 
@@ -193,12 +193,12 @@ fn holders_and_waiters_survive_a_slow_script() -> TestResult {
     let mut raw = redis.connection();
     raw.send_packed_command(&spin.get_packed_command())?;
     eventually("renewals fail", || client.metrics().renewal_failures >= 2);
-    assert_fails(client.mutex("job").try_lock(), Unavailable);
+    assert_err(client.mutex("job").try_lock(), Unavailable);
     let attempts = redis.watch(is_acquire);
     let waiter = spawn_waiter(&client);
     assert!(attempts.wait_hit(TIMEOUT));
     redis.query::<()>("SCRIPT KILL");
-    wait_for_renewal(&client);
+    wait_for_renewals(&client, 1);
     join_thread(waiter)?;
     Ok(guard.unlock()?)
 }
@@ -215,7 +215,7 @@ fn waiter_survives_maxclients(#[values("", PASSWORD)] password: &str) -> TestRes
     eventually("the waiter is rejected", || {
         !query::<String>(&mut raw, "INFO stats").contains("rejected_connections:0")
     });
-    assert_fails(client.mutex("other").try_lock(), Unavailable);
+    assert_err(client.mutex("other").try_lock(), Unavailable);
     query::<()>(&mut raw, "CONFIG SET maxclients 100");
     Ok(join_thread(waiter)?)
 }
@@ -232,15 +232,11 @@ fn cooldowns_and_panics_are_recorded_when_out_of_memory() -> TestResult {
     guard.unlock()?;
     permit.unlock()?;
     assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
-    let holder = thread::spawn(move || {
-        let _guard = panicking;
-        std::panic::resume_unwind(Box::new(()));
-    });
-    holder.join().unwrap_err();
-    assert_fails(client.mutex("job").try_lock(), OutOfMemory);
+    drop_while_panicking(panicking);
+    assert_err(client.mutex("job").try_lock(), OutOfMemory);
     lift_memory_limit(&mut server.connection());
     assert!(panicked_token(&*client.mutex("job").lock()?).is_some());
-    assert_fails(semaphore.try_acquire(), WouldBlock);
+    assert_err(semaphore.try_acquire(), WouldBlock);
     Ok(())
 }
 
@@ -257,7 +253,7 @@ fn waiter_is_dequeued_when_out_of_memory(#[case] kind: LockType) -> TestResult {
     eventually("the waiter is queued", || lock.waiters() == 1);
     exhaust_memory(&mut redis.connection());
     token.cancel();
-    assert_fails(join_thread(waiter), Cancelled);
+    assert_err(join_thread(waiter), Cancelled);
     // Sooner than the server would prune a dead waiter.
     within(secs(1), || eventually("it leaves", || lock.waiters() == 0));
     Ok(())

@@ -29,8 +29,7 @@ impl Fault {
             Self::Killed => redis.server.kill().unwrap(),
             Self::Paused => redis.server.pause().unwrap(),
             Self::Refused => {
-                redis.proxy.refuse(true);
-                redis.proxy.disconnect_all();
+                redis.proxy.partition();
             }
             Self::BlackHole => redis.proxy.black_hole(true),
             Self::NoReplyTo(name) => {
@@ -225,16 +224,16 @@ fn zero_timeout_makes_one_full_attempt() -> TestResult {
 
     let _holder = hold_job(&redis);
     redis.proxy.reset_counts();
-    assert_fails(mutex.try_lock_for(Duration::ZERO), TimedOut);
+    assert_err(mutex.try_lock_for(Duration::ZERO), TimedOut);
     assert_eq!(redis.proxy.count(is_acquire), 1);
-    assert_fails(multi.try_lock_for(Duration::ZERO), TimedOut);
+    assert_err(multi.try_lock_for(Duration::ZERO), TimedOut);
     Ok(())
 }
 
 #[test]
 fn failed_acquires_are_retried_with_backoff() {
     let redis = ProxiedServer::start();
-    let attempts = redis.proxy.always(is_acquire, reply_with("-LOADING wait"));
+    let attempts = redis.proxy.always(is_acquire, loading_error());
     assert_single_deadline(redis.builder());
     assert!((2..=20).contains(&attempts.hits()), "{}", attempts.hits());
 }
@@ -251,7 +250,7 @@ fn only_an_explicit_timeout_outlasts_the_outage_limit() -> TestResult {
     let lock = || timed(|| client.mutex("job").lock());
     let (elapsed, result) = within(OUTAGE_LIMIT + secs(1), lock);
     assert!(elapsed >= OUTAGE_LIMIT, "{elapsed:?}");
-    assert_fails(result, Unavailable);
+    assert_err(result, Unavailable);
 
     // A new call starts a new limit.
     let mutex_again = client.mutex("job");
@@ -272,9 +271,9 @@ fn locally_queued_threads_reach_the_outage_limit_together() -> TestResult {
     let waiters = [&client; 10].map(spawn_waiter);
     eventually("all threads are queued", || queued(&client) == 10);
     redis.server.kill()?;
-    assert_fails(guard.unlock(), Unavailable);
+    assert_err(guard.unlock(), Unavailable);
     for result in within(OUTAGE_LIMIT + secs(2), || waiters.map(join_thread)) {
-        assert_fails(result, Unavailable);
+        assert_err(result, Unavailable);
     }
     Ok(())
 }
@@ -293,9 +292,9 @@ fn locally_queued_thread_keeps_its_own_limit(#[case] wait: Wait, #[case] limit: 
     };
     let head = spawn(Wait::forever().through_outages());
     assert!(outage.wait_hits(4, TIMEOUT));
-    assert_fails(within(limit, || join_thread(spawn(wait))), Unavailable);
+    assert_err(within(limit, || join_thread(spawn(wait))), Unavailable);
     token.cancel();
-    assert_fails(join_thread(head), Cancelled);
+    assert_err(join_thread(head), Cancelled);
 }
 
 #[test]
@@ -308,7 +307,7 @@ fn cancellation_ends_a_wait_on_an_unresponsive_server() -> TestResult {
     redis.proxy.black_hole(true);
     token.cancel();
     // A request in flight may use its I/O timeout, and the dequeue another half second.
-    assert_fails(within(ms(2500), || join_thread(waiter)), Cancelled);
+    assert_err(within(ms(2500), || join_thread(waiter)), Cancelled);
     redis.proxy.black_hole(false);
     eventually("the waiter is dequeued", || queue_len(&redis) == 0);
     Ok(())

@@ -1,9 +1,9 @@
-//! The shared prelude, plus shorthands for injecting faults.
+//! The shared prelude, plus helpers for this suite.
 
 use std::thread::JoinHandle;
 
+use leasehold::Result;
 pub(crate) use leasehold::testing::{entries, queued, suspend};
-use leasehold::{Error, Result};
 pub(crate) use rstest::rstest;
 pub(crate) use test_support::Action::*;
 pub(crate) use test_support::prelude::*;
@@ -11,38 +11,8 @@ pub(crate) use test_support::prelude::*;
 /// Outlasts every test, so that an expiring lease cannot cause or hide a failure.
 pub(crate) const LONG_TTL: Duration = secs(3600);
 
-pub(crate) trait Inject<M> {
-    fn once(&self, matches: M, action: Action) -> RuleHandle;
-    fn always(&self, matches: M, action: Action) -> RuleHandle;
-}
-
-impl<M: Fn(&Request) -> bool + Send + Sync + 'static> Inject<M> for Proxy {
-    fn once(&self, matches: M, action: Action) -> RuleHandle {
-        self.rule(matches, action, Times::Once)
-    }
-
-    fn always(&self, matches: M, action: Action) -> RuleHandle {
-        self.rule(matches, action, Times::Always)
-    }
-}
-
 pub(crate) fn any_request(_: &Request) -> bool {
     true
-}
-
-pub(crate) fn named(name: &'static str) -> impl Fn(&Request) -> bool {
-    move |request| request.name() == name
-}
-
-pub(crate) fn reply_with(line: &str) -> Action {
-    ReplaceReply(format!("{line}\r\n").into_bytes())
-}
-
-#[track_caller]
-pub(crate) fn assert_fails<T>(result: Result<T>, kind: ErrorKind) -> Error {
-    let error = result.map(drop).unwrap_err();
-    assert_eq!(error.kind(), kind, "{error}");
-    error
 }
 
 /// Asserts that `f` returns within `limit`, with the tolerance of [`assert_in_time`].
@@ -73,12 +43,6 @@ pub(crate) fn queue_len(redis: &ProxiedServer) -> usize {
 pub(crate) fn lock_many(client: &Client, count: usize) -> Result<Vec<leasehold::MutexGuard>> {
     let lock = |i| client.mutex(format!("job-{i}")).lock();
     (0..count).map(lock).collect()
-}
-
-#[track_caller]
-pub(crate) fn wait_for_renewal(client: &Client) {
-    let before = client.metrics().renewals;
-    eventually("a lease is renewed", || client.metrics().renewals > before);
 }
 
 #[track_caller]

@@ -24,11 +24,6 @@ fn severity(client: &Client, text: &str) -> Option<Severity> {
     Some(findings.find(|f| f.message.contains(text))?.severity)
 }
 
-fn intercept(redis: &ProxiedServer, command: &'static str, action: Action) {
-    let matches = move |request: &Request| request.name() == command;
-    redis.proxy.rule(matches, action, Times::Always);
-}
-
 #[test]
 fn healthy_server_has_no_findings_and_accumulates_no_keys() {
     let (redis, client) = healthy_server();
@@ -42,7 +37,9 @@ fn healthy_server_has_no_findings_and_accumulates_no_keys() {
 #[test]
 fn reports_high_latency() {
     let (redis, client) = healthy_server();
-    intercept(&redis, "PING", Action::DelayReply(ms(15)));
+    redis
+        .proxy
+        .always(named("PING"), Action::DelayReply(ms(15)));
     let findings = client.doctor().unwrap();
     assert!(findings.iter().any(|f| f.message.contains("is slow")));
 }
@@ -52,7 +49,9 @@ fn reports_high_latency() {
 fn names_the_command_that_a_proxy_rejects() -> TestResult {
     let (redis, client) = healthy_server();
     for command in ["SUBSCRIBE", "TIME", "INFO", "SCAN"] {
-        intercept(&redis, command, Action::DisconnectBeforeRequest);
+        redis
+            .proxy
+            .always(named(command), Action::DisconnectBeforeRequest);
     }
     assert_eq!(severity(&client, "in response to TIME"), Some(Unsafe));
     let error = client.list("*").unwrap_err();
@@ -117,13 +116,17 @@ fn reports_clock_skew_and_an_old_version() {
     let (redis, client) = healthy_server();
     let (now, _): (u64, u64) = redis.query("TIME");
     let time = format!("*2\r\n$10\r\n{}\r\n$1\r\n0\r\n", now - 300);
-    intercept(&redis, "TIME", Action::ReplaceReply(time.into()));
+    redis
+        .proxy
+        .always(named("TIME"), Action::ReplaceReply(time.into()));
     assert_eq!(severity(&client, "clock that differs"), Some(Advisory));
 
     let info: String = redis.query("INFO");
     let info = info.replace("redis_version:", "redis_version:5.0.14\r\nactual:");
     let info = format!("${}\r\n{info}\r\n", info.len());
-    intercept(&redis, "INFO", Action::ReplaceReply(info.into()));
+    redis
+        .proxy
+        .always(named("INFO"), Action::ReplaceReply(info.into()));
     assert_eq!(severity(&client, "version 5.0.14"), Some(Unsafe));
 }
 

@@ -1,4 +1,4 @@
-//! The holders, waiters and predecessor in `LockInfo`, and the serialized form of reports.
+//! The holders and waiters in `LockInfo`, and the serialized form of reports.
 
 use std::time::SystemTime;
 
@@ -91,23 +91,6 @@ fn waiters_are_capped_but_all_counted() -> TestResult {
     enqueue.exec(&mut server.connection())?;
     let info = mutex.inspect()?;
     assert_capped(&info.waiters, info.waiter_count);
-    Ok(())
-}
-
-#[test]
-fn predecessor_shows_a_panic() -> TestResult {
-    let server = Server::start()?;
-    let mutex = server.client().mutex("job");
-    assert_eq!(mutex.inspect()?.predecessor, Predecessor::Clean);
-    let guard = mutex.lock()?.into_owned();
-    let token = guard.fencing_token();
-    let holder = thread::spawn(move || {
-        let _guard = guard;
-        std::panic::resume_unwind(Box::new(()));
-    });
-    holder.join().unwrap_err();
-    let last = mutex.inspect()?.predecessor;
-    assert!(matches!(last, Predecessor::Panicked { fencing_token, .. } if fencing_token == token));
     Ok(())
 }
 

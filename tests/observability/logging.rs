@@ -1,6 +1,6 @@
 //! What the client logs, and its isolation from a logger that panics or blocks.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::resume_unwind;
 
 use log::Level::{self, Debug, Warn};
 use parking_lot::Mutex;
@@ -65,11 +65,6 @@ fn logged(text: &str) -> usize {
     log.iter().filter(|e| e.message.contains(text)).count()
 }
 
-fn fail_next_renewal(redis: &ProxiedServer) {
-    let loading = Action::ReplaceReply(b"-LOADING wait\r\n".to_vec());
-    redis.proxy.rule(is_renewal, loading, Times::Once);
-}
-
 #[track_caller]
 fn assert_levels(lease: &Lease, expected: [Level; 2]) {
     let name = format!("{:?}", lease.name());
@@ -102,7 +97,7 @@ fn events_are_logged_once_with_name_and_fencing_token() {
         drop(guard);
         assert_levels(&lease, [Debug, Warn]);
 
-        fail_next_renewal(redis);
+        redis.proxy.once(is_renewal, loading_error());
         assert_levels(&*client.mutex("retried").lock()?, [Debug, Warn]);
         assert_levels(&expired, [Debug, Warn]);
 
@@ -118,7 +113,7 @@ fn events_are_logged_once_with_name_and_fencing_token() {
 #[case::blocked(block_on_renewal_failure)]
 fn faulty_logger_does_not_affect_renewal_or_release(#[case] hook: fn(&str)) {
     with_logger(hook, |redis, client| {
-        fail_next_renewal(redis);
+        redis.proxy.once(is_renewal, loading_error());
         let guard = client.mutex("job").lock()?;
         eventually("the failure is logged", || logged("was not renewed") > 0);
         let other = client.mutex("other").lock()?;
@@ -136,10 +131,7 @@ fn panicking_logger_does_not_affect_lock_or_drop() {
         drop(client.mutex("job").lock()?);
         let guard = client.mutex("job").lock()?;
         // A second panic would abort the process.
-        let _ = catch_unwind(AssertUnwindSafe(move || {
-            let _guard = guard;
-            resume_unwind(Box::new(()));
-        }));
+        drop_while_panicking(guard);
         assert!(!redis.exists("job"));
         assert_eq!((logged("acquired"), logged("released")), (2, 2));
         assert_eq!(leasehold::testing::entries(&client), 0);
@@ -151,7 +143,7 @@ fn panicking_logger_does_not_affect_lock_or_drop() {
 fn panicking_logger_does_not_stop_the_subscriber() {
     with_logger(always_panic, |redis, client| {
         let guard = redis.direct_client().mutex("job").lock()?;
-        let subscribe = redis.watch(|request| request.name() == "SUBSCRIBE");
+        let subscribe = redis.watch(named("SUBSCRIBE"));
         let waiter = thread::spawn(move || client.mutex("job").lock().map(drop));
         assert!(subscribe.wait_hit(TIMEOUT));
         redis.proxy.disconnect_all();

@@ -35,8 +35,7 @@ fn assert_next<const N: usize>(events: &Receiver<String>, expected: [&str; N]) {
 fn receives_each_event_in_order() -> TestResult {
     let redis = ProxiedServer::start();
     let (client, events) = observe(&redis.proxy.url(), || ());
-    let loading = Action::ReplaceReply(b"-LOADING wait\r\n".to_vec());
-    redis.proxy.rule(is_renewal, loading, Times::Once);
+    redis.proxy.once(is_renewal, loading_error());
     let guard = client.mutex("a").with_ttl(secs(15)).lock()?;
     assert_next(&events, ["a acquired", "a not renewed", "a renewed"]);
     guard.unlock()?;
@@ -69,8 +68,7 @@ fn blocked_observer_loses_events_but_delays_no_lock() -> TestResult {
         client.mutex("other").lock()?.unlock()?;
     }
     assert!(client.metrics().events_dropped > 0);
-    let target = client.metrics().renewals + 2;
-    eventually("renewals continue", || client.metrics().renewals >= target);
+    wait_for_renewals(&client, 2);
     Ok(guard.unlock()?)
 }
 

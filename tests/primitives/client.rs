@@ -12,7 +12,7 @@ fn unreachable_server_is_named_in_the_error() -> TestResult {
     let mutex = server.client().mutex("job");
     mutex.lock()?.unlock()?;
     server.kill()?;
-    let message = assert_err(mutex.try_lock(), Unavailable);
+    let message = error_text(mutex.try_lock(), Unavailable);
     assert!(message.contains(&server.port().to_string()), "{message}");
     Ok(())
 }
@@ -30,7 +30,7 @@ fn http_server_is_rejected() -> TestResult {
     });
     assert!(Client::open(&format!("http://{address}/")).is_err());
     let mutex = Client::open(&format!("redis://{address}/"))?.mutex("job");
-    let message = assert_err(mutex.try_lock(), Unavailable);
+    let message = error_text(mutex.try_lock(), Unavailable);
     assert!(message.contains("Redis protocol"), "{message}");
     Ok(())
 }

@@ -133,8 +133,7 @@ fn cancelled_waiter_passes_on_its_reservation() -> TestResult {
     let builder = server.builder().io_timeout(secs(1)).cancelled_by(&token);
     let cancelled = enqueue(&server, &builder.build()?, lock);
     let next = enqueue(&server, &server.direct_client(), lock);
-    let fault = Action::DropRequest;
-    let claim = server.proxy.rule(is_acquire, fault, Times::Always);
+    let claim = server.proxy.always(is_acquire, Action::DropRequest);
     guard.unlock()?;
     // Keep the reservation from expiring by itself.
     server.query::<()>("EXPIRE job 3600");

@@ -21,9 +21,8 @@ pub(crate) fn setup() -> (ProxiedServer, Client) {
 
 /// Asserts the kind of an error, and returns its message and hint.
 #[track_caller]
-pub(crate) fn assert_err<T>(result: Result<T>, kind: ErrorKind) -> String {
-    let error = result.map(drop).unwrap_err();
-    assert_eq!(error.kind(), kind, "{error}");
+pub(crate) fn error_text<T>(result: Result<T>, kind: ErrorKind) -> String {
+    let error = assert_err(result, kind);
     format!("{error} ({})", error.hint().unwrap_or_default())
 }
 
@@ -64,25 +63,6 @@ pub(crate) fn enqueue_locally<T: Send + 'static>(
     let waiter = thread::spawn(move || acquire(&clone));
     eventually("the thread is queued", || queued(client) > before);
     waiter
-}
-
-#[track_caller]
-pub(crate) fn wait_for_renewals(client: &Client, count: u64) {
-    let target = client.metrics().renewals + count;
-    eventually("leases are renewed", || client.metrics().renewals >= target);
-}
-
-/// Advances the client's clock while its next acquire of `name` is in flight.
-pub(crate) fn simulate_latency(server: &ProxiedServer, client: &Client, name: &str, by: Duration) {
-    let (client, is_target) = (client.clone(), runs_on("acquire", name));
-    let hook = move |request: &Request| is_target(request).then(|| suspend(&client, by)).is_some();
-    let forward = Action::DelayReply(Duration::ZERO);
-    server.proxy.rule(hook, forward, Times::Once);
-}
-
-/// Replaces a reply with a transient error.
-pub(crate) fn loading_error() -> Action {
-    Action::ReplaceReply(b"-LOADING try again\r\n".to_vec())
 }
 
 /// Spawns a process whose threads each acquire `job`, print their fencing token and never release.

@@ -78,7 +78,7 @@ fn ttl_comes_from_the_handle_then_the_client_then_the_default() -> TestResult {
 #[test]
 fn deadline_starts_when_the_request_is_sent() -> TestResult {
     let (server, client) = setup();
-    simulate_latency(&server, &client, "job", HOUR);
+    server.suspend_during(runs_on("acquire", "job"), &client, HOUR);
     let guard = client.mutex("job").with_ttl(5 * HOUR).lock()?;
     assert!(guard.remaining() < 4 * HOUR);
     Ok(())
@@ -142,8 +142,7 @@ fn outlives_its_client() -> TestResult {
 #[test]
 fn survives_the_late_rollback_of_an_earlier_attempt() -> TestResult {
     let (server, client) = setup();
-    let fault = Action::DisconnectBeforeReply;
-    server.proxy.rule(is_acquire, fault, Times::Once);
+    server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
     let guard = client.mutex("job").try_lock_for(TIMEOUT)?;
     server.replay(&server.first_request("leave", "job"));
     Ok(guard.verify()?)

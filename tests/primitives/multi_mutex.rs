@@ -37,7 +37,7 @@ fn accepts_one_to_64_valid_names() -> TestResult {
     assert_err(multi(0).lock(), InvalidOptions);
     assert_err(multi(65).lock(), InvalidOptions);
     assert_err(client.multi_mutex(["a", "x}y"]).lock(), InvalidName);
-    assert_eq!(server.proxy.round_trips(), 0);
+    assert_eq!(server.proxy.connections_total(), 0);
     multi(1).lock()?.unlock()?;
     multi(64).lock()?.unlock()?;
     assert_eq!(entries(&client), 0);
@@ -61,8 +61,7 @@ fn rolls_back_before_reporting_a_timeout() {
     let rolls_back_in_time = |timeout| {
         let (server, client) = setup();
         set_foreign_lock(&mut server.connection(), "c", HOUR);
-        let latency = Action::DelayRequest(ms(40));
-        server.proxy.rule(is_leave, latency, Times::Always);
+        server.proxy.always(is_leave, Action::DelayRequest(ms(40)));
         let result = client.multi_mutex(NAMES).try_lock_for(timeout);
         error_kind(result) == Some(TimedOut) && locked(&server) == ["c"]
     };
@@ -137,8 +136,8 @@ fn keeps_earlier_locks_during_an_outage() -> TestResult {
 #[test]
 fn fails_if_an_earlier_lease_expires_before_the_last_is_granted() {
     let (server, client) = setup();
-    simulate_latency(&server, &client, "a", 2 * HOUR);
-    simulate_latency(&server, &client, "b", 2 * HOUR);
+    server.suspend_during(runs_on("acquire", "a"), &client, 2 * HOUR);
+    server.suspend_during(runs_on("acquire", "b"), &client, 2 * HOUR);
     let multi = client.multi_mutex(["a", "b"]).with_fixed_lease(3 * HOUR);
     assert_err(multi.lock(), Lost);
     assert!(!server.exists("b"));

@@ -1,19 +1,9 @@
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-
 use leasehold::{BusyAsNone, Mutex, MutexGuard, OwnedMutexGuard, Result};
 
 use crate::helpers::*;
 
 fn lock(client: &Client) -> Result<OwnedMutexGuard> {
     client.mutex("job").lock().map(MutexGuard::into_owned)
-}
-
-fn drop_while_panicking<T>(value: T) {
-    let panics = AssertUnwindSafe(move || {
-        let _value = value;
-        resume_unwind(Box::new(()));
-    });
-    catch_unwind(panics).unwrap_err();
 }
 
 #[test]
@@ -32,7 +22,7 @@ fn key_conflict_does_not_suggest_removing_the_key() {
     let (server, client) = setup();
     server.query::<()>("SET job data");
     // It may be another library's lock.
-    let message = assert_err(lock(&client), KeyConflict);
+    let message = error_text(lock(&client), KeyConflict);
     assert!(!message.contains("remove"), "{message}");
 }
 
@@ -114,8 +104,7 @@ mod with {
     fn succeeds_if_only_the_release_times_out() -> TestResult {
         let server = ProxiedServer::start();
         let client = server.builder().io_timeout(secs(1)).build()?;
-        let fault = Action::DropRequest;
-        let dropped = server.proxy.rule(is_release, fault, Times::Always);
+        let dropped = server.proxy.always(is_release, Action::DropRequest);
         client.mutex("job").with(|_| ())?;
         assert!(server.exists("job"));
         dropped.remove();
@@ -155,7 +144,7 @@ mod cooldown {
             release(mutex.lock()?);
             assert!((HOUR - TIMEOUT..=HOUR).contains(&server.ttl("job")));
             assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
-            let message = assert_err(mutex.try_lock(), WouldBlock);
+            let message = error_text(mutex.try_lock(), WouldBlock);
             assert!(message.contains("cooldown"), "{message}");
             assert!(mutex.force_unlock()?);
         }
@@ -171,6 +160,7 @@ mod panic {
     fn is_reported_to_the_next_holder_for_a_week() -> TestResult {
         let (server, client) = setup();
         let other = server.client().mutex("job");
+        assert_eq!(other.inspect()?.predecessor, Predecessor::Clean);
         drop_while_panicking(lock(&client)?);
         assert!((WEEK - HOUR..=WEEK).contains(&server.ttl("{job}:lh")));
 
@@ -180,7 +170,9 @@ mod panic {
         assert_err(other.try_lock(), WouldBlock);
         assert_times_out(|timeout| other.try_lock_for(timeout));
         drop_while_panicking(guard);
-        assert_eq!(panicked_token(&*other.lock()?), Some(token));
+        let (inspected, next) = (other.inspect()?.predecessor, other.lock()?);
+        assert_eq!(panicked_token(&next), Some(token));
+        assert_eq!(inspected, *next.predecessor());
         Ok(())
     }
 
@@ -210,7 +202,7 @@ mod deadlock {
         let mutex = client.mutex("job");
         let _guard = mutex.lock()?;
         assert_err(mutex.lock(), Deadlock);
-        let message = assert_err(mutex.try_lock(), WouldBlock);
+        let message = error_text(mutex.try_lock(), WouldBlock);
         assert!(!message.contains("wait"), "{message}");
         Ok(())
     }

@@ -40,11 +40,6 @@ fn between(once: &Once, time: SystemTime, next: SystemTime) -> Once {
     once.clone().for_occurrence(time, next)
 }
 
-fn replay_last(server: &ProxiedServer, matches: fn(&Request) -> bool) {
-    let requests = server.proxy.commands();
-    server.replay(requests.iter().rfind(|request| matches(request)).unwrap());
-}
-
 #[test]
 fn exactly_one_waiter_takes_over_from_a_killed_runner() -> TestResult {
     let (server, once) = setup_job();
@@ -127,8 +122,7 @@ mod retention {
                 let polls = server.watch(move |request| request.args.contains(&owner));
                 assert!(polls.wait_hit(TIMEOUT));
             }
-            server.proxy.refuse(true);
-            server.proxy.disconnect_all();
+            server.proxy.partition();
             run.complete_with("old")?;
             eventually("the retention ends", || !direct.is_completed().unwrap());
             server.proxy.refuse(false);
@@ -185,11 +179,10 @@ mod value {
     #[test]
     fn is_not_restored_by_a_duplicate_completion() -> TestResult {
         let (server, once) = setup_job();
-        let fault = Action::DisconnectBeforeReply;
-        let disconnect = server.proxy.rule(is_release, fault, Times::Once);
+        let disconnect = server.proxy.once(is_release, Action::DisconnectBeforeReply);
         assert!(once.invalidate(&get_or_init(&once, "stale"))?);
         assert_eq!(disconnect.hits(), 1);
-        replay_last(&server, is_release);
+        server.replay(&server.last_request("release"));
         assert!(once.get()?.is_none());
         assert_eq!(outcomes(&once), [Succeeded]);
         Ok(())
@@ -307,8 +300,7 @@ mod schedule {
     #[test]
     fn does_not_cut_a_request_short() {
         let (server, once) = setup_job();
-        let latency = Action::DelayReply(ms(300));
-        server.proxy.rule(is_acquire, latency, Times::Always);
+        server.proxy.always(is_acquire, Action::DelayReply(ms(300)));
         assert!(call(&between(&once, now() - HOUR, now() + ms(100))).unwrap());
     }
 
@@ -402,10 +394,9 @@ mod history {
         let expected: Vec<_> = (10..30).rev().map(Some).map(failed).collect();
         assert_eq!(outcomes(&once), expected);
 
-        let fault = Action::DisconnectBeforeReply;
-        let disconnect = server.proxy.rule(is_acquire, fault, Times::Once);
+        let disconnect = server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
         let run = begin(&once);
-        replay_last(&server, is_acquire);
+        server.replay(&server.last_request("acquire"));
         run.rollback()?;
         assert_eq!(disconnect.hits(), 1);
         assert_eq!(outcomes(&once), expected);

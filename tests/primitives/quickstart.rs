@@ -20,7 +20,7 @@ fn intercept_from_first_write(server: &Server, hook: fn(&Request)) -> Proxy {
         }
         false // Never matches, so nothing is dropped.
     };
-    proxy.rule(observe, Action::DropRequest, Times::Always);
+    proxy.always(observe, Action::DropRequest);
     proxy
 }
 

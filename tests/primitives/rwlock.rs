@@ -152,7 +152,7 @@ fn retrying_a_read_is_not_mistaken_for_a_deadlock() -> TestResult {
         client.mutex("other").lock()?.unlock()
     });
     let is_read = |request: &Request| request.runs("permits_acquire");
-    let failure = server.proxy.rule(is_read, loading_error(), Times::Once);
+    let failure = server.proxy.once(is_read, loading_error());
     client.rw_lock("job").read()?.unlock()?;
     assert_eq!(failure.hits(), 1);
     guard.unlock()?;

@@ -6,7 +6,6 @@ use std::process;
 
 use crossbeam_channel::{Receiver, unbounded};
 use leasehold::{Error, MutexGuard};
-use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 
 use crate::helpers::*;
 
@@ -23,10 +22,9 @@ fn watchdogs_at_release(server: &ProxiedServer) -> Receiver<usize> {
 
 /// Returns a guard whose watchdog is waiting for a reply that takes `delay`.
 fn lock_and_stall_renewal(server: &ProxiedServer, client: &Client, delay: Duration) -> MutexGuard {
-    let delay = Action::DelayReply(delay);
-    let renewal = server.proxy.rule(is_renewal, delay, Times::Once);
+    let renewal = server.proxy.once(is_renewal, Action::DelayReply(delay));
     // Makes the first renewal due immediately.
-    simulate_latency(server, client, "job", HOUR / 2);
+    server.suspend_during(runs_on("acquire", "job"), client, HOUR / 2);
     let guard = client.mutex("job").with_ttl(HOUR).lock().unwrap();
     assert!(renewal.wait_hit(TIMEOUT));
     assert_eq!(watchdogs(), 1);
@@ -54,7 +52,7 @@ fn background_release_waits_for_a_stuck_watchdog() {
         // A slow NOSCRIPT reply followed by an unanswered EVAL outlasts one I/O timeout.
         server.query::<()>("SCRIPT FLUSH");
         let is_eval = |request: &Request| is_renewal(request) && request.name() == "EVAL";
-        server.proxy.rule(is_eval, Action::DropReply, Times::Once);
+        server.proxy.once(is_eval, Action::DropReply);
         let guard = lock_and_stall_renewal(&server, &client, secs(1));
         assert!(guard.unlock().unwrap_err().is_indeterminate());
         assert!(client.flush(TIMEOUT));
@@ -83,19 +81,6 @@ fn one_thread_runs_per_held_lock() {
         eventually("all threads exit", || threads().is_subset(&before));
         Ok(())
     });
-}
-
-/// Runs `f` while this process cannot spawn threads.
-fn without_new_threads<T>(f: impl FnOnce() -> T) -> T {
-    if getuid().is_root() {
-        // SAFETY: `setuid` has no memory preconditions. Root is exempt from the limit below.
-        assert_eq!(unsafe { libc::setuid(65534) }, 0);
-    }
-    let (limit, current) = (getrlimit(Resource::Nproc), Some(0));
-    setrlimit(Resource::Nproc, Rlimit { current, ..limit }).unwrap();
-    let value = f();
-    setrlimit(Resource::Nproc, limit).unwrap();
-    value
 }
 
 fn is_spawn_failure(error: Error) -> bool {

@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use redis::Connection;
-
 use crate::prelude::*;
 
 pub const SLOTS: u16 = 16_384;

@@ -7,22 +7,16 @@ use crate::prelude::*;
 /// Opens a raw connection whose operations time out after [`TIMEOUT`].
 #[track_caller]
 pub fn connect(url: &str) -> Connection {
-    connect_with_timeout(url, TIMEOUT)
-}
-
-/// Like [`connect`], with a custom timeout.
-#[track_caller]
-pub fn connect_with_timeout(url: &str, timeout: Duration) -> Connection {
     let client = redis::Client::open(url).unwrap();
     let connection = loop {
-        match client.get_connection_with_timeout(timeout) {
+        match client.get_connection_with_timeout(TIMEOUT) {
             Ok(connection) => break connection,
             Err(error) if was_interrupted(&error) => {}
             Err(error) => panic!("failed to connect to {url}: {error}"),
         }
     };
-    connection.set_read_timeout(Some(timeout)).unwrap();
-    connection.set_write_timeout(Some(timeout)).unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    connection.set_write_timeout(Some(TIMEOUT)).unwrap();
     connection
 }
 
@@ -62,7 +56,7 @@ impl ServerExt for Server {
 }
 
 /// Whether the error is `EINTR`, which exiting children can cause in reads with a timeout.
-pub fn was_interrupted(error: &redis::RedisError) -> bool {
+fn was_interrupted(error: &redis::RedisError) -> bool {
     let interrupted = std::io::Error::from(rustix::io::Errno::INTR);
     error.is_io_error() && error.to_string().contains(&interrupted.to_string())
 }

@@ -2,10 +2,10 @@
 
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::AtomicU16;
 
 use crate::prelude::*;
+use crate::{NO_SYNC_DELAY, start_replica};
 
 /// A TCP forwarder on loopback. Changing its target affects new connections only.
 pub struct Forwarder {
@@ -68,18 +68,16 @@ fn spawn_copy(mut from: TcpStream, mut to: TcpStream) {
 
 /// Starts a primary, its replica, and a forwarder to the primary.
 pub fn primary_with_replica() -> (Server, Server, Forwarder) {
-    let primary = Server::start_with(["--repl-diskless-sync-delay", "0"]).unwrap();
-    let port = primary.port().to_string();
-    let replica = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
+    let primary = Server::start_with(NO_SYNC_DELAY).unwrap();
+    let replica = start_replica(&primary);
     let forwarder = Forwarder::to(&primary);
     (primary, replica, forwarder)
 }
 
 /// Performs a planned, lossless failover and repoints `forwarder`.
 pub fn fail_over(old: &Server, new: &Server, forwarder: &Forwarder) {
-    let mut primary = connect(&old.url());
-    eventually("the replica is in sync", || is_replica_synced(&mut primary));
-    query::<()>(&mut primary, "FAILOVER");
+    wait_for_sync(old);
+    old.query::<()>("FAILOVER");
     wait_for_promotion(new);
     forwarder.switch_to(new);
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 use leasehold::{Lease, Predecessor, Result};
@@ -73,10 +74,7 @@ impl Deref for AnyGuard {
 /// Returns the previous holder's fencing token if it abandoned the lock.
 pub fn abandoned_token(lease: &Lease) -> Option<u64> {
     match lease.predecessor() {
-        Predecessor::Abandoned {
-            fencing_token: token,
-            ..
-        } => Some(token.get()),
+        Predecessor::Abandoned { fencing_token, .. } => Some(fencing_token.get()),
         _ => None,
     }
 }
@@ -84,10 +82,7 @@ pub fn abandoned_token(lease: &Lease) -> Option<u64> {
 /// Returns the previous holder's fencing token if it panicked.
 pub fn panicked_token(lease: &Lease) -> Option<u64> {
     match lease.predecessor() {
-        Predecessor::Panicked {
-            fencing_token: token,
-            ..
-        } => Some(token.get()),
+        Predecessor::Panicked { fencing_token, .. } => Some(fencing_token.get()),
         _ => None,
     }
 }
@@ -102,4 +97,18 @@ pub fn wait_until_ended(lease: &Lease) {
 /// Whether [`Lease::lost`] has fired.
 pub fn has_ended(lease: &Lease) -> bool {
     lease.lost().try_recv() == Err(TryRecvError::Disconnected)
+}
+
+/// Waits for `count` more successful renewals across all leases of `client`.
+#[track_caller]
+pub fn wait_for_renewals(client: &Client, count: u64) {
+    let target = client.metrics().renewals + count;
+    eventually("leases are renewed", || client.metrics().renewals >= target);
+}
+
+pub fn drop_while_panicking<T>(value: T) {
+    let _ = catch_unwind(AssertUnwindSafe(move || {
+        let _value = value;
+        resume_unwind(Box::new(()));
+    }));
 }

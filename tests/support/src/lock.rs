@@ -2,16 +2,27 @@
 
 use crossbeam_channel::{Sender, bounded};
 use leasehold::{
-    Client, ErrorKind, FairMutex, Lease, LockInfo, LockKind, LockState, Mutex, Once,
-    ReentrantMutex, Result, RwLock, Semaphore, Wait,
+    Error, FairMutex, LockInfo, Mutex, Once, ReentrantMutex, Result, RwLock, Semaphore,
 };
-use redis::Connection;
 
 use crate::prelude::*;
 
 /// Returns the error's kind, or `None` on success.
 pub fn error_kind<T>(result: Result<T>) -> Option<ErrorKind> {
     result.err().map(|error| error.kind())
+}
+
+/// Returns the error, which must be of the given kind.
+#[track_caller]
+pub fn assert_err<T>(result: Result<T>, kind: ErrorKind) -> Error {
+    assert_err_in(result, &[kind])
+}
+
+#[track_caller]
+pub fn assert_err_in<T>(result: Result<T>, kinds: &[ErrorKind]) -> Error {
+    let error = result.map(drop).expect_err("unexpected success");
+    assert!(kinds.contains(&error.kind()), "not {kinds:?}: {error:?}");
+    error
 }
 
 /// A lock type, together with the mode in which it is acquired.
@@ -87,7 +98,7 @@ impl LockType {
         self.is_rw() || self.is_semaphore()
     }
 
-    pub fn is_rw(self) -> bool {
+    fn is_rw(self) -> bool {
         matches!(self, LockType::Write | LockType::Read)
     }
 
@@ -134,19 +145,12 @@ impl LockType {
     /// Whether the server stores no lease for this lock.
     pub fn is_free<T: Topology>(self, topology: &T, name: &str) -> bool {
         let key = self.key(name);
-        let mut connection = topology.connection(&key);
+        let mut connection = topology.connection();
         if self.is_counted() {
             leases(&mut connection, &key).is_empty()
         } else {
             !query::<bool>(&mut connection, &format!("EXISTS {key}"))
         }
-    }
-
-    /// How many renewals the clients have sent.
-    pub fn renewals<T: Topology>(self, topology: &T, name: &str) -> usize {
-        topology
-            .proxy()
-            .count(|c| self.matches_script("renew", name, c))
     }
 }
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use crate::{eventually_within, spawn_named};
 use connection::Connection;
 use rules::Rule;
-pub use rules::{Action, Request, RuleHandle, Times};
+pub use rules::{Action, Matcher, Request, RuleHandle, Times, loading_error, named, reply_with};
 use shared::{Shared, Stats};
 
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,12 +64,7 @@ impl Proxy {
     }
 
     /// Applies `action` to matching requests. The oldest rule that is not exhausted wins.
-    pub fn rule(
-        &self,
-        matches: impl Fn(&Request) -> bool + Send + Sync + 'static,
-        action: Action,
-        times: Times,
-    ) -> RuleHandle {
+    pub fn rule(&self, matches: impl Matcher, action: Action, times: Times) -> RuleHandle {
         let rule = Arc::new(Rule::new(matches, action, times));
         self.shared
             .update(|state| state.rules.push(Arc::clone(&rule)));
@@ -77,6 +72,14 @@ impl Proxy {
             rule,
             shared: Arc::clone(&self.shared),
         }
+    }
+
+    pub fn once(&self, matches: impl Matcher, action: Action) -> RuleHandle {
+        self.rule(matches, action, Times::Once)
+    }
+
+    pub fn always(&self, matches: impl Matcher, action: Action) -> RuleHandle {
+        self.rule(matches, action, Times::Always)
     }
 
     /// Returns the request log, oldest first. Only the most recent 64 MiB are retained.
@@ -167,6 +170,12 @@ impl Proxy {
                     .is_ok()
             });
         }
+    }
+
+    /// Closes all connections and refuses new ones until `refuse(false)`.
+    pub fn partition(&self) {
+        self.refuse(true);
+        self.disconnect_all();
     }
 
     /// Suspends or resumes forwarding in both directions. Connections are still accepted, and

@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use redis::Connection;
-
 use crate::prelude::*;
 
 /// Independent Redlock nodes, each behind its own proxy.
@@ -39,11 +37,6 @@ impl RedlockFixture {
         let proxy = &self.nodes[node].proxy;
         proxy.refuse(on);
         proxy.disconnect_all();
-    }
-
-    /// Opens a raw connection that bypasses the node's proxy.
-    pub fn connection(&self, node: usize) -> Connection {
-        self.nodes[node].connection()
     }
 
     /// Counts the nodes in the range on which `key` exists.

@@ -51,11 +51,6 @@ fn expand(file: &str) -> String {
         .collect()
 }
 
-/// Returns the source of every script, with includes expanded.
-pub fn script_sources() -> impl Iterator<Item = &'static str> {
-    SCRIPTS.iter().map(|s| s.source.as_str())
-}
-
 pub fn script_names() -> impl Iterator<Item = &'static str> {
     SCRIPTS.iter().map(|s| s.name.as_str())
 }
@@ -102,9 +97,9 @@ impl Request {
 }
 
 /// Preloads scripts, so that their first call takes a single round trip.
-pub fn load_scripts<'a>(connection: &mut Connection, scripts: impl Iterator<Item = &'a str>) {
+pub(crate) fn load_scripts(connection: &mut Connection) {
     let mut load = redis::pipe();
-    for source in scripts {
+    for Script { source, .. } in &*SCRIPTS {
         load.cmd("SCRIPT").arg("LOAD").arg(source).ignore();
     }
     // Avoid `EINTR`, which only affects reads with a timeout.
@@ -131,9 +126,7 @@ pub fn is_leave(request: &Request) -> bool {
 
 /// Whether the request inspects or force-unlocks a lock.
 pub fn is_admin(request: &Request) -> bool {
-    ["inspect", "force_unlock"]
-        .iter()
-        .any(|script| request.runs(script))
+    request.runs("inspect") || request.runs("force_unlock")
 }
 
 /// Returns a matcher for requests that run `script` with `key` as their first key.

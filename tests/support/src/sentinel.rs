@@ -2,14 +2,21 @@
 
 use std::collections::HashMap;
 
-use redis::Connection;
-
 use crate::prelude::*;
 
 /// A sentinel's view of a server.
 type Fields = HashMap<String, String>;
 
 pub const SERVICE_NAME: &str = "mymaster";
+
+/// Makes a primary start the initial sync immediately instead of waiting for more replicas.
+pub(crate) const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
+
+pub(crate) fn start_replica(primary: &Server) -> Server {
+    let port = primary.port().to_string();
+    let replica_of = ["--replicaof", "127.0.0.1", &port];
+    Server::start_with(replica_of.iter().chain(&NO_SYNC_DELAY)).unwrap()
+}
 
 /// Starts a sentinel that monitors the primary on `port`.
 pub fn start_sentinel(port: u16, quorum: usize, down_after_ms: u64) -> Server {
@@ -30,6 +37,11 @@ pub fn is_replica_synced(primary: &mut Connection) -> bool {
     query::<()>(primary, "SET probe 1 PX 100");
     let acknowledged = query::<u64>(primary, "WAIT 1 100") == 1;
     acknowledged && !query::<String>(primary, "INFO replication").contains(",offset=0,")
+}
+
+pub fn wait_for_sync(primary: &Server) {
+    let mut primary = primary.connection();
+    eventually("the replica is in sync", || is_replica_synced(&mut primary));
 }
 
 /// Waits until three sentinels have discovered each other, the primary and its replica.
@@ -83,45 +95,23 @@ pub struct SentinelFixture {
 
 impl SentinelFixture {
     pub fn start() -> SentinelFixture {
-        SentinelFixture::with_args([])
-    }
-
-    pub fn with_args<const N: usize>(args: [&str; N]) -> SentinelFixture {
-        // Start the initial sync immediately instead of waiting for more replicas.
-        let no_sync_delay = ["--repl-diskless-sync-delay", "0"];
-        let args: Vec<_> = no_sync_delay.iter().chain(&args).copied().collect();
-        let primary = Server::start_with(args.iter().copied()).unwrap();
-        let port = primary.port().to_string();
-        let replica_of = ["--replicaof", "127.0.0.1", &port];
-        let replica = Server::start_with(args.iter().chain(&replica_of).copied()).unwrap();
+        let primary = Server::start_with(NO_SYNC_DELAY).unwrap();
+        let replica = start_replica(&primary);
         let sentinels: Vec<_> = (0..3)
             .map(|_| start_sentinel(primary.port(), 2, 1000))
             .collect();
-        let proxies = sentinels.iter().map(Proxy::to).collect();
-        let fixture = SentinelFixture {
-            proxies,
+        wait_for_discovery(&sentinels);
+        wait_for_sync(&primary);
+        SentinelFixture {
+            proxies: sentinels.iter().map(Proxy::to).collect(),
             sentinels,
             servers: [primary, replica],
-        };
-        fixture.wait_for_replica();
-        fixture
-    }
-
-    /// Waits until the replica is in sync and known to every sentinel.
-    pub fn wait_for_replica(&self) {
-        wait_for_discovery(&self.sentinels);
-        eventually("the replica is in sync", || {
-            is_replica_synced(&mut self.connection())
-        });
-    }
-
-    pub fn addresses(&self) -> Vec<String> {
-        let address = |p: &Proxy| format!("127.0.0.1:{}", p.port());
-        self.proxies.iter().map(address).collect()
+        }
     }
 
     pub fn builder(&self) -> ClientBuilder {
-        Client::builder().sentinel(SERVICE_NAME, self.addresses())
+        let address = |proxy: &Proxy| format!("127.0.0.1:{}", proxy.port());
+        Client::builder().sentinel(SERVICE_NAME, self.proxies.iter().map(address))
     }
 
     /// Opens a raw connection to the initial primary.

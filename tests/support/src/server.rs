@@ -1,6 +1,7 @@
 //! The standard fixture: a server behind a fault-injecting proxy.
 
-use redis::{Connection, FromRedisValue};
+use leasehold::testing::suspend;
+use redis::FromRedisValue;
 
 use crate::prelude::*;
 
@@ -19,12 +20,8 @@ impl ProxiedServer {
 
     /// Starts a server with extra arguments.
     pub fn with_args<'a>(args: impl IntoIterator<Item = &'a str>) -> ProxiedServer {
-        ProxiedServer::from_server(Server::start_with(args).unwrap())
-    }
-
-    /// Wraps a running server.
-    pub fn from_server(server: Server) -> ProxiedServer {
-        load_scripts(&mut connect(&server.url()), script_sources());
+        let server = Server::start_with(args).unwrap();
+        load_scripts(&mut server.connection());
         let proxy = Proxy::to(&server);
         ProxiedServer { proxy, server }
     }
@@ -65,9 +62,15 @@ impl ProxiedServer {
     }
 
     /// Adds a no-op rule whose hits count the matching requests that the server has executed.
-    pub fn watch(&self, matches: impl Fn(&Request) -> bool + Send + Sync + 'static) -> RuleHandle {
-        self.proxy
-            .rule(matches, Action::DelayReply(Duration::ZERO), Times::Always)
+    pub fn watch(&self, matches: impl Matcher) -> RuleHandle {
+        self.proxy.always(matches, Action::DelayReply(ms(0)))
+    }
+
+    /// Advances the clock of `client` while the next matching request is in flight.
+    pub fn suspend_during(&self, matches: impl Matcher, client: &Client, by: Duration) {
+        let client = client.clone();
+        let hook = move |r: &Request| matches(r).then(|| suspend(&client, by)).is_some();
+        self.proxy.once(hook, Action::DelayReply(ms(0)));
     }
 
     /// Returns the number of renewal requests recorded for `key`.
@@ -94,6 +97,12 @@ impl ProxiedServer {
             .into_iter()
             .find(|request| request.runs_on(script, key))
             .unwrap_or_else(|| panic!("no {script} request for {key:?} was recorded"))
+    }
+
+    #[track_caller]
+    pub fn last_request(&self, script: &str) -> Arc<Request> {
+        let mut requests = self.proxy.commands().into_iter();
+        requests.rfind(|request| request.runs(script)).unwrap()
     }
 
     /// Sends a copy of a recorded request to the server, simulating late delivery.

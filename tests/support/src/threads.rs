@@ -6,6 +6,7 @@ use std::panic::resume_unwind;
 use std::thread::JoinHandle;
 
 use parking_lot::{Mutex, MutexGuard};
+use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 
 use crate::prelude::*;
 
@@ -29,6 +30,25 @@ pub fn live_threads(pid: u32, prefix: &str) -> BTreeSet<u32> {
 /// Returns the number of threads in this process, or `None` if `/proc` is unavailable.
 pub fn thread_count() -> Option<usize> {
     fs::read_dir("/proc/self/task").ok().map(Iterator::count)
+}
+
+/// Runs `f` with the soft limit of `resource` set to zero. Call it only from a child process.
+pub fn with_exhausted<T>(resource: Resource, f: impl FnOnce() -> T) -> T {
+    let (limit, current) = (getrlimit(resource), Some(0));
+    setrlimit(resource, Rlimit { current, ..limit }).unwrap();
+    let result = f();
+    setrlimit(resource, limit).unwrap();
+    result
+}
+
+/// Runs `f` while this process cannot spawn threads. Permanently drops root privileges.
+#[allow(unsafe_code)]
+pub fn without_new_threads<T>(f: impl FnOnce() -> T) -> T {
+    if getuid().is_root() {
+        // SAFETY: `setuid` has no memory preconditions. Root is exempt from the thread limit.
+        assert_eq!(unsafe { libc::setuid(65534) }, 0);
+    }
+    with_exhausted(Resource::Nproc, f)
 }
 
 /// Runs CPU-heavy tests one at a time, so that they do not starve timing-sensitive ones.

@@ -3,15 +3,13 @@
 use std::collections::VecDeque;
 use std::thread::{self, JoinHandle};
 
-use leasehold::testing::{Server, entries};
-use leasehold::{Client, ClientBuilder, ErrorKind};
 use parking_lot::Mutex;
-use redis::Connection;
 
 use crate::prelude::*;
+use crate::{NO_SYNC_DELAY, start_replica};
 
 /// A deployment with a [`Proxy`] between the servers and the clients under test.
-pub trait Topology: Sync {
+pub trait Topology: Sized + Sync {
     /// Number of commands that an uncontended acquire sends.
     const COMMANDS: usize = 1;
 
@@ -21,7 +19,9 @@ pub trait Topology: Sync {
     /// The error reported when no server is reachable.
     const OUTAGE_ERROR: ErrorKind = ErrorKind::Unavailable;
 
-    fn start() -> Self;
+    fn start() -> Self {
+        Self::with_args([])
+    }
 
     /// Starts the servers with these arguments.
     fn with_args<const N: usize>(args: [&str; N]) -> Self;
@@ -38,12 +38,21 @@ pub trait Topology: Sync {
     fn spec(&self) -> String;
 
     /// Returns a client that bypasses the proxy.
-    fn direct_client(&self) -> Client;
+    fn direct_client(&self) -> Client {
+        self.node().direct_client()
+    }
 
-    fn proxy(&self) -> &Proxy;
+    /// The server that stores the locks.
+    fn node(&self) -> &ProxiedServer;
 
-    /// Opens a raw connection that bypasses any proxy.
-    fn connection(&self, key: &str) -> Connection;
+    fn proxy(&self) -> &Proxy {
+        &self.node().proxy
+    }
+
+    /// Opens a raw connection that bypasses the proxy.
+    fn connection(&self) -> Connection {
+        self.node().connection()
+    }
 }
 
 /// Returns a builder for a [`Topology::spec`], typically in a child process.
@@ -61,10 +70,6 @@ pub fn builder_from_spec(spec: &str) -> ClientBuilder {
 pub type Standalone = ProxiedServer;
 
 impl Topology for Standalone {
-    fn start() -> ProxiedServer {
-        ProxiedServer::start()
-    }
-
     fn with_args<const N: usize>(args: [&str; N]) -> ProxiedServer {
         ProxiedServer::with_args(args)
     }
@@ -78,16 +83,8 @@ impl Topology for Standalone {
         self.proxy.url()
     }
 
-    fn direct_client(&self) -> Client {
-        ProxiedServer::direct_client(self)
-    }
-
-    fn proxy(&self) -> &Proxy {
-        &self.proxy
-    }
-
-    fn connection(&self, _: &str) -> Connection {
-        ProxiedServer::connection(self)
+    fn node(&self) -> &ProxiedServer {
+        self
     }
 }
 
@@ -101,19 +98,10 @@ impl Topology for Replicated {
     /// The script, and WAIT.
     const COMMANDS: usize = 2;
 
-    fn start() -> Replicated {
-        Replicated::with_args([])
-    }
-
     fn with_args<const N: usize>(args: [&str; N]) -> Replicated {
-        // The primary must not wait for more replicas before it synchronizes this one.
-        let no_sync_delay = ["--repl-diskless-sync-delay", "0"];
-        let args = no_sync_delay.iter().chain(&args).copied();
-        let node = ProxiedServer::from_server(Server::start_with(args).unwrap());
-        let port = node.server.port().to_string();
-        let replica = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
-        let mut primary = node.connection();
-        eventually("the replica is in sync", || is_replica_synced(&mut primary));
+        let node = ProxiedServer::with_args(args.into_iter().chain(NO_SYNC_DELAY));
+        let replica = start_replica(&node.server);
+        wait_for_sync(&node.server);
         Replicated { node, replica }
     }
 
@@ -130,12 +118,8 @@ impl Topology for Replicated {
         Client::builder().url(&url).min_replicas(1).build().unwrap()
     }
 
-    fn proxy(&self) -> &Proxy {
-        &self.node.proxy
-    }
-
-    fn connection(&self, _: &str) -> Connection {
-        self.node.connection()
+    fn node(&self) -> &ProxiedServer {
+        &self.node
     }
 }
 
@@ -146,10 +130,6 @@ pub struct Sentinel {
 }
 
 impl Topology for Sentinel {
-    fn start() -> Sentinel {
-        Sentinel::with_args([])
-    }
-
     fn with_args<const N: usize>(args: [&str; N]) -> Sentinel {
         let node = ProxiedServer::with_args(args);
         // There is no replica, so the sentinel can't replace this primary.
@@ -170,16 +150,8 @@ impl Topology for Sentinel {
         format!("sentinel {}", self.address())
     }
 
-    fn direct_client(&self) -> Client {
-        self.node.direct_client()
-    }
-
-    fn proxy(&self) -> &Proxy {
-        &self.node.proxy
-    }
-
-    fn connection(&self, _: &str) -> Connection {
-        self.node.connection()
+    fn node(&self) -> &ProxiedServer {
+        &self.node
     }
 }
 
@@ -199,7 +171,7 @@ const MAX_WARM_NODES: usize = 12;
 impl Cluster {
     fn start_node<const N: usize>(args: [&str; N]) -> ProxiedServer {
         let node = ProxiedServer::with_args(["--cluster-enabled", "yes"].into_iter().chain(args));
-        assign_slots(&mut node.connection(), node.proxy.port(), 0..16_384);
+        assign_slots(&mut node.connection(), node.proxy.port(), 0..SLOTS);
         node
     }
 
@@ -235,16 +207,8 @@ impl Topology for Cluster {
         format!("cluster {}", self.0.proxy.url())
     }
 
-    fn direct_client(&self) -> Client {
-        self.0.direct_client()
-    }
-
-    fn proxy(&self) -> &Proxy {
-        &self.0.proxy
-    }
-
-    fn connection(&self, _: &str) -> Connection {
-        self.0.connection()
+    fn node(&self) -> &ProxiedServer {
+        &self.0
     }
 }
 
@@ -254,10 +218,6 @@ pub struct Redlock(ProxiedServer);
 impl Topology for Redlock {
     const HAS_QUEUE: bool = false;
     const OUTAGE_ERROR: ErrorKind = ErrorKind::Quorum;
-
-    fn start() -> Redlock {
-        Redlock::with_args([])
-    }
 
     fn with_args<const N: usize>(args: [&str; N]) -> Redlock {
         let node = ProxiedServer::with_args(args);
@@ -280,24 +240,7 @@ impl Topology for Redlock {
         builder.build().unwrap()
     }
 
-    fn proxy(&self) -> &Proxy {
-        &self.0.proxy
+    fn node(&self) -> &ProxiedServer {
+        &self.0
     }
-
-    fn connection(&self, _: &str) -> Connection {
-        self.0.connection()
-    }
-}
-
-/// Waits until `client` is blocked on `lock`.
-#[track_caller]
-pub fn wait_for_waiter<T: Topology>(client: &Client, lock: &AnyLock) {
-    eventually("a client waits", || {
-        if T::HAS_QUEUE {
-            lock.waiters() >= 1
-        } else {
-            // The second entry appears once a node has reported contention.
-            entries(client) > 1
-        }
-    });
 }

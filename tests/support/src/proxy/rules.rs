@@ -80,10 +80,28 @@ pub enum Times {
     Always,
 }
 
-type Matcher = Box<dyn Fn(&Request) -> bool + Send + Sync>;
+/// A predicate that selects the requests to which a rule applies.
+pub trait Matcher: Fn(&Request) -> bool + Send + Sync + 'static {}
+
+impl<F: Fn(&Request) -> bool + Send + Sync + 'static> Matcher for F {}
+
+/// Matches a command by its uppercase name.
+pub fn named(name: &'static str) -> impl Fn(&Request) -> bool {
+    move |request| request.name() == name
+}
+
+/// Replaces a reply with `resp`, followed by CRLF.
+pub fn reply_with(resp: &str) -> Action {
+    Action::ReplaceReply(format!("{resp}\r\n").into())
+}
+
+/// Replaces a reply with a transient error.
+pub fn loading_error() -> Action {
+    reply_with("-LOADING try again")
+}
 
 pub(super) struct Rule {
-    matches: Matcher,
+    matches: Box<dyn Matcher>,
     pub(super) action: Action,
     remaining: AtomicUsize,
     hits: AtomicUsize,
@@ -99,11 +117,7 @@ impl fmt::Debug for Rule {
 }
 
 impl Rule {
-    pub(super) fn new(
-        matches: impl Fn(&Request) -> bool + Send + Sync + 'static,
-        action: Action,
-        times: Times,
-    ) -> Rule {
+    pub(super) fn new(matches: impl Matcher, action: Action, times: Times) -> Rule {
         let remaining = match times {
             Times::Once => 1,
             Times::N(n) => n,
