@@ -34,6 +34,8 @@ jobs:
         run: |
           rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
           rustup default 1.95.0
-      - name: Allow the user namespaces that the CLI tests create
-        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run ${{ matrix.step }}
+      - if: matrix.step != 'test'
+        run: .ci/run ${{ matrix.step }}
+      # Two CLI tests need root, to switch users and to create a PID namespace.
+      - if: matrix.step == 'test'
+        run: sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run test
