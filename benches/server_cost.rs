@@ -34,7 +34,7 @@ impl ProfiledServer {
             .args(["--tool=callgrind", "--quiet"])
             .arg(format!("--callgrind-out-file={}", profile.display()))
             .args(["redis-server", "--save", "", "--hz", "1", "--port"])
-            .arg(port.to_string())
+            .args([&port.to_string(), "--bind", "127.0.0.1"])
             .stdout(Stdio::null())
             .spawn()
             .map_err(|e| format!("failed to run valgrind: {e}"))?;
