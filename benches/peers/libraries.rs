@@ -55,6 +55,10 @@ pub(crate) const LIBRARIES: &[Library] = &[
             ("redsync-default", "default retry"),
             ("redsync-1ms", "1 ms retry"),
             ("redsync-1ms-1p", "1 ms retry, GOMAXPROCS=1"),
+            (
+                "redsync-1ms-failfast-1p",
+                "1 ms retry, fail fast, GOMAXPROCS=1",
+            ),
         ],
     },
     Library {

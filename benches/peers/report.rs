@@ -9,14 +9,16 @@ use crate::scenarios::Scenario::{self, *};
 use crate::scenarios::{Subject, quantile};
 use crate::toolchain::Toolchain;
 
-const SUMMARY: [(&str, Scenario, Metric); 7] = [
+const SUMMARY: [(&str, Scenario, Metric); 9] = [
     ("Uncontended (µs)", Uncontended, Latency),
     ("Handoff (µs)", Handoff, Latency),
     ("Locks/s, 1 ms hold", Contended, Throughput),
     ("Locks/s, no hold", Saturated, Throughput),
+    ("Fairness, 1 ms hold", Contended, Fairness),
     ("Longest wait, 1 ms hold (ms)", Contended, LongestWait),
     ("Idle requests/s", Idle, Requests),
     ("Redlock (µs)", RedlockUncontended, Latency),
+    ("Redlock locks/s, 1 ms hold", RedlockContended, Throughput),
 ];
 
 /// The description, our configuration, a prefix that selects the peers, the measurement, and the
@@ -190,7 +192,11 @@ fn best<'a>(
     scenario: Scenario,
     metric: Metric,
 ) -> Option<&'a Subject> {
-    let sign = if metric == Throughput { -1.0 } else { 1.0 };
+    let sign = if matches!(metric, Throughput | Fairness) {
+        -1.0
+    } else {
+        1.0
+    };
     let costs = subjects.filter_map(|s| Some((s, sign * value(s, scenario, metric, 0.5)?)));
     Some(costs.min_by(|a, b| a.1.total_cmp(&b.1))?.0)
 }

@@ -57,15 +57,16 @@ func parse(word string) int64 {
 func newLocker(library string, urls []string) func(name string) (unlock func()) {
 	ctx := context.Background()
 	switch library {
-	case "redsync-default", "redsync-1ms":
+	case "redsync-default", "redsync-1ms", "redsync-1ms-failfast":
 		var pools []syncredis.Pool
 		for _, node := range urls {
 			pools = append(pools, goredis.NewPool(redis.NewClient(must(redis.ParseURL(node)))))
 		}
 		options := []redsync.Option{redsync.WithExpiry(ttl), redsync.WithTries(math.MaxInt)}
-		if library == "redsync-1ms" {
+		if library != "redsync-default" {
 			options = append(options, redsync.WithRetryDelay(time.Millisecond))
 		}
+		options = append(options, redsync.WithFailFast(library == "redsync-1ms-failfast"))
 		locks := redsync.New(pools...)
 		return func(name string) func() {
 			mutex := locks.NewMutex(name, options...)
