@@ -57,6 +57,7 @@ class Mutant:
     end: int
     new: str
     cargo_test: str = "--workspace --test primitives"
+    handwritten: bool = False
 
     def __post_init__(self):
         """Finds the enclosing function, relying on rustfmt's indentation."""
@@ -91,7 +92,8 @@ def list_mutants():
         source = (ROOT / entry["file"]).read_text()
         if source.count(old) != 1:
             sys.exit(f"out of date: {name}")
-        yield Mutant(name, start=source.index(old), end=source.index(old) + len(old), **entry)
+        start = source.index(old)
+        yield Mutant(name, start=start, end=start + len(old), handwritten=True, **entry)
 
 
 def write_tree(changed):
@@ -176,6 +178,7 @@ class Tests:
 
     def run_baseline(self, name):
         with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+            os.chmod(directory, 0o777)  # Some tests drop their privileges.
             start = time.monotonic()
             if self.run(name, 300, COVERAGE=directory) == "passed":
                 seconds = time.monotonic() - start
@@ -214,8 +217,21 @@ def test_with_rebuilds(mutants):
     for mutant in mutants:
         write_tree({mutant.file: mutant.apply()})
         arguments = mutant.cargo_test.split()
-        compiles = run(["cargo", "test", "--no-run", *arguments], None) == "passed"
-        yield mutant, run(["cargo", "test", *arguments], 300) if compiles else "unviable"
+        if run(["cargo", "test", "--no-run", *arguments], None) != "passed":
+            yield mutant, "unviable", "does not compile"
+        # To rule out flakiness, a test must fail twice.
+        elif (failed := failing_tests(*arguments)) and (
+            failed := failing_tests(*arguments, "--", "--exact", *failed[:3])
+        ):
+            yield mutant, "failed", " ".join(failed)
+        else:
+            yield mutant, "passed", mutant.cargo_test
+
+
+def failing_tests(*arguments):
+    command = ["timeout", "120", "cargo", "test", *arguments]
+    output = subprocess.run(command, cwd=TREE, capture_output=True, text=True).stdout
+    return re.findall(r"(?m)^test (\S+) .*FAILED$", output)
 
 
 def load(file):
@@ -227,13 +243,15 @@ def main():
     parser.add_argument("mutants", nargs="?", default="", help="regex that selects mutants")
     parser.add_argument("--tests", default="", help="regex that selects tests")
     parser.add_argument("--max-tests", type=int, help="most tests to run per mutant")
-    parser.add_argument("--iterate", action="store_true", help="skip mutants killed earlier")
+    parser.add_argument("--iterate", action="store_true", help="reuse earlier kills and baseline")
     parser.add_argument("--jobs", type=int, default=10)
     args = parser.parse_args()
     os.chdir(ROOT)
     os.environ.update(CARGO_TARGET_DIR=str(OUT / "build"), RUST_BACKTRACE="0")
     os.environ.setdefault("LEASEHOLD_SERVER_BIN", str(ROOT / ".ci/server"))
 
+    if not args.iterate:
+        (OUT / "coverage.json").unlink(missing_ok=True)
     mutants, results = list(list_mutants()), load("results.json")
     selected = [mutant for mutant in mutants if re.search(args.mutants, mutant.name)]
     if not selected:
@@ -264,15 +282,20 @@ def main():
             for mutant, result in zip(switched, pool.map(test, switched)):
                 record(mutant, *result)
     if rebuilt := [mutant for mutant in pending if not mutant.body]:
-        for mutant, outcome in test_with_rebuilds(rebuilt):
-            record(mutant, outcome, mutant.cargo_test)
+        for result in test_with_rebuilds(rebuilt):
+            record(*result)
 
     print(dict(Counter(results[mutant.name][0] for mutant in selected)))
-    survivors = {mutant.name for mutant in selected if results[mutant.name][0] == "survived"}
-    for entry in tomllib.loads((HERE / "survivors.toml").read_text()).get("survivor", []):
-        survivors -= set(entry["mutants"])
-    if survivors:
-        sys.exit("unexplained survivors:\n" + "\n".join(sorted(survivors)))
+    entries = tomllib.loads((HERE / "survivors.toml").read_text()).get("survivor", [])
+    explained = {name for entry in entries for name in entry["mutants"]}
+    problems = [f"no such mutant: {name}" for name in explained - {m.name for m in mutants}]
+    for mutant in selected:
+        outcome, _ = results[mutant.name]
+        if outcome == "survived" and mutant.name not in explained:
+            problems.append(f"unexplained survivor: {mutant.name}")
+        elif outcome == "unviable" and mutant.handwritten:
+            problems.append(f"out of date: {mutant.name}")
+    sys.exit("\n".join(problems) or 0)
 
 
 if __name__ == "__main__":
