@@ -150,19 +150,18 @@ fn unacknowledged_extend_does_not_count() -> TestResult {
 
 /// Pauses the replica. With `retry`, the next call of `script` is repeated on a new connection,
 /// where `WAIT` does not cover the writes of the first attempt.
-fn stall_replica(servers: &Replicated, script: &'static str, retry: bool) {
+fn stall_replica(servers: &Replicated, script: &'static str, retry: bool) -> Option<RuleHandle> {
     servers.replica.pause().unwrap();
-    if retry {
-        inject_once(&servers.node, script, Action::DisconnectBeforeReply);
-    }
+    retry.then(|| inject_once(&servers.node, script, Action::DisconnectBeforeReply))
 }
 
 #[rstest]
 fn completion_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestResult {
     let (servers, client) = start();
     let run = client.once("job").begin()?.unwrap();
-    stall_replica(&servers, "release", retry);
+    let fault = stall_replica(&servers, "release", retry);
     assert_fails(run.complete(), ErrorKind::Replication);
+    assert!(fault.is_none_or(|fault| fault.hits() == 1));
     servers.replica.resume()?;
     assert!(client.once("job").begin()?.is_none());
     Ok(())
@@ -172,8 +171,9 @@ fn completion_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestRe
 fn downgrade_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestResult {
     let (servers, client) = start();
     let writer = client.rw_lock("job").write()?;
-    stall_replica(&servers, "permits_downgrade", retry);
+    let fault = stall_replica(&servers, "permits_downgrade", retry);
     assert_fails(writer.downgrade(), ErrorKind::Replication);
+    assert!(fault.is_none_or(|fault| fault.hits() == 1));
     eventually("it is free", || LockType::Write.is_free(&servers, "job"));
     servers.replica.resume()?;
     Ok(client.rw_lock("job").try_write_for(TIMEOUT)?.unlock()?)
@@ -184,9 +184,10 @@ fn set_permits_and_invalidate_need_acknowledgment() -> TestResult {
     let (servers, client) = start();
     let (once, semaphore) = (client.once("job"), client.semaphore("job", 10));
     let value = once.get_or_try_init(|_| Ok::<_, leasehold::Error>("42"))?;
-    stall_replica(&servers, "permits_set_limit", true);
+    let fault = stall_replica(&servers, "permits_set_limit", true);
     assert_fails(once.invalidate(&value), ErrorKind::Replication);
     assert_fails(semaphore.set_permits(2), ErrorKind::Replication);
+    assert!(fault.is_none_or(|fault| fault.hits() == 1));
     Ok(())
 }
 

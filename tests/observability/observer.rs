@@ -103,10 +103,12 @@ fn forked_child_emits_no_events() {
         let mut guard = Some(client.mutex("job").lock().unwrap());
         assert_next(&events, ["job acquired"]);
         in_fork(|| {
+            // The observer thread does not survive the fork, but metrics count every event.
+            let metrics = format!("{:?}", client.metrics());
             let guard = guard.take().unwrap();
             assert!(guard.check().is_err() && guard.unlock().is_err());
             assert!(client.mutex("other").lock().is_err());
-            assert_eq!((events.len(), client.metrics().events_dropped), (0, 0));
+            assert_eq!(format!("{:?}", client.metrics()), metrics);
         });
         guard.unwrap().unlock().unwrap();
         assert_next(&events, ["job released"]);

@@ -29,7 +29,8 @@ pub fn live_threads(pid: u32, prefix: &str) -> BTreeSet<u32> {
 
 /// Returns the number of threads in this process, or `None` if `/proc` is unavailable.
 pub fn thread_count() -> Option<usize> {
-    fs::read_dir("/proc/self/task").ok().map(Iterator::count)
+    let tasks = fs::read_dir("/proc/self/task").inspect_err(|_| crate::skip("needs /proc"));
+    tasks.ok().map(Iterator::count)
 }
 
 /// Runs `f` with the soft limit of `resource` set to zero. Call it only from a child process.
