@@ -43,8 +43,8 @@ fn node_that_lost_data_does_not_vote(#[case] save: bool, #[case] wipe: fn(&Serve
     let node = ProxiedServer::with_args(["--dir", directory.path().to_str().unwrap()]);
     let mut redlock = RedlockFixture::without_bootstrap(2);
     redlock.nodes.push(node);
-    let (node, other) = (&redlock.nodes[2], redlock.client());
-    other.bootstrap()?;
+    let node = &redlock.nodes[2];
+    redlock.client().bootstrap()?;
     if save {
         node.query::<()>("SAVE");
     }
@@ -54,8 +54,9 @@ fn node_that_lost_data_does_not_vote(#[case] save: bool, #[case] wipe: fn(&Serve
     assert_eq!((node.exists(MARKER), node.exists("job")), (save, false));
     redlock.set_partitioned(0, false);
 
-    // Without the quarantine, nodes 0 and 2 would grant the lock a second time.
-    let error = probe(&other, "job").unwrap_err();
+    // Without the quarantine, nodes 0 and 2 would grant the lock a second time. A new client has no
+    // stale connection that would keep node 2 from voting anyway.
+    let error = probe(&redlock.client(), "job").unwrap_err();
     assert!(error.is_busy() || format!("{error:?}").contains("quarantine"));
     let kind = guard.unlock().unwrap_err().kind();
     assert!(matches!(kind, ErrorKind::Lost | ErrorKind::Indeterminate));
