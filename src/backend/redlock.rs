@@ -368,11 +368,15 @@ impl Redlock {
                 .with_hint(first.error.hint()),
             None => Error::new(ErrorKind::Quorum, format!("{summary} agreed in time")),
         };
-        Failure::maybe_applied(
-            failures
-                .iter()
-                .fold(error, |error, next| error.with_nodes_of(&next.error)),
-        )
+        let mut combined = Failure::maybe_applied(error);
+        for failure in &failures {
+            combined.error = combined.error.with_nodes_of(&failure.error);
+            // Reconnecting may restore the quorum, so an acquire should retry immediately.
+            if failure.cause == Cause::Disconnected {
+                combined.cause = Cause::Disconnected;
+            }
+        }
+        combined
     }
 }
 

@@ -70,6 +70,17 @@ fn fifo_survives_a_server_idle_timeout<T: Topology>(#[case] _topology: PhantomDa
     });
 }
 
+#[apply(topologies)]
+fn try_lock_reconnects_once<T: Topology>(#[case] _topology: PhantomData<T>) {
+    for_each_lock_type::<T>(|servers, kind| {
+        let (acquire, action) = (script(kind, "acquire"), Action::DisconnectBeforeRequest);
+        let fault = servers.proxy().once(acquire, action);
+        let guard = proxied_lock(servers, kind).try_lock().unwrap();
+        assert_eq!(fault.hits(), 1);
+        guard.unlock().unwrap();
+    });
+}
+
 #[test]
 fn stale_sentinel_connection_does_not_fail_try_lock() -> TestResult {
     let server = Server::start()?;
