@@ -25,8 +25,6 @@ fn acquire_is_rolled_back_after_a_script_error() {
 #[test]
 fn acquire_is_rolled_back_if_an_acl_aborts_the_script() -> TestResult {
     let redis = ProxiedServer::start();
-    // Only a contended acquire calls `GET`.
-    redis.query::<()>("ZADD {get}:lh:queue 1 waiter");
     for denied in ["hmget", "exists", "get", "set", "time", "hset", "pexpire"] {
         redis.query::<()>(&format!(
             "ACL SETUSER {denied} on >pw ~* &* +@all -{denied}"

@@ -9,15 +9,15 @@ local lock, record, waiters, queue = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local owner, ttl = ARGV[1], ARGV[2]
 local fields = redis.call('HMGET', record, 'fencing', 'holder', 'crashed', 'released')
 local fencing, holder, crashed = fields[1] or 0, fields[2], fields[3]
-local is_contended = redis.call('EXISTS', lock, queue) > 0
-local value = is_contended and redis.call('GET', lock)
+-- Always call GET: a user whose ACL denies it could neither renew nor release the lock.
+local value = redis.call('GET', lock)
 if not value and holder then                               -- the last lease expired
   crashed = 'expired ' .. fencing .. ' ' .. holder
   redis.call('HSET', record, 'crashed', crashed)
   redis.call('HDEL', record, 'holder')
   holder = false
 end
-if is_contended and value ~= owner then
+if value ~= owner and (value or redis.call('EXISTS', queue) == 1) then
   --#include handoff.lua
   value = value or hand_off()                               -- the first waiter may be the caller
   if value and value ~= owner then
