@@ -12,7 +12,10 @@ fn waiting_for_an_enclosing_run_is_a_deadlock(cli: Cli) {
         ("run", "run -s"),
         ("run -s", "run"),
         ("run -s", "run --fair"),
+        ("run", "run -x"),
         ("run -x", "run -x"),
+        ("run -x", "run -s"),
+        ("run -s", "run -x"),
         ("run --permits 1", "run --permits 1"),
         ("run", "run other -- leasehold run"),
     ] {

@@ -71,6 +71,7 @@ fn documented_permissions_are_sufficient() -> TestResult {
         let (client, name) = (client(&url), format!("{kind:?}"));
         let guard = kind.of(&client, &name).with_ttl(secs(6)).lock()?;
         wait_for_renewals(&client, 1);
+        assert_eq!(client.metrics().renewal_failures, 0);
         Ok(guard.unlock()?)
     })
 }

@@ -203,6 +203,7 @@ fn mutual_exclusion_holds_while_nodes_fail() {
             eventually_within(secs(60), "the clients make progress", is_done);
         });
     });
+    wait_for_copies(&redlock, 0);
 }
 
 #[test]

@@ -30,13 +30,19 @@ fn unacknowledged_acquire_is_rolled_back() -> TestResult {
     servers.replica.pause()?;
     for_each(LockType::ALL, |kind| {
         let lock = lock_of(kind, &client);
-        assert_rolled_back(&servers, &lock, &lock.try_lock().unwrap_err());
+        let (elapsed, error) = timed(|| lock.try_lock().unwrap_err());
+        assert_in_time(elapsed.max(secs(2)), secs(2), "one I/O timeout");
+        assert_rolled_back(&servers, &lock, &error);
         // Long enough for several attempts.
         let (elapsed, error) = timed(|| lock.try_lock_for(secs(4)).unwrap_err());
         assert_in_time(elapsed, secs(4), lock.name());
         assert_rolled_back(&servers, &lock, &error);
     });
     eventually("nothing leaks", || entries(&client) == 0);
+    servers.replica.resume()?;
+    for kind in LockType::ALL {
+        lock_of(kind, &client).try_lock_for(TIMEOUT)?.unlock()?;
+    }
     assert_eq!(client.metrics().lost, 0);
     Ok(())
 }

@@ -42,16 +42,17 @@ fn failed_renewals_are_retried() {
     });
 }
 
-#[test]
-fn lock_survives_an_outage_of_half_its_ttl() -> TestResult {
-    const TTL: Duration = secs(18);
+/// With the shorter TTL, two full I/O timeouts would use up the rest of the lease.
+#[rstest]
+fn lock_survives_an_outage_of_half_its_ttl(#[values(6, 18)] seconds: u64) -> TestResult {
+    let ttl = secs(seconds);
     let redis = ProxiedServer::start();
     // In the worst case, the outage begins just as a renewal is due.
     let start = OnceLock::new();
     let in_outage =
-        move |r: &Request| is_renewal(r) && start.get_or_init(Instant::now).elapsed() < TTL / 2;
+        move |r: &Request| is_renewal(r) && start.get_or_init(Instant::now).elapsed() < ttl / 2;
     let outage = redis.proxy.always(in_outage, DropRequest);
-    let client = redis.client_with_ttl(TTL);
+    let client = redis.client_with_ttl(ttl);
     let guard = client.mutex("job").lock()?;
     wait_for_renewals(&client, 1);
     assert!(outage.hits() >= 2, "{}", outage.hits());

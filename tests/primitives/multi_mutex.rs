@@ -169,3 +169,12 @@ fn unlock_continues_after_an_error() -> TestResult {
     assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
     Ok(client.multi_mutex(NAMES).try_lock()?.unlock()?)
 }
+
+#[test]
+fn fails_if_a_fixed_lease_expires_during_the_wait() {
+    let (server, client) = setup();
+    set_foreign_lock(&mut server.connection(), "b", HOUR);
+    let multi = client.multi_mutex(NAMES).with_fixed_lease(SHORT_TTL);
+    assert_err(tokens(&multi), Lost);
+    eventually("only b is locked", || locked(&server) == ["b"]);
+}

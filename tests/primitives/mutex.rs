@@ -344,11 +344,18 @@ mod handoff {
         let server = Server::start()?;
         let client = server.client();
         let (mutex, section) = (client.mutex("job"), parking_lot::Mutex::new(()));
+        let (acquired, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let is_enough = |count: &AtomicUsize| count.load(Ordering::SeqCst) >= 300;
         let start = Instant::now();
         for_each(0..8, |thread| {
-            for round in (0..1000).take_while(|_| start.elapsed() < secs(2)) {
+            for round in (0..).take_while(|_| !is_enough(&acquired) || !is_enough(&failed)) {
+                assert!(start.elapsed() < secs(120), "{acquired:?}, {failed:?}");
                 let timeout = Duration::from_micros(20 + (thread * 211 + round * 37) % 3000);
-                match mutex.try_lock_for(timeout) {
+                // One thread never gives up, so there are handoffs however slow the server is.
+                let result = mutex.try_lock_for(if thread == 0 { TIMEOUT } else { timeout });
+                let count = if result.is_ok() { &acquired } else { &failed };
+                count.fetch_add(1, Ordering::SeqCst);
+                match result {
                     Ok(_guard) => {
                         let _section = section.try_lock().expect("a single holder");
                         thread::sleep(Duration::from_micros(50));
