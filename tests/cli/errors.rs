@@ -31,6 +31,7 @@ fn usage_error_explains_the_mistake(cli: Cli) {
         ("show a:lh:b", ":lh:"),
         ("list --url redis://:secret@a --redlock b", "only one of"),
         ("run --sentinel mymaster job -- true", "comma"),
+        ("once --schedule 'u:secret@host * * * *'", "five fields"),
         ("set-permits job", "required"),
         ("set-permits job 2 --reset", "cannot be used with"),
         ("watch", "leasehold list"),

@@ -100,7 +100,8 @@ pub(crate) fn parse_cron(text: &str) -> std::result::Result<Box<Cron>, String> {
     let parser = CronParser::builder();
     let parser = match text.split_whitespace().collect::<Vec<_>>()[..] {
         [nickname] if nickname.starts_with('@') => parser,
-        [minute, hour, day, _month, weekday] => {
+        // The parser's errors repeat an invalid field, which must not reveal credentials.
+        [minute, hour, day, _month, weekday] if !text.contains([':', '@', '=']) => {
             // Only fixed-time jobs are adjusted for daylight saving transitions.
             let rule = if minute.starts_with('*') || hour.starts_with('*') {
                 FixedTimeRule::SingleValue
