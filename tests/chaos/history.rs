@@ -1,221 +1,157 @@
-//! The history of a lock that many processes used, and whether a lock may behave like this.
-//!
-//! Each process records when it calls an operation and when the operation returns. All processes of this machine share the clock:
-//! see [`record`]. For each lock, [`judge`] then looks for an order of the operations that its [`Model`] allows. Each operation
-//! must take effect between its call and its return: see [`check`]. A second check looks only at the times in which each holder
-//! knew that it held the lock: see [`possession`].
-//!
-//! If a process was killed, its last operations never returned, and may or may not have taken effect. A hold without further
-//! operations ends at some moment after its lease has expired. A hold that is reported as lost has ended by then.
-
-pub(crate) mod check;
-pub(crate) mod generate;
-pub(crate) mod model;
-pub(crate) mod possession;
-pub(crate) mod record;
-pub(crate) mod shrink;
+//! The records of a run: what the workers observed, and when the servers lost data.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::fs::{self, File};
+use std::io::Write;
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
 
-pub(crate) use model::Model;
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 
-/// Nanoseconds of a clock that all processes of this machine share.
+/// Microseconds on the monotonic clock, which all processes share.
 pub(crate) type Time = u64;
 
-/// A guard of any process. The upper half is the number of the process.
-pub(crate) type HoldId = u64;
-
-/// A thread of a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Owner {
-    pub(crate) process: u32,
-    pub(crate) thread: u32,
+pub(crate) fn now() -> Time {
+    micros(clock_gettime(ClockId::Monotonic).try_into().unwrap())
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) const fn micros(duration: Duration) -> Time {
+    duration.as_micros() as Time
+}
+
+/// The life of one guard.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Operation {
+    /// The process and the thread.
+    pub(crate) owner: (usize, usize),
+    pub(crate) lock: String,
+    pub(crate) mode: Mode,
+    pub(crate) token: u64,
+    /// Whether the guard continues another guard's lease, through reentrancy or a downgrade.
+    pub(crate) nested: bool,
+    pub(crate) invoked: Time,
+    pub(crate) acquired: Time,
+    /// The latest deadline that the lease reported.
+    pub(crate) deadline: Time,
+    /// When the release, downgrade or completion was invoked.
+    pub(crate) releasing: Option<Time>,
+    /// Whether that call succeeded.
+    pub(crate) released: bool,
+    /// When this record was last saved.
+    pub(crate) updated: Time,
+    /// The version of the fenced resource after the guard's last accepted write.
+    pub(crate) version: Option<u64>,
+    pub(crate) write_rejected: bool,
+    /// The scheduled time of a job.
+    pub(crate) occurrence: Option<u64>,
+    pub(crate) completed: bool,
+    /// The value read from the counter, and the outcome of writing its successor.
+    pub(crate) increment: Option<(u64, Commit)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Mode {
+    #[default]
     Exclusive,
     Shared,
     Permits(u32),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Call {
-    Take {
-        hold: HoldId,
-        mode: Mode,
-    },
-    /// An upgrade or a downgrade: one hold becomes another.
-    Swap {
-        from: HoldId,
-        hold: HoldId,
-        mode: Mode,
-    },
-    Give {
-        hold: HoldId,
-    },
-    /// `Lease::check`.
-    Check {
-        hold: HoldId,
-    },
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Commit {
+    Acknowledged,
+    Indeterminate,
+    Rejected,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// The lock was acquired with this fencing token.
-    Granted {
-        token: u64,
-    },
-    /// The lock is still held. This much of its lease was left when the call began.
-    Held {
-        left: Time,
-    },
-    Done,
-    /// Nothing has changed: busy, timed out, cancelled, refused.
-    Refused,
-    /// The hold is lost.
-    Over,
-    /// An error that does not say what the server did, or no return at all.
-    Unsure,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Op {
-    pub(crate) owner: Owner,
-    pub(crate) lock: String,
-    pub(crate) call: Call,
-    pub(crate) invoked: Time,
-    /// `None` if the process was killed before the operation returned.
-    pub(crate) returned: Option<Time>,
-    pub(crate) outcome: Outcome,
-}
-
-impl Op {
-    /// The hold that the call concerns or creates.
-    pub(crate) fn hold(&self) -> HoldId {
-        match self.call {
-            Call::Take { hold, .. }
-            | Call::Swap { hold, .. }
-            | Call::Give { hold }
-            | Call::Check { hold } => hold,
+impl Operation {
+    /// Returns the time until which the owner was entitled to rely on the lock.
+    pub(crate) fn held_until(&self) -> Time {
+        match self.releasing {
+            Some(releasing) if self.released => releasing,
+            Some(releasing) => releasing.min(self.deadline),
+            None => self.deadline,
         }
     }
 
-    pub(crate) fn is_granted(&self) -> bool {
-        matches!(self.outcome, Outcome::Granted { .. })
-    }
-}
-
-/// All operations on one lock, in the order of their calls.
-pub(crate) type History = Vec<Op>;
-
-/// Splits a history by lock. An operation on several locks, with their names joined by `+`, belongs to each of them.
-pub(crate) fn by_lock(ops: &[Op]) -> BTreeMap<String, History> {
-    let mut all = BTreeMap::<String, History>::new();
-    for op in ops {
-        for lock in op.lock.split('+') {
-            let lock = lock.to_owned();
-            let op = Op {
-                lock: lock.clone(),
-                ..op.clone()
-            };
-            all.entry(lock).or_default().push(op);
-        }
-    }
-    for history in all.values_mut() {
-        history.sort_by_key(|op| op.invoked);
-    }
-    all
-}
-
-/// Panics with the smallest part of the history that is impossible for this kind of lock.
-#[track_caller]
-pub(crate) fn judge(ops: &[Op], model: Model) {
-    for history in by_lock(ops).values() {
-        if let Err(violation) = verdict(history, model) {
-            panic!("{violation}");
+    /// Whether the operation counts as progress for its workload.
+    pub(crate) fn succeeded(&self) -> bool {
+        match &*self.lock {
+            "job" => self.completed,
+            "transaction" => matches!(self.increment, Some((_, Commit::Acknowledged))),
+            _ => self.released,
         }
     }
 }
 
-/// Judges the history of a single lock.
-pub(crate) fn verdict(history: &[Op], model: Model) -> Result<(), Violation> {
-    possession::check(history, model)?;
-    check::check(history, model)
+/// An injected fault that is documented to allow two holders.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Loss {
+    pub(crate) locks: Vec<&'static str>,
+    /// Brackets the destructive step only, not the outage that follows it.
+    pub(crate) window: Range<Time>,
+    /// The wall clock at the end of the window. Later grants have higher fencing tokens.
+    pub(crate) max_token: u64,
+    pub(crate) damage: Damage,
 }
 
-/// The reason why a history is impossible, and the operations that show it.
-#[derive(Debug)]
-pub(crate) struct Violation {
-    pub(crate) what: String,
-    pub(crate) excerpt: History,
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(crate) enum Damage {
+    /// Leases may end early, but completions and application data survive.
+    Leases,
+    /// Writes may be lost unless they were acknowledged before this time.
+    WritesSince(Time),
+    Everything,
 }
 
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let start = self.excerpt.first().map_or(0, |op| op.invoked);
-        let lock = self.excerpt.first().map_or("", |op| &op.lock);
-        writeln!(f, "lock {lock:?}: {}", self.what)?;
-        writeln!(
-            f,
-            "{:>12} {:>12}  (ms since the first of these)",
-            "called", "returned"
-        )?;
-        let ms = |t: Time| format!("{:.3}", t.saturating_sub(start) as f64 / 1e6);
-        for op in &self.excerpt {
-            let returned = op.returned.map_or("never".to_owned(), ms);
-            writeln!(f, "{:>12} {returned:>12}  {op}", ms(op.invoked))?;
-        }
-        Ok(())
-    }
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) operations: Vec<Operation>,
+    pub(crate) losses: Vec<Loss>,
+    /// The periods between faults, in order.
+    pub(crate) calm: Vec<Range<Time>>,
+    /// The final value of the counter.
+    pub(crate) counter: u64,
 }
 
-impl fmt::Display for Op {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Owner { process, thread } = self.owner;
-        write!(
-            f,
-            "p{process}/t{thread} {} -> {}",
-            Words(&self.call),
-            Words(&self.outcome)
+/// An unbuffered log that survives `SIGKILL`. Each line is an ID and a JSON value that supersedes
+/// earlier ones with that ID, or a comment.
+pub(crate) struct Journal(File);
+
+impl Journal {
+    pub(crate) fn create(path: &Path) -> Self {
+        Self(
+            File::options()
+                .create(true)
+                .append(true)
+                .open(path)
+                .unwrap(),
         )
     }
-}
 
-/// The text form in records.
-pub(crate) struct Words<'a, T>(pub(crate) &'a T);
-
-impl fmt::Display for Words<'_, Mode> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Mode::Exclusive => f.write_str("exclusive"),
-            Mode::Shared => f.write_str("shared"),
-            Mode::Permits(n) => write!(f, "{n}"),
-        }
+    pub(crate) fn save(&self, id: usize, value: &impl Serialize) {
+        let line = format!("{id} {}\n", serde_json::to_string(value).unwrap());
+        (&self.0).write_all(line.as_bytes()).unwrap();
     }
-}
 
-impl fmt::Display for Words<'_, Call> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Call::Take { hold, mode } => write!(f, "take {hold:x} {}", Words(mode)),
-            Call::Swap { from, hold, mode } => write!(f, "swap {from:x} {hold:x} {}", Words(mode)),
-            Call::Give { hold } => write!(f, "give {hold:x}"),
-            Call::Check { hold } => write!(f, "check {hold:x}"),
-        }
+    pub(crate) fn comment(&self, text: &str) {
+        let line = format!("# {} {text:?}\n", now());
+        (&self.0).write_all(line.as_bytes()).unwrap();
     }
-}
 
-impl fmt::Display for Words<'_, Outcome> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Outcome::Granted { token } => write!(f, "granted {token}"),
-            Outcome::Held { left } => write!(f, "held {left}"),
-            Outcome::Done => f.write_str("done"),
-            Outcome::Refused => f.write_str("refused"),
-            Outcome::Over => f.write_str("over"),
-            Outcome::Unsure => f.write_str("unsure"),
+    pub(crate) fn read(path: &Path) -> Vec<Operation> {
+        let text = fs::read_to_string(path).unwrap();
+        let mut latest = BTreeMap::<usize, &str>::new();
+        for line in text.split_inclusive('\n') {
+            // A kill can truncate the last line.
+            if line.ends_with('\n') && !line.starts_with('#') {
+                let (id, json) = line.split_once(' ').unwrap();
+                latest.insert(id.parse().unwrap(), json);
+            }
         }
+        let parse = |json| serde_json::from_str(json).unwrap();
+        latest.into_values().map(parse).collect()
     }
 }

@@ -1,8 +1,14 @@
-//! Randomized fault injection with history checking.
+//! Worker processes contend for locks under injected faults, and a checker verifies their records.
+//!
+//! The tests are in `soak`, `crashes` and `increments`. A test of one specific failure belongs in
+//! the `faults` suite instead.
 
-mod campaign;
-mod histories;
+mod checker;
+mod crashes;
+mod deployment;
+mod harness;
 mod history;
-mod history_checker;
 mod increments;
-mod ledger;
+mod resource;
+mod soak;
+mod worker;

@@ -1,0 +1,197 @@
+//! Controls on synthetic histories: every check can fail, and no exemption is wider than intended.
+
+use rstest::rstest;
+
+use super::Violation::{self, *};
+use super::{MAX_STALL, check};
+use crate::history::Commit::{self, *};
+use crate::history::Damage::{self, *};
+use crate::history::Mode::{self, *};
+use crate::history::{History, Loss, Operation, Time, micros};
+use crate::worker::TTL;
+
+/// A guard that is granted at `start` and released at `end`.
+fn op(lock: &str, start: Time, end: Time) -> Operation {
+    Operation {
+        owner: (start as usize, 0),
+        lock: lock.to_owned(),
+        token: token_at(start),
+        invoked: start - 1,
+        acquired: start,
+        deadline: start + 50,
+        releasing: Some(end),
+        released: true,
+        updated: end,
+        ..Operation::default()
+    }
+}
+
+fn token_at(time: Time) -> u64 {
+    100 * time
+}
+
+fn loss(lock: &'static str, time: Time, damage: Damage) -> Option<Loss> {
+    Some(Loss {
+        locks: vec![lock],
+        window: time - 1..time,
+        max_token: token_at(time),
+        damage,
+    })
+}
+
+fn history(operations: &[Operation], loss: Option<Loss>) -> History {
+    History {
+        operations: operations.to_vec(),
+        losses: loss.into_iter().collect(),
+        ..History::default()
+    }
+}
+
+fn violations(history: &History) -> Vec<Violation> {
+    let found = check(history).violations.into_iter();
+    found.map(|(violation, _)| violation).collect()
+}
+
+/// In histories this short, a single exemption exceeds the limit.
+const EXCUSED: &[Violation] = &[TooManyUnchecked];
+
+#[rstest]
+#[case(Exclusive, Exclusive, 20, &[])]
+#[case(Exclusive, Exclusive, 19, &[Overlap])]
+#[case(Shared, Shared, 15, &[])]
+#[case(Shared, Exclusive, 15, &[Overlap])]
+#[case(Exclusive, Shared, 15, &[Overlap])]
+#[case(Permits(2), Permits(2), 15, &[])]
+#[case(Permits(2), Permits(3), 15, &[Overlap])]
+fn conflicting_modes_must_not_overlap(
+    #[case] first: Mode,
+    #[case] second: Mode,
+    #[case] start: Time,
+    #[case] expected: &[Violation],
+) {
+    let mut ops = [op("a", 10, 20), op("a", start, 30)];
+    (ops[0].mode, ops[1].mode) = (first, second);
+    assert_eq!(violations(&history(&ops, None)), expected);
+}
+
+#[rstest]
+#[case::killed(None, 60)]
+#[case::paused(Some(90), 60)]
+#[case::indeterminate_release(Some(30), 30)]
+fn unreleased_lease_lasts_until_its_deadline(#[case] releasing: Option<Time>, #[case] end: Time) {
+    let mut ops = [op("a", 10, 20), op("a", end, 99)];
+    (ops[0].releasing, ops[0].released) = (releasing, false);
+    assert_eq!(violations(&history(&ops, None)), []);
+    ops[1].acquired -= 1;
+    assert_eq!(violations(&history(&ops, None)), [Overlap]);
+}
+
+#[test]
+fn tokens_must_increase_even_across_a_loss() {
+    let mut ops = [op("a", 10, 20), op("a", 30, 40)];
+    ops[0].token = token_at(31);
+    for loss in [None, loss("a", 25, Everything)] {
+        assert!(violations(&history(&ops, loss)).contains(&TokenOrder));
+    }
+}
+
+#[test]
+fn only_nested_guards_share_a_token() {
+    let mut ops = [op("a", 10, 20), op("a", 10, 15)];
+    assert_eq!(violations(&history(&ops, None)), [TokenReuse, Overlap]);
+    ops[1].nested = true;
+    assert_eq!(violations(&history(&ops, None)), []);
+    ops[1].token += 1;
+    assert_eq!(violations(&history(&ops, None)), [TokenReuse]);
+}
+
+#[rstest]
+#[case::while_held(loss("a", 15, Everything), EXCUSED)]
+#[case::while_waiting(loss("a", 5, Everything), &[Overlap])]
+#[case::after_release(loss("a", 45, Everything), &[Overlap])]
+#[case::on_another_shard(loss("b", 15, Everything), &[Overlap])]
+fn loss_excuses_only_its_holders(#[case] loss: Option<Loss>, #[case] expected: &[Violation]) {
+    let mut ops = [op("a", 10, 30), op("a", 20, 40)];
+    (ops[0].invoked, ops[1].invoked) = (1, 1);
+    assert_eq!(violations(&history(&ops, loss)), expected);
+}
+
+#[test]
+fn loss_excuses_neither_a_stale_write_nor_a_renewal() {
+    let mut history = history(
+        &[op("a", 10, 50), op("a", 20, 30)],
+        loss("a", 15, Everything),
+    );
+    history.operations[1].version = Some(1);
+    assert_eq!(violations(&history), EXCUSED);
+    history.operations[0].version = Some(2);
+    history.operations[0].deadline = 16 + micros(TTL);
+    assert_eq!(violations(&history)[..2], [StaleWrite, UndetectedLoss]);
+}
+
+#[test]
+fn at_most_a_tenth_of_each_workload_is_unchecked() {
+    let series = |lock| (1..=10).map(move |n| op(lock, 10 * n, 10 * n + 5));
+    let ops: Vec<_> = series("a").chain(series("b")).collect();
+    let mut history = history(&ops, loss("b", 12, Leases));
+    assert_eq!(violations(&history), []);
+    history.operations.pop();
+    assert_eq!(violations(&history), [TooManyUnchecked]);
+}
+
+#[rstest]
+#[case::next_occurrence(8, 30, None, &[])]
+#[case::overlapping_runs(8, 15, None, &[Overlap])]
+#[case::same_occurrence(7, 30, None, &[RepeatedJob])]
+#[case::earlier_occurrence(6, 30, None, &[RepeatedJob])]
+#[case::unreplicated(7, 30, loss("job", 25, WritesSince(19)), EXCUSED)]
+#[case::replicated(7, 30, loss("job", 25, WritesSince(21)), &[RepeatedJob])]
+#[case::deleted_lock(7, 30, loss("job", 25, Leases), &[RepeatedJob])]
+#[case::earlier_loss(7, 30, loss("job", 5, Everything), &[RepeatedJob])]
+#[case::later_loss(7, 30, loss("job", 45, Everything), &[RepeatedJob])]
+fn completed_job_must_not_run_again(
+    #[case] occurrence: u64,
+    #[case] start: Time,
+    #[case] loss: Option<Loss>,
+    #[case] expected: &[Violation],
+) {
+    let mut ops = [op("job", 10, 20), op("job", start, 40)];
+    (ops[0].occurrence, ops[0].completed) = (Some(7), true);
+    ops[1].occurrence = Some(occurrence);
+    assert_eq!(violations(&history(&ops, loss)), expected);
+}
+
+#[test]
+fn only_completed_jobs_count_as_progress() {
+    let mut history = history(&[op("job", 10, MAX_STALL)], None);
+    history.calm = vec![0..MAX_STALL + 1, 9 * MAX_STALL..9 * MAX_STALL];
+    assert_eq!(violations(&history), [Stall]);
+    history.operations[0].completed = true;
+    assert_eq!(violations(&history), []);
+}
+
+#[rstest]
+#[case::exact((1, Acknowledged), 2, None, &[])]
+#[case::indeterminate_applied((1, Indeterminate), 2, None, &[])]
+#[case::indeterminate_dropped((1, Indeterminate), 1, None, &[])]
+#[case::stale_read((0, Acknowledged), 1, None, &[LostUpdate])]
+#[case::counter_too_low((1, Acknowledged), 1, None, &[LostUpdate])]
+#[case::counter_too_high((1, Indeterminate), 3, None, &[PhantomUpdate])]
+#[case::rejected_but_applied((1, Rejected), 2, None, &[PhantomUpdate])]
+#[case::flushed((0, Acknowledged), 1, Some(Everything), EXCUSED)]
+#[case::unreplicated((0, Acknowledged), 1, Some(WritesSince(19)), EXCUSED)]
+#[case::replicated((0, Acknowledged), 1, Some(WritesSince(21)), &[LostUpdate, TooManyUnchecked])]
+#[case::lost_after_flush((0, Acknowledged), 0, Some(Everything), &[LostUpdate, TooManyUnchecked])]
+#[case::deleted_lock((0, Acknowledged), 1, Some(Leases), &[LostUpdate])]
+fn counter_must_match_the_commits(
+    #[case] second: (u64, Commit),
+    #[case] counter: u64,
+    #[case] damage: Option<Damage>,
+    #[case] expected: &[Violation],
+) {
+    let mut ops = [op("transaction", 10, 20), op("transaction", 30, 40)];
+    (ops[0].increment, ops[1].increment) = (Some((0, Acknowledged)), Some(second));
+    let mut history = history(&ops, damage.and_then(|it| loss("transaction", 25, it)));
+    history.counter = counter;
+    assert_eq!(violations(&history), expected);
+}

@@ -1,0 +1,34 @@
+//! Heavy contention on one lock while its holders and waiters are killed or paused. No data is
+//! lost, so every operation is checked.
+
+use rstest::rstest;
+use test_support::prelude::*;
+
+use crate::deployment::{Topology, wait_until};
+use crate::harness::{Fault, Harness};
+use crate::worker::Workload;
+
+#[rstest]
+#[case::mutex(Workload::Mutex)]
+#[case::reentrant_mutex(Workload::Reentrant)] // redisson#3712, #7251
+#[case::fair_mutex(Workload::Fair)] // redisson#1104
+#[case::rwlock(Workload::RwLock)] // redisson#891, #1604, #4217
+#[case::semaphore(Workload::Semaphore)] // redisson#2045, #5066
+fn history_is_linearizable(#[case] workload: Workload) {
+    use Fault::*;
+    let mut harness = Harness::start(Topology::Standalone, &[workload; 3], ms(10));
+    for fault in [KillHolder, PauseHolder, KillSubscribers, KillWorker] {
+        harness.inject(fault);
+        let target = harness.operations().len() + 30;
+        wait_until("the workers make progress", || {
+            harness.operations().len() >= target
+        });
+    }
+    let operations = harness.operations();
+    let expired = operations.iter().any(|op| op.releasing > Some(op.deadline));
+    assert!(expired, "the paused holder kept its lease");
+    let is_reentrant = matches!(workload, Workload::Reentrant | Workload::RwLock);
+    assert_eq!(operations.iter().any(|op| op.nested), is_reentrant);
+    assert!(harness.message_faults() > 0);
+    harness.finish();
+}

@@ -1,0 +1,115 @@
+//! Planned and unplanned failovers.
+
+use std::collections::HashMap;
+use std::mem;
+
+use test_support::prelude::*;
+
+use super::node::{Node, admin};
+use super::{Deployment, NEVER_DOWN_MS, Topology, try_connect, wait_until};
+use crate::history::{Damage, Loss, now};
+
+/// How long a primary keeps accepting writes that its replica will never receive.
+const REPLICATION_OUTAGE: Duration = ms(300);
+/// Longer than the write pause of a `CLUSTER FAILOVER` that has timed out.
+const RETRY_INTERVAL: Duration = secs(12);
+
+impl Deployment {
+    /// Partitions a primary from its replica, and then promotes the replica.
+    pub(crate) fn fail_over(&mut self, shard: usize) -> Loss {
+        self.wait_for_gossip();
+        let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
+        let damage = Damage::WritesSince(now());
+        new.catch_up_with(old);
+        old.run("ACL SETUSER default -psync -sync");
+        old.run("CLIENT KILL TYPE replica");
+        thread::sleep(REPLICATION_OUTAGE);
+        let loss = self.lose(shard, damage, || match &self.forwarder {
+            // A brief split brain. Clients stay connected to the demoted primary.
+            Some(forwarder) => {
+                new.run("REPLICAOF NO ONE");
+                forwarder.switch_to(&new.server);
+                old.run(&new.replicaof());
+            }
+            None => old.kill(),
+        });
+        match self.topology {
+            Topology::Sentinel => {
+                self.wait_for_sentinels_to_promote(new);
+                old.restart(&new.replicaof());
+            }
+            Topology::Cluster => {
+                new.run("CONFIG SET cluster-replica-no-failover no");
+                wait_until("the replica is elected", || new.is_primary());
+                new.run("CONFIG SET cluster-replica-no-failover yes");
+                // The node restarts as a primary, and must not accept writes as one.
+                old.restart("min-replicas-to-write 1");
+                wait_until("the old primary steps down", || !old.is_primary());
+                old.run("CONFIG SET min-replicas-to-write 0");
+            }
+            _ => old.run("ACL SETUSER default +@all"),
+        }
+        self.swap_roles(shard);
+        loss
+    }
+
+    /// Promotes a replica without losing writes.
+    pub(crate) fn switch_over(&mut self, shard: usize) {
+        self.wait_for_gossip();
+        let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
+        new.catch_up_with(old);
+        let (node, command) = match self.topology {
+            Topology::Cluster => (new, "CLUSTER FAILOVER"),
+            _ => (old, "FAILOVER"),
+        };
+        let mut next_attempt = Instant::now();
+        wait_until("the roles are swapped", || {
+            let send = || try_query::<()>(&mut try_connect(&node.server)?, command);
+            if Instant::now() >= next_attempt && send().is_ok() {
+                next_attempt = Instant::now() + RETRY_INTERVAL;
+            }
+            new.is_primary() && !old.is_primary()
+        });
+        if let Some(forwarder) = &self.forwarder {
+            forwarder.switch_to(&new.server);
+        }
+        self.swap_roles(shard);
+    }
+
+    fn swap_roles(&mut self, shard: usize) {
+        mem::swap(&mut self.primaries[shard], &mut self.replicas[shard]);
+        self.replicas[shard].catch_up_with(&self.primaries[shard]);
+    }
+
+    fn wait_for_sentinels_to_promote(&self, replica: &Node) {
+        let (start, mut down_after) = (Instant::now(), 0);
+        wait_until("all sentinels report the new primary", || {
+            // Sentinels never promote a replica that was disconnected for ten times this setting
+            // before they noticed the failure, so it has to grow if they are slow.
+            let needed = 1000 * (1 + start.elapsed().as_secs() / 5);
+            if mem::replace(&mut down_after, needed) != needed {
+                self.set_down_after(needed);
+            }
+            self.sentinels.iter().all(|sentinel| {
+                let command = format!("SENTINEL MASTER {SERVICE_NAME}");
+                let primary: HashMap<String, String> = admin(sentinel, &command);
+                primary["port"] == replica.server.port().to_string()
+            })
+        });
+        self.set_down_after(NEVER_DOWN_MS);
+        // An election that a stall has started must end before there is a replica to promote.
+        wait_until("no failover is in progress", || {
+            self.sentinels.iter().all(|sentinel| {
+                let command = format!("SENTINEL MASTER {SERVICE_NAME}");
+                admin::<HashMap<String, String>>(sentinel, &command)["flags"] == "master"
+            })
+        });
+    }
+
+    fn set_down_after(&self, millis: u64) {
+        let command = format!("SENTINEL SET {SERVICE_NAME} down-after-milliseconds {millis}");
+        for sentinel in &self.sentinels {
+            admin::<()>(sentinel, &command);
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The servers of each topology, and the proxies in front of them.
+//!
+//! Automatic failover is enabled only after a primary has been killed. Otherwise a scheduler stall
+//! could cause a data loss that the checker does not know about.
+
+mod cluster;
+mod failover;
+mod node;
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use leasehold::testing::Port;
+use serde::{Deserialize, Serialize};
+use test_support::prelude::*;
+
+use self::node::Node;
+pub(crate) use self::node::{RECOVERY_TIMEOUT, retry, try_connect, wait_until};
+use crate::history::{Damage, Loss, micros, now};
+use crate::worker::{LOCKS, TTL};
+
+/// The server writes before it replies, which is enough to survive `SIGKILL`.
+const DURABLE: &str = "--appendonly yes --appendfsync no --auto-aof-rewrite-min-size 2mb";
+const REPLICATED: &str = "--repl-diskless-sync-delay 0";
+const NEVER_DOWN_MS: u64 = 3_600_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Topology {
+    Standalone,
+    /// A primary, a replica and three sentinels.
+    Sentinel,
+    /// Three shards with one replica each.
+    Cluster,
+    /// Three independent nodes.
+    Redlock,
+    /// A primary and a replica behind one address, as in a managed service.
+    MovingAddress,
+    /// The same, but clients wait for the replica.
+    MinReplicas,
+}
+
+/// Tells a worker how to connect.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Endpoints {
+    topology: Topology,
+    ports: Vec<u16>,
+    /// Maps a server's port to that of its proxy.
+    proxies: HashMap<u16, u16>,
+}
+
+impl Endpoints {
+    pub(crate) fn builder(&self) -> ClientBuilder {
+        let proxies = self.proxies.clone();
+        let route = move |port| proxies.get(&port).copied().unwrap_or(port);
+        let url = |&port| format!("redis://127.0.0.1:{}", route(port));
+        let urls: Vec<_> = self.ports.iter().map(url).collect();
+        let map = move |_: &str, port| ("127.0.0.1".to_owned(), route(port));
+        let builder = Client::builder().ttl(TTL);
+        match self.topology {
+            Topology::Standalone | Topology::MovingAddress => builder.url(&urls[0]),
+            Topology::MinReplicas => builder.url(&urls[0]).min_replicas(1),
+            Topology::Sentinel => builder.sentinel(SERVICE_NAME, urls).address_mapping(map),
+            Topology::Cluster => builder.cluster(urls).address_mapping(map),
+            Topology::Redlock => builder.redlock(urls),
+        }
+    }
+
+    pub(crate) fn has_queue(&self) -> bool {
+        self.topology != Topology::Redlock
+    }
+}
+
+pub(crate) struct Deployment {
+    pub(crate) topology: Topology,
+    /// By upstream port.
+    pub(crate) proxies: HashMap<u16, Proxy>,
+    /// One for each shard or Redlock node.
+    pub(crate) primaries: Vec<Node>,
+    pub(crate) sentinels: Vec<Server>,
+    replicas: Vec<Node>,
+    forwarder: Option<Forwarder>,
+    bus_ports: Vec<Port>,
+    /// The shard of each lock.
+    shards: HashMap<&'static str, usize>,
+}
+
+impl Deployment {
+    pub(crate) fn start(topology: Topology, dir: &Path) -> Self {
+        let mut this = Self {
+            topology,
+            proxies: HashMap::new(),
+            primaries: Vec::new(),
+            sentinels: Vec::new(),
+            replicas: Vec::new(),
+            forwarder: None,
+            bus_ports: Vec::new(),
+            shards: LOCKS.map(|(name, _)| (name, 0)).into(),
+        };
+        let node = |n, args| retry("start", || Node::start(dir.join(format!("node-{n}")), args));
+        match topology {
+            Topology::Standalone => this.primaries.push(node(0, DURABLE)),
+            Topology::Cluster => this.start_cluster(dir),
+            Topology::Redlock => {
+                this.primaries.extend((0..3).map(|n| node(n, DURABLE)));
+                this.bootstrap();
+            }
+            _ => this.start_replicated(node(0, REPLICATED), node(1, REPLICATED)),
+        }
+        for node in this.primaries.iter().chain(&this.replicas) {
+            let port = this.port_of(node);
+            let start = || Proxy::start(format!("127.0.0.1:{port}"));
+            this.proxies.entry(port).or_insert_with(start);
+        }
+        this
+    }
+
+    fn start_replicated(&mut self, primary: Node, replica: Node) {
+        replica.run(&primary.replicaof());
+        replica.catch_up_with(&primary);
+        if self.topology == Topology::Sentinel {
+            let start = |_| start_sentinel(primary.server.port(), 2, NEVER_DOWN_MS);
+            self.sentinels.extend((0..3).map(start));
+            wait_for_discovery(&self.sentinels);
+        } else {
+            self.forwarder = Some(Forwarder::to(&primary.server));
+        }
+        self.primaries.push(primary);
+        self.replicas.push(replica);
+    }
+
+    /// Ends the restart quarantine of all Redlock nodes.
+    pub(crate) fn bootstrap(&self) {
+        let client = self.endpoints(false).builder().build().unwrap();
+        retry("bootstrap", || client.bootstrap());
+    }
+
+    /// Returns the port through which clients reach `node` while it is a primary.
+    fn port_of(&self, node: &Node) -> u16 {
+        let address = self.forwarder.as_ref().map(Forwarder::address);
+        address.map_or(node.server.port(), |address| {
+            address.split_once(':').unwrap().1.parse().unwrap()
+        })
+    }
+
+    pub(crate) fn endpoints(&self, proxied: bool) -> Endpoints {
+        let proxies = self.proxies.iter().filter(|_| proxied);
+        Endpoints {
+            topology: self.topology,
+            ports: match self.topology {
+                Topology::Sentinel => self.sentinels.iter().map(Server::port).collect(),
+                _ => self.nodes().map(|node| self.port_of(node)).collect(),
+            },
+            proxies: proxies.map(|(&port, proxy)| (port, proxy.port())).collect(),
+        }
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.primaries.iter().chain(&self.replicas)
+    }
+
+    pub(crate) fn proxy(&self, shard: usize) -> &Proxy {
+        &self.proxies[&self.port_of(&self.primaries[shard])]
+    }
+
+    pub(crate) fn shard_of(&self, lock: &str) -> usize {
+        self.shards[lock]
+    }
+
+    /// Runs `destroy`, and describes the resulting loss on `shard`.
+    pub(crate) fn lose(&self, shard: usize, damage: Damage, destroy: impl FnOnce()) -> Loss {
+        let locks = self.shards.keys().copied();
+        let start = now();
+        destroy();
+        Loss {
+            max_token: micros(UNIX_EPOCH.elapsed().unwrap()),
+            window: start..now(),
+            locks: locks.filter(|lock| self.shards[lock] == shard).collect(),
+            damage,
+        }
+    }
+}

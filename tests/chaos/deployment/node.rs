@@ -1,0 +1,111 @@
+//! A server whose administration tolerates restarts, role changes and a loaded machine.
+
+use std::fmt::Debug;
+use std::fs;
+use std::path::PathBuf;
+
+use redis::{FromRedisValue, InfoDict, RedisResult};
+use test_support::prelude::*;
+
+/// Allows for several failed elections, and for a sentinel's 30 s in TILT mode.
+pub(crate) const RECOVERY_TIMEOUT: Duration = secs(180);
+
+/// Repeats `attempt` with exponential backoff until it succeeds.
+#[track_caller]
+pub(crate) fn retry<T, E: Debug>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
+    let start = Instant::now();
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(error) => assert!(start.elapsed() < RECOVERY_TIMEOUT, "{what}: {error:?}"),
+        }
+        thread::sleep(start.elapsed().clamp(ms(5), ms(150)));
+    }
+}
+
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    retry(what, || condition().then_some(()).ok_or("timed out"));
+}
+
+pub(crate) fn try_connect(server: &Server) -> RedisResult<Connection> {
+    let connection = redis::Client::open(server.url())?.get_connection_with_timeout(TIMEOUT)?;
+    connection.set_read_timeout(Some(RECOVERY_TIMEOUT))?;
+    Ok(connection)
+}
+
+/// Runs an idempotent command until it succeeds.
+#[track_caller]
+pub(crate) fn admin<T: FromRedisValue>(server: &Server, command: &str) -> T {
+    retry(command, || try_query(&mut try_connect(server)?, command))
+}
+
+pub(crate) struct Node {
+    pub(crate) server: Server,
+    dir: PathBuf,
+}
+
+impl Node {
+    pub(super) fn start(dir: PathBuf, args: &str) -> TestResult<Self> {
+        let (data, config) = (dir.join("data"), dir.join("config"));
+        fs::create_dir_all(&data)?;
+        fs::write(&config, "")?;
+        let paths = ["--dir".into(), data, "--include".into(), config];
+        let args = args.split_whitespace().map(PathBuf::from).chain(paths);
+        let server = Server::start_with(args)?;
+        Ok(Self { server, dir })
+    }
+
+    #[track_caller]
+    pub(crate) fn query<T: FromRedisValue>(&self, command: &str) -> T {
+        admin(&self.server, command)
+    }
+
+    #[track_caller]
+    pub(crate) fn run(&self, command: &str) {
+        self.query::<()>(command);
+    }
+
+    pub(crate) fn kill(&self) {
+        retry("kill", || self.server.kill());
+    }
+
+    pub(crate) fn erase_data(&self) {
+        retry("erase", || fs::remove_dir_all(self.dir.join("data")));
+        fs::create_dir(self.dir.join("data")).unwrap();
+    }
+
+    /// Restarts the server with an additional configuration directive.
+    pub(crate) fn restart(&self, directive: &str) {
+        // A full resynchronization leaves a snapshot behind.
+        let _ = fs::remove_file(self.dir.join("data/dump.rdb"));
+        fs::write(self.dir.join("config"), directive).unwrap();
+        retry("restart", || self.server.restart());
+    }
+
+    fn replication<T: FromRedisValue>(&self, field: &str) -> Option<T> {
+        self.query::<InfoDict>("INFO replication").get(field)
+    }
+
+    pub(super) fn is_primary(&self) -> bool {
+        self.replication::<String>("role").unwrap() == "master"
+    }
+
+    /// Waits until this replica has every write that `primary` acknowledged before the call.
+    pub(super) fn catch_up_with(&self, primary: &Node) {
+        wait_until("the replica is online", || {
+            let state = primary.replication::<String>("slave0");
+            state.is_some_and(|state| state.contains("online"))
+                && self.replication("master_link_status") == Some("up".to_owned())
+        });
+        let offset = primary.replication::<u64>("master_repl_offset");
+        wait_until("the replica catches up", || {
+            self.replication("slave_repl_offset") >= offset
+        });
+    }
+
+    /// Returns the command, or directive, that makes another server replicate this one.
+    pub(super) fn replicaof(&self) -> String {
+        format!("replicaof 127.0.0.1 {}", self.server.port())
+    }
+}

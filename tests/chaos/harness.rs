@@ -1,0 +1,364 @@
+//! Runs workers against a deployment, injects faults, and checks the result.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::{env, fs, mem};
+
+use fastrand::Rng;
+use tempfile::TempDir;
+use test_support::prelude::*;
+
+use crate::checker::check;
+use crate::deployment::{Deployment, RECOVERY_TIMEOUT, Topology, retry, try_connect, wait_until};
+use crate::history::{Damage, History, Journal, Loss, Operation, now};
+use crate::resource::Resource;
+use crate::worker::{self, COUNTER, Config, LOCKS, TTL, Workload};
+
+/// The first worker connects directly, and the others through the proxies.
+const WORKERS: usize = 3;
+const LONGER_THAN_TTL: Duration = TTL.saturating_add(ms(250));
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fault {
+    KillWorker,
+    KillHolder,
+    PauseWorker,
+    /// Pauses a worker until its lease has expired. It writes when it resumes.
+    PauseHolder,
+    PauseServer,
+    PauseSentinel,
+    /// Kills a server, which recovers its data from the append-only file.
+    Restart,
+    /// Stops all traffic between a server and the workers that use its proxy.
+    Partition,
+    Disconnect,
+    KillClients,
+    KillSubscribers,
+    OverflowSubscribers,
+    PauseClients,
+    FlushScripts,
+    OutOfMemory,
+    PlannedFailover,
+    MigrateSlot,
+    // The remaining faults lose data.
+    Failover,
+    RestartEmpty,
+    FlushAll,
+    DeleteLock,
+    StepClock,
+}
+
+pub(crate) struct Harness {
+    pub(crate) rng: Rng,
+    workers: Vec<Child>,
+    spawned: usize,
+    workloads: Vec<Workload>,
+    tick: Duration,
+    message_faults: Vec<RuleHandle>,
+    deployment: Deployment,
+    faults: BTreeMap<Fault, usize>,
+    history: History,
+    worker_errors: Vec<String>,
+    journal: Journal,
+    started: Instant,
+    _resource: Resource,
+    dir: TempDir,
+}
+
+impl Harness {
+    pub(crate) fn start(topology: Topology, workloads: &[Workload], tick: Duration) -> Self {
+        let dir = TempDir::with_prefix("chaos-").unwrap();
+        let deployment = Deployment::start(topology, dir.path());
+        let mut this = Self {
+            rng: Rng::with_seed(seed()),
+            workers: Vec::new(),
+            spawned: 0,
+            workloads: workloads.to_vec(),
+            tick,
+            message_faults: deployment.proxies.values().flat_map(degrade).collect(),
+            deployment,
+            faults: BTreeMap::new(),
+            history: History::default(),
+            worker_errors: Vec::new(),
+            journal: Journal::create(&dir.path().join("faults")),
+            started: Instant::now(),
+            _resource: Resource::serve(dir.path()),
+            dir,
+        };
+        this.workers = (0..WORKERS).map(|index| this.spawn(index)).collect();
+        this
+    }
+
+    fn spawn(&mut self, index: usize) -> Child {
+        let config = Config {
+            id: self.spawned,
+            dir: self.dir.path().to_owned(),
+            endpoints: self.deployment.endpoints(index > 0),
+            workloads: self.workloads.clone(),
+            tick: self.tick,
+            seed: self.rng.u64(..),
+        };
+        self.spawned += 1;
+        let config = serde_json::to_string(&config).unwrap();
+        let child = Child::builder(worker::main).arg(config).spawn();
+        child.wait_for("ready", RECOVERY_TIMEOUT);
+        child
+    }
+
+    /// Lets the workers run with no faults other than those of individual messages.
+    pub(crate) fn idle(&mut self, duration: Duration) {
+        let start = now();
+        thread::sleep(duration);
+        self.history.calm.push(start..now());
+        // Bounds the memory of the request logs.
+        self.deployment
+            .proxies
+            .values()
+            .for_each(Proxy::reset_counts);
+    }
+
+    /// Injects `fault` into a random target, and returns once the servers have recovered.
+    pub(crate) fn inject(&mut self, fault: Fault) {
+        use Fault::*;
+        *self.faults.entry(fault).or_default() += 1;
+        let index = self.rng.usize(..WORKERS);
+        let duration = ms(self.rng.u64(100..1000));
+        self.journal.comment(&format!("{fault:?} {duration:?}"));
+        if matches!(fault, KillHolder | PauseHolder) || fault >= Failover {
+            self.wait_for_holder(index);
+        }
+        match fault {
+            KillWorker | KillHolder => {
+                self.workers[index].kill();
+                let replacement = self.spawn(index);
+                let stderr = mem::replace(&mut self.workers[index], replacement).stderr();
+                self.worker_errors.extend(stderr.lines().map(String::from));
+            }
+            PauseWorker => pause_worker(&self.workers[index], 2 * duration),
+            PauseHolder => pause_worker(&self.workers[index], LONGER_THAN_TTL),
+            _ => self.inject_into_server(fault, duration),
+        }
+        self.workers[index].send_line("continue");
+        self.journal.comment("recovered");
+    }
+
+    /// Waits until a thread of this worker holds a lock and has renewed it.
+    fn wait_for_holder(&mut self, index: usize) {
+        let (worker, start) = (&mut self.workers[index], now());
+        while worker.try_recv_line(Duration::ZERO).is_some() {}
+        worker.send_line(format!("hold {}", self.rng.usize(..self.workloads.len())));
+        worker.wait_for("holding", RECOVERY_TIMEOUT);
+        self.history.calm.push(start..now());
+    }
+
+    fn inject_into_server(&mut self, fault: Fault, duration: Duration) {
+        use Fault::*;
+        let deployment = &mut self.deployment;
+        let topology = deployment.topology;
+        let (lock, kind) = self.rng.choice(LOCKS).unwrap();
+        let shard = match topology {
+            Topology::Redlock => self.rng.usize(..deployment.primaries.len()),
+            _ => deployment.shard_of(lock),
+        };
+        let node = &deployment.primaries[shard];
+        let configure = |name: &str, temporary: &str, normal: &str| {
+            for (value, duration) in [(temporary, duration / 2), (normal, Duration::ZERO)] {
+                let mut command = redis::cmd("CONFIG");
+                command.arg(&["SET", name, value]);
+                retry(name, || command.exec(&mut try_connect(&node.server)?));
+                thread::sleep(duration);
+            }
+        };
+        let mut loss = None;
+        match fault {
+            KillWorker | KillHolder | PauseWorker | PauseHolder => unreachable!(),
+            PauseServer => pause_server(&node.server, duration),
+            PauseSentinel => pause_server(&deployment.sentinels[self.rng.usize(..3)], duration),
+            Restart => node.restart(""),
+            Partition => {
+                deployment.proxy(shard).black_hole(true);
+                thread::sleep(2 * duration);
+                deployment.proxy(shard).black_hole(false);
+            }
+            Disconnect => deployment.proxy(shard).disconnect_all(),
+            KillClients => node.run("CLIENT KILL TYPE normal"),
+            KillSubscribers => node.run("CLIENT KILL TYPE pubsub"),
+            OverflowSubscribers => {
+                configure("client-output-buffer-limit", "pubsub 1 0 0", "pubsub 0 0 0");
+            }
+            PauseClients => {
+                node.run(&format!("CLIENT PAUSE {} ALL", duration.as_millis() / 2));
+                thread::sleep(duration / 2);
+            }
+            FlushScripts => node.run("SCRIPT FLUSH"),
+            OutOfMemory => configure("maxmemory", "1", "0"),
+            PlannedFailover => deployment.switch_over(shard),
+            MigrateSlot => deployment.migrate(lock, duration / 4),
+            Failover => loss = Some(deployment.fail_over(shard)),
+            RestartEmpty => {
+                loss = Some(deployment.lose(shard, Damage::Everything, || node.kill()));
+                node.erase_data();
+                node.restart("");
+            }
+            FlushAll => {
+                loss = Some(deployment.lose(shard, Damage::Everything, || node.run("FLUSHALL")));
+            }
+            DeleteLock => {
+                let exists = |key| node.query(&format!("EXISTS {key}"));
+                let held = LOCKS
+                    .into_iter()
+                    .find(|(lock, kind)| exists(kind.key(lock)));
+                let (lock, kind) = held.unwrap_or((lock, kind));
+                let delete = || node.run(&format!("DEL {}", kind.key(lock)));
+                loss = Some(Loss {
+                    locks: vec![lock],
+                    ..deployment.lose(shard, Damage::Leases, delete)
+                });
+            }
+            StepClock => {
+                loss = Some(deployment.lose(shard, Damage::Leases, || set_clock_offset(duration)));
+                thread::sleep(ms(300));
+                set_clock_offset(Duration::ZERO);
+            }
+        }
+        if topology == Topology::Redlock && (fault == Restart || loss.is_some()) {
+            // Once the forgotten leases have expired, the node can vote and another one can fail.
+            thread::sleep(LONGER_THAN_TTL);
+            deployment.bootstrap();
+        } else if loss.is_some() {
+            // The holder keeps its guard across a renewal, while others may acquire the lock.
+            thread::sleep(TTL / 2);
+        }
+        // A quorum, or the only replica, has everything that was acknowledged.
+        if !matches!(topology, Topology::Redlock | Topology::MinReplicas)
+            && let Some(loss) = loss
+        {
+            self.journal.save(self.history.losses.len(), &loss);
+            self.history.losses.push(loss);
+        }
+    }
+
+    /// Returns the operations that have been recorded so far.
+    pub(crate) fn operations(&self) -> Vec<Operation> {
+        let read = |id| Journal::read(&self.dir.path().join(format!("worker-{id}")));
+        (0..self.spawned).flat_map(read).collect()
+    }
+
+    pub(crate) fn message_faults(&self) -> usize {
+        self.message_faults.iter().map(RuleHandle::hits).sum()
+    }
+
+    fn stop_workers(&mut self) {
+        self.message_faults.iter().for_each(RuleHandle::remove);
+        let start = now();
+        for worker in &mut self.workers {
+            worker.send_line("finish");
+        }
+        for mut worker in self.workers.drain(..) {
+            let status = worker.wait(RECOVERY_TIMEOUT);
+            let errors = &mut self.worker_errors;
+            if !status.is_some_and(|status| status.success()) {
+                errors.push(format!("a worker did not finish: {status:?}"));
+            }
+            errors.extend(worker.stderr().lines().map(String::from));
+        }
+        self.history.calm.push(start..now());
+    }
+
+    /// Stops the workers, prints a summary, and panics if there was a violation.
+    pub(crate) fn finish(mut self) {
+        self.stop_workers();
+        let elapsed = self.started.elapsed();
+        let primary = |lock| &self.deployment.primaries[self.deployment.shard_of(lock)];
+        let counter: Option<u64> = primary("transaction").query(&format!("GET {COUNTER}"));
+        self.journal.comment(&format!("counter: {counter:?}"));
+        self.history.counter = counter.unwrap_or(0);
+        self.history.operations = self.operations();
+        let report = check(&self.history);
+        let mut violations = mem::take(&mut self.worker_errors);
+        for (rule, details) in &report.violations {
+            violations.push(format!("{rule:?}: {details}"));
+        }
+        println!(
+            "\n{:?}: {} violations in {elapsed:.0?} (seed {}, checked in {:.1?})\n  \
+             faults: {} {:?}, and {} on single messages\n{report}",
+            self.deployment.topology,
+            violations.len(),
+            seed(),
+            self.started.elapsed() - elapsed,
+            self.faults.values().sum::<usize>(),
+            self.faults,
+            self.message_faults(),
+        );
+        fs::write(self.dir.path().join("violations"), violations.join("\n")).unwrap();
+        violations.truncate(10);
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
+
+        let client = self.deployment.endpoints(false).builder().build().unwrap();
+        for (name, kind) in LOCKS {
+            if self.history.operations.iter().any(|op| op.lock == name) {
+                let is_free = || matches!(kind.of(&client, name).is_locked(), Ok(false));
+                wait_until(&format!("{name} is free"), is_free);
+            }
+        }
+    }
+}
+
+impl Drop for Harness {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.dir.disable_cleanup(true);
+            let (topology, dir) = (self.deployment.topology, self.dir.path().display());
+            eprintln!("{topology:?}: the records are in {dir}");
+        }
+    }
+}
+
+fn seed() -> u64 {
+    env::var("LEASEHOLD_SEED").map_or(1, |seed| seed.parse().expect("invalid LEASEHOLD_SEED"))
+}
+
+fn pause_worker(worker: &Child, duration: Duration) {
+    worker.pause();
+    thread::sleep(duration);
+    worker.resume();
+}
+
+fn pause_server(server: &Server, duration: Duration) {
+    retry("pause", || server.pause());
+    thread::sleep(duration);
+    server.resume().unwrap();
+}
+
+/// Returns the file from which `faketime-server` reads its clock offset.
+pub(crate) fn clock_file() -> Option<PathBuf> {
+    env::var_os("LEASEHOLD_CLOCK").map(PathBuf::from)
+}
+
+pub(crate) fn set_clock_offset(offset: Duration) {
+    let file = clock_file().unwrap();
+    let temporary = file.with_extension("next");
+    fs::write(&temporary, format!("+{:.3}", offset.as_secs_f64())).unwrap();
+    fs::rename(temporary, file).unwrap();
+}
+
+/// Drops, delays or duplicates some of the requests that change a lock or commit a transaction.
+fn degrade(proxy: &Proxy) -> [RuleHandle; 5] {
+    let rules = [
+        (40, Action::DropReply),
+        (50, Action::DuplicateRequest),
+        (60, Action::DisconnectBeforeReply),
+        (70, Action::DelayRequest(ms(300))),
+        (80, Action::DisconnectBeforeRequest),
+    ];
+    rules.map(|(period, action)| {
+        let seen = AtomicUsize::new(1);
+        let is_due = move |request: &Request| {
+            let name = request.script().unwrap_or(request.name());
+            let targets = ["acquire", "release", "downgrade", "EXEC"];
+            targets.iter().any(|target| name.ends_with(target))
+                && seen.fetch_add(1, Ordering::Relaxed).is_multiple_of(period)
+        };
+        proxy.rule(is_due, action, Times::Always)
+    })
+}

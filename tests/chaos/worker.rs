@@ -1,0 +1,390 @@
+//! A worker process, which runs one workload per thread on a shared client.
+//!
+//! It accepts three commands: `hold N` makes thread N keep its next lock and reply `holding`,
+//! `continue` undoes that, and `finish` exits once every thread has made more progress.
+
+use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
+
+use leasehold::{Error, Result};
+use redis::pipe;
+use serde::{Deserialize, Serialize};
+use test_support::prelude::*;
+
+use crate::deployment::Endpoints;
+use crate::history::{Commit, Journal, Mode, Operation, micros, now};
+use crate::resource::ResourceClient;
+
+pub(crate) const TTL: Duration = secs(1);
+pub(crate) const PERMITS: u32 = 4;
+pub(crate) const COUNTER: &str = "{transaction}:counter";
+pub(crate) const LOCKS: [(&str, LockType); 7] = [
+    ("mutex:a", LockType::Mutex),
+    ("mutex:b", LockType::Mutex),
+    ("mutex:c", LockType::Mutex),
+    ("rwlock", LockType::Write),
+    ("semaphore", LockType::Permits),
+    ("job", LockType::Once),
+    ("transaction", LockType::Mutex),
+];
+
+const JOB_PERIOD: Duration = ms(250);
+/// How often each thread must succeed after the last fault.
+const FINAL_SUCCESSES: usize = 5;
+const NO_THREAD: usize = usize::MAX;
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Workload {
+    Mutex,
+    Reentrant,
+    Fair,
+    /// Every supported mutex type, including `MultiMutex`, on the same three names.
+    Mixed,
+    RwLock,
+    Semaphore,
+    Job,
+    Transaction,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Config {
+    pub(crate) id: usize,
+    pub(crate) dir: PathBuf,
+    pub(crate) endpoints: Endpoints,
+    pub(crate) workloads: Vec<Workload>,
+    /// All threads start their operations on multiples of this, so they contend even at a low rate.
+    pub(crate) tick: Duration,
+    pub(crate) seed: u64,
+}
+
+struct Process {
+    config: Config,
+    client: Client,
+    journal: Journal,
+    next_id: AtomicUsize,
+    holding_thread: AtomicUsize,
+    finishing: AtomicBool,
+}
+
+#[test]
+#[ignore = "child process entry point"]
+pub(crate) fn main() -> TestResult {
+    let config: Config = serde_json::from_str(&child_args()[0])?;
+    let process = &Process {
+        client: config.endpoints.builder().build()?,
+        journal: Journal::create(&config.dir.join(format!("worker-{}", config.id))),
+        config,
+        next_id: AtomicUsize::new(0),
+        holding_thread: AtomicUsize::new(NO_THREAD),
+        finishing: AtomicBool::new(false),
+    };
+    thread::scope(|scope| {
+        for index in 0..process.config.workloads.len() {
+            scope.spawn(move || Worker::new(process, index).run());
+        }
+        send_line("ready");
+        while !process.finishing.load(Ordering::SeqCst) {
+            let line = recv_line();
+            let index = line.strip_prefix("hold ");
+            let index = index.map_or(NO_THREAD, |index| index.parse().unwrap());
+            process.holding_thread.store(index, Ordering::SeqCst);
+            process.finishing.store(line == "finish", Ordering::SeqCst);
+        }
+    });
+    eventually("the client has no lock state left", || {
+        leasehold::testing::entries(&process.client) == 0
+    });
+    Ok(())
+}
+
+/// An operation in progress.
+struct Held {
+    id: usize,
+    lease: Lease,
+    record: Operation,
+}
+
+struct Worker<'a> {
+    process: &'a Process,
+    index: usize,
+    resource: ResourceClient,
+    /// When the current iteration began.
+    invoked: u64,
+    final_successes: usize,
+}
+
+impl<'a> Worker<'a> {
+    fn new(process: &'a Process, index: usize) -> Self {
+        let config = &process.config;
+        fastrand::seed(config.seed.wrapping_add(index as u64));
+        Self {
+            process,
+            index,
+            resource: ResourceClient::connect(&config.dir, (config.id, index)),
+            invoked: 0,
+            final_successes: 0,
+        }
+    }
+
+    fn run(&mut self) {
+        let workload = self.process.config.workloads[self.index];
+        let tick = micros(match workload {
+            Workload::Job => JOB_PERIOD,
+            _ => self.process.config.tick,
+        });
+        while self.final_successes < FINAL_SUCCESSES {
+            thread::sleep(Duration::from_micros(tick - now() % tick));
+            self.invoked = now();
+            let result = match workload {
+                Workload::Mutex => self.lock(LockType::Mutex, "mutex:a"),
+                Workload::Reentrant => self.lock(LockType::Reentrant, "mutex:a"),
+                Workload::Fair => self.lock(LockType::Fair, "mutex:a"),
+                Workload::Mixed => self.mixed(),
+                Workload::RwLock => match fastrand::u8(..4) {
+                    0 => self.downgrade(),
+                    1 => self.lock(LockType::Write, "rwlock"),
+                    _ => self.lock(LockType::Read, "rwlock"),
+                },
+                Workload::Semaphore => self.semaphore(),
+                Workload::Job => self.job(),
+                Workload::Transaction => self.transaction(),
+            };
+            self.ok(result);
+        }
+    }
+
+    /// Acquires a lock, sometimes twice if it is reentrant, and releases the guards in any order.
+    fn lock(&mut self, kind: LockType, name: &str) -> Result<()> {
+        let lock = kind.of(&self.process.client, name);
+        let mode = match kind {
+            LockType::Read => Mode::Shared,
+            _ => Mode::Exclusive,
+        };
+        let outer = match fastrand::u8(..8) {
+            0 => lock.try_lock()?,
+            _ => lock.acquire(AcquireMethod::With(random_wait()))?,
+        };
+        let mut guards = vec![(self.acquired(&outer, mode, None), outer)];
+        if matches!(kind, LockType::Reentrant | LockType::Read)
+            && fastrand::bool()
+            && let Some(inner) = self.ok(lock.lock())
+        {
+            guards.push((self.acquired(&inner, mode, Some(&guards[0].0)), inner));
+        }
+        fastrand::shuffle(&mut guards);
+        for (mut held, guard) in guards {
+            self.work(&mut held);
+            self.release([&mut held], || guard.unlock());
+        }
+        Ok(())
+    }
+
+    fn mixed(&mut self) -> Result<()> {
+        let mut names = ["mutex:a", "mutex:b", "mutex:c"];
+        fastrand::shuffle(&mut names);
+        let has_queue = self.process.config.endpoints.has_queue();
+        match fastrand::u8(..4) {
+            0 => self.multi_mutex([names[0], names[1]]),
+            1 => self.lock(LockType::Reentrant, names[0]),
+            2 if has_queue => self.lock(LockType::Fair, names[0]),
+            _ => self.lock(LockType::Mutex, names[0]),
+        }
+    }
+
+    fn multi_mutex(&mut self, names: [&str; 2]) -> Result<()> {
+        let mutex = self.process.client.multi_mutex(names);
+        let guard = mutex.lock_with(random_wait())?;
+        let leases: Vec<_> = guard.leases().collect();
+        let mut both = [0, 1].map(|n| self.acquired(leases[n], Mode::Exclusive, None));
+        both.iter_mut().for_each(|held| self.work(held));
+        self.release(both.each_mut(), || guard.unlock());
+        Ok(())
+    }
+
+    fn downgrade(&mut self) -> Result<()> {
+        let lock = self.process.client.rw_lock("rwlock");
+        let guard = lock.write_with(random_wait())?;
+        let mut writer = self.acquired(&guard, Mode::Exclusive, None);
+        self.work(&mut writer);
+        if let Some(guard) = self.release([&mut writer], || guard.downgrade()) {
+            let mut reader = self.acquired(&guard, Mode::Shared, Some(&writer));
+            assert_eq!(reader.record.token, writer.record.token);
+            self.work(&mut reader);
+            self.release([&mut reader], || guard.unlock());
+        }
+        Ok(())
+    }
+
+    fn semaphore(&mut self) -> Result<()> {
+        let semaphore = self.process.client.semaphore("semaphore", PERMITS);
+        let count = fastrand::u32(1..=PERMITS);
+        let permit = semaphore.acquire_many_with(count, random_wait())?;
+        let mut held = self.acquired(&permit, Mode::Permits(count), None);
+        self.work(&mut held);
+        self.release([&mut held], || permit.unlock());
+        Ok(())
+    }
+
+    fn job(&mut self) -> Result<()> {
+        let job = self.process.client.once("job").every(JOB_PERIOD);
+        let Some(run) = job.begin_with(random_wait())? else {
+            return Ok(());
+        };
+        let mut held = self.acquired(&run, Mode::Exclusive, None);
+        let occurrence = run.occurrence().unwrap().duration_since(UNIX_EPOCH);
+        held.record.occurrence = Some(micros(occurrence.unwrap()));
+        self.work(&mut held);
+        if fastrand::u8(..4) == 0 {
+            self.release([&mut held], || run.fail(1));
+        } else if self.release([&mut held], || run.complete()).is_some() {
+            held.record.completed = true;
+            self.conclude(&mut held);
+        }
+        Ok(())
+    }
+
+    /// Increments the counter with a separate read and write, so only the lock makes it atomic.
+    fn transaction(&mut self) -> Result<()> {
+        let mutex = self.process.client.mutex("transaction");
+        let guard = mutex.lock_with(random_wait())?;
+        let mut held = self.acquired(&guard, Mode::Exclusive, None);
+        let read = guard.transaction::<(Option<u64>,)>(pipe().get(COUNTER));
+        if let Some(value) = self.ok(read).map(|(value,)| value.unwrap_or(0)) {
+            self.work(&mut held);
+            held.record.increment = Some((value, Commit::Indeterminate));
+            self.save(&mut held);
+            let write = guard.transaction::<()>(pipe().set(COUNTER, value + 1));
+            let commit = match &write {
+                Ok(()) => Commit::Acknowledged,
+                Err(error) if error.is_indeterminate() => Commit::Indeterminate,
+                Err(_) => Commit::Rejected,
+            };
+            held.record.increment = Some((value, commit));
+            self.ok(write);
+        }
+        self.release([&mut held], || guard.unlock());
+        Ok(())
+    }
+
+    fn acquired(&self, lease: &Lease, mode: Mode, outer: Option<&Held>) -> Held {
+        let token = lease.fencing_token().get();
+        let continues = |outer: &Held| outer.record.token == token || outer.lease.check().is_ok();
+        let mut held = Held {
+            id: self.process.next_id.fetch_add(1, Ordering::Relaxed),
+            lease: lease.clone(),
+            record: Operation {
+                owner: (self.process.config.id, self.index),
+                lock: lease.name().to_owned(),
+                mode,
+                token,
+                nested: outer.is_some_and(continues),
+                invoked: self.invoked,
+                acquired: now(),
+                ..Operation::default()
+            },
+        };
+        self.save(&mut held);
+        held
+    }
+
+    /// The critical section. It writes even if the lease is lost, which leaves that to the fence.
+    fn work(&self, held: &mut Held) {
+        self.hold_on_request(held);
+        // Most sections are short enough for a local handoff. The rest give faults a target.
+        let max = if fastrand::u8(..4) == 0 { 150 } else { 3 };
+        thread::sleep(ms(fastrand::u64(..max)));
+        if held.record.mode == Mode::Exclusive {
+            held.record.version = self.resource.write(&held.record.lock, held.record.token);
+            held.record.write_rejected = held.record.version.is_none();
+            // Transactions and completions must detect the loss without this hint.
+            if held.record.write_rejected && held.record.lock.starts_with("mutex") {
+                held.lease.stale_write_rejected();
+            }
+        }
+    }
+
+    fn hold_on_request(&self, held: &mut Held) {
+        let requested = || self.process.holding_thread.load(Ordering::SeqCst) == self.index;
+        let renewed = held.record.deadline + micros(TTL / 10);
+        let mut announced = false;
+        while requested() && held.lease.check().is_ok() {
+            self.save(held);
+            if held.record.deadline > renewed && !announced {
+                send_line("holding");
+                announced = true;
+            }
+            thread::sleep(ms(40));
+        }
+    }
+
+    fn release<T, const N: usize>(
+        &mut self,
+        mut all: [&mut Held; N],
+        release: impl FnOnce() -> Result<T>,
+    ) -> Option<T> {
+        for held in &mut all {
+            held.record.releasing = Some(now());
+            self.save(held);
+        }
+        let output = self.ok(release());
+        for held in all {
+            held.record.released = output.is_some();
+            self.conclude(held);
+        }
+        output
+    }
+
+    fn conclude(&mut self, held: &mut Held) {
+        self.save(held);
+        if held.record.succeeded() && self.process.finishing.load(Ordering::SeqCst) {
+            self.final_successes += 1;
+        }
+    }
+
+    fn save(&self, Held { id, lease, record }: &mut Held) {
+        record.updated = now();
+        let remaining = lease.remaining();
+        if !remaining.is_zero() && lease.check().is_ok() {
+            record.deadline = record.deadline.max(record.updated + micros(remaining));
+        }
+        self.process.journal.save(*id, record);
+    }
+
+    /// Logs an error. An unexpected one also goes to stderr, which fails the test at its end.
+    fn ok<T>(&self, result: Result<T>) -> Option<T> {
+        if let Err(error) = &result {
+            self.process.journal.comment(&error.to_string());
+            if !is_expected(error) {
+                eprintln!("unexpected {:?} at {}: {error}", error.kind(), now());
+            }
+        }
+        result.ok()
+    }
+}
+
+fn is_expected(error: &Error) -> bool {
+    use ErrorKind::*;
+    let kind = error.kind();
+    matches!(kind, WouldBlock | TimedOut | Cancelled | Missed | Lost)
+        || matches!(kind, Unavailable | Quorum | Replication | OutOfMemory)
+        || matches!(kind, Indeterminate | LeaseTooShort)
+}
+
+fn random_wait() -> Wait {
+    let timeout = ms(fastrand::u64(1..60));
+    match fastrand::u8(..8) {
+        0 => Wait::for_duration(Duration::ZERO),
+        1 => Wait::for_duration(timeout),
+        2 => Wait::until(Instant::now() + timeout),
+        3 => {
+            let token = CancellationToken::new();
+            let wait = Wait::forever().cancelled_by(&token);
+            thread::spawn(move || {
+                thread::sleep(timeout);
+                token.cancel();
+            });
+            wait
+        }
+        _ => Wait::forever(),
+    }
+}
