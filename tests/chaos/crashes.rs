@@ -18,7 +18,10 @@ fn history_is_linearizable(#[case] workload: Workload) {
     use Fault::*;
     let mut harness = Harness::start(Topology::Standalone, &[workload; 3], ms(10));
     for fault in [KillHolder, PauseHolder, KillSubscribers, KillWorker] {
-        harness.inject(fault);
+        wait_until("the fault hits its target", || {
+            harness.inject(fault);
+            harness.has_injected(fault)
+        });
         let target = harness.operations().len() + 30;
         wait_until("the workers make progress", || {
             harness.operations().len() >= target

@@ -9,10 +9,10 @@ use tempfile::TempDir;
 use test_support::prelude::*;
 
 use crate::checker::check;
-use crate::deployment::{Deployment, RECOVERY_TIMEOUT, Topology, retry, try_connect, wait_until};
+use crate::deployment::{Deployment, RECOVERY_TIMEOUT, Topology, retry, try_connect};
 use crate::history::{Damage, History, Journal, Loss, Operation, now};
 use crate::resource::Resource;
-use crate::worker::{self, COUNTER, Config, LOCKS, TTL, Workload};
+use crate::worker::{self, Config, LOCKS, TTL, Workload};
 
 /// The first worker connects directly, and the others through the proxies.
 const WORKERS: usize = 3;
@@ -120,13 +120,16 @@ impl Harness {
     /// Injects `fault` into a random target, and returns once the servers have recovered.
     pub(crate) fn inject(&mut self, fault: Fault) {
         use Fault::*;
-        *self.faults.entry(fault).or_default() += 1;
         let index = self.rng.usize(..WORKERS);
         let duration = ms(self.rng.u64(100..1000));
+        let needs_holder = matches!(fault, KillHolder | PauseHolder) || fault >= Failover;
+        let fault = match (fault, needs_holder && self.wait_for_holder(index)) {
+            (KillHolder, false) => KillWorker,
+            (PauseHolder, false) => PauseWorker,
+            _ => fault,
+        };
+        *self.faults.entry(fault).or_default() += 1;
         self.journal.comment(&format!("{fault:?} {duration:?}"));
-        if matches!(fault, KillHolder | PauseHolder) || fault >= Failover {
-            self.wait_for_holder(index);
-        }
         match fault {
             KillWorker | KillHolder => {
                 self.workers[index].kill();
@@ -142,13 +145,12 @@ impl Harness {
         self.journal.comment("recovered");
     }
 
-    /// Waits until a thread of this worker holds a lock and has renewed it.
-    fn wait_for_holder(&mut self, index: usize) {
-        let (worker, start) = (&mut self.workers[index], now());
+    /// Asks a thread of this worker to keep a lock. Returns whether it has renewed one in time.
+    fn wait_for_holder(&mut self, index: usize) -> bool {
+        let worker = &mut self.workers[index];
         while worker.try_recv_line(Duration::ZERO).is_some() {}
         worker.send_line(format!("hold {}", self.rng.usize(..self.workloads.len())));
-        worker.wait_for("holding", RECOVERY_TIMEOUT);
-        self.history.calm.push(start..now());
+        worker.try_recv_line(2 * TTL).is_some()
     }
 
     fn inject_into_server(&mut self, fault: Fault, duration: Duration) {
@@ -244,6 +246,10 @@ impl Harness {
         (0..self.spawned).flat_map(read).collect()
     }
 
+    pub(crate) fn has_injected(&self, fault: Fault) -> bool {
+        self.faults.contains_key(&fault)
+    }
+
     pub(crate) fn message_faults(&self) -> usize {
         self.message_faults.iter().map(RuleHandle::hits).sum()
     }
@@ -269,10 +275,9 @@ impl Harness {
     pub(crate) fn finish(mut self) {
         self.stop_workers();
         let elapsed = self.started.elapsed();
-        let primary = |lock| &self.deployment.primaries[self.deployment.shard_of(lock)];
-        let counter: Option<u64> = primary("transaction").query(&format!("GET {COUNTER}"));
-        self.journal.comment(&format!("counter: {counter:?}"));
-        self.history.counter = counter.unwrap_or(0);
+        let counter = self.deployment.primaries[self.deployment.shard_of("transaction")].counter();
+        self.journal.comment(&format!("counter: {counter}"));
+        self.history.counter = counter;
         self.history.operations = self.operations();
         let report = check(&self.history);
         let mut violations = mem::take(&mut self.worker_errors);
@@ -298,7 +303,7 @@ impl Harness {
         for (name, kind) in LOCKS {
             if self.history.operations.iter().any(|op| op.lock == name) {
                 let is_free = || matches!(kind.of(&client, name).is_locked(), Ok(false));
-                wait_until(&format!("{name} is free"), is_free);
+                eventually_within(secs(30), &format!("{name} is free"), is_free);
             }
         }
     }

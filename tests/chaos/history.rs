@@ -95,6 +95,8 @@ pub(crate) struct Loss {
     /// The wall clock at the end of the window. Later grants have higher fencing tokens.
     pub(crate) max_token: u64,
     pub(crate) damage: Damage,
+    /// The value to which a loss of writes reset the counter.
+    pub(crate) counter: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]

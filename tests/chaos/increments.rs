@@ -1,32 +1,19 @@
-//! Eight processes increment a counter while holders are stopped and locks are revoked.
+//! Eight processes increment a counter while holders are paused and locks are revoked.
 //!
 //! `LEASEHOLD_INCREMENTS` sets the number of successful increments in each test.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::env;
 
-use leasehold::{Client, Error, ErrorKind, Mutex, MutexGuard};
+use leasehold::{Error, Mutex, MutexGuard};
 use parking_lot::RwLock;
-use redis::{Connection, FromRedisValue, Pipeline, pipe};
+use redis::{FromRedisValue, Pipeline, pipe};
 use test_support::prelude::*;
 
 const LOCK: &str = "{b}lock";
 const DATA: &str = "{b}data";
-
-fn counter(scene: &ProxiedServer) -> i64 {
-    scene
-        .query::<Option<i64>>(&format!("GET {DATA}"))
-        .unwrap_or(0)
-}
-
-fn is_exec(command: &Request) -> bool {
-    command.name() == "EXEC"
-}
-
 const LOST_REPLIES: &str = " with lost replies";
 const WORKERS: i64 = 8;
-const TTL: Duration = Duration::from_millis(300);
+const TTL: Duration = ms(300);
 const INCREMENTS_PER_LOCK: usize = 10;
 /// A worker stalls between its read and its write once in this many attempts.
 const STALL_INTERVAL: i64 = 500;
@@ -128,19 +115,19 @@ struct Totals {
     ok: i64,
     rejected: i64,
     indeterminate: i64,
-    stopped: i64,
+    paused: i64,
     revoked_mid_update: i64,
     revoked_at_random: i64,
 }
 
 fn run(mode: &str, url: &str, primary: &ProxiedServer) -> Totals {
-    let _alone = serialize_cpu_heavy();
+    let _serial = serialize_cpu_heavy();
     let start = Instant::now();
     let count: i64 = env::var("LEASEHOLD_INCREMENTS").map_or(400, |count| count.parse().unwrap());
     let totals = parking_lot::Mutex::new(Totals::default());
-    // Suspends random revocation, so that the lease of a stopped holder expires by itself.
+    // Suspends random revocation, so that the lease of a paused holder expires by itself.
     let expiring = RwLock::new(());
-    let supervise = |mut stops_next: bool| {
+    let supervise = |mut pauses_next: bool| {
         let quota = (count + WORKERS - 1) / WORKERS;
         let mut child = Child::builder(worker).arg(mode).arg(url).arg(quota).spawn();
         let mut rival = Incrementer::new(mode, url);
@@ -149,16 +136,16 @@ fn run(mode: &str, url: &str, primary: &ProxiedServer) -> Totals {
             if line != "stalled" {
                 break line;
             }
-            if stops_next {
+            if pauses_next {
                 let _expiring = expiring.read();
                 child.pause();
                 thread::sleep(TTL);
-                totals.lock().stopped += 1;
+                totals.lock().paused += 1;
             } else {
                 let revoked = rival.mutex.force_unlock().unwrap();
                 totals.lock().revoked_mid_update += i64::from(revoked);
             }
-            stops_next = !stops_next;
+            pauses_next = !pauses_next;
             // Guarantees that the worker's value is stale, even if the other workers are done.
             rival.run(1, || ());
             child.resume();
@@ -177,11 +164,11 @@ fn run(mode: &str, url: &str, primary: &ProxiedServer) -> Totals {
         let mutex = Incrementer::new(mode, url).mutex;
         let (mut connection, mut due) = (primary.connection(), 0);
         while !supervisors.iter().all(|thread| thread.is_finished()) {
-            thread::sleep(Duration::from_millis(5));
+            thread::sleep(ms(5));
             let progress: Option<i64> = query(&mut connection, &format!("GET {DATA}"));
             if let Some(progress) = progress
                 && progress >= due
-                && let Some(_none_stopped) = expiring.try_write()
+                && let Some(_none_paused) = expiring.try_write()
             {
                 due = progress + REVOCATION_INTERVAL;
                 let revoked = mutex.force_unlock().unwrap_or(false);
@@ -190,7 +177,7 @@ fn run(mode: &str, url: &str, primary: &ProxiedServer) -> Totals {
         }
     });
     let totals = Totals {
-        counter: counter(primary),
+        counter: primary.query(&format!("GET {DATA}")),
         ..totals.into_inner()
     };
     println!("{mode}: {totals:?} in {:.1?}", start.elapsed());
@@ -201,17 +188,17 @@ fn run(mode: &str, url: &str, primary: &ProxiedServer) -> Totals {
 fn check(mode: &str, primary: &ProxiedServer, mut url_for_port: impl FnMut(u16) -> String) {
     let totals = run(mode, &url_for_port(primary.server.port()), primary);
     assert_eq!(totals.counter, totals.ok);
-    assert!(totals.rejected >= totals.stopped + totals.revoked_mid_update);
+    assert!(totals.rejected >= totals.paused + totals.revoked_mid_update);
 
     primary.query::<()>(&format!("DEL {DATA}"));
     for (period, action) in [
         (23, Action::DisconnectBeforeReply),
         (101, Action::DisconnectBeforeRequest),
     ] {
-        let seen = AtomicU64::new(0);
+        let seen = AtomicUsize::new(0);
         // The gap alternates between odd and even, so that both reads and writes are hit.
         let is_due = move |command: &Request| {
-            is_exec(command)
+            command.name() == "EXEC"
                 && [0, period].contains(&(seen.fetch_add(1, Ordering::Relaxed) % (2 * period + 1)))
         };
         primary.proxy.rule(is_due, action, Times::Always);
@@ -255,7 +242,7 @@ fn cluster_loses_no_updates() {
 
 #[test]
 fn unfenced_control_loses_updates() {
-    let scene = ProxiedServer::start();
-    let totals = run("unfenced", &scene.server.url(), &scene);
+    let primary = ProxiedServer::start();
+    let totals = run("unfenced", &primary.server.url(), &primary);
     assert!(totals.counter < totals.ok);
 }

@@ -206,7 +206,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Successes are never far apart. The workers themselves ensure that some follow the last fault.
+    /// Successes are never far apart. The workers ensure that some follow the last fault.
     fn progress(&mut self, calm: &[Range<Time>]) {
         let successes = self.ops.iter().filter(|op| op.succeeded());
         let mut times: Vec<_> = successes.map(|op| op.updated).collect();
@@ -249,11 +249,12 @@ impl Checker<'_> {
         self.report.details.push(summary);
     }
 
-    /// Every read of the counter, including the final one, returns what the previous holder left.
-    /// It follows that `acknowledged - destroyed <= counter <= acknowledged + indeterminate`.
+    /// Every read of the counter, including the final one, returns what the previous holder or loss
+    /// left. Hence `acknowledged - destroyed <= counter <= acknowledged + indeterminate`.
     fn transactions(&mut self, counter: u64) {
         let final_read = Operation {
             increment: Some((counter, Commit::Rejected)),
+            invoked: Time::MAX,
             updated: Time::MAX,
             ..Operation::default()
         };
@@ -263,12 +264,19 @@ impl Checker<'_> {
             let Some((value, commit)) = op.increment else {
                 continue;
             };
-            let rollback = previous.and_then(|it| rollback(it, op.updated, self.losses));
-            if let Some((loss, durable)) = rollback {
-                self.unchecked[index.min(self.ops.len() - 1)] = true;
+            if let Some(previous) = previous
+                && let Some((loss, _)) = rollback(previous, op.updated, self.losses)
+            {
                 destroyed += u64::saturating_sub(min, value);
-                min = self.durable_value(index, loss, durable);
-                max = acknowledged + indeterminate;
+                (min, max) = (loss.counter, loss.counter);
+                // An operation that is concurrent with the loss may be on either side of it.
+                if previous.updated >= loss.window.start
+                    || is_exposed(previous, &[loss])
+                    || !losses_after(op, &[loss]).is_empty()
+                {
+                    self.unchecked[index.min(self.ops.len() - 1)] = true;
+                    max = acknowledged + indeterminate;
+                }
             }
             if value < min {
                 self.report.add(Violation::LostUpdate, (previous, op));
@@ -285,16 +293,6 @@ impl Checker<'_> {
             "transactions: {acknowledged} acknowledged, {indeterminate} indeterminate, \
              {destroyed} destroyed by injected data loss, counter {counter}"
         ));
-    }
-
-    /// Returns the last value of the counter before `index` that must have survived `loss`.
-    fn durable_value(&self, index: usize, loss: &Loss, durable: Time) -> u64 {
-        let earlier = self.ops[..index].iter().rev();
-        earlier
-            .take_while(|op| rollback(op, loss.window.start - 1, self.losses).is_none())
-            .find(|op| op.succeeded() && op.updated < durable)
-            .and_then(|op| op.increment)
-            .map_or(0, |(value, _)| value + 1)
     }
 }
 

@@ -36,6 +36,7 @@ fn loss(lock: &'static str, time: Time, damage: Damage) -> Option<Loss> {
         window: time - 1..time,
         max_token: token_at(time),
         damage,
+        counter: 0,
     })
 }
 
@@ -178,20 +179,26 @@ fn only_completed_jobs_count_as_progress() {
 #[case::counter_too_low((1, Acknowledged), 1, None, &[LostUpdate])]
 #[case::counter_too_high((1, Indeterminate), 3, None, &[PhantomUpdate])]
 #[case::rejected_but_applied((1, Rejected), 2, None, &[PhantomUpdate])]
-#[case::flushed((0, Acknowledged), 1, Some(Everything), EXCUSED)]
-#[case::unreplicated((0, Acknowledged), 1, Some(WritesSince(19)), EXCUSED)]
-#[case::replicated((0, Acknowledged), 1, Some(WritesSince(21)), &[LostUpdate, TooManyUnchecked])]
-#[case::lost_after_flush((0, Acknowledged), 0, Some(Everything), &[LostUpdate, TooManyUnchecked])]
-#[case::deleted_lock((0, Acknowledged), 1, Some(Leases), &[LostUpdate])]
+#[case::flushed((0, Acknowledged), 1, Some((25, Everything, 0)), &[])]
+#[case::survives_flush((1, Acknowledged), 2, Some((25, Everything, 0)), &[PhantomUpdate])]
+#[case::concurrent_flush((1, Acknowledged), 0, Some((40, Everything, 0)), EXCUSED)]
+#[case::lost_after_flush((0, Acknowledged), 0, Some((25, Everything, 0)), &[LostUpdate])]
+#[case::unreplicated((0, Acknowledged), 1, Some((25, WritesSince(5), 0)), &[])]
+#[case::replicated((0, Acknowledged), 1, Some((25, WritesSince(5), 1)), &[LostUpdate])]
+#[case::deleted_lock((0, Acknowledged), 1, Some((25, Leases, 0)), &[LostUpdate])]
 fn counter_must_match_the_commits(
     #[case] second: (u64, Commit),
     #[case] counter: u64,
-    #[case] damage: Option<Damage>,
+    #[case] fault: Option<(Time, Damage, u64)>,
     #[case] expected: &[Violation],
 ) {
     let mut ops = [op("transaction", 10, 20), op("transaction", 30, 40)];
     (ops[0].increment, ops[1].increment) = (Some((0, Acknowledged)), Some(second));
-    let mut history = history(&ops, damage.and_then(|it| loss("transaction", 25, it)));
+    let mut history = history(&ops, None);
+    if let Some((time, damage, surviving)) = fault {
+        history.losses.extend(loss("transaction", time, damage));
+        history.losses[0].counter = surviving;
+    }
     history.counter = counter;
     assert_eq!(violations(&history), expected);
 }

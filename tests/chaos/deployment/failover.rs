@@ -24,6 +24,9 @@ impl Deployment {
         old.run("ACL SETUSER default -psync -sync");
         old.run("CLIENT KILL TYPE replica");
         thread::sleep(REPLICATION_OUTAGE);
+        wait_until("the replica is disconnected", || !new.is_replicating());
+        let has_counter = self.shard_of("transaction") == shard;
+        let counter = if has_counter { new.counter() } else { 0 };
         let loss = self.lose(shard, damage, || match &self.forwarder {
             // A brief split brain. Clients stay connected to the demoted primary.
             Some(forwarder) => {
@@ -50,7 +53,7 @@ impl Deployment {
             _ => old.run("ACL SETUSER default +@all"),
         }
         self.swap_roles(shard);
-        loss
+        Loss { counter, ..loss }
     }
 
     /// Promotes a replica without losing writes.
@@ -83,6 +86,11 @@ impl Deployment {
 
     fn wait_for_sentinels_to_promote(&self, replica: &Node) {
         let (start, mut down_after) = (Instant::now(), 0);
+        let all_report = |field: &str, value: &str| {
+            let command = format!("SENTINEL MASTER {SERVICE_NAME}");
+            let view = |sentinel| admin::<HashMap<String, String>>(sentinel, &command);
+            self.sentinels.iter().all(|it| view(it)[field] == value)
+        };
         wait_until("all sentinels report the new primary", || {
             // Sentinels never promote a replica that was disconnected for ten times this setting
             // before they noticed the failure, so it has to grow if they are slow.
@@ -90,20 +98,11 @@ impl Deployment {
             if mem::replace(&mut down_after, needed) != needed {
                 self.set_down_after(needed);
             }
-            self.sentinels.iter().all(|sentinel| {
-                let command = format!("SENTINEL MASTER {SERVICE_NAME}");
-                let primary: HashMap<String, String> = admin(sentinel, &command);
-                primary["port"] == replica.server.port().to_string()
-            })
+            all_report("port", &replica.server.port().to_string())
         });
         self.set_down_after(NEVER_DOWN_MS);
         // An election that a stall has started must end before there is a replica to promote.
-        wait_until("no failover is in progress", || {
-            self.sentinels.iter().all(|sentinel| {
-                let command = format!("SENTINEL MASTER {SERVICE_NAME}");
-                admin::<HashMap<String, String>>(sentinel, &command)["flags"] == "master"
-            })
-        });
+        wait_until("the sentinels are idle", || all_report("flags", "master"));
     }
 
     fn set_down_after(&self, millis: u64) {

@@ -177,6 +177,7 @@ impl Deployment {
             window: start..now(),
             locks: locks.filter(|lock| self.shards[lock] == shard).collect(),
             damage,
+            counter: 0,
         }
     }
 }

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use redis::{FromRedisValue, InfoDict, RedisResult};
 use test_support::prelude::*;
 
+use crate::worker::COUNTER;
+
 /// Allows for several failed elections, and for a sentinel's 30 s in TILT mode.
 pub(crate) const RECOVERY_TIMEOUT: Duration = secs(180);
 
@@ -91,12 +93,25 @@ impl Node {
         self.replication::<String>("role").unwrap() == "master"
     }
 
+    pub(super) fn is_replicating(&self) -> bool {
+        self.replication("master_link_status") == Some("up".to_owned())
+    }
+
+    pub(crate) fn counter(&self) -> u64 {
+        let value: Option<u64> = retry("read the counter", || {
+            let mut connection = try_connect(&self.server)?;
+            // Cluster replicas require this, and other topologies reject it.
+            let _ = try_query::<()>(&mut connection, "READONLY");
+            try_query(&mut connection, &format!("GET {COUNTER}"))
+        });
+        value.unwrap_or(0)
+    }
+
     /// Waits until this replica has every write that `primary` acknowledged before the call.
     pub(super) fn catch_up_with(&self, primary: &Node) {
         wait_until("the replica is online", || {
             let state = primary.replication::<String>("slave0");
-            state.is_some_and(|state| state.contains("online"))
-                && self.replication("master_link_status") == Some("up".to_owned())
+            state.is_some_and(|state| state.contains("online")) && self.is_replicating()
         });
         let offset = primary.replication::<u64>("master_repl_offset");
         wait_until("the replica catches up", || {

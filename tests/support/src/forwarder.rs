@@ -59,6 +59,7 @@ impl Drop for Forwarder {
 }
 
 fn spawn_copy(mut from: TcpStream, mut to: TcpStream) {
+    let _ = to.set_nodelay(true);
     thread::spawn(move || {
         let _ = io::copy(&mut from, &mut to);
         let _ = to.shutdown(Shutdown::Both);
