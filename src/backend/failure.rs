@@ -239,7 +239,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
             rejected(Cause::Migrating, error(ErrorKind::Unavailable))
                 .with_delivery(Delivery::MaybeApplied)
         }
-        _ if mentions(&["READONLY", "MASTERDOWN", "UNBLOCKED"]) => {
+        _ if mentions(&["READONLY", "MASTERDOWN", "UNBLOCKED", "WAIT cannot"]) => {
             let hint = "this is a replica; connect to the primary, or use sentinel()";
             rejected(
                 Cause::Disconnected,

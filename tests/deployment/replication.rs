@@ -83,6 +83,19 @@ fn grant_is_rolled_back_if_its_confirmation_finds_no_lock() -> TestResult {
 }
 
 #[test]
+fn demotion_between_an_acquire_and_its_wait_is_retryable() -> TestResult {
+    let (servers, client) = start();
+    let error = try_query::<()>(&mut connect(&servers.replica.url()), "WAIT 1 1").unwrap_err();
+    let rejection = reply(&format!("-ERR {}", error.detail().unwrap()));
+    let is_wait = |request: &Request| request.name() == "WAIT";
+    let demoted = servers.proxy().rule(is_wait, rejection, Times::Always);
+    let error = client.mutex("job").try_lock().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+    demoted.remove();
+    Ok(client.mutex("job").try_lock_for(TIMEOUT)?.unlock()?)
+}
+
+#[test]
 fn blocking_acquire_retries_until_the_replica_returns() -> TestResult {
     let (servers, client) = start();
     servers.replica.pause()?;
