@@ -49,6 +49,8 @@ pub(crate) struct Operation {
     pub(crate) completed: bool,
     /// The value read from the counter, and the outcome of writing its successor.
     pub(crate) increment: Option<(u64, Commit)>,
+    /// When the read returned.
+    pub(crate) read_at: Time,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]

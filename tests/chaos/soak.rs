@@ -14,7 +14,7 @@ use crate::harness::Fault::{self, *};
 use crate::harness::{Harness, clock_file, set_clock_offset};
 use crate::worker::Workload::{Job, Mixed, RwLock, Semaphore, Transaction};
 
-const TICK: Duration = ms(330);
+const TICK: Duration = ms(500);
 /// The time from the recovery from one data loss to the next loss.
 const LOSS_INTERVAL: Duration = secs(9);
 const COMMON_FAULTS: &[Fault] = &[

@@ -129,7 +129,7 @@ impl<'a> Worker<'a> {
     fn run(&mut self) {
         let workload = self.process.config.workloads[self.index];
         let tick = micros(match workload {
-            Workload::Job => JOB_PERIOD,
+            Workload::Job | Workload::Transaction => JOB_PERIOD,
             _ => self.process.config.tick,
         });
         while self.final_successes < FINAL_SUCCESSES {
@@ -250,6 +250,7 @@ impl<'a> Worker<'a> {
         let mut held = self.acquired(&guard, Mode::Exclusive, None);
         let read = guard.transaction::<(Option<u64>,)>(pipe().get(COUNTER));
         if let Some(value) = self.ok(read).map(|(value,)| value.unwrap_or(0)) {
+            held.record.read_at = now();
             self.work(&mut held);
             held.record.increment = Some((value, Commit::Indeterminate));
             self.save(&mut held);

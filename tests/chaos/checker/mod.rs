@@ -255,7 +255,7 @@ impl Checker<'_> {
         let final_read = Operation {
             increment: Some((counter, Commit::Rejected)),
             invoked: Time::MAX,
-            updated: Time::MAX,
+            read_at: Time::MAX,
             ..Operation::default()
         };
         let (mut acknowledged, mut indeterminate, mut destroyed) = (0, 0, 0);
@@ -265,17 +265,20 @@ impl Checker<'_> {
                 continue;
             };
             if let Some(previous) = previous
-                && let Some((loss, _)) = rollback(previous, op.updated, self.losses)
+                && let Some((loss, _)) = rollback(previous, op.read_at, self.losses)
             {
                 destroyed += u64::saturating_sub(min, value);
-                (min, max) = (loss.counter, loss.counter);
-                // An operation that is concurrent with the loss may be on either side of it.
-                if previous.updated >= loss.window.start
-                    || is_exposed(previous, &[loss])
-                    || !losses_after(op, &[loss]).is_empty()
-                {
+                let start = loss.window.start;
+                // A lease that was replicated can still commit on the new primary.
+                let committed_later = loss.damage != Damage::Everything
+                    && previous.updated.max(previous.held_until()) >= start
+                    && previous.increment.is_some_and(|(read, _)| value > read);
+                if previous.acquired >= start || !losses_after(op, &[loss]).is_empty() {
+                    // One of the two reads may be on either side of the loss.
                     self.unchecked[index.min(self.ops.len() - 1)] = true;
-                    max = acknowledged + indeterminate;
+                    (min, max) = (min.min(loss.counter), acknowledged + indeterminate);
+                } else if !committed_later {
+                    (min, max) = (loss.counter, loss.counter);
                 }
             }
             if value < min {

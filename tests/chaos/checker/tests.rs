@@ -22,6 +22,7 @@ fn op(lock: &str, start: Time, end: Time) -> Operation {
         releasing: Some(end),
         released: true,
         updated: end,
+        read_at: start,
         ..Operation::default()
     }
 }
@@ -185,6 +186,8 @@ fn only_completed_jobs_count_as_progress() {
 #[case::lost_after_flush((0, Acknowledged), 0, Some((25, Everything, 0)), &[LostUpdate])]
 #[case::unreplicated((0, Acknowledged), 1, Some((25, WritesSince(5), 0)), &[])]
 #[case::replicated((0, Acknowledged), 1, Some((25, WritesSince(5), 1)), &[LostUpdate])]
+#[case::read_before_failover((1, Acknowledged), 2, Some((35, WritesSince(5), 2)), EXCUSED)]
+#[case::commit_after_failover((1, Acknowledged), 2, Some((35, WritesSince(5), 1)), EXCUSED)]
 #[case::deleted_lock((0, Acknowledged), 1, Some((25, Leases, 0)), &[LostUpdate])]
 fn counter_must_match_the_commits(
     #[case] second: (u64, Commit),
