@@ -61,6 +61,7 @@ pub(crate) struct Harness {
     worker_errors: Vec<String>,
     journal: Journal,
     started: Instant,
+    overloaded: Duration,
     _resource: Resource,
     dir: TempDir,
 }
@@ -82,6 +83,7 @@ impl Harness {
             worker_errors: Vec::new(),
             journal: Journal::create(&dir.path().join("faults")),
             started: Instant::now(),
+            overloaded: Duration::ZERO,
             _resource: Resource::serve(dir.path()),
             dir,
         };
@@ -109,7 +111,12 @@ impl Harness {
     pub(crate) fn idle(&mut self, duration: Duration) {
         let start = now();
         thread::sleep(duration);
-        self.history.calm.push(start..now());
+        // No client can make progress while the machine is too busy to run the proxies.
+        if self.deployment.is_responsive() {
+            self.history.calm.push(start..now());
+        } else {
+            self.overloaded += duration;
+        }
         // Bounds the memory of the request logs.
         self.deployment
             .proxies
@@ -256,19 +263,22 @@ impl Harness {
 
     fn stop_workers(&mut self) {
         self.message_faults.iter().for_each(RuleHandle::remove);
-        let start = now();
+        self.history.faults_ended = now();
+        let start = Instant::now();
         for worker in &mut self.workers {
             worker.send_line("finish");
         }
-        for mut worker in self.workers.drain(..) {
-            let status = worker.wait(RECOVERY_TIMEOUT);
+        for mut worker in mem::take(&mut self.workers) {
+            while worker.wait(Duration::ZERO).is_none() && start.elapsed() < RECOVERY_TIMEOUT {
+                self.idle(ms(200));
+            }
+            let status = worker.wait(Duration::ZERO);
             let errors = &mut self.worker_errors;
             if !status.is_some_and(|status| status.success()) {
                 errors.push(format!("a worker did not finish: {status:?}"));
             }
             errors.extend(worker.stderr().lines().map(String::from));
         }
-        self.history.calm.push(start..now());
     }
 
     /// Stops the workers, prints a summary, and panics if there was a violation.
@@ -285,11 +295,12 @@ impl Harness {
             violations.push(format!("{rule:?}: {details}"));
         }
         println!(
-            "\n{:?}: {} violations in {elapsed:.0?} (seed {}, checked in {:.1?})\n  \
+            "\n{:?}: {} violations in {elapsed:.0?} (seed {}, overloaded {:.0?}, check {:.1?})\n  \
              faults: {} {:?}, and {} on single messages\n{report}",
             self.deployment.topology,
             violations.len(),
             seed(),
+            self.overloaded,
             self.started.elapsed() - elapsed,
             self.faults.values().sum::<usize>(),
             self.faults,

@@ -114,8 +114,9 @@ pub(crate) enum Damage {
 pub(crate) struct History {
     pub(crate) operations: Vec<Operation>,
     pub(crate) losses: Vec<Loss>,
-    /// The periods between faults, in order.
+    /// The periods between faults in which the servers were reachable, in order.
     pub(crate) calm: Vec<Range<Time>>,
+    pub(crate) faults_ended: Time,
     /// The final value of the counter.
     pub(crate) counter: u64,
 }

@@ -68,7 +68,7 @@ pub(crate) fn check(history: &History) -> Report {
         checker.linearizability();
         checker.fenced_writes();
         checker.loss_detection();
-        checker.progress(&history.calm);
+        checker.progress(&history.calm, history.faults_ended);
         match lock {
             "job" => checker.jobs(),
             "transaction" => checker.transactions(history.counter),
@@ -207,10 +207,10 @@ impl Checker<'_> {
     }
 
     /// Successes are never far apart. The workers ensure that some follow the last fault.
-    fn progress(&mut self, calm: &[Range<Time>]) {
+    fn progress(&mut self, calm: &[Range<Time>], faults_ended: Time) {
         let successes = self.ops.iter().filter(|op| op.succeeded());
         let mut times: Vec<_> = successes.map(|op| op.updated).collect();
-        times.extend([0, calm.last().map_or(0, |period| period.start)]);
+        times.extend([0, faults_ended]);
         times.sort_unstable();
         for (&start, &end) in times.iter().zip(&times[1..]) {
             let stall = calm[calm.partition_point(|period| period.end <= start)..]

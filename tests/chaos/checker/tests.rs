@@ -166,7 +166,8 @@ fn completed_job_must_not_run_again(
 #[test]
 fn only_completed_jobs_count_as_progress() {
     let mut history = history(&[op("job", 10, MAX_STALL)], None);
-    history.calm = vec![0..MAX_STALL + 1, 9 * MAX_STALL..9 * MAX_STALL];
+    history.calm = vec![0..MAX_STALL, 8 * MAX_STALL..8 * MAX_STALL + 1];
+    history.faults_ended = 9 * MAX_STALL;
     assert_eq!(violations(&history), [Stall]);
     history.operations[0].completed = true;
     assert_eq!(violations(&history), []);

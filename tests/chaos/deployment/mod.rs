@@ -8,6 +8,8 @@ mod failover;
 mod node;
 
 use std::collections::HashMap;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -161,6 +163,21 @@ impl Deployment {
 
     pub(crate) fn proxy(&self, shard: usize) -> &Proxy {
         &self.proxies[&self.port_of(&self.primaries[shard])]
+    }
+
+    /// Whether a `PING` through each primary's proxy returns within the timeout of an acquire.
+    pub(crate) fn is_responsive(&self) -> bool {
+        let timeout = TTL / 6;
+        let ping = |shard| -> io::Result<bool> {
+            let start = Instant::now();
+            let address = ([127, 0, 0, 1], self.proxy(shard).port()).into();
+            let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+            stream.set_read_timeout(Some(timeout))?;
+            stream.write_all(&redis::cmd("PING").get_packed_command())?;
+            stream.read_exact(&mut [0; b"+PONG\r\n".len()])?;
+            Ok(start.elapsed() < timeout)
+        };
+        (0..self.primaries.len()).all(|shard| ping(shard).unwrap_or(false))
     }
 
     pub(crate) fn shard_of(&self, lock: &str) -> usize {
