@@ -45,6 +45,7 @@ fn usage_error_explains_the_mistake(cli: Cli) {
 #[case::no_scheme("user:secret@host")]
 #[case::no_host("user:secret")]
 #[case::no_user("secret@host")]
+#[case::like_a_duration("12secret3@host")]
 #[case::assignment("PASSWORD=secret")]
 #[case::quote("redis://:a'  secret@host/")]
 #[case::control_characters("user:secret\x01\x1b[0m\n@host")]

@@ -11,17 +11,18 @@ const REJECTED_UNITS: [&str; 6] = ["M", "month", "months", "y", "year", "years"]
 /// Parses `5`, `0.5`, `90s` or `1m 30s`. A bare number means seconds, as in flock(1).
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let duration = match text.trim().parse() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|e| e.to_string()),
-        Err(_) => humantime::parse_duration(text).map_err(|e| e.to_string()),
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => humantime::parse_duration(text).ok(),
     };
     let mut units = text.split(|c: char| !c.is_ascii_alphabetic());
     match duration {
-        Ok(_) if units.any(|unit| REJECTED_UNITS.contains(&unit)) => {
+        Some(_) if units.any(|unit| REJECTED_UNITS.contains(&unit)) => {
             Err("months and years are not allowed; write minutes as 'm', or use days".into())
         }
-        Ok(duration) if duration > MAX_DURATION => Err("longer than 365 days".into()),
-        Ok(duration) => Ok(duration),
-        Err(error) => Err(format!("{error}; write seconds (0.5) or units (1m 30s)")),
+        Some(duration) if duration > MAX_DURATION => Err("longer than 365 days".into()),
+        Some(duration) => Ok(duration),
+        // The parser's own message would quote part of the argument, which may be a secret.
+        None => Err("not a duration; write seconds (0.5) or units (1m 30s)".into()),
     }
 }
 
