@@ -82,10 +82,3 @@ pub fn fail_over(old: &Server, new: &Server, forwarder: &Forwarder) {
     wait_for_promotion(new);
     forwarder.switch_to(new);
 }
-
-/// Promotes `new` without waiting for replication, so recent writes to `old` may be lost.
-pub fn promote(new: &Server, old: &Server, forwarder: &Forwarder) {
-    new.query::<()>("REPLICAOF NO ONE");
-    forwarder.switch_to(new);
-    old.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", new.port()));
-}
