@@ -54,7 +54,8 @@ pub struct LockInfo {
     pub expires_in: Option<Duration>,
     /// The first 60 characters of a [foreign](LockState::Foreign) lock's value.
     pub foreign_value: Option<String>,
-    /// How the previous holder left its critical section.
+    /// How the previous holder left its critical section. For a semaphore, this covers only holders
+    /// of all its permits.
     pub predecessor: Predecessor,
 }
 
