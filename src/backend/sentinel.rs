@@ -221,6 +221,29 @@ fn with_port(mut url: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::config::{Scheduler, Timeouts};
+
+    const TIMEOUTS: Timeouts = Timeouts {
+        connect: Duration::from_millis(50),
+        io: Duration::from_millis(50),
+    };
+
+    /// Returns a backend with a confirmed primary, whose next discovery fails.
+    fn confirmed() -> Sentinel {
+        let config = NodeConfig {
+            timeouts: TIMEOUTS,
+            pool_size: 1,
+            min_replicas: 0,
+            max_ttl: None,
+            scheduler: Scheduler::spawn().unwrap(),
+            credentials: None,
+            address_mapping: AddressMapping::default(),
+        };
+        let closed = ["127.0.0.1:1".to_owned()];
+        let sentinel = Sentinel::new("service", &closed, &Tls::default(), &config).unwrap();
+        sentinel.discovery.lock().confirmed_at = Some(sentinel.clock.now());
+        sentinel
+    }
 
     #[test]
     fn sentinels_have_a_default_port() {
@@ -235,5 +258,20 @@ mod tests {
             let url = format!("{host}:5000/");
             assert_eq!(with_port(url.clone()), url);
         }
+    }
+
+    #[test]
+    fn failure_of_the_primary_invalidates_its_confirmation() {
+        let sentinel = confirmed();
+        assert!(sentinel.discover(Duration::MAX, TIMEOUTS.budget()).is_ok());
+        *sentinel.failed_at.lock() = Some(sentinel.clock.now());
+        assert!(sentinel.discover(Duration::MAX, TIMEOUTS.budget()).is_err());
+    }
+
+    #[test]
+    fn wait_for_a_concurrent_discovery_times_out() {
+        let sentinel = confirmed();
+        let _in_progress = sentinel.discovery.lock();
+        assert!(sentinel.discover(Duration::MAX, TIMEOUTS.budget()).is_err());
     }
 }

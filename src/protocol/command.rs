@@ -634,11 +634,116 @@ fn millis(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use super::Ownership::{Held, NotHeld};
     use super::*;
+    use crate::protocol::job::Payload;
+    use crate::protocol::record::Mode;
+
+    fn keys() -> Arc<Keys> {
+        Arc::new(Keys::new("", "job".into(), LockKind::Once).unwrap())
+    }
+
+    fn owner() -> Owner {
+        Owner::generate(Mode::Exclusive)
+    }
+
+    fn renew(expiry: fn(Duration) -> Expiry) -> Renew {
+        Renew {
+            keys: keys(),
+            owner: owner(),
+            expiry: expiry(Duration::from_secs(1)),
+        }
+    }
 
     #[test]
     fn durations_round_up() {
         assert_eq!(millis(Duration::from_micros(50_001)), 51);
         assert_eq!(millis(Duration::from_millis(50)), 50);
+    }
+
+    #[test]
+    fn refused_acquire_and_its_rollback_need_no_replication() {
+        let acquire = Acquire {
+            keys: keys(),
+            owner: owner(),
+            identity: Identity::default(),
+            ttl: Duration::from_secs(1),
+            channel: None,
+            limit: None,
+            job: None,
+            quarantine: None,
+        };
+        assert!(!acquire.needs_replication(&AcquireReply::ExceedsLimit(1)));
+        let Acquire { keys, owner, .. } = acquire;
+        assert!(!Rollback { keys, owner }.needs_replication(&Held));
+    }
+
+    #[test]
+    fn renewal_and_downgrade_need_replication_only_on_success() {
+        let renew = renew(Expiry::AtLeast).lock_key_only();
+        assert!(renew.needs_replication(&Held) && !renew.needs_replication(&NotHeld));
+        let downgrade = Downgrade {
+            keys: keys(),
+            writer: owner(),
+            reader: Holder::parse(""),
+        };
+        assert!(downgrade.needs_replication(&Held) && !downgrade.needs_replication(&NotHeld));
+    }
+
+    #[test]
+    fn release_needs_replication_only_for_an_accepted_completion() {
+        let mut release = Release {
+            keys: keys(),
+            owner: owner(),
+            outcome: Outcome::Clean,
+            cooldown_until: None,
+            fencing_token: None,
+        };
+        assert!(!release.needs_replication(&Held));
+        release.outcome = Outcome::Completed(Arc::new(NewCompletion {
+            holder: Holder::parse(""),
+            occurrence: None,
+            value: Payload(Arc::default()),
+            expires_at: Instant::now(),
+            retention: Duration::ZERO,
+        }));
+        assert!(release.needs_replication(&Held) && !release.needs_replication(&NotHeld));
+    }
+
+    #[test]
+    fn renewal_that_may_shorten_the_lease_is_not_retried() {
+        assert!(renew(Expiry::AtLeast).lock_key_only().is_retry_safe());
+        assert!(!renew(Expiry::Exactly).lock_key_only().is_retry_safe());
+    }
+
+    #[test]
+    fn key_conflict_means_that_the_lock_is_not_held() {
+        let renew = renew(Expiry::AtLeast);
+        assert_eq!(renew.lock_key_only().on_key_conflict(), Some(NotHeld));
+        let Renew { keys, owner, .. } = renew;
+        assert_eq!(Rollback { keys, owner }.on_key_conflict(), Some(NotHeld));
+    }
+
+    #[test]
+    fn force_unlock_is_ambiguous_only_if_its_retry_finds_nothing() {
+        let unlock = ForceUnlock {
+            keys: keys(),
+            values: Vec::new(),
+        };
+        assert!(unlock.is_ambiguous_after_retry(&NotHeld));
+        assert!(!unlock.is_ambiguous_after_retry(&Held));
+    }
+
+    #[test]
+    fn only_a_successful_discard_is_unambiguous_and_needs_replication() {
+        let discard = Discard {
+            keys: keys(),
+            run: 1_u64.into(),
+            demand: Demand::Value,
+        };
+        for discarded in [false, true] {
+            assert_eq!(discard.is_ambiguous_after_retry(&discarded), !discarded);
+            assert_eq!(discard.needs_replication(&discarded), discarded);
+        }
     }
 }

@@ -144,3 +144,13 @@ impl FromRedisValue for HistoryEntry {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_shows_only_the_length_of_a_payload() {
+        assert_eq!(format!("{:?}", Payload(Arc::new(*b"s3cret"))), "<6 bytes>");
+    }
+}

@@ -270,4 +270,15 @@ mod tests {
             assert_eq!(error.kind(), ErrorKind::InvalidName, "{name:?}");
         }
     }
+
+    #[test]
+    fn name_length_limit_is_inclusive() {
+        assert!(Keys::new("", "x".repeat(1024).into(), LockKind::Mutex).is_ok());
+    }
+
+    #[test]
+    fn slots_match_cluster_keyslot() {
+        assert_eq!(Keys::slot_of("somekey"), 11_058);
+        assert_eq!(Keys::slot_of("foo{hash_tag}"), 2515);
+    }
 }

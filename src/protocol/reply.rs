@@ -201,3 +201,28 @@ impl FromRedisValue for QueueEntry {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::record::Mode;
+
+    #[test]
+    fn occupants_are_compared_without_their_fencing_tokens() {
+        let [a, b] = [Mode::Exclusive; 2].map(Owner::generate);
+        let holder = |token, owner| Occupant::Holder(Holder::parse(&format!("{token} {owner}")));
+        assert!(holder(1, a).is_same(&holder(2, a)));
+        assert!(!holder(1, a).is_same(&holder(1, b)));
+        assert!(Occupant::Cooldown.is_same(&Occupant::Cooldown));
+        assert!(!Occupant::Cooldown.is_same(&holder(1, a)));
+    }
+
+    #[test]
+    fn busy_reply_identifies_the_head_of_the_queue() {
+        for is_head in [false, true] {
+            let fields = [0, 100, i64::from(is_head)].map(Value::Int);
+            let reply = from_redis_value(Value::Array(fields.into()));
+            assert!(matches!(reply, Ok(AcquireReply::Busy(busy)) if busy.is_head == is_head));
+        }
+    }
+}

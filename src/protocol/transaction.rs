@@ -163,3 +163,35 @@ impl ConnectionLike for Replay {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::{LockKind, Mode};
+
+    #[test]
+    fn fence_of_a_writer_breaks_at_its_expiry() {
+        let fence = Fence {
+            keys: Arc::new(Keys::new("", "job".into(), LockKind::RwLock).unwrap()),
+            owner: Owner::generate(Mode::Write),
+        };
+        let pipeline = redis::pipe();
+        let transaction = Transaction::new(vec![fence], &pipeline).unwrap();
+        for (expiry, expected) in [(7250, Some(0)), (7251, None)] {
+            let time = Value::Array(vec![Value::Int(7), Value::Int(250_000)]);
+            let replies = [Value::Okay, time, Value::Int(expiry)];
+            assert_eq!(transaction.broken_fence(&replies), expected);
+        }
+    }
+
+    #[test]
+    fn error_identifies_the_failed_command() {
+        let mut pipeline = redis::pipe();
+        pipeline.set("a", "text").incr("a", 1);
+        let failure = redis::parse_redis_value(b"-ERR not an integer\r\n").unwrap();
+        let transaction = Transaction::new(Vec::new(), &pipeline).unwrap();
+        let result = transaction.decode::<()>(vec![Value::Okay, failure]);
+        let message = result.unwrap_err().to_string();
+        assert!(message.contains("command 2 failed: ERR not"), "{message}");
+    }
+}

@@ -176,23 +176,20 @@ mod tests {
     }
 
     #[test]
-    fn detects_two_thread_cycle() {
-        let _first = register_holder(lock("first"), deadline(1));
-        let (waits, is_waiting) = crossbeam_channel::bounded(0);
-        let (finish, finished) = crossbeam_channel::bounded::<()>(0);
-        thread::scope(|scope| {
-            scope.spawn(move || {
-                let _second = register_holder(lock("second"), deadline(1));
-                let _wait = register_waiter(lock("first"), NOW).unwrap();
-                waits.send(()).unwrap();
-                let _ = finished.recv();
+    fn detects_cycles_of_two_to_four_threads() {
+        let link = |index: u32| lock(&format!("link {index}"));
+        let _first = register_holder(link(0), deadline(1));
+        let mut entries = Vec::new();
+        for index in 1..4 {
+            let other = thread::spawn(move || {
+                let held = register_holder(link(index), deadline(1));
+                (held, register_waiter(link(index - 1), NOW).unwrap())
             });
-            is_waiting.recv().unwrap();
-            assert_eq!(
-                register_waiter(lock("second"), NOW).unwrap_err(),
-                Deadlock::Cycle
-            );
-            drop(finish);
-        });
+            entries.push(other.join().unwrap());
+            let result = register_waiter(link(index), NOW);
+            assert_eq!(result.unwrap_err(), Deadlock::Cycle);
+        }
+        entries.remove(0);
+        register_waiter(link(3), NOW).unwrap();
     }
 }

@@ -86,3 +86,16 @@ impl ReentrantGuard {
 fn key(client: &ClientHandle, keys: &Keys) -> Key {
     (thread::current().id(), client.id(), keys.lock.clone())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropping_an_entry_removes_its_key() {
+        let key: Key = (thread::current().id(), 0, "job".into());
+        HELD.lock().insert(key.clone(), Weak::new());
+        drop(Entry(key.clone()));
+        assert!(!HELD.lock().contains_key(&key));
+    }
+}

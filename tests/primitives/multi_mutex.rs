@@ -171,6 +171,28 @@ fn unlock_continues_after_an_error() -> TestResult {
 }
 
 #[test]
+fn unlock_reports_the_most_serious_error() -> TestResult {
+    for (deleted, expected) in [("b", Indeterminate), ("b c", Lost)] {
+        let (server, client) = setup();
+        let guard = client.multi_mutex(NAMES).with_ttl(HOUR).lock()?;
+        server.query::<()>(&format!("DEL {deleted}"));
+        let fail = |name, action| server.proxy.once(runs_on("release", name), action);
+        fail("a", reply_with("-NOPERM denied"));
+        fail("b", Action::DisconnectBeforeReply);
+        assert_err(guard.unlock(), expected);
+    }
+    Ok(())
+}
+
+#[test]
+fn owned_guard_is_exempt_from_deadlock_detection() -> TestResult {
+    let (_server, client) = setup();
+    let _guard = client.multi_mutex(NAMES).lock()?.into_owned();
+    assert_times_out(|timeout| client.mutex("c").try_lock_for(timeout));
+    Ok(())
+}
+
+#[test]
 fn fails_if_a_fixed_lease_expires_during_the_wait() {
     let (server, client) = setup();
     set_foreign_lock(&mut server.connection(), "b", HOUR);
