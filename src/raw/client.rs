@@ -162,3 +162,40 @@ fn host_name() -> String {
 fn host_name() -> String {
     std::env::var("COMPUTERNAME").unwrap_or_else(|_| "host".into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Client, LockKind};
+
+    #[test]
+    fn unresponsive_nodes_accumulate_until_their_series_ends() -> Result<()> {
+        let client = Client::open("redis://127.0.0.1:1/")?.inner;
+        let keys = Keys::new("", "job".into(), LockKind::Mutex)?;
+        let node = client.backend.node_address(&keys);
+        // A timestamp in the future stays recent however slowly the test runs.
+        let recent = Instant::now() + Duration::from_secs(3600);
+        let old = Instant::now() - Duration::from_secs(20);
+        for (last, is_recent) in [(recent, true), (old, false)] {
+            *client.unresponsive.lock() = Some(([node.clone(), "other".into()].into(), last));
+            assert_eq!(client.is_unresponsive(&keys), is_recent);
+            client.mark_unresponsive(&keys);
+            let (nodes, _) = client.unresponsive.lock().take().unwrap();
+            assert_eq!(nodes.contains("other"), is_recent);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn client_is_leaked_only_after_a_fork() -> Result<()> {
+        for is_forked in [false, true] {
+            let mut client = Client::open("redis://127.0.0.1:1/")?.inner;
+            let context = &mut Arc::get_mut(&mut client.0).unwrap().context;
+            Arc::get_mut(context).unwrap().pid += u32::from(is_forked);
+            let inner = Arc::downgrade(&client.0);
+            drop(client);
+            assert_eq!(inner.upgrade().is_some(), is_forked);
+        }
+        Ok(())
+    }
+}

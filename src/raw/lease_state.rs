@@ -243,3 +243,15 @@ impl LeaseState {
 pub(super) fn deadline_after(sent_at: BootTime, ttl: Duration) -> BootTime {
     sent_at + ttl.saturating_sub(ttl / 100 + Duration::from_millis(2))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deadline_allows_for_clock_drift() {
+        let sent_at = BootTime::from_nanos(1);
+        let deadline = deadline_after(sent_at, Duration::from_secs(1));
+        assert_eq!(deadline.since(sent_at), Duration::from_millis(988));
+    }
+}

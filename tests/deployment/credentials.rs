@@ -186,6 +186,7 @@ fn debug_output_shows_names_but_no_password() -> TestResult {
         (format!("{client:?}"), port),
         (format!("{mutex:?}"), "order:1"),
         (format!("{guard:?}"), "order:1"),
+        (format!("{:?}", client.multi_mutex(["a:1"]).lock()?), "a:1"),
         (format!("{manager:?}"), port),
         (format!("{pool:?}"), port),
         (format!("{:?}", *pool.get()?), port),

@@ -84,6 +84,17 @@ fn flush_waits_for_background_releases() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn release_is_not_retried_after_a_script_error() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder());
+    let failure = redis.proxy.always(is_release, reply_with("-ERR halfway"));
+    assert_err(client.mutex("job").lock()?.unlock(), Script);
+    assert!(client.flush(TIMEOUT));
+    assert_eq!(failure.hits(), 1);
+    Ok(())
+}
+
 /// The process may exit right after completing its job.
 #[test]
 fn completion_is_not_deferred_after_a_failed_release() -> TestResult {
@@ -206,5 +217,31 @@ fn drop_during_an_unanswered_renewal_releases_the_lock() -> TestResult {
     within(IO_TIMEOUT, || drop(guard));
     wait_until_free(&redis, "job");
     assert_eq!(client.metrics().lost, 0);
+    Ok(())
+}
+
+#[rstest]
+fn timeout_defers_the_next_release(#[values(false, true)] renewing: bool) -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.builder().ttl(LONG_TTL).io_timeout(secs(2)).build()?;
+    redis.proxy.always(runs_on("release", "job"), DropRequest);
+    // A slow NOSCRIPT reply followed by an unanswered EVAL outlasts one I/O timeout.
+    redis.query::<()>("SCRIPT FLUSH");
+    let renewal = redis.proxy.once(is_renewal, DelayReply(secs(1)));
+    let is_eval = |r: &Request| is_renewal(r) && r.name() == "EVAL";
+    redis.proxy.once(is_eval, DropReply);
+    if renewing {
+        redis.suspend_during(runs_on("acquire", "job"), &client, LONG_TTL / 2);
+    }
+    let guard = client.mutex("job").lock()?;
+    assert!(!renewing || renewal.wait_hit(TIMEOUT));
+    let start = Instant::now();
+    assert_err(guard.unlock(), Unavailable);
+    let next = client.mutex("next").lock()?.unlock();
+    // The node counts as unresponsive for one second after the timeout.
+    if start.elapsed() < secs(3) {
+        let error = assert_err(next, Unavailable);
+        assert!(error.to_string().contains("is unresponsive"), "{error}");
+    }
     Ok(())
 }

@@ -81,6 +81,8 @@ fn deadline_starts_when_the_request_is_sent() -> TestResult {
     server.suspend_during(runs_on("acquire", "job"), &client, HOUR);
     let guard = client.mutex("job").with_ttl(5 * HOUR).lock()?;
     assert!(guard.remaining() < 4 * HOUR);
+    guard.check_for(3 * HOUR)?;
+    assert_err(guard.check_for(4 * HOUR), LeaseTooShort);
     Ok(())
 }
 
@@ -92,6 +94,20 @@ fn expires_when_the_server_is_unresponsive() -> TestResult {
     wait_until_ended(&guard);
     assert_eq!(guard.check().unwrap_err().reason(), LossReason::Expired);
     drop(server.direct_client().mutex("job").try_lock_for(TIMEOUT)?);
+    Ok(())
+}
+
+#[test]
+fn expiry_is_attributed_to_max_hold_only_at_that_limit() -> TestResult {
+    use LossReason::{Expired, MaxHoldExceeded};
+    for (max_hold, reason) in [(HOUR, MaxHoldExceeded), (WEEK, Expired)] {
+        let (_server, client) = setup();
+        let mutex = client.mutex("job").with_ttl(HOUR);
+        let guard = mutex.with_max_hold(max_hold).lock()?;
+        suspend(&client, HOUR);
+        let error = assert_err(guard.check_for(Duration::ZERO), Lost);
+        assert_eq!(error.loss_reason(), Some(reason));
+    }
     Ok(())
 }
 

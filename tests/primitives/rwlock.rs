@@ -62,6 +62,15 @@ fn downgrade_admits_readers_and_keeps_deadlock_detection() -> TestResult {
 }
 
 #[test]
+fn downgrade_keeps_a_shortened_deadline() -> TestResult {
+    let (_server, client) = setup();
+    let writer = client.rw_lock("job").with_fixed_lease(WEEK).write()?;
+    writer.extend(HOUR)?;
+    assert!(writer.downgrade()?.remaining() < HOUR);
+    Ok(())
+}
+
+#[test]
 fn reader_skips_a_killed_queued_writer_without_a_release() -> TestResult {
     let (server, client) = setup();
     let lock = client.rw_lock("job");
