@@ -194,3 +194,51 @@ impl Drop for QueueHead {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::options::LeasePolicy;
+    use crate::protocol::{Keys, LockKind, Mode};
+    use crate::raw::wait_state::WaitLimit;
+
+    #[test]
+    fn promotion_that_races_with_a_cancellation_is_passed_on() {
+        let ms = Duration::from_millis;
+        let request = AcquireRequest {
+            keys: Arc::new(Keys::new("", "job".into(), LockKind::Mutex).unwrap()),
+            mode: Mode::Exclusive,
+            options: LockOptions {
+                lease: LeasePolicy::Fixed(ms(1000)),
+                hold_at_least: None,
+                label: None,
+            },
+            job: None,
+        };
+        let policy = WaitPolicy {
+            started_at: Instant::now(),
+            limit: WaitLimit::Forever,
+            caller_deadline: None,
+            max_outage: None,
+            cancellations: vec![Arc::default()],
+        };
+        let (queues, key) = (Arc::<LocalQueues>::default(), &request.keys.lock);
+        queues.0.lock().insert(key.clone(), Queue::default());
+        thread::scope(|scope| {
+            scope.spawn(|| drop(queues.enter(&request, &policy)));
+            while queues.0.lock()[key].waiters.is_empty() {
+                thread::sleep(ms(50));
+            }
+            // Holding the mutex stalls the waiter between giving up and leaving the queue.
+            let mut locked = queues.0.lock();
+            policy.cancellations[0].send();
+            thread::sleep(ms(100));
+            let next = locked.get_mut(key).unwrap().waiters.pop_front().unwrap();
+            next.promote.try_send(None).unwrap();
+        });
+        assert!(queues.try_enter(key).is_some());
+    }
+}

@@ -378,3 +378,20 @@ fn jittered_backoff(attempts: u32, latency: Duration) -> Duration {
     let bound = bound.max(3 * latency);
     bound * u32::from(Uuid::new_v4().as_bytes()[0]) / 255
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_is_jittered_up_to_a_bound_that_grows_with_attempts_and_latency() {
+        for (attempts, latency, bound) in [(1, 0, 20), (2, 0, 40), (99, 0, 320), (1, 200, 600)] {
+            let sample = |()| jittered_backoff(attempts, Duration::from_millis(latency));
+            let mut delays = [(); 200].map(sample).map(|delay| delay.as_millis());
+            delays.sort();
+            let [min, .., max] = delays;
+            assert!(min < bound / 4, "{min}");
+            assert!((bound * 3 / 4..=bound).contains(&max), "{max}");
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! A failed acquire or release returns promptly and leaves no orphaned lock.
 
-use leasehold::ErrorKind::{Lost, Script, Unavailable, Unsupported};
+use leasehold::ErrorKind::{Cancelled, Lost, Script, Unavailable, Unsupported};
 
 use crate::util::*;
 
@@ -244,4 +244,42 @@ fn timeout_defers_the_next_release(#[values(false, true)] renewing: bool) -> Tes
         assert!(error.to_string().contains("is unresponsive"), "{error}");
     }
     Ok(())
+}
+
+#[test]
+fn rollback_is_repeated_in_case_the_acquire_arrives_late() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder());
+    // The first round also loads the script.
+    for _ in 0..2 {
+        redis.proxy.reset_counts();
+        redis.proxy.once(is_acquire, DisconnectBeforeRequest);
+        client.mutex("job").lock()?.unlock()?;
+        assert!(client.flush(TIMEOUT));
+    }
+    assert!(redis.proxy.count(is_leave) >= 2);
+    Ok(())
+}
+
+#[test]
+fn only_a_cancelled_call_waits_for_a_slow_rollback() {
+    let redis = ProxiedServer::start();
+    let _holder = hold_job(&redis);
+    redis.proxy.always(is_leave, DelayRequest(ms(300)));
+    eventually("one request dequeues a cancelled waiter in time", || {
+        let token = CancellationToken::new();
+        let client = client_with_long_timeouts(redis.builder().cancelled_by(&token));
+        let waiter = spawn_waiter(&client);
+        eventually("the waiter is queued", || queue_len(&redis) > 0);
+        redis.proxy.reset_counts();
+        token.cancel();
+        assert_err(join_thread(waiter), Cancelled);
+        let is_dequeued = queue_len(&redis) == 0;
+        client.flush(TIMEOUT) && is_dequeued && redis.proxy.count(is_leave) == 1
+    });
+    redis.proxy.always(is_acquire, reply_with("+malformed"));
+    let mutex = redis.client().mutex("job");
+    eventually("a failed call returns before its rollback", || {
+        timed(|| mutex.try_lock().unwrap_err()).0 < ms(300)
+    });
 }

@@ -105,3 +105,18 @@ fn hundreds_of_locks_survive_a_partition() -> TestResult {
     assert!(failures() < 150, "{:?}", client.metrics());
     Ok(())
 }
+
+#[test]
+fn watchdog_neither_renews_early_nor_retries_without_backoff() -> TestResult {
+    let redis = ProxiedServer::start();
+    let (client, start) = (redis.client_with_ttl(LONG_TTL), Instant::now());
+    let failures = redis.proxy.always(is_renewal, loading_error());
+    redis.suspend_during(is_acquire, &client, LONG_TTL / 2);
+    let _guards = (client.mutex("due").lock()?, client.mutex("fresh").lock()?);
+    // With this TTL, both watchdogs wake up every 10 s.
+    assert!(failures.wait_hits(2, 2 * TIMEOUT));
+    assert!(start.elapsed() >= secs(10));
+    thread::sleep(secs(1));
+    assert_eq!(redis.renewals("fresh"), 0);
+    Ok(())
+}

@@ -125,6 +125,16 @@ fn timeout_reports_an_outage_that_began_mid_wait(#[case] fault: Fault) -> TestRe
 }
 
 #[test]
+fn timeout_does_not_hide_the_first_error_of_an_outage() {
+    let redis = ProxiedServer::start();
+    redis.proxy.once(is_acquire, loading_error());
+    redis.proxy.always(is_acquire, DropRequest);
+    let client = client_with_long_timeouts(redis.builder());
+    let error = assert_times_out(&client, "job", LONG_WAIT);
+    assert!(error.to_string().contains("LOADING"), "{error}");
+}
+
+#[test]
 fn unanswered_dequeue_is_not_an_outage() {
     let redis = ProxiedServer::start();
     set_foreign_lock(&mut redis.connection(), "job", LONG_TTL);
@@ -276,6 +286,19 @@ fn locally_queued_threads_reach_the_outage_limit_together() -> TestResult {
         assert_err(result, Unavailable);
     }
     Ok(())
+}
+
+#[test]
+fn promotion_does_not_restart_the_outage_limit() {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(secs(1));
+    let outage = redis.proxy.always(is_acquire, loading_error());
+    let mutex = client.mutex("job");
+    let head = thread::spawn(move || mutex.try_lock_for(secs(4)).map(drop));
+    assert!(outage.wait_hit(TIMEOUT));
+    let result = within(OUTAGE_LIMIT + secs(1), || client.mutex("job").lock());
+    assert_err(result, Unavailable);
+    assert_err(join_thread(head), Unavailable);
 }
 
 #[rstest]

@@ -41,6 +41,10 @@ fn receives_each_event_in_order() -> TestResult {
     guard.unlock()?;
     assert_next(&events, ["a released"]);
 
+    let _revoked = client.mutex("a").with_ttl(secs(15)).lock()?;
+    redis.query::<()>("DEL a");
+    assert_next(&events, ["a acquired", "a lost"]);
+
     leasehold::testing::lose(&*client.mutex("b").lock()?);
     assert_next(&events, ["b acquired", "b lost"]);
 
@@ -52,6 +56,10 @@ fn receives_each_event_in_order() -> TestResult {
     client.rw_lock("d").write()?.downgrade()?.unlock()?;
     assert_next(&events, ["d acquired", "d released"]);
     assert_next(&events, ["d acquired", "d released"]);
+
+    let _permits = [3, 3, 4].map(|limit| client.semaphore("e", limit).acquire());
+    let mismatch = "e LimitMismatch { requested: 4, actual: 3 }";
+    assert_next(&events, ["e acquired", "e acquired", mismatch]);
     Ok(())
 }
 

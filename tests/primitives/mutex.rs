@@ -208,6 +208,20 @@ mod deadlock {
     }
 
     #[test]
+    fn is_detected_after_the_other_thread_has_polled() -> TestResult {
+        let (server, client) = setup();
+        let [a, b] = ["a", "b"].map(|name| client.fair_mutex(name));
+        let guard = a.lock()?;
+        let polls = server.watch(is_acquire);
+        let (first, second) = (b.clone(), a.clone());
+        let other = thread::spawn(move || first.lock().and_then(|_b| second.lock()?.unlock()));
+        assert!(polls.wait_hits(4, TIMEOUT));
+        assert_err(b.lock(), Deadlock);
+        guard.unlock()?;
+        Ok(join_thread(other)?)
+    }
+
+    #[test]
     fn fails_exactly_one_thread_of_a_cycle() {
         let (_server, client) = setup();
         for threads in [2, 3] {
