@@ -290,6 +290,8 @@ mod schedule {
         let next = now() + ms(300);
         assert_err(call(&between(&once, next - HOUR, next)), Missed);
         assert!(now() >= next);
+        let late = between(&once, next - HOUR, now() + ms(300));
+        assert_err(late.try_begin_for(secs(5)), Missed);
         eventually("the waiter is dequeued", || waiters(&server) == 0);
         let once = between(&once, next, next + HOUR);
         assert_times_out(|timeout| once.try_begin_for(timeout));
