@@ -330,11 +330,11 @@ impl ReplyForwarder<'_> {
             ReplyAction::Replace(bytes) => self.send_reply(&bytes)?,
             ReplyAction::Disconnect => self.conn.close_client(self.shared),
             ReplyAction::Buffer => self.buffered.extend_from_slice(frame),
-            ReplyAction::SendBuffered if reply.is_last => {
+            ReplyAction::SendBuffered => {
                 self.send_reply(&self.buffered)?;
                 self.buffered.clear();
             }
-            ReplyAction::SendBuffered | ReplyAction::Drop => {}
+            ReplyAction::Drop => {}
         }
         Ok(())
     }
