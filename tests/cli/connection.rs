@@ -82,7 +82,7 @@ fn job_survives_password_rotation(#[case] rotations: u32, #[case] reconnect: boo
         let mut previous = i64::MAX;
         eventually("the lease is renewed", || {
             thread::sleep(ms(50));
-            let ttl = pttl(&mut admin, "job");
+            let ttl: i64 = query(&mut admin, "PTTL job");
             ttl > mem::replace(&mut previous, ttl)
         });
     }

@@ -116,9 +116,6 @@ fn failed_spawn_preserves_an_abandoned_predecessor(cli: Cli) -> TestResult {
     cli.redis("DEL job");
     cli.run("run job -- no-such-program").code(127);
     let guard = cli.mutex().try_lock()?;
-    let Predecessor::Abandoned { fencing_token, .. } = guard.predecessor() else {
-        panic!("{:?}", guard.predecessor());
-    };
-    assert_eq!(*fencing_token, crashed.fencing_token());
+    assert_eq!(abandoned_token(&guard), Some(crashed.fencing_token().get()));
     Ok(())
 }

@@ -239,11 +239,3 @@ pub(crate) fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
     assert!(elapsed < limit, "took {elapsed:?}");
     result
 }
-
-#[track_caller]
-pub(crate) fn assert_lost<T>(result: Result<T>, reason: LossReason) -> Error {
-    let error = assert_err(result, Lost);
-    assert_eq!(error.loss_reason(), Some(reason));
-    assert!(error.is_lost() && !error.is_indeterminate(), "{error}");
-    error
-}

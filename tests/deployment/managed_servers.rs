@@ -64,8 +64,7 @@ fn evicted_lock_mentions_eviction_and_doctor() {
     node.query::<()>("CONFIG SET maxmemory 1");
     eventually("the lock is evicted", || !node.exists("job"));
     node.query::<()>("CONFIG SET maxmemory 0");
-    let error = guard.unlock().unwrap_err();
-    assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
+    let error = assert_lost(guard.unlock(), LossReason::Revoked);
     assert_contains(error.hint().unwrap(), "eviction");
     assert_contains(error.hint().unwrap(), "doctor()");
 }

@@ -87,8 +87,7 @@ fn demotion_between_an_acquire_and_its_wait_is_retryable() -> TestResult {
     let (servers, client) = start();
     let error = try_query::<()>(&mut connect(&servers.replica.url()), "WAIT 1 1").unwrap_err();
     let rejection = reply_with(&format!("-ERR {}", error.detail().unwrap()));
-    let is_wait = |request: &Request| request.name() == "WAIT";
-    let demoted = servers.proxy().rule(is_wait, rejection, Times::Always);
+    let demoted = servers.proxy().always(named("WAIT"), rejection);
     let error = client.mutex("job").try_lock().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     demoted.remove();

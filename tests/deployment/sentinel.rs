@@ -105,8 +105,7 @@ fn resumed_former_primary_is_not_used() -> TestResult {
     extended.extend(secs(3600))?;
     assert!(new.query::<i64>("TTL extended") > 60);
     assert_fails(probe(&client, "job"), ErrorKind::WouldBlock);
-    let error = revoked.verify().unwrap_err();
-    assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
+    assert_lost(revoked.verify(), LossReason::Revoked);
     Ok(())
 }
 

@@ -145,8 +145,7 @@ fn revocation_is_final(#[case] commands: &[&str], #[case] key_type: &str) -> Tes
     assert_eq!(redis.query::<String>("TYPE job"), key_type);
     redis.query::<()>(&format!("SET job {owner} PX 600000"));
     assert_err(guard.verify(), Lost);
-    let error = assert_err(guard.unlock(), Lost);
-    assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
+    assert_lost(guard.unlock(), LossReason::Revoked);
     assert_eq!(client.metrics().lost, 1);
     Ok(())
 }

@@ -153,8 +153,7 @@ fn restart_without_persistence_revokes_locks_and_admits_waiters() -> TestResult 
     join_thread(waiter)?;
     wait_until_ended(&renewed);
     for guard in [guard, renewed] {
-        let error = assert_err(guard.unlock(), Lost);
-        assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
+        assert_lost(guard.unlock(), LossReason::Revoked);
     }
     Ok(())
 }

@@ -105,8 +105,7 @@ fn expiry_is_attributed_to_max_hold_only_at_that_limit() -> TestResult {
         let mutex = client.mutex("job").with_ttl(HOUR);
         let guard = mutex.with_max_hold(max_hold).lock()?;
         suspend(&client, HOUR);
-        let error = assert_err(guard.check_for(Duration::ZERO), Lost);
-        assert_eq!(error.loss_reason(), Some(reason));
+        assert_lost(guard.check_for(Duration::ZERO), reason);
     }
     Ok(())
 }

@@ -165,8 +165,7 @@ fn unlock_continues_after_an_error() -> TestResult {
     let (server, client) = setup();
     let guard = client.multi_mutex(NAMES).lock()?;
     server.query::<()>("DEL b");
-    let error = guard.unlock().unwrap_err();
-    assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
+    assert_lost(guard.unlock(), LossReason::Revoked);
     Ok(client.multi_mutex(NAMES).try_lock()?.unlock()?)
 }
 

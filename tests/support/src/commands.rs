@@ -78,11 +78,6 @@ pub fn get(connection: &mut Connection, key: &str) -> Option<String> {
     redis::cmd("GET").arg(key).query(connection).unwrap()
 }
 
-/// Returns the TTL in milliseconds, -1 for a persistent key, or -2 for a missing one.
-pub fn pttl(connection: &mut Connection, key: &str) -> i64 {
-    redis::cmd("PTTL").arg(key).query(connection).unwrap()
-}
-
 pub fn delete(connection: &mut Connection, key: &str) -> bool {
     redis::cmd("DEL").arg(key).query(connection).unwrap()
 }

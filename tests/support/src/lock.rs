@@ -25,6 +25,15 @@ pub fn assert_err_in<T>(result: Result<T>, kinds: &[ErrorKind]) -> Error {
     error
 }
 
+/// Returns the error, which must report a definite loss for the given reason.
+#[track_caller]
+pub fn assert_lost<T>(result: Result<T>, reason: LossReason) -> Error {
+    let error = assert_err(result, ErrorKind::Lost);
+    assert_eq!(error.loss_reason(), Some(reason));
+    assert!(error.is_lost() && !error.is_indeterminate(), "{error}");
+    error
+}
+
 /// A lock type, together with the mode in which it is acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockType {

@@ -14,10 +14,6 @@ pub struct ProxiedServer {
 }
 
 impl ProxiedServer {
-    pub fn start() -> ProxiedServer {
-        ProxiedServer::with_args([])
-    }
-
     /// Starts a server with extra arguments.
     pub fn with_args<'a>(args: impl IntoIterator<Item = &'a str>) -> ProxiedServer {
         let server = Server::start_with(args).unwrap();
@@ -26,23 +22,8 @@ impl ProxiedServer {
         ProxiedServer { proxy, server }
     }
 
-    /// Returns a builder for clients that connect through the proxy.
-    pub fn builder(&self) -> ClientBuilder {
-        Client::builder().url(&self.proxy.url())
-    }
-
     pub fn client(&self) -> Client {
         Client::open(&self.proxy.url()).unwrap()
-    }
-
-    /// Returns a client that bypasses the proxy.
-    pub fn direct_client(&self) -> Client {
-        self.server.client()
-    }
-
-    /// Opens a raw connection that bypasses the proxy.
-    pub fn connection(&self) -> Connection {
-        connect(&self.server.url())
     }
 
     /// Runs a whitespace-separated command such as `PTTL order:1`. Panics on error.

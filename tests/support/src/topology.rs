@@ -32,14 +32,17 @@ pub trait Topology: Sized + Sync {
     }
 
     /// Like [`builder`](Self::builder), but authenticates as an ACL user.
-    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder;
+    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
+        let userinfo = format!("://{user}:{password}@");
+        builder_from_spec(&self.spec().replace("://", &userinfo))
+    }
 
     /// Serializes the topology and its addresses for [`builder_from_spec`].
     fn spec(&self) -> String;
 
     /// Returns a client that bypasses the proxy.
     fn direct_client(&self) -> Client {
-        self.node().direct_client()
+        self.node().server.client()
     }
 
     /// The server that stores the locks.
@@ -51,7 +54,7 @@ pub trait Topology: Sized + Sync {
 
     /// Opens a raw connection that bypasses the proxy.
     fn connection(&self) -> Connection {
-        self.node().connection()
+        self.node().server.connection()
     }
 }
 
@@ -72,11 +75,6 @@ pub type Standalone = ProxiedServer;
 impl Topology for Standalone {
     fn with_args<const N: usize>(args: [&str; N]) -> ProxiedServer {
         ProxiedServer::with_args(args)
-    }
-
-    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
-        let port = self.proxy.port();
-        Client::builder().url(&format!("redis://{user}:{password}@127.0.0.1:{port}/"))
     }
 
     fn spec(&self) -> String {
@@ -103,10 +101,6 @@ impl Topology for Replicated {
         let replica = start_replica(&node.server);
         wait_for_sync(&node.server);
         Replicated { node, replica }
-    }
-
-    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
-        self.node.builder_as(user, password).min_replicas(1)
     }
 
     fn spec(&self) -> String {
@@ -198,11 +192,6 @@ impl Topology for Cluster {
         Cluster::when_ready(Cluster::start_node(args))
     }
 
-    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
-        let port = self.0.proxy.port();
-        Client::builder().cluster([format!("redis://{user}:{password}@127.0.0.1:{port}/")])
-    }
-
     fn spec(&self) -> String {
         format!("cluster {}", self.0.proxy.url())
     }
@@ -224,11 +213,6 @@ impl Topology for Redlock {
         let builder = Client::builder().redlock([node.server.url()]);
         builder.build().unwrap().bootstrap().unwrap();
         Redlock(node)
-    }
-
-    fn builder_as(&self, user: &str, password: &str) -> ClientBuilder {
-        let port = self.0.proxy.port();
-        Client::builder().redlock([format!("redis://{user}:{password}@127.0.0.1:{port}/")])
     }
 
     fn spec(&self) -> String {
