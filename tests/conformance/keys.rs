@@ -41,6 +41,8 @@ fn foreign_data_is_a_key_conflict(env: Env) -> TestResult {
             for method in all_methods() {
                 let error = assert_err(within(secs(5), || env.lock.acquire(method)), KeyConflict);
                 assert!(error.to_string().contains(&key) && !error.is_retryable());
+                // The key may be another library's lock.
+                assert!(!format!("{error} {:?}", error.hint()).contains("remove"));
             }
             assert_err(env.lock.force_unlock(), KeyConflict);
             let info = env.lock.inspect().unwrap();
@@ -184,17 +186,6 @@ fn redlock_mutex_second_round_leaves_no_persistent_record() -> TestResult {
     // Replaying the request avoids racing with it.
     node.replay(&node.last_request("raise"));
     assert_ne!(node.query::<i64>("PTTL {job}:lh"), -1);
-    Ok(())
-}
-
-#[test]
-fn standalone_once_forget_deletes_the_result() -> TestResult {
-    let server = Server::start()?;
-    let once = server.client().once("job");
-    let is_stored = || server.query::<bool>("HEXISTS {job}:lh:once:completion value");
-    once.begin()?.unwrap().complete_with("result")?;
-    assert!(is_stored());
-    assert!(once.forget()? && !is_stored());
     Ok(())
 }
 

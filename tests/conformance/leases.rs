@@ -162,6 +162,7 @@ fn force_unlock_revokes_the_holder_and_admits_a_waiter(env: Env) -> TestResult {
     assert!(env.rival.force_unlock()?);
     assert_eq!(abandoned_token(&waiter.join()?), env.crash_token(&guard));
     wait_until_ended(&guard);
+    assert_eq!(guard.check().unwrap_err().reason(), Revoked);
     assert_loss_is_final(guard);
     assert_eq!(losses(&env), (1, 0, 0));
     assert!(!env.lock.is_locked()? && !env.lock.force_unlock()?);

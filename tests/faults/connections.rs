@@ -119,18 +119,6 @@ fn interrupted_release_after_a_closure_is_indeterminate() {
 }
 
 #[test]
-fn interrupted_multi_mutex_unlock_is_indeterminate() -> TestResult {
-    let redis = ProxiedServer::start();
-    let guard = redis.client().multi_mutex(["a", "b"]).lock()?;
-    redis.query::<()>("DEL a");
-    let releases_a = runs_on("release", "a");
-    redis.proxy.once(releases_a, DisconnectBeforeReply);
-    assert_err(guard.unlock(), Indeterminate);
-    assert!(!redis.exists("b"));
-    Ok(())
-}
-
-#[test]
 fn interrupted_forget_is_indeterminate() -> TestResult {
     let redis = ProxiedServer::start();
     let once = redis.client().once("job");

@@ -29,6 +29,8 @@ fn lease_starts_when_its_request_is_sent() -> TestResult {
     redis.suspend_during(is_acquire, &client, latency);
     let guard = client.mutex("job").lock()?;
     assert!(guard.remaining() <= max_remaining);
+    guard.check_for(LONG_TTL - 2 * latency)?;
+    assert_err(guard.check_for(LONG_TTL - latency), LeaseTooShort);
 
     redis.suspend_during(is_renewal, &client, latency);
     suspend(&client, LONG_TTL / 3);

@@ -88,6 +88,7 @@ fn bad_credentials_fail_immediately() -> TestResult {
         assert_every_call_fails(&client, AccessDenied, port);
         let result = within(ms(600), || client.mutex("job").lock());
         assert_reported(result, AccessDenied, port);
+        assert!(!format!("{client:?}").contains(PASSWORD), "{client:?}");
     }
     Ok(())
 }

@@ -36,17 +36,6 @@ fn http_server_is_rejected() -> TestResult {
 }
 
 #[test]
-fn wrong_password_is_reported_and_redacted() -> TestResult {
-    let server = Server::start_with(["--requirepass", "right"])?;
-    let client = Client::open(&format!("redis://:s3cret@127.0.0.1:{}/", server.port()))?;
-    let error = client.mutex("job").lock().unwrap_err();
-    assert_eq!(error.kind(), AccessDenied);
-    let output = format!("{error} {error:?} {client:?}");
-    assert!(!output.contains("s3cret"), "{output}");
-    Ok(())
-}
-
-#[test]
 fn cancellation_does_not_affect_held_locks() -> TestResult {
     let (server, token) = (ProxiedServer::start(), CancellationToken::new());
     let client = server.builder().cancelled_by(&token).build()?;

@@ -40,23 +40,6 @@ fn fencing_tokens_increase_across_data_loss() -> TestResult {
 }
 
 #[test]
-fn is_renewed_past_its_ttl_until_revoked() {
-    let (server, client) = setup();
-    for_each(exclusive_locks(&client), |lock| {
-        let holder = server.direct_client_with_ttl(SHORT_TTL);
-        let guard = lock.kind.of(&holder, lock.name()).lock().unwrap();
-        wait_for_renewals(&holder, 4);
-        on_other_thread(|| assert_times_out(|timeout| lock.try_lock_for(timeout)));
-        guard.check().unwrap();
-
-        assert!(lock.force_unlock().unwrap());
-        wait_until_ended(&guard);
-        assert_eq!(guard.check().unwrap_err().reason(), LossReason::Revoked);
-        drop(lock.try_lock_for(TIMEOUT).unwrap());
-    });
-}
-
-#[test]
 fn ttl_comes_from_the_handle_then_the_client_then_the_default() -> TestResult {
     let (server, client) = setup();
     let custom = || server.client_with_ttl(secs(100)).mutex("job");
@@ -72,17 +55,6 @@ fn ttl_comes_from_the_handle_then_the_client_then_the_default() -> TestResult {
         assert!((ttl / 2..=ttl).contains(&actual), "{actual:?} of {ttl:?}");
         assert!(guard.remaining() <= actual);
     }
-    Ok(())
-}
-
-#[test]
-fn deadline_starts_when_the_request_is_sent() -> TestResult {
-    let (server, client) = setup();
-    server.suspend_during(runs_on("acquire", "job"), &client, HOUR);
-    let guard = client.mutex("job").with_ttl(5 * HOUR).lock()?;
-    assert!(guard.remaining() < 4 * HOUR);
-    guard.check_for(3 * HOUR)?;
-    assert_err(guard.check_for(4 * HOUR), LeaseTooShort);
     Ok(())
 }
 

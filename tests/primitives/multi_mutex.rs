@@ -179,6 +179,7 @@ fn unlock_reports_the_most_serious_error() -> TestResult {
         fail("a", reply_with("-NOPERM denied"));
         fail("b", Action::DisconnectBeforeReply);
         assert_err(guard.unlock(), expected);
+        assert!(!server.exists("c"));
     }
     Ok(())
 }

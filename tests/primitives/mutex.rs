@@ -18,15 +18,6 @@ fn is_exclusive_until_the_guard_is_dropped() -> TestResult {
 }
 
 #[test]
-fn key_conflict_does_not_suggest_removing_the_key() {
-    let (server, client) = setup();
-    server.query::<()>("SET job data");
-    // It may be another library's lock.
-    let message = error_text(lock(&client), KeyConflict);
-    assert!(!message.contains("remove"), "{message}");
-}
-
-#[test]
 fn force_unlock_releases_a_foreign_lock() -> TestResult {
     let (server, client) = setup();
     set_foreign_lock(&mut server.connection(), "job", HOUR);

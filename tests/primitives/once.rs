@@ -76,11 +76,13 @@ fn runs_again_until_completed() -> TestResult {
 
 #[test]
 fn runs_again_after_forget() -> TestResult {
-    let (_server, once) = setup_job();
+    let (server, once) = setup_job();
+    let is_stored = || server.query::<bool>("HEXISTS {job}:lh:once:completion value");
     let run = begin(&once);
     assert!(!once.forget()?);
-    run.complete()?;
-    assert!(once.forget()?);
+    run.complete_with("result")?;
+    assert!(is_stored());
+    assert!(once.forget()? && !is_stored());
     assert!(call(&once)?);
     Ok(())
 }

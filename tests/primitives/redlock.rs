@@ -66,9 +66,3 @@ fn only_the_first_release_waits_for_an_unresponsive_quorum() -> TestResult {
     assert!(error.to_string().contains("is unresponsive"), "{error}");
     Ok(())
 }
-
-#[test]
-fn once_is_unsupported() {
-    let redlock = RedlockFixture::start(1);
-    assert_err(redlock.client().once("job").begin(), Unsupported);
-}
