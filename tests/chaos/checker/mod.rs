@@ -59,7 +59,10 @@ pub(crate) fn check(history: &History) -> Report {
         let losses = history.losses.iter();
         let losses: Vec<_> = losses.filter(|loss| loss.locks.contains(&lock)).collect();
         let mut checker = Checker {
-            unchecked: ops.iter().map(|op| is_exposed(op, &losses)).collect(),
+            unchecked: ops
+                .iter()
+                .map(|op| exposure(op, &ops, &losses).is_some())
+                .collect(),
             ops: &ops,
             losses: &losses,
             report: &mut report,
@@ -88,22 +91,36 @@ pub(crate) fn check(history: &History) -> Report {
 }
 
 /// Returns the losses that happened after the server granted the lease of `op`.
-fn losses_after<'a>(op: &Operation, losses: &'a [&'a Loss]) -> &'a [&'a Loss] {
-    // A local handoff can be invoked after the loss, but only while the lease lasts.
+fn losses_after<'a>(op: &Operation, ops: &[&Operation], losses: &'a [&'a Loss]) -> &'a [&'a Loss] {
+    // Only a local handoff can be invoked after the loss, and only while the lease lasts.
+    let is_handoff = |loss: &Loss| {
+        op.invoked <= loss.window.end + micros(TTL)
+            && ops.iter().any(|first| {
+                first.owner.0 == op.owner.0
+                    && first.invoked <= loss.window.end
+                    && (first.token + 1..first.token + HANDOFF_TOKENS).contains(&op.token)
+            })
+    };
     &losses[losses.partition_point(|loss| {
-        op.token >= loss.max_token + HANDOFF_TOKENS || op.invoked > loss.window.end + micros(TTL)
+        op.token >= loss.max_token + HANDOFF_TOKENS
+            || (op.invoked > loss.window.end && !is_handoff(loss))
     })..]
 }
 
-/// Whether the lease was granted before a loss and still in use when it happened.
-fn is_exposed(op: &Operation, losses: &[&Loss]) -> bool {
-    let next = losses_after(op, losses).first();
-    next.is_some_and(|loss| loss.window.start <= op.held_until().max(op.acquired))
+/// Returns the start of a loss that happened while the lease was in use.
+fn exposure(op: &Operation, ops: &[&Operation], losses: &[&Loss]) -> Option<Time> {
+    let start = losses_after(op, ops, losses).first()?.window.start;
+    (start <= op.held_until().max(op.acquired)).then_some(start)
 }
 
 /// Returns a loss of data between `earlier` and `time`, and the time up to which writes survived.
-fn rollback<'a>(earlier: &Operation, time: Time, losses: &'a [&Loss]) -> Option<(&'a Loss, Time)> {
-    let losses = losses_after(earlier, losses).iter();
+fn rollback<'a>(
+    earlier: &Operation,
+    time: Time,
+    ops: &[&Operation],
+    losses: &'a [&Loss],
+) -> Option<(&'a Loss, Time)> {
+    let losses = losses_after(earlier, ops, losses).iter();
     let mut between = losses.take_while(|loss| loss.window.start <= time);
     between.find_map(|&loss| match loss.damage {
         Damage::Leases => None,
@@ -146,30 +163,28 @@ impl Checker<'_> {
     }
 
     /// Each acquisition takes effect before it returns, but after all those with lower tokens were
-    /// invoked and all conflicting ones among them have ended.
+    /// invoked and all conflicting ones among them have ended. An exposed lease is checked up to
+    /// the loss.
     fn linearizability(&mut self) {
+        let lost_at = |op: &Operation| exposure(op, self.ops, self.losses).unwrap_or(Time::MAX);
+        let held_until = |op: &Operation| op.held_until().min(lost_at(op));
         let mut holders: Vec<&Operation> = Vec::new();
         // The earliest time at which the previous acquisition can have taken effect.
         let mut time = 0;
-        for (&op, _) in self
-            .ops
-            .iter()
-            .zip(&self.unchecked)
-            .filter(|(_, skip)| !**skip)
-        {
+        for &op in self.ops.iter().filter(|op| op.acquired < lost_at(op)) {
             if !op.nested {
                 if time > op.acquired {
                     self.report.add(Violation::TokenOrder, (holders.last(), op));
                 }
                 time = time.clamp(op.invoked, op.acquired);
-                holders.retain(|holder| holder.held_until() > time);
-                holders.sort_by_key(|holder| holder.held_until());
+                holders.retain(|holder| held_until(holder) > time);
+                holders.sort_by_key(|holder| held_until(holder));
                 while !is_compatible(op.mode, &holders) {
                     let holder = holders.remove(0);
-                    if holder.held_until() > op.acquired {
+                    if held_until(holder) > op.acquired {
                         self.report.add(Violation::Overlap, (holder, op));
                     }
-                    time = holder.held_until().min(op.acquired);
+                    time = held_until(holder).min(op.acquired);
                 }
             }
             holders.push(op);
@@ -187,7 +202,9 @@ impl Checker<'_> {
                 self.report.add(Violation::StaleWrite, (latest, op));
             }
             // A local handoff after an undetected loss is late, but has an early token.
-            if !is_exposed(op, self.losses) && latest.is_none_or(|it| it.invoked < op.invoked) {
+            if exposure(op, self.ops, self.losses).is_none()
+                && latest.is_none_or(|it| it.invoked < op.invoked)
+            {
                 latest = Some(op);
             }
         }
@@ -196,7 +213,7 @@ impl Checker<'_> {
     /// A lease that was certainly destroyed is never extended.
     fn loss_detection(&mut self) {
         for op in self.ops {
-            if let Some(loss) = losses_after(op, self.losses).first()
+            if let Some(loss) = losses_after(op, self.ops, self.losses).first()
                 && loss.damage == Damage::Everything
                 && op.acquired < loss.window.start
                 && op.deadline > loss.window.end + micros(TTL)
@@ -235,7 +252,7 @@ impl Checker<'_> {
             };
             for (_, done) in completions.range((occurrence, 0)..) {
                 // The completion itself may have followed the loss, on the other primary.
-                match rollback(done, op.acquired.max(done.updated), self.losses) {
+                match rollback(done, op.acquired.max(done.updated), self.ops, self.losses) {
                     Some((_, durable)) if done.updated >= durable => self.unchecked[index] = true,
                     _ => self.report.add(Violation::RepeatedJob, (done, op)),
                 }
@@ -265,7 +282,7 @@ impl Checker<'_> {
                 continue;
             };
             if let Some(previous) = previous
-                && let Some((loss, _)) = rollback(previous, op.read_at, self.losses)
+                && let Some((loss, _)) = rollback(previous, op.read_at, self.ops, self.losses)
             {
                 destroyed += u64::saturating_sub(min, value);
                 let start = loss.window.start;
@@ -273,7 +290,7 @@ impl Checker<'_> {
                 let committed_later = loss.damage != Damage::Everything
                     && previous.updated.max(previous.held_until()) >= start
                     && previous.increment.is_some_and(|(read, _)| value > read);
-                if previous.acquired >= start || !losses_after(op, &[loss]).is_empty() {
+                if previous.acquired >= start || !losses_after(op, self.ops, &[loss]).is_empty() {
                     // One of the two reads may be on either side of the loss.
                     self.unchecked[index.min(self.ops.len() - 1)] = true;
                     (min, max) = (min.min(loss.counter), acknowledged + indeterminate);

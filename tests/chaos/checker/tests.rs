@@ -98,6 +98,33 @@ fn tokens_must_increase_even_across_a_loss() {
 }
 
 #[test]
+fn loss_does_not_excuse_a_lower_token() {
+    let mut ops = [op("a", 10, 20), op("a", 30, 40)];
+    ops[1].token = token_at(5);
+    assert_eq!(
+        violations(&history(&ops, loss("a", 25, Everything))),
+        [TokenOrder, Overlap]
+    );
+}
+
+#[rstest]
+#[case::handoff(10, 1, false)]
+#[case::last_handoff(10, 31, false)]
+#[case::new_lease(10, 32, true)]
+#[case::another_process(11, 1, true)]
+fn only_a_local_handoff_continues_a_lost_lease(
+    #[case] process: usize,
+    #[case] offset: u64,
+    #[case] is_reported: bool,
+) {
+    let mut ops = [op("a", 10, 30), op("a", 20, 50), op("a", 30, 40)];
+    (ops[2].owner, ops[2].token) = ((process, 1), ops[0].token + offset);
+    let found = violations(&history(&ops, loss("a", 15, Everything)));
+    assert_eq!(found.contains(&TokenOrder), is_reported);
+    assert_eq!(found.contains(&Overlap), is_reported);
+}
+
+#[test]
 fn only_nested_guards_share_a_token() {
     let mut ops = [op("a", 10, 20), op("a", 10, 15)];
     assert_eq!(violations(&history(&ops, None)), [TokenReuse, Overlap]);
@@ -109,6 +136,7 @@ fn only_nested_guards_share_a_token() {
 
 #[rstest]
 #[case::while_held(loss("a", 15, Everything), EXCUSED)]
+#[case::after_the_overlap(loss("a", 25, Everything), &[Overlap, TooManyUnchecked])]
 #[case::while_waiting(loss("a", 5, Everything), &[Overlap])]
 #[case::after_release(loss("a", 45, Everything), &[Overlap])]
 #[case::on_another_shard(loss("b", 15, Everything), &[Overlap])]
