@@ -14,7 +14,8 @@ use crate::history::{Damage, History, Journal, Loss, Operation, now};
 use crate::resource::Resource;
 use crate::worker::{self, Config, LOCKS, TTL, Workload};
 
-/// The first worker connects directly, and the others through the proxies.
+/// The first worker connects directly, and the others through the proxies. The last one is never
+/// killed, so that its client accumulates any state that leaks.
 const WORKERS: usize = 3;
 const LONGER_THAN_TTL: Duration = TTL.saturating_add(ms(250));
 
@@ -58,7 +59,7 @@ pub(crate) struct Harness {
     deployment: Deployment,
     faults: BTreeMap<Fault, usize>,
     history: History,
-    worker_errors: Vec<String>,
+    errors: Vec<String>,
     journal: Journal,
     started: Instant,
     overloaded: Duration,
@@ -80,7 +81,7 @@ impl Harness {
             deployment,
             faults: BTreeMap::new(),
             history: History::default(),
-            worker_errors: Vec::new(),
+            errors: Vec::new(),
             journal: Journal::create(&dir.path().join("faults")),
             started: Instant::now(),
             overloaded: Duration::ZERO,
@@ -107,12 +108,14 @@ impl Harness {
         child
     }
 
-    /// Lets the workers run with no faults other than those of individual messages.
-    pub(crate) fn idle(&mut self, duration: Duration) {
+    /// Lets the workers run with no faults other than those of individual messages. Returns whether
+    /// this period counts toward the stall check.
+    pub(crate) fn idle(&mut self, duration: Duration) -> bool {
         let start = now();
         thread::sleep(duration);
         // No client can make progress while the machine is too busy to run the proxies.
-        if self.deployment.is_responsive() {
+        let is_responsive = self.deployment.is_responsive();
+        if is_responsive {
             self.history.calm.push(start..now());
         } else {
             self.overloaded += duration;
@@ -122,12 +125,16 @@ impl Harness {
             .proxies
             .values()
             .for_each(Proxy::reset_counts);
+        is_responsive
     }
 
     /// Injects `fault` into a random target, and returns once the servers have recovered.
     pub(crate) fn inject(&mut self, fault: Fault) {
         use Fault::*;
-        let index = self.rng.usize(..WORKERS);
+        let index = match fault {
+            KillWorker | KillHolder => self.rng.usize(..WORKERS - 1),
+            _ => self.rng.usize(..WORKERS),
+        };
         let duration = ms(self.rng.u64(100..1000));
         let needs_holder = matches!(fault, KillHolder | PauseHolder) || fault >= Failover;
         let fault = match (fault, needs_holder && self.wait_for_holder(index)) {
@@ -142,7 +149,7 @@ impl Harness {
                 self.workers[index].kill();
                 let replacement = self.spawn(index);
                 let stderr = mem::replace(&mut self.workers[index], replacement).stderr();
-                self.worker_errors.extend(stderr.lines().map(String::from));
+                self.errors.extend(stderr.lines().map(String::from));
             }
             PauseWorker => pause_worker(&self.workers[index], 2 * duration),
             PauseHolder => pause_worker(&self.workers[index], LONGER_THAN_TTL),
@@ -261,6 +268,11 @@ impl Harness {
         self.message_faults.iter().map(RuleHandle::hits).sum()
     }
 
+    /// Makes `finish` fail after it has checked the history.
+    pub(crate) fn add_error(&mut self, error: String) {
+        self.errors.push(error);
+    }
+
     fn stop_workers(&mut self) {
         self.message_faults.iter().for_each(RuleHandle::remove);
         self.history.faults_ended = now();
@@ -273,7 +285,7 @@ impl Harness {
                 self.idle(ms(200));
             }
             let status = worker.wait(Duration::ZERO);
-            let errors = &mut self.worker_errors;
+            let errors = &mut self.errors;
             if !status.is_some_and(|status| status.success()) {
                 errors.push(format!("a worker did not finish: {status:?}"));
             }
@@ -290,7 +302,7 @@ impl Harness {
         self.history.counter = counter;
         self.history.operations = self.operations();
         let report = check(&self.history);
-        let mut violations = mem::take(&mut self.worker_errors);
+        let mut violations = mem::take(&mut self.errors);
         for (rule, details) in &report.violations {
             violations.push(format!("{rule:?}: {details}"));
         }
@@ -371,7 +383,15 @@ fn degrade(proxy: &Proxy) -> [RuleHandle; 5] {
         let seen = AtomicUsize::new(1);
         let is_due = move |request: &Request| {
             let name = request.script().unwrap_or(request.name());
-            let targets = ["acquire", "release", "downgrade", "EXEC"];
+            let targets = [
+                "acquire",
+                "renew",
+                "raise",
+                "downgrade",
+                "release",
+                "leave",
+                "EXEC",
+            ];
             targets.iter().any(|target| name.ends_with(target))
                 && seen.fetch_add(1, Ordering::Relaxed).is_multiple_of(period)
         };

@@ -17,6 +17,10 @@ use crate::worker::Workload::{Job, Mixed, RwLock, Semaphore, Transaction};
 const TICK: Duration = ms(500);
 /// The time from the recovery from one data loss to the next loss.
 const LOSS_INTERVAL: Duration = secs(9);
+/// A run must have more accepted fenced writes than this.
+const WRITE_FLOOR: usize = 50;
+/// How long a run may continue past its planned end to close a coverage gap.
+const MAX_OVERTIME: Duration = secs(600);
 const COMMON_FAULTS: &[Fault] = &[
     KillWorker,
     KillHolder,
@@ -43,23 +47,56 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
     };
     let mut harness = Harness::start(topology, workloads, TICK);
     let mut faults = [COMMON_FAULTS, extra_faults].concat();
-    let mut losses = losses.iter().cycle();
+    let mut upcoming_losses = losses.iter().cycle();
     let (start, mut next_loss) = (Instant::now(), secs(3));
+    let (mut responsive, mut overtime) = (Duration::ZERO, None);
     for round in 0.. {
         harness.rng.shuffle(&mut faults);
         for &fault in &faults {
             if round > 0 && start.elapsed() >= duration {
-                return harness.finish();
+                let Some(gap) = coverage_gap(&harness, losses, duration, responsive) else {
+                    return harness.finish();
+                };
+                if overtime.get_or_insert_with(Instant::now).elapsed() > MAX_OVERTIME {
+                    harness.add_error(format!("insufficient coverage: {gap}"));
+                    return harness.finish();
+                }
             }
+            let step = Instant::now();
             if start.elapsed() >= next_loss {
-                harness.inject(*losses.next().unwrap());
+                harness.inject(*upcoming_losses.next().unwrap());
                 next_loss = start.elapsed() + LOSS_INTERVAL;
             }
             let pause = ms(harness.rng.u64(150..600));
-            harness.idle(pause);
+            let is_responsive = harness.idle(pause);
             harness.inject(fault);
+            if is_responsive {
+                responsive += step.elapsed();
+            }
         }
     }
+}
+
+/// Describes what the run has yet to exercise before it may pass.
+fn coverage_gap(
+    harness: &Harness,
+    losses: &[Fault],
+    duration: Duration,
+    responsive: Duration,
+) -> Option<String> {
+    if responsive < duration / 2 {
+        return Some(format!("the servers were responsive for {responsive:.0?}"));
+    }
+    // A holder fault counts only if its target has renewed a lease.
+    let mut required = [KillHolder, PauseHolder].iter().chain(losses);
+    if !duration.is_zero()
+        && let Some(fault) = required.find(|&&fault| !harness.has_injected(fault))
+    {
+        return Some(format!("{fault:?} was never injected"));
+    }
+    let operations = harness.operations();
+    let accepted = operations.iter().filter(|op| op.version.is_some()).count();
+    (accepted <= WRITE_FLOOR).then(|| format!("{accepted} fenced writes were accepted"))
 }
 
 #[test]
