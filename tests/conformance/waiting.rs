@@ -106,18 +106,21 @@ fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
 }
 
 /// Asserts that `acquire`, which blocks its next call for `period`, can follow itself promptly.
+///
+/// Only contended calls count, since a stall can outlast `period`. Subscribing can wake one early.
 #[track_caller]
-fn assert_wakes_after(period: Duration, mut acquire: impl FnMut()) {
-    eventually_within(secs(60), "a round has no late wakeup", || {
-        acquire();
-        timed(|| (0..3).for_each(|_| acquire())).0 / 3 < period + ms(20)
+fn assert_wakes_after(client: &Client, period: Duration, mut acquire: impl FnMut()) {
+    let prompt = (0..60).filter(|_| {
+        let contended = client.metrics().contended;
+        timed(&mut acquire).0 < period + ms(20) && client.metrics().contended > contended
     });
+    assert!(prompt.count() >= 3, "the waiter polled");
 }
 
 #[apply(standalone_mutex)]
 fn expiry_wakes_a_waiter(env: Env) {
     let mut connection = env.connection();
-    assert_wakes_after(ms(30), || {
+    assert_wakes_after(&env.direct, ms(30), || {
         query::<()>(&mut connection, "SET job crashed PX 30");
         drop(env.rival.lock().unwrap());
     });
@@ -142,7 +145,7 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
         }
     };
     let clients = [&server; 4].map(Server::client);
-    assert_wakes_after(ms(20), || _ = hold(&clients[0], ms(20), ms(0)));
+    assert_wakes_after(&clients[0], ms(20), || _ = hold(&clients[0], ms(20), ms(0)));
 
     // These waiters last saw a full lease, which the release replaces with a short cooldown.
     let mut starts = thread::scope(|scope| {
@@ -157,19 +160,14 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
 
 #[test]
 fn standalone_once_completion_wakes_all_waiters() {
-    let round = |_| {
-        let server = ProxiedServer::start();
-        let run = server.direct_client().once("job").begin().unwrap().unwrap();
-        let polls = server.watch(is_acquire);
-        let jobs = [(); 3].map(|()| server.client().once("job"));
-        let waiters = jobs.map(|job| thread::spawn(move || job.begin().unwrap().is_none()));
-        let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
-        eventually("the waiters subscribe", || channels().len() == 3);
-        // Complete just after a periodic poll, a full interval before the next one.
-        thread::sleep(ms(200));
-        assert!(polls.wait_hits(polls.hits() + 3, TIMEOUT));
+    let server = ProxiedServer::start();
+    let run = server.direct_client().once("job").begin().unwrap().unwrap();
+    let jobs = [(); 3].map(|()| server.client().once("job"));
+    let waiters = jobs.map(|job| thread::spawn(move || job.begin().unwrap().is_none()));
+    let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
+    eventually("the waiters subscribe", || channels().len() == 3);
+    server.assert_notifies(3, is_acquire, || {
         run.complete().unwrap();
-        timed(|| assert!(waiters.into_iter().all(join_thread))).0
-    };
-    assert!((0..3).map(round).any(|latency| latency < ms(300)));
+        assert!(waiters.into_iter().all(join_thread));
+    });
 }

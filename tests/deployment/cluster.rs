@@ -16,18 +16,18 @@ pub(crate) fn nodes_with(cluster: &ClusterFixture, key: &str) -> Vec<usize> {
 fn locks_and_notifications_are_routed_by_slot() -> TestResult {
     let cluster = ClusterFixture::start(3, 0);
     let (client, other) = (cluster.builder().build()?, cluster.builder().build()?);
+    let has_channel = |n: &ProxiedServer| !n.query::<Vec<String>>("PUBSUB CHANNELS").is_empty();
     for shard in 0..3 {
-        let mut handoffs = Vec::new();
-        for kind in LockType::ALL {
+        for_each(LockType::ALL, |kind| {
             let name = cluster.name_on(&format!("{kind:?}"), shard);
-            let guard = kind.conflicting().of(&client, &name).lock()?;
+            let guard = kind.conflicting().of(&client, &name).lock().unwrap();
             assert_eq!(nodes_with(&cluster, &kind.key(&name)), [shard]);
             let waiter = spawn_waiter(kind.of(&other, &name));
-            handoffs.push(timed(|| assert_handoff(guard, waiter).unwrap()).0);
-        }
-        handoffs.sort();
-        let median = handoffs[handoffs.len() / 2];
-        assert!(median < ms(500), "the waiters polled: {handoffs:?}");
+            eventually("it subscribes", || cluster.nodes.iter().any(has_channel));
+            let attempt = move |r: &_| kind.matches_script("acquire", &name, r);
+            let release = || drop(assert_handoff(guard, waiter).unwrap());
+            cluster.nodes[shard].assert_notifies(1, attempt, release);
+        });
     }
     eventually("nothing leaks", || entries(&client) + entries(&other) == 0);
     client.ping()?;

@@ -47,6 +47,22 @@ impl ProxiedServer {
         self.proxy.always(matches, Action::DelayReply(ms(0)))
     }
 
+    /// Asserts that `release` notifies `waiters` subscribed clients. It must also join them.
+    ///
+    /// A client polls on a dedicated connection, and answers a notification on a pooled one.
+    #[track_caller]
+    pub fn assert_notifies(&self, waiters: usize, attempt: impl Matcher, release: impl FnOnce()) {
+        // The proxy serves each connection on its own thread.
+        let (sender, connections) = std::sync::mpsc::channel();
+        let rule = self.watch(move |r| attempt(r) && sender.send(thread::current().id()).is_ok());
+        // Subscribing triggers one extra poll, which must not race with the release.
+        assert!(rule.wait_hits(3 * waiters, TIMEOUT));
+        let polling: Vec<_> = connections.try_iter().collect();
+        release();
+        let notified = connections.try_iter().filter(|c| !polling.contains(c));
+        assert_eq!(notified.count(), waiters, "notified waiters");
+    }
+
     /// Advances the clock of `client` while the next matching request is in flight.
     pub fn suspend_during(&self, matches: impl Matcher, client: &Client, by: Duration) {
         let client = client.clone();
