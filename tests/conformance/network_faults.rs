@@ -139,8 +139,14 @@ fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
         assert!(rule.wait_hit(TIMEOUT));
         if let Ok(guard) = result {
             eventually("the server confirms it", || guard.verify().is_ok());
-            let released = guard.unlock().map(|()| assert!(s.env.is_free(name)));
-            s.tolerate(released, &[Indeterminate]);
+            let (elapsed, released) = timed(|| guard.unlock());
+            // The release meets no fault, so only a real timeout may defer it.
+            if let Err(error) = released {
+                assert!(elapsed >= IO_TIMEOUT, "{error} after {elapsed:?}");
+                assert_eq!(error.kind(), s.env.outage);
+                assert!(s.client.flush(TIMEOUT));
+            }
+            assert!(s.env.is_free(name));
         } else {
             s.tolerate(result, &[Replication]);
         }

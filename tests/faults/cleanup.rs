@@ -224,6 +224,7 @@ fn drop_during_an_unanswered_renewal_releases_the_lock() -> TestResult {
 fn timeout_defers_the_next_release(#[values(false, true)] renewing: bool) -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.builder().ttl(LONG_TTL).io_timeout(secs(2)).build()?;
+    let next = client.mutex("next").with_fixed_lease(LONG_TTL).lock()?;
     redis.proxy.always(runs_on("release", "job"), DropRequest);
     // A slow NOSCRIPT reply followed by an unanswered EVAL outlasts one I/O timeout.
     redis.query::<()>("SCRIPT FLUSH");
@@ -235,14 +236,9 @@ fn timeout_defers_the_next_release(#[values(false, true)] renewing: bool) -> Tes
     }
     let guard = client.mutex("job").lock()?;
     assert!(!renewing || renewal.wait_hit(TIMEOUT));
-    let start = Instant::now();
     assert_err(guard.unlock(), Unavailable);
-    let next = client.mutex("next").lock()?.unlock();
-    // The node counts as unresponsive for one second after the timeout.
-    if start.elapsed() < secs(3) {
-        let error = assert_err(next, Unavailable);
-        assert!(error.to_string().contains("is unresponsive"), "{error}");
-    }
+    let error = assert_err(next.unlock(), Unavailable);
+    assert!(error.to_string().contains("is unresponsive"), "{error}");
     Ok(())
 }
 
@@ -265,21 +261,24 @@ fn rollback_is_repeated_in_case_the_acquire_arrives_late() -> TestResult {
 fn only_a_cancelled_call_waits_for_a_slow_rollback() {
     let redis = ProxiedServer::start();
     let _holder = hold_job(&redis);
-    redis.proxy.always(is_leave, DelayRequest(ms(300)));
-    eventually("one request dequeues a cancelled waiter in time", || {
-        let token = CancellationToken::new();
-        let client = client_with_long_timeouts(redis.builder().cancelled_by(&token));
-        let waiter = spawn_waiter(&client);
-        eventually("the waiter is queued", || queue_len(&redis) > 0);
-        redis.proxy.reset_counts();
-        token.cancel();
-        assert_err(join_thread(waiter), Cancelled);
-        let is_dequeued = queue_len(&redis) == 0;
-        client.flush(TIMEOUT) && is_dequeued && redis.proxy.count(is_leave) == 1
-    });
+    let delay = redis.proxy.always(is_leave, DelayRequest(ms(300)));
+    let token = CancellationToken::new();
+    let client = client_with_long_timeouts(redis.builder().cancelled_by(&token));
+    let waiter = spawn_waiter(&client);
+    eventually("the waiter is queued", || queue_len(&redis) > 0);
+    let start = Instant::now();
+    token.cancel();
+    assert_err(join_thread(waiter), Cancelled);
+    // The call may leave its rollback to the background worker only after 500 ms.
+    let (timed_out, is_dequeued) = (start.elapsed() >= ms(500), queue_len(&redis) == 0);
+    assert!(client.flush(TIMEOUT));
+    assert!(timed_out || (is_dequeued && delay.hits() == 1));
+
+    delay.remove();
+    redis.proxy.once(is_leave, DelayRequest(ms(300)));
+    redis.proxy.always(is_leave, DropRequest);
     redis.proxy.always(is_acquire, reply_with("+malformed"));
-    let mutex = redis.client().mutex("job");
-    eventually("a failed call returns before its rollback", || {
-        timed(|| mutex.try_lock().unwrap_err()).0 < ms(300)
-    });
+    let client = redis.client();
+    assert_err(client.mutex("job").try_lock(), Script);
+    assert!(!client.flush(ms(0)), "the call waited for its rollback");
 }

@@ -58,19 +58,15 @@ fn try_lock_acquires_all_or_nothing() -> TestResult {
 /// The process may exit right after the error, before any background cleanup runs.
 #[test]
 fn rolls_back_before_reporting_a_timeout() {
-    let rolls_back_in_time = |timeout| {
-        let (server, client) = setup();
-        set_foreign_lock(&mut server.connection(), "c", HOUR);
-        server.proxy.always(is_leave, Action::DelayRequest(ms(40)));
-        let result = client.multi_mutex(NAMES).try_lock_for(timeout);
-        error_kind(result) == Some(TimedOut) && locked(&server) == ["c"]
-    };
-    // The rollback gets half a second, which one scheduler stall can use up.
-    assert!(
-        [ms(500), secs(1), secs(2)]
-            .into_iter()
-            .any(rolls_back_in_time)
-    );
+    let (server, client) = setup();
+    let mut connection = server.connection();
+    set_foreign_lock(&mut connection, "c", HOUR);
+    server.proxy.always(is_leave, Action::DelayRequest(ms(40)));
+    let (elapsed, result) = timed(|| client.multi_mutex(NAMES).try_lock_for(secs(2)));
+    let held: usize = query(&mut connection, "EXISTS a b");
+    assert_err(result, TimedOut);
+    // The call may give up on the rollback only after a grace period of 500 ms.
+    assert!(held == 0 || elapsed >= ms(2500), "gave up at {elapsed:?}");
 }
 
 #[test]
