@@ -18,8 +18,6 @@ use Event::*;
 
 const OCCURRENCES: u32 = 200;
 const PERIOD: Duration = ms(130);
-/// Keeps processes from piling up on a loaded machine.
-const MAX_CALLERS: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum Event {
@@ -140,14 +138,9 @@ fn three_hosts_run_200_occurrences() {
     }
     starts.sort();
     thread::scope(|scope| {
-        let mut callers = Vec::<thread::ScopedJoinHandle<()>>::new();
         for (start, n) in starts {
             thread::sleep(start.duration_since(SystemTime::now()).unwrap_or_default());
-            eventually("a caller exits", || {
-                callers.retain(|caller| !caller.is_finished());
-                callers.len() < MAX_CALLERS
-            });
-            callers.push(scope.spawn(move || spawn_caller(url, log, n, first + PERIOD * n)));
+            scope.spawn(move || spawn_caller(url, log, n, first + PERIOD * n));
         }
     });
 

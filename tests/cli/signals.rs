@@ -80,16 +80,19 @@ fn stopped_command_is_terminated(cli: Cli) {
 /// `timeout` signals both its child and its group, and many programs abort on a second SIGTERM.
 #[rstest]
 fn duplicate_signal_is_forwarded_once(cli: Cli) {
-    let script = format!("trap 'echo signaled' TERM; trap 'exit 0' USR1; {IDLE}");
-    // A loaded machine can miss the debounce window.
-    eventually("the duplicate is dropped", || {
-        let mut run = cli.start("run", &script);
+    let script = "trap 'echo signaled' TERM; rm -f sent; echo up
+        until [ -e sent ]; do sleep 0.01; done; sleep 0.5; echo done";
+    // A round is repeated only if the signals may have been a full debounce window apart.
+    eventually("both signals arrive within the window", || {
+        let (mut run, start) = (cli.start("run", script), Instant::now());
         // Waiting for the first signal keeps the kernel from coalescing the two.
-        run.signal(Signal::TERM).stdout.expect("signaled");
+        run.signal(Signal::TERM).stdout.expect("signaled\n");
         run.signal(Signal::TERM);
-        thread::sleep(ms(500));
-        let run = run.signal(Signal::USR1).finish().success();
-        run.try_stdout("up\nsignaled\n").is_ok()
+        cli.write("sent", "");
+        let is_dropped = run.stdout.expect("\n") == "done";
+        assert!(is_dropped || start.elapsed() >= ms(100), "forwarded twice");
+        run.finish().success();
+        is_dropped
     });
 }
 

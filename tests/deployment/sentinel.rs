@@ -124,8 +124,12 @@ fn restarted_former_primary_is_not_used() -> TestResult {
         }
     });
     old.restart()?;
-    let _guard = client.mutex("job").lock()?;
-    assert!(new.query::<bool>("EXISTS job"));
+    // Spans at least two refreshes of the client's cached primary.
+    for i in 0..100 {
+        let _guard = client.mutex(format!("job{i}")).lock()?;
+        assert!(new.query::<bool>(&format!("EXISTS job{i}")), "acquire {i}");
+        thread::sleep(ms(10));
+    }
     Ok(())
 }
 

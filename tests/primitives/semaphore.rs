@@ -130,14 +130,31 @@ fn deleting_the_key_revokes_holders_and_admits_waiters() -> TestResult {
     Ok(())
 }
 
+const PERIOD: Duration = secs(2);
+
 #[test]
-fn cooldown_acts_as_a_rate_limit() {
-    const PERIOD: Duration = ms(300);
-    let (server, starts) = (ProxiedServer::start(), parking_lot::Mutex::new(Vec::new()));
+#[ignore = "child process entry point"]
+fn hold_a_permit_with_a_short_lease() -> TestResult {
+    let semaphore = Client::open(&child_args()[0])?.semaphore("job", 3);
+    let semaphore = semaphore.with_hold_at_least(PERIOD);
+    let permit = semaphore.with_ttl(PERIOD / 2).acquire()?;
+    send_line(permit.fencing_token().to_string());
+    recv_line();
+    Ok(())
+}
+
+#[test]
+fn cooldown_acts_as_a_rate_limit_even_if_a_holder_is_killed() {
+    let server = ProxiedServer::start();
+    let child = Child::builder(hold_a_permit_with_a_short_lease);
+    let mut child = child.arg(server.server.url()).spawn();
+    let first = Duration::from_micros(child.recv_line(TIMEOUT).parse().unwrap());
+    child.kill();
+    let starts = parking_lot::Mutex::new(vec![first]);
     for_each(0..4, |_| {
         let semaphore = server.direct_client().semaphore("job", 3);
         let semaphore = semaphore.with_hold_at_least(PERIOD);
-        for _ in 0..4 {
+        for _ in 0..2 {
             // A fencing token is the server's time in microseconds.
             let token = semaphore.acquire().unwrap().fencing_token();
             starts.lock().push(Duration::from_micros(token.get()));
