@@ -55,8 +55,10 @@ impl ProxiedServer {
         // The proxy serves each connection on its own thread.
         let (sender, connections) = std::sync::mpsc::channel();
         let rule = self.watch(move |r| attempt(r) && sender.send(thread::current().id()).is_ok());
-        // Subscribing triggers one extra poll, which must not race with the release.
-        assert!(rule.wait_hits(3 * waiters, TIMEOUT));
+        // Skip the poll that subscribing triggers, then release just after every waiter has polled.
+        assert!(rule.wait_hits(2 * waiters, TIMEOUT));
+        thread::sleep(ms(400));
+        assert!(rule.wait_hits(rule.hits() + waiters, TIMEOUT));
         let polling: Vec<_> = connections.try_iter().collect();
         release();
         let notified = connections.try_iter().filter(|c| !polling.contains(c));
