@@ -7,29 +7,27 @@ use std::hash::BuildHasher;
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use rustix::process::{Pid, test_kill_process};
 
 use super::unavailable;
 use crate::Result;
 
 /// Below the ephemeral range, where a client connecting to a closed port can be assigned that same
-/// port and connect to itself. The cluster bus uses the port plus 10,000.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
+/// port and connect to itself. The cluster bus, at the port plus 10,000, fits between the two
+/// ranges. The length is prime, so that every stride visits every port.
+const PORTS: std::ops::Range<u16> = 12_700..22_673;
 /// Age after which the lock file of an exited process is removed.
 const STALE_AFTER: Duration = Duration::from_secs(600);
-
-/// Delay before this process reuses a port, since old clients may still be reconnecting to it.
-const REUSE_COOLDOWN: Duration = Duration::from_secs(90);
-
-static RECENTLY_RELEASED: Mutex<Vec<(u16, Instant)>> = Mutex::new(Vec::new());
 
 /// A free TCP port on `127.0.0.1`, reserved until dropped.
 ///
 /// All processes that use this type honor the reservation, so the clients of a killed server cannot
-/// reach another test's server. For the same reason, a process does not reuse a port for 90 s. A
+/// reach another test's server. Clients retry their cleanup for minutes after they are dropped, so
+/// a process also cycles through nearly 10,000 ports before it reuses one. A
 /// [`Server`](super::Server) keeps its port across kills and restarts.
 #[derive(Debug)]
 pub struct Port {
@@ -42,7 +40,7 @@ impl Port {
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if 400 random ports are all in use.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if no port is free.
     ///
     /// # Examples
     ///
@@ -52,11 +50,8 @@ impl Port {
     /// # drop(listener); Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn reserve() -> Result<Port> {
-        let span = u64::from(PORTS.end - PORTS.start);
-        // Each `RandomState` is seeded differently, so its hashes serve as random numbers.
-        let random = RandomState::new();
-        (0..400_u32)
-            .map(|attempt| PORTS.start + (random.hash_one(attempt) % span) as u16)
+        PORTS
+            .map(|_| next_candidate())
             .find_map(Port::try_reserve)
             .ok_or_else(|| unavailable(format!("no free port in {PORTS:?}")))
     }
@@ -67,9 +62,6 @@ impl Port {
     }
 
     fn try_reserve(number: u16) -> Option<Port> {
-        if in_cooldown(number) {
-            return None;
-        }
         let lock_file = env::temp_dir().join(format!("leasehold-port-{number}"));
         let file = OpenOptions::new()
             .write(true)
@@ -88,15 +80,16 @@ impl Port {
 
 impl Drop for Port {
     fn drop(&mut self) {
-        RECENTLY_RELEASED.lock().push((self.number, Instant::now()));
         let _ = fs::remove_file(&self.lock_file);
     }
 }
 
-fn in_cooldown(number: u16) -> bool {
-    let mut released = RECENTLY_RELEASED.lock();
-    released.retain(|(_, at)| at.elapsed() < REUSE_COOLDOWN);
-    released.iter().any(|(port, _)| *port == number)
+/// Cycles through `PORTS`, in an order that differs between processes.
+fn next_candidate() -> u16 {
+    const LEN: u64 = (PORTS.end - PORTS.start) as u64;
+    static STRIDE: LazyLock<u64> = LazyLock::new(|| 1 + RandomState::new().hash_one(0) % (LEN - 1));
+    static STEP: AtomicU64 = AtomicU64::new(1);
+    PORTS.start + (STEP.fetch_add(1, Ordering::Relaxed) * *STRIDE % LEN) as u16
 }
 
 /// Removes an old lock file whose owner has exited.
@@ -117,11 +110,13 @@ fn remove_if_stale(lock_file: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
 
     #[test]
-    fn released_port_is_not_reused_immediately() {
-        let number = Port::reserve().unwrap().number();
-        assert!(Port::try_reserve(number).is_none());
+    fn released_ports_are_not_reused() {
+        let reserve = |_| Port::reserve().unwrap().number();
+        assert_eq!((0..1000).map(reserve).collect::<HashSet<_>>().len(), 1000);
     }
 }
