@@ -276,19 +276,7 @@ impl<'a> Waiter<'a> {
 
     /// Sleeps for at most `delay`, and returns the route for the next attempt.
     fn sleep(&self, mut delay: Duration, latency: Duration) -> Result<Route> {
-        // The server sends no notification when a lease or a cooldown expires.
-        if let Some(busy) = self
-            .last_busy
-            .as_ref()
-            .filter(|busy| busy.occupant.is_some() && self.last_error.is_none())
-        {
-            let expiry = busy.expires_in + Duration::from_millis(1);
-            delay = delay.min(if busy.is_head || self.queue.is_none() {
-                expiry
-            } else {
-                expiry.max(FAST_POLL_INTERVAL)
-            });
-        }
+        delay = delay.min(self.time_until_expiry().unwrap_or(delay));
         let notifications = if let Some((subscription, notifications)) = &self.queue {
             subscription.listen();
             if !subscription.is_subscribed() && self.last_error.is_none() {
@@ -303,6 +291,21 @@ impl<'a> Waiter<'a> {
             .policy
             .recv(notifications, Some(Instant::now() + delay))?
             .unwrap_or(Route::Poll))
+    }
+
+    /// Returns when to poll for the end of the current lease or cooldown, which the server does not
+    /// announce. That time is unknown after a failure or a split vote.
+    fn time_until_expiry(&self) -> Option<Duration> {
+        let busy = self
+            .last_busy
+            .as_ref()
+            .filter(|busy| busy.occupant.is_some() && self.last_error.is_none())?;
+        let expiry = busy.expires_in + Duration::from_millis(1);
+        Some(if busy.is_head || self.queue.is_none() {
+            expiry
+        } else {
+            expiry.max(FAST_POLL_INTERVAL)
+        })
     }
 
     /// Rolls back and continues with a new owner ID, since the old request may still arrive.
@@ -382,6 +385,34 @@ fn jittered_backoff(attempts: u32, latency: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raw::RawLock;
+    use crate::{Client, LockKind, Wait};
+
+    #[test]
+    fn expiry_shortens_the_delay_only_if_it_is_known() -> Result<()> {
+        let client = Client::open("redis://127.0.0.1/")?;
+        let lock = RawLock::new(&client.inner, "job".into(), LockKind::Mutex);
+        let request = lock.request(Mode::Exclusive)?;
+        let policy = lock.wait_policy(&request, &Wait::forever());
+        let (cooldown, failure) = (|| Some(Occupant::Cooldown), Error::unavailable("outage"));
+        for (occupant, is_head, last_error, expected) in [
+            (cooldown(), true, None, Some(Duration::from_millis(8))),
+            (cooldown(), false, None, Some(FAST_POLL_INTERVAL)),
+            (cooldown(), true, Some(failure), None),
+            (None, true, None, None),
+        ] {
+            let mut waiter = Waiter::new(&client.inner, &request, &policy);
+            waiter.last_error = last_error;
+            waiter.last_busy = Some(Busy {
+                occupant,
+                is_head,
+                expires_in: Duration::from_millis(7),
+                server_time: None,
+            });
+            assert_eq!(waiter.time_until_expiry(), expected);
+        }
+        Ok(())
+    }
 
     #[test]
     fn backoff_is_jittered_up_to_a_bound_that_grows_with_attempts_and_latency() {

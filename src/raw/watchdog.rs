@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::lease_state::{LeaseState, WatchdogCommand, deadline_after};
 use crate::backend::Route;
 use crate::error::{Error, LossReason, Result};
+use crate::options::LeasePolicy;
 use crate::protocol::{Expiry, Ownership};
 use crate::telemetry::{EventKind, Telemetry};
 
@@ -109,8 +110,7 @@ fn renew(lease: &LeaseState) -> Result<()> {
         ttl = ttl.saturating_sub(deadline.since(max));
         deadline = deadline.min(max);
     }
-    // Leave time for several attempts before the lease expires.
-    let timeout = lease.policy().max_round_trip().min(lease.remaining() / 4);
+    let timeout = renewal_timeout(lease.policy(), lease.remaining());
     let budget = backend.config.timeouts.budget_within(timeout);
     // Giving up a position in the pool's queue would only add load to a client that is behind.
     let budget = budget.extended_to(lease.remaining() * 3 / 4);
@@ -126,6 +126,11 @@ fn renew(lease: &LeaseState) -> Result<()> {
     lease.check()?;
     lease.deadline.set(deadline);
     Ok(())
+}
+
+/// Returns a timeout that leaves room for several attempts before the lease expires.
+fn renewal_timeout(policy: LeasePolicy, remaining: Duration) -> Duration {
+    policy.max_round_trip().min(remaining / 4)
 }
 
 /// Returns the delay after a failed renewal. It doubles from 1/60 to 1/6 of the TTL, and shrinks
@@ -228,6 +233,16 @@ fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn renewal_timeout_shrinks_as_the_deadline_approaches() {
+        let policy = LeasePolicy::Renewed {
+            ttl: Duration::from_secs(60),
+            max_hold: None,
+        };
+        let timeout = |remaining| renewal_timeout(policy, Duration::from_secs(remaining)).as_secs();
+        assert_eq!([60, 40, 20, 4].map(timeout), [10, 10, 5, 1]);
+    }
 
     #[test]
     fn backoff_grows_but_leaves_time_for_another_attempt() {
