@@ -212,26 +212,31 @@ class Tests:
 def test_with_rebuilds(mutants):
     write_tree({})
     for arguments in {mutant.cargo_test for mutant in mutants}:
-        if run(["cargo", "test", *arguments.split()], None) != "passed":
-            sys.exit(f"the unmutated baseline failed: cargo test {arguments}")
+        subprocess.run(["cargo", "test", "-q", "--no-run", *arguments.split()], cwd=TREE, check=True)
+        if failed := failing_tests(arguments.split()):
+            sys.exit("the unmutated baseline failed:\n" + "\n".join(failed))
     for mutant in mutants:
         write_tree({mutant.file: mutant.apply()})
         arguments = mutant.cargo_test.split()
         if run(["cargo", "test", "--no-run", *arguments], None) != "passed":
             yield mutant, "unviable", "does not compile"
         # To rule out flakiness, a test must fail twice.
-        elif (failed := failing_tests(*arguments)) and (
-            failed := failing_tests(*arguments, "--", "--exact", *failed[:3])
+        elif (failed := failing_tests(arguments)) and (
+            failed := failing_tests(arguments, failed[:3])
         ):
             yield mutant, "failed", " ".join(failed)
         else:
             yield mutant, "passed", mutant.cargo_test
 
 
-def failing_tests(*arguments):
-    command = ["timeout", "120", "cargo", "test", *arguments]
-    output = subprocess.run(command, cwd=TREE, capture_output=True, text=True).stdout
-    return re.findall(r"(?m)^test (\S+) .*FAILED$", output)
+def failing_tests(arguments, names=()):
+    # That test edits the scripts itself, so it can fail for a harmless mutant.
+    command = ["cargo", "test", *arguments, "--", "--skip=injected_bugs_are_detected", *names]
+    cargo = subprocess.run(["timeout", "300", *command], cwd=TREE, capture_output=True, text=True)
+    failed = re.findall(r"(?m)^test (\S+) .*FAILED$", cargo.stdout)
+    if cargo.returncode and not failed:
+        sys.exit(f"{cargo.stdout}{cargo.stderr}hung or crashed: {' '.join(command)}")
+    return failed
 
 
 def load(file):
@@ -293,6 +298,8 @@ def main():
         outcome, _ = results[mutant.name]
         if outcome == "survived" and mutant.name not in explained:
             problems.append(f"unexplained survivor: {mutant.name}")
+        elif outcome != "survived" and mutant.name in explained:
+            problems.append(f"no longer a survivor: {mutant.name}")
         elif outcome == "unviable" and mutant.handwritten:
             problems.append(f"out of date: {mutant.name}")
     sys.exit("\n".join(problems) or 0)
