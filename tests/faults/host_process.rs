@@ -47,7 +47,7 @@ fn process_paused_past_its_ttl_has_lost_the_lock() {
 }
 
 #[test]
-fn read_interrupted_by_a_signal_is_resumed() {
+fn acquire_interrupted_by_a_signal_is_retried() {
     let redis = ProxiedServer::start();
     let delayed = redis.proxy.once(is_acquire, DelayReply(secs(2)));
     let child = Child::builder(holder).arg(redis.spec()).arg(600).spawn();
