@@ -365,10 +365,10 @@ pub(crate) fn connection_info(from: impl IntoConnectionInfo) -> Result<Connectio
     })
 }
 
-fn invalid_url(message: &str) -> Error {
+pub(super) fn invalid_url(message: &str) -> Error {
     Error::invalid(message).with_hint(
         "use redis://[user:password@]host[:port][/db] or redis+unix:///path/to/socket; \
-         in a password, encode / as %2F, # as %23, ? as %3F and @ as %40",
+         in a password, encode / as %2F, # as %23, ? as %3F, @ as %40 and a comma as %2C",
     )
 }
 

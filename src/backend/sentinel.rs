@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::config::{AddressMapping, Budget, NodeConfig, Route};
-use super::endpoint::{Endpoint, join_addresses, parse_voters};
+use super::endpoint::{Endpoint, invalid_url, join_addresses, parse_voters};
 use super::failure::{Cause, Failure};
 use super::standalone::Node;
 use super::tls::Tls;
@@ -56,6 +56,16 @@ impl Sentinel {
                 format!("{scheme}://{text}")
             }
         };
+        // This is the tail of a URL that was split at a comma in its password, so the other
+        // addresses may be parts of that password.
+        if sentinels
+            .iter()
+            .any(|url| url.contains('@') && !url.contains("://"))
+        {
+            return Err(invalid_url(
+                "a sentinel address with credentials must be a URL",
+            ));
+        }
         let primary = Endpoint::parse(&with_scheme(service), tls)?;
         let (service, db) = (primary.host(), primary.db());
         let urls: Vec<_> = sentinels

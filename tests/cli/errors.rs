@@ -143,6 +143,14 @@ fn missing_or_malformed_url_is_explained(mut cli: Cli) {
 }
 
 #[rstest]
+fn comma_in_a_password_is_explained_without_leaking_it(cli: Cli) {
+    for list in ["--sentinel ", "--sentinel m,", "--cluster ", "--redlock "] {
+        let args = format!("list {list}redis://default:12,secret,x@127.0.0.1:1");
+        assert!(!cli.fails(&args, 64, "%2C").contains("secret"));
+    }
+}
+
+#[rstest]
 fn unreachable_server_is_reported_once(mut cli: Cli) {
     let port = Port::reserve().unwrap();
     let url = format!("redis://:secret@127.0.0.1:{}/", port.number());
