@@ -166,6 +166,13 @@ fn standalone_once_completion_wakes_all_waiters() {
     let waiters = jobs.map(|job| thread::spawn(move || job.begin().unwrap().is_none()));
     let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
     eventually("the waiters subscribe", || channels().len() == 3);
+    // Put a waiter that never responds, and is never pruned, at the head of the queue.
+    let [queue, polls] =
+        ["queue", "waiters"].map(|key| server.query::<(String,)>(&format!("KEYS *:{key}")).0);
+    let mut enqueue = redis::pipe();
+    enqueue.zadd(queue, "stalled", 1);
+    enqueue.hset(polls, "stalled", "1e15 channel identity");
+    enqueue.exec(&mut server.connection()).unwrap();
     server.assert_notifies(3, is_acquire, || {
         run.complete().unwrap();
         assert!(waiters.into_iter().all(join_thread));
