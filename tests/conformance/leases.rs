@@ -10,7 +10,9 @@ const TTL: Duration = ms(1500);
 fn assert_loss_is_final(guard: AnyGuard) {
     for lease in [&*guard, &guard.lease()] {
         assert_err(lease.check().map_err(Error::from), Lost);
-        assert!(!lease.is_held() && has_ended(lease) && lease.remaining().is_zero());
+        assert!(!lease.is_held() && lease.remaining().is_zero());
+        // Another thread may have detected the loss first, and not signaled it yet.
+        wait_until_ended(lease);
         assert_err(lease.verify(), Lost);
     }
     assert_err(guard.unlock(), Lost);
