@@ -237,8 +237,11 @@ fn timeout_defers_the_next_release(#[values(false, true)] renewing: bool) -> Tes
     let guard = client.mutex("job").lock()?;
     assert!(!renewing || renewal.wait_hit(TIMEOUT));
     assert_err(guard.unlock(), Unavailable);
-    let error = assert_err(next.unlock(), Unavailable);
-    assert!(error.to_string().contains("is unresponsive"), "{error}");
+    // A new lock has no watchdog to join yet.
+    for guard in [client.mutex("new").lock()?, next] {
+        let error = assert_err(guard.unlock(), Unavailable);
+        assert!(error.to_string().contains("is unresponsive"), "{error}");
+    }
     Ok(())
 }
 
