@@ -1,5 +1,7 @@
 //! Redis Cluster: routing, the slot map, redirects, and shard failures.
 
+use std::collections::HashMap;
+
 use leasehold::testing::entries;
 use test_support::prelude::*;
 
@@ -15,7 +17,12 @@ pub(crate) fn nodes_with(cluster: &ClusterFixture, key: &str) -> Vec<usize> {
 #[test]
 fn locks_and_notifications_are_routed_by_slot() -> TestResult {
     let cluster = ClusterFixture::start(3, 0);
-    let (client, other) = (cluster.builder().build()?, cluster.builder().build()?);
+    // Redis 6.2 reports its own port unchanged after `cluster-announce-port` is set at run time.
+    let ports = |node: &ProxiedServer| (node.server.port(), node.proxy.port());
+    let proxies: HashMap<_, _> = cluster.nodes.iter().map(ports).collect();
+    let mapping = move |host: &str, port| (host.to_owned(), *proxies.get(&port).unwrap_or(&port));
+    let builder = cluster.builder().address_mapping(mapping);
+    let (client, other) = (builder.clone().build()?, builder.build()?);
     let has_channel = |n: &ProxiedServer| !n.query::<Vec<String>>("PUBSUB CHANNELS").is_empty();
     for shard in 0..3 {
         for_each(LockType::ALL, |kind| {
