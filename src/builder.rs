@@ -251,7 +251,7 @@ impl ClientBuilder {
     /// Traffic is still encrypted, but anyone who can intercept it can impersonate the server and
     /// read the credentials. Use this only if the certificate cannot be verified, as on Heroku. A
     /// URL that ends in `#insecure` is rejected unless this is set.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-insecure")]
     pub fn tls_insecure(mut self, insecure: bool) -> Self {
         self.tls.insecure = insecure;
         self

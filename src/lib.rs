@@ -52,15 +52,21 @@
 //!
 //! - `tls`: supports `rediss://` URLs. The first TLS connection installs `ring` as the process-wide
 //!   rustls provider, unless you have already installed one.
+//! - `tls-insecure`: adds `ClientBuilder::tls_insecure`, which skips certificate verification.
+//!   Cargo unifies features, so your own `redis` clients will then accept `#insecure` URLs too.
 //! - `serde`: implements `Serialize` for [`FencingToken`], [`LockInfo`], [`Metrics`], [`Finding`]
 //!   and [`Predecessor`].
-//! - `metrics`: exports [`Metrics`] through the `metrics` crate.
+//! - `metrics`: exports [`Metrics`] through `metrics` 0.25. Your exporter must use the same
+//!   version, or it will not see them.
 //! - `testing`: provides temporary servers and fault injection. Redis or Valkey must be installed.
 //!
 //! # Platform support
 //!
-//! The crate is tested on x86-64 Linux. For macOS and Windows it is only type-checked, without the
-//! `tls` feature. The `testing` module requires Unix. On platforms other than Linux and macOS,
+//! The crate requires Rust 1.88. Before Rust 1.95, hold back a dependency of r2d2 that does not
+//! declare its minimum version: `cargo update scheduled-thread-pool --precise 0.2.7`.
+//!
+//! It is tested on x86-64 Linux. For macOS and Windows it is only type-checked, without the `tls`
+//! feature. The `testing` module requires Unix. On platforms other than Linux and macOS,
 //! lease deadlines may not account for system suspend.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -1,4 +1,4 @@
-//! Exports lock metrics to Prometheus. The `metrics` feature works with any `metrics` exporter.
+//! Exports lock metrics to Prometheus. Any exporter for `metrics` 0.25 works the same way.
 //!
 //! ```text
 //! cargo run -p leasehold-examples --bin metrics
