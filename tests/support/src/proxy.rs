@@ -184,6 +184,12 @@ impl Proxy {
         self.shared.update(|state| state.black_hole = on);
     }
 
+    /// Adds `round_trip` to the latency of every connection, half in each direction. Data that
+    /// arrives while earlier data is being delayed waits for that first.
+    pub fn set_latency(&self, round_trip: Duration) {
+        self.shared.update(|state| state.latency = round_trip);
+    }
+
     fn address(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port()).into()
     }

@@ -73,6 +73,12 @@ impl Request {
             .is_some_and(|name| name == script || name.strip_prefix("once_") == Some(script))
     }
 
+    /// Returns the first argument of a script call after its keys, which is the owner ID.
+    pub fn owner(&self) -> Option<&[u8]> {
+        let key_count: usize = str::from_utf8(self.args.get(2)?).ok()?.parse().ok()?;
+        self.args.get(3 + key_count).map(Vec::as_slice)
+    }
+
     /// Returns the keys of a script call, excluding Redlock's restart quarantine marker.
     pub fn keys(&self) -> &[Vec<u8>] {
         let count = self.args.get(2).and_then(|n| str::from_utf8(n).ok());

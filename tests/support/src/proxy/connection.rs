@@ -133,10 +133,15 @@ impl Connection {
 }
 
 /// Passes the unconsumed input to `consume` after every read, until EOF or the first error.
-fn read_loop(mut stream: &TcpStream, mut consume: impl FnMut(&mut &[u8]) -> io::Result<()>) {
+fn read_loop(
+    shared: &Shared,
+    mut stream: &TcpStream,
+    mut consume: impl FnMut(&mut &[u8]) -> io::Result<()>,
+) {
     let mut buffer = Vec::new();
     let mut chunk = vec![0; READ_SIZE];
     while let Ok(n @ 1..) = stream.read(&mut chunk) {
+        thread::sleep(shared.read(|state| state.latency) / 2);
         buffer.extend_from_slice(&chunk[..n]);
         let mut input = buffer.as_slice();
         if consume(&mut input).is_err() {
@@ -160,7 +165,9 @@ struct RequestForwarder<'a> {
 
 impl RequestForwarder<'_> {
     fn run(mut self) {
-        read_loop(&self.conn.client, |input| self.handle_batch(input));
+        read_loop(self.shared, &self.conn.client, |input| {
+            self.handle_batch(input)
+        });
         self.conn.close_client(self.shared);
         self.deliver_deferred();
         // A half-close lets the server execute the remaining requests before it disconnects.
@@ -301,7 +308,7 @@ struct ReplyForwarder<'a> {
 
 impl ReplyForwarder<'_> {
     fn run(mut self, upstream: &TcpStream) {
-        read_loop(upstream, |input| {
+        read_loop(self.shared, upstream, |input| {
             while let Some(frame) = resp::next_frame(input)? {
                 self.handle(frame)?;
             }

@@ -25,6 +25,8 @@ pub(super) struct State {
     /// Tells the acceptor thread to exit.
     pub(super) refusing: bool,
     pub(super) black_hole: bool,
+    /// Added to each round trip.
+    pub(super) latency: Duration,
     /// Connections with at least one open side.
     pub(super) connections: Vec<Arc<Connection>>,
     /// Source addresses of the wakeup connections that have not been accepted yet.
