@@ -4,6 +4,10 @@
 //! and reordered, and clients can crash at any point. A node can lose its data or restart from a
 //! stale snapshot. One node's clock runs a minute ahead.
 //!
+//! Cleanup runs in the background: a release or rollback can arrive any number of times and at any
+//! later point, also during the client's next attempt. A grant can be lost on its way to the
+//! client, whose renewals then count that node all the same.
+//!
 //! The tests verify the invariants in every reachable state. As negative controls, they also
 //! disable each safeguard and expect a counterexample, which `-- --nocapture` prints.
 //!

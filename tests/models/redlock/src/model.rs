@@ -37,6 +37,14 @@ pub(crate) enum Safeguard {
     ClockBasedTokens,
     /// A failed acquire is rolled back even on nodes that have not replied.
     RollbackOnAllNodes,
+    /// The lock is released even on nodes whose grant was lost.
+    ReleaseOnAllNodes,
+    /// A rollback or release is repeated in the background where the acquire may arrive after it.
+    RepeatedCleanup,
+    /// A node whose reply was lost is not rolled back until the attempt or acquisition has ended.
+    DeferredRollback,
+    /// An owner ID that has been rolled back is never used again.
+    FreshOwnerId,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -44,6 +52,7 @@ pub(crate) enum Request {
     Acquire,
     Raise,
     Renew,
+    /// A release or a rollback. Both delete the lock if it has the sender's owner ID.
     Release,
 }
 
@@ -63,6 +72,8 @@ pub(crate) enum Event {
     Release(ClientId),
     /// The node executes a request, and the client receives the reply.
     Deliver(NodeId, OwnerId, Request),
+    /// The node grants the lock, but the reply is lost, so the client's request times out.
+    LoseGrant(NodeId, OwnerId),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +83,9 @@ pub(crate) struct Config {
     pub(crate) attempts: [u8; CLIENTS],
     /// Maximum number of renewals per lease.
     pub(crate) renewals: [u8; CLIENTS],
+    /// Maximum number of [`Event::LoseGrant`]. Other lost replies need no event, because a client
+    /// can ignore any reply.
+    pub(crate) lost_grants: u32,
     pub(crate) data_losses: u8,
     /// Whether a data loss can be a restart from a stale snapshot.
     pub(crate) snapshots: bool,
@@ -164,11 +178,14 @@ impl Config {
                 // A refused request is equivalent to a dropped one.
                 let is_refused = match request {
                     Acquire => !node.can_grant(self),
-                    Release => node.owner() != Some(owner),
+                    Release => node.owner() != Some(owner) && self.has(Safeguard::RepeatedCleanup),
                     Raise | Renew => false,
                 };
                 if !is_refused && state.is_in_flight(node, owner, request) {
                     events.push(Event::Deliver(id, owner, request));
+                    if request == Acquire && state.lost_grants() < self.lost_grants {
+                        events.push(Event::LoseGrant(id, owner));
+                    }
                 }
             }
         }

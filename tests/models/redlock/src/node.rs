@@ -38,13 +38,19 @@ pub(crate) struct Node {
     pub(crate) replies: [Option<Reply>; CLIENTS],
     /// Bit set of the owners whose acquire has arrived.
     pub(crate) acquires_received: u8,
-    /// Bit set of the owners that have sent a release or rollback.
+    /// Bit set of the owners whose grant was lost on its way to the client.
+    pub(crate) grants_lost: u8,
+    /// Bit set of the owners whose release or rollback is in flight or queued in the background.
     pub(crate) releases_sent: u8,
 }
 
 impl Node {
     pub(crate) fn owner(&self) -> Option<OwnerId> {
         self.data.lock.map(|(owner, _)| owner)
+    }
+
+    pub(crate) fn lost_grant_to(&self, owner: OwnerId) -> bool {
+        self.grants_lost & (1 << owner) != 0
     }
 
     pub(crate) fn can_grant(&self, config: &Config) -> bool {

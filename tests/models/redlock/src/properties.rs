@@ -3,8 +3,8 @@
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use crate::model::{CLIENTS, Config, Request, Safeguard};
-use crate::node::Quarantine;
-use crate::state::State;
+use crate::node::{Quarantine, Reply};
+use crate::state::{Phase, State, client_of};
 
 const MUTUAL_EXCLUSION: &str = "at most one client holds the lock";
 const MONOTONIC_TOKENS: &str = "fencing tokens are strictly increasing";
@@ -17,12 +17,15 @@ const SECOND_ATTEMPT: &str = "a successor acquires the lock on its second attemp
 const EXTENDED: &str = "a renewal extends a lease";
 const REJOINED: &str = "a node grants the lock after its quarantine";
 const STALE_LOCK: &str = "a restart restores a stale lock";
+const RENEWED_LOST_GRANT: &str = "a renewal counts a node whose grant was lost";
+const LATE_ROLLBACK: &str = "a client holds the lock while an earlier attempt awaits its cleanup";
 
 const BASE: Config = Config {
     disabled: None,
     ticks: 2,
     attempts: [1, 1],
     renewals: [0, 0],
+    lost_grants: 0,
     data_losses: 0,
     snapshots: false,
 };
@@ -41,6 +44,11 @@ const RESTORE: Config = Config {
 const RETRY: Config = Config {
     ticks: 0,
     attempts: [2, 1],
+    ..BASE
+};
+const LOST_GRANTS: Config = Config {
+    renewals: [1, 1],
+    lost_grants: 2,
     ..BASE
 };
 
@@ -80,6 +88,19 @@ pub(crate) fn all() -> Vec<Property<Config>> {
                     && holders(state).any(|id| node.owner() != Some(state.owner(id)))
             })
         }),
+        Property::sometimes(RENEWED_LOST_GRANT, |_, state: &State| {
+            holders(state).any(|id| {
+                matches!(state.clients[id].phase, Phase::Renewing { .. })
+                    && state.nodes.iter().any(|node| {
+                        node.lost_grant_to(state.owner(id)) && node.replies[id] == Some(Reply::Ack)
+                    })
+            })
+        }),
+        Property::sometimes(LATE_ROLLBACK, |_, state: &State| {
+            let mut owners = state.nodes.iter().filter_map(|node| node.owner());
+            owners
+                .any(|owner| !state.is_active(owner) && state.clients[client_of(owner)].is_holder())
+        }),
     ]
 }
 
@@ -92,9 +113,9 @@ fn successors(state: &State) -> impl Iterator<Item = usize> {
     holders(state).filter(|&id| state.clients[1 - id].token > 0)
 }
 
-/// Explores every reachable state, stopping at the first violation.
-fn search(config: Config) -> impl Checker<Config> {
-    let checker = config.checker().finish_when(HasDiscoveries::AnyFailures);
+/// Explores every reachable state, unless it makes the discoveries in `until` first.
+fn search(config: Config, until: HasDiscoveries) -> impl Checker<Config> {
+    let checker = config.checker().finish_when(until);
     let checker = checker.spawn_bfs().join();
     println!("{} states: {config:?}", checker.unique_state_count());
     checker
@@ -102,7 +123,7 @@ fn search(config: Config) -> impl Checker<Config> {
 
 #[track_caller]
 fn assert_safe(config: Config, witnesses: &[&'static str]) {
-    let checker = search(config);
+    let checker = search(config, HasDiscoveries::AnyFailures);
     for invariant in [MUTUAL_EXCLUSION, MONOTONIC_TOKENS, NO_ORPHANS] {
         if let Some(path) = checker.discovery(invariant) {
             panic!("counterexample to {invariant:?}: {:?}", path.into_actions());
@@ -116,7 +137,8 @@ fn assert_safe(config: Config, witnesses: &[&'static str]) {
 #[track_caller]
 fn assert_requires(invariant: &'static str, safeguard: Safeguard, mut config: Config) {
     config.disabled = Some(safeguard);
-    let Some(path) = search(config).discovery(invariant) else {
+    let until = HasDiscoveries::AnyOf([invariant].into());
+    let Some(path) = search(config, until).discovery(invariant) else {
         panic!("no counterexample to {invariant:?} without {safeguard:?}");
     };
     println!("counterexample to {invariant:?}: {:?}", path.into_actions());
@@ -143,7 +165,27 @@ fn invariants_hold_after_restoring_a_stale_snapshot() {
 
 #[test]
 fn invariants_hold_across_repeated_attempts() {
-    assert_safe(RETRY, &[SECOND_ATTEMPT]);
+    assert_safe(RETRY, &[SECOND_ATTEMPT, LATE_ROLLBACK]);
+}
+
+#[test]
+fn invariants_hold_when_grants_are_lost() {
+    assert_safe(LOST_GRANTS, &[EXTENDED, RENEWED_LOST_GRANT]);
+}
+
+#[test]
+fn mutual_exclusion_requires_deferring_the_rollback_of_a_lost_grant() {
+    let config = Config {
+        renewals: [1, 0],
+        lost_grants: 1,
+        ..BASE
+    };
+    assert_requires(MUTUAL_EXCLUSION, Safeguard::DeferredRollback, config);
+}
+
+#[test]
+fn mutual_exclusion_requires_a_fresh_owner_id_after_a_rollback() {
+    assert_requires(MUTUAL_EXCLUSION, Safeguard::FreshOwnerId, RETRY);
 }
 
 #[test]
@@ -167,4 +209,14 @@ fn monotonic_tokens_require_the_clock_after_data_loss() {
 #[test]
 fn cleanup_requires_a_rollback_on_all_nodes() {
     assert_requires(NO_ORPHANS, Safeguard::RollbackOnAllNodes, BASE);
+}
+
+#[test]
+fn cleanup_requires_a_release_on_all_nodes() {
+    assert_requires(NO_ORPHANS, Safeguard::ReleaseOnAllNodes, LOST_GRANTS);
+}
+
+#[test]
+fn cleanup_requires_repetition_in_the_background() {
+    assert_requires(NO_ORPHANS, Safeguard::RepeatedCleanup, BASE);
 }

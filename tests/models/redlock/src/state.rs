@@ -25,6 +25,8 @@ pub(crate) struct Client {
     /// When the lease expires, measured from the time that the request was sent.
     deadline: Tick,
     pub(crate) attempts: u8,
+    /// The number of owner IDs that it has generated.
+    owner_ids: u8,
     pub(crate) renewals: u8,
     pub(crate) is_extended: bool,
     /// The fencing token of its most recent lease.
@@ -63,11 +65,7 @@ impl State {
                 self.nodes[id].snapshot = Some(self.nodes[id].data);
             }
             Event::Restart(id) => self.nodes[id].restart(self.now, config),
-            Event::Acquire(id) => {
-                self.clients[id].attempts += 1;
-                self.clients[id].deadline = self.now + TTL;
-                self.enter(id, Phase::Acquiring);
-            }
+            Event::Acquire(id) => self.acquire(id, config),
             Event::TallyGrants(id, quorum) => self.tally_grants(id, quorum, config)?,
             Event::TallyAcks(id) => self.tally_acks(id)?,
             Event::Renew(id) => {
@@ -76,6 +74,7 @@ impl State {
             }
             Event::Release(id) => self.release(id, config),
             Event::Deliver(id, owner, request) => self.deliver(id, owner, request, config),
+            Event::LoseGrant(id, owner) => self.lose_grant(id, owner, config),
         }
         self.nodes.sort_unstable();
         Some(self)
@@ -83,7 +82,7 @@ impl State {
 
     /// Returns the owner ID of a client's latest attempt.
     pub(crate) fn owner(&self, id: usize) -> OwnerId {
-        id as OwnerId * MAX_ATTEMPTS + self.clients[id].attempts - 1
+        id as OwnerId * MAX_ATTEMPTS + self.clients[id].owner_ids - 1
     }
 
     pub(crate) fn is_active(&self, owner: OwnerId) -> bool {
@@ -94,11 +93,17 @@ impl State {
         self.raises[usize::from(owner)] > 0
     }
 
-    /// An acquire is delivered at most once. Other requests can be duplicated.
+    pub(crate) fn lost_grants(&self) -> u32 {
+        let counts = self.nodes.iter().map(|node| node.grants_lost.count_ones());
+        counts.sum()
+    }
+
+    /// An acquire is delivered at most once. Other requests can be duplicated, which for a release
+    /// or rollback includes its repetition in the background.
     pub(crate) fn is_in_flight(&self, node: &Node, owner: OwnerId, request: Request) -> bool {
         match request {
             Request::Acquire => {
-                owner % MAX_ATTEMPTS < self.clients[client_of(owner)].attempts
+                owner % MAX_ATTEMPTS < self.clients[client_of(owner)].owner_ids
                     && node.acquires_received & (1 << owner) == 0
             }
             // The real client skips the nodes that issued the token, where a raise is a no-op.
@@ -134,6 +139,30 @@ impl State {
             if self.clients[id].phase != Phase::Idle && self.clients[id].deadline <= self.now {
                 self.release(id, config);
             }
+        }
+    }
+
+    fn acquire(&mut self, id: usize, config: &Config) {
+        let client = &mut self.clients[id];
+        let was_rolled_back = client.attempts > 0 && client.token == 0;
+        if !was_rolled_back || config.has(Safeguard::FreshOwnerId) {
+            client.owner_ids += 1;
+        }
+        client.attempts += 1;
+        client.deadline = self.now + TTL;
+        let owner = self.owner(id);
+        for node in &mut self.nodes {
+            node.acquires_received &= !(1 << owner);
+        }
+        self.enter(id, Phase::Acquiring);
+    }
+
+    fn lose_grant(&mut self, id: usize, owner: OwnerId, config: &Config) {
+        let node = &mut self.nodes[id];
+        node.acquire(owner, self.now, config);
+        node.grants_lost |= 1 << owner;
+        if !config.has(Safeguard::DeferredRollback) {
+            node.releases_sent |= 1 << owner;
         }
     }
 
@@ -181,14 +210,20 @@ impl State {
     /// Also models a crash, which is equivalent to a release that is never delivered.
     fn release(&mut self, id: usize, config: &Config) {
         let (owner, client) = (self.owner(id), self.clients[id]);
-        let to_all = client.phase != Phase::Acquiring || config.has(Safeguard::RollbackOnAllNodes);
         for node in &mut self.nodes {
-            if node.replies[id].take().is_some() || to_all {
+            let has_replied = node.replies[id].take().is_some();
+            let is_sent = if client.phase == Phase::Acquiring {
+                has_replied || config.has(Safeguard::RollbackOnAllNodes)
+            } else {
+                !node.lost_grant_to(owner) || config.has(Safeguard::ReleaseOnAllNodes)
+            };
+            if is_sent {
                 node.releases_sent |= 1 << owner;
             }
         }
         self.clients[id] = Client {
             attempts: client.attempts,
+            owner_ids: client.owner_ids,
             token: client.token,
             ..Client::default()
         };
@@ -200,7 +235,12 @@ impl State {
             Request::Acquire => Some(node.acquire(owner, self.now, config)),
             Request::Raise => node.raise(owner, self.raises[usize::from(owner)], config),
             Request::Renew => node.renew(owner, self.now),
-            Request::Release => node.release(owner),
+            Request::Release => {
+                if !config.has(Safeguard::RepeatedCleanup) {
+                    node.releases_sent &= !(1 << owner);
+                }
+                node.release(owner)
+            }
         };
         if reply.is_some() && self.is_awaiting(owner, request) {
             self.nodes[id].replies[client_of(owner)] = reply;
@@ -208,6 +248,6 @@ impl State {
     }
 }
 
-fn client_of(owner: OwnerId) -> usize {
+pub(crate) fn client_of(owner: OwnerId) -> usize {
     usize::from(owner / MAX_ATTEMPTS)
 }
