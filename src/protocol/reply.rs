@@ -36,6 +36,8 @@ pub(crate) enum AcquireReply {
     Premature(Duration),
     /// The next occurrence was due this long ago.
     Missed(Duration),
+    /// The job has completed an occurrence, but the caller has no schedule.
+    ScheduleRequired,
 }
 
 #[derive(Clone, Debug)]
@@ -125,6 +127,7 @@ impl FromRedisValue for AcquireReply {
                 ms,
             )?))),
             (Value::Int(-4), ms) => Ok(Self::Missed(Duration::from_millis(from_redis_value(ms)?))),
+            (Value::Int(-5), _) => Ok(Self::ScheduleRequired),
             (Value::Int(-2), limit) => from_redis_value(limit).map(Self::ExceedsLimit),
             _ => Err("unknown status".into()),
         }

@@ -182,6 +182,11 @@ impl<'a> Waiter<'a> {
                 let message = format!("occurrence missed because the next was due {late:.0?} ago");
                 Err(Error::new(ErrorKind::Missed, message))
             }
+            Ok(AcquireReply::ScheduleRequired) => {
+                Err(Error::invalid("the job has a schedule, but none was given")
+                    .for_option("occurrence")
+                    .with_hint("to remove the job's schedule, call forget()"))
+            }
             Err(failure) => self.on_failure(failure),
         }
     }

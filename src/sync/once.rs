@@ -235,6 +235,8 @@ impl Once {
     /// # Errors
     ///
     /// - [`ErrorKind::Missed`] if the next occurrence becomes due first.
+    /// - [`ErrorKind::InvalidOptions`] if this handle has no schedule, but the job has completed a
+    ///   scheduled occurrence. [`forget`](Self::forget) removes the schedule.
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any error of [`Mutex::lock`].
     pub fn begin(&self) -> Result<Option<OnceRun>> {

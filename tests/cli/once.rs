@@ -137,6 +137,20 @@ fn late_rerun_does_not_suppress_the_next_occurrence(mut cli: Cli) {
 }
 
 #[rstest]
+fn omitting_the_schedule_after_a_failed_night_is_an_error(mut cli: Cli) {
+    cli.set("TZ", zone_at_hour(9));
+    cli.ok("once --schedule '0 3 * * *' job -- true");
+    cli.set("TZ", zone_at_hour(3));
+    cli.run("once --schedule '0 3 * * *' job -- false").code(1);
+    for flags in ["", "--keep 1h", "-n"] {
+        let error = cli.fails(&format!("once {flags} job -- echo ran"), 64, "--schedule");
+        assert_contains(&error, &["'leasehold forget'"]);
+    }
+    cli.ok("forget job");
+    assert_eq!(cli.ok("once job -- echo ran"), "ran\n");
+}
+
+#[rstest]
 fn timezone_flag_overrides_local_time(mut cli: Cli) {
     cli.set("TZ", "EST5");
     let once = "once --schedule @daily --timezone Asia/Kolkata job -c 'echo $LEASEHOLD_OCCURRENCE'";

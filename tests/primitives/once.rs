@@ -270,7 +270,7 @@ mod schedule {
     }
 
     #[test]
-    fn occurrence_outlives_its_value_and_unscheduled_runs() -> TestResult {
+    fn occurrence_outlives_its_value() -> TestResult {
         let (server, once) = setup_job();
         let once = once.with_retention(ms(50));
         let monthly = between(&once, now(), now() + 4 * WEEK);
@@ -278,10 +278,30 @@ mod schedule {
         run.set_lifetime(ms(50))?;
         run.complete()?;
         eventually("the value expires", || monthly.get().unwrap().is_none());
-        assert_eq!([call(&once)?, call(&monthly)?], [true, false]);
+        assert!(!call(&monthly)?);
         for key in ["{job}:lh:once:completion", "{job}:lh:once:history"] {
             assert!(server.ttl(key).abs_diff(5 * WEEK) < secs(120), "{key}");
         }
+        Ok(())
+    }
+
+    #[test]
+    fn omitting_the_schedule_is_an_error_until_the_job_is_forgotten() -> TestResult {
+        let ((server, once), now) = (setup_job(), now());
+        let run = begin(&between(&once, now - 24 * HOUR, now));
+        let waiter = enqueue(&server, &once, call);
+        run.complete()?;
+        assert_err(join_thread(waiter), InvalidOptions);
+        assert_eq!(waiters(&server), 0);
+
+        begin(&between(&once, now, now + 24 * HOUR)).fail(1)?;
+        assert_err(call(&once), InvalidOptions);
+        assert_err(
+            once.get_or_try_init(|_| Result::Ok("value")),
+            InvalidOptions,
+        );
+        assert!(once.forget()?);
+        assert!(call(&once)?);
         Ok(())
     }
 

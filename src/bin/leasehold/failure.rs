@@ -110,6 +110,7 @@ const FLAGS: &[(&str, &str)] = &[
         "add --url redis://host:6379/ or set LEASEHOLD_URL",
     ),
     ("call bootstrap()", "run 'leasehold bootstrap' once"),
+    ("call forget()", "run 'leasehold forget'"),
     ("min_replicas(1)", "--min-replicas 1"),
     ("min_replicas", "--min-replicas"),
     ("restart_quarantine", "--restart-quarantine"),

@@ -4,7 +4,8 @@
 --        first found the lock busy (Unix microseconds, or ''); '1' if it needs an unexpired value;
 --        history retention (ms); [quarantine (ms)]
 -- reply  as for acquire.lua, plus the server's time if busy; or
---        {2, completion}; {-3, ms} if the occurrence is ahead; {-4, ms} if it was missed
+--        {2, completion}; {-3, ms} if the occurrence is ahead; {-4, ms} if it was missed;
+--        {-5} if the job has a schedule and the caller does not
 --#include once_completion.lua
 local history, MAX_SKEW, MAX_HISTORY = KEYS[6], 60000, 20
 local occurrence, successor, queued_at = tonumber(ARGV[5]), tonumber(ARGV[6]), tonumber(ARGV[7])
@@ -18,6 +19,11 @@ end
 
 if occurrence and occurrence - now > MAX_SKEW then
   return {-3, occurrence - now}
+end
+-- Without an occurrence, the caller would mistake an earlier night's completion for tonight's.
+if not occurrence and stored_occurrence >= 0 then
+  leave()
+  return {-5}
 end
 local is_done
 if occurrence then
