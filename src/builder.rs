@@ -1,17 +1,18 @@
 //! Client configuration.
 
+use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fmt};
 
-use redis::{ConnectionInfo, IntoConnectionInfo};
+use redis::ConnectionInfo;
 
 use crate::backend::{
     AddressMapping, Backend, Cluster, ConnectionManager, Credentials, CredentialsProvider,
     Endpoint, Node, NodeConfig, Redlock, Scheduler, Sentinel, Timeouts, Tls, Topology,
-    connection_info,
 };
 use crate::client::Client;
+use crate::env::Variables;
 use crate::error::{Error, Result};
 use crate::options::{LeasePolicy, LockOptions, check_duration, check_text};
 use crate::raw::{ClientHandle, Settings};
@@ -24,14 +25,6 @@ const DEFAULT_LOCAL_HANDOFF: Duration = Duration::from_millis(10);
 const DEFAULT_POOL_SIZE: u32 = 8;
 const DEFAULT_IO_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Mutually exclusive environment variables that select the topology.
-const SERVER_VARIABLES: [&str; 4] = [
-    "LEASEHOLD_URL",
-    "LEASEHOLD_SENTINEL",
-    "LEASEHOLD_CLUSTER",
-    "LEASEHOLD_REDLOCK",
-];
 
 /// A builder for configuring a [`Client`].
 ///
@@ -76,7 +69,7 @@ pub struct ClientBuilder {
 #[derive(Clone)]
 enum Servers {
     Url(String),
-    Connection(Result<ConnectionInfo>),
+    Connection(ConnectionInfo),
     Pool(r2d2::Pool<ConnectionManager>),
     Sentinel(String, Vec<String>),
     Cluster(Vec<String>),
@@ -95,41 +88,59 @@ impl fmt::Debug for ClientBuilder {
 impl ClientBuilder {
     /// Creates a builder from the same environment variables as the CLI.
     ///
+    /// One of these selects the servers, with `REDIS_URL` as the fallback:
+    ///
     /// - `LEASEHOLD_URL`: the URL of a standalone server.
     /// - `LEASEHOLD_SENTINEL`: the service name followed by the sentinels, comma-separated.
     /// - `LEASEHOLD_CLUSTER`: comma-separated URLs of seed nodes.
     /// - `LEASEHOLD_REDLOCK`: comma-separated URLs of Redlock nodes.
-    /// - `REDIS_URL`: the fallback if none of the above is set.
+    ///
+    /// The others are optional. An empty variable counts as unset, and calling a method of the
+    /// builder overrides its variable.
+    ///
+    /// | Variable | Sets | Value |
+    /// |---|---|---|
+    /// | `LEASEHOLD_NAMESPACE` | [`namespace`](Self::namespace) | Text |
+    /// | `LEASEHOLD_LABEL` | [`label`](Self::label) | Text |
+    /// | `LEASEHOLD_MIN_REPLICAS` | [`min_replicas`](Self::min_replicas) | A number |
+    /// | `LEASEHOLD_RESTART_QUARANTINE` | [`restart_quarantine`](Self::restart_quarantine) | `true` or `false` |
+    /// | `LEASEHOLD_MAX_TTL` | [`max_ttl`](Self::max_ttl) | Seconds (`0.5`) or units (`1m 30s`) |
+    /// | `LEASEHOLD_CONNECT_TIMEOUT` | [`connect_timeout`](Self::connect_timeout) | Seconds or units |
+    /// | `LEASEHOLD_IO_TIMEOUT` | [`io_timeout`](Self::io_timeout) | Seconds or units |
+    /// | `LEASEHOLD_MAP_ADDRESS` | [`address_mapping`](Self::address_mapping) | [`FROM=TO` rules](crate::guide::cli#connecting) |
+    /// | `LEASEHOLD_PASSWORD_FILE` | [`credentials_provider`](Self::credentials_provider) | A file, read for each new connection |
+    /// | `LEASEHOLD_USER` | The user for that password | Text |
+    /// | `LEASEHOLD_CACERT` | `tls_roots` | A PEM file |
+    /// | `LEASEHOLD_CERT`, `LEASEHOLD_KEY` | `tls_identity` | PEM files |
+    /// | `LEASEHOLD_INSECURE` | `tls_insecure` | `true` or `false` |
     ///
     /// # Errors
     ///
-    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if none of these variables is set, or
-    /// more than one of the first four.
+    /// - [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if no variable or several select the
+    ///   servers, a value is malformed, or a file is unreadable or invalid.
+    /// - [`Unsupported`](crate::ErrorKind::Unsupported) if a TLS variable is set without the Cargo
+    ///   feature that it needs.
     pub fn from_env() -> Result<ClientBuilder> {
-        let get = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
-        let set = SERVER_VARIABLES.map(|name| get(name).map(|value| (name, value)));
-        let mut set = set.into_iter().flatten();
-        let (name, value) = match (set.next(), set.next()) {
-            (Some(one), None) => one,
-            (None, _) => match get("REDIS_URL") {
-                Some(url) => ("REDIS_URL", url),
-                None => {
-                    let hint = "set LEASEHOLD_URL to redis://host:6379/";
-                    return Err(Error::invalid("no server was specified").with_hint(hint));
-                }
-            },
-            (Some((one, _)), Some((other, _))) => {
-                let message = format!("{one} and {other} are mutually exclusive");
-                return Err(Error::invalid(message).with_hint("set only one of them"));
-            }
-        };
-        let (builder, mut parts) = (Client::builder(), value.split_terminator(','));
-        Ok(match name {
-            "LEASEHOLD_SENTINEL" => builder.sentinel(parts.next().unwrap_or_default(), parts),
-            "LEASEHOLD_CLUSTER" => builder.cluster(parts),
-            "LEASEHOLD_REDLOCK" => builder.redlock(parts),
-            _ => builder.url(&value),
-        })
+        Self::from_variables(|name| env::var_os(name))
+    }
+
+    /// Creates a builder as [`from_env`](Self::from_env) does, with `lookup` in place of the
+    /// environment.
+    ///
+    /// # Errors
+    ///
+    /// See [`from_env`](Self::from_env).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// // Reads BILLING_LEASEHOLD_URL, BILLING_LEASEHOLD_NAMESPACE and so on.
+    /// let lookup = |name: &str| std::env::var_os(format!("BILLING_{name}"));
+    /// let client = leasehold::ClientBuilder::from_variables(lookup)?.build()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn from_variables(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientBuilder> {
+        Variables(&lookup).builder()
     }
 
     /// Uses the standalone server at `url`. See [`Client::open`] for the format.
@@ -140,7 +151,8 @@ impl ClientBuilder {
 
     /// Uses a standalone server with the address, credentials and database in `info`.
     ///
-    /// This lets you reuse the configuration of an existing `redis::Client`.
+    /// This lets you reuse the configuration of an existing `redis::Client`. Pass a URL to
+    /// [`url`](Self::url) instead, because redis-rs drops settings such as `?db=2` when parsing it.
     ///
     /// # Examples
     ///
@@ -151,8 +163,8 @@ impl ClientBuilder {
     /// let client = leasehold::Client::builder().connection(info).build()?;
     /// # drop(client); Ok(()) }
     /// ```
-    pub fn connection(mut self, info: impl IntoConnectionInfo) -> Self {
-        self.servers = Some(Servers::Connection(connection_info(info)));
+    pub fn connection(mut self, info: ConnectionInfo) -> Self {
+        self.servers = Some(Servers::Connection(info));
         self
     }
 
@@ -172,7 +184,8 @@ impl ClientBuilder {
     ///
     /// `service` is the name of the monitored primary. To supply credentials or a database, pass a
     /// URL with that name as its host, such as `redis://user:password@mymaster/2`. Sentinel ports
-    /// default to 26379.
+    /// default to 26379. An address without a scheme uses TLS if another address does, or if a TLS
+    /// option is set.
     pub fn sentinel<S: Into<String>>(
         mut self,
         service: &str,
@@ -499,7 +512,7 @@ impl ClientBuilder {
         Ok(match servers {
             Servers::Url(url) => standalone(Node::new(Endpoint::parse(url, tls)?, config)),
             Servers::Connection(info) => {
-                standalone(Node::new(Endpoint::new(info.clone()?, tls)?, config))
+                standalone(Node::new(Endpoint::new(info.clone(), tls)?, config))
             }
             Servers::Pool(pool) => {
                 // r2d2 does not expose its manager, so the endpoint comes from a connection.

@@ -44,7 +44,9 @@ impl Client {
     /// Creates a client with the default configuration. It connects on first use.
     ///
     /// `url` is `redis://[user:password@]host[:port][/db]`, `rediss://…` for TLS, or
-    /// `redis+unix:///path/to/socket[?db=0&user=…&pass=…]`.
+    /// `redis+unix:///path/to/socket`. As in redis-py, the query parameters `db`, `username` and
+    /// `password` are also accepted. Common ones that tune another client's connections, such as
+    /// `socket_timeout`, are ignored, and any other parameter is an error.
     ///
     /// # Errors
     ///

@@ -80,6 +80,7 @@ mod backend;
 mod builder;
 mod client;
 mod clock;
+mod env;
 mod error;
 mod fencing;
 #[cfg(fuzzing)]
@@ -106,6 +107,9 @@ pub use admin::{
 pub use backend::{ConnectionManager, Credentials, ManagedConnection};
 pub use builder::ClientBuilder;
 pub use client::Client;
+// Shared with the CLI, and not part of the public API.
+#[doc(hidden)]
+pub use env::parse_duration;
 pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Lost, NodeError, Result};
 pub use fencing::FencingToken;
 pub use protocol::{AttemptOutcome, LockKind};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::error::{Error, Result};
 
 const MIN_DURATION: Duration = Duration::from_millis(50);
-const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 pub(crate) const MAX_LABEL_LEN: usize = 128;
 
 /// How long a lease lasts.

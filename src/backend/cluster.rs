@@ -51,6 +51,12 @@ impl Cluster {
                 seed.address()
             )));
         }
+        // A discovered node inherits the settings of whichever seed announced it.
+        if seeds.iter().any(Endpoint::has_tls) && !seeds.iter().all(Endpoint::has_tls) {
+            return Err(Error::invalid(
+                "the cluster's URLs mix redis:// and rediss://",
+            ));
+        }
         let first = urls
             .first()
             .ok_or_else(|| Error::invalid("no cluster node was specified"))?;

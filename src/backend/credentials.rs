@@ -4,6 +4,8 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use redis::ConnectionInfo;
+
 use crate::error::{BoxError, Error, ErrorKind, Result};
 
 /// A password or access token, and optionally a username. `Debug` omits both.
@@ -60,4 +62,14 @@ impl fmt::Debug for CredentialsProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("CredentialsProvider")
     }
+}
+
+/// Gives a user without a password an empty one. Without a password nothing would send `AUTH`, and
+/// the connection would silently belong to the default user.
+pub(super) fn ensure_authenticated(info: ConnectionInfo) -> ConnectionInfo {
+    let settings = info.redis_settings().clone();
+    if settings.username().is_some() && settings.password().is_none() {
+        return info.set_redis_settings(settings.set_password(""));
+    }
+    info
 }

@@ -8,7 +8,7 @@ use std::{fmt, io, thread};
 
 use parking_lot::Mutex;
 use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
-use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisConnectionInfo, RedisError};
+use redis::{ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
 
 use super::credentials::CredentialsProvider;
 use super::failure::{Cause, Failure};
@@ -47,41 +47,12 @@ impl fmt::Debug for Endpoint {
 impl Endpoint {
     /// Parses a Redis URL. Errors never quote it, because it may contain a password.
     pub(crate) fn parse(url: &str, tls: &Tls) -> Result<Endpoint> {
-        let is_tls = url.starts_with("rediss:") || url.starts_with("valkeys:");
-        if is_tls && !cfg!(feature = "tls") {
-            let error = Error::new(ErrorKind::Unsupported, "the URL requires TLS");
-            return Err(error.with_hint("enable the Cargo feature `tls`"));
-        }
-        // An unescaped `#` or `?` would cause part of the password to be logged as the address.
-        let splits_password = |(_, rest): (_, &str)| rest.contains('@');
-        if url.split_once(['#', '?']).is_some_and(splits_password) {
-            return Err(invalid_url("this is not a Redis URL"));
-        }
-        let info = connection_info(url)?;
-        match info.addr() {
-            ConnectionAddr::TcpTls { insecure: true, .. } if !tls.insecure => Err(Error::invalid(
-                "a URL cannot disable certificate verification",
-            )
-            .with_hint("remove #insecure, or use tls_insecure")),
-            // Probably an option such as `password=…`, which must be neither resolved nor printed.
-            ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. }
-                if host.contains('=') =>
-            {
-                Err(invalid_url("this is not a Redis URL"))
-            }
-            _ => Endpoint::new(info, tls),
-        }
+        Endpoint::new(super::url::parse(url)?, tls)
     }
 
-    /// Fails if the certificates in `tls` are invalid, or are supplied for a plaintext connection.
+    /// Fails if `tls` is invalid, or conflicts with `info`.
     pub(crate) fn new(info: ConnectionInfo, tls: &Tls) -> Result<Endpoint> {
-        let is_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
-        if tls.is_configured() && !is_tls {
-            let error = Error::invalid("TLS options were given for a connection without TLS");
-            return Err(error.with_hint("use a rediss:// URL"));
-        }
-        #[cfg(feature = "tls")]
-        let info = if is_tls { tls.apply(info)? } else { info };
+        let info = super::credentials::ensure_authenticated(tls.apply(info)?);
         let db = info.redis_settings().db();
         let address = match info.addr() {
             ConnectionAddr::Unix(path) => format!("{}/{db}", path.display()),
@@ -351,25 +322,6 @@ fn handshake(
             .exec(&mut connection)?;
     }
     Ok(connection)
-}
-
-/// Converts to a `ConnectionInfo`, keeping the URL out of the error.
-pub(crate) fn connection_info(from: impl IntoConnectionInfo) -> Result<ConnectionInfo> {
-    from.into_connection_info().map_err(|e| {
-        let reason = e.to_string();
-        let message = match reason.split(" - ").next() {
-            Some(reason) if !reason.contains("did not parse") => reason,
-            _ => "this is not a Redis URL",
-        };
-        invalid_url(message)
-    })
-}
-
-pub(super) fn invalid_url(message: &str) -> Error {
-    Error::invalid(message).with_hint(
-        "use redis://[user:password@]host[:port][/db] or redis+unix:///path/to/socket; \
-         in a password, encode / as %2F, # as %23, ? as %3F, @ as %40 and a comma as %2C",
-    )
 }
 
 fn with_host(old: &ConnectionAddr, host: &str, port: u16) -> ConnectionAddr {

@@ -14,6 +14,7 @@ mod sentinel;
 mod standalone;
 mod tls;
 mod transaction;
+mod url;
 mod voter;
 
 use std::sync::Arc;
@@ -25,7 +26,7 @@ pub(crate) use config::{AddressMapping, Budget, NodeConfig, Route, Scheduler, Ti
 pub use connection::{ConnectionManager, ManagedConnection};
 pub use credentials::Credentials;
 pub(crate) use credentials::CredentialsProvider;
-pub(crate) use endpoint::{Endpoint, connection_info};
+pub(crate) use endpoint::Endpoint;
 pub(crate) use failure::{Cause, Failure};
 pub(crate) use pubsub::{Notifications, Subscription};
 pub(crate) use redlock::Redlock;

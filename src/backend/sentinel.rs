@@ -6,10 +6,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::config::{AddressMapping, Budget, NodeConfig, Route};
-use super::endpoint::{Endpoint, invalid_url, join_addresses, parse_voters};
+use super::endpoint::{Endpoint, join_addresses, parse_voters};
 use super::failure::{Cause, Failure};
 use super::standalone::Node;
 use super::tls::Tls;
+use super::url::invalid_url;
 use crate::clock::{BootTime, Clock};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{Command, PrimaryCheck};
@@ -44,7 +45,10 @@ impl Sentinel {
         tls: &Tls,
         config: &NodeConfig,
     ) -> Result<Self> {
-        let scheme = if tls.is_configured() {
+        // If any address uses TLS, one without a scheme must not get credentials in plaintext.
+        let has_tls = |url: &str| url.starts_with("rediss://") || url.starts_with("valkeys://");
+        let any_has_tls = has_tls(service) || sentinels.iter().any(|url| has_tls(url));
+        let scheme = if tls.is_configured() || any_has_tls {
             "rediss"
         } else {
             "redis"
@@ -78,6 +82,12 @@ impl Sentinel {
                 Error::invalid("the service name or the sentinel addresses are missing")
                     .with_hint("in a flag or variable, write SERVICE,ADDRESS with a comma"),
             );
+        }
+        if let Some(sentinel) = endpoints.iter().find(|sentinel| sentinel.db() != 0) {
+            return Err(Error::invalid(format!(
+                "the sentinel {} selects a database; write redis://SERVICE/DB as the service name",
+                sentinel.address()
+            )));
         }
         let description = format!("primary {service}/{db} of {}", join_addresses(&endpoints));
         let sentinel_config = NodeConfig {
@@ -219,7 +229,9 @@ impl Sentinel {
 /// Adds the default Sentinel port if `url` has none.
 fn with_port(mut url: String) -> String {
     let start = url.find("://").map_or(0, |at| at + 3);
-    let end = url[start..].find('/').map_or(url.len(), |at| start + at);
+    let end = url[start..]
+        .find(['/', '?', '#'])
+        .map_or(url.len(), |at| start + at);
     // Skip the colons in credentials and IPv6 addresses.
     let host = url[start..end].rsplit(['@', ']']).next();
     if host.is_some_and(|host| !host.contains(':')) {
@@ -238,9 +250,8 @@ mod tests {
         io: Duration::from_millis(50),
     };
 
-    /// Returns a backend with a confirmed primary, whose next discovery fails.
-    fn confirmed() -> Sentinel {
-        let config = NodeConfig {
+    fn config() -> NodeConfig {
+        NodeConfig {
             timeouts: TIMEOUTS,
             pool_size: 1,
             min_replicas: 0,
@@ -248,9 +259,13 @@ mod tests {
             scheduler: Scheduler::spawn().unwrap(),
             credentials: None,
             address_mapping: AddressMapping::default(),
-        };
+        }
+    }
+
+    /// Returns a backend with a confirmed primary, whose next discovery fails.
+    fn confirmed() -> Sentinel {
         let closed = ["127.0.0.1:1".to_owned()];
-        let sentinel = Sentinel::new("service", &closed, &Tls::default(), &config).unwrap();
+        let sentinel = Sentinel::new("service", &closed, &Tls::default(), &config()).unwrap();
         sentinel.discovery.lock().confirmed_at = Some(sentinel.clock.now());
         sentinel
     }
@@ -265,8 +280,20 @@ mod tests {
         ] {
             assert_eq!(with_port(host.to_owned()), format!("{host}:26379"));
             assert_eq!(with_port(format!("{host}/")), format!("{host}:26379/"));
+            let with_query = with_port(format!("{host}?password=a"));
+            assert_eq!(with_query, format!("{host}:26379?password=a"));
             let url = format!("{host}:5000/");
             assert_eq!(with_port(url.clone()), url);
+        }
+    }
+
+    #[test]
+    #[cfg(feature = "tls")]
+    fn primary_uses_tls_like_its_sentinels_unless_it_has_a_scheme() {
+        let (sentinels, config) = (["rediss://a".to_owned()], config());
+        for (service, has_tls) in [("main", true), ("redis://main", false)] {
+            let sentinel = Sentinel::new(service, &sentinels, &Tls::default(), &config).unwrap();
+            assert_eq!(sentinel.primary.endpoint.has_tls(), has_tls);
         }
     }
 

@@ -3,9 +3,9 @@
 use std::fmt;
 
 #[cfg(feature = "tls")]
-use redis::{ConnectionAddr, ConnectionInfo, TlsCertificates};
+use redis::TlsCertificates;
+use redis::{ConnectionAddr, ConnectionInfo};
 
-#[cfg(feature = "tls")]
 use crate::error::{Error, Result};
 
 /// PEM-encoded certificates and keys, which `Debug` omits.
@@ -30,9 +30,31 @@ impl Tls {
         self.roots.is_some() || self.identity.is_some() || self.insecure
     }
 
-    /// Adds these settings to `info`. Fails if a certificate or key is not valid PEM.
+    /// Adds these settings to `info`. Fails if either would be ignored, or is invalid.
+    pub(crate) fn apply(&self, info: ConnectionInfo) -> Result<ConnectionInfo> {
+        let has_certificates = self.roots.is_some() || self.identity.is_some();
+        match info.addr() {
+            ConnectionAddr::TcpTls { insecure: true, .. } if !self.insecure => {
+                let error = Error::invalid("a URL cannot disable certificate verification");
+                Err(error.with_hint("remove #insecure, or use tls_insecure"))
+            }
+            ConnectionAddr::TcpTls {
+                tls_params: Some(_),
+                ..
+            } if has_certificates => Err(Error::invalid(
+                "certificates were given both in the connection info and to the builder",
+            )),
+            #[cfg(feature = "tls")]
+            ConnectionAddr::TcpTls { .. } => self.configure(info),
+            _ if self.is_configured() => Err(Error::invalid(
+                "TLS options were given for a connection without TLS; use a rediss:// URL",
+            )),
+            _ => Ok(info),
+        }
+    }
+
     #[cfg(feature = "tls")]
-    pub(crate) fn apply(&self, mut info: ConnectionInfo) -> Result<ConnectionInfo> {
+    fn configure(&self, mut info: ConnectionInfo) -> Result<ConnectionInfo> {
         let mut certificates = TlsCertificates {
             client_tls: None,
             root_cert: self.roots.clone(),

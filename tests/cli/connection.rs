@@ -29,14 +29,44 @@ fn label_flag_overrides_its_variable(mut cli: Cli, #[case] args: &str, #[case] l
 }
 
 #[rstest]
-fn min_replicas_is_enforced(cli: Cli) {
+fn min_replicas_is_enforced(mut cli: Cli) {
     cli.fails("run -n --min-replicas 1 job -- true", 69, "replicas");
+    cli.set("LEASEHOLD_MIN_REPLICAS", "1");
+    cli.fails("run -n job -- true", 69, "replicas");
+    cli.ok("run -n --min-replicas 0 job -- true");
+}
+
+#[rstest]
+fn restart_quarantine_comes_from_variables(mut cli: Cli) {
+    cli.set("LEASEHOLD_RESTART_QUARANTINE", "true");
+    cli.set("LEASEHOLD_MAX_TTL", "90");
+    cli.fails("run -n job -- true", 69, "quarantine for 150s");
+}
+
+#[rstest]
+fn lock_is_in_the_database_and_namespace_of_the_environment(mut cli: Cli) {
+    let builder = Client::builder().url(&(cli.server.url() + "2"));
+    let client = builder.namespace("shop").build().unwrap();
+    let _guard = client.mutex("job").lock().unwrap();
+    cli.set("LEASEHOLD_URL", cli.server.url() + "?db=2");
+    cli.set("LEASEHOLD_NAMESPACE", "shop");
+    cli.run("run -n job -- true").code(1);
+    cli.ok("run -n --namespace other job -- true");
+    cli.ok("run -n --namespace '' job -- true");
+}
+
+#[rstest]
+fn invalid_setting_is_reported_by_its_source(mut cli: Cli) {
+    cli.set("LEASEHOLD_IO_TIMEOUT", "secret");
+    cli.fails("list", 64, "LEASEHOLD_IO_TIMEOUT: not a duration");
+    cli.fails("list --io-timeout x", 64, "--io-timeout: not a duration");
+    cli.ok("list --io-timeout 20");
 }
 
 #[rstest]
 fn help_names_variables_without_their_values(cli: Cli) {
     let names = "URL USER PASSWORD_FILE CACERT CERT KEY INSECURE MAP_ADDRESS CONNECT_TIMEOUT \
-                 IO_TIMEOUT LABEL";
+                 IO_TIMEOUT LABEL NAMESPACE MIN_REPLICAS RESTART_QUARANTINE MAX_TTL";
     for variable in names.split(' ').map(|name| format!("LEASEHOLD_{name}")) {
         let mut help = cli.sh(&format!("{variable}=secret leasehold run --help >&2"));
         assert_contains(&stderr(help.finish()), &[&variable]);
@@ -152,7 +182,7 @@ fn ca_certificate_on_the_server_requires_insecure() {
     cli.set("LEASEHOLD_INSECURE", "false");
     assert_rejected(&cli, "", 69, "certificate");
     cli.set("LEASEHOLD_INSECURE", "flase");
-    assert_rejected(&cli, "", 64, "--insecure");
+    cli.fails("list", 64, "LEASEHOLD_INSECURE: expected true or false");
 }
 
 #[test]

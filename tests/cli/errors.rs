@@ -60,7 +60,7 @@ fn usage_error_redacts_credentials(mut cli: Cli, #[case] argument: &str) {
         ("unlock --kind ", "possible values"),
         ("run --ttl ", "seconds"),
         ("once --timezone ", "'…' for '--timezone"),
-        ("list --map-address =", "'--map-address <FROM=TO>'"),
+        ("list --map-address =", "--map-address: expected"),
     ] {
         cli.fails(&format!("{prefix}\"$ARG\""), 64, text);
     }

@@ -113,6 +113,77 @@ fn url_and_connection_info_select_the_user_and_database() -> TestResult {
     Ok(())
 }
 
+/// These are the parameters of redis-py, which may be holding the same locks.
+#[test]
+fn query_selects_the_user_and_database() -> TestResult {
+    let server = Server::start()?;
+    server.query::<()>("ACL SETUSER job on >s3cret&+ ~* &* +@all");
+    server.query::<()>("ACL SETUSER default -@scripting");
+    let socket = format!("unix://{}", server.unix_socket().unwrap().display());
+    let mut database = connect(&(server.url() + "2"));
+    for base in [server.url(), server.url() + "2", socket] {
+        for credentials in ["username=job&password", "user=job&pass"] {
+            let url = format!("{base}?db=2&socket_timeout=5&{credentials}=s3cret%26%2B");
+            let _guard = Client::open(&url)?.mutex("job").lock()?;
+            assert!(exists(&mut database, "job"), "{url}");
+        }
+    }
+    Ok(())
+}
+
+#[rstest]
+#[case("redis://h/1?db=2", "database twice")]
+#[case("redis://h/0?db=2", "database twice")]
+#[case("redis://h?db=1&db=2", "database twice")]
+#[case("redis://h?db=two", "database")]
+#[case("redis://h/-1", "database")]
+#[case("redis://:s3cret@h?password=s3cret2", "password twice")]
+#[case("redis://a@h?username=b", "username twice")]
+#[case("redis://h?database=2", "query parameter")]
+#[case("redis://h?s3cret", "query parameter")]
+#[case("redis://h?ssl=true", "TLS")]
+#[case("rediss://h?ssl_cert_reqs=none", "TLS")]
+#[case("redis://h/#insecure", "fragment")]
+#[case("redis://h#2", "fragment")]
+#[case("unix://:s3cret@localhost/socket", "credentials")]
+fn url_setting_that_cannot_be_honored_is_rejected(#[case] url: &str, #[case] message: &str) {
+    let builder = Client::builder;
+    for builder in [
+        at(url),
+        builder().redlock([url]),
+        builder().cluster([url]),
+        builder().sentinel(url, ["h"]),
+        builder().sentinel("main", [url]),
+    ] {
+        assert_contains(assert_invalid(builder), message);
+    }
+    assert_fails(ConnectionManager::open(url), ErrorKind::InvalidOptions);
+}
+
+#[rstest]
+#[case(Client::builder().cluster(["redis://h?db=2"]), "selects a database")]
+#[case(Client::builder().cluster(["rediss://a", "redis://b"]), "mix")]
+#[case(Client::builder().sentinel("main", ["redis://h?db=2"]), "selects a database")]
+#[case(Client::builder().sentinel("main", ["redis://h/2"]), "selects a database")]
+fn setting_that_a_topology_would_ignore_is_rejected(
+    #[case] builder: ClientBuilder,
+    #[case] message: &str,
+) {
+    assert_contains(assert_invalid(builder), message);
+}
+
+#[test]
+fn user_without_a_password_is_not_replaced_by_the_default_user() -> TestResult {
+    let server = Server::start()?;
+    server.query::<()>("ACL SETUSER open on nopass ~open +@all");
+    server.query::<()>("ACL SETUSER closed on >s3cret ~* +@all");
+    let client = |user| Client::open(&with_credentials(&server.url(), user));
+    assert_fails(client("closed")?.ping(), ErrorKind::AccessDenied);
+    assert_fails(probe(&client("open")?, "job"), ErrorKind::AccessDenied);
+    client("open")?.ping()?;
+    Ok(probe(&client("default")?, "job")?)
+}
+
 #[test]
 fn missing_database_fails_fast() {
     let server = Server::start().unwrap();

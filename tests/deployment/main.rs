@@ -8,6 +8,7 @@ mod address_failover;
 mod cluster;
 mod configuration;
 mod credentials;
+mod environment;
 mod helpers;
 mod managed_servers;
 mod redis_py;

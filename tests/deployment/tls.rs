@@ -70,9 +70,30 @@ fn ca_certificate_on_the_server_needs_insecure_mode() -> TestResult {
 
 #[test]
 fn url_alone_cannot_disable_verification() {
-    let builder = Client::builder().url("rediss://localhost/#insecure");
-    assert_invalid(builder.clone());
-    builder.tls_insecure(true).build().unwrap();
+    let url = "rediss://localhost/#insecure";
+    let info: redis::ConnectionInfo = url.parse().unwrap();
+    for builder in [
+        Client::builder().url(url),
+        Client::builder().connection(info),
+    ] {
+        assert_invalid(builder.clone());
+        builder.tls_insecure(true).build().unwrap();
+    }
+}
+
+#[test]
+fn certificates_in_connection_info_are_not_replaced() -> TestResult {
+    let (ca, server) = start(false);
+    let certificates = redis::TlsCertificates {
+        client_tls: None,
+        root_cert: Some(ca.root_pem().into()),
+    };
+    let redis = redis::Client::build_with_tls(server.url(), certificates)?;
+    let builder = Client::builder().connection(redis.get_connection_info().clone());
+    client_with_long_timeouts(builder.clone()).ping()?;
+    let Identity { certificate, key } = ca.sign(&["job"], false);
+    assert_invalid(builder.tls_identity(certificate, key));
+    Ok(())
 }
 
 #[test]

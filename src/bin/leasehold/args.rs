@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::BoolishValueParser;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Parser, Subcommand, ValueEnum};
 use croner::Cron;
 use jiff::tz::TimeZone;
 
 use crate::info::Kind;
-use crate::{address_map, duration, schedule};
+use crate::{duration, schedule};
 
 /// Distributed locks for shell scripts and cron jobs, backed by Redis or Valkey
 #[derive(Debug, Parser)]
@@ -48,59 +48,55 @@ pub(crate) struct Connection {
     /// Independent Redlock nodes, a majority of which must grant each lock
     #[arg(long, global = true, value_delimiter = ',', value_name = "URL,…")]
     pub(crate) redlock: Vec<String>,
-    /// ACL user for --password-file
+    /// ACL user for --password-file [env: LEASEHOLD_USER]
     #[arg(long, global = true, value_name = "NAME")]
-    #[arg(env = "LEASEHOLD_USER", hide_env_values = true)]
     pub(crate) user: Option<String>,
     /// File containing the password or token, read for each new connection
+    /// [env: LEASEHOLD_PASSWORD_FILE]
     #[arg(long, global = true, value_name = "FILE")]
-    #[arg(env = "LEASEHOLD_PASSWORD_FILE", hide_env_values = true)]
     pub(crate) password_file: Option<PathBuf>,
-    /// Root certificates (PEM) to trust instead of the system's
+    /// Root certificates (PEM) to trust instead of the system's [env: LEASEHOLD_CACERT]
     #[arg(long, global = true, value_name = "FILE")]
-    #[arg(env = "LEASEHOLD_CACERT", hide_env_values = true)]
     pub(crate) cacert: Option<PathBuf>,
-    /// Client certificate chain (PEM) for mutual TLS
+    /// Client certificate chain (PEM) for mutual TLS [env: LEASEHOLD_CERT]
     #[arg(long, global = true, value_name = "FILE")]
-    #[arg(env = "LEASEHOLD_CERT", hide_env_values = true)]
     pub(crate) cert: Option<PathBuf>,
-    /// Private key (PEM) for --cert
+    /// Private key (PEM) for --cert [env: LEASEHOLD_KEY]
     #[arg(long, global = true, value_name = "FILE")]
-    #[arg(env = "LEASEHOLD_KEY", hide_env_values = true)]
     pub(crate) key: Option<PathBuf>,
     /// Skip verification of the server's certificate, which allows impersonation
-    #[arg(long, global = true, value_parser = BoolishValueParser::new())]
-    #[arg(env = "LEASEHOLD_INSECURE", hide_env_values = true)]
+    /// [env: LEASEHOLD_INSECURE]
+    #[arg(long, global = true)]
     pub(crate) insecure: bool,
     /// Rewrite an address that a cluster or sentinel announces (repeatable)
+    /// [env: LEASEHOLD_MAP_ADDRESS]
     ///
     /// Each side is HOST or HOST:PORT. In FROM, * matches any host. If TO has no port, the
     /// announced one is kept. The first matching rule applies.
-    #[arg(long, global = true, value_name = "FROM=TO", value_delimiter = ',', value_parser = address_map::parse)]
-    #[arg(env = "LEASEHOLD_MAP_ADDRESS", hide_env_values = true)]
-    pub(crate) map_address: Vec<address_map::Rule>,
-    /// Timeout for establishing a connection [default: 1s]
-    #[arg(long, global = true, value_name = "DURATION", value_parser = duration::parse)]
-    #[arg(env = "LEASEHOLD_CONNECT_TIMEOUT", hide_env_values = true)]
-    pub(crate) connect_timeout: Option<Duration>,
-    /// Timeout for one round trip [default: 2s]
-    #[arg(long, global = true, value_name = "DURATION", value_parser = duration::parse)]
-    #[arg(env = "LEASEHOLD_IO_TIMEOUT", hide_env_values = true)]
-    pub(crate) io_timeout: Option<Duration>,
+    #[arg(long, global = true, value_name = "FROM=TO", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) map_address: Vec<String>,
+    /// Timeout for establishing a connection [default: 1s] [env: LEASEHOLD_CONNECT_TIMEOUT]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) connect_timeout: Option<String>,
+    /// Timeout for one round trip [default: 2s] [env: LEASEHOLD_IO_TIMEOUT]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) io_timeout: Option<String>,
     /// Label that identifies this holder or waiter [default: the command's name]
+    /// [env: LEASEHOLD_LABEL]
     #[arg(long, global = true, value_name = "TEXT")]
-    #[arg(env = "LEASEHOLD_LABEL", hide_env_values = true)]
     pub(crate) label: Option<String>,
-    /// Number of replicas that must acknowledge a lease
-    #[arg(long, global = true, value_name = "NUMBER")]
-    pub(crate) min_replicas: Option<u32>,
+    /// Number of replicas that must acknowledge a lease [env: LEASEHOLD_MIN_REPLICAS]
+    #[arg(long, global = true, value_name = "NUMBER", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) min_replicas: Option<String>,
     /// Refuse locks for --max-ttl plus one minute after a server restart (set on every client)
+    /// [env: LEASEHOLD_RESTART_QUARANTINE]
     #[arg(long, global = true)]
     pub(crate) restart_quarantine: bool,
     /// Maximum TTL of any client, for --redlock and --restart-quarantine [default: 60s]
-    #[arg(long, global = true, value_name = "DURATION", value_parser = duration::parse)]
-    pub(crate) max_ttl: Option<Duration>,
-    /// Prefix for all lock names
+    /// [env: LEASEHOLD_MAX_TTL]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) max_ttl: Option<String>,
+    /// Prefix for all lock names [env: LEASEHOLD_NAMESPACE]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
     /// Log lock events to standard error

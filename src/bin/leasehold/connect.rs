@@ -1,96 +1,102 @@
-//! Client configuration from flags and environment variables.
+//! Client configuration. Each flag stands for an environment variable, which the library parses.
 
-use leasehold::{Client, ClientBuilder, Credentials};
+use std::env;
+use std::ffi::OsString;
+
+use leasehold::{Client, ClientBuilder, Error};
 
 use crate::args::Connection;
 use crate::failure::{Failure, Result, USAGE};
-use crate::{address_map, auth_files};
+
+/// A variable, and the value of its flag if that was given.
+type Flag = (&'static str, Option<OsString>);
 
 impl Connection {
-    fn topology_count(&self) -> usize {
-        let lists = [&self.sentinel, &self.cluster, &self.redlock];
-        usize::from(self.url.is_some()) + lists.iter().filter(|list| !list.is_empty()).count()
-    }
-
-    /// Returns a builder for the topology given by flags or, failing that, by the environment.
+    /// Returns a builder configured by the flags and, where they are absent, by the environment.
     pub(crate) fn builder(&self) -> Result<ClientBuilder> {
-        let builder = match (&self.url, self.sentinel.split_first()) {
-            _ if self.topology_count() == 0 => ClientBuilder::from_env()?,
-            _ if self.topology_count() > 1 => {
-                return Err(usage(
-                    "use only one of --url, --sentinel, --cluster and --redlock",
-                ));
+        let (servers, options) = (self.server_flags(), self.option_flags());
+        let server_count = servers.iter().filter(|(_, value)| value.is_some()).count();
+        if server_count > 1 {
+            let message = "use only one of --url, --sentinel, --cluster and --redlock";
+            return Err(Failure::new(USAGE, message));
+        }
+        let lookup = |name: &str| {
+            let find = |flags: &[Flag]| flags.iter().find(|flag| flag.0 == name).cloned();
+            if let Some((_, value)) = find(&options) {
+                value.or_else(|| env::var_os(name))
+            } else if server_count == 0 {
+                env::var_os(name)
+            } else {
+                // A flag that selects the servers overrides all variables that do.
+                find(&servers)?.1
             }
-            (Some(url), _) => Client::builder().url(url),
-            (None, Some((service, sentinels))) => Client::builder().sentinel(service, sentinels),
-            (None, None) if self.cluster.is_empty() => Client::builder().redlock(&self.redlock),
-            (None, None) => Client::builder().cluster(&self.cluster),
         };
-        let mut builder = builder.restart_quarantine(self.restart_quarantine);
-        if let Some(namespace) = &self.namespace {
-            builder = builder.namespace(namespace);
-        }
-        if let Some(replicas) = self.min_replicas {
-            builder = builder.min_replicas(replicas);
-        }
-        if let Some(max) = self.max_ttl {
-            builder = builder.max_ttl(max);
-        }
-        if let Some(timeout) = self.connect_timeout {
-            builder = builder.connect_timeout(timeout);
-        }
-        if let Some(timeout) = self.io_timeout {
-            builder = builder.io_timeout(timeout);
-        }
-        if let Some(label) = &self.label {
-            builder = builder.label(label);
-        }
-        if !self.map_address.is_empty() {
-            let rules = self.map_address.clone();
-            builder =
-                builder.address_mapping(move |host, port| address_map::apply(&rules, host, port));
-        }
-        self.with_credentials(self.with_tls(builder)?)
-    }
-
-    fn with_tls(&self, mut builder: ClientBuilder) -> Result<ClientBuilder> {
-        if let Some(path) = &self.cacert {
-            builder = builder.tls_roots(auth_files::roots(path).map_err(usage)?);
-        }
-        // clap's `requires` does not see a global flag on the other side of the subcommand.
-        match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => {
-                let (cert, key) = auth_files::identity(cert, key).map_err(usage)?;
-                builder = builder.tls_identity(cert, key);
-            }
-            (None, None) => {}
-            _ => return Err(usage("--cert and --key must be used together")),
-        }
-        Ok(builder.tls_insecure(self.insecure))
-    }
-
-    fn with_credentials(&self, builder: ClientBuilder) -> Result<ClientBuilder> {
-        let (path, user) = match (&self.password_file, &self.user) {
-            (Some(path), user) => (path.clone(), user.clone()),
-            (None, Some(_)) => return Err(usage("--user requires --password-file")),
-            (None, None) => return Ok(builder),
-        };
-        // Report a bad file as a usage error rather than as a failure to connect.
-        auth_files::password(&path).map_err(usage)?;
-        Ok(builder.credentials_provider(move || {
-            let credentials = Credentials::new(auth_files::password(&path)?);
-            Ok(match &user {
-                Some(user) => credentials.with_username(user),
-                None => credentials,
-            })
-        }))
+        ClientBuilder::from_variables(lookup).map_err(|error| explain(error, &options))
     }
 
     pub(crate) fn client(&self) -> Result<Client> {
         Ok(self.builder()?.build()?)
     }
+
+    /// Whether a flag or variable sets the label.
+    pub(crate) fn has_label(&self) -> bool {
+        self.label.is_some() || is_set("LEASEHOLD_LABEL")
+    }
+
+    fn server_flags(&self) -> [Flag; 4] {
+        [
+            ("LEASEHOLD_URL", value(&self.url)),
+            ("LEASEHOLD_SENTINEL", list(&self.sentinel)),
+            ("LEASEHOLD_CLUSTER", list(&self.cluster)),
+            ("LEASEHOLD_REDLOCK", list(&self.redlock)),
+        ]
+    }
+
+    fn option_flags(&self) -> [Flag; 14] {
+        let switch = |is_on: bool| is_on.then(|| "true".into());
+        let quarantine = switch(self.restart_quarantine);
+        [
+            ("LEASEHOLD_USER", value(&self.user)),
+            ("LEASEHOLD_PASSWORD_FILE", value(&self.password_file)),
+            ("LEASEHOLD_CACERT", value(&self.cacert)),
+            ("LEASEHOLD_CERT", value(&self.cert)),
+            ("LEASEHOLD_KEY", value(&self.key)),
+            ("LEASEHOLD_INSECURE", switch(self.insecure)),
+            ("LEASEHOLD_MAP_ADDRESS", list(&self.map_address)),
+            ("LEASEHOLD_CONNECT_TIMEOUT", value(&self.connect_timeout)),
+            ("LEASEHOLD_IO_TIMEOUT", value(&self.io_timeout)),
+            ("LEASEHOLD_LABEL", value(&self.label)),
+            ("LEASEHOLD_MIN_REPLICAS", value(&self.min_replicas)),
+            ("LEASEHOLD_RESTART_QUARANTINE", quarantine),
+            ("LEASEHOLD_MAX_TTL", value(&self.max_ttl)),
+            ("LEASEHOLD_NAMESPACE", value(&self.namespace)),
+        ]
+    }
 }
 
-fn usage(message: impl Into<String>) -> Failure {
+fn value(flag: &Option<impl Into<OsString> + Clone>) -> Option<OsString> {
+    flag.clone().map(Into::into)
+}
+
+fn list(items: &[String]) -> Option<OsString> {
+    (!items.is_empty()).then(|| items.join(",").into())
+}
+
+fn is_set(variable: &str) -> bool {
+    env::var_os(variable).is_some_and(|value| !value.is_empty())
+}
+
+/// Names the flag in place of each variable, unless the value came from that variable.
+fn explain(error: Error, flags: &[Flag]) -> Failure {
+    if error.option().is_none() {
+        return error.into();
+    }
+    let mut message = error.to_string();
+    for (variable, value) in flags {
+        if value.is_some() || !is_set(variable) {
+            let flag = variable.replace("LEASEHOLD_", "--").replace('_', "-");
+            message = message.replacen(variable, &flag.to_lowercase(), 1);
+        }
+    }
     Failure::new(USAGE, message)
 }

@@ -3,9 +3,7 @@
 //! See the CLI chapter of the library's guide for flags and exit codes.
 #![deny(unsafe_code)]
 
-mod address_map;
 mod args;
-mod auth_files;
 mod bootstrap;
 mod connect;
 mod doctor;

@@ -45,8 +45,10 @@ pub(crate) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     if let Some(ttl) = job.ttl {
         builder = builder.ttl(ttl);
     }
-    let label = connection.label.clone().unwrap_or_else(|| command.label());
-    let client = builder.label(&label).build()?;
+    if !connection.has_label() {
+        builder = builder.label(&command.label());
+    }
+    let client = builder.build()?;
     warn_of_overridden_permits(&client, job, mode);
     if let Some(occurrence) = mode.occurrence()
         && let Ok(early) = occurrence.time.duration_since(SystemTime::now())

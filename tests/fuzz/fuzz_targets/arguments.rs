@@ -2,12 +2,8 @@
 #![no_main]
 #![allow(dead_code, unreachable_pub)]
 
-#[path = "../../../src/bin/leasehold/address_map.rs"]
-mod address_map;
 #[path = "../../../src/bin/leasehold/args.rs"]
 mod args;
-#[path = "../../../src/bin/leasehold/auth_files.rs"]
-mod auth_files;
 #[path = "../../../src/bin/leasehold/connect.rs"]
 mod connect;
 #[path = "../../../src/bin/leasehold/duration.rs"]
@@ -32,5 +28,16 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|arguments: Vec<&str>| {
     let argv = ["leasehold"].into_iter().chain(arguments);
-    drop(args::Args::try_parse_from(argv));
+    let Ok(args::Args { connection, .. }) = args::Args::try_parse_from(argv) else {
+        return;
+    };
+    // Reading an arbitrary file could block.
+    let files = [
+        &connection.password_file,
+        &connection.cacert,
+        &connection.cert,
+    ];
+    if files.iter().all(|file| file.is_none()) {
+        drop(connection.builder());
+    }
 });

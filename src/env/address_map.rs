@@ -1,4 +1,4 @@
-//! `--map-address`: rewrites the addresses that a cluster or sentinel announces.
+//! `LEASEHOLD_MAP_ADDRESS`: rewrites the addresses that a cluster or sentinel announces.
 
 use std::net::Ipv6Addr;
 use std::num::NonZeroU16;
@@ -6,7 +6,7 @@ use std::num::NonZeroU16;
 const ANY_HOST: &str = "*";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Rule {
+pub(super) struct Rule {
     from: Address,
     to: Address,
 }
@@ -17,8 +17,13 @@ struct Address {
     port: Option<u16>,
 }
 
+/// Parses comma-separated rules.
+pub(super) fn parse_list(text: &str) -> Result<Vec<Rule>, &'static str> {
+    text.split(',').map(parse).collect()
+}
+
 /// Parses `FROM=TO`.
-pub(crate) fn parse(text: &str) -> Result<Rule, &'static str> {
+fn parse(text: &str) -> Result<Rule, &'static str> {
     let (from, to) = text.split_once('=').ok_or("expected FROM=TO")?;
     let (from, to) = (Address::parse(from.trim())?, Address::parse(to.trim())?);
     if to.host == ANY_HOST {
@@ -28,7 +33,7 @@ pub(crate) fn parse(text: &str) -> Result<Rule, &'static str> {
 }
 
 /// Applies the first rule that matches.
-pub(crate) fn apply(rules: &[Rule], host: &str, port: u16) -> (String, u16) {
+pub(super) fn apply(rules: &[Rule], host: &str, port: u16) -> (String, u16) {
     match rules.iter().find(|rule| rule.from.matches(host, port)) {
         Some(Rule { to, .. }) => (to.host.clone(), to.port.unwrap_or(port)),
         None => (host.to_owned(), port),

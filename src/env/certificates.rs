@@ -1,0 +1,38 @@
+//! Validates certificate files, so that an error can name the one that is wrong.
+
+use rustls::RootCertStore;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+
+use super::files::Input;
+use crate::error::Result;
+
+/// Reads PEM-encoded root certificates.
+pub(super) fn roots(file: &Input) -> Result<Vec<u8>> {
+    let pem = file.read()?;
+    parse_chain(file, &pem)?;
+    Ok(pem)
+}
+
+/// Reads a PEM-encoded certificate chain and its private key.
+pub(super) fn identity(cert: &Input, key: &Input) -> Result<(Vec<u8>, Vec<u8>)> {
+    let (cert_pem, key_pem) = (cert.read()?, key.read()?);
+    let chain = parse_chain(cert, &cert_pem)?;
+    let private_key = PrivateKeyDer::from_pem_slice(&key_pem)
+        .map_err(|_| key.error("not an unencrypted PEM private key"))?;
+    CertifiedKey::from_der(chain, private_key, &default_provider()).map_err(|e| match e {
+        rustls::Error::InvalidCertificate(_) => cert.error("not a valid X.509 v3 certificate"),
+        _ => key.error(format!("cannot be used with {:?}: {e}", cert.path)),
+    })?;
+    Ok((cert_pem, key_pem))
+}
+
+fn parse_chain(file: &Input, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+    let is_x509 = |der: &CertificateDer<'_>| RootCertStore::empty().add(der.clone()).is_ok();
+    match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
+        Ok(chain) if !chain.is_empty() && chain.iter().all(is_x509) => Ok(chain),
+        _ => Err(file.error("not a valid PEM certificate")),
+    }
+}

@@ -1,0 +1,64 @@
+//! The syntax of durations in variables and CLI flags.
+
+use std::time::Duration;
+
+use crate::options::MAX_DURATION;
+
+/// Rejected although `humantime` accepts them, because `M` is easily mistaken for minutes.
+const REJECTED_UNITS: [&str; 6] = ["M", "month", "months", "y", "year", "years"];
+
+/// Parses `5`, `0.5`, `90s` or `1m 30s`. A bare number means seconds, as in flock(1).
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let duration = match text.trim().parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => humantime::parse_duration(text).ok(),
+    };
+    let mut units = text.split(|c: char| !c.is_ascii_alphabetic());
+    match duration {
+        Some(_) if units.any(|unit| REJECTED_UNITS.contains(&unit)) => {
+            Err("months and years are not allowed; write minutes as 'm', or use days".into())
+        }
+        Some(duration) if duration > MAX_DURATION => Err("longer than 365 days".into()),
+        Some(duration) => Ok(duration),
+        // The parser's own message would quote part of the argument, which may be a secret.
+        None => Err("not a duration; write seconds (0.5) or units (1m 30s)".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duration_is_seconds_or_has_units() {
+        for (text, millis) in [
+            ("0", 0),
+            ("5", 5000),
+            ("0.25", 250),
+            ("1m 30s", 90_000),
+            ("250ms", 250),
+        ] {
+            assert_eq!(
+                parse_duration(text),
+                Ok(Duration::from_millis(millis)),
+                "{text}"
+            );
+        }
+        for invalid in [
+            "",
+            "-1",
+            "NaN",
+            "inf",
+            "soon",
+            "5 parsecs",
+            "1e300",
+            "1e19",
+            "2 years",
+            "10M",
+            "1month",
+            "1y",
+        ] {
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
+        }
+    }
+}

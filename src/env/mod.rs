@@ -1,0 +1,207 @@
+//! The environment variables that configure a client. The CLI's flags are parsed here too, so that
+//! a setting means the same to a program and to a script that share a lock.
+//!
+//! Errors name the variable but never quote its value, which may be a secret.
+
+mod address_map;
+#[cfg(feature = "tls")]
+mod certificates;
+mod duration;
+mod files;
+
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::path::PathBuf;
+
+pub use self::duration::parse_duration;
+use self::files::Input;
+use crate::backend::Credentials;
+use crate::builder::ClientBuilder;
+use crate::error::{Error, Result};
+
+/// Mutually exclusive variables that select the topology.
+const SERVER_VARIABLES: [&str; 4] = [
+    "LEASEHOLD_URL",
+    "LEASEHOLD_SENTINEL",
+    "LEASEHOLD_CLUSTER",
+    "LEASEHOLD_REDLOCK",
+];
+
+/// Looks up variables by name.
+pub(crate) struct Variables<'a>(pub(crate) &'a dyn Fn(&str) -> Option<OsString>);
+
+impl Variables<'_> {
+    pub(crate) fn builder(&self) -> Result<ClientBuilder> {
+        let mut builder = self.servers()?;
+        if let Some(namespace) = self.text("LEASEHOLD_NAMESPACE")? {
+            builder = builder.namespace(&namespace);
+        }
+        if let Some(label) = self.text("LEASEHOLD_LABEL")? {
+            builder = builder.label(&label);
+        }
+        if let Some(replicas) = self.parse("LEASEHOLD_MIN_REPLICAS", str::parse)? {
+            builder = builder.min_replicas(replicas);
+        }
+        if let Some(enabled) = self.parse("LEASEHOLD_RESTART_QUARANTINE", parse_bool)? {
+            builder = builder.restart_quarantine(enabled);
+        }
+        if let Some(max) = self.parse("LEASEHOLD_MAX_TTL", parse_duration)? {
+            builder = builder.max_ttl(max);
+        }
+        if let Some(timeout) = self.parse("LEASEHOLD_CONNECT_TIMEOUT", parse_duration)? {
+            builder = builder.connect_timeout(timeout);
+        }
+        if let Some(timeout) = self.parse("LEASEHOLD_IO_TIMEOUT", parse_duration)? {
+            builder = builder.io_timeout(timeout);
+        }
+        if let Some(rules) = self.parse("LEASEHOLD_MAP_ADDRESS", address_map::parse_list)? {
+            builder =
+                builder.address_mapping(move |host, port| address_map::apply(&rules, host, port));
+        }
+        builder = self.with_certificates(builder)?;
+        builder = self.with_verification(builder)?;
+        self.with_credentials(builder)
+    }
+
+    fn servers(&self) -> Result<ClientBuilder> {
+        let mut set = SERVER_VARIABLES.into_iter().filter(|name| self.has(name));
+        let name = set.next().unwrap_or("REDIS_URL");
+        if let Some(other) = set.next() {
+            let message = format!("{name} and {other} are mutually exclusive");
+            return Err(invalid(name, message).with_hint("set only one of them"));
+        }
+        let Some(value) = self.text(name)? else {
+            let message = "no server was specified in LEASEHOLD_URL or REDIS_URL";
+            let hint = "set LEASEHOLD_URL to redis://host:6379/";
+            return Err(Error::invalid(message).with_hint(hint));
+        };
+        let (builder, mut parts) = (ClientBuilder::default(), value.split_terminator(','));
+        Ok(match name {
+            "LEASEHOLD_SENTINEL" => builder.sentinel(parts.next().unwrap_or_default(), parts),
+            "LEASEHOLD_CLUSTER" => builder.cluster(parts),
+            "LEASEHOLD_REDLOCK" => builder.redlock(parts),
+            _ => builder.url(&value),
+        })
+    }
+
+    #[cfg(feature = "tls")]
+    fn with_certificates(&self, mut builder: ClientBuilder) -> Result<ClientBuilder> {
+        if let Some(roots) = self.file("LEASEHOLD_CACERT") {
+            builder = builder.tls_roots(certificates::roots(&roots)?);
+        }
+        match (self.file("LEASEHOLD_CERT"), self.file("LEASEHOLD_KEY")) {
+            (Some(cert), Some(key)) => {
+                let (cert, key) = certificates::identity(&cert, &key)?;
+                Ok(builder.tls_identity(cert, key))
+            }
+            (None, None) => Ok(builder),
+            _ => {
+                let message = "LEASEHOLD_CERT and LEASEHOLD_KEY must be used together";
+                Err(invalid("LEASEHOLD_CERT", message))
+            }
+        }
+    }
+
+    #[cfg(not(feature = "tls"))]
+    fn with_certificates(&self, builder: ClientBuilder) -> Result<ClientBuilder> {
+        let names = ["LEASEHOLD_CACERT", "LEASEHOLD_CERT", "LEASEHOLD_KEY"];
+        match names.into_iter().find(|name| self.has(name)) {
+            Some(name) => Err(missing_feature(name, "tls")),
+            None => Ok(builder),
+        }
+    }
+
+    fn with_verification(&self, builder: ClientBuilder) -> Result<ClientBuilder> {
+        match self.parse("LEASEHOLD_INSECURE", parse_bool)? {
+            #[cfg(feature = "tls-insecure")]
+            Some(true) => Ok(builder.tls_insecure(true)),
+            #[cfg(not(feature = "tls-insecure"))]
+            Some(true) => Err(missing_feature("LEASEHOLD_INSECURE", "tls-insecure")),
+            Some(false) | None => Ok(builder),
+        }
+    }
+
+    fn with_credentials(&self, builder: ClientBuilder) -> Result<ClientBuilder> {
+        let user = self.text("LEASEHOLD_USER")?;
+        let Some(mut file) = self.file("LEASEHOLD_PASSWORD_FILE") else {
+            if user.is_some() {
+                let message = "LEASEHOLD_USER requires LEASEHOLD_PASSWORD_FILE";
+                return Err(invalid("LEASEHOLD_USER", message));
+            }
+            return Ok(builder);
+        };
+        // Report a bad file now, rather than as a failure to connect.
+        file.password()?;
+        // The CLI translates variables into flags only at startup.
+        file.name = "password file";
+        Ok(builder.credentials_provider(move || {
+            let credentials = Credentials::new(file.password()?);
+            Ok(match &user {
+                Some(user) => credentials.with_username(user),
+                None => credentials,
+            })
+        }))
+    }
+
+    /// Treats an empty value as unset.
+    fn get(&self, name: &str) -> Option<OsString> {
+        self.0(name).filter(|value| !value.is_empty())
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    fn file(&self, name: &'static str) -> Option<Input> {
+        let path = PathBuf::from(self.get(name)?);
+        Some(Input { name, path })
+    }
+
+    fn text(&self, name: &'static str) -> Result<Option<String>> {
+        let text = self.get(name).map(OsString::into_string).transpose();
+        text.map_err(|_| invalid(name, format!("{name}: not valid UTF-8")))
+    }
+
+    fn parse<T, E: Display>(
+        &self,
+        name: &'static str,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<Option<T>> {
+        let value = self.text(name)?.as_deref().map(parse).transpose();
+        value.map_err(|problem| invalid(name, format!("{name}: {problem}")))
+    }
+}
+
+fn parse_bool(text: &str) -> Result<bool, &'static str> {
+    match &*text.to_ascii_lowercase() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err("expected true or false"),
+    }
+}
+
+fn invalid(name: &'static str, message: impl Into<String>) -> Error {
+    Error::invalid(message).for_option(name)
+}
+
+#[cfg(not(feature = "tls-insecure"))]
+fn missing_feature(name: &'static str, feature: &str) -> Error {
+    let message = format!("{name} is set, but the Cargo feature `{feature}` is disabled");
+    Error::new(crate::ErrorKind::Unsupported, message).for_option(name)
+}
+
+#[cfg(all(test, not(feature = "tls")))]
+mod tests {
+    use crate::{ClientBuilder, ErrorKind};
+
+    #[test]
+    fn tls_variable_requires_its_feature() {
+        for variable in ["CACERT", "CERT", "KEY", "INSECURE"] {
+            let variable = format!("LEASEHOLD_{variable}");
+            let lookup = |name: &str| (name == variable || name == "REDIS_URL").then(|| "1".into());
+            let error = ClientBuilder::from_variables(lookup).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Unsupported);
+            assert_eq!(error.option(), Some(&*variable));
+        }
+    }
+}
