@@ -19,8 +19,8 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// The error type for lock operations.
 ///
 /// Match on [`kind`](Self::kind) to handle an error. `Display` names the lock and states what
-/// failed. `Debug` adds the [`hint`](Self::hint) and the underlying causes, so an error returned
-/// from `main` is readable. Neither includes credentials.
+/// failed and why, so it can be logged alone. `Debug` adds the [`hint`](Self::hint) and the
+/// underlying errors, so an error returned from `main` is readable. Neither includes credentials.
 ///
 /// # Examples
 ///
@@ -170,6 +170,11 @@ impl Error {
 
     pub(crate) fn with_hint(self, hint: impl Into<Option<&'static str>>) -> Self {
         self.update(|inner| inner.hint = hint.into())
+    }
+
+    /// Extends the message.
+    pub(crate) fn with_suffix(self, suffix: &str) -> Self {
+        self.update(|inner| inner.message += suffix)
     }
 
     pub(crate) fn with_delivery(self, delivery: Delivery) -> Self {

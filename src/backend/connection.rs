@@ -9,7 +9,7 @@ use redis::{RedisResult, Value};
 
 use super::config::{Budget, Timeouts};
 use super::endpoint::Endpoint;
-use super::failure::{Cause, Failure};
+use super::failure::{Cause, Failure, Limit};
 use super::tls::Tls;
 use crate::error::{Delivery, Error, Result};
 
@@ -164,9 +164,11 @@ impl ManagedConnection {
         }
         // The old socket stays open until it is replaced, in case it is needed as a fallback.
         let (generation, epoch) = (self.endpoint.generation(), self.endpoint.epoch());
+        let timeout = budget.connect_timeout();
         let connection = self
             .endpoint
-            .connect(budget.connect_timeout())
+            .connect(timeout)
+            .map_err(|failure| self.endpoint.explain(failure, Limit::Connect(timeout)))
             .map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
         let now = Instant::now();
         self.open = Some(Open {
@@ -305,13 +307,18 @@ impl ManagedConnection {
         let open = self.open.as_mut().expect("connected");
         let reply = open.connection.recv_response();
         open.last_used = Instant::now();
-        reply.map_err(|error| self.handle_error(error))
+        let reply = reply.map_err(|error| self.handle_error(error))?;
+        self.endpoint.record_reply();
+        Ok(reply)
     }
 
     /// Classifies `error`, and closes the socket if a late reply could be mistaken for the next.
     pub(super) fn handle_error(&mut self, error: redis::RedisError) -> Failure {
         let is_reply = error.code().is_some();
-        let failure = self.endpoint.classify(error);
+        let mut failure = self.endpoint.classify(error);
+        if let Some(open) = &self.open {
+            failure = self.endpoint.explain(failure, Limit::Io(open.timeout));
+        }
         let is_disconnected = failure.cause == Cause::Disconnected;
         // The server replied that it is a replica.
         if is_disconnected && is_reply && self.can_fall_back() {

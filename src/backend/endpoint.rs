@@ -11,7 +11,7 @@ use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
 use redis::{ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
 
 use super::credentials::CredentialsProvider;
-use super::failure::{Cause, Failure};
+use super::failure::{Cause, Failure, Limit};
 use super::tls::Tls;
 use crate::error::{Error, ErrorKind, Result};
 use crate::telemetry::isolate;
@@ -33,6 +33,8 @@ pub(crate) struct Endpoint {
     epoch: AtomicU64,
     /// Whether a fallback has been logged since the last successful connection attempt.
     has_warned: AtomicBool,
+    /// Set once the server has replied, which proves that the URL has the right scheme.
+    has_replied: AtomicBool,
     credentials: Option<CredentialsProvider>,
     /// Connection attempts that outlived their deadline.
     abandoned: Mutex<Vec<(thread::JoinHandle<()>, Failure)>>,
@@ -73,6 +75,7 @@ impl Endpoint {
             generation: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
             has_warned: AtomicBool::new(false),
+            has_replied: AtomicBool::new(false),
             credentials: None,
             abandoned: Mutex::default(),
         })
@@ -107,6 +110,7 @@ impl Endpoint {
             generation: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
             has_warned: AtomicBool::new(false),
+            has_replied: AtomicBool::new(false),
             credentials: self.credentials.clone(),
             abandoned: Mutex::default(),
         }
@@ -186,12 +190,20 @@ impl Endpoint {
     }
 
     pub(super) fn classify(&self, error: RedisError) -> Failure {
-        let mut failure = Failure::from_redis(error, &self.address());
-        if failure.cause == Cause::TimedOut && self.has_tls() {
-            let hint = "check that the server is reachable; if the port has no TLS, use redis://";
-            failure.error = failure.error.with_hint(hint);
+        Failure::from_redis(error, &self.address())
+    }
+
+    pub(super) fn record_reply(&self) {
+        self.has_replied.store(true, Ordering::Relaxed);
+    }
+
+    /// Adds the likely cause to the failure of a request or connection attempt that had `limit`.
+    pub(super) fn explain(&self, failure: Failure, limit: Limit) -> Failure {
+        let failure = failure.with_limit(limit);
+        if self.has_replied.load(Ordering::Relaxed) || self.host().is_empty() {
+            return failure;
         }
-        failure
+        failure.with_scheme_advice(self.has_tls())
     }
 
     /// Connects and authenticates within `timeout`.
@@ -215,9 +227,9 @@ impl Endpoint {
         let awaits_provider = Arc::new(AtomicBool::new(self.credentials.is_some()));
         let timed_out = || {
             if awaits_provider.load(Ordering::Acquire) {
-                self.unauthenticated(
-                    Error::unavailable("timed out obtaining credentials").with_hint(None),
-                )
+                let limit = Limit::Connect(timeout);
+                let message = format!("timed out obtaining credentials{limit}");
+                self.unauthenticated(Error::unavailable(message).with_hint(None))
             } else {
                 self.classify(io::Error::from(io::ErrorKind::TimedOut).into())
             }

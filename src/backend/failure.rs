@@ -1,5 +1,8 @@
 //! Classifies failed requests: what to tell the user, and whether the server may have applied them.
 
+use std::fmt;
+use std::time::Duration;
+
 use redis::{ErrorKind as RedisKind, RedisError, ServerErrorKind};
 
 use crate::error::{Delivery, Error, ErrorKind};
@@ -32,6 +35,27 @@ pub(crate) enum Cause {
     Other,
 }
 
+/// The timeout that applied to a request. `Display` continues a message such as "… timed out".
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Limit {
+    Connect(Duration),
+    Io(Duration),
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (timeout, name) = match *self {
+            Self::Connect(timeout) => (timeout, "connect"),
+            Self::Io(timeout) => (timeout, "I/O"),
+        };
+        let timeout = Duration::from_millis(timeout.as_millis() as u64);
+        write!(
+            f,
+            " after {timeout:?} (the {name} timeout, or less near a deadline)"
+        )
+    }
+}
+
 impl Failure {
     pub(crate) fn not_applied(error: Error) -> Self {
         Self {
@@ -56,6 +80,31 @@ impl Failure {
 
     pub(crate) fn with_delivery(self, delivery: Delivery) -> Self {
         Self { delivery, ..self }
+    }
+
+    /// Names `limit` in the message, if this is a timeout.
+    pub(crate) fn with_limit(mut self, limit: Limit) -> Self {
+        if self.cause == Cause::TimedOut {
+            self.error = self.error.with_suffix(&limit.to_string());
+        }
+        self
+    }
+
+    /// Suggests the other URL scheme, if a server that has never replied behaves as if that were
+    /// the problem. A TLS port hangs up on plaintext, and a plain port ignores a TLS handshake.
+    pub(crate) fn with_scheme_advice(mut self, has_tls: bool) -> Self {
+        let is_reply = std::error::Error::source(&self.error)
+            .and_then(|source| source.downcast_ref::<RedisError>())
+            .is_some_and(|source| source.code().is_some());
+        let advice = match self.cause {
+            Cause::TimedOut if has_tls => "; if the port has no TLS, use redis://",
+            Cause::Disconnected if !has_tls && !is_reply => {
+                "; if the port requires TLS, use rediss://"
+            }
+            _ => return self,
+        };
+        self.error = self.error.with_suffix(advice).with_hint("check the port");
+        self
     }
 
     /// Accounts for an earlier attempt at the same request.
@@ -114,10 +163,7 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
         RedisKind::Parse | RedisKind::UnexpectedReturnType
     ) {
         let error = Error::unavailable(format!("{address} does not speak the Redis protocol"));
-        (
-            Cause::Disconnected,
-            error.with_hint("check the port; if it requires TLS, use rediss://"),
-        )
+        (Cause::Disconnected, error.with_hint("check the port"))
     } else if source.is_timeout() {
         (
             Cause::TimedOut,
@@ -130,11 +176,10 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
         )
     } else if text.contains("certificate") || text.contains("fatal alert") {
         // redis-rs has no error kind for TLS failures.
-        let error = Error::new(
-            ErrorKind::AccessDenied,
-            format!("TLS handshake with {address} failed: {text}"),
-        );
-        (Cause::Other, error.with_hint(tls_hint(&text)))
+        let (problem, hint) = explain_tls(&text);
+        let message = format!("TLS handshake with {address} failed: {problem} ({text})");
+        let error = Error::new(ErrorKind::AccessDenied, message);
+        (Cause::Other, error.with_hint(hint))
     } else {
         (
             Cause::Disconnected,
@@ -147,21 +192,50 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
     }
 }
 
-fn tls_hint(error: &str) -> &'static str {
+/// Returns what an error from rustls means, and how to fix it.
+fn explain_tls(error: &str) -> (&'static str, &'static str) {
     if error.contains("CaUsedAsEndEntity") {
-        "the server presents a CA certificate, which `openssl req -x509` creates by default; \
-         reissue it with basicConstraints=CA:FALSE, or skip verification with tls_insecure"
+        (
+            "the server's certificate is a CA certificate",
+            "`openssl req -x509` creates those by default; reissue it with \
+             basicConstraints=CA:FALSE, or skip verification with tls_insecure",
+        )
     } else if error.contains("not valid for name") || error.contains("NotValidForName") {
-        "connect to a host that the certificate names; if a cluster or sentinel announced this \
-         address, translate it with address_mapping"
+        (
+            "the server's certificate is for another host",
+            "connect to a host that the certificate names; if a cluster or sentinel announced \
+             this address, translate it with address_mapping",
+        )
     } else if error.contains("CertificateRequired") {
-        "the server requires a client certificate; supply one with tls_identity"
+        (
+            "the server requires a client certificate",
+            "supply one with tls_identity",
+        )
     } else if error.contains("fatal alert") {
-        "the server rejected the handshake; check the client certificate in tls_identity"
+        (
+            "the server rejected the client",
+            "check the client certificate in tls_identity",
+        )
+    } else if error.contains("UnknownIssuer") || error.contains("BadSignature") {
+        (
+            "the server's certificate is not signed by a trusted CA",
+            "to trust a private CA, use tls_roots",
+        )
     } else {
-        "check the server's certificate; to trust a private CA, use tls_roots"
+        (
+            "the server's certificate is invalid",
+            "check the server's certificate; to trust a private CA, use tls_roots",
+        )
     }
 }
+
+/// How servers turn away a client that has not authenticated. Redis limits the size of such a
+/// client's commands, so most scripts are rejected as protocol errors before `NOAUTH` is checked.
+const UNAUTHENTICATED: [&str; 3] = [
+    "NOAUTH",
+    "unauthenticated multibulk length",
+    "unauthenticated bulk length",
+];
 
 /// How servers report a command that an ACL denies, or that a script cannot call.
 const FORBIDDEN_COMMAND: [&str; 4] = [
@@ -180,7 +254,6 @@ const KINDS_BY_TEXT: [(&[&str], ErrorKind); 6] = [
             "NOPERM",
             "DENIED",
             "Authentication required",
-            "unauthenticated",
             "permissions",
             "can't access",
         ],
@@ -223,7 +296,9 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
     };
     let target = || source.redirect_node().unwrap_or_default().0.to_owned();
     let redirected = || {
-        error(ErrorKind::Unsupported).with_hint("this is a cluster node; connect with cluster()")
+        error(ErrorKind::Unsupported)
+            .with_suffix(", so it is a cluster node")
+            .with_hint("connect with cluster()")
     };
     match source.kind() {
         RedisKind::Server(ServerErrorKind::NoScript) => {
@@ -248,11 +323,17 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
         }
         _ if code == "QUARANTINE" => {
             let message = format!(
-                "{address} may have forgotten locks and is in restart quarantine for {detail}s"
+                "{address} may have forgotten locks and is in restart quarantine for {detail}s; \
+                 if the servers are new, end it with `Client::bootstrap` or `leasehold bootstrap`"
             );
-            Failure::not_applied(
-                Error::unavailable(message).with_hint("for new servers, call bootstrap()"),
-            )
+            let hint = "never bootstrap after a restart: a lost lease may still have a holder";
+            Failure::not_applied(Error::unavailable(message).with_hint(hint))
+        }
+        _ if mentions(&UNAUTHENTICATED) => {
+            let message = format!("{address} requires a password, but none was given (NOAUTH)");
+            let hint =
+                "put it in the URL, as in redis://:PASSWORD@host, or use credentials_provider";
+            Failure::not_applied(Error::new(ErrorKind::AccessDenied, message).with_hint(hint))
         }
         _ if mentions(&["without any password configured"]) => Failure::not_applied(
             error(ErrorKind::AccessDenied)

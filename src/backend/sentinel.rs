@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::config::{AddressMapping, Budget, NodeConfig, Route};
 use super::endpoint::{Endpoint, join_addresses, parse_voters};
-use super::failure::{Cause, Failure};
+use super::failure::{Cause, Failure, Limit};
 use super::standalone::Node;
 use super::tls::Tls;
 use super::url::invalid_url;
@@ -157,10 +157,11 @@ impl Sentinel {
     /// Queries sentinels until a majority agree on the primary, unless they did within `max_age`.
     fn discover(&self, max_age: Duration, budget: Budget) -> Result<()> {
         let called_at = self.clock.now();
-        let mut discovery = self
-            .discovery
-            .try_lock_for(budget.io_timeout())
-            .ok_or_else(|| Error::unavailable("timed out waiting for the sentinels"))?;
+        let timeout = budget.io_timeout();
+        let Some(mut discovery) = self.discovery.try_lock_for(timeout) else {
+            let message = format!("timed out waiting for the sentinels{}", Limit::Io(timeout));
+            return Err(Error::unavailable(message));
+        };
         let now = self.clock.now();
         let failed_at = *self.failed_at.lock();
         if let Some(at) = discovery.confirmed_at
@@ -172,6 +173,7 @@ impl Sentinel {
 
         let majority = discovery.sentinels.len() / 2 + 1;
         let (mut votes, mut permanent_errors) = (Vec::new(), Vec::new());
+        let mut first_error = None;
         let mut no_majority =
             Error::unavailable("no majority of the sentinels agrees on a primary");
         for sentinel in discovery.sentinels.clone() {
@@ -194,16 +196,19 @@ impl Sentinel {
                     if !error.is_retryable() {
                         permanent_errors.push(error.clone());
                     }
+                    first_error.get_or_insert(error.clone());
                     error.to_string()
                 }
             };
             no_majority = no_majority.with_node(&sentinel.address(), report);
         }
         // Retrying does not fix a wrong service name or password.
-        Err(if permanent_errors.len() >= majority {
-            permanent_errors.swap_remove(0)
-        } else {
-            no_majority
+        if permanent_errors.len() >= majority {
+            return Err(permanent_errors.swap_remove(0));
+        }
+        Err(match first_error {
+            Some(error) => no_majority.with_suffix(&format!(": {error}")),
+            None => no_majority,
         })
     }
 

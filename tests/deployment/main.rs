@@ -9,6 +9,7 @@ mod cluster;
 mod configuration;
 mod credentials;
 mod environment;
+mod error_messages;
 mod helpers;
 mod managed_servers;
 mod redis_py;

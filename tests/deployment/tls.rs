@@ -97,17 +97,6 @@ fn certificates_in_connection_info_are_not_replaced() -> TestResult {
 }
 
 #[test]
-fn wrong_scheme_is_unavailable() -> TestResult {
-    let (ca, tls) = start(false);
-    let client = trusting(&ca, &format!("rediss://localhost:{}", tls.server.port())).build()?;
-    let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
-    assert_contains(error.hint().unwrap(), "use redis://");
-    let client = Client::open(&format!("redis://localhost:{}", tls.port))?;
-    assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
-    Ok(())
-}
-
-#[test]
 fn invalid_options_are_rejected() {
     let ca = CertificateAuthority::generate();
     let Identity { certificate, key } = ca.sign(&["job"], false);

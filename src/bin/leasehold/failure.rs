@@ -109,7 +109,6 @@ const FLAGS: &[(&str, &str)] = &[
         "set LEASEHOLD_URL to redis://host:6379/",
         "add --url redis://host:6379/ or set LEASEHOLD_URL",
     ),
-    ("call bootstrap()", "run 'leasehold bootstrap' once"),
     ("call forget()", "run 'leasehold forget'"),
     ("min_replicas(1)", "--min-replicas 1"),
     ("min_replicas", "--min-replicas"),
@@ -136,10 +135,7 @@ mod tests {
 
     #[test]
     fn advice_names_flags_instead_of_functions() {
-        let text = with_flags("it was restarted; for new servers call bootstrap()");
-        assert_eq!(
-            text,
-            "it was restarted; for new servers run 'leasehold bootstrap' once"
-        );
+        let text = with_flags("connect to the primary, or use sentinel()");
+        assert_eq!(text, "connect to the primary, or use --sentinel");
     }
 }

@@ -1,0 +1,141 @@
+//! An error's `Display` explains its cause, because `anyhow` and loggers print nothing else.
+
+use leasehold::Result;
+use rstest::rstest;
+use test_support::prelude::*;
+
+use crate::helpers::*;
+
+#[track_caller]
+fn message<T>(result: Result<T>) -> String {
+    let error = result.map(drop).unwrap_err();
+    assert_no_secret(&error);
+    error.to_string()
+}
+
+/// Redis rejects a long command from an unauthenticated client before looking at its name.
+#[test]
+fn missing_password_is_named_for_every_operation() {
+    let server = Server::start().unwrap();
+    server.query::<()>("CONFIG SET requirepass s3cret");
+    let client = || client_with_long_timeouts(Client::builder().url(&server.url()));
+    for kind in LockType::ALL {
+        let error = assert_fails(kind.of(&client(), "job").lock(), ErrorKind::AccessDenied);
+        assert_contains(error, "requires a password");
+    }
+    assert_contains(message(client().ping()), "requires a password");
+    assert_contains(message(client().list("*")), "requires a password");
+    let inspected = client().mutex("job").inspect();
+    assert_contains(message(inspected), "requires a password");
+}
+
+#[test]
+fn wrong_scheme_suggests_the_other_one() -> TestResult {
+    let ca = CertificateAuthority::generate();
+    let tls = TlsServer::start(&ca, &ca.sign(&["localhost"], false), false);
+    let plain = format!("redis://localhost:{}", tls.port);
+    for url in [with_credentials(&plain, ":s3cret"), plain] {
+        let client = client_with_long_timeouts(Client::builder().url(&url));
+        assert_contains(message(client.ping()), "use rediss://");
+        let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
+        assert_contains(error, "use rediss://");
+    }
+    let client = Client::open(&format!("rediss://localhost:{}", tls.server.port()))?;
+    let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
+    assert_contains(error, "use redis://");
+    Ok(())
+}
+
+#[test]
+fn disconnect_from_a_server_that_has_replied_does_not_blame_tls() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder());
+    client.ping()?;
+    let disconnect = Action::DisconnectBeforeRequest;
+    redis.proxy.always(|_| true, disconnect);
+    let message = message(probe(&client, "job"));
+    assert!(!message.contains("TLS"), "{message}");
+    Ok(())
+}
+
+#[test]
+fn rejected_certificate_is_explained() {
+    let ca = CertificateAuthority::generate();
+    for (identity, expected) in [
+        (ca.self_signed(), "is a CA certificate"),
+        (
+            CertificateAuthority::generate().sign(&["localhost"], false),
+            "not signed by a trusted CA",
+        ),
+    ] {
+        let server = TlsServer::start(&ca, &identity, false);
+        let builder = Client::builder().url(&server.url());
+        let client = client_with_long_timeouts(builder.tls_roots(ca.root_pem()));
+        assert_contains(message(client.ping()), expected);
+    }
+}
+
+#[rstest]
+#[case::request("", "timed out after 300ms (the I/O timeout")]
+#[case::authentication(":s3cret", "timed out after 400ms (the connect timeout")]
+fn timeout_names_its_limit(
+    #[case] credentials: &str,
+    #[case] expected: &str,
+    #[values("127.0.0.1", "localhost")] host: &str,
+) -> TestResult {
+    let server = Server::start()?;
+    server.pause()?;
+    let url = format!("redis://{credentials}@{host}:{}", server.port());
+    let builder = Client::builder().url(&url).io_timeout(ms(300));
+    let client = builder.connect_timeout(ms(400)).build()?;
+    // A stall can use up part of the operation's budget, which shortens the limit.
+    eventually(expected, || message(client.ping()).contains(expected));
+    Ok(())
+}
+
+#[test]
+fn slow_credentials_provider_names_its_limit() -> TestResult {
+    let builder = Client::builder().url(CLOSED[0]).connect_timeout(ms(100));
+    let provider = || {
+        thread::sleep(secs(5));
+        Ok(leasehold::Credentials::new(SECRET))
+    };
+    let client = builder.credentials_provider(provider).build()?;
+    assert_contains(message(client.ping()), "after 100ms (the connect timeout");
+    Ok(())
+}
+
+#[test]
+fn quarantine_says_how_to_end_it() -> TestResult {
+    let (redlock, server) = (RedlockFixture::without_bootstrap(3), Server::start()?);
+    let standalone = Client::builder().url(&server.url());
+    for builder in [redlock.builder(), standalone.restart_quarantine(true)] {
+        let message = message(probe(&client_with_long_timeouts(builder), "job"));
+        assert_contains(&message, "Client::bootstrap");
+        assert_contains(&message, "leasehold bootstrap");
+    }
+    Ok(())
+}
+
+#[test]
+fn redirect_reveals_a_cluster() {
+    let redis = ProxiedServer::start();
+    let moved = Action::ReplaceReply("-MOVED 1 127.0.0.1:1\r\n".into());
+    redis.proxy.always(is_acquire, moved);
+    assert_contains(message(probe(&redis.client(), "job")), "is a cluster node");
+}
+
+#[test]
+fn failed_discovery_includes_its_cause() -> TestResult {
+    let sentinel = Client::builder().sentinel("main", CLOSED);
+    for builder in [sentinel, Client::builder().cluster(CLOSED)] {
+        let client = client_with_long_timeouts(builder);
+        assert_contains(message(probe(&client, "job")), "refused the connection");
+    }
+    Ok(())
+}
+
+#[test]
+fn malformed_url_shows_the_syntax() {
+    assert_contains(message(Client::open("localhost:6379")), "redis://");
+}
