@@ -9,7 +9,8 @@ use crate::fencing::FencingToken;
 const MAX_DISPLAYED_CHARS: usize = 100;
 
 const REVOKED_HINT: &str = "stop working: another process may hold the lock; unless it was \
-    force-unlocked, suspect eviction, a restart or a failover, and check the server with doctor()";
+    force-unlocked or its key was overwritten, suspect eviction, a restart or a failover, and \
+    check the server with doctor()";
 
 /// A specialized `Result` type for lock operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

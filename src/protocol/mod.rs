@@ -3,6 +3,7 @@
 //! This module performs no I/O. The atomic steps themselves are the scripts in `lua/`.
 
 mod command;
+mod command_keys;
 mod job;
 mod keys;
 mod record;

@@ -10,14 +10,16 @@ use redis::{
     Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value, from_redis_value_ref,
 };
 
+use super::command_keys::keys_of;
 use super::keys::Keys;
 use super::record::Owner;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 
-/// Commands that would escape the transaction or change the state of a pooled connection.
-const FORBIDDEN: &str = "ASKING AUTH CLIENT DISCARD EXEC HELLO MONITOR MULTI PSUBSCRIBE PSYNC \
-    PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF RESET SCRIPT SELECT SSUBSCRIBE SUBSCRIBE \
-    SUNSUBSCRIBE SWAPDB SYNC UNSUBSCRIBE UNWATCH WATCH";
+/// Commands that would escape the transaction, change the state of a pooled connection, or delete
+/// the lock without naming it.
+const FORBIDDEN: &str = "ASKING AUTH CLIENT DISCARD EXEC FLUSHALL FLUSHDB HELLO MONITOR MULTI \
+    PSUBSCRIBE PSYNC PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF RESET SCRIPT SELECT SSUBSCRIBE \
+    SUBSCRIBE SUNSUBSCRIBE SWAPDB SYNC UNSUBSCRIBE UNWATCH WATCH";
 
 /// A lock that must still be held when a transaction commits.
 pub(crate) struct Fence {
@@ -33,25 +35,7 @@ pub(crate) struct Transaction<'a> {
 impl<'a> Transaction<'a> {
     pub(crate) fn new(fences: Vec<Fence>, pipeline: &'a Pipeline) -> Result<Self> {
         for command in pipeline.cmd_iter() {
-            let Some(Arg::Simple(name)) = command.args_iter().next() else {
-                return Err(Error::invalid("a command in the transaction is empty"));
-            };
-            // Redis compares some command names only up to the first NUL.
-            let name = name.split(|byte| *byte == 0).next().unwrap_or(name);
-            if let Some(Arg::Simple(subcommand)) = command.args_iter().nth(1)
-                && name.eq_ignore_ascii_case(b"SCRIPT")
-                && subcommand.eq_ignore_ascii_case(b"LOAD")
-            {
-                continue;
-            }
-            if let Some(forbidden) = FORBIDDEN
-                .split(' ')
-                .find(|other| name.eq_ignore_ascii_case(other.as_bytes()))
-            {
-                return Err(Error::invalid(format!(
-                    "{forbidden} is not allowed in a transaction"
-                )));
-            }
+            check_command(command, &fences)?;
         }
         Ok(Self { fences, pipeline })
     }
@@ -137,6 +121,43 @@ impl<'a> Transaction<'a> {
     fn lock_keys(&self) -> Vec<&str> {
         self.fences.iter().map(|fence| &*fence.keys.lock).collect()
     }
+}
+
+/// Rejects a command that is forbidden, or that uses a key of one of the locks.
+fn check_command(command: &Cmd, fences: &[Fence]) -> Result<()> {
+    let words = Vec::from_iter(command.args_iter().map(|arg| match arg {
+        Arg::Simple(bytes) => bytes,
+        // The cursor of a scan.
+        _ => b"0",
+    }));
+    let Some((name, args)) = words.split_first() else {
+        return Err(Error::invalid("a command in the transaction is empty"));
+    };
+    // Redis compares some command names only up to the first NUL.
+    let name = name.split(|byte| *byte == 0).next().unwrap_or(name);
+    if let Some(subcommand) = args.first()
+        && name.eq_ignore_ascii_case(b"SCRIPT")
+        && subcommand.eq_ignore_ascii_case(b"LOAD")
+    {
+        return Ok(());
+    }
+    if let Some(forbidden) = FORBIDDEN
+        .split(' ')
+        .find(|other| name.eq_ignore_ascii_case(other.as_bytes()))
+    {
+        return Err(Error::invalid(format!(
+            "{forbidden} is not allowed in a transaction"
+        )));
+    }
+
+    let used = keys_of(name, args);
+    let mut reserved = fences.iter().flat_map(|fence| fence.keys.all());
+    if let Some(key) = reserved.find(|key| used.contains(&key.as_bytes())) {
+        let message = format!("the transaction uses the key {key:?}, which stores the lock itself");
+        return Err(Error::invalid(message)
+            .with_hint("name the lock differently from its data, such as lock:{stock} for stock"));
+    }
+    Ok(())
 }
 
 /// Feeds received replies to `Pipeline::query`, which alone knows the ignored commands.

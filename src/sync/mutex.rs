@@ -392,8 +392,9 @@ impl<B> MutexGuard<B> {
     /// - [`ErrorKind::Unavailable`] if the server is unreachable or a migration outlasts the
     ///   retries, and [`ErrorKind::LeaseTooShort`] if renewals abort every attempt.
     /// - [`ErrorKind::Command`] if a command failed or the replies do not convert to `T`.
-    /// - [`ErrorKind::InvalidOptions`] for a key in another hash slot, or a command that changes
-    ///   connection state, such as `SELECT`, `WATCH` or `CLIENT`.
+    /// - [`ErrorKind::InvalidOptions`] for a key that stores the lock itself, a key in another hash
+    ///   slot, `FLUSHDB`, `FLUSHALL`, or a command that changes connection state, such as `SELECT`,
+    ///   `WATCH` or `CLIENT`.
     /// - [`ErrorKind::Unsupported`] on Redlock.
     ///
     /// # Examples

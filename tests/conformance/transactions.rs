@@ -456,6 +456,94 @@ mod standalone {
     }
 
     #[apply(guard_types)]
+    fn commands_on_the_keys_of_the_lock_are_rejected(kind: Kind) {
+        let (server, guard) = start_locked(kind);
+        let keys: Vec<String> = server.query("KEYS *");
+        assert!(keys.iter().any(|key| key == kind.key()));
+        server.proxy.reset_counts();
+        for key in &keys {
+            for pipeline in [
+                pipe().set(key, 1),
+                pipe().get(key),
+                pipe().del(&[DATA, key]),
+            ] {
+                let error = assert_err((guard.transact)(pipeline), InvalidOptions);
+                assert!(error.to_string().contains(key), "{error}");
+            }
+        }
+        for command in ["FLUSHDB", "FLUSHALL"] {
+            assert_err((guard.transact)(pipe().cmd(command)), InvalidOptions);
+        }
+        assert_eq!(server.proxy.round_trips(), 0);
+        assert_eq!(
+            (guard.transact)(pipe().rpush(DATA, kind.key())).unwrap(),
+            (1,)
+        );
+        guard.lease.verify().unwrap();
+    }
+
+    #[test]
+    fn lock_may_share_its_name_with_data_under_another_key() -> TestResult {
+        let server = ProxiedServer::start();
+        let set = |key| pipe().set(key, 1).clone();
+        let writer = server.client().rw_lock("stock").write()?;
+        writer.transaction::<()>(&set("stock"))?;
+        let guard = server
+            .builder()
+            .namespace("shop")
+            .build()?
+            .mutex("stock")
+            .lock()?;
+        guard.transaction::<()>(&set("stock"))?;
+        assert_err(guard.transaction::<()>(&set("shop:stock")), InvalidOptions);
+        Ok(())
+    }
+
+    /// Puts the lock's name in place of each `_`, and asks the server whether that makes it a key.
+    #[test]
+    fn keys_are_told_from_values_as_the_server_does() {
+        let commands = "SET _ _, hset _ _ _, ECHO _, PUBLISH _ _, KEYS _, DEL _ _ _, UNLINK _ _, \
+            EXISTS _ _, TOUCH _ _, MGET _ _, MSET _ _ _ _, MSETNX _ _ _ _, RENAME _ _, \
+            RENAMENX _ _, COPY _ _, LCS _ _, RPOPLPUSH _ _, BRPOPLPUSH _ _ _, LMOVE _ _ _ _, \
+            BLMOVE _ _ _ _ _, BLPOP _ _ _, BRPOP _ _ _, LMPOP 2 _ _ _, BLMPOP _ 2 _ _ _, \
+            SMOVE _ _ _, SDIFF _ _, SINTER _ _, SUNION _ _, SDIFFSTORE _ _ _, SINTERSTORE _ _ _, \
+            SUNIONSTORE _ _ _, SINTERCARD 2 _ _ LIMIT _, ZDIFF 2 _ _, ZINTER 2 _ _, ZUNION 2 _ _, \
+            ZINTERCARD 2 _ _, ZDIFFSTORE _ 2 _ _, ZINTERSTORE _ 2 _ _, ZMPOP 2 _ _ _, \
+            ZUNIONSTORE _ 2 _ _ AGGREGATE _, BZMPOP _ 2 _ _ _, BZPOPMIN _ _ _, BZPOPMAX _ _ _, \
+            ZRANGESTORE _ _ _ _, PFCOUNT _ _, PFMERGE _ _ _, BITOP _ _ _ _, OBJECT ENCODING _, \
+            MEMORY USAGE _, XINFO STREAM _, XGROUP CREATE _ _ _, XREAD COUNT _ STREAMS _ _ _ _, \
+            XREADGROUP GROUP _ _ streams _ _, EVAL _ 2 _ _ _, EVAL _ 0 _, EVALSHA _ 1 _ _, \
+            EVAL_RO _ 1 _ _, EVALSHA_RO _ 1 _ _, FCALL _ 1 _ _, FCALL_RO _ 1 _ _, \
+            SORT _ LIMIT _ _ STORE _, GEORADIUS _ _ _ _ _ STOREDIST _, \
+            GEORADIUSBYMEMBER _ _ _ _ STORE _, GEOSEARCHSTORE _ _ FROMMEMBER _ BYRADIUS _ _, \
+            MIGRATE _ _ _ _ _, MIGRATE _ _  _ _ KEYS _ _";
+        let (server, guard) = start_locked(Kind::Mutex);
+        let mut raw = server.connection();
+        for template in commands.split(", ") {
+            let words = Vec::from_iter(template.split(' '));
+            // Older servers lack some of the commands.
+            let known: Vec<Value> = query(&mut raw, &format!("COMMAND INFO {}", words[0]));
+            if known == [Value::Nil] {
+                continue;
+            }
+            for position in (1..words.len()).filter(|i| words[*i] == "_") {
+                let mut args = words.clone();
+                args[position] = LOCK;
+                let mut get_keys = redis::cmd("COMMAND");
+                let keys: Vec<String> = get_keys
+                    .arg("GETKEYS")
+                    .arg(&args)
+                    .query(&mut raw)
+                    .unwrap_or_default();
+                let result = (guard.transact)(pipe().cmd(args[0]).arg(&args[1..]));
+                let is_rejected = error_kind(result) == Some(InvalidOptions);
+                assert_eq!(is_rejected, keys.iter().any(|key| key == LOCK), "{args:?}");
+            }
+        }
+        guard.lease.verify().unwrap();
+    }
+
+    #[apply(guard_types)]
     fn command_error_reports_whether_anything_was_written(kind: Kind) {
         let (server, guard) = start_locked(kind);
         let increment = || pipe().incr(DATA, 1).clone();
