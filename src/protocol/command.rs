@@ -208,8 +208,8 @@ pub(crate) struct Release {
 pub(crate) enum Outcome {
     Clean,
     Crashed(Crash),
-    /// A run of a `Once` failed with this exit code, leaving any earlier crash unrepaired.
-    Failed(i32, Option<Crash>),
+    /// A run of a `Once` failed, perhaps with an exit code, leaving any earlier crash unrepaired.
+    Failed(Option<i32>, Option<Crash>),
     Completed(Arc<NewCompletion>),
 }
 
@@ -217,9 +217,7 @@ impl Outcome {
     fn of_attempt(&self) -> AttemptOutcome {
         match self {
             Self::Completed(_) => AttemptOutcome::Succeeded,
-            Self::Failed(code, _) => AttemptOutcome::Failed {
-                exit_code: Some(*code),
-            },
+            Self::Failed(code, _) => AttemptOutcome::Failed { exit_code: *code },
             Self::Clean | Self::Crashed(Crash::Panicked(_)) => {
                 AttemptOutcome::Failed { exit_code: None }
             }

@@ -122,16 +122,21 @@ impl Identity {
             thread: next().replace("%40", "@").replace("%25", "%").into(),
         }
     }
+
+    /// Returns `[LABEL@]HOST/PID`.
+    pub(crate) fn process(&self) -> String {
+        match &self.label {
+            Some(label) => format!("{label}@{}/{}", self.host, self.pid),
+            None => format!("{}/{}", self.host, self.pid),
+        }
+    }
 }
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(label) = &self.label {
-            write!(f, "{label}@")?;
-        }
         // The label ends at the last `@`, so the thread name must not contain one.
         let thread = self.thread.replace('%', "%25").replace('@', "%40");
-        write!(f, "{}/{}/{thread}", self.host, self.pid)
+        write!(f, "{}/{thread}", self.process())
     }
 }
 

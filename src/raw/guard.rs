@@ -30,6 +30,8 @@ pub(crate) struct RawGuard {
     watchdog: Option<Arc<WatchdogSlot>>,
     /// A panic that began before the acquire did not interrupt the critical section.
     was_panicking: bool,
+    /// What an unlock or a drop records, unless the thread is panicking.
+    default_outcome: Outcome,
 }
 
 impl RawGuard {
@@ -59,6 +61,7 @@ impl RawGuard {
             lease: Lease { state },
             client: client.clone(),
             was_panicking: thread::panicking(),
+            default_outcome: Outcome::Clean,
         }
     }
 
@@ -71,6 +74,11 @@ impl RawGuard {
         self.lease.state.registrations.lock().deadlock = None;
     }
 
+    pub(crate) fn with_default_outcome(mut self, outcome: Outcome) -> Self {
+        self.default_outcome = outcome;
+        self
+    }
+
     pub(crate) fn run<R>(self, f: impl FnOnce(&Lease) -> R) -> Result<R> {
         let value = f(&self.lease);
         check_held_until_release(self.unlock()).map(|()| value)
@@ -80,7 +88,7 @@ impl RawGuard {
         self.release(self.unlock_command(), None)
     }
 
-    /// Ends a run of a `Once`.
+    /// Releases the lock, and records `outcome`.
     pub(crate) fn finish(mut self, outcome: Outcome) -> Result<()> {
         self.release(self.release_command(outcome, Duration::ZERO), None)
     }
@@ -298,7 +306,7 @@ impl RawGuard {
         let outcome = if thread::panicking() && !self.was_panicking {
             Outcome::Crashed(Crash::Panicked(state.acquisition.holder.clone()))
         } else {
-            Outcome::Clean
+            self.default_outcome.clone()
         };
         self.release_command(outcome, state.cooldown())
     }

@@ -6,7 +6,8 @@ use crate::protocol::Crash;
 /// How the previous holder of a lock left its critical section.
 ///
 /// This is the distributed counterpart of poisoning in `std`. It never fails an acquire, and the
-/// next clean release of exclusive access clears it. A crash is remembered for a week.
+/// next clean release of exclusive access clears it. A crash is remembered for a week. For a
+/// [`Once`](crate::Once), only a completion clears it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(
     feature = "serde",
@@ -16,6 +17,9 @@ use crate::protocol::Crash;
 #[non_exhaustive]
 pub enum Predecessor {
     /// The previous holder released the lock, or there was none.
+    ///
+    /// This is also the result if the server has lost its record of the lock, for example in a
+    /// restart without persistence.
     Clean,
     /// The previous holder panicked, so its work may be incomplete.
     #[non_exhaustive]
@@ -28,32 +32,31 @@ pub enum Predecessor {
     /// The previous holder died, lost its lease, or could not deliver its release in time, so its
     /// work may be incomplete.
     ///
+    /// The server does not see a [local handoff](crate::ClientBuilder::local_handoff), so it knows
+    /// which process held the lock, but not which thread.
+    ///
     /// On Redlock, a node that missed a release can cause a false report once the lock has been
     /// idle for an hour.
     #[non_exhaustive]
     Abandoned {
-        /// The holder's fencing token.
+        /// A lower bound for the holder's fencing token, which is higher after a local handoff.
         fencing_token: FencingToken,
-        /// The holder, formatted as `[label@]host/pid/thread`.
+        /// The holder's process, formatted as `[label@]host/pid`.
         holder: String,
     },
 }
 
 impl Predecessor {
     pub(crate) fn new(crash: Option<&Crash>) -> Self {
-        let Some(crash) = crash else {
-            return Self::Clean;
-        };
-        let fencing_token = crash.holder().fencing_token;
-        let holder = crash.holder().identity.to_string();
         match crash {
-            Crash::Panicked(_) => Self::Panicked {
-                fencing_token,
-                holder,
+            None => Self::Clean,
+            Some(Crash::Panicked(holder)) => Self::Panicked {
+                fencing_token: holder.fencing_token,
+                holder: holder.identity.to_string(),
             },
-            Crash::Expired(_) => Self::Abandoned {
-                fencing_token,
-                holder,
+            Some(Crash::Expired(holder)) => Self::Abandoned {
+                fencing_token: holder.fencing_token,
+                holder: holder.identity.process(),
             },
         }
     }

@@ -300,13 +300,16 @@ impl Once {
         };
         Ok(match self.raw.begin(job, wait)? {
             Admission::Completed(stored) => Admission::Completed(stored),
-            Admission::Granted(raw) => Admission::Granted(OnceRun {
-                raw,
-                occurrence,
-                retention,
-                lifetime: retention,
-                marker: PhantomData,
-            }),
+            Admission::Granted(raw) => {
+                let failed = failure(&raw, None);
+                Admission::Granted(OnceRun {
+                    raw: raw.with_default_outcome(failed),
+                    occurrence,
+                    retention,
+                    lifetime: retention,
+                    marker: PhantomData,
+                })
+            }
         })
     }
 
@@ -418,7 +421,8 @@ impl Once {
 
 /// An RAII guard for one run of a [`Once`].
 ///
-/// Dropping it without calling [`complete`](Self::complete) leaves the job to the next caller.
+/// Dropping it without calling [`complete`](Self::complete) leaves the job to the next caller,
+/// who sees the same [`predecessor`](Lease::predecessor) as this run.
 ///
 /// Dereferences to the [`Lease`], which provides the fencing token and reports a lost lock.
 ///
@@ -525,8 +529,8 @@ impl<B> OnceRun<B> {
     ///
     /// Same as [`MutexGuard::unlock`].
     pub fn fail(self, exit_code: i32) -> Result<()> {
-        let crash = self.raw.lease().state.acquisition.previous_crash.clone();
-        self.raw.finish(Outcome::Failed(exit_code, crash))
+        let outcome = failure(&self.raw, Some(exit_code));
+        self.raw.finish(outcome)
     }
 
     /// Leaves the job to the next caller and removes this attempt from the history.
@@ -553,6 +557,12 @@ impl<B> OnceRun<B> {
             marker: PhantomData,
         }
     }
+}
+
+/// Returns the outcome of a run that did not complete, and so did not repair an earlier crash.
+fn failure(run: &RawGuard, exit_code: Option<i32>) -> Outcome {
+    let crash = run.lease().state.acquisition.previous_crash.clone();
+    Outcome::Failed(exit_code, crash)
 }
 
 impl<B> Deref for OnceRun<B> {

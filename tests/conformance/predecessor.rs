@@ -80,6 +80,29 @@ fn killed_holder_is_replaced_after_its_ttl(env: Env) -> TestResult {
 }
 
 #[apply(all_combinations)]
+fn eviction_does_not_hide_the_holder(env: Env) -> TestResult {
+    let evicted = env.lock.lock()?;
+    env.delete_key();
+    let inspected = env.rival.inspect()?.predecessor;
+    let next = try_contend(&env.rival)?;
+    assert_eq!(abandoned_token(&next), env.crash_token(&evicted));
+    // Unlike a lease, an inspection reports the holder of a semaphore's only permit.
+    let is_recorded = !env.kind.is_shared() || env.kind == LockType::Permit;
+    assert_eq!(inspected != Clean, is_recorded);
+    Ok(())
+}
+
+#[apply(standalone_locks)]
+fn eviction_does_not_hide_a_panic(env: Env) -> TestResult {
+    let evicted = env.lock.lock()?;
+    env.delete_key();
+    drop_while_panicking(evicted);
+    let next = try_contend(&env.rival)?;
+    assert_eq!(*next.predecessor() == Clean, env.kind.is_shared());
+    Ok(())
+}
+
+#[apply(all_combinations)]
 fn killed_waiter_does_not_hide_a_panic(env: Env) -> TestResult {
     let guard = env.rival.lock()?;
     let token = (!env.rival.kind.is_shared()).then(|| guard.fencing_token().get());

@@ -248,7 +248,8 @@ fn holder_keeps_its_label_but_no_control_characters() -> TestResult {
         assert!(holder.ends_with(&suffix), "{holder:?}");
         mutex.force_unlock()?;
         let predecessor = format!("{:?}", mutex.lock()?.predecessor());
-        assert_contains(predecessor, &format!("{holder:?}"));
+        let (process, _thread) = holder.rsplit_once('/').unwrap();
+        assert_contains(predecessor, &format!("{process:?}"));
     }
     Ok(())
 }

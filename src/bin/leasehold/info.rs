@@ -195,20 +195,21 @@ fn describe_participant(participant: &Participant, kind: LockKind) -> String {
 }
 
 fn describe_crash(predecessor: &Predecessor) -> Option<String> {
-    let (holder, outcome, token) = match predecessor {
+    match predecessor {
         Predecessor::Panicked {
             fencing_token,
             holder,
             ..
-        } => (holder, "panicked", fencing_token),
+        } => Some(format!("{holder} panicked (fencing token {fencing_token})")),
         Predecessor::Abandoned {
             fencing_token,
             holder,
             ..
-        } => (holder, "died or lost the lock", fencing_token),
-        _ => return None,
-    };
-    Some(format!("{holder} {outcome} (fencing token {token})"))
+        } => Some(format!(
+            "{holder} died or lost the lock (fencing token {fencing_token} or later)"
+        )),
+        _ => None,
+    }
 }
 
 pub(crate) fn to_json(value: &impl Serialize) -> String {

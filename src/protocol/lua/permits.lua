@@ -44,6 +44,16 @@ local function revoke(owner)
     redis.call('HSET', record, 'crashed', 'expired ' .. holder)
   end
 end
+-- Holders remain in the record if their leases were evicted or deleted.
+if limit > 0 and redis.call('EXISTS', leases) == 0 then
+  local fields = redis.call('HGETALL', record)
+  for i = 1, #fields, 2 do
+    local owner = string.match(fields[i], '^holder:(%d+:.*)$')
+    if owner then
+      revoke(owner)
+    end
+  end
+end
 for _, owner in ipairs(redis.call('ZRANGEBYSCORE', leases, 1e12, now)) do
   revoke(owner)
 end

@@ -13,5 +13,13 @@ for i = 1, #leases, 2 do
     fields[2] = 'expired ' .. holder                       -- the next acquire will record this
   end
 end
+if #leases == 0 then                                       -- they may have been evicted
+  local record = redis.call('HGETALL', KEYS[2])
+  for i = 1, #record, 2 do
+    if string.match(record[i], '^holder:(%d+):') == fields[3] then
+      fields[2] = 'expired ' .. record[i + 1]
+    end
+  end
+end
 local limit = (fields[4] or #holders + waiter_count > 0) and fields[3]
 return {holders, waiter_count, listed, fields[1], fields[2], false, limit}
