@@ -264,7 +264,7 @@ pub enum ErrorKind {
     /// A [`CancellationToken`](crate::CancellationToken) interrupted the wait.
     Cancelled,
     /// The current thread already holds the lock, or waiting would complete a cycle of threads in
-    /// this process.
+    /// this process, none of which has a timeout.
     Deadlock,
     /// The lock is no longer held, so another holder may be in the critical section. See
     /// [`Error::loss_reason`].

@@ -1,6 +1,7 @@
 //! In-process deadlock detection using a wait-for graph.
 //!
-//! Cycles that span processes are not detected.
+//! Cycles that span processes are not detected. A wait with a deadline ends by itself, so it is
+//! never part of a cycle.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -9,6 +10,7 @@ use std::thread::{self, ThreadId};
 use parking_lot::Mutex;
 
 use crate::clock::{BootTime, Deadline};
+use crate::protocol::Mode;
 
 /// Identifies a lock across all clients in this process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -22,11 +24,19 @@ pub(crate) struct LockId {
 #[derive(Default)]
 struct WaitForGraph {
     holders: HashMap<LockId, Vec<Holder>>,
-    waits: HashMap<ThreadId, LockId>,
+    waits: HashMap<ThreadId, Waiting>,
+}
+
+/// What a thread is waiting for.
+pub(crate) struct Waiting {
+    pub(crate) lock: LockId,
+    pub(crate) mode: Mode,
+    pub(crate) has_deadline: bool,
 }
 
 struct Holder {
     thread: ThreadId,
+    mode: Mode,
     /// The entry is ignored once this deadline has passed.
     deadline: Arc<Deadline>,
 }
@@ -52,10 +62,11 @@ pub(crate) struct Entry {
 }
 
 /// Records that the current thread holds `lock` until `deadline`.
-pub(crate) fn register_holder(lock: LockId, deadline: Arc<Deadline>) -> Entry {
+pub(crate) fn register_holder(lock: LockId, mode: Mode, deadline: Arc<Deadline>) -> Entry {
     let thread = thread::current().id();
     let holder = Holder {
         thread,
+        mode,
         deadline: deadline.clone(),
     };
     let mut graph = GRAPH.lock();
@@ -67,30 +78,20 @@ pub(crate) fn register_holder(lock: LockId, deadline: Arc<Deadline>) -> Entry {
     }
 }
 
-/// Records that the current thread is waiting for `lock`, unless that would deadlock.
-pub(crate) fn register_waiter(lock: LockId, now: BootTime) -> Result<Entry, Deadlock> {
+/// Records that the current thread is waiting, unless that would deadlock.
+pub(crate) fn register_waiter(waiting: Waiting, now: BootTime) -> Result<Entry, Deadlock> {
+    let lock = waiting.lock.clone();
     let thread = thread::current().id();
     let mut graph = GRAPH.lock();
-    if graph.holders(&lock, now).contains(&thread) {
+    if graph.is_held_by(&lock, thread, now) {
         return Err(Deadlock::AlreadyHeld);
     }
-    let mut seen = vec![thread];
-    let mut next = graph.holders(&lock, now);
-    while let Some(holder) = next.pop() {
-        let Some(awaited) = graph.waits.get(&holder) else {
-            continue;
-        };
-        for other in graph.holders(awaited, now) {
-            if other == thread {
-                return Err(Deadlock::Cycle);
-            }
-            if !seen.contains(&other) {
-                seen.push(other);
-                next.push(other);
-            }
-        }
+    // Inserted first, because a waiting writer blocks the readers behind it.
+    graph.waits.insert(thread, waiting);
+    if graph.is_in_cycle(thread, now) {
+        graph.waits.remove(&thread);
+        return Err(Deadlock::Cycle);
     }
-    graph.waits.insert(thread, lock.clone());
     Ok(Entry {
         thread,
         lock,
@@ -101,7 +102,7 @@ pub(crate) fn register_waiter(lock: LockId, now: BootTime) -> Result<Entry, Dead
 /// Whether the current thread holds an unexpired lease on `lock`.
 pub(crate) fn is_held_by_current_thread(lock: &LockId, now: BootTime) -> bool {
     let thread = thread::current().id();
-    GRAPH.lock().holders(lock, now).contains(&thread)
+    GRAPH.lock().is_held_by(lock, thread, now)
 }
 
 /// Returns the number of entries for `server`.
@@ -110,14 +111,62 @@ pub(crate) fn entries(server: &str) -> usize {
     let graph = GRAPH.lock();
     let is_on_server = |lock: &&LockId| *lock.server == *server;
     graph.holders.keys().filter(is_on_server).count()
-        + graph.waits.values().filter(is_on_server).count()
+        + graph
+            .waits
+            .values()
+            .map(|waiting| &waiting.lock)
+            .filter(is_on_server)
+            .count()
 }
 
 impl WaitForGraph {
-    fn holders(&self, lock: &LockId, now: BootTime) -> Vec<ThreadId> {
+    fn holders(&self, lock: &LockId, now: BootTime) -> impl Iterator<Item = &Holder> {
         let holders = self.holders.get(lock).into_iter().flatten();
-        let valid = holders.filter(|holder| now < holder.deadline.get());
-        valid.map(|holder| holder.thread).collect()
+        holders.filter(move |holder| now < holder.deadline.get())
+    }
+
+    fn is_held_by(&self, lock: &LockId, thread: ThreadId, now: BootTime) -> bool {
+        self.holders(lock, now)
+            .any(|holder| holder.thread == thread)
+    }
+
+    /// Returns the threads that `thread` cannot continue without.
+    fn blockers(&self, thread: ThreadId, now: BootTime) -> Vec<ThreadId> {
+        let Some(waiting) = self
+            .waits
+            .get(&thread)
+            .filter(|waiting| !waiting.has_deadline)
+        else {
+            return Vec::new();
+        };
+        let holders = self.holders(&waiting.lock, now);
+        if waiting.mode != Mode::Read {
+            return holders.map(|holder| holder.thread).collect();
+        }
+        // A reader waits for other readers only through a writer that is queued between them.
+        let writers = holders.filter(|holder| holder.mode == Mode::Write);
+        let mut blockers = Vec::from_iter(writers.map(|holder| holder.thread));
+        for (waiter, other) in &self.waits {
+            if other.lock == waiting.lock && other.mode == Mode::Write {
+                blockers.push(*waiter);
+            }
+        }
+        blockers
+    }
+
+    fn is_in_cycle(&self, thread: ThreadId, now: BootTime) -> bool {
+        let mut seen = Vec::new();
+        let mut next = self.blockers(thread, now);
+        while let Some(other) = next.pop() {
+            if other == thread {
+                return true;
+            }
+            if !seen.contains(&other) {
+                seen.push(other);
+                next.extend(self.blockers(other, now));
+            }
+        }
+        false
     }
 }
 
@@ -142,6 +191,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::protocol::Mode::Exclusive;
 
     fn lock(key: &str) -> LockId {
         LockId {
@@ -157,39 +207,45 @@ mod tests {
         Arc::new(Deadline::new(NOW + Duration::from_secs(seconds)))
     }
 
+    fn wait_for(lock: LockId) -> Result<Entry, Deadlock> {
+        let waiting = Waiting {
+            lock,
+            mode: Exclusive,
+            has_deadline: false,
+        };
+        register_waiter(waiting, NOW)
+    }
+
     #[test]
     fn expired_lease_is_ignored() {
-        let held = register_holder(lock("expired"), deadline(0));
-        drop(register_waiter(lock("expired"), NOW).unwrap());
+        let held = register_holder(lock("expired"), Exclusive, deadline(0));
+        drop(wait_for(lock("expired")).unwrap());
         drop(held);
     }
 
     #[test]
     fn detects_self_deadlock() {
-        let held = register_holder(lock("a"), deadline(1));
-        assert_eq!(
-            register_waiter(lock("a"), NOW).unwrap_err(),
-            Deadlock::AlreadyHeld
-        );
+        let held = register_holder(lock("a"), Exclusive, deadline(1));
+        assert_eq!(wait_for(lock("a")).unwrap_err(), Deadlock::AlreadyHeld);
         drop(held);
-        register_waiter(lock("a"), NOW).unwrap();
+        wait_for(lock("a")).unwrap();
     }
 
     #[test]
     fn detects_cycles_of_two_to_four_threads() {
         let link = |index: u32| lock(&format!("link {index}"));
-        let _first = register_holder(link(0), deadline(1));
+        let _first = register_holder(link(0), Exclusive, deadline(1));
         let mut entries = Vec::new();
         for index in 1..4 {
             let other = thread::spawn(move || {
-                let held = register_holder(link(index), deadline(1));
-                (held, register_waiter(link(index - 1), NOW).unwrap())
+                let held = register_holder(link(index), Exclusive, deadline(1));
+                (held, wait_for(link(index - 1)).unwrap())
             });
             entries.push(other.join().unwrap());
-            let result = register_waiter(link(index), NOW);
+            let result = wait_for(link(index));
             assert_eq!(result.unwrap_err(), Deadlock::Cycle);
         }
         entries.remove(0);
-        register_waiter(link(3), NOW).unwrap();
+        wait_for(link(3)).unwrap();
     }
 }

@@ -50,7 +50,8 @@ impl RawGuard {
         ));
         // A permit does not belong to a thread.
         let deadlock = (!state.request.mode.is_semaphore()).then(|| {
-            deadlock::register_holder(client.lock_id(&state.request.keys), state.deadline.clone())
+            let lock = client.lock_id(&state.request.keys);
+            deadlock::register_holder(lock, state.request.mode, state.deadline.clone())
         });
         *state.registrations.lock() = Registrations {
             deadlock,

@@ -164,8 +164,7 @@ impl RawLock {
         if policy.is_one_attempt() {
             return Err(policy.busy_error(CONTENDED_LOCALLY));
         }
-        let _waiting = deadlock::register_waiter(id, now)
-            .map_err(|deadlock| policy.deadlock_error(deadlock))?;
+        let _waiting = policy.register_waiter(id, request.mode, now)?;
         let (head, handoff) = queues.enter(request, policy)?;
         Ok(LocalTurn {
             head: Some(head),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Select};
 
-use super::deadlock::Deadlock;
+use super::deadlock::{self, Deadlock, LockId, Waiting};
 use super::wait_state::WaitLimit;
 use crate::backend::Budget;
 use crate::clock::BootTime;
@@ -129,6 +129,21 @@ impl WaitPolicy {
             ErrorKind::TimedOut,
             format!("not acquired within {waited:.1?}: {cause}"),
         )
+    }
+
+    /// Adds the current thread to the wait-for graph, unless waiting for `lock` would deadlock.
+    pub(super) fn register_waiter(
+        &self,
+        lock: LockId,
+        mode: Mode,
+        now: BootTime,
+    ) -> Result<deadlock::Entry> {
+        let waiting = Waiting {
+            lock,
+            mode,
+            has_deadline: self.limit != WaitLimit::Forever,
+        };
+        deadlock::register_waiter(waiting, now).map_err(|deadlock| self.deadlock_error(deadlock))
     }
 
     pub(super) fn deadlock_error(&self, deadlock: Deadlock) -> Error {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::client::ClientInner;
-use super::deadlock::{self, Deadlock};
+use super::deadlock;
 use super::lease_state::deadline_after;
 use super::local_queue::{CONTENDED_LOCALLY, Outage, QueueHead};
 use super::request::{AcquireRequest, Acquisition, Admission, WaitPolicy};
@@ -234,8 +234,7 @@ impl<'a> Waiter<'a> {
         if let Some(job) = &mut self.command.job {
             job.queued_at = job.queued_at.or(busy.server_time);
         }
-        self.check_deadlock()
-            .map_err(|deadlock| self.policy.deadlock_error(deadlock))?;
+        self.check_deadlock()?;
         let is_final = self.policy.is_one_attempt() && busy.occupant.is_some();
         self.last_busy = Some(busy);
         Ok(ControlFlow::Continue(if is_redlock && !is_final {
@@ -263,7 +262,7 @@ impl<'a> Waiter<'a> {
         ))
     }
 
-    fn check_deadlock(&mut self) -> Result<(), Deadlock> {
+    fn check_deadlock(&mut self) -> Result<()> {
         if self.deadlock_entry.is_some() || self.request.mode.is_semaphore() {
             return Ok(());
         }
@@ -271,11 +270,7 @@ impl<'a> Waiter<'a> {
             self.client.lock_id(&self.request.keys),
             self.client.context.clock.now(),
         );
-        if !self.policy.is_one_attempt() {
-            self.deadlock_entry = Some(deadlock::register_waiter(id, now)?);
-        } else if deadlock::is_held_by_current_thread(&id, now) {
-            return Err(Deadlock::AlreadyHeld);
-        }
+        self.deadlock_entry = Some(self.policy.register_waiter(id, self.request.mode, now)?);
         Ok(())
     }
 

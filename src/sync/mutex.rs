@@ -192,8 +192,8 @@ impl Mutex {
     /// # Errors
     ///
     /// - [`ErrorKind::Deadlock`] if the current thread already holds the lock, or if waiting would
-    ///   complete a cycle among this process's threads. Deadlocks between processes are not
-    ///   detected.
+    ///   complete a cycle of this process's threads, none of which has a timeout. Deadlocks between
+    ///   processes are not detected.
     /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for one TTL, clamped to between 5
     ///   and 60 seconds.
     /// - [`ErrorKind::InvalidName`] or [`ErrorKind::InvalidOptions`] if the handle is

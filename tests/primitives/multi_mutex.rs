@@ -90,7 +90,7 @@ fn deadlock_with_a_mutex_is_detected() -> TestResult {
     let polls = server.watch(runs_on("acquire", "a"));
     let waiter = enqueue(&server, &client, |client| {
         let _c = client.mutex("c").lock()?;
-        tokens(&client.multi_mutex(["a", "b"]))
+        client.multi_mutex(["a", "b"]).lock()?.unlock()
     });
     // By its second poll, the waiter has registered with the deadlock detector.
     assert!(polls.wait_hits(2, TIMEOUT));

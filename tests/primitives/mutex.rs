@@ -221,13 +221,52 @@ mod deadlock {
             for_each(0..threads, |n| {
                 let _guard = mutex(n).lock().unwrap();
                 barrier.wait();
-                if let Err(error) = mutex(n + 1).try_lock_for(TIMEOUT) {
+                if let Err(error) = mutex(n + 1).lock() {
                     assert_eq!(error.kind(), Deadlock);
                     failures.fetch_add(1, Ordering::SeqCst);
                 }
             });
             assert_eq!((failures.into_inner(), entries(&client)), (1, 0));
         }
+    }
+
+    /// The timed wait is in the local queue with a `Mutex`, and on the server with a `FairMutex`.
+    #[test]
+    fn is_not_caused_by_a_timed_wait() {
+        let cases = [
+            LockType::Mutex,
+            LockType::Fair,
+            LockType::Write,
+            LockType::Once,
+        ];
+        for_each(cases, |kind| {
+            let (server, client) = setup();
+            let [a, b] = ["a", "b"].map(|name| kind.of(&client, name));
+            let polls = server.watch(move |r| kind.matches_script("acquire", "b", r));
+            let _b = b.lock().unwrap();
+            let first = a.clone();
+            let timed = thread::spawn(move || {
+                let _a = first.lock().unwrap();
+                error_kind(b.try_lock_for(secs(3)))
+            });
+            eventually("it waits", || queued(&client) == 1 || polls.hits() >= 3);
+            a.lock().unwrap().unlock().unwrap();
+            assert_eq!(join_thread(timed), Some(TimedOut));
+        });
+    }
+
+    #[test]
+    fn is_not_reported_to_a_timed_wait_that_closes_a_cycle() -> TestResult {
+        let (_server, client) = setup();
+        let guard = client.mutex("a").lock()?;
+        let other = enqueue_locally(&client, |client| {
+            let _b = client.mutex("b").lock()?;
+            client.mutex("a").lock()?.unlock()
+        });
+        assert_times_out(|timeout| client.mutex("b").try_lock_for(timeout));
+        assert_times_out(|timeout| client.fair_mutex("b").try_lock_for(timeout));
+        guard.unlock()?;
+        Ok(join_thread(other)?)
     }
 
     #[test]
@@ -324,6 +363,34 @@ mod handoff {
             }
         }
         assert_eq!(client.metrics().contended, 6);
+        Ok(())
+    }
+
+    #[test]
+    fn does_not_blame_a_thread_that_finished_cleanly() -> TestResult {
+        let (server, client) = setup_with_window(TIMEOUT);
+        let first = lock(&client)?;
+        let local = enqueue_locally(&client, lock);
+        first.unlock()?;
+        let crashed = join_thread(local)?;
+        assert_eq!(server.proxy.count(is_acquire), 1);
+        server.query::<()>("PEXPIRE job 0");
+
+        let next = lock(&server.direct_client())?;
+        let Predecessor::Abandoned {
+            holder,
+            fencing_token,
+            ..
+        } = next.predecessor()
+        else {
+            panic!("{:?}", next.predecessor());
+        };
+        let process = format!("/{}", std::process::id());
+        assert!(
+            holder.starts_with("me@") && holder.ends_with(&process),
+            "{holder}"
+        );
+        assert!(*fencing_token <= crashed.fencing_token());
         Ok(())
     }
 

@@ -147,9 +147,32 @@ fn deadlock_between_a_reader_and_a_writer_is_detected() -> TestResult {
     });
     // By its second poll, the writer has registered with the deadlock detector.
     assert!(polls.wait_hits(2, TIMEOUT));
-    assert_err(client.mutex("other").try_lock_for(TIMEOUT), Deadlock);
+    assert_err(client.mutex("other").lock(), Deadlock);
     reader.unlock()?;
     Ok(join_thread(writer)?)
+}
+
+/// One reader waits for a mutex whose holder then asks to read, behind a waiting writer.
+#[test]
+fn readers_deadlock_only_behind_a_writer_without_a_timeout() -> TestResult {
+    for (wait, expected) in [(secs(3).into(), None), (Wait::forever(), Some(Deadlock))] {
+        let (server, client) = setup();
+        let guard = client.mutex("other").lock()?;
+        let reader = enqueue_locally(&client, |client| {
+            let _reader = client.rw_lock("job").read()?;
+            client.mutex("other").lock()?.unlock()
+        });
+        let polls = server.watch(|request| request.runs("permits_acquire"));
+        let lock = client.rw_lock("job");
+        let writer = enqueue(&server, &lock, |lock| error_kind(lock.write_with(wait)));
+        // By its second poll, the writer has registered with the deadlock detector.
+        assert!(polls.wait_hits(2, TIMEOUT));
+        assert_eq!(error_kind(lock.read()), expected);
+        guard.unlock()?;
+        join_thread(reader)?;
+        assert_eq!(join_thread(writer), expected.is_none().then_some(TimedOut));
+    }
+    Ok(())
 }
 
 #[test]
