@@ -26,7 +26,20 @@ use crate::signal::Signal;
 pub struct Wait {
     pub(crate) until: Until,
     pub(crate) cancellation: Option<CancellationToken>,
-    pub(crate) through_outages: bool,
+    pub(crate) outages: Outages,
+}
+
+/// How long a wait retries while the server is unavailable, unless its deadline comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outages {
+    /// For the lock's outage limit, which is about one TTL.
+    Limited,
+    /// Indefinitely once the server has replied. Before that, for the lock's outage limit or
+    /// `at_least`, whichever is longer.
+    UnlimitedAfterContact {
+        at_least: Duration,
+    },
+    Unlimited,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +75,7 @@ impl Wait {
         Wait {
             until,
             cancellation: None,
-            through_outages: false,
+            outages: Outages::Limited,
         }
     }
 
@@ -70,7 +83,7 @@ impl Wait {
     ///
     /// By default, [`Wait::forever`] fails with [`Unavailable`](crate::ErrorKind::Unavailable)
     /// after an outage of one TTL, clamped to between 5 and 60 seconds. A wait with a timeout or
-    /// deadline always retries until it expires.
+    /// deadline always retries until it expires. A [job](crate::Once::begin) has longer limits.
     ///
     /// This is useful for a standby in a leader election.
     ///
@@ -84,7 +97,15 @@ impl Wait {
     /// # drop(leader); Ok(()) }
     /// ```
     pub fn through_outages(mut self) -> Self {
-        self.through_outages = true;
+        self.outages = Outages::Unlimited;
+        self
+    }
+
+    /// Keeps retrying during an outage once the server has replied, and for `at_least` before that.
+    pub(crate) fn through_outages_after_contact(mut self, at_least: Duration) -> Self {
+        if self.outages == Outages::Limited {
+            self.outages = Outages::UnlimitedAfterContact { at_least };
+        }
         self
     }
 

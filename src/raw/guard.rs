@@ -22,6 +22,9 @@ use crate::telemetry::EventKind;
 
 /// `acquire.lua` leaves a gap of this many fencing tokens for local handoffs.
 const MAX_HANDOFFS: u32 = 31;
+/// Shorter than a waiter's poll interval, so that after an outage a late outcome usually arrives
+/// before the next acquire.
+const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) struct RawGuard {
     lease: Lease,
@@ -92,6 +95,71 @@ impl RawGuard {
     /// Releases the lock, and records `outcome`.
     pub(crate) fn finish(mut self, outcome: Outcome) -> Result<()> {
         self.release(self.release_command(outcome, Duration::ZERO), None)
+    }
+
+    /// Like [`finish`](Self::finish), for an outcome that is costly to lose. It is retried on this
+    /// thread for up to one TTL, because the program may be about to exit. It is sent even if the
+    /// lease has ended, so the server must recognize retries and decide whether it still counts.
+    pub(crate) fn finish_confirmed(mut self, outcome: Outcome) -> Result<()> {
+        if let Err(lost) = self.lease.check()
+            && let LossReason::Forked | LossReason::IndeterminateTransaction = lost.reason
+        {
+            // Nothing may be done under this lease, which an ordinary release reports.
+            return self.finish(outcome);
+        }
+        let watchdog = self.watchdog.take().expect("a guard is released once");
+        let (client, state) = (&self.client, &self.lease.state);
+        let ttl = state.policy().ttl();
+        let deadline = Instant::now() + ttl;
+        let release = self.new_release(outcome, Duration::ZERO);
+
+        let join_timeout = ttl.max(client.backend.config.timeouts.io);
+        let unjoined = watchdog.stop_and_join(join_timeout).err();
+        let ended = state.finish(LossReason::Released);
+        drop(state.unregister());
+        let reply = match unjoined {
+            None => self.send_until(&release, deadline),
+            Some(_) => Err(self.unresponsive()),
+        };
+        let result = match reply {
+            Ok(Ownership::NotHeld) => match &ended {
+                Ok(()) => self.check_ownership(Ownership::NotHeld),
+                Err(lost) => Err(lost.clone().into()),
+            },
+            Ok(Ownership::Held) => Ok(()),
+            Err(failure) if failure.is_transient() => {
+                let command = Cleanup::Release(release);
+                client.background.submit(command, unjoined);
+                Err(deferred(failure.error))
+            }
+            Err(failure) => Err(failure.into_write_error()),
+        };
+        if ended.is_ok() {
+            self.report(result)
+        } else {
+            // The loss was this lease's last event.
+            result.map_err(|error| error.for_lock(self.lease.name()))
+        }
+    }
+
+    /// Repeats `release` until the server gives a definite answer or `deadline` passes.
+    fn send_until(&self, release: &Release, deadline: Instant) -> Result<Ownership, Failure> {
+        let backend = &self.client.backend;
+        let mut delivery = Delivery::NotApplied;
+        loop {
+            let failure = match backend.release(release, Route::Main, backend.budget()) {
+                Ok(ownership) => return Ok(ownership),
+                Err(failure) => failure.after(delivery),
+            };
+            let may_succeed =
+                failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
+            let left = deadline.saturating_duration_since(Instant::now());
+            if !may_succeed || left.is_zero() {
+                return Err(failure);
+            }
+            delivery = failure.delivery;
+            thread::sleep(CONFIRM_RETRY_DELAY.min(left));
+        }
     }
 
     /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
@@ -173,11 +241,8 @@ impl RawGuard {
 
     fn release(&mut self, command: Cleanup, deadline: Option<Instant>) -> Result<()> {
         // Registered until the end, so that the next local thread finds the lock free.
-        let mut registrations = self.end_lease(
-            LossReason::Released,
-            &command,
-            self.budget(&command, deadline),
-        )?;
+        let mut registrations =
+            self.end_lease(LossReason::Released, &command, self.budget(deadline))?;
         registrations.deadlock = None;
         let is_handed_off = registrations
             .queue_head
@@ -186,7 +251,7 @@ impl RawGuard {
         let result = if is_handed_off {
             Ok(())
         } else {
-            self.send(&command, self.budget(&command, deadline))
+            self.send(&command, self.budget(deadline))
         };
         drop(registrations);
         self.report(result)
@@ -292,11 +357,9 @@ impl RawGuard {
     }
 
     /// Allows no time for an unresponsive server, so that dropping many guards costs one timeout.
-    /// A completion is worth waiting for, because the program may be about to exit.
-    fn budget(&self, command: &Cleanup, deadline: Option<Instant>) -> Budget {
+    fn budget(&self, deadline: Option<Instant>) -> Budget {
         let budget = self.client.backend.budget();
-        let is_completion = matches!(command, Cleanup::Release(release) if release.is_completion());
-        if !is_completion && self.client.is_unresponsive(&self.lease.state.request.keys) {
+        if self.client.is_unresponsive(&self.lease.state.request.keys) {
             return budget.capped_at(Instant::now());
         }
         deadline.map_or(budget, |deadline| budget.capped_at(deadline))
@@ -313,8 +376,12 @@ impl RawGuard {
     }
 
     fn release_command(&self, outcome: Outcome, cooldown: Duration) -> Cleanup {
+        Cleanup::Release(self.new_release(outcome, cooldown))
+    }
+
+    fn new_release(&self, outcome: Outcome, cooldown: Duration) -> Release {
         let state = &self.lease.state;
-        Cleanup::Release(Release {
+        Release {
             keys: state.request.keys.clone(),
             owner: state.acquisition.holder.owner,
             outcome,
@@ -324,7 +391,7 @@ impl RawGuard {
                 .backend
                 .is_redlock()
                 .then(|| self.lease.fencing_token()),
-        })
+        }
     }
 
     fn rollback_command(&self, owner: Owner) -> Cleanup {

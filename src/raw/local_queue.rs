@@ -101,7 +101,8 @@ impl LocalQueues {
             let since = outage
                 .as_ref()
                 .map_or(now, |outage| outage.since.max(policy.started_at));
-            let outage_deadline = policy.max_outage.map(|max| since + max);
+            let max_outage = policy.outage_limits.after_contact;
+            let outage_deadline = max_outage.map(|max| since + max);
             let deadline = policy
                 .limit
                 .deadline()
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
     use crate::options::LeasePolicy;
     use crate::protocol::{Keys, LockKind, Mode};
-    use crate::raw::wait_state::WaitLimit;
+    use crate::raw::wait_state::{OutageLimits, WaitLimit};
 
     #[test]
     fn promotion_that_races_with_a_cancellation_is_passed_on() {
@@ -222,7 +223,7 @@ mod tests {
             started_at: Instant::now(),
             limit: WaitLimit::Forever,
             caller_deadline: None,
-            max_outage: None,
+            outage_limits: OutageLimits::default(),
             cancellations: vec![Arc::default()],
         };
         let (queues, key) = (Arc::<LocalQueues>::default(), &request.keys.lock);

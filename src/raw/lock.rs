@@ -10,14 +10,14 @@ use super::guard::RawGuard;
 use super::local_queue::{CONTENDED_LOCALLY, QueueHead};
 use super::reentrant::ReentrantGuard;
 use super::request::{AcquireRequest, Acquisition, Admission, Queueing, WaitPolicy};
-use super::wait_state::WaitLimit;
+use super::wait_state::{OutageLimits, WaitLimit};
 use super::waiter::Waiter;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LeasePolicy, LockOptions};
 use crate::protocol::{Job, Keys, LockKind, Mode};
 use crate::signal::Signal;
 use crate::telemetry::EventKind;
-use crate::wait::{Until, Wait};
+use crate::wait::{Outages, Until, Wait};
 
 /// A named lock and its options. Constructors and setters are infallible, so an invalid name or a
 /// conflict between options is stored and reported on use.
@@ -191,6 +191,7 @@ impl RawLock {
         let (settings, started_at) = (&self.client.settings, Instant::now());
         let tokens = settings.cancellation.iter().chain(&wait.cancellation);
         let deadline = wait.deadline(started_at, settings.max_wait);
+        let max_outage = request.options.lease.max_outage();
         WaitPolicy {
             caller_deadline: deadline.filter(|deadline| *deadline > started_at),
             started_at,
@@ -198,7 +199,14 @@ impl RawLock {
                 Until::Now => WaitLimit::OneAttempt,
                 _ => deadline.map_or(WaitLimit::Forever, WaitLimit::Until),
             },
-            max_outage: (!wait.through_outages).then(|| request.options.lease.max_outage()),
+            outage_limits: match wait.outages {
+                Outages::Limited => OutageLimits::always(max_outage),
+                Outages::UnlimitedAfterContact { at_least } => OutageLimits {
+                    before_contact: Some(max_outage.max(at_least)),
+                    after_contact: None,
+                },
+                Outages::Unlimited => OutageLimits::default(),
+            },
             cancellations: tokens.map(|token| token.0.clone()).collect(),
         }
     }

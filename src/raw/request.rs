@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Select};
 
 use super::deadlock::{self, Deadlock, LockId, Waiting};
-use super::wait_state::WaitLimit;
+use super::wait_state::{OutageLimits, WaitLimit};
 use crate::backend::Budget;
 use crate::clock::BootTime;
 use crate::error::{Error, ErrorKind, Result};
@@ -71,7 +71,7 @@ pub(super) struct WaitPolicy {
     pub(super) limit: WaitLimit,
     /// Also bounds requests in flight. `None` for a zero timeout, which gets one full attempt.
     pub(super) caller_deadline: Option<Instant>,
-    pub(super) max_outage: Option<Duration>,
+    pub(super) outage_limits: OutageLimits,
     pub(super) cancellations: Vec<Arc<Signal>>,
 }
 

@@ -66,12 +66,28 @@ impl WaitLimit {
     }
 }
 
+/// How long the servers may be unavailable before a wait fails. `None` is unlimited.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OutageLimits {
+    /// Applies until the lock is found contended. Until then, the address may simply be wrong.
+    pub(crate) before_contact: Option<Duration>,
+    pub(crate) after_contact: Option<Duration>,
+}
+
+impl OutageLimits {
+    pub(crate) fn always(max: Duration) -> Self {
+        Self {
+            before_contact: Some(max),
+            after_contact: Some(max),
+        }
+    }
+}
+
 /// The retry state of one acquire.
 #[derive(Clone, Debug)]
 pub(crate) struct WaitState {
     limit: WaitLimit,
-    /// How long the servers may be unavailable before the wait fails.
-    max_outage: Option<Duration>,
+    outage_limits: OutageLimits,
     pub(crate) unavailable_since: Option<Instant>,
     /// Whether the lock was found contended, on the server or in the local queue.
     pub(crate) was_busy: bool,
@@ -82,10 +98,10 @@ pub(crate) struct WaitState {
 }
 
 impl WaitState {
-    pub(crate) fn new(limit: WaitLimit, max_outage: Option<Duration>) -> WaitState {
+    pub(crate) fn new(limit: WaitLimit, outage_limits: OutageLimits) -> WaitState {
         WaitState {
             limit,
-            max_outage,
+            outage_limits,
             unavailable_since: None,
             was_busy: false,
             backoff: MIN_BACKOFF,
@@ -142,7 +158,7 @@ impl WaitState {
                 let since = *self.unavailable_since.get_or_insert(now);
                 if self.limit == WaitLimit::OneAttempt
                     || self.expired(now).is_some()
-                    || self.max_outage.is_some_and(|max| now - since >= max)
+                    || self.max_outage().is_some_and(|max| now - since >= max)
                 {
                     return Action::GiveUp(Reason::Unavailable);
                 }
@@ -153,6 +169,14 @@ impl WaitState {
                     _ => Action::Restart(pause),
                 }
             }
+        }
+    }
+
+    fn max_outage(&self) -> Option<Duration> {
+        if self.was_busy {
+            self.outage_limits.after_contact
+        } else {
+            self.outage_limits.before_contact
         }
     }
 
@@ -183,7 +207,7 @@ mod tests {
         } else {
             until.map_or(WaitLimit::Forever, WaitLimit::Until)
         };
-        let mut state = WaitState::new(limit, Some(5000 * MS));
+        let mut state = WaitState::new(limit, OutageLimits::always(5000 * MS));
         for (at, event, expected) in steps {
             let action = state.on(*event, start + *at * MS);
             assert_eq!(action, *expected, "after {event:?} at {at} ms");
@@ -253,6 +277,24 @@ mod tests {
                 (5100, Indeterminate, GiveUp(Reason::Unavailable)),
             ],
         );
+    }
+
+    #[test]
+    fn outage_limit_depends_on_whether_the_server_was_reached() {
+        let limits = OutageLimits {
+            before_contact: Some(5000 * MS),
+            after_contact: None,
+        };
+        let start = Instant::now();
+        for (first, last) in [
+            (Rejected, GiveUp(Reason::Unavailable)),
+            (Busy, Pause(50 * MS)),
+        ] {
+            let mut state = WaitState::new(WaitLimit::Forever, limits);
+            state.on(first, start);
+            assert!(matches!(state.on(Rejected, start + 4999 * MS), Pause(_)));
+            assert_eq!(state.on(Rejected, start + 3_600_000 * MS), last);
+        }
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl<'a> Waiter<'a> {
                 head.set_outage(outage);
             }
         };
-        let mut state = WaitState::new(self.policy.limit, self.policy.max_outage);
+        let mut state = WaitState::new(self.policy.limit, self.policy.outage_limits);
         state.was_busy = self.waited_locally;
         state.unavailable_since = head
             .and_then(QueueHead::outage)

@@ -21,6 +21,9 @@ use crate::wait::Wait;
 use crate::{ErrorKind, Mutex, MutexGuard};
 
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long a scheduled job tries to reach the server. Nobody will start it again before its next
+/// occurrence, so this outlasts a failover or a reboot.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// Coordinates a job that should complete once across all processes, or once per
@@ -220,7 +223,7 @@ impl Once {
         &self,
         init: impl FnOnce(&mut OnceRun) -> Result<V, E>,
     ) -> Result<Completion, E> {
-        match self.admit(Demand::Value, &Wait::forever())? {
+        match self.admit(Demand::Value, Wait::forever())? {
             Admission::Completed(stored) => Ok(Completion(stored)),
             Admission::Granted(mut run) => {
                 let value = init(&mut run)?;
@@ -232,13 +235,19 @@ impl Once {
     /// Begins a run, or returns `None` if the job has completed. Blocks while another run is in
     /// progress.
     ///
+    /// A caller that has reached the server keeps waiting through outages, so that it can take over
+    /// afterward.
+    ///
     /// # Errors
     ///
     /// - [`ErrorKind::Missed`] if the next occurrence becomes due first.
+    /// - [`ErrorKind::Unavailable`] if that happens during an outage, or if the server cannot be
+    ///   reached in the first place. A scheduled job tries for five minutes, and any other job for
+    ///   as long as [`Mutex::lock`].
     /// - [`ErrorKind::InvalidOptions`] if this handle has no schedule, but the job has completed a
     ///   scheduled occurrence. [`forget`](Self::forget) removes the schedule.
     /// - [`ErrorKind::Unsupported`] on Redlock.
-    /// - Any error of [`Mutex::lock`].
+    /// - Any other error of [`Mutex::lock`].
     pub fn begin(&self) -> Result<Option<OnceRun>> {
         self.begin_with(Wait::forever())
     }
@@ -281,13 +290,13 @@ impl Once {
     /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
     /// [`try_begin_for`](Self::try_begin_for).
     pub fn begin_with(&self, wait: impl Into<Wait>) -> Result<Option<OnceRun>> {
-        Ok(match self.admit(Demand::Completion, &wait.into())? {
+        Ok(match self.admit(Demand::Completion, wait.into())? {
             Admission::Granted(run) => Some(run),
             Admission::Completed(_) => None,
         })
     }
 
-    fn admit(&self, demand: Demand, wait: &Wait) -> Result<Admission<OnceRun>> {
+    fn admit(&self, demand: Demand, wait: Wait) -> Result<Admission<OnceRun>> {
         check_duration("retention", self.retention).map_err(|error| error.for_lock(self.name()))?;
         let occurrence = self.occurrence()?;
         let min = occurrence.map(|occurrence| occurrence.until_next() + WEEK);
@@ -298,7 +307,13 @@ impl Once {
             history_retention: retention.max(WEEK),
             queued_at: None,
         };
-        Ok(match self.raw.begin(job, wait)? {
+        let first_contact = match occurrence {
+            Some(_) => FIRST_CONTACT_TIMEOUT,
+            None => Duration::ZERO,
+        };
+        // An outage also stops the current run, so its standby must still be there afterward.
+        let wait = wait.through_outages_after_contact(first_contact);
+        Ok(match self.raw.begin(job, &wait)? {
             Admission::Completed(stored) => Admission::Completed(stored),
             Admission::Granted(raw) => {
                 let failed = failure(&raw, None);
@@ -472,9 +487,15 @@ impl<B> OnceRun<B> {
 
     /// Marks the job as completed and releases the lock.
     ///
+    /// During an outage, this blocks and retries for up to one TTL. The completion counts even if
+    /// the lease has expired, as long as no other run has begun since.
+    ///
     /// # Errors
     ///
-    /// Same as [`MutexGuard::unlock`]. If the lock was lost, the completion is not recorded.
+    /// - [`ErrorKind::Lost`] if the completion was not recorded: another run has begun, this one
+    ///   was force-unlocked or had an indeterminate transaction, or the server has lost its data.
+    /// - [`ErrorKind::Unavailable`] or [`ErrorKind::Replication`] if it is still unconfirmed after
+    ///   one TTL. Retries continue in the background until the process exits.
     pub fn complete(self) -> Result<()> {
         self.complete_with([])
     }
@@ -506,7 +527,7 @@ impl<B> OnceRun<B> {
                 .map_or(self.lifetime, |_| self.retention.max(self.lifetime)),
         });
         let completed_at = new.holder.acquired_at() + state.held_for();
-        self.raw.finish(Outcome::Completed(new.clone()))?;
+        self.raw.finish_confirmed(Outcome::Completed(new.clone()))?;
         Ok(Completion(StoredCompletion {
             holder: new.holder.clone(),
             occurrence: new.occurrence,

@@ -13,6 +13,7 @@ mod exclusive;
 mod loss;
 mod nested;
 mod once;
+mod outages;
 mod reaper;
 mod run;
 mod schedule_chaos;

@@ -12,7 +12,7 @@ fn unix_time() -> u64 {
 }
 
 /// Returns a value for `$TZ` in which it is now `hour` o'clock.
-fn zone_at_hour(hour: u64) -> String {
+pub(crate) fn zone_at_hour(hour: u64) -> String {
     let offset = (unix_time() - hour * 3600) % 86_400;
     let (hours, minutes, seconds) = (offset / 3600, offset / 60 % 60, offset % 60);
     format!("TEST{hours}:{minutes:02}:{seconds:02}")

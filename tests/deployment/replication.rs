@@ -176,7 +176,7 @@ fn stall_replica(servers: &Replicated, script: &'static str, retry: bool) -> Opt
 #[rstest]
 fn completion_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestResult {
     let (servers, client) = start();
-    let run = client.once("job").begin()?.unwrap();
+    let run = client.once("job").with_ttl(secs(3)).begin()?.unwrap();
     let fault = stall_replica(&servers, "release", retry);
     assert_fails(run.complete(), ErrorKind::Replication);
     assert!(fault.is_none_or(|fault| fault.hits() == 1));

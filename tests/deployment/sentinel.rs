@@ -185,11 +185,12 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
     assert_fails(probe(&other, "acquired"), ErrorKind::WouldBlock);
     assert_fails(probe(&other, "held"), ErrorKind::WouldBlock);
     // A release that reaches the old primary fails, and is retried in the background.
-    for result in [join_thread(release), join_thread(completion), held.unlock()] {
+    for result in [join_thread(release), held.unlock()] {
         if result.is_err() {
             assert_fails(result, ErrorKind::Unavailable);
         }
     }
+    join_thread(completion)?;
     assert!(other.once("job").try_begin_for(TIMEOUT)?.is_none());
     other.mutex("released").try_lock_for(TIMEOUT)?.unlock()?;
     other.mutex("held").try_lock_for(TIMEOUT)?.unlock()?;
@@ -225,7 +226,7 @@ fn only_a_release_works_without_a_majority() -> TestResult {
     let mutex = client()?.mutex("job");
     let guard = mutex.lock()?;
     let writer = client()?.rw_lock("job").write()?;
-    let run = client()?.once("job").begin()?.unwrap();
+    let run = client()?.once("job").with_ttl(secs(3)).begin()?.unwrap();
     fixture.sentinels[1].kill()?;
     fixture.sentinels[2].kill()?;
     assert_fails(writer.downgrade(), ErrorKind::Unavailable);

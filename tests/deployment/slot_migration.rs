@@ -234,7 +234,7 @@ fn failure_is_recorded_in_the_history() -> TestResult {
 fn resumed_completion_does_not_restore_an_invalidated_value() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
         let (source, target) = (&slot.cluster.nodes[0], &slot.cluster.nodes[1]);
-        let run = client.once(slot.name).begin()?.unwrap();
+        let run = client.once(slot.name).with_ttl(secs(3)).begin()?.unwrap();
         inject(source, "once_record_attempt", Action::DropRequest);
         inject(target, "once_record_attempt", Action::DropRequest);
         inject(target, "once_release", Action::DropRequest);
@@ -252,7 +252,7 @@ fn resumed_completion_does_not_restore_an_invalidated_value() -> TestResult {
 #[test]
 fn late_completion_survives_a_migration() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
-        let once = client.once(slot.name);
+        let once = client.once(slot.name).with_ttl(secs(3));
         let run = once.begin()?.unwrap();
         slot.cluster.nodes[0].query::<()>(&format!("PEXPIRE {} 0", LockType::Once.key(slot.name)));
         let result = slot.migrate(LockType::Once, || run.complete_with("42"));
@@ -279,7 +279,9 @@ fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
         let node = ProxiedServer::start();
         let (client, once) = (node.client(), node.direct_client().once("job"));
         let expire = || node.query::<()>("PEXPIRE {job}:lh:once 0");
-        let run = client.once("job").begin()?.unwrap();
+        let run = client.once("job").with_ttl(secs(3)).begin()?.unwrap();
+        // The lease must outlast the retries in the foreground.
+        node.query::<()>("PEXPIRE {job}:lh:once 60000");
         node.proxy.partition();
         run.complete_with("42").unwrap_err();
         if rival == ForceUnlocked {

@@ -75,6 +75,24 @@ fn runs_again_until_completed() -> TestResult {
 }
 
 #[test]
+fn run_that_returns_an_error_does_not_hide_an_earlier_crash() -> TestResult {
+    let (_server, once) = setup_job();
+    let crashed = begin(&once);
+    lose(&crashed);
+    let called: TestResult<Option<()>> = once.call_once(|_| Err("job failed".into()));
+    let initialized: TestResult<_> = once.get_or_try_init::<&str, _>(|_| Err("job failed".into()));
+    assert!(called.is_err() && initialized.is_err());
+    drop(begin(&once).into_owned());
+    assert_err(begin(&once).complete_with(vec![0; 2 << 20]), InvalidOptions);
+
+    let run = begin(&once);
+    assert_eq!(abandoned_token(&run), Some(crashed.fencing_token().get()));
+    run.complete()?;
+    assert_eq!(once.inspect()?.predecessor, Predecessor::Clean);
+    Ok(())
+}
+
+#[test]
 fn runs_again_after_forget() -> TestResult {
     let (server, once) = setup_job();
     let is_stored = || server.query::<bool>("HEXISTS {job}:lh:once:completion value");
@@ -93,6 +111,141 @@ fn is_independent_of_a_mutex_with_the_same_name() -> TestResult {
     let guard = client.mutex("job").lock()?;
     assert!(call(&client.once("job"))?);
     Ok(guard.unlock()?)
+}
+
+mod outage {
+    use super::*;
+
+    /// Longer than `lock()` tolerates with [`SHORT_TTL`].
+    const LONG_OUTAGE: Duration = secs(7);
+
+    #[test]
+    fn does_not_end_a_wait_that_has_reached_the_server() -> TestResult {
+        let (server, once) = setup_job();
+        let run = begin(&server.direct_client().once("job"));
+        let polls = server.watch(is_acquire);
+        let waiter = enqueue(&server, &once.with_ttl(SHORT_TTL), call);
+        // A second poll proves that the reply to the first one has arrived.
+        assert!(polls.wait_hits(2, TIMEOUT));
+        server.proxy.partition();
+        run.fail(1)?;
+        thread::sleep(LONG_OUTAGE);
+        server.proxy.refuse(false);
+        assert!(join_thread(waiter)?);
+        Ok(())
+    }
+
+    #[test]
+    fn before_first_contact_is_outlasted_only_with_a_schedule() -> TestResult {
+        let (server, once) = setup_job();
+        let once = once.with_ttl(SHORT_TTL);
+        let scheduled = between(&once, now(), now() + HOUR);
+        server.proxy.partition();
+        let waiter = thread::spawn(move || call(&scheduled));
+        let start = Instant::now();
+        assert_err(once.begin(), Unavailable);
+        thread::sleep(LONG_OUTAGE.saturating_sub(start.elapsed()));
+        server.proxy.refuse(false);
+        assert!(join_thread(waiter)?);
+        Ok(())
+    }
+
+    #[test]
+    fn ends_a_wait_at_its_timeout_or_the_next_occurrence() {
+        let (server, once) = setup_job();
+        server.server.kill().unwrap();
+        let hourly = between(&once, now(), now() + HOUR);
+        let start = Instant::now();
+        assert_err(hourly.try_begin(), Unavailable);
+        assert_err(hourly.try_begin_for(ms(300)), Unavailable);
+        let next = now() + ms(300);
+        assert_err(between(&once, next - HOUR, next).begin(), Unavailable);
+        assert!(now() >= next && start.elapsed() < TIMEOUT);
+    }
+
+    #[test]
+    fn as_the_job_ends_does_not_repeat_it() -> TestResult {
+        for fault in [
+            Action::DisconnectBeforeRequest,
+            Action::DisconnectBeforeReply,
+            Action::DropRequest,
+        ] {
+            let (server, once) = setup_job();
+            let faults = if matches!(fault, Action::DropRequest) {
+                1
+            } else {
+                5
+            };
+            let rule = server.proxy.rule(is_release, fault, Times::N(faults));
+            assert!(call(&once)?);
+            assert_eq!(rule.hits(), faults);
+            assert_eq!(outcomes(&once), [Succeeded]);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn fails_a_completion_after_one_ttl_and_leaves_it_to_the_background() -> TestResult {
+        let (server, client) = setup();
+        let once = client.once("job").with_ttl(SHORT_TTL);
+        let run = begin(&once);
+        server.proxy.partition();
+        let (elapsed, result) = timed(|| run.complete());
+        assert_in_time(elapsed, SHORT_TTL, "the completion");
+        assert!(assert_err(result, Unavailable).is_indeterminate());
+        server.proxy.refuse(false);
+        assert!(client.flush(TIMEOUT) && once.is_completed()?);
+        Ok(())
+    }
+}
+
+mod late_completion {
+    use super::*;
+
+    /// Begins a run, and lets its lease expire on the client and on the server.
+    fn begin_and_expire(server: &ProxiedServer, client: &Client, once: &Once) -> OnceRun {
+        let run = begin(once);
+        suspend(client, HOUR);
+        assert!(!run.is_held());
+        server.query::<()>("PEXPIRE {job}:lh:once 0");
+        run
+    }
+
+    #[test]
+    fn is_accepted_if_nobody_has_acquired_since() -> TestResult {
+        for limit in [Once::with_ttl, Once::with_fixed_lease, Once::with_max_hold] {
+            let (server, client) = setup();
+            let once = limit(client.once("job"), secs(60));
+            begin_and_expire(&server, &client, &once).complete_with("42")?;
+            assert_eq!(get_or_init(&once, "again").value(), b"42");
+            assert_eq!(outcomes(&once), [Succeeded]);
+            assert_eq!(once.inspect()?.predecessor, Predecessor::Clean);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn is_accepted_after_an_eviction() -> TestResult {
+        let (server, once) = setup_job();
+        let run = begin(&once);
+        server.query::<()>("DEL {job}:lh:once");
+        assert_err(run.verify(), Lost);
+        run.complete()?;
+        assert!(!call(&once)?);
+        Ok(())
+    }
+
+    #[test]
+    fn is_rejected_once_another_run_has_begun() -> TestResult {
+        let (server, client) = setup();
+        let late = begin_and_expire(&server, &client, &client.once("job"));
+        let once = server.direct_client().once("job");
+        let next = on_other_thread(|| begin(&once).into_owned());
+        assert_lost(late.complete(), LossReason::Expired);
+        assert_eq!(outcomes(&once), [Running, Abandoned]);
+        assert!(!once.is_completed()?);
+        Ok(next.verify()?)
+    }
 }
 
 mod retention {
@@ -334,19 +487,6 @@ mod schedule {
         let once = between(&once, now(), now() + TIMEOUT);
         let _run = begin(&once);
         assert_err(once.begin(), Deadlock);
-    }
-
-    #[test]
-    fn does_not_prolong_the_wait_for_an_unreachable_server() {
-        let ((server, once), next) = (setup_job(), now() + TIMEOUT);
-        let once = between(&once, now(), next).with_ttl(SHORT_TTL);
-        once.inspect().unwrap();
-        server.server.kill().unwrap();
-        assert_err(once.begin(), Unavailable);
-        assert!(now() + secs(5) < next);
-        let once = between(&once, now(), now() + ms(300));
-        let wait = Wait::forever().through_outages();
-        assert_err(once.begin_with(wait), Unavailable);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Kind, Request, SHORT_TTL, Simulation};
 use crate::redis::{Reply, Result};
-use crate::wait_state::{Action, Event, WaitLimit, WaitState};
+use crate::wait_state::{Action, Event, OutageLimits, WaitLimit, WaitState};
 
 /// Each local handoff consumes a fencing token without contacting the server.
 const MAX_LOCAL_HANDOFFS: i64 = 31;
@@ -56,7 +56,8 @@ impl Simulation<'_> {
         match client.state {
             State::Crashed { until } if now < until => {}
             State::Idle | State::Crashed { .. } => {
-                let wait = WaitState::new(WaitLimit::Forever, Some(Duration::from_secs(60)));
+                let limits = OutageLimits::always(Duration::from_secs(60));
+                let wait = WaitState::new(WaitLimit::Forever, limits);
                 client.state = State::Waiting { wait, poll_at: now };
                 client.permits = [1, self.limit][usize::from(choice % 2)];
                 self.assign_owner(id);

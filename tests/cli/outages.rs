@@ -1,0 +1,165 @@
+//! `leasehold once` during a server outage: the job is neither canceled nor repeated.
+
+use std::fs;
+
+use leasehold::AttemptOutcome::{Abandoned, Succeeded};
+
+use crate::once::zone_at_hour;
+use crate::prelude::*;
+
+/// With this TTL, `lock()` tolerates an outage of five seconds.
+const SHORT_TTL: &str = "--ttl 5";
+
+/// Starts a server that keeps its data across a restart, and points the CLI at it.
+fn start_durable_server(cli: &mut Cli) -> Server {
+    let directory = cli.path("data");
+    fs::create_dir(&directory).unwrap();
+    let directory = directory.to_str().unwrap();
+    let server = Server::start_with(["--dir", directory, "--appendonly", "yes"]).unwrap();
+    cli.set("LEASEHOLD_URL", server.url());
+    server
+}
+
+/// Starts the README's crontab entry on two hosts, and causes an `outage` during the first run.
+fn assert_standby_finishes(cli: &mut Cli, client: &Client, flags: &str, outage: impl FnOnce()) {
+    let mut readme = include_str!("../../README.md").lines();
+    let entry = readme.find_map(|line| line.strip_prefix("0 3 * * * "));
+    let entry = entry.unwrap().replace(" once ", &format!(" once {flags} "));
+    let report = "#!/bin/sh\nmkdir first 2> /dev/null && echo up && sleep 600\necho finished\n";
+    cli.write_executable("report.sh", report);
+    cli.set("TZ", zone_at_hour(3));
+    let script = format!("PATH=$PATH:$PWD; exec {entry}");
+    let job = client.once("report");
+
+    let mut runner = cli.sh(&script);
+    runner.stdout.expect("up\n");
+    let mut standby = cli.sh(&script);
+    wait_for_queue(1, || job.inspect());
+    outage();
+    runner.finish().code(75).stdout("up\n");
+    standby.finish().success().stdout("finished\n");
+    let history = job.history().unwrap();
+    let outcomes = Vec::from_iter(history.iter().map(|attempt| attempt.outcome));
+    assert_eq!(outcomes, [Succeeded, Abandoned]);
+}
+
+fn assert_survives_an_outage(flags: &str, duration: Duration) {
+    let mut cli = cli();
+    let server = start_durable_server(&mut cli);
+    assert_standby_finishes(&mut cli, &server.client(), flags, || {
+        server.kill().unwrap();
+        thread::sleep(duration);
+        server.restart().unwrap();
+    });
+}
+
+fn assert_survives_a_failover(flags: &str, down_after: Duration) {
+    let (mut cli, fixture) = (cli(), SentinelFixture::start());
+    let mut addresses = SERVICE_NAME.to_owned();
+    for sentinel in &fixture.sentinels {
+        let millis = down_after.as_millis();
+        sentinel.query::<()>(&format!(
+            "SENTINEL SET {SERVICE_NAME} down-after-milliseconds {millis}"
+        ));
+        addresses += &format!(",127.0.0.1:{}", sentinel.port());
+    }
+    cli.env.remove("LEASEHOLD_URL");
+    cli.set("LEASEHOLD_SENTINEL", addresses);
+    let client = fixture.builder().build().unwrap();
+    assert_standby_finishes(&mut cli, &client, flags, || {
+        wait_for_sync(&fixture.servers[0]);
+        fixture.servers[0].kill().unwrap();
+        fixture.wait_for_failover();
+    });
+}
+
+#[test]
+fn standby_finishes_the_job_after_an_outage() {
+    assert_survives_an_outage(SHORT_TTL, secs(8));
+}
+
+#[test]
+#[ignore = "takes 40 s; a scaled-down version runs by default"]
+fn standby_finishes_the_job_after_a_40_second_outage_with_default_settings() {
+    assert_survives_an_outage("", secs(40));
+}
+
+#[test]
+fn standby_finishes_the_job_after_a_sentinel_failover() {
+    assert_survives_a_failover(SHORT_TTL, secs(8));
+}
+
+#[test]
+#[ignore = "takes 40 s; a scaled-down version runs by default"]
+fn standby_finishes_the_job_after_a_sentinel_failover_with_default_settings() {
+    assert_survives_a_failover("", secs(30));
+}
+
+#[rstest]
+fn job_that_starts_during_an_outage_runs_after_it(mut cli: Cli) {
+    cli.set("TZ", zone_at_hour(3));
+    cli.server.kill().unwrap();
+    let mut run = cli.spawn(&format!(
+        "once {SHORT_TTL} --schedule '0 3 * * *' job -- echo ran"
+    ));
+    run.stderr.expect("retrying");
+    thread::sleep(secs(5));
+    cli.server.restart().unwrap();
+    run.finish().success().stdout("ran\n");
+}
+
+#[rstest]
+fn restart_as_the_job_ends_does_not_repeat_it(mut cli: Cli) {
+    let server = start_durable_server(&mut cli);
+    let mut run = cli.hold("once");
+    server.kill().unwrap();
+    run.send("\n").stderr.expect("retrying");
+    server.restart().unwrap();
+    run.finish().success();
+    cli.ok("once -n job -- false");
+}
+
+/// A program that exits right after `call_once` has no background retries to fall back on.
+#[rstest]
+fn restart_as_call_once_ends_does_not_repeat_the_job(mut cli: Cli) -> TestResult {
+    let server = start_durable_server(&mut cli);
+    let ran = thread::scope(|scope| {
+        server.client().once("job").call_once(|_| {
+            server.kill()?;
+            scope.spawn(|| {
+                thread::sleep(secs(1));
+                server.restart().unwrap();
+            });
+            Ok::<_, leasehold::Error>(())
+        })
+    })?;
+    assert!(ran.is_some());
+    cli.ok("once -n job -- false");
+    Ok(())
+}
+
+#[rstest]
+fn job_that_outlives_its_lease_is_completed(cli: Cli) {
+    let mut run = cli.hold("once --lease 2 --on-lost ignore");
+    run.stderr.expect("continues without the lock");
+    run.send("\n").finish().success();
+    cli.ok("once job -- false");
+}
+
+#[rstest]
+#[case::after_one_ttl("once --ttl 6", None)]
+#[case::after_a_signal("once --ttl 10m", Some(Signal::TERM))]
+fn unconfirmed_completion_is_reported(
+    cli: Cli,
+    #[case] args: &str,
+    #[case] signal: Option<Signal>,
+) {
+    let mut run = cli.hold(args);
+    cli.server.kill().unwrap();
+    run.send("\n").stderr.expect("retrying");
+    if let Some(signal) = signal {
+        run.signal(signal);
+    }
+    let log = stderr(run.finish().success());
+    assert_contains(&log, &["another host may run it again"]);
+}
