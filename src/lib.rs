@@ -115,7 +115,7 @@ pub use fencing::FencingToken;
 pub use protocol::{AttemptOutcome, LockKind};
 pub use raw::{Lease, Predecessor};
 pub use sync::*;
-pub use telemetry::{Event, EventKind, Metrics, Observer};
+pub use telemetry::{AcquireFailures, Event, EventKind, Metrics, Observer};
 pub use wait::{CancellationToken, Wait};
 
 pub use {crossbeam_channel, r2d2, redis};

@@ -228,7 +228,7 @@ impl LeaseState {
     pub(super) fn event(&self, kind: EventKind) -> Event {
         Event {
             name: self.request.keys.name.clone(),
-            fencing_token: self.acquisition.holder.fencing_token,
+            fencing_token: Some(self.acquisition.holder.fencing_token),
             kind,
         }
     }

@@ -16,7 +16,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LeasePolicy, LockOptions};
 use crate::protocol::{Job, Keys, LockKind, Mode};
 use crate::signal::Signal;
-use crate::telemetry::EventKind;
+use crate::telemetry::{Event, EventKind};
 use crate::wait::{Outages, Until, Wait};
 
 /// A named lock and its options. Constructors and setters are infallible, so an invalid name or a
@@ -105,22 +105,40 @@ impl RawLock {
         policy: &WaitPolicy,
         ended: Arc<Signal>,
     ) -> Result<Admission<RawGuard>> {
-        let named = |error: Error| error.for_lock(&self.name);
-        self.client.starter.ensure_ready().map_err(named)?;
+        self.wait_for_grant(request, queueing, policy, ended)
+            .map_err(|error| error.for_lock(&self.name))
+            .inspect_err(|error| {
+                self.client.context.telemetry.emit(Event {
+                    name: self.name.clone(),
+                    fencing_token: None,
+                    kind: EventKind::AcquireFailed {
+                        waited: policy.started_at.elapsed(),
+                        error: error.clone(),
+                    },
+                });
+            })
+    }
+
+    fn wait_for_grant(
+        &self,
+        request: AcquireRequest,
+        queueing: Queueing,
+        policy: &WaitPolicy,
+        ended: Arc<Signal>,
+    ) -> Result<Admission<RawGuard>> {
+        self.client.starter.ensure_ready()?;
         let LocalTurn {
             head,
             handoff,
             mut contended,
-        } = self
-            .wait_locally(&request, queueing, policy)
-            .map_err(named)?;
+        } = self.wait_locally(&request, queueing, policy)?;
         let acquisition = if let Some(mut handoff) = handoff {
             handoff.holder.identity = self.client.identity(&request.options);
             handoff
         } else {
             let mut waiter = Waiter::new(&self.client, &request, policy);
             waiter.waited_locally = contended;
-            let acquisition = match waiter.run(head.as_ref()).map_err(named)? {
+            let acquisition = match waiter.run(head.as_ref())? {
                 Admission::Granted(acquisition) => acquisition,
                 Admission::Completed(completion) => return Ok(Admission::Completed(completion)),
             };

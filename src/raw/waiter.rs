@@ -207,7 +207,7 @@ impl<'a> Waiter<'a> {
         {
             context.telemetry.emit(telemetry::Event {
                 name: self.request.keys.name.clone(),
-                fencing_token,
+                fencing_token: Some(fencing_token),
                 kind: EventKind::LimitMismatch { requested, actual },
             });
         }

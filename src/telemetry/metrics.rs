@@ -3,13 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::observer::EventKind;
-use crate::error::LossReason;
+use crate::error::{Error, ErrorKind, LossReason};
 
 /// A snapshot of a client's counters, as returned by [`Client::metrics`](crate::Client::metrics).
 ///
-/// With the `metrics` feature, each counter is also exported through the `metrics` crate as
-/// `leasehold_<field>_total`, along with the histograms `leasehold_wait_seconds` and
-/// `leasehold_hold_seconds`.
+/// With the `metrics` feature, each counter is also exported through `metrics` 0.25 as
+/// `leasehold_<field>_total`, along with the histograms `leasehold_wait_seconds`,
+/// `leasehold_failed_wait_seconds` and `leasehold_hold_seconds`. Failed acquires and their wait
+/// times have a `reason` label, whose values are the fields of [`AcquireFailures`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -18,6 +19,8 @@ pub struct Metrics {
     pub acquired: u64,
     /// Acquisitions that had to wait.
     pub contended: u64,
+    /// Acquires that returned an error.
+    pub acquire_failures: AcquireFailures,
     /// Successful renewals.
     pub renewals: u64,
     /// Failed renewal attempts.
@@ -36,6 +39,45 @@ pub struct Metrics {
     pub events_dropped: u64,
 }
 
+/// The number of failed acquires by reason. A call counts once, however often it retried.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct AcquireFailures {
+    /// A non-blocking call found the lock contended.
+    pub busy: u64,
+    /// The lock stayed contended until the timeout, or a job missed its occurrence.
+    pub timed_out: u64,
+    /// The wait was cancelled.
+    pub cancelled: u64,
+    /// The servers were unreachable, too slow or temporarily unable to grant the lock.
+    pub unavailable: u64,
+    /// A retry would not have helped, as with a wrong password or a deadlock.
+    pub other: u64,
+}
+
+/// The fields of [`AcquireFailures`].
+#[derive(Clone, Copy)]
+enum Reason {
+    Busy,
+    TimedOut,
+    Cancelled,
+    Unavailable,
+    Other,
+}
+
+impl Reason {
+    fn of(error: &Error) -> Self {
+        match error.kind() {
+            ErrorKind::WouldBlock => Self::Busy,
+            ErrorKind::TimedOut | ErrorKind::Missed => Self::TimedOut,
+            ErrorKind::Cancelled => Self::Cancelled,
+            _ if error.is_retryable() => Self::Unavailable,
+            _ => Self::Other,
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(super) enum Counter {
     Acquired,
@@ -52,7 +94,7 @@ pub(super) enum Counter {
 
 impl Counter {
     /// Returns the counters that an event increments.
-    pub(super) fn of(event: &EventKind) -> &'static [Self] {
+    fn of(event: &EventKind) -> &'static [Self] {
         match event {
             EventKind::Acquired {
                 contended: true, ..
@@ -67,7 +109,9 @@ impl Counter {
             EventKind::ReleaseFailed(error) if error.is_lost() => &[Self::ReleasesRefused],
             EventKind::ReleaseFailed(_) => &[Self::ReleaseErrors],
             EventKind::StaleWriteRejected => &[Self::StaleWritesRejected],
-            EventKind::Released { .. } | EventKind::LimitMismatch { .. } => &[],
+            EventKind::AcquireFailed { .. }
+            | EventKind::Released { .. }
+            | EventKind::LimitMismatch { .. } => &[],
         }
     }
 }
@@ -75,12 +119,23 @@ impl Counter {
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     values: [AtomicU64; 10],
+    /// Indexed by [`Reason`].
+    failures: [AtomicU64; 5],
     /// The part of `events_dropped` that has been exported.
     #[cfg(feature = "metrics")]
     exported_drops: AtomicU64,
 }
 
 impl Counters {
+    pub(super) fn count(&self, event: &EventKind) {
+        for counter in Counter::of(event) {
+            self.increment(*counter);
+        }
+        if let EventKind::AcquireFailed { error, .. } = event {
+            self.failures[Reason::of(error) as usize].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     pub(super) fn increment(&self, counter: Counter) {
         self.values[counter as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -90,9 +145,17 @@ impl Counters {
     }
 
     pub(super) fn snapshot(&self) -> Metrics {
+        let failures = |reason: Reason| self.failures[reason as usize].load(Ordering::Relaxed);
         Metrics {
             acquired: self.get(Counter::Acquired),
             contended: self.get(Counter::Contended),
+            acquire_failures: AcquireFailures {
+                busy: failures(Reason::Busy),
+                timed_out: failures(Reason::TimedOut),
+                cancelled: failures(Reason::Cancelled),
+                unavailable: failures(Reason::Unavailable),
+                other: failures(Reason::Other),
+            },
             renewals: self.get(Counter::Renewals),
             renewal_failures: self.get(Counter::RenewalFailures),
             lost: self.get(Counter::Lost),
@@ -121,10 +184,17 @@ impl Counters {
         "leasehold_events_dropped_total",
     ];
 
+    const FAILURES: &str = "leasehold_acquire_failures_total";
+    /// In the order of [`Reason`].
+    const REASONS: [&str; 5] = ["busy", "timed_out", "cancelled", "unavailable", "other"];
+
     /// Registers all counters at zero, so that alerts on their rates see the first increment.
     pub(super) fn register() {
         for name in Self::NAMES {
             metrics::counter!(name).increment(0);
+        }
+        for reason in Self::REASONS {
+            metrics::counter!(Self::FAILURES, "reason" => reason).increment(0);
         }
     }
 
@@ -142,6 +212,12 @@ impl Counters {
         match event {
             EventKind::Acquired { waited, .. } => {
                 metrics::histogram!("leasehold_wait_seconds").record(*waited)
+            }
+            EventKind::AcquireFailed { waited, error } => {
+                let reason = Self::REASONS[Reason::of(error) as usize];
+                metrics::counter!(Self::FAILURES, "reason" => reason).increment(1);
+                metrics::histogram!("leasehold_failed_wait_seconds", "reason" => reason)
+                    .record(*waited)
             }
             EventKind::Released { held } => {
                 metrics::histogram!("leasehold_hold_seconds").record(*held)

@@ -11,10 +11,10 @@ use crossbeam_channel::{Sender, bounded};
 use log::Level;
 use parking_lot::Mutex;
 
-pub use self::metrics::Metrics;
+pub use self::metrics::{AcquireFailures, Metrics};
 use self::metrics::{Counter, Counters};
 pub use self::observer::{Event, EventKind, Observer};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 
 const MAX_BUFFERED_EVENTS: usize = 4096;
 
@@ -79,9 +79,7 @@ impl Telemetry {
 
     /// Counts an event and queues it for the observer.
     pub(crate) fn record(&self, event: &Event) {
-        for counter in Counter::of(&event.kind) {
-            self.counters.increment(*counter);
-        }
+        self.counters.count(&event.kind);
         if let Some(observer) = &self.observer
             && observer.try_send(event.clone()).is_err()
         {
@@ -92,9 +90,15 @@ impl Telemetry {
 
 /// Returns the level at which `event` is logged, if that is enabled.
 fn level(event: &Event) -> Option<Level> {
-    let level = match event.kind {
+    let level = match &event.kind {
         EventKind::Renewed => return None,
         EventKind::Acquired { .. } | EventKind::Released { .. } => Level::Debug,
+        // The caller asked for these outcomes.
+        EventKind::AcquireFailed { error, .. }
+            if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Cancelled) =>
+        {
+            Level::Debug
+        }
         _ => Level::Warn,
     };
     (level <= log::max_level()).then_some(level)
@@ -104,8 +108,13 @@ fn report(event: &Event, _counters: &Counters) {
     #[cfg(feature = "metrics")]
     isolate(|| _counters.export(&event.kind));
     if let Some(level) = level(event) {
-        let (name, fencing_token) = (event.name(), event.fencing_token.get());
-        isolate(|| log::log!(target: "leasehold", level, name, fencing_token; "{event}"));
+        let name = event.name();
+        isolate(|| match event.fencing_token.map(|token| token.get()) {
+            Some(fencing_token) => {
+                log::log!(target: "leasehold", level, name, fencing_token; "{event}")
+            }
+            None => log::log!(target: "leasehold", level, name; "{event}"),
+        });
     }
 }
 
@@ -162,7 +171,7 @@ mod tests {
             let telemetry = super::Telemetry::new(None).unwrap();
             telemetry.emit(super::Event {
                 name: "a".into(),
-                fencing_token: 1.into(),
+                fencing_token: Some(1.into()),
                 kind: super::EventKind::Renewed,
             });
             assert_eq!(telemetry.metrics().renewals, 1);

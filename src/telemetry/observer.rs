@@ -38,11 +38,11 @@ impl<F: Fn(&Event) + Send + Sync + 'static> Observer for F {
     }
 }
 
-/// Something that happened to a held lock. `Display` produces its log message.
+/// Something that happened to a lock. `Display` produces its log message.
 #[derive(Clone, Debug)]
 pub struct Event {
     pub(crate) name: Arc<str>,
-    pub(crate) fencing_token: FencingToken,
+    pub(crate) fencing_token: Option<FencingToken>,
     pub(crate) kind: EventKind,
 }
 
@@ -52,8 +52,8 @@ impl Event {
         &self.name
     }
 
-    /// Returns the fencing token of the acquisition.
-    pub fn fencing_token(&self) -> FencingToken {
+    /// Returns the fencing token of the acquisition, or `None` if the lock was not acquired.
+    pub fn fencing_token(&self) -> Option<FencingToken> {
         self.fencing_token
     }
 
@@ -74,6 +74,15 @@ pub enum EventKind {
         waited: Duration,
         /// Whether the caller had to wait for another holder.
         contended: bool,
+    },
+    /// An acquire returned an error, after any retries. A call that is rejected up front because of
+    /// its name or options causes no event.
+    #[non_exhaustive]
+    AcquireFailed {
+        /// How long the call took.
+        waited: Duration,
+        /// Why the lock was not acquired.
+        error: Error,
     },
     /// The watchdog renewed the lease.
     Renewed,
@@ -103,12 +112,13 @@ pub enum EventKind {
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lock = format!(
-            "lock {:?} (fencing token {})",
-            self.name, self.fencing_token
-        );
+        let mut lock = format!("lock {:?}", self.name);
+        if let Some(token) = self.fencing_token {
+            lock += &format!(" (fencing token {token})");
+        }
         match &self.kind {
             EventKind::Acquired { waited, .. } => write!(f, "acquired {lock} after {waited:?}"),
+            EventKind::AcquireFailed { error, .. } => write!(f, "failed to acquire {error}"),
             EventKind::Renewed => write!(f, "renewed {lock}"),
             EventKind::RenewalFailed(error) => write!(f, "{lock} was not renewed: {error}"),
             EventKind::Lost(lost) => lost.fmt(f),

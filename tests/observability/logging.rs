@@ -108,6 +108,33 @@ fn events_are_logged_once_with_name_and_fencing_token() {
     });
 }
 
+#[test]
+fn failed_acquire_is_a_warning_unless_it_is_routine() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |redis, client| {
+        set_foreign_lock(&mut redis.connection(), "job", secs(60));
+        let (mutex, cancelled) = (client.mutex("job"), CancellationToken::new());
+        cancelled.cancel();
+        mutex.try_lock().unwrap_err();
+        let wait = Wait::forever().cancelled_by(&cancelled);
+        mutex.lock_with(wait).unwrap_err();
+        mutex.try_lock_for(Duration::ZERO).unwrap_err();
+        redis.server.kill()?;
+        mutex.try_lock().unwrap_err();
+
+        let log = LOG.lock();
+        let failures = log.iter().filter(|e| e.name.as_deref() == Some("job"));
+        let failures: Vec<_> = failures.collect();
+        let levels: Vec<_> = failures.iter().map(|entry| entry.level).collect();
+        assert_eq!(levels, [Debug, Debug, Warn, Warn]);
+        for entry in failures {
+            assert!(entry.message.starts_with("failed to acquire lock \"job\""));
+            assert_eq!(entry.token, None);
+        }
+        Ok(())
+    });
+}
+
 #[rstest]
 #[case::panicking(always_panic)]
 #[case::blocked(block_on_renewal_failure)]

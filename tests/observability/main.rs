@@ -6,4 +6,5 @@ mod doctor;
 mod inspection;
 mod listing;
 mod logging;
+mod metrics;
 mod observer;
