@@ -109,7 +109,8 @@ impl Client {
 
     /// Checks the server configuration for settings that undermine locking.
     ///
-    /// Findings are ordered from most to least severe, and each suggests a fix.
+    /// Findings are ordered from most to least severe, and each suggests a fix. The checks
+    /// include acquiring, renewing and releasing the mutex `leasehold-doctor`.
     ///
     /// # Errors
     ///

@@ -8,7 +8,7 @@ use super::query;
 use crate::backend::{Backend, Node};
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{LockKind, Mode};
-use crate::raw::{ClientHandle, Queueing, RawGuard, RawLock};
+use crate::raw::{ClientHandle, Queueing, RawLock};
 use crate::wait::Wait;
 
 const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(10);
@@ -70,24 +70,34 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         }
         findings.append(&mut checks.findings);
     }
-    // Tests the ACL by using it. The name is fixed because each leaves a record for an hour.
-    let probe = RawLock::new(client, "leasehold-doctor".into(), LockKind::Mutex);
-    if let Err(error) = probe
-        .lock(Mode::Exclusive, Queueing::Server, &Wait::immediate())
-        .and_then(RawGuard::unlock)
-        && !error.is_busy()
-    {
-        findings.push(Finding {
-            severity: Severity::Unsafe,
-            message: format!("no lock can be acquired: {}", error.message()),
-            remedy: error
-                .hint()
-                .unwrap_or("check the client's configuration")
-                .into(),
-        });
-    }
+    findings.extend(probe(client).err());
     findings.sort_by_key(|finding| finding.severity != Severity::Unsafe);
     Ok(findings)
+}
+
+/// Tests the ACL and the server's Lua by acquiring, renewing and releasing a lock.
+fn probe(client: &ClientHandle) -> Result<(), Finding> {
+    let failed = |step: &str, error: Error| Finding {
+        severity: Severity::Unsafe,
+        message: format!("no lock can be {step}: {}", error.message()),
+        remedy: error
+            .hint()
+            .unwrap_or("check the client's configuration")
+            .into(),
+    };
+    // The name is fixed because each leaves a record for an hour.
+    let lock = RawLock::new(client, "leasehold-doctor".into(), LockKind::Mutex);
+    let guard = match lock.lock(Mode::Exclusive, Queueing::Server, &Wait::immediate()) {
+        Ok(guard) => guard,
+        // Another doctor has proved that it can be acquired.
+        Err(error) if error.is_busy() => return Ok(()),
+        Err(error) => return Err(failed("acquired", error)),
+    };
+    guard
+        .lease()
+        .renew()
+        .map_err(|error| failed("renewed", error))?;
+    guard.unlock().map_err(|error| failed("released", error))
 }
 
 struct NodeChecks<'a> {

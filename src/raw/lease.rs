@@ -143,6 +143,11 @@ impl Lease {
         Ok(self.check()?)
     }
 
+    /// Renews the lease now, with the same request as its watchdog.
+    pub(crate) fn renew(&self) -> Result<()> {
+        super::watchdog::renew(&self.state)
+    }
+
     /// Resets a fixed lease to expire `lease` from now, which may be earlier than before.
     ///
     /// Redlock nodes never shorten a lease, so there an earlier expiry applies only locally.

@@ -99,7 +99,7 @@ fn time_until_due(lease: &LeaseState) -> Duration {
     }
 }
 
-fn renew(lease: &LeaseState) -> Result<()> {
+pub(super) fn renew(lease: &LeaseState) -> Result<()> {
     lease.check()?;
     let backend = lease.backend()?;
     let sent_at = lease.context.clock.now();

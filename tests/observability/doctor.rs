@@ -34,6 +34,17 @@ fn healthy_server_has_no_findings_and_accumulates_no_keys() {
     assert!(redis.query::<usize>("DBSIZE") <= 1);
 }
 
+/// A server with another version of Lua could grant and release locks, but not renew them.
+#[test]
+fn reports_that_renewals_fail() {
+    let (redis, client) = healthy_server();
+    let error = Action::ReplaceReply("-ERR attempt to compare string with number\r\n".into());
+    redis.proxy.always(is_renewal, error);
+    let expected = "no lock can be renewed";
+    assert_eq!(severity(&client, expected), Some(Unsafe));
+    assert!(!redis.exists("leasehold-doctor"));
+}
+
 #[test]
 fn reports_high_latency() {
     let (redis, client) = healthy_server();

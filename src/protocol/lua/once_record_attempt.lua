@@ -3,8 +3,9 @@
 -- ARGV   as for once_release.lua
 -- reply  1
 local history, time = KEYS[#KEYS], redis.call('TIME')
+local retention = tonumber(ARGV[9] or 0)
 -- A write even on a retry, so that WAIT covers the first attempt.
-redis.call('PEXPIRE', history, math.max(ARGV[9] or 0, 604800000, redis.call('PTTL', history)))
+redis.call('PEXPIRE', history, math.max(retention, 604800000, redis.call('PTTL', history)))
 local rest = string.match(redis.call('HGET', history, ARGV[1]) or '', '^running %- (.*)$')
 if rest then
   local ended = string.format(' %.0f ', time[1] * 1000000 + time[2])

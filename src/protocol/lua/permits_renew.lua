@@ -3,7 +3,7 @@
 -- ARGV   see renew.lua
 -- reply  1 renewed; 0 the caller holds no permits
 --#include permits.lua
-local lease_end = redis.call('ZSCORE', leases, ARGV[1])
+local lease_end = tonumber(redis.call('ZSCORE', leases, ARGV[1]))
 -- A lease without a holder has been released and is in cooldown.
 if not lease_end or not redis.call('HGET', record, 'holder:' .. ARGV[1]) then
   return 0

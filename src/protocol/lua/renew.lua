@@ -10,5 +10,5 @@ if KEYS[2] then
 end
 -- Always write, so that WAIT covers a retry too.
 redis.call('PEXPIRE', KEYS[1],
-  ARGV[3] == '1' and ARGV[2] or math.max(ARGV[2], redis.call('PTTL', KEYS[1])))
+  ARGV[3] == '1' and ARGV[2] or math.max(tonumber(ARGV[2]), redis.call('PTTL', KEYS[1])))
 return 1

@@ -77,6 +77,12 @@ impl Redis {
                 self.keys.insert(key.into(), entry);
                 text("OK")
             }
+            ("SET", &[key, value]) => {
+                self.keys
+                    .insert(key.into(), (Value::Text(value.into()), None));
+                text("OK")
+            }
+            ("INFO", ["server"]) => text("# Server\r\nrun_id:0123abcd\r\n"),
             ("DEL", keys) => count(keys, |key| self.keys.remove(key).is_some()),
             ("EXISTS", keys) => count(keys, |key| self.keys.contains_key(key)),
             ("PTTL", &[key]) => match self.keys.get(key) {

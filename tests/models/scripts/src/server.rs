@@ -1,4 +1,4 @@
-//! Executes the scripts in an embedded Lua 5.1, with the same type conversions as Redis.
+//! Executes the scripts in an embedded Lua, with the same type conversions as Redis.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::HashMap;
@@ -64,8 +64,11 @@ impl Server {
 
     /// Runs a script on the keys of the simulation's only lock.
     pub(crate) fn eval(&self, script: &str, args: &[String]) -> Result<Reply> {
+        self.eval_on(script, &["lock", "record", "waiters", "queue"], args)
+    }
+
+    pub(crate) fn eval_on(&self, script: &str, keys: &[&str], args: &[String]) -> Result<Reply> {
         self.redis().script_has_written = false;
-        let keys = ["lock", "record", "waiters", "queue"];
         self.lua.globals().set("KEYS", keys).unwrap();
         self.lua.globals().set("ARGV", args).unwrap();
         let result = self.scripts[script].call(());
@@ -82,11 +85,12 @@ fn expand_includes(file: &str) -> String {
     source.lines().map(expand).collect()
 }
 
-/// Formats numbers at full precision, unlike Lua's `tostring`.
+/// Formats numbers at full precision, unlike Lua's `tostring`. A Lua 5.4 float keeps its decimal
+/// point, so a command that needs an integer rejects it.
 fn to_argument(value: &Value) -> String {
     match value {
         Value::Integer(n) => n.to_string(),
-        Value::Number(n) => n.to_string(),
+        Value::Number(n) => format!("{n:?}"),
         Value::String(text) => text.to_string_lossy(),
         other => panic!("invalid command argument: {other:?}"),
     }
@@ -113,7 +117,7 @@ impl IntoLua for Reply {
     fn into_lua(self, lua: &Lua) -> mlua::Result<Value> {
         match self {
             Reply::Nil => Ok(Value::Boolean(false)),
-            Reply::Int(n) => Ok(Value::Number(n as f64)),
+            Reply::Int(n) => Ok(Value::Integer(n)),
             Reply::Text(text) => text.into_lua(lua),
             Reply::List(items) => items.into_lua(lua),
         }
