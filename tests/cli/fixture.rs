@@ -76,8 +76,9 @@ impl Cli {
         Process::on_terminal(self.command("bash", script))
     }
 
+    /// The command finds the CLI's PID in `$CLI`.
     pub(crate) fn spawn(&self, args: &str) -> Process {
-        self.sh(&format!("exec leasehold {args}"))
+        self.sh(&format!("export CLI=$$; exec leasehold {args}"))
     }
 
     /// Spawns `leasehold ARGS job -c SCRIPT`, and waits for the script to print `up`.

@@ -8,6 +8,8 @@ mod process;
 
 mod admin;
 mod connection;
+#[cfg(target_os = "linux")]
+mod descendants;
 mod errors;
 mod exclusive;
 mod loss;

@@ -4,7 +4,7 @@ use crate::prelude::*;
 
 /// Ignores signals, has children, and prints the CLI's PID.
 const STUBBORN: &str =
-    r#"trap "" $(seq 16) $(seq 18 64) 2>&-; sleep 99 & sleep 99 & echo up; echo $PPID; wait"#;
+    r#"trap "" $(seq 16) $(seq 18 64) 2>&-; sleep 99 & sleep 99 & echo up; echo $CLI; wait"#;
 
 #[track_caller]
 fn assert_no_survivors(run: &mut Process) {
@@ -70,15 +70,16 @@ fn exclusion_survives_sigkill_to_the_group(mut cli: Cli, #[values(false, true)] 
 #[rstest]
 fn command_that_immediately_kills_the_cli_does_not_escape(cli: Cli) {
     for n in 0..30 {
-        let mut run = cli.spawn(&format!("run job{n} -c 'kill -9 $PPID; sleep 99'"));
+        let mut run = cli.spawn(&format!("run job{n} -c 'kill -9 $CLI; sleep 99'"));
         assert_no_survivors(&mut run);
         run.finish().interrupted();
     }
 }
 
 #[rstest]
-fn only_the_command_is_killed_at_a_terminal(cli: Cli) {
-    let run = "leasehold run job -c 'echo pid $$; kill -9 $PPID; exec sleep 99'";
+fn shell_is_spared_at_a_terminal(cli: Cli) {
+    let script = "echo pid $$; kill -9 $CLI; exec sleep 99";
+    let run = format!("(CLI=$BASHPID exec leasehold run job -c '{script}')");
     let mut shell = cli.terminal(&format!("{run}; read line; echo got $line"));
     shell.stdout.expect("pid");
     let command = shell.stdout.expect("\n");

@@ -58,9 +58,21 @@ fn lock_is_held_during_cleanup(cli: Cli, #[case] suffix: &str, #[case] code: i32
 }
 
 #[rstest]
-#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
 fn ignored_signal_stays_ignored(cli: Cli) {
-    let mut run = cli.sh("trap '' HUP; exec leasehold run job -c 'kill -HUP $PPID $$; exit 5'");
+    let mut run =
+        cli.sh("trap '' HUP; CLI=$$ exec leasehold run job -c 'kill -HUP $CLI $PPID $$; exit 5'");
+    run.finish().code(5);
+}
+
+/// macOS has no `/proc`.
+#[rstest]
+fn nohup_works_without_proc(cli: Cli) {
+    let without_proc = r#"unshare -rm sh -c 'mount -t tmpfs none /proc && exec "$@"' sh"#;
+    if !cli.sh(&format!("{without_proc} true")).wait().success() {
+        return skip("requires mount namespaces");
+    }
+    let run = "nohup leasehold run job -c 'kill -HUP $CLI $PPID $$; exit 5'";
+    let mut run = cli.sh(&format!("CLI=$$ exec {without_proc} {run}"));
     run.finish().code(5);
 }
 
@@ -94,27 +106,6 @@ fn duplicate_signal_is_forwarded_once(cli: Cli) {
         run.finish().success();
         is_dropped
     });
-}
-
-/// The CLI cannot signal a process that was started through `sudo`.
-#[rstest]
-fn lock_is_held_while_a_process_of_another_user_runs(cli: Cli) {
-    if !rustix::process::geteuid().is_root() {
-        return skip("requires root");
-    }
-    let mut run = cli.sh(r#"
-        chgrp 65534 . && chmod 750 .
-        install "$(command -v leasehold)" .
-        install -m 4755 "$(command -v setpriv)" sudo
-        exec setpriv --reuid=65534 --regid=65534 --clear-groups \
-            ./leasehold run --kill-after 300ms job -c \
-            'exec 3<&0; ./sudo --reuid=0 --clear-groups sh -c "echo up; head -n 1" <&3 & wait'
-    "#);
-    run.stdout.expect("up");
-    run.signal(Signal::TERM).stderr.expect("another user");
-    assert!(cli.is_locked());
-    run.send("done\n").finish().code(143).stdout("up\ndone\n");
-    assert!(!cli.is_locked());
 }
 
 /// Like PID 1 of many containers, `timeout` does not reap orphans.

@@ -2,6 +2,8 @@
 
 use std::os::unix::process::ExitStatusExt;
 
+use rustix::process::{Pid, getsid};
+
 use crate::prelude::*;
 
 const CTRL_C: &str = "\x03";
@@ -96,13 +98,17 @@ fn holder_is_shown_on_conflict_and_while_waiting(cli: Cli) {
     run.finish().code(7);
 }
 
-/// The command shares the shell job's process group, so its children cannot be signaled.
+/// As under `ssh -t` or `docker run -it`, where no shell could resume a stopped job.
 #[rstest]
-fn loss_warns_that_children_may_survive(cli: Cli) {
-    let mut run = cli.terminal("leasehold run --ttl 3 job -c 'echo up; read line'");
-    run.stdout.expect("up");
-    assert!(cli.mutex().force_unlock().unwrap());
-    run.finish().code(75).stdout(contains("may keep running"));
+fn ctrl_z_is_ignored_without_job_control(cli: Cli) {
+    let mut run = cli.terminal("exec leasehold run job -c 'echo pid $PPID; read line; exit 6'");
+    run.stdout.expect("pid");
+    let parent = Pid::from_raw(run.stdout.expect("\n").parse().unwrap());
+    eventually("the reaper leaves the session", || {
+        getsid(parent).ok() == parent
+    });
+    run.send(CTRL_Z).stdout.expect("^Z");
+    run.send("\n").finish().code(6);
 }
 
 #[rstest]

@@ -240,7 +240,8 @@ pub(crate) struct Job {
     pub(crate) on_lost: OnLost,
     /// Grace period between SIGTERM and SIGKILL when the lock is lost
     ///
-    /// After a forwarded signal, this applies only to processes that outlive the command.
+    /// After a forwarded signal or a failed job, this applies to processes that outlive the
+    /// command.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "5s")]
     pub(crate) kill_after: Duration,
 }

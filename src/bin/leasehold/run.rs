@@ -1,6 +1,7 @@
 //! `leasehold run` and `leasehold once`: run a command while holding a lock.
 
 mod command;
+mod descendants;
 pub(crate) mod lock;
 mod nested;
 mod process;
@@ -11,21 +12,22 @@ mod signals;
 mod supervise;
 
 use std::io::{IsTerminal, stderr};
+use std::mem;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
 use leasehold::{Client, Lease, LockState};
 
-use crate::args::{Connection, Job, OnLost, WaitPolicy};
+use crate::args::{Connection, Job, WaitPolicy};
 use crate::duration::rounded;
 use crate::failure::{Failure, LOST, Result, UNAVAILABLE, exit_code};
 use crate::info::{Kind, age, escape, summary};
 use crate::schedule;
 use crate::term::{in_background, report, report_in_background};
 use command::Command;
+use descendants::Group;
 use lock::{Acquisition, Guard, Mode};
-use process::Group;
 use progress::Progress;
 use release::{ROLLBACK_TIMEOUT, release, rollback};
 use signals::{Origin, Signals, reraise_keyboard_signal};
@@ -78,39 +80,37 @@ pub(crate) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
             return Err(failure);
         }
     };
-    let group = process.group;
-    let outcome = Supervisor::new(process, guard.leases(), job)
-        .run(&signals)
-        .map_err(|e| Failure::new(UNAVAILABLE, format!("failed to wait for the command: {e}")))?;
-    let status = match outcome {
-        Outcome::Exited(status) => status,
-        Outcome::LockLost(status) if job.on_lost == OnLost::Ignore => status,
-        Outcome::LockLost(_) => {
-            if let Guard::Once(run) = guard {
-                // If the lease has already ended, the attempt is recorded as abandoned instead.
-                let _ = run.fail(LOST.into());
+    let group = process.group();
+    match Supervisor::new(process, guard.leases(), job, mode.kind()).run(&signals) {
+        Outcome::Exited(status) => {
+            let code = release(guard, &client, job, &signals, code(status));
+            if let Some(signal) = status.signal()
+                && group == Group::Inherited
+            {
+                reraise_keyboard_signal(signal);
             }
-            return Ok(LOST);
+            Ok(code)
         }
-    };
-    let code = match signals.termination.get() {
-        // A graceful shutdown exits with 0 even though the work is unfinished.
-        Some(&signal) if is_once && status.success() => {
+        Outcome::Interrupted(signal) => {
             let name = &job.name;
             report_in_background(format!(
                 "job {name:?} was interrupted by signal {signal} and is not completed"
             ));
-            exit_code(signal)
+            Ok(release(guard, &client, job, &signals, exit_code(signal)))
         }
-        _ => code(status),
-    };
-    let code = release(guard, &client, job, &signals, code);
-    if let Some(signal) = status.signal()
-        && group == Group::Inherited
-    {
-        reraise_keyboard_signal(signal);
+        Outcome::LockLost => {
+            if let Guard::Once(run) = guard {
+                // If the lease has already ended, the attempt is recorded as abandoned instead.
+                let _ = run.fail(LOST.into());
+            }
+            Ok(LOST)
+        }
+        Outcome::Unkillable => {
+            // The watchdog ends with this process, and the next holder sees an abandoned lock.
+            mem::forget(guard);
+            Ok(LOST)
+        }
     }
-    Ok(code)
 }
 
 /// Warns only at a terminal, so that cron sends no mail. With `--verbose` the library logs it.

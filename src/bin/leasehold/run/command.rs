@@ -5,8 +5,7 @@ use std::ffi::OsString;
 use std::io::{Error, ErrorKind};
 use std::path::Path;
 
-use super::process::Process;
-use super::reaper::Reaper;
+use super::process::{Process, Reaper};
 use crate::args::Job;
 use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, Result, UNAVAILABLE};
 

@@ -1,35 +1,116 @@
-//! Spawning, signaling and reaping the child process.
+//! Runs the command through the reaper, and tracks its state.
 
+use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io::{self, IsTerminal, stdin};
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::io::{self, BufReader, IsTerminal, stdin};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
-use std::{env, iter};
 
-use super::reaper::Reaper;
+use leasehold::crossbeam_channel::{Receiver, TryRecvError, never, unbounded};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{Pid, Signal, WaitOptions, wait};
+
+use super::descendants::{Descendants, Group, become_subreaper, is_childless};
+use super::reaper::{Event, NAME, Request, receive, send};
 use super::signals::has_nohup;
-use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, waitpgid,
-};
+use crate::term::report_in_background;
 
-/// The process group that the command runs in.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Group {
-    /// The shell job's group. Used at a terminal so that job control works, as with `timeout
-    /// --foreground`.
-    Inherited,
-    /// A new group, which lets signals reach the command's descendants.
-    Dedicated,
+/// A handle to the reaper process. Dropping it kills the command and its descendants.
+pub(super) struct Reaper {
+    child: Child,
+    socket: UnixStream,
+    /// Disconnects if the reaper dies.
+    events: Receiver<Event>,
+    group: Group,
+    /// This process, if it would inherit the reaper's children and has no others.
+    heir: Option<Pid>,
 }
 
+impl Reaper {
+    /// Returns without waiting for the reaper to initialize.
+    pub(super) fn spawn() -> io::Result<Self> {
+        let is_detached = File::open("/dev/tty").is_err() || has_nohup() && !stdin().is_terminal();
+        let group = if is_detached {
+            Group::Dedicated
+        } else {
+            Group::Inherited
+        };
+        // After `sidecar & exec leasehold`, we have children that are not ours to kill.
+        let heir = is_childless().then(become_subreaper).flatten();
+
+        let (socket, reapers_socket) = UnixStream::pair()?;
+        let mut reader = BufReader::new(socket.try_clone()?);
+        let (sender, events) = unbounded();
+        crate::thread::spawn("reaper", move || {
+            while let Some(event) = receive(&mut reader) {
+                let _ = sender.send(event);
+            }
+        })?;
+
+        // The standard streams are passed on to the command, so the socket needs its own number.
+        fcntl_setfd(&reapers_socket, FdFlags::empty())?;
+        let mut command = Command::new(executable());
+        command.arg0(NAME);
+        command.arg(reapers_socket.as_raw_fd().to_string());
+        if group == Group::Dedicated {
+            // Survive a SIGKILL to this process's group.
+            command.process_group(0);
+        }
+        Ok(Self {
+            child: command.spawn()?,
+            socket,
+            events,
+            group,
+            heir,
+        })
+    }
+
+    /// Replaces a reaper that was killed during the wait for the lock.
+    pub(super) fn ensure_running(mut self) -> io::Result<Self> {
+        let has_exited = !matches!(self.child.try_wait(), Ok(None));
+        if has_exited || matches!(self.events.try_recv(), Err(TryRecvError::Disconnected)) {
+            drop(self);
+            return Self::spawn();
+        }
+        Ok(self)
+    }
+}
+
+impl Drop for Reaper {
+    fn drop(&mut self) {
+        let _ = self.socket.shutdown(Shutdown::Both);
+        let _ = self.child.wait();
+    }
+}
+
+fn executable() -> PathBuf {
+    // This link remains valid after an upgrade has replaced the file.
+    const LINK: &str = "/proc/self/exe";
+    if fs::metadata(LINK).is_ok() {
+        return LINK.into();
+    }
+    env::current_exe().unwrap_or_else(|_| env::args_os().next().unwrap_or_default().into())
+}
+
+/// The running command.
 pub(super) struct Process {
-    child: Child,
-    pub(super) reaper: Reaper,
-    pub(super) group: Group,
+    reaper: Reaper,
+    reaper_state: ReaperState,
+    pub(super) descendants: Descendants,
+    /// Set once the command has exited.
+    pub(super) status: Option<ExitStatus>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReaperState {
+    HasChildren,
+    Childless,
+    Dead,
 }
 
 impl Process {
@@ -39,118 +120,94 @@ impl Process {
         variables: &[(&str, String)],
         reaper: Reaper,
     ) -> io::Result<Process> {
-        let is_detached = File::open("/dev/tty").is_err() || has_nohup() && !stdin().is_terminal();
-        let group = if is_detached {
-            Group::Dedicated
-        } else {
-            Group::Inherited
+        let variables = variables.iter().cloned();
+        let request = Request {
+            program: program.into(),
+            arguments: arguments.into(),
+            variables: variables
+                .map(|(name, value)| (name.into(), value))
+                .collect(),
+            group: reaper.group,
         };
-        let spawn = |program: &OsStr, arguments: &[OsString]| {
-            // glibc's `execvp` passes a script without a shebang to `sh` as is.
-            let is_like_flag = matches!(program.as_encoded_bytes(), [b'-' | b'+', ..]);
-            let mut command = Command::new(if is_like_flag {
-                resolve(program)
-            } else {
-                program.into()
-            });
-            command.args(arguments).envs(variables.iter().cloned());
-            if group == Group::Dedicated {
-                command.process_group(0);
-            }
-            reaper.watch(command, group)
+        // This fails only if the reaper is gone, which the channel reports too.
+        let _ = send(&reaper.socket, &request);
+        let reply = reaper.events.recv().ok();
+        if let Some(Event::Failed { errno }) = reply {
+            return Err(io::Error::from_raw_os_error(errno));
+        }
+        // A reaper that died without replying may have spawned the command.
+        let mut process = Process {
+            reaper,
+            reaper_state: ReaperState::HasChildren,
+            descendants: Descendants {
+                root: None,
+                group: None,
+                command: None,
+            },
+            status: None,
         };
-        let child = match spawn(program, arguments) {
-            // Like flock(1), fall back to the shell for a script without a shebang.
-            Err(e) if Errno::from_io_error(&e) == Some(Errno::NOEXEC) => {
-                let script = iter::once(resolve(program)).chain(arguments.iter().cloned());
-                spawn("/bin/sh".as_ref(), &script.collect::<Vec<_>>())
+        process.update(reply);
+        Ok(process)
+    }
+
+    pub(super) fn group(&self) -> Group {
+        self.reaper.group
+    }
+
+    /// Returns a channel whose messages, and whose disconnection, must be passed to `update`.
+    pub(super) fn events(&self) -> Receiver<Event> {
+        self.reaper.events.clone()
+    }
+
+    pub(super) fn update(&mut self, event: Option<Event>) {
+        match event {
+            Some(Event::Spawned { pid, is_subreaper }) => {
+                let command = Pid::from_raw(pid);
+                self.descendants = Descendants {
+                    root: is_subreaper.then(|| Pid::from_child(&self.reaper.child)),
+                    group: command.filter(|_| self.group() == Group::Dedicated),
+                    command,
+                };
             }
-            child => child,
-        };
-        match child {
-            Ok(child) => Ok(Process {
-                child,
-                reaper,
-                group,
-            }),
-            Err(error) => {
-                reaper.dismiss();
-                Err(error)
+            Some(Event::Exited { wait_status }) => {
+                self.descendants.command = None;
+                self.status = Some(ExitStatus::from_raw(wait_status));
             }
+            Some(Event::Childless) => self.reaper_state = ReaperState::Childless,
+            Some(Event::Failed { .. }) | None => self.take_over(),
         }
     }
 
-    pub(super) fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
-        self.child.try_wait()
-    }
-
-    /// Signals the command, or its whole process group if it has a dedicated one.
-    pub(super) fn signal(&self, signal: Signal) -> Result<(), Errno> {
-        let pid = Pid::from_child(&self.child);
-        match self.group {
-            Group::Dedicated => kill_process_group(pid, signal),
-            Group::Inherited => kill_process(pid, signal),
+    /// Takes the place of a reaper that has died. The command's exit status is lost with it.
+    fn take_over(&mut self) {
+        // The kernel closes a process's files before it reparents its children.
+        let _ = self.reaper.child.wait();
+        self.reaper.events = never();
+        self.reaper_state = ReaperState::Dead;
+        self.descendants.root = self.reaper.heir;
+        if self.status.is_none() {
+            self.descendants.signal_all(Signal::KILL);
+            self.descendants.command = None;
+            self.status = Some(ExitStatus::from_raw(Signal::KILL.as_raw()));
+            report_in_background(format!("{NAME} died, so the command was killed"));
         }
     }
 
-    /// Sends a termination signal, followed by SIGCONT so that a stopped process handles it.
-    pub(super) fn terminate(&self, signal: Signal) {
-        #[cfg(target_os = "linux")]
-        if self.group == Group::Dedicated {
-            // Adopt orphans in order to reap them. PID 1 in a container often does not.
-            let _ = rustix::process::set_child_subreaper(Some(Pid::from_child(&self.child)));
-        }
-        let _ = self.signal(signal);
-        let _ = self.signal(Signal::CONT);
-    }
-
-    /// Reaps adopted orphans and returns whether the process group still has members.
+    /// Returns whether the command or any of its descendants remains.
     pub(super) fn has_survivors(&self) -> bool {
-        let group = Pid::from_child(&self.child);
-        self.group == Group::Dedicated && {
-            while let Ok(Some(_)) = waitpgid(group, WaitOptions::NOHANG) {}
-            test_kill_process_group(group) != Err(Errno::SRCH)
-        }
-    }
-
-    /// Returns whether all remaining members of the group are zombies.
-    pub(super) fn has_only_zombies(&self) -> bool {
-        let group = Pid::from_child(&self.child).as_raw_nonzero().get();
-        let Ok(processes) = fs::read_dir("/proc") else {
-            return false;
+        let is_root_childless = match self.reaper_state {
+            ReaperState::HasChildren => false,
+            ReaperState::Childless => true,
+            ReaperState::Dead => {
+                while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+                is_childless()
+            }
         };
-        let stats = processes
-            .flatten()
-            .filter_map(|process| fs::read_to_string(process.path().join("stat")).ok());
-        let mut stats = stats.filter(|stat| {
-            state_and_group(stat).is_some_and(|(state, of)| of == group && state != "Z")
-        });
-        stats.next().is_none()
+        !self.descendants.are_gone(is_root_childless)
     }
-}
 
-/// Parses the state and process group from `/proc/PID/stat`. The preceding command name may contain
-/// any character.
-fn state_and_group(stat: &str) -> Option<(&str, i32)> {
-    let mut fields = stat.rsplit(')').next()?.split_whitespace();
-    let state = fields.next()?;
-    Some((state, fields.nth(1)?.parse().ok()?))
-}
-
-/// Resolves `program` through `PATH`, because `sh` would search the working directory first.
-fn resolve(program: &OsStr) -> OsString {
-    let is_executable = |path: &PathBuf| {
-        fs::metadata(path)
-            .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
-    };
-    let is_path = program.as_encoded_bytes().contains(&b'/');
-    let path = env::var_os("PATH").filter(|_| !is_path);
-    // An empty entry means the working directory. `./` keeps a name from being parsed as a flag.
-    let mut candidates = path
-        .iter()
-        .flat_map(env::split_paths)
-        .map(|directory| Path::new(".").join(directory).join(program));
-    candidates
-        .find(is_executable)
-        .map_or(program.into(), PathBuf::into)
+    /// Stops the reaper, and leaves any remaining descendants running.
+    pub(super) fn detach(mut self) {
+        let _ = self.reaper.child.kill();
+    }
 }

@@ -1,38 +1,41 @@
 //! Supervises the running command and terminates it before its lease expires.
 
-use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use leasehold::Lease;
 use leasehold::crossbeam_channel::{never, select};
-use rustix::io::Errno;
 use rustix::process::Signal;
 
-use super::process::{Group, Process};
+use super::descendants::{Descendants, Group, KILL_INTERVAL, KILL_TIMEOUT};
+use super::process::Process;
 use super::signals::{Origin, Received, Signals};
 use crate::args::{Job, OnLost};
 use crate::duration::rounded;
 use crate::failure::describe;
-use crate::term::report_in_background;
+use crate::info::Kind;
+use crate::term::{report, report_in_background};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// Upper bound between lease checks. Timers pause during system suspend, but leases do not.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// There is no notification when a process group becomes empty, so it is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) enum Outcome {
     Exited(ExitStatus),
+    /// A job exited with 0 after this termination signal, so its work may be unfinished.
+    Interrupted(i32),
     /// The lock was lost or about to expire while the command was running.
-    LockLost(ExitStatus),
+    LockLost,
+    /// A process survived SIGKILL, so the lock must not be released.
+    Unkillable,
 }
 
 pub(super) struct Supervisor<'a> {
     process: Process,
     leases: [&'a Lease; 2],
     job: &'a Job,
+    kind: Kind,
     /// How long before the lease expires to start terminating the command.
     margin: Duration,
     /// Whether the lease has been lost or is about to expire.
@@ -44,11 +47,12 @@ pub(super) struct Supervisor<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Running,
-    /// A termination signal was sent.
+    /// A termination signal was forwarded to the command.
     Terminating,
-    /// A termination signal was sent, and SIGKILL is scheduled.
+    /// The descendants were asked to terminate, and SIGKILL is scheduled.
     KillAt(Instant),
-    Killed,
+    /// SIGKILL is repeated until all descendants are gone, or until this deadline.
+    KillingUntil(Instant),
 }
 
 impl Supervisor<'_> {
@@ -56,69 +60,108 @@ impl Supervisor<'_> {
         process: Process,
         leases: [&'a Lease; 2],
         job: &'a Job,
+        kind: Kind,
     ) -> Supervisor<'a> {
         Supervisor {
             process,
             leases,
             job,
+            kind,
             margin: margin(job),
             is_lost: false,
             state: State::Running,
         }
     }
 
-    /// Blocks until the command exits. After a termination signal, also waits for its process
-    /// group.
-    pub(super) fn run(mut self, signals: &Signals) -> io::Result<Outcome> {
+    /// Blocks until the command has exited and its descendants are gone, unless they may live on.
+    pub(super) fn run(mut self, signals: &Signals) -> Outcome {
+        let outcome = self.supervise(signals);
+        self.process.detach();
+        outcome
+    }
+
+    fn supervise(&mut self, signals: &Signals) -> Outcome {
         let nothing = never();
         let mut lost = self.leases.map(Lease::lost);
-        let mut exited = None;
         loop {
-            exited = exited.or(self.process.try_wait()?);
-            if let Some(status) = exited {
-                // The children of a command that was killed must not outlive the lock.
-                if self.state == State::Running
-                    && status.signal().is_some()
-                    && self.process.has_survivors()
-                {
-                    let _ = self.process.signal(Signal::TERM);
-                    self.kill_within(self.job.kill_after);
+            if let Some(status) = self.process.status {
+                let termination = signals.termination.get().copied();
+                let is_spared = termination.is_none() && self.spares_descendants(status);
+                if is_spared || !self.process.has_survivors() {
+                    return self.outcome(status, termination);
                 }
-                // Background processes of a command that exits normally are not waited for.
-                let are_dead = self.state == State::Killed && self.process.has_only_zombies();
-                if self.state == State::Running || are_dead || !self.process.has_survivors() {
-                    self.process.reaper.dismiss();
-                    return Ok(if self.is_lost {
-                        Outcome::LockLost(status)
-                    } else {
-                        Outcome::Exited(status)
-                    });
-                }
-                self.kill_within(self.job.kill_after);
+                self.terminate_survivors();
             }
             if !self.is_lost && self.lease().check_for(self.margin).is_err() {
                 self.is_lost = true;
                 self.handle_loss();
             }
-            if matches!(self.state, State::KillAt(at) if at <= Instant::now()) {
-                self.state = State::Killed;
-                if self.process.signal(Signal::KILL) == Err(Errno::PERM) {
-                    let message = "cannot kill a command that runs as another user";
-                    report_in_background(format!("{message}; waiting for it to exit"));
-                }
+            let now = Instant::now();
+            if matches!(self.state, State::KillAt(at) if at <= now) {
+                self.state = State::KillingUntil(now + KILL_TIMEOUT);
             }
-            let timeout = self.next_timeout();
+            if let State::KillingUntil(deadline) = self.state {
+                if deadline <= now {
+                    self.report_survivors();
+                    return Outcome::Unkillable;
+                }
+                self.process.descendants.signal_all(Signal::KILL);
+            }
+            let (events, timeout) = (self.process.events(), self.next_timeout());
             select! {
-                recv(signals.child_changed) -> _ => {}
+                recv(events) -> event => self.process.update(event.ok()),
                 // A disconnected channel is always ready, so stop selecting on it.
                 recv(lost[0]) -> _ => lost[0] = &nothing,
                 recv(lost[1]) -> _ => lost[1] = &nothing,
                 recv(signals.received) -> signal => if let Ok(signal) = signal {
                     self.forward(signal);
                 },
-                default(if exited.is_some() { POLL_INTERVAL } else { timeout }) => {}
+                default(timeout) => {}
             }
         }
+    }
+
+    /// A command that exits by itself may leave a daemon behind. A failed job may not, because its
+    /// retry would run beside it.
+    fn spares_descendants(&self, status: ExitStatus) -> bool {
+        let is_failed_job = self.kind == Kind::Once && !status.success();
+        self.state == State::Running && status.signal().is_none() && !is_failed_job
+    }
+
+    fn outcome(&self, status: ExitStatus, termination: Option<i32>) -> Outcome {
+        if self.is_lost && self.job.on_lost != OnLost::Ignore {
+            return Outcome::LockLost;
+        }
+        match termination {
+            Some(signal) if self.kind == Kind::Once && status.success() => {
+                Outcome::Interrupted(signal)
+            }
+            _ => Outcome::Exited(status),
+        }
+    }
+
+    /// Sends SIGTERM to the processes that outlive the command, unless they were already signaled.
+    fn terminate_survivors(&mut self) {
+        match self.state {
+            State::Running => self.terminate(Descendants::signal_all, Signal::TERM),
+            State::Terminating => self.terminate(Descendants::signal_others, Signal::TERM),
+            State::KillAt(_) | State::KillingUntil(_) => {}
+        }
+        self.kill_within(self.job.kill_after);
+    }
+
+    /// Sends a termination signal, followed by SIGCONT so that a stopped process handles it.
+    fn terminate(&self, send: fn(&Descendants, Signal), signal: Signal) {
+        send(&self.process.descendants, signal);
+        send(&self.process.descendants, Signal::CONT);
+    }
+
+    fn report_survivors(&self) {
+        let (name, survivors) = (&self.job.name, self.process.descendants.describe());
+        report(&format!(
+            "failed to kill {survivors}, which may belong to another user; \
+             lock {name:?} is left to expire"
+        ));
     }
 
     /// Returns the lease that is lost, or else the one that expires first.
@@ -129,6 +172,10 @@ impl Supervisor<'_> {
 
     /// Returns the time until the next deadline.
     fn next_timeout(&self) -> Duration {
+        // There is no notification when a process group becomes empty.
+        if self.process.status.is_some() {
+            return KILL_INTERVAL;
+        }
         let lease = if self.is_lost {
             CHECK_INTERVAL
         } else {
@@ -136,7 +183,8 @@ impl Supervisor<'_> {
         };
         let kill = match self.state {
             State::KillAt(at) => at.saturating_duration_since(Instant::now()),
-            _ => CHECK_INTERVAL,
+            State::KillingUntil(_) => KILL_INTERVAL,
+            State::Running | State::Terminating => CHECK_INTERVAL,
         };
         lease.min(kill).min(CHECK_INTERVAL)
     }
@@ -147,7 +195,7 @@ impl Supervisor<'_> {
         self.state = match self.state {
             State::Running | State::Terminating => State::KillAt(at),
             State::KillAt(earlier) => State::KillAt(earlier.min(at)),
-            State::Killed => State::Killed,
+            killing @ State::KillingUntil(_) => killing,
         };
     }
 
@@ -156,14 +204,14 @@ impl Supervisor<'_> {
             self.state = State::Terminating;
         }
         // The terminal has already delivered this signal to the command.
-        if signal.origin == Origin::Keyboard && self.process.group == Group::Inherited {
+        if signal.origin == Origin::Keyboard && self.process.group() == Group::Inherited {
             return;
         }
         if let Some(number) = Signal::from_named_raw(signal.number) {
             if signal.is_termination() {
-                self.process.terminate(number);
+                self.terminate(Descendants::signal_command, number);
             } else {
-                let _ = self.process.signal(number);
+                self.process.descendants.signal_command(number);
             }
         }
     }
@@ -177,18 +225,20 @@ impl Supervisor<'_> {
         };
         let action = match self.job.on_lost {
             OnLost::Term => {
-                self.process.terminate(Signal::TERM);
+                self.terminate(Descendants::signal_all, Signal::TERM);
                 self.kill_within(grace);
                 "sending SIGTERM to the command"
             }
             OnLost::Kill => {
-                self.process.terminate(Signal::KILL);
-                self.kill_within(grace);
+                self.process.descendants.signal_all(Signal::KILL);
+                self.kill_within(Duration::ZERO);
                 "sending SIGKILL to the command"
             }
             OnLost::Ignore => "the command continues without the lock",
         };
-        let others = if self.process.group == Group::Inherited && self.state != State::Running {
+        let descendants = &self.process.descendants;
+        let is_command_only = descendants.root.is_none() && descendants.group.is_none();
+        let others = if is_command_only && self.state != State::Running {
             ", but its child processes may keep running"
         } else {
             ""

@@ -1,0 +1,187 @@
+//! When a command is ended or a job fails, its descendants are gone before the lock is released,
+//! whatever their process group.
+
+use std::fs;
+
+use crate::prelude::*;
+
+/// Records its PID and runs until it is killed. With an argument, it ignores SIGTERM.
+const WORK: &str = r#"#!/bin/sh
+[ -z "$1" ] || trap '' TERM
+echo $$ >> pids
+exec sleep 60
+"#;
+
+/// Starts work in the command's group, in another group, and as an orphan in another session.
+const ESCAPE: &str = r#"#!/bin/sh
+: > pids
+./work $1 &
+timeout 60 ./work $1 &
+(setsid ./work $1 &)
+until [ $(wc -l < pids) = 3 ]; do sleep 0.01; done
+echo up
+read line
+exit $line
+"#;
+
+/// A command that prints the PIDs of the work that is still running.
+const SURVIVORS: &str = "-c 'for pid in $(cat pids); do ! kill -0 $pid 2>&- || echo $pid; done'";
+
+#[rstest::fixture]
+fn scripts() -> Cli {
+    let cli = cli();
+    cli.write_executable("work", WORK);
+    cli.write_executable("escape", ESCAPE);
+    cli
+}
+
+fn pids(cli: &Cli) -> Vec<String> {
+    let pids = fs::read_to_string(cli.path("pids")).unwrap();
+    pids.lines().map(String::from).collect()
+}
+
+/// Starts the next holder, which checks for survivors as soon as it has the lock.
+fn enqueue_successor(cli: &Cli, subcommand: &str) -> Process {
+    let successor = cli.spawn(&format!("{subcommand} job {SURVIVORS}"));
+    if subcommand == "once" {
+        wait_for_queue(1, || cli.client.once("job").inspect());
+    } else {
+        wait_for_queue(1, || cli.mutex().inspect());
+    }
+    successor
+}
+
+/// Work that honors SIGTERM must not need SIGKILL.
+#[rstest]
+#[case::graceful("--kill-after 1h", "")]
+#[case::stubborn("--kill-after 0.2", "stubborn")]
+fn outer_timeout_ends_all_descendants(
+    #[from(scripts)] cli: Cli,
+    #[case] flags: &str,
+    #[case] work: &str,
+    #[values("run", "once")] subcommand: &str,
+) {
+    let run = format!("leasehold {subcommand} {flags} job -- ./escape {work}");
+    let mut run = cli.sh(&format!("exec timeout 99 {run}"));
+    run.stdout.expect("up");
+    let mut successor = enqueue_successor(&cli, subcommand);
+    // `timeout` treats this as its deadline.
+    run.signal(Signal::ALARM);
+    successor.finish().success().stdout("");
+    run.finish().code(124);
+}
+
+#[rstest]
+fn hold_limit_ends_all_descendants(#[from(scripts)] cli: Cli) {
+    let mut run = cli.spawn("run --max-hold 6 --kill-after 2 job -- ./escape stubborn");
+    run.stdout.expect("up");
+    cli.run(&format!("run job {SURVIVORS}"))
+        .success()
+        .stdout("");
+    run.finish().code(75);
+}
+
+#[rstest]
+fn loss_ends_all_descendants_at_a_terminal(
+    #[from(scripts)] cli: Cli,
+    #[values("term", "kill")] action: &str,
+) {
+    let run = format!("leasehold run --ttl 6 --on-lost {action} job -- ./escape");
+    let mut shell = cli.terminal(&format!("{run}; echo code $?; read line"));
+    shell.stdout.expect("up");
+    assert!(cli.mutex().force_unlock().unwrap());
+    shell.stdout.expect("code 75");
+    assert!(!pids(&cli).iter().any(|pid| is_alive(pid)));
+}
+
+#[rstest]
+fn retry_of_a_failed_job_starts_after_its_background_steps(
+    #[from(scripts)] cli: Cli,
+    #[values("", "stubborn")] work: &str,
+) {
+    let mut run = cli.spawn(&format!("once --kill-after 0.2 job -- ./escape {work}"));
+    run.stdout.expect("up");
+    let mut retry = enqueue_successor(&cli, "once");
+    run.send("3\n");
+    retry.finish().success().stdout("");
+    run.finish().code(3);
+}
+
+#[rstest]
+fn killed_cli_leaves_no_descendants(#[from(scripts)] cli: Cli, #[values(false, true)] tty: bool) {
+    let script = "echo pid $$; exec leasehold run job -- ./escape stubborn";
+    let mut run = if tty {
+        cli.terminal(&format!("sh -c '{script}'; sleep 60"))
+    } else {
+        cli.sh(script)
+    };
+    run.stdout.expect("pid");
+    let pid = run.stdout.expect("up");
+    cli.sh(&format!("kill -9 {pid}")).finish().success();
+    let is_gone = || !pids(&cli).iter().any(|pid| is_alive(pid));
+    eventually("the work is killed", is_gone);
+    assert!(cli.is_locked());
+}
+
+#[rstest]
+fn killed_reaper_leaves_no_descendants(#[from(scripts)] cli: Cli) {
+    let mut run = cli.spawn("run job -c 'echo $PPID; exec ./escape stubborn'");
+    let reaper = run.stdout.expect("up");
+    let mut successor = enqueue_successor(&cli, "run");
+    cli.sh(&format!("kill -9 {reaper}")).finish().success();
+    run.finish().code(137).stderr(contains("lock-reaper died"));
+    successor.finish().success().stdout("");
+}
+
+#[rstest]
+fn command_dies_with_both_supervisors(cli: Cli) {
+    let mut run = cli.start("run", "echo up; echo $PPID $CLI; exec sleep 60");
+    let supervisors = run.stdout.expect("\n");
+    // Stopping both first keeps either from reacting to the other's death.
+    let kill = format!("kill -STOP {supervisors}; kill -9 {supervisors}");
+    cli.sh(&kill).finish().success();
+    run.finish().interrupted();
+}
+
+#[rstest]
+#[case::successful_run("run", 0)]
+#[case::failed_run("run", 3)]
+#[case::successful_job("once", 0)]
+fn daemons_live_on(#[from(scripts)] cli: Cli, #[case] subcommand: &str, #[case] code: i32) {
+    let mut run = cli.spawn(&format!("{subcommand} job -- ./escape"));
+    run.stdout.expect("up");
+    assert_eq!(run.send(&format!("{code}\n")).wait().code(), Some(code));
+    assert!(pids(&cli).iter().all(|pid| is_alive(pid)));
+    cli.sh("kill $(cat pids)").finish().success();
+}
+
+/// A container's entry point often starts a sidecar before it runs `exec`.
+#[rstest]
+fn inherited_children_are_spared(cli: Cli, #[values("exit 3", "kill -9 $PPID")] script: &str) {
+    let sidecar = "exec 3<&0; head -n 1 <&3 &";
+    let mut run = cli.sh(&format!("{sidecar} exec leasehold once job -c '{script}'"));
+    run.wait();
+    run.send("input\n").finish().stdout("input\n");
+}
+
+/// The CLI cannot signal a process that was started through `sudo`.
+#[rstest]
+fn unkillable_process_is_reported_and_the_lease_left_to_expire(cli: Cli) {
+    if !rustix::process::geteuid().is_root() {
+        return skip("requires root");
+    }
+    let mut run = cli.sh(r#"
+        chgrp 65534 . && chmod 750 .
+        install "$(command -v leasehold)" .
+        install -m 4755 "$(command -v setpriv)" sudo
+        exec setpriv --reuid=65534 --regid=65534 --clear-groups \
+            ./leasehold run --ttl 10m --kill-after 300ms job -c \
+            'exec 3<&0; ./sudo --reuid=0 --clear-groups sh -c "echo \$\$; read line" <&3 & wait'
+    "#);
+    let pid = run.stdout.expect("\n");
+    run.signal(Signal::TERM);
+    run.stderr.expect(&format!("failed to kill PID {pid},"));
+    assert_eq!(run.wait().code(), Some(75));
+    assert!(is_alive(&pid) && cli.is_locked());
+    run.send("\n").finish();
+}
