@@ -157,6 +157,47 @@ fn timezone_flag_overrides_local_time(mut cli: Cli) {
     assert_contains(&cli.ok(once), &["T18:30:00Z\n"]);
 }
 
+/// See woodpecker#6688.
+#[rstest]
+fn time_zones_work_without_tzdata(cli: Cli) {
+    let unshare = r#"unshare -rm sh -c 'mount -t tmpfs none /usr/share && exec "$@"' sh"#;
+    if !cli.sh(&format!("{unshare} true")).wait().success() {
+        return skip("requires mount namespaces");
+    }
+    for (name, zone, flags, time) in [
+        ("a", "EST5", "--timezone UTC", "T00:00:00Z"),
+        ("b", "EST5", "--timezone Asia/Kolkata", "T18:30:00Z"),
+        ("c", "Asia/Kolkata", "", "T18:30:00Z"),
+    ] {
+        let once = format!("once --schedule @daily {flags} {name} -c 'echo $LEASEHOLD_OCCURRENCE'");
+        let mut run = cli.sh(&format!("TZ={zone} {unshare} leasehold {once}"));
+        run.finish().success().stdout(contains(time));
+    }
+}
+
+/// Debian ships names such as `US/Eastern` in a separate package.
+#[rstest]
+fn time_zone_missing_from_tzdata_is_found(mut cli: Cli) {
+    fs::create_dir(cli.path("zones")).unwrap();
+    cli.write("zones/Other", "TZif");
+    cli.set("TZDIR", cli.path("zones").display().to_string());
+    cli.set("TZ", "Asia/Calcutta");
+    for args in ["--timezone Asia/Calcutta a", "b"] {
+        let once = format!("once --schedule @daily {args} -c 'echo $LEASEHOLD_OCCURRENCE'");
+        assert_contains(&cli.ok(&once), &["T18:30:00Z"]);
+    }
+}
+
+#[rstest]
+#[case("0/5 * * * *", 300, 0)]
+#[case("CRON_TZ=Asia/Kolkata 0 0 ? * ?", 86_400, 66_600)]
+#[case("TZ=UTC @daily", 86_400, 0)]
+fn kubernetes_schedule_is_accepted(#[case] cron: &str, #[case] period: u64, #[case] offset: u64) {
+    let time = run_occurrence(&cli(), &format!("--schedule '{cron}'"));
+    let time = time.duration_since(UNIX_EPOCH).unwrap().as_secs();
+    assert_eq!(time % period, offset);
+}
+
 #[rstest]
 fn early_start_waits_for_the_occurrence(cli: Cli) {
     let due = UNIX_EPOCH + secs((unix_time() / 5 + 1) * 5);
@@ -186,6 +227,15 @@ fn invalid_schedule_is_rejected_before_connecting(mut cli: Cli) -> TestResult {
         ("--schedule '0 0 3 * * *'", "five fields"),
         ("--schedule '0 24 * * *'", "--schedule"),
         ("--schedule '*/0 * * * *'", "--schedule"),
+        ("--schedule '60/5 * * * *'", "--schedule"),
+        ("--schedule '/5 * * * *'", "--schedule"),
+        ("--schedule ', * * * * '", "--schedule"),
+        ("--schedule '@every 1h'", "--every"),
+        ("--schedule 'TZ=Mars/Base @daily'", "unknown time zone"),
+        (
+            "--schedule 'TZ=UTC @daily' --timezone UTC",
+            "cannot be used",
+        ),
         ("--schedule @reboot", "--schedule"),
         ("--schedule '0 0 30 2 *'", "never fires"),
         ("--schedule @daily --timezone Mars/Base", "--timezone"),

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Parser, Subcommand, ValueEnum};
-use croner::Cron;
 use jiff::tz::TimeZone;
 
 use crate::info::Kind;
@@ -183,9 +182,9 @@ pub(crate) struct Once {
     ///
     /// This does not start a timer. Pass the same expression as in the crontab entry.
     #[arg(long, value_name = "CRON", value_parser = schedule::parse_cron)]
-    pub(crate) schedule: Option<Box<Cron>>,
+    pub(crate) schedule: Option<schedule::Crontab>,
     /// Time zone of --schedule, such as UTC or Europe/Berlin [default: local time]
-    #[arg(long, value_name = "ZONE", value_parser = TimeZone::get, requires = "schedule")]
+    #[arg(long, value_name = "ZONE", value_parser = schedule::parse_time_zone, requires = "schedule")]
     pub(crate) timezone: Option<TimeZone>,
     /// Run once per period, aligned to the Unix epoch
     #[arg(long, value_name = "DURATION", value_parser = schedule::parse_period, conflicts_with_all = ["schedule", "timezone"])]

@@ -6,6 +6,7 @@
 mod args;
 mod bootstrap;
 mod connect;
+mod cron;
 mod doctor;
 mod duration;
 mod failure;

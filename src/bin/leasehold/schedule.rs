@@ -1,15 +1,15 @@
 //! Maps the time at which `leasehold once` starts to an occurrence of its schedule.
 
+use std::env;
 use std::time::{Duration, SystemTime};
 
 use croner::Cron;
-use croner::parser::{CronParser, FixedTimeRule};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use crate::args::Once;
-use crate::duration;
 use crate::failure::{Failure, Result, USAGE};
+use crate::{cron, duration};
 
 /// How early a start may be, because Kubernetes fires on another node's clock.
 const MAX_EARLY_START: Duration = Duration::from_secs(5);
@@ -23,6 +23,13 @@ pub(crate) struct Occurrence {
     pub(crate) next: SystemTime,
 }
 
+/// The value of `--schedule`.
+#[derive(Clone, Debug)]
+pub(crate) struct Crontab {
+    cron: Box<Cron>,
+    zone: Option<TimeZone>,
+}
+
 enum Schedule<'a> {
     Cron(&'a Cron, TimeZone),
     Every(Duration),
@@ -30,11 +37,10 @@ enum Schedule<'a> {
 
 /// Returns the occurrence that this invocation belongs to, if the job has a schedule.
 pub(crate) fn current_occurrence(options: &Once) -> Result<Option<Occurrence>> {
-    let schedule = match (&options.schedule, &options.timezone, options.every) {
-        (Some(cron), Some(zone), _) => Schedule::Cron(cron, zone.clone()),
-        (Some(cron), None, _) => Schedule::Cron(cron, local_time_zone()?),
-        (None, _, Some(period)) => Schedule::Every(period),
-        (None, _, None) => return Ok(None),
+    let schedule = match (&options.schedule, options.every) {
+        (Some(crontab), _) => Schedule::Cron(&crontab.cron, time_zone(crontab, options)?),
+        (None, Some(period)) => Schedule::Every(period),
+        (None, None) => return Ok(None),
     };
     match schedule.occurrence(SystemTime::now()) {
         Some(occurrence) => Ok(Some(occurrence)),
@@ -45,16 +51,27 @@ pub(crate) fn current_occurrence(options: &Once) -> Result<Option<Occurrence>> {
     }
 }
 
-fn local_time_zone() -> Result<TimeZone> {
-    match TimeZone::try_system() {
-        Ok(zone) => Ok(zone),
-        // Minimal containers configure no time zone, which means UTC to libc and cron.
-        Err(_) if std::env::var_os("TZ").is_none() => Ok(TimeZone::UTC),
-        Err(_) => Err(Failure::new(
+fn time_zone(crontab: &Crontab, options: &Once) -> Result<TimeZone> {
+    match (&crontab.zone, &options.timezone) {
+        (Some(_), Some(_)) => Err(Failure::new(
             USAGE,
-            "unknown time zone in $TZ; install tzdata or pass --timezone",
+            "--timezone cannot be used with a --schedule that names a time zone",
         )),
+        (Some(zone), None) | (None, Some(zone)) => Ok(zone.clone()),
+        (None, None) => local_time_zone(),
     }
+}
+
+fn local_time_zone() -> Result<TimeZone> {
+    if let Ok(zone) = TimeZone::try_system() {
+        return Ok(zone);
+    }
+    // Minimal containers configure no time zone, which means UTC to libc and cron.
+    let Some(name) = env::var_os("TZ") else {
+        return Ok(TimeZone::UTC);
+    };
+    parse_time_zone(name.to_string_lossy().trim_start_matches(':'))
+        .map_err(|_| Failure::new(USAGE, "unknown time zone in $TZ; fix it or pass --timezone"))
 }
 
 impl Schedule<'_> {
@@ -94,31 +111,23 @@ impl Schedule<'_> {
     }
 }
 
-/// Parses a crontab expression with the semantics of Vixie cron and cronie, which treat a field as
-/// a wildcard if it starts with `*`.
-pub(crate) fn parse_cron(text: &str) -> std::result::Result<Box<Cron>, String> {
-    let parser = CronParser::builder();
-    let parser = match text.split_whitespace().collect::<Vec<_>>()[..] {
-        [nickname] if nickname.starts_with('@') => parser,
-        // The parser's errors repeat an invalid field, which must not reveal credentials.
-        [minute, hour, day, _month, weekday] if !text.contains([':', '@', '=']) => {
-            // Only fixed-time jobs are adjusted for daylight saving transitions.
-            let rule = if minute.starts_with('*') || hour.starts_with('*') {
-                FixedTimeRule::SingleValue
-            } else {
-                FixedTimeRule::All
-            };
-            parser
-                .fixed_time_rule(rule)
-                .dom_and_dow(day.starts_with('*') || weekday.starts_with('*'))
-        }
-        _ => return Err("expected five fields in quotes, such as '0 3 * * *', or @daily".into()),
-    };
-    parser
-        .build()
-        .parse(text)
-        .map(Box::new)
-        .map_err(|e| e.to_string())
+/// Prefers the system's time zone database, which receives updates, to the bundled one.
+pub(crate) fn parse_time_zone(name: &str) -> std::result::Result<TimeZone, String> {
+    TimeZone::get(name)
+        .or_else(|_| TimeZoneDatabase::bundled().get(name))
+        .map_err(|_| "unknown time zone; use an IANA name such as Europe/Berlin".into())
+}
+
+/// Parses an expression, which may start with a time zone as in robfig/cron.
+pub(crate) fn parse_cron(text: &str) -> std::result::Result<Crontab, String> {
+    let mut fields: Vec<_> = text.split_whitespace().collect();
+    let mut zone = None;
+    if let Some(("TZ" | "CRON_TZ", name)) = fields.first().and_then(|first| first.split_once('=')) {
+        zone = Some(parse_time_zone(name)?);
+        fields.remove(0);
+    }
+    let cron = Box::new(cron::parse(&fields)?);
+    Ok(Crontab { cron, zone })
 }
 
 pub(crate) fn parse_period(text: &str) -> std::result::Result<Duration, String> {
@@ -153,7 +162,7 @@ mod tests {
     /// boundary, just around it, and throughout each interval.
     fn assert_fires(table: &[(&str, &str)]) {
         for (expression, firings) in table {
-            let cron = parse_cron(expression).unwrap();
+            let cron = parse_cron(expression).unwrap().cron;
             let schedule = Schedule::Cron(&cron, TimeZone::posix(BERLIN).unwrap());
             let firings: Vec<_> = firings.split(' ').map(at).collect();
             for pair in firings.windows(2) {
@@ -242,6 +251,39 @@ mod tests {
             ),
             ("0 0 */2 * fri", "01-09T00:00+01 01-23T00:00+01"),
             ("0 0 * * 7", "01-04T00:00+01 01-11T00:00+01"),
+        ]);
+    }
+
+    #[test]
+    fn kubernetes_syntax_follows_robfig_cron() {
+        assert_fires(&[
+            (
+                "0/5 * * * *",
+                "01-01T00:55+01 01-01T01:00+01 01-01T01:05+01",
+            ),
+            (
+                "7/30 ? ? ? ?",
+                "01-01T00:07+01 01-01T00:37+01 01-01T01:07+01",
+            ),
+            ("0 0 1 nov/1 *", "11-01T00:00+01 12-01T00:00+01"),
+            // A step from Monday ends on Saturday, and does not reach 7.
+            (
+                "0 0 * * 1/2",
+                "01-07T00:00+01 01-09T00:00+01 01-12T00:00+01",
+            ),
+            ("0 0 * * +0-sun", "01-04T00:00+01 01-11T00:00+01"),
+            ("0 0 5 * +5", "01-02T00:00+01 01-05T00:00+01 01-09T00:00+01"),
+            (",+1,,2, *-5/12 * * *", "01-01T00:02+01 01-01T12:01+01"),
+            ("1-9/99999 0 * * *", "01-01T00:01+01 01-02T00:01+01"),
+            // A day field is a wildcard if any item is one, unless that has a step.
+            ("0 0 1,? * fri", "01-02T00:00+01 01-09T00:00+01"),
+            ("0 0 ?/01 * fri", "01-02T00:00+01 01-09T00:00+01"),
+            ("0 0 ?/10 * fri", "01-09T00:00+01 01-11T00:00+01"),
+            ("0/60 0 */10 * fri", "01-09T00:00+01 01-11T00:00+01"),
+            (
+                "30 0/2 * * *",
+                "10-25T02:30+02 10-25T02:30+01 10-25T04:30+01",
+            ),
         ]);
     }
 

@@ -6,6 +6,8 @@
 mod args;
 #[path = "../../../src/bin/leasehold/connect.rs"]
 mod connect;
+#[path = "../../../src/bin/leasehold/cron.rs"]
+mod cron;
 #[path = "../../../src/bin/leasehold/duration.rs"]
 mod duration;
 #[path = "../../../src/bin/leasehold/failure.rs"]
