@@ -126,7 +126,7 @@ fn late_rerun_does_not_suppress_the_next_occurrence(mut cli: Cli) {
     cli.run(&failing).code(9);
     let rerun = run_occurrence(&cli, nightly);
     assert_eq!(rerun.elapsed().unwrap().as_secs() / 3600, 6);
-    cli.run(&failing).success().stderr("");
+    cli.ok(&failing);
 
     // Changing the time zone makes it 03:00 again while the rerun is still retained.
     cli.set("TZ", zone_at_hour(3));
@@ -134,6 +134,21 @@ fn late_rerun_does_not_suppress_the_next_occurrence(mut cli: Cli) {
     cli.ok(&failing);
     cli.ok("forget job");
     cli.run(&failing).code(9);
+}
+
+/// The scheduler fires hourly, or in another time zone, while `--schedule` says 03:00.
+#[rstest]
+fn skipped_call_warns_if_it_started_long_after_its_occurrence(mut cli: Cli) {
+    let once = "once --schedule '0 3 * * *' job -- echo ran";
+    cli.set("TZ", zone_at_hour(4));
+    cli.run(once).success().stdout("ran\n").stderr("");
+    let warning = cli.fails(once, 0, "skipped");
+    assert_contains(&warning, &["started 1h", "--schedule", "time zone"]);
+
+    // A standby that starts on time stays silent, so that cron sends no mail.
+    cli.set("TZ", zone_at_hour(3));
+    cli.run(once).success().stdout("ran\n").stderr("");
+    cli.run(once).success().stdout("").stderr("");
 }
 
 #[rstest]

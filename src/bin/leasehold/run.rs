@@ -35,6 +35,7 @@ use supervise::{Outcome, Supervisor};
 
 /// Returns the exit status of the command, unless the lock was lost.
 pub(crate) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> {
+    let start = SystemTime::now();
     // Install handlers first, so that a signal cannot leak the lock.
     let signals = Signals::listen().map_err(|e| {
         Failure::new(
@@ -64,6 +65,7 @@ pub(crate) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     }
     let Acquisition::Acquired(guard) = acquired? else {
         report_skipped(connection, &client, job, mode);
+        warn_of_late_start(job, mode, start);
         return Ok(0);
     };
     let lease = guard.lease().clone();
@@ -172,6 +174,22 @@ fn report_skipped(connection: &Connection, client: &Client, job: &Job, mode: Mod
         humantime::format_rfc3339_seconds(completion.completed_at()),
         rounded(elapsed)
     ));
+}
+
+/// Warns even without a terminal, because a schedule that differs from the scheduler's would
+/// otherwise skip runs silently.
+fn warn_of_late_start(job: &Job, mode: Mode, start: SystemTime) {
+    if let Some(occurrence) = mode.occurrence()
+        && let Some(delay) = occurrence.excessive_delay(start)
+    {
+        report(&format!(
+            "job {:?} was skipped, but this call started {} after its occurrence {}; \
+             check that --schedule or --every, and the time zone, match the scheduler's",
+            job.name,
+            rounded(delay),
+            schedule::format(occurrence.time),
+        ));
+    }
 }
 
 /// Acquires the lock. Fails if a signal arrives first, so that the command never starts after one.

@@ -13,6 +13,9 @@ use crate::{cron, duration};
 
 /// How early a start may be, because Kubernetes fires on another node's clock.
 const MAX_EARLY_START: Duration = Duration::from_secs(5);
+/// Bounds on the start delay that a scheduler can explain.
+const MIN_GRACE_PERIOD: Duration = Duration::from_secs(60);
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(600);
 /// The library's limit.
 const MIN_PERIOD: Duration = Duration::from_millis(50);
 
@@ -21,6 +24,17 @@ const MIN_PERIOD: Duration = Duration::from_millis(50);
 pub(crate) struct Occurrence {
     pub(crate) time: SystemTime,
     pub(crate) next: SystemTime,
+}
+
+impl Occurrence {
+    /// Returns the delay of `start`, if it is so long that the scheduler probably did not fire for
+    /// this occurrence.
+    pub(crate) fn excessive_delay(self, start: SystemTime) -> Option<Duration> {
+        let interval = self.next.duration_since(self.time).ok()?;
+        let grace_period = (interval / 4).clamp(MIN_GRACE_PERIOD, MAX_GRACE_PERIOD);
+        let delay = start.duration_since(self.time).ok()?;
+        (delay >= grace_period).then_some(delay)
+    }
 }
 
 /// The value of `--schedule`.
@@ -285,6 +299,20 @@ mod tests {
                 "10-25T02:30+02 10-25T02:30+01 10-25T04:30+01",
             ),
         ]);
+    }
+
+    #[test]
+    fn grace_period_is_a_quarter_of_the_interval_between_one_and_ten_minutes() {
+        for (interval, grace_period) in [(120, 60), (1200, 300), (86_400, 600)] {
+            let [interval, grace_period] = [interval, grace_period].map(Duration::from_secs);
+            let time = at("01-01T00:00Z");
+            let next = time + interval;
+            let delay = |start| Occurrence { time, next }.excessive_delay(start);
+            let tick = Duration::from_nanos(1);
+            assert_eq!(delay(time - tick), None);
+            assert_eq!(delay(time + grace_period - tick), None);
+            assert_eq!(delay(time + grace_period), Some(grace_period));
+        }
     }
 
     #[test]
