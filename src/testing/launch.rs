@@ -108,9 +108,8 @@ impl Process {
             let remaining = deadline
                 .saturating_duration_since(Instant::now())
                 .max(Duration::from_micros(100));
-            if self.exit_socket.set_read_timeout(Some(remaining)).is_err() {
-                break;
-            }
+            // macOS rejects this once the peer has closed, but then the read does not block.
+            let _ = self.exit_socket.set_read_timeout(Some(remaining));
             match (&self.exit_socket).read(&mut [0]) {
                 Ok(0) => self.exited = true,
                 Ok(_) => {}

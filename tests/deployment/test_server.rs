@@ -116,6 +116,35 @@ fn drop_leaves_nothing_behind(#[values(false, true)] paused: bool) {
     assert!(!is_listening(port) && !directory.exists());
 }
 
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn exit_is_detected_if_setsockopt_fails_as_on_macos() -> TestResult {
+    let directory = TempDir::new()?;
+    let library = directory.path().join("macos_sockets.so");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/deployment/macos_sockets.c");
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", source, "-ldl", "-o"]);
+    assert!(cc.arg(&library).status()?.success());
+    let child = Child::builder(outlive_servers).env("LD_PRELOAD", library);
+    child.spawn().assert_success(secs(60));
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn outlive_servers() {
+    let server = Server::start().unwrap();
+    let socket = server.unix_socket().unwrap();
+    let mut connection = connect(&format!("redis+unix://{}", socket.display()));
+    server.kill().unwrap();
+    set_timeout(&connection, Some(TIMEOUT));
+    try_query::<()>(&mut connection, "PING").unwrap_err();
+    server.restart().unwrap();
+
+    let error = Server::start_with(["--no-such-setting", "1"]).unwrap_err();
+    assert_contains(error, "exited during startup");
+}
+
 /// Sends either the error, or `started` followed by the server's port and directory.
 #[test]
 #[ignore = "child process entry point"]

@@ -15,9 +15,16 @@ pub fn connect(url: &str) -> Connection {
             Err(error) => panic!("failed to connect to {url}: {error}"),
         }
     };
-    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
-    connection.set_write_timeout(Some(TIMEOUT)).unwrap();
+    set_timeout(&connection, Some(TIMEOUT));
     connection
+}
+
+/// Sets the read and write timeouts.
+///
+/// macOS rejects this once the peer has closed. The next request then fails, as it does on Linux.
+pub fn set_timeout(connection: &Connection, timeout: Option<Duration>) {
+    let _ = connection.set_read_timeout(timeout);
+    let _ = connection.set_write_timeout(timeout);
 }
 
 /// Runs a whitespace-separated command such as `PTTL order:1`. Panics on error.

@@ -109,9 +109,9 @@ pub(crate) fn load_scripts(connection: &mut Connection) {
         load.cmd("SCRIPT").arg("LOAD").arg(source).ignore();
     }
     // Avoid `EINTR`, which only affects reads with a timeout.
-    connection.set_read_timeout(None).unwrap();
+    set_timeout(connection, None);
     load.exec(connection).expect("failed to load the scripts");
-    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    set_timeout(connection, Some(TIMEOUT));
 }
 
 pub fn is_acquire(request: &Request) -> bool {
