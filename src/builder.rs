@@ -520,7 +520,7 @@ impl ClientBuilder {
                     Error::unavailable("the pool has no free connection").with_source(error)
                 })?;
                 standalone(Node::with_pool(
-                    connection.endpoint().clone(),
+                    connection.manager().clone(),
                     pool.clone(),
                     config,
                 ))

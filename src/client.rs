@@ -79,9 +79,9 @@ impl Client {
     /// Blocks until all background releases have finished. Returns `false` if `timeout` elapses
     /// first.
     ///
-    /// Releases continue in the background after a transient failure, and on Redlock nodes that
-    /// were slower than the quorum. Call this before the process exits, or those leases may linger
-    /// until they expire.
+    /// This is unnecessary while the servers are healthy. After a transient failure, a release
+    /// continues in the background, as it does on a Redlock node that lags more than 100 ms behind
+    /// the quorum. If the process exits first, those leases linger until they expire.
     pub fn flush(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         while self.inner.background.has_pending() || self.inner.backend.has_pending() {

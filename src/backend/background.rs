@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::config::{Budget, NodeConfig, Timeouts};
 use super::failure::Failure;
-use crate::protocol::{Keys, Ownership, Release, Rollback};
+use crate::protocol::{Keys, Owner, Ownership, Release, Rollback};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -32,9 +32,14 @@ pub(crate) enum Cleanup {
 }
 
 impl Cleanup {
-    fn keys(&self) -> &Keys {
+    pub(super) fn keys(&self) -> &Keys {
         let (Self::Release(Release { keys, .. }) | Self::Rollback(Rollback { keys, .. })) = self;
         keys
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        let (Self::Release(Release { owner, .. }) | Self::Rollback(Rollback { owner, .. })) = self;
+        *owner
     }
 }
 
@@ -73,10 +78,7 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
         let (sender, receiver) = unbounded();
         Self {
             target,
-            timeouts: Timeouts {
-                io: REQUEST_TIMEOUT,
-                ..config.timeouts
-            },
+            timeouts: config.timeouts,
             job_lifetime: config.max_ttl.unwrap_or(DEFAULT_JOB_LIFETIME),
             sender,
             receiver,
@@ -167,7 +169,7 @@ impl Job {
         if self.watchdog.is_some() {
             self.due = Instant::now() + JOIN_INTERVAL;
         } else if !failed_nodes.contains(&node) {
-            match target.clean_up(&self.cleanup, timeouts.budget()) {
+            match target.clean_up(&self.cleanup, timeouts.budget_with_io(REQUEST_TIMEOUT)) {
                 // The lock was there, so its acquire is no longer in flight.
                 Ok(Ownership::Held) if matches!(self.cleanup, Cleanup::Release(_)) => return false,
                 Err(failure) if failure.is_transient() => {

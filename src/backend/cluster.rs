@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use redis::{Value, from_redis_value_ref};
@@ -10,7 +10,7 @@ use redis::{Value, from_redis_value_ref};
 use super::config::{Budget, NodeConfig, Route};
 use super::endpoint::{Endpoint, join_addresses};
 use super::failure::{Cause, Failure};
-use super::standalone::{Addressing, Node};
+use super::node::{Addressing, Node};
 use super::tls::Tls;
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{Command, Expiry, Keys, Ownership, Release, Renew};
@@ -183,6 +183,7 @@ impl Cluster {
             keys: release.keys.clone(),
             owner: release.owner,
             expiry: Expiry::AtLeast(budget.remaining()),
+            withdrawn: None,
         };
         if release.is_completion()
             && self.execute(&renew.lock_key_only(), route, budget)? == Ownership::NotHeld
@@ -200,6 +201,15 @@ impl Cluster {
         self.slots.write().is_current = false;
         self.refresh_slots(Route::Main, budget)?;
         Ok(self.cached_primaries())
+    }
+
+    /// Whether the primary of `slot` is unresponsive. Time spent waiting for another node does not
+    /// make its last timeout obsolete.
+    pub(super) fn is_unresponsive(&self, slot: u16, now: Instant) -> bool {
+        let is_unresponsive = |node: &Arc<Node>| node.endpoint.health.is_unresponsive(now);
+        self.cached_primary(slot)
+            .is_some_and(|node| node.endpoint.health.has_timed_out())
+            && self.cached_primaries().iter().any(is_unresponsive)
     }
 
     pub(super) fn cached_primary(&self, slot: u16) -> Option<Arc<Node>> {

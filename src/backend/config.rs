@@ -90,7 +90,7 @@ impl fmt::Debug for Scheduler {
 pub(crate) enum Route {
     /// The main pool.
     Main,
-    /// The watchdogs' pool, so that renewals never queue behind acquires.
+    /// The connections that batch renewals, so that these never queue behind acquires.
     Watchdog,
     /// The connection that batches the polls of all waiters.
     Poll,
@@ -109,26 +109,30 @@ pub(crate) struct Timeouts {
 impl Timeouts {
     /// Starts a budget for one round trip, plus either connecting or a second round trip.
     pub(crate) fn budget(self) -> Budget {
+        self.budget_with_io(self.io)
+    }
+
+    /// Like [`budget`](Self::budget), with a different timeout for each round trip.
+    pub(crate) fn budget_with_io(self, io: Duration) -> Budget {
         Budget {
-            timeouts: self,
-            deadline: Instant::now() + self.io + self.io.max(self.connect),
+            configured: self,
+            timeouts: Self { io, ..self },
+            deadline: Instant::now() + io + io.max(self.connect),
         }
     }
 
     /// Starts a budget of at most `max` per round trip, and twice that in total.
     pub(crate) fn budget_within(self, max: Duration) -> Budget {
-        Self {
-            io: self.io.min(max),
-            ..self
-        }
-        .budget()
-        .capped_at(Instant::now() + 2 * max)
+        self.budget_with_io(self.io.min(max))
+            .capped_at(Instant::now() + 2 * max)
     }
 }
 
 /// The time available for one operation, including discovery, checkout, connecting and retries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
+    /// The client's settings, which `timeouts` may shorten.
+    configured: Timeouts,
     timeouts: Timeouts,
     deadline: Instant,
 }
@@ -149,6 +153,7 @@ impl Budget {
                 connect: self.connect_timeout(),
                 ..self.timeouts
             },
+            ..self
         }
     }
 
@@ -161,7 +166,10 @@ impl Budget {
 
     /// Starts over with the same timeouts.
     pub(crate) fn restarted(self) -> Self {
-        self.timeouts.budget()
+        Self {
+            configured: self.configured,
+            ..self.timeouts.budget()
+        }
     }
 
     /// Takes half of the remaining time, so that an unresponsive node leaves time for the next.
@@ -183,5 +191,10 @@ impl Budget {
 
     pub(crate) fn connect_timeout(self) -> Duration {
         self.timeouts.connect.min(self.remaining())
+    }
+
+    /// Whether a request would get the configured timeout. Missing a shorter one proves nothing.
+    pub(super) fn has_full_io_timeout(self) -> bool {
+        self.io_timeout() >= self.configured.io
     }
 }

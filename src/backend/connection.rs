@@ -1,15 +1,16 @@
 //! Lazy, self-repairing connections, and their r2d2 manager.
 
 use std::fmt;
-use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use redis::{RedisResult, Value};
+use redis::{Msg, Value};
 
 use super::config::{Budget, Timeouts};
 use super::endpoint::Endpoint;
-use super::failure::{Cause, Failure, Limit};
+use super::failure::{Cause, Failure, Limit, is_from_replica};
+use super::fallback::Fallback;
+use super::socket::Socket;
 use super::tls::Tls;
 use crate::error::{Delivery, Error, Result};
 
@@ -42,7 +43,8 @@ const MIN_SUSPICIOUS_TIMEOUT: Duration = Duration::from_millis(250);
 /// ```
 #[derive(Clone, Debug)]
 pub struct ConnectionManager {
-    endpoint: Arc<Endpoint>,
+    pub(super) endpoint: Arc<Endpoint>,
+    pub(super) fallback: Arc<Fallback>,
 }
 
 impl ConnectionManager {
@@ -58,7 +60,10 @@ impl ConnectionManager {
     }
 
     pub(crate) fn new(endpoint: Arc<Endpoint>) -> ConnectionManager {
-        ConnectionManager { endpoint }
+        ConnectionManager {
+            endpoint,
+            fallback: Arc::default(),
+        }
     }
 }
 
@@ -69,7 +74,10 @@ impl r2d2::ManageConnection for ConnectionManager {
     /// Defers connecting until first use. r2d2 would otherwise retry failures in the background and
     /// hide their cause.
     fn connect(&self) -> Result<ManagedConnection> {
-        Ok(ManagedConnection::new(self.endpoint.clone()))
+        Ok(ManagedConnection {
+            manager: self.clone(),
+            open: None,
+        })
     }
 
     fn is_valid(&self, connection: &mut ManagedConnection) -> Result<()> {
@@ -94,91 +102,132 @@ impl r2d2::ManageConnection for ConnectionManager {
 ///
 /// It is opaque on purpose: an application command such as `SELECT` could create two holders.
 pub struct ManagedConnection {
-    endpoint: Arc<Endpoint>,
+    manager: ConnectionManager,
     open: Option<Open>,
 }
 
-struct Open {
-    connection: redis::Connection,
+/// An authenticated socket.
+pub(super) struct Open {
+    socket: Socket,
     generation: u64,
     epoch: u64,
+    /// Set once a request has succeeded. A server at its connection limit accepts a socket first,
+    /// and only then refuses it.
+    working: Option<Arc<()>>,
     /// Waives the checks of age and generation until the next checkout.
     is_fallback: bool,
     since: Instant,
     last_used: Instant,
-    /// The current socket timeout, cached to avoid system calls.
-    timeout: Duration,
+    /// When the current request was sent, until its first reply arrives.
+    sent_at: Option<Instant>,
 }
 
 impl fmt::Debug for ManagedConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ManagedConnection")
-            .field("address", &self.endpoint.address())
-            .field("is_open", &self.open.is_some())
+            .field("address", &self.address())
+            .field("is_open", &self.is_open())
             .finish()
     }
 }
 
 impl ManagedConnection {
+    /// Creates a connection that belongs to no pool.
     pub(crate) fn new(endpoint: Arc<Endpoint>) -> ManagedConnection {
         ManagedConnection {
-            endpoint,
+            manager: ConnectionManager::new(endpoint),
             open: None,
         }
     }
 
     pub(crate) fn address(&self) -> Arc<str> {
-        self.endpoint.address()
+        self.endpoint().address()
     }
 
-    pub(crate) fn endpoint(&self) -> &Arc<Endpoint> {
-        &self.endpoint
+    pub(crate) fn manager(&self) -> &ConnectionManager {
+        &self.manager
+    }
+
+    fn endpoint(&self) -> &Arc<Endpoint> {
+        &self.manager.endpoint
+    }
+
+    fn fallback(&self) -> &Fallback {
+        &self.manager.fallback
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.open.is_some()
     }
 
     /// Whether the connection is open, and neither aged nor invalidated.
     pub(crate) fn is_usable(&self, now: Instant) -> bool {
         self.open.as_ref().is_some_and(|open| {
-            let is_fresh = open.generation == self.endpoint.generation()
+            let is_fresh = open.generation == self.endpoint().generation()
                 && now.duration_since(open.since) < MAX_AGE;
-            open.epoch == self.endpoint.epoch() && (is_fresh || open.is_fallback)
+            open.epoch == self.endpoint().epoch() && (is_fresh || open.is_fallback)
         })
     }
 
-    /// Allows or forbids using the socket although it is due for replacement.
-    pub(super) fn set_fallback(&mut self, is_fallback: bool) {
-        if let Some(open) = &mut self.open {
-            open.is_fallback = is_fallback;
+    /// Makes this connection or a retired one usable, although it is due for replacement. If that
+    /// fails, the connection is closed.
+    pub(super) fn try_fall_back(&mut self, budget: Budget) -> bool {
+        while !budget.remaining().is_zero()
+            && let Some(open) = self.open.take().or_else(|| self.fallback().take_retired())
+        {
+            // After a topology change, it may lead to a former primary.
+            if open.epoch != self.endpoint().epoch() || !self.endpoint().resolves_to(&open.socket) {
+                continue;
+            }
+            self.open = Some(Open {
+                is_fallback: true,
+                ..open
+            });
+            // This closes a dead socket, on which a release would be indeterminate.
+            let _ = self.send_follow_up(&redis::cmd("PING").get_packed_command(), budget);
+            if self.is_open() {
+                self.fallback().warn(&self.address());
+                return true;
+            }
         }
+        false
     }
 
-    /// Whether the socket is open, and no topology change has been detected since it was opened.
-    pub(super) fn can_fall_back(&self) -> bool {
-        self.open
-            .as_ref()
-            .is_some_and(|open| open.epoch == self.endpoint.epoch())
+    pub(super) fn end_fallback(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.is_fallback = false;
+        }
     }
 
     pub(crate) fn ensure_connected(&mut self, budget: Budget) -> Result<(), Failure> {
         if self.is_usable(Instant::now()) {
             return Ok(());
         }
-        // The old socket stays open until it is replaced, in case it is needed as a fallback.
-        let (generation, epoch) = (self.endpoint.generation(), self.endpoint.epoch());
+        if let Some(old) = self.open.take()
+            && old.working.is_some()
+        {
+            self.fallback().retire(old);
+        }
+        let (generation, epoch) = (self.endpoint().generation(), self.endpoint().epoch());
         let timeout = budget.connect_timeout();
-        let connection = self
-            .endpoint
-            .connect(timeout)
-            .map_err(|failure| self.endpoint.explain(failure, Limit::Connect(timeout)))
-            .map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
+        let socket = match self.endpoint().connect(timeout) {
+            Ok(socket) => socket,
+            Err(failure) => {
+                let failure = self.endpoint().explain(failure, Limit::Connect(timeout));
+                self.fallback().record_failure(&failure.error);
+                return Err(failure.with_delivery(Delivery::NotApplied));
+            }
+        };
         let now = Instant::now();
         self.open = Some(Open {
-            connection,
+            socket,
             generation,
             epoch,
+            working: None,
             is_fallback: false,
             since: now,
             last_used: now,
-            timeout: Duration::ZERO,
+            sent_at: None,
         });
         Ok(())
     }
@@ -205,7 +254,7 @@ impl ManagedConnection {
         self.send_follow_up(request, budget)
     }
 
-    /// Sends a request on the same socket as the previous one, which must have succeeded.
+    /// Sends a request on the same socket as the previous one.
     pub(crate) fn send_follow_up(
         &mut self,
         request: &[u8],
@@ -233,7 +282,7 @@ impl ManagedConnection {
     /// Pipelines `requests` on the open socket and returns one result for each.
     pub(crate) fn send_batch(
         &mut self,
-        requests: &[&[u8]],
+        requests: &[Vec<u8>],
         budget: Budget,
     ) -> Vec<Result<Value, Failure>> {
         let mut fatal = self.write(&requests.concat(), budget).err();
@@ -267,19 +316,24 @@ impl ManagedConnection {
         self.open = None;
     }
 
-    /// Returns the payload of the next pub/sub message, or `None` after `timeout`.
-    pub(crate) fn next_message(&mut self, timeout: Duration) -> Result<Option<String>, Failure> {
-        let open = self.open.as_mut().expect("subscribed");
-        let message = open.set_timeout(timeout).and_then(|()| {
-            // Dropping the `PubSub` would unsubscribe, and `recv_response` skips a message after
-            // every timeout.
-            ManuallyDrop::new(open.connection.as_pubsub()).get_message()
-        });
-        match message {
-            Ok(message) => Ok(Some(message.get_payload().unwrap_or_default())),
+    /// Returns the next pub/sub message, or `None` after `timeout`.
+    pub(crate) fn next_message(&mut self, timeout: Duration) -> Result<Option<Msg>, Failure> {
+        let socket = &mut self.open.as_mut().expect("subscribed").socket;
+        match socket
+            .set_timeout(timeout)
+            .and_then(|()| socket.recv_message())
+        {
+            Ok(message) => Ok(Some(message)),
             Err(error) if error.is_timeout() => Ok(None),
             Err(error) => Err(self.handle_error(error)),
         }
+    }
+
+    /// Checks that a subscription is alive. Returns a message if one arrives ahead of the reply.
+    pub(crate) fn ping_subscription(&mut self, budget: Budget) -> Result<Option<Msg>, Failure> {
+        self.write(&redis::cmd("PING").get_packed_command(), budget)?;
+        // An error reply is a sign of life too.
+        self.read_raw().map(Msg::from_owned_value)
     }
 
     /// Returns the round-trip time of a `PING`.
@@ -291,9 +345,20 @@ impl ManagedConnection {
     }
 
     fn write(&mut self, request: &[u8], budget: Budget) -> Result<(), Failure> {
-        let open = self.open.as_mut().expect("connected");
-        open.set_timeout(budget.io_timeout())
-            .and_then(|()| open.connection.send_packed_command(request))
+        // An earlier request in the same batch may have closed the socket.
+        let Some(open) = &mut self.open else {
+            let address = self.address();
+            let error = Error::unavailable(format!("the connection to {address} was closed"));
+            return Err(Failure {
+                cause: Cause::Disconnected,
+                ..Failure::not_applied(error.on_node(&address))
+            });
+        };
+        open.sent_at = Some(Instant::now());
+        let socket = &mut open.socket;
+        socket
+            .set_timeout(budget.io_timeout())
+            .and_then(|()| socket.send(request))
             .map_err(|error| self.handle_error(error))
     }
 
@@ -305,45 +370,45 @@ impl ManagedConnection {
 
     fn read_raw(&mut self) -> Result<Value, Failure> {
         let open = self.open.as_mut().expect("connected");
-        let reply = open.connection.recv_response();
+        let reply = match open.socket.recv() {
+            Ok(reply) => reply,
+            Err(error) => return Err(self.handle_error(error)),
+        };
+        let ConnectionManager { endpoint, fallback } = &self.manager;
         open.last_used = Instant::now();
-        let reply = reply.map_err(|error| self.handle_error(error))?;
-        self.endpoint.record_reply();
+        let round_trip = open.sent_at.take().map(|sent_at| open.last_used - sent_at);
+        endpoint.health.record_reply(round_trip);
+        if open.working.is_none() && !matches!(reply, Value::ServerError(_)) {
+            open.working = Some(fallback.record_success());
+        }
         Ok(reply)
     }
 
     /// Classifies `error`, and closes the socket if a late reply could be mistaken for the next.
     pub(super) fn handle_error(&mut self, error: redis::RedisError) -> Failure {
-        let is_reply = error.code().is_some();
-        let mut failure = self.endpoint.classify(error);
-        if let Some(open) = &self.open {
-            failure = self.endpoint.explain(failure, Limit::Io(open.timeout));
-        }
+        let ConnectionManager { endpoint, fallback } = &self.manager;
+        let (is_reply, is_replica) = (error.code().is_some(), is_from_replica(&error));
+        let failure = endpoint.classify(error);
         let is_disconnected = failure.cause == Cause::Disconnected;
-        // The server replied that it is a replica.
-        if is_disconnected && is_reply && self.can_fall_back() {
-            self.endpoint.advance_epoch();
+        if is_reply && !is_disconnected {
+            return failure;
         }
-        if let Some(open) = self.open.take_if(|_| is_disconnected || !is_reply)
-            && (is_disconnected || open.timeout >= MIN_SUSPICIOUS_TIMEOUT)
-        {
-            self.endpoint.invalidate_connections(open.generation);
+        let Some(open) = self.open.take() else {
+            return failure;
+        };
+        let failure = endpoint.explain(failure, Limit::Io(open.socket.timeout()));
+        if open.epoch != endpoint.epoch() {
+            // This says nothing about the current primary.
+            return failure;
+        }
+        if is_replica {
+            endpoint.advance_epoch();
+        } else if is_disconnected && open.working.is_none() {
+            fallback.record_failure(&failure.error);
+        } else if is_disconnected || open.socket.timeout() >= MIN_SUSPICIOUS_TIMEOUT {
+            endpoint.invalidate_connections(open.generation);
         }
         failure
-    }
-}
-
-impl Open {
-    fn set_timeout(&mut self, timeout: Duration) -> RedisResult<()> {
-        // Sockets reject a zero timeout.
-        let timeout = timeout.max(Duration::from_millis(1));
-        let is_close = self.timeout >= timeout && self.timeout - self.timeout / 50 <= timeout;
-        if !is_close {
-            self.connection.set_read_timeout(Some(timeout))?;
-            self.connection.set_write_timeout(Some(timeout))?;
-            self.timeout = timeout;
-        }
-        Ok(())
     }
 }
 
@@ -374,9 +439,9 @@ mod tests {
         assert!(connection.is_usable(opened));
         assert!(!connection.is_usable(opened + MAX_AGE));
 
-        connection.set_fallback(true);
+        connection.open.as_mut().unwrap().is_fallback = true;
         assert!(connection.is_usable(opened + MAX_AGE));
-        connection.endpoint.move_to("127.0.0.1", 1);
-        assert!(!connection.is_usable(opened) && !connection.can_fall_back());
+        connection.endpoint().move_to("127.0.0.1", 1);
+        assert!(!connection.is_usable(opened));
     }
 }

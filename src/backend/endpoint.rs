@@ -1,20 +1,20 @@
 //! Server addresses and connection establishment.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use parking_lot::Mutex;
-use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
 use redis::{ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
 
 use super::credentials::CredentialsProvider;
-use super::failure::{Cause, Failure, Limit};
+use super::failure::{Failure, Limit};
+use super::health::Health;
+use super::socket::Socket;
 use super::tls::Tls;
-use crate::error::{Error, ErrorKind, Result};
-use crate::telemetry::isolate;
+use crate::error::{Error, Result};
 
 /// Bounds the threads that a hung resolver or credentials provider can accumulate.
 const MAX_ABANDONED_ATTEMPTS: usize = 32;
@@ -31,10 +31,9 @@ pub(crate) struct Endpoint {
     generation: AtomicU64,
     /// Counts topology changes. Connections of an earlier epoch are not even used as a fallback.
     epoch: AtomicU64,
-    /// Whether a fallback has been logged since the last successful connection attempt.
-    has_warned: AtomicBool,
-    /// Set once the server has replied, which proves that the URL has the right scheme.
-    has_replied: AtomicBool,
+    /// What the host last resolved to.
+    resolved: Mutex<Vec<SocketAddr>>,
+    pub(super) health: Health,
     credentials: Option<CredentialsProvider>,
     /// Connection attempts that outlived their deadline.
     abandoned: Mutex<Vec<(thread::JoinHandle<()>, Failure)>>,
@@ -60,22 +59,14 @@ impl Endpoint {
             ConnectionAddr::Unix(path) => format!("{}/{db}", path.display()),
             other => format!("{other}/{db}"),
         };
-        let keepalive = TcpKeepalive::new()
-            .with_time(Duration::from_secs(15))
-            .with_interval(Duration::from_secs(5));
-        let tcp = TcpSettings::default()
-            .set_nodelay(true)
-            .set_keepalive(keepalive)
-            // Discard unsent requests on close, so that they cannot be delivered late.
-            .set_linger_time(Duration::ZERO);
         Ok(Endpoint {
-            info: Mutex::new(info.set_tcp_settings(tcp)),
+            info: Mutex::new(info),
             address: Mutex::new(address.into()),
             is_discovered: AtomicBool::new(true),
             generation: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
-            has_warned: AtomicBool::new(false),
-            has_replied: AtomicBool::new(false),
+            resolved: Mutex::default(),
+            health: Health::default(),
             credentials: None,
             abandoned: Mutex::default(),
         })
@@ -109,8 +100,8 @@ impl Endpoint {
             info: Mutex::new(info.set_addr(addr)),
             generation: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
-            has_warned: AtomicBool::new(false),
-            has_replied: AtomicBool::new(false),
+            resolved: Mutex::default(),
+            health: Health::default(),
             credentials: self.credentials.clone(),
             abandoned: Mutex::default(),
         }
@@ -132,6 +123,7 @@ impl Endpoint {
             *self.address.lock() = format!("{addr}/{}", info.redis_settings().db()).into();
             *info = info.clone().set_addr(addr);
             self.advance_epoch();
+            self.health.clear_timeout();
         }
     }
 
@@ -163,22 +155,11 @@ impl Endpoint {
         self.epoch.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Logs once per outage, on another thread because a blocking logger must not stall a renewal.
-    pub(super) fn warn_of_fallback(&self, error: &Error) {
-        if log::max_level() < log::Level::Warn || self.has_warned.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let message = format!(
-            "using existing connections to {} for held locks, regardless of their age, because \
-             new ones cannot authenticate: {error}",
-            self.address()
-        );
-        let warn = move || isolate(|| log::warn!(target: "leasehold", "{message}"));
-        drop(
-            thread::Builder::new()
-                .name("leasehold-log".into())
-                .spawn(warn),
-        );
+    /// Whether the host still resolved to the peer of `socket` at the last attempt to connect. If
+    /// not, the name has moved to another server.
+    pub(super) fn resolves_to(&self, socket: &Socket) -> bool {
+        let resolved = self.resolved.lock();
+        socket.peers.iter().all(|peer| resolved.contains(peer))
     }
 
     /// Invalidates all connections of `generation`. When one fails, the rest are likely stale too.
@@ -193,14 +174,11 @@ impl Endpoint {
         Failure::from_redis(error, &self.address())
     }
 
-    pub(super) fn record_reply(&self) {
-        self.has_replied.store(true, Ordering::Relaxed);
-    }
-
     /// Adds the likely cause to the failure of a request or connection attempt that had `limit`.
     pub(super) fn explain(&self, failure: Failure, limit: Limit) -> Failure {
         let failure = failure.with_limit(limit);
-        if self.has_replied.load(Ordering::Relaxed) || self.host().is_empty() {
+        // Any reply proves that the URL has the right scheme.
+        if self.health.has_replied() || self.host().is_empty() {
             return failure;
         }
         failure.with_scheme_advice(self.has_tls())
@@ -208,12 +186,9 @@ impl Endpoint {
 
     /// Connects and authenticates within `timeout`.
     ///
-    /// DNS lookups and credentials providers have no timeout, and redis-rs applies its own to each
-    /// of a host's addresses. Attempts that involve them run on a thread that can be abandoned.
-    pub(crate) fn connect(
-        self: &Arc<Self>,
-        timeout: Duration,
-    ) -> Result<redis::Connection, Failure> {
+    /// DNS lookups and credentials providers have no timeout, and each of a host's addresses gets
+    /// its own. Attempts that involve them run on a thread that can be abandoned.
+    pub(super) fn connect(self: &Arc<Self>, timeout: Duration) -> Result<Socket, Failure> {
         if !self.is_discovered.load(Ordering::Acquire) {
             let error = io::Error::other("no sentinel has reported its address yet");
             return Err(self.classify(error.into()));
@@ -221,10 +196,10 @@ impl Endpoint {
         let deadline = Instant::now() + timeout;
         let host = self.host();
         if self.credentials.is_none() && (host.is_empty() || host.parse::<IpAddr>().is_ok()) {
-            return self.establish(&self.settings()?, deadline);
+            return self.establish(deadline, &AtomicBool::default());
         }
 
-        let awaits_provider = Arc::new(AtomicBool::new(self.credentials.is_some()));
+        let awaits_provider = Arc::new(AtomicBool::default());
         let timed_out = || {
             if awaits_provider.load(Ordering::Acquire) {
                 let limit = Limit::Connect(timeout);
@@ -242,17 +217,13 @@ impl Endpoint {
         drop(abandoned);
         let (sender, receiver) = crossbeam_channel::bounded(1);
         let (endpoint, flag) = (self.clone(), awaits_provider.clone());
-        let attempt = move || {
-            let settings = endpoint.settings()?;
-            flag.store(false, Ordering::Release);
-            endpoint.establish(&settings, deadline)
-        };
+        let attempt = move || endpoint.establish(deadline, &flag);
         let spawned = thread::Builder::new()
             .name("leasehold-dial".into())
             .spawn(move || drop(sender.send(attempt())));
         let Ok(thread) = spawned else {
             // A process that has run out of threads must still renew its leases.
-            return self.establish(&self.settings()?, deadline);
+            return self.establish(deadline, &awaits_provider);
         };
         receiver.recv_deadline(deadline).unwrap_or_else(|_| {
             let failure = timed_out();
@@ -262,10 +233,7 @@ impl Endpoint {
     }
 
     fn unauthenticated(&self, error: Error) -> Failure {
-        Failure {
-            cause: Cause::Unauthenticated,
-            ..Failure::not_applied(error.on_node(&self.address()))
-        }
+        Failure::not_applied(error.on_node(&self.address()))
     }
 
     /// Returns the database and the current credentials.
@@ -283,57 +251,55 @@ impl Endpoint {
         Ok(settings)
     }
 
+    /// Sets `awaits_provider` while the credentials provider is running.
     fn establish(
         &self,
-        settings: &RedisConnectionInfo,
         deadline: Instant,
-    ) -> Result<redis::Connection, Failure> {
-        #[cfg(feature = "tls")]
-        if self.has_tls() {
-            super::tls::install_default_provider();
-        }
+        awaits_provider: &AtomicBool,
+    ) -> Result<Socket, Failure> {
         let info = self.info.lock().clone();
-        let connection = handshake(info, settings, deadline).map_err(|error| {
-            let mut failure = self.classify(error);
-            if failure.error.kind() == ErrorKind::AccessDenied {
-                failure.cause = Cause::Unauthenticated;
-            }
-            failure
-        })?;
-        self.has_warned.store(false, Ordering::Release);
-        Ok(connection)
+        // Resolve first, so that a host that has moved is noticed even if the provider fails.
+        let peers = self.resolve(info.addr())?;
+        awaits_provider.store(self.credentials.is_some(), Ordering::Release);
+        let settings = self.settings()?;
+        awaits_provider.store(false, Ordering::Release);
+        handshake(info, peers, &settings, deadline).map_err(|error| self.classify(error))
+    }
+
+    fn resolve(&self, addr: &ConnectionAddr) -> Result<Vec<SocketAddr>, Failure> {
+        let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) = addr
+        else {
+            return Ok(Vec::new());
+        };
+        let peers: Vec<_> = (host.as_str(), *port)
+            .to_socket_addrs()
+            .map_err(|error| self.classify(error.into()))?
+            .collect();
+        self.resolved.lock().clone_from(&peers);
+        Ok(peers)
     }
 }
 
 fn handshake(
     info: ConnectionInfo,
+    peers: Vec<SocketAddr>,
     settings: &RedisConnectionInfo,
     deadline: Instant,
-) -> Result<redis::Connection, RedisError> {
-    let remaining = || {
-        deadline
-            .saturating_duration_since(Instant::now())
-            .max(Duration::from_millis(1))
+) -> Result<Socket, RedisError> {
+    let remaining = || deadline.saturating_duration_since(Instant::now());
+    let mut socket = Socket::connect(info, peers, remaining())?;
+    let mut execute = |command: &redis::Cmd| {
+        socket.set_timeout(remaining())?;
+        socket.send(&command.get_packed_command())?;
+        socket.recv()?.extract_error()
     };
-    // Authenticate manually, because redis-rs drops the server's reply from its error.
-    let anonymous = RedisConnectionInfo::default().set_skip_set_lib_name();
-    let client = redis::Client::open(info.set_redis_settings(anonymous))?;
-    let mut connection = client.get_connection_with_timeout(remaining())?;
-    connection.set_read_timeout(Some(remaining()))?;
-    connection.set_write_timeout(Some(remaining()))?;
     if let Some(password) = settings.password() {
-        redis::cmd("AUTH")
-            .arg(settings.username())
-            .arg(password)
-            .exec(&mut connection)?;
+        execute(redis::cmd("AUTH").arg(settings.username()).arg(password))?;
     }
     if settings.db() != 0 {
-        connection.set_read_timeout(Some(remaining()))?;
-        redis::cmd("SELECT")
-            .arg(settings.db())
-            .exec(&mut connection)?;
+        execute(redis::cmd("SELECT").arg(settings.db()))?;
     }
-    Ok(connection)
+    Ok(socket)
 }
 
 fn with_host(old: &ConnectionAddr, host: &str, port: u16) -> ConnectionAddr {

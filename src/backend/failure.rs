@@ -22,8 +22,6 @@ pub(crate) enum Cause {
     /// The connection is broken or leads to a replica. A new one may work.
     Disconnected,
     TimedOut,
-    /// A new connection could not authenticate. Existing ones may still work.
-    Unauthenticated,
     /// The server does not allow one of the commands.
     Forbidden,
     /// The slot belongs to the cluster node at this `host:port`.
@@ -266,14 +264,7 @@ const KINDS_BY_TEXT: [(&[&str], ErrorKind); 6] = [
     ),
     (&["OOM"], ErrorKind::OutOfMemory),
     (
-        &[
-            "BUSY",
-            "LOADING",
-            "MISCONF",
-            "NOREPLICAS",
-            "CLUSTERDOWN",
-            "max number of clients",
-        ],
+        &["BUSY", "LOADING", "MISCONF", "NOREPLICAS", "CLUSTERDOWN"],
         ErrorKind::Unavailable,
     ),
     (
@@ -281,6 +272,17 @@ const KINDS_BY_TEXT: [(&[&str], ErrorKind); 6] = [
         ErrorKind::Unsupported,
     ),
 ];
+
+/// Whether the server replied that it is a replica.
+pub(super) fn is_from_replica(error: &RedisError) -> bool {
+    let Some(code) = error.code() else {
+        return false;
+    };
+    let text = format!("{code} {}", error.detail().unwrap_or(""));
+    ["READONLY", "MASTERDOWN", "UNBLOCKED", "WAIT cannot"]
+        .iter()
+        .any(|word| text.contains(word))
+}
 
 fn classify_reply(source: &RedisError, address: &str) -> Failure {
     let (code, detail) = (
@@ -314,7 +316,11 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
             rejected(Cause::Migrating, error(ErrorKind::Unavailable))
                 .with_delivery(Delivery::MaybeApplied)
         }
-        _ if mentions(&["READONLY", "MASTERDOWN", "UNBLOCKED", "WAIT cannot"]) => {
+        // The server closes the connection after this reply.
+        _ if mentions(&["max number of clients"]) => {
+            rejected(Cause::Disconnected, error(ErrorKind::Unavailable))
+        }
+        _ if is_from_replica(source) => {
             let hint = "this is a replica; connect to the primary, or use sentinel()";
             rejected(
                 Cause::Disconnected,

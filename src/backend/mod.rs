@@ -1,26 +1,30 @@
 //! Delivers commands to the servers, whatever their topology.
 
 mod background;
+mod batch;
 mod cluster;
 mod config;
 mod connection;
 mod credentials;
 mod endpoint;
 mod failure;
-mod poller;
+mod fallback;
+mod health;
+mod node;
+mod pools;
 mod pubsub;
 mod redlock;
 mod sentinel;
-mod standalone;
+mod socket;
 mod tls;
 mod transaction;
 mod url;
 mod voter;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-pub(crate) use background::{BackgroundWorker, Cleanup, CleanupTarget};
+pub(crate) use background::{BackgroundWorker, Cleanup};
 pub(crate) use cluster::Cluster;
 pub(crate) use config::{AddressMapping, Budget, NodeConfig, Route, Scheduler, Timeouts};
 pub use connection::{ConnectionManager, ManagedConnection};
@@ -28,13 +32,14 @@ pub use credentials::Credentials;
 pub(crate) use credentials::CredentialsProvider;
 pub(crate) use endpoint::Endpoint;
 pub(crate) use failure::{Cause, Failure};
+pub(crate) use node::Node;
 pub(crate) use pubsub::{Notifications, Subscription};
 pub(crate) use redlock::Redlock;
 pub(crate) use sentinel::Sentinel;
-pub(crate) use standalone::Node;
 pub(crate) use tls::Tls;
 pub(crate) use transaction::Commit;
 
+use self::background::CleanupTarget;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Command, Expiry, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck,
@@ -125,6 +130,7 @@ impl Backend {
                 keys: acquire.keys.clone(),
                 owner: acquire.owner,
                 expiry: Expiry::AtLeast(acquire.ttl),
+                withdrawn: None,
             };
             let ownership = self
                 .renew(&renew, Route::Main, budget)
@@ -159,14 +165,18 @@ impl Backend {
     ) -> Result<Ownership, Failure> {
         match &self.topology {
             Topology::Cluster(cluster) => cluster.release(release, route, budget),
-            Topology::Redlock(redlock) => redlock.release(release, route, budget),
+            Topology::Redlock(redlock) => {
+                redlock.clean_up(&Cleanup::Release(release.clone()), route, budget)
+            }
             _ => self.execute(release, route, budget),
         }
     }
 
     pub(crate) fn rollback(&self, rollback: &Rollback, budget: Budget) -> Result<(), Failure> {
         match &self.topology {
-            Topology::Redlock(redlock) => redlock.rollback(rollback),
+            Topology::Redlock(redlock) => redlock
+                .clean_up(&Cleanup::Rollback(rollback.clone()), Route::Cleanup, budget)
+                .map(drop),
             _ => self.execute(rollback, Route::Cleanup, budget).map(drop),
         }
     }
@@ -233,6 +243,39 @@ impl Backend {
             }
             Topology::Cluster(cluster) => cluster.primaries(self.budget()),
             Topology::Redlock(redlock) => Ok(redlock.nodes()),
+        }
+    }
+
+    /// Whether a release to the server of `keys` has just timed out, and no reply has arrived since.
+    pub(crate) fn is_unresponsive(&self, keys: &Keys) -> bool {
+        let now = Instant::now();
+        match &self.topology {
+            Topology::Standalone(node) => node.endpoint.health.is_unresponsive(now),
+            Topology::Sentinel(sentinel) => sentinel.primary.endpoint.health.is_unresponsive(now),
+            Topology::Cluster(cluster) => cluster.is_unresponsive(Keys::slot_of(&keys.lock), now),
+            Topology::Redlock(redlock) => redlock.is_unresponsive(now),
+        }
+    }
+
+    /// Returns the failure of a request for `keys` that was not sent because of earlier timeouts.
+    pub(crate) fn unresponsive(&self, keys: &Keys) -> Failure {
+        let kind = match self.topology {
+            Topology::Redlock(_) => ErrorKind::Quorum,
+            _ => ErrorKind::Unavailable,
+        };
+        let message = format!("{} is unresponsive", self.node_address(keys));
+        Failure::not_applied(Error::new(kind, message))
+    }
+
+    /// Estimates how long a request for `keys` takes. Returns zero before the first reply.
+    pub(crate) fn latency(&self, keys: &Keys) -> Duration {
+        match &self.topology {
+            Topology::Standalone(node) => node.endpoint.health.latency(),
+            Topology::Sentinel(sentinel) => sentinel.latency(),
+            Topology::Cluster(cluster) => cluster
+                .cached_primary(Keys::slot_of(&keys.lock))
+                .map_or(Duration::ZERO, |node| node.endpoint.health.latency()),
+            Topology::Redlock(redlock) => redlock.latency(),
         }
     }
 

@@ -21,8 +21,8 @@ use crate::telemetry::isolate;
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// The listener exits after this long without waiters.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The listener reconnects after this long without a message, in case the socket is half-open.
-const RECONNECT_INTERVAL: Duration = Duration::from_secs(8);
+/// The listener sends a `PING` after this long without a message, in case the socket is half-open.
+const PING_INTERVAL: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A client's subscription to its notification channel.
@@ -138,23 +138,27 @@ fn listen(shared: &Weak<Shared>) -> Result<(), Failure> {
     };
     let mut connection = client.subscribe()?;
     client.wake_all();
+    let timeouts = client.timeouts;
     drop(client);
     let mut last_message = Instant::now();
     loop {
-        let message = connection.next_message(READ_TIMEOUT)?;
+        let message = if last_message.elapsed() < PING_INTERVAL {
+            connection.next_message(READ_TIMEOUT)?
+        } else {
+            last_message = Instant::now();
+            connection.ping_subscription(timeouts.budget())?
+        };
         let Some(client) = shared.upgrade() else {
             return Ok(());
         };
         match message {
-            Some(owner) => {
+            Some(message) => {
                 last_message = Instant::now();
-                client.notify(&owner);
+                client.notify(&message.get_payload::<String>().unwrap_or_default());
             }
             None if client.stop_if_idle() => return Ok(()),
             // Subscribe on a new connection before closing the old one.
-            None if !connection.is_usable(Instant::now())
-                || last_message.elapsed() > RECONNECT_INTERVAL =>
-            {
+            None if !connection.is_usable(Instant::now()) => {
                 connection = client.subscribe()?;
                 last_message = Instant::now();
             }

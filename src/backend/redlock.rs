@@ -3,6 +3,12 @@
 //! Two additions: a restarted node does not vote until the longest lease has expired
 //! (`restart_quarantine.lua`), and a quorum stores the fencing token before the lock counts.
 //!
+//! Cleanup must never remove a vote that a holder counts on. A node whose reply was lost may hold
+//! the lock all the same, and a later renewal would count it. Two rules prevent a second holder:
+//!
+//! - No node is rolled back until the whole attempt or acquisition has ended.
+//! - An owner ID that has been rolled back on any node is never used again.
+//!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
 use std::sync::Arc;
@@ -14,22 +20,27 @@ use super::background::Cleanup;
 use super::config::{Budget, NodeConfig, Route, Timeouts};
 use super::endpoint::{join_addresses, parse_voters};
 use super::failure::{Cause, Failure};
-use super::standalone::Node;
+use super::node::Node;
 use super::tls::Tls;
-use super::voter::{FollowUp, Voter, recv_parked};
+use super::voter::{Voter, recv_parked};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, Busy, Command, Expiry, ForceUnlock, Grant, Inspect, LockKind, Ownership,
-    PastHolders, RaiseToken, Release, Renew, Rollback, Snapshot,
+    Acquire, AcquireReply, Busy, Command, Expiry, ForceUnlock, Grant, Inspect, Keys, LockKind,
+    Ownership, PastHolders, RaiseToken, Renew, Snapshot,
 };
 
 /// The minimum time that a contended acquire waits for stragglers once a quorum has replied.
 const STRAGGLER_GRACE: Duration = Duration::from_millis(20);
+/// How long cleanup waits for the remaining nodes that granted, once a quorum has replied.
+const CLEANUP_GRACE: Duration = Duration::from_millis(100);
 /// The time after a deadline in which workers can still report why they failed.
 const REPORT_GRACE: Duration = Duration::from_millis(10);
 
 /// The replies to one request, each with the index of its node.
 type Votes<R> = Receiver<(usize, Result<R, Failure>)>;
+
+/// Casts one node's vote.
+type Ballot<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
 
 #[derive(Debug)]
 pub(crate) struct Redlock {
@@ -61,15 +72,8 @@ impl Redlock {
         budget: Budget,
     ) -> Result<AcquireReply, Failure> {
         let start = Instant::now();
-        let votes = self.broadcast(acquire, Route::Main, budget, |acquire, vote| {
-            let failure = vote.as_ref().err()?;
-            (failure.delivery == Delivery::MaybeApplied).then(|| {
-                Cleanup::Rollback(Rollback {
-                    keys: acquire.keys.clone(),
-                    owner: acquire.owner,
-                })
-            })
-        })?;
+        check_supported(&acquire.keys)?;
+        let votes = self.ask_all(|voter, ballot| voter.acquire(acquire, budget, ballot));
         let (mut grants, mut refusals, mut failures) = (Vec::new(), Vec::new(), Vec::new());
         let mut deadline = budget.deadline() + REPORT_GRACE;
         while let Some((node, vote)) = recv_parked(&votes, Some(deadline)) {
@@ -138,7 +142,9 @@ impl Redlock {
             .collect();
         let others = (0..self.voters.len())
             .filter(|node| issuers.len() < self.quorum() && !issuers.contains(node));
-        let votes = self.send_to(others, &raise, Route::Main, budget, |_, _| None);
+        let votes = self.ask(others, |voter, ballot| {
+            voter.submit(raise.clone(), Route::Main, budget, ballot);
+        });
         match self.tally(issuers.len(), &votes, budget)? {
             Ownership::Held => Ok(AcquireReply::Granted(Grant {
                 fencing_token,
@@ -155,30 +161,42 @@ impl Redlock {
             expiry: Expiry::AtLeast(renew.expiry.ttl()),
             ..renew.clone()
         };
-        self.vote(&renew, Route::Watchdog, budget, |_, _| None)
+        let votes = self.ask_all(|voter, ballot| {
+            voter.node.submit_renewal(renew.clone(), budget, ballot);
+        });
+        self.tally(0, &votes, budget)
     }
 
-    /// Returns once a quorum has released. The other nodes follow in the background.
-    pub(super) fn release(
+    /// Sends a release or a rollback to every node. Waits for a quorum, and briefly for the other
+    /// nodes that granted the lock, so that the program can exit afterward.
+    pub(super) fn clean_up(
         &self,
-        release: &Release,
+        cleanup: &Cleanup,
         route: Route,
         budget: Budget,
     ) -> Result<Ownership, Failure> {
-        self.vote(release, route, budget, |release, vote| {
-            vote.is_err().then(|| Cleanup::Release(release.clone()))
-        })
-    }
-
-    /// Rolls back on every node, without waiting for any.
-    pub(super) fn rollback(&self, rollback: &Rollback) -> Result<(), Failure> {
-        self.broadcast(
-            rollback,
-            Route::Cleanup,
-            self.timeouts.budget(),
-            |rollback, vote| vote.is_err().then(|| Cleanup::Rollback(rollback.clone())),
-        )
-        .map(drop)
+        check_supported(cleanup.keys())?;
+        let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
+        // Disconnects when the last node that granted has replied.
+        let (outstanding, finished) = bounded::<()>(0);
+        let votes = self.ask_all(move |voter, ballot| {
+            let awaited = voter
+                .is_granting(cleanup.owner())
+                .then(|| outstanding.clone());
+            // The request continues if the caller has less time.
+            voter.clean_up(cleanup, route, self.timeouts.budget(), move |vote| {
+                // A rollback succeeds whether or not it finds the lock.
+                match vote {
+                    Ok(_) if is_rollback => ballot(Ok(Ownership::Held)),
+                    vote => ballot(vote),
+                }
+                drop(awaited);
+            });
+        });
+        let ownership = self.tally(0, &votes, budget)?;
+        let grace = budget.capped_at(Instant::now() + CLEANUP_GRACE);
+        recv_parked(&finished, Some(grace.deadline()));
+        Ok(ownership)
     }
 
     pub(super) fn force_unlock(
@@ -186,7 +204,7 @@ impl Redlock {
         command: &ForceUnlock,
         budget: Budget,
     ) -> Result<Ownership, Failure> {
-        self.vote(command, Route::Main, budget, |_, _| None)
+        self.tally(0, &self.broadcast(command, budget)?, budget)
     }
 
     /// Returns the state that a quorum agrees on. If all nodes reply and there is none, the lock
@@ -196,7 +214,7 @@ impl Redlock {
             Some(&snapshot.leases.first()?.value)
         }
 
-        let votes = self.broadcast(inspect, Route::Main, budget, |_, _| None)?;
+        let votes = self.broadcast(inspect, budget)?;
         let (mut snapshots, mut failures) = (Vec::new(), Vec::new());
         while let Some((_, vote)) = recv_parked(&votes, Some(budget.deadline() + REPORT_GRACE)) {
             let mut snapshot = match vote {
@@ -250,6 +268,31 @@ impl Redlock {
         self.voters.iter().any(Voter::has_pending)
     }
 
+    /// Whether waiting for a quorum would only end in another timeout.
+    pub(super) fn is_unresponsive(&self, now: Instant) -> bool {
+        let nodes = || self.voters.iter().map(|voter| &voter.node);
+        let is_failing =
+            |node: &&Arc<Node>| node.endpoint.health.has_timed_out() || node.pools.cannot_connect();
+        nodes().any(|node| node.endpoint.health.is_unresponsive(now))
+            && nodes().filter(is_failing).count() > self.minority()
+    }
+
+    /// Estimates the round-trip time of the slowest node in the fastest quorum.
+    pub(super) fn latency(&self) -> Duration {
+        let latencies = self
+            .voters
+            .iter()
+            .map(|voter| voter.node.endpoint.health.latency());
+        // A node that has never replied has a latency of zero.
+        let mut known: Vec<_> = latencies.filter(|latency| !latency.is_zero()).collect();
+        known.sort_unstable();
+        known
+            .into_iter()
+            .take(self.quorum())
+            .max()
+            .unwrap_or_default()
+    }
+
     fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1
     }
@@ -262,43 +305,34 @@ impl Redlock {
     fn broadcast<C: Command>(
         &self,
         command: &C,
-        route: Route,
         budget: Budget,
-        follow_up: FollowUp<C>,
     ) -> Result<Votes<C::Reply>, Failure> {
-        if command.keys().kind != LockKind::Mutex {
-            return Err(unsupported());
-        }
-        Ok(self.send_to(0..self.voters.len(), command, route, budget, follow_up))
+        check_supported(command.keys())?;
+        Ok(
+            self.ask_all(|voter, ballot| {
+                voter.submit(command.clone(), Route::Main, budget, ballot)
+            }),
+        )
     }
 
-    fn send_to<C: Command>(
+    fn ask_all<R: Send + 'static>(&self, send: impl Fn(&Voter, Ballot<R>)) -> Votes<R> {
+        self.ask(0..self.voters.len(), send)
+    }
+
+    fn ask<R: Send + 'static>(
         &self,
         nodes: impl Iterator<Item = usize>,
-        command: &C,
-        route: Route,
-        budget: Budget,
-        follow_up: FollowUp<C>,
-    ) -> Votes<C::Reply> {
+        send: impl Fn(&Voter, Ballot<R>),
+    ) -> Votes<R> {
         let (sender, votes) = bounded(self.voters.len());
         for node in nodes {
             let sender = sender.clone();
-            let report = move |vote| drop(sender.send((node, vote)));
-            self.voters[node].submit(command.clone(), route, budget, follow_up, report);
+            send(
+                &self.voters[node],
+                Box::new(move |vote| drop(sender.send((node, vote)))),
+            );
         }
         votes
-    }
-
-    /// Broadcasts `command` and waits for the vote that decides whether a quorum holds the lock.
-    fn vote<C: Command<Reply = Ownership>>(
-        &self,
-        command: &C,
-        route: Route,
-        budget: Budget,
-        follow_up: FollowUp<C>,
-    ) -> Result<Ownership, Failure> {
-        let votes = self.broadcast(command, route, budget, follow_up)?;
-        self.tally(0, &votes, budget)
     }
 
     /// Counts `votes`, in addition to `held` nodes that are known to hold the lock.
@@ -328,16 +362,7 @@ impl Redlock {
         if held >= self.quorum() {
             return Ok(Ownership::Held);
         }
-        // Reporting the timeout lets later releases skip the wait.
-        let timed_out = budget.remaining().is_zero()
-            || failures
-                .iter()
-                .any(|failure| failure.cause == Cause::TimedOut);
-        let mut failure = self.no_quorum(failures);
-        if timed_out {
-            failure.cause = Cause::TimedOut;
-        }
-        Err(failure)
+        Err(self.no_quorum(failures))
     }
 
     fn no_quorum(&self, failures: Vec<Failure>) -> Failure {
@@ -378,6 +403,13 @@ impl Redlock {
         }
         combined
     }
+}
+
+fn check_supported(keys: &Keys) -> Result<(), Failure> {
+    if keys.kind != LockKind::Mutex {
+        return Err(unsupported());
+    }
+    Ok(())
 }
 
 pub(super) fn unsupported() -> Failure {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::config::{AddressMapping, Budget, NodeConfig, Route};
 use super::endpoint::{Endpoint, join_addresses, parse_voters};
 use super::failure::{Cause, Failure, Limit};
-use super::standalone::Node;
+use super::node::Node;
 use super::tls::Tls;
 use super::url::invalid_url;
 use crate::clock::{BootTime, Clock};
@@ -28,6 +28,8 @@ pub(crate) struct Sentinel {
     discovery: Mutex<Discovery>,
     /// When the primary last failed, which invalidates earlier answers.
     failed_at: Mutex<Option<BootTime>>,
+    /// The total round-trip time of the sentinels that last agreed on the primary.
+    discovery_latency: Mutex<Duration>,
 }
 
 #[derive(Debug)]
@@ -106,6 +108,7 @@ impl Sentinel {
                 confirmed_at: None,
             }),
             failed_at: Mutex::default(),
+            discovery_latency: Mutex::default(),
         })
     }
 
@@ -118,6 +121,11 @@ impl Sentinel {
         self.on_primary(command.primary_check(), budget, |primary| {
             primary.execute(command, route, budget)
         })
+    }
+
+    /// Estimates how long a request takes, including the discovery of the primary.
+    pub(super) fn latency(&self) -> Duration {
+        *self.discovery_latency.lock() + self.primary.endpoint.health.latency()
     }
 
     /// Calls `request` with the primary, and once more if that turns out to have been demoted.
@@ -176,15 +184,18 @@ impl Sentinel {
         let mut first_error = None;
         let mut no_majority =
             Error::unavailable("no majority of the sentinels agrees on a primary");
+        let mut latency = Duration::ZERO;
         for sentinel in discovery.sentinels.clone() {
             let report = match self.query_primary(&sentinel, budget.half()) {
                 Ok(vote) => {
+                    latency += sentinel.endpoint.health.latency();
                     votes.push(vote.clone());
                     let (host, port) = &vote;
                     if votes.iter().filter(|other| **other == vote).count() >= majority {
                         let (host, port) = self.address_mapping.apply(host, *port)?;
                         self.primary.endpoint.move_to(&host, port);
                         discovery.confirmed_at = Some(now);
+                        *self.discovery_latency.lock() = latency;
                         return Ok(());
                     }
                     format!("names {host}:{port}")

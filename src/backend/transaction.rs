@@ -5,7 +5,8 @@ use redis::{RedisError, Value};
 use super::config::{Budget, Route};
 use super::connection::ManagedConnection;
 use super::failure::{Cause, Failure};
-use super::standalone::{Node, Pooled};
+use super::node::Node;
+use super::pools::Pooled;
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::{Keys, Transaction};
 
@@ -26,11 +27,14 @@ pub(super) fn attempt(
     transaction: &Transaction,
     budget: Budget,
 ) -> Result<Commit, Failure> {
-    let mut connection = node.checkout(Route::Main, budget)?;
+    let mut connection = node.pools.checkout(Route::Main, budget)?;
     let result = run(node, &mut connection, transaction, budget);
     match result {
         Ok(Commit::Committed(_)) => {
-            if let Err(failure) = node.wait_for_replicas(&mut connection, budget.restarted()) {
+            if let Err(failure) = node
+                .pools
+                .wait_for_replicas(&mut connection, budget.restarted())
+            {
                 return Ok(Commit::Unreplicated(failure.into_write_error()));
             }
         }
@@ -94,7 +98,7 @@ fn prepare(
     transaction: &Transaction,
     budget: Budget,
 ) -> Result<Option<usize>, Failure> {
-    node.connect_holder(connection, budget)?;
+    node.pools.connect_holder(connection, budget)?;
     let replies = connection.send_pipeline(&transaction.prepare(), budget)?;
     for reply in &replies {
         // A lock key of the wrong type is simply not held.

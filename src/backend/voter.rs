@@ -1,8 +1,9 @@
 //! One Redlock node and its long-lived worker threads.
 //!
 //! Each lock is assigned to one worker, so its requests reach the node in order even when the
-//! caller has moved on with the votes of other nodes. Renewals have workers of their own.
+//! caller has moved on with the votes of other nodes. Renewals use the node's batches instead.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
@@ -13,17 +14,17 @@ use parking_lot::Mutex;
 use super::background::{BackgroundWorker, Cleanup, CleanupTarget};
 use super::config::{Budget, NodeConfig, Route};
 use super::failure::Failure;
-use super::standalone::{Node, WATCHDOG_POOL_SIZE};
+use super::node::Node;
 use crate::error::{Delivery, Error};
-use crate::protocol::{Command, Keys, Ownership};
+use crate::protocol::{Acquire, AcquireReply, Command, Keys, Owner, Ownership};
 
 /// Requests beyond this backlog fail immediately.
 const MAX_BACKLOG: usize = 1024;
 
-pub(super) type Vote<C> = Result<<C as Command>::Reply, Failure>;
+/// Receives a node's reply.
+pub(super) trait Report<R>: FnOnce(Result<R, Failure>) + Send + 'static {}
 
-/// Decides from a node's vote whether that node needs cleanup in the background.
-pub(super) type FollowUp<C> = fn(&C, &Vote<C>) -> Option<Cleanup>;
+impl<R, F: FnOnce(Result<R, Failure>) + Send + 'static> Report<R> for F {}
 
 /// A request. It is called with an error if no worker accepted it.
 type Task = Box<dyn FnOnce(Result<(), Failure>) + Send>;
@@ -31,29 +32,111 @@ type Task = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 /// A thread that is spawned on first use and exits with the client.
 type Worker = Mutex<Option<Sender<Task>>>;
 
+/// The state of an acquire that may have left a lease on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Vote {
+    /// The reply is outstanding.
+    Expected,
+    /// The request is queued behind others, so the node may be slow.
+    Backlogged,
+    Granted,
+    /// The request failed, but the node may have applied it or may still do so.
+    Indeterminate,
+}
+
 #[derive(Debug)]
 pub(super) struct Voter {
     pub(super) node: Arc<Node>,
     /// Cloned by every pending task.
     background: Arc<BackgroundWorker<Node>>,
-    main_workers: Vec<Worker>,
-    renewal_workers: Vec<Worker>,
+    workers: Vec<Worker>,
+    /// The owner IDs that still need a release or a rollback.
+    votes: Arc<Mutex<HashMap<Owner, Vote>>>,
 }
 
 impl Voter {
     pub(super) fn new(node: Node, config: &NodeConfig) -> Self {
         let node = Arc::new(node);
-        let workers = |count| (0..count).map(|_| Worker::default()).collect();
         Self {
             background: Arc::new(BackgroundWorker::new(node.clone(), config)),
             node,
-            main_workers: workers(config.pool_size),
-            renewal_workers: workers(WATCHDOG_POOL_SIZE),
+            workers: (0..config.pool_size).map(|_| Worker::default()).collect(),
+            votes: Arc::default(),
         }
     }
 
     pub(super) fn has_pending(&self) -> bool {
         Arc::strong_count(&self.background) > 1 || self.background.has_pending()
+    }
+
+    /// Asks for this node's vote. Whatever the result, [`clean_up`](Self::clean_up) must follow.
+    pub(super) fn acquire(
+        &self,
+        acquire: &Acquire,
+        budget: Budget,
+        report: impl Report<AcquireReply>,
+    ) {
+        let vote = match &*self.worker(&acquire.keys).lock() {
+            Some(tasks) if !tasks.is_empty() => Vote::Backlogged,
+            _ => Vote::Expected,
+        };
+        let (votes, owner) = (self.votes.clone(), acquire.owner);
+        votes.lock().insert(owner, vote);
+        self.submit(acquire.clone(), Route::Main, budget, move |result| {
+            let vote = match &result {
+                Ok(AcquireReply::Granted(_)) => Some(Vote::Granted),
+                Err(failure) if failure.delivery == Delivery::MaybeApplied => {
+                    Some(Vote::Indeterminate)
+                }
+                _ => None,
+            };
+            let mut votes = votes.lock();
+            if votes.remove(&owner).is_some()
+                && let Some(vote) = vote
+            {
+                votes.insert(owner, vote);
+            }
+            drop(votes);
+            report(result);
+        });
+    }
+
+    /// Whether this node has granted the lock to `owner`, or is likely to do so in a moment.
+    pub(super) fn is_granting(&self, owner: Owner) -> bool {
+        matches!(
+            self.votes.lock().get(&owner),
+            Some(Vote::Granted | Vote::Expected)
+        )
+    }
+
+    /// Sends a release or a rollback, and continues in the background if a lease may remain.
+    pub(super) fn clean_up(
+        &self,
+        cleanup: &Cleanup,
+        route: Route,
+        budget: Budget,
+        report: impl Report<Ownership>,
+    ) {
+        let (votes, background, job) =
+            (self.votes.clone(), self.background.clone(), cleanup.clone());
+        let report = move |result: Result<Ownership, Failure>| {
+            let vote = votes.lock().remove(&job.owner());
+            let is_done = match (vote, &result) {
+                (None, _) => true,
+                (Some(_), Err(_)) => false,
+                // The acquire may still be on its way.
+                (Some(Vote::Indeterminate), Ok(ownership)) => *ownership == Ownership::Held,
+                (Some(_), Ok(_)) => true,
+            };
+            if !is_done {
+                background.submit(job, None);
+            }
+            report(result);
+        };
+        match cleanup {
+            Cleanup::Release(release) => self.submit(release.clone(), route, budget, report),
+            Cleanup::Rollback(rollback) => self.submit(rollback.clone(), route, budget, report),
+        }
     }
 
     /// Executes `command` on a worker and passes the result to `report`. Never blocks.
@@ -62,28 +145,19 @@ impl Voter {
         command: C,
         route: Route,
         budget: Budget,
-        follow_up: FollowUp<C>,
-        report: impl FnOnce(Vote<C>) + Send + 'static,
+        report: impl Report<C::Reply>,
     ) {
-        let workers = if route == Route::Watchdog {
-            &self.renewal_workers
-        } else {
-            &self.main_workers
-        };
-        let worker = &workers[usize::from(Keys::slot_of(&command.keys().lock)) % workers.len()];
-        let (node, background) = (self.node.clone(), self.background.clone());
+        let worker = self.worker(command.keys());
+        let (node, pending) = (self.node.clone(), self.background.clone());
         let start_by = Instant::now() + budget.io_timeout();
         let task: Task = Box::new(move |accepted| {
-            let vote = accepted.and_then(|()| {
+            report(accepted.and_then(|()| {
                 if Instant::now() > start_by {
                     return Err(Failure::timed_out(&node.address(), Delivery::NotApplied));
                 }
                 node.execute(&command, route, budget)
-            });
-            if let Some(cleanup) = follow_up(&command, &vote) {
-                background.submit(cleanup, None);
-            }
-            report(vote);
+            }));
+            drop(pending);
         });
         match ensure_running(worker) {
             Ok(tasks) => {
@@ -94,6 +168,10 @@ impl Voter {
             }
             Err(error) => task(Err(Failure::not_applied(error))),
         }
+    }
+
+    fn worker(&self, keys: &Keys) -> &Worker {
+        &self.workers[usize::from(Keys::slot_of(&keys.lock)) % self.workers.len()]
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use redis::FromRedisValue;
@@ -20,9 +21,12 @@ const QUARANTINE_KEY: &str = "leasehold:lh:boot";
 pub(crate) trait Command: Clone + Send + 'static {
     type Reply: FromRedisValue + Send;
 
-    /// Whether the command only maintains or gives up a lease, and so may use an aged connection
-    /// while new ones cannot authenticate.
+    /// Whether the command only checks, maintains or gives up a lease, and so may use an aged
+    /// connection while new ones cannot be opened.
     const IS_FROM_HOLDER: bool = false;
+
+    /// Whether the command frees a lock. If it times out, the next ones are deferred for a moment.
+    const IS_CLEANUP: bool = false;
 
     fn keys(&self) -> &Keys;
 
@@ -50,6 +54,11 @@ pub(crate) trait Command: Clone + Send + 'static {
 
     fn primary_check(&self) -> PrimaryCheck {
         PrimaryCheck::Recent
+    }
+
+    /// Returns a flag that withdraws the command while it is waiting for a connection.
+    fn withdrawn(&self) -> Option<Arc<AtomicBool>> {
+        None
     }
 }
 
@@ -127,6 +136,7 @@ pub(crate) struct Renew {
     pub(crate) keys: Arc<Keys>,
     pub(crate) owner: Owner,
     pub(crate) expiry: Expiry,
+    pub(crate) withdrawn: Option<Arc<AtomicBool>>,
 }
 
 /// A new expiry, relative to the arrival of the command.
@@ -188,6 +198,10 @@ impl Command for Renew {
 
     fn primary_check(&self) -> PrimaryCheck {
         PrimaryCheck::Always
+    }
+
+    fn withdrawn(&self) -> Option<Arc<AtomicBool>> {
+        self.withdrawn.clone()
     }
 }
 
@@ -299,6 +313,7 @@ impl Command for Release {
     type Reply = Ownership;
 
     const IS_FROM_HOLDER: bool = true;
+    const IS_CLEANUP: bool = true;
 
     fn keys(&self) -> &Keys {
         &self.keys
@@ -347,6 +362,7 @@ impl Command for Rollback {
     type Reply = Ownership;
 
     const IS_FROM_HOLDER: bool = true;
+    const IS_CLEANUP: bool = true;
 
     fn keys(&self) -> &Keys {
         &self.keys
@@ -438,6 +454,8 @@ pub(crate) struct Inspect {
 
 impl Command for Inspect {
     type Reply = Snapshot;
+
+    const IS_FROM_HOLDER: bool = true;
 
     fn keys(&self) -> &Keys {
         &self.keys
@@ -586,6 +604,7 @@ impl<C: Command> Command for SingleKey<C> {
     type Reply = C::Reply;
 
     const IS_FROM_HOLDER: bool = C::IS_FROM_HOLDER;
+    const IS_CLEANUP: bool = C::IS_CLEANUP;
 
     fn keys(&self) -> &Keys {
         self.whole.keys()
@@ -609,6 +628,10 @@ impl<C: Command> Command for SingleKey<C> {
 
     fn on_key_conflict(&self) -> Option<C::Reply> {
         self.whole.on_key_conflict()
+    }
+
+    fn withdrawn(&self) -> Option<Arc<AtomicBool>> {
+        self.whole.withdrawn()
     }
 }
 
@@ -650,6 +673,7 @@ mod tests {
             keys: keys(),
             owner: owner(),
             expiry: expiry(Duration::from_secs(1)),
+            withdrawn: None,
         }
     }
 

@@ -18,4 +18,5 @@ pub(crate) use keys::Keys;
 pub use keys::LockKind;
 pub(crate) use record::*;
 pub(crate) use reply::*;
+pub(crate) use script::Invocation;
 pub(crate) use transaction::*;

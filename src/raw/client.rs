@@ -1,27 +1,21 @@
 //! The state that all locks of a client share.
 
-use std::collections::HashSet;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{process, thread};
-
-use parking_lot::Mutex;
 
 use super::deadlock::LockId;
 use super::lease_state::LeaseContext;
 use super::local_queue::LocalQueues;
 use super::watchdog::Starter;
-use crate::backend::{Backend, BackgroundWorker, CleanupTarget};
+use crate::backend::{Backend, BackgroundWorker};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LockOptions, MAX_LABEL_LEN};
 use crate::protocol::{Identity, Keys};
 use crate::telemetry::Telemetry;
 use crate::wait::CancellationToken;
-
-/// How long a node counts as unresponsive after a release timed out.
-const UNRESPONSIVE_PERIOD: Duration = Duration::from_secs(1);
 
 /// A shared reference to a client. Locks and guards hold one, so they can outlive the `Client`.
 #[derive(Clone)]
@@ -35,8 +29,6 @@ pub(crate) struct ClientInner {
     pub(crate) settings: Settings,
     pub(super) starter: Starter,
     host: Arc<str>,
-    /// The nodes in the latest series of timed-out releases, and the time of the last one.
-    unresponsive: Mutex<Option<(HashSet<Arc<str>>, Instant)>>,
 }
 
 pub(crate) struct Settings {
@@ -63,7 +55,6 @@ impl ClientHandle {
             settings,
             starter: Starter::default(),
             host: host_name().into(),
-            unresponsive: Mutex::default(),
         }))
     }
 
@@ -126,28 +117,6 @@ impl ClientInner {
             thread: thread.into(),
         }
     }
-
-    pub(super) fn mark_unresponsive(&self, keys: &Keys) {
-        let mut unresponsive = self.unresponsive.lock();
-        // The time spent waiting for this node does not end the series.
-        let max_gap = UNRESPONSIVE_PERIOD + self.backend.budget().remaining();
-        let series = unresponsive
-            .take()
-            .filter(|(_, last)| last.elapsed() < max_gap);
-        let mut nodes = series.map(|(nodes, _)| nodes).unwrap_or_default();
-        nodes.insert(self.backend.node_address(keys));
-        *unresponsive = Some((nodes, Instant::now()));
-    }
-
-    pub(super) fn is_unresponsive(&self, keys: &Keys) -> bool {
-        self.unresponsive
-            .lock()
-            .as_ref()
-            .is_some_and(|(nodes, since)| {
-                since.elapsed() < UNRESPONSIVE_PERIOD
-                    && nodes.contains(&self.backend.node_address(keys))
-            })
-    }
 }
 
 #[cfg(unix)]
@@ -166,25 +135,7 @@ fn host_name() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Client, LockKind};
-
-    #[test]
-    fn unresponsive_nodes_accumulate_until_their_series_ends() -> Result<()> {
-        let client = Client::open("redis://127.0.0.1:1/")?.inner;
-        let keys = Keys::new("", "job".into(), LockKind::Mutex)?;
-        let node = client.backend.node_address(&keys);
-        // A timestamp in the future stays recent however slowly the test runs.
-        let recent = Instant::now() + Duration::from_secs(3600);
-        let old = Instant::now() - Duration::from_secs(20);
-        for (last, is_recent) in [(recent, true), (old, false)] {
-            *client.unresponsive.lock() = Some(([node.clone(), "other".into()].into(), last));
-            assert_eq!(client.is_unresponsive(&keys), is_recent);
-            client.mark_unresponsive(&keys);
-            let (nodes, _) = client.unresponsive.lock().take().unwrap();
-            assert_eq!(nodes.contains("other"), is_recent);
-        }
-        Ok(())
-    }
+    use crate::Client;
 
     #[test]
     fn client_is_leaked_only_after_a_fork() -> Result<()> {

@@ -11,7 +11,7 @@ use super::lease_state::{LeaseState, Registrations};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
 use super::watchdog::WatchdogSlot;
-use crate::backend::{Budget, Cause, Cleanup, CleanupTarget, Failure, Route};
+use crate::backend::{Budget, Cleanup, Failure, Route};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{
@@ -272,11 +272,7 @@ impl RawGuard {
             std::mem::forget((watchdog, state.clone()));
             return Err(state.lost(LossReason::Forked).into());
         }
-        let timeout = budget.io_timeout();
-        let unjoined = watchdog.stop_and_join(timeout).err();
-        if unjoined.is_some() && !timeout.is_zero() {
-            client.mark_unresponsive(&state.request.keys);
-        }
+        let unjoined = watchdog.stop_and_join(budget.io_timeout()).err();
 
         if let Err(lost) = state.finish(reason) {
             // The server may still have the lease, for example if only its replies were lost.
@@ -345,10 +341,6 @@ impl RawGuard {
         match result {
             Ok(ownership) => self.check_ownership(ownership),
             Err(failure) if failure.is_transient() => {
-                if failure.cause == Cause::TimedOut {
-                    self.client
-                        .mark_unresponsive(&self.lease.state.request.keys);
-                }
                 self.client.background.submit(command.clone(), None);
                 Err(deferred(failure.error))
             }
@@ -359,7 +351,8 @@ impl RawGuard {
     /// Allows no time for an unresponsive server, so that dropping many guards costs one timeout.
     fn budget(&self, deadline: Option<Instant>) -> Budget {
         let budget = self.client.backend.budget();
-        if self.client.is_unresponsive(&self.lease.state.request.keys) {
+        let keys = &self.lease.state.request.keys;
+        if self.client.backend.is_unresponsive(keys) {
             return budget.capped_at(Instant::now());
         }
         deadline.map_or(budget, |deadline| budget.capped_at(deadline))
@@ -409,11 +402,8 @@ impl RawGuard {
     }
 
     fn unresponsive(&self) -> Failure {
-        let node = self
-            .client
-            .backend
-            .node_address(&self.lease.state.request.keys);
-        Failure::not_applied(Error::unavailable(format!("{node} is unresponsive")))
+        let keys = &self.lease.state.request.keys;
+        self.client.backend.unresponsive(keys)
     }
 
     /// Emits the event for the result of a release.

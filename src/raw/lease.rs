@@ -145,7 +145,7 @@ impl Lease {
 
     /// Renews the lease now, with the same request as its watchdog.
     pub(crate) fn renew(&self) -> Result<()> {
-        super::watchdog::renew(&self.state)
+        super::watchdog::renew(&self.state, &Arc::default())
     }
 
     /// Resets a fixed lease to expire `lease` from now, which may be earlier than before.

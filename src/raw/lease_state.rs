@@ -148,6 +148,7 @@ impl LeaseState {
             keys: self.request.keys.clone(),
             owner: self.acquisition.holder.owner,
             expiry,
+            withdrawn: None,
         }
     }
 

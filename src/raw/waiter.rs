@@ -19,11 +19,11 @@ use crate::protocol::{
 };
 use crate::telemetry::{self, EventKind};
 
-/// How long a waiter that gives up spends on leaving the queue before the background worker takes
-/// over, and how far a request may run past the caller's deadline.
-const DEQUEUE_TIMEOUT: Duration = Duration::from_millis(10);
-/// A cancelled process is likely to exit, and the background worker with it.
-const CANCELLED_DEQUEUE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How far a request may run past the caller's deadline, in addition to two measured round trips.
+const MIN_GRACE: Duration = Duration::from_millis(10);
+/// How long a waiter spends on leaving the queue if the server is likely to reply. The process may
+/// be about to exit, and the background worker with it.
+const DEQUEUE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The poll interval without notifications, and the shortest one behind the head of the queue.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -101,9 +101,9 @@ impl<'a> Waiter<'a> {
         match &result {
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::Cancelled => {
-                self.roll_back(CANCELLED_DEQUEUE_TIMEOUT)
+                self.roll_back(DEQUEUE_TIMEOUT.max(self.grace()));
             }
-            _ => self.roll_back(DEQUEUE_TIMEOUT),
+            Err(_) => self.roll_back(self.rollback_timeout()),
         }
         result
     }
@@ -140,7 +140,7 @@ impl<'a> Waiter<'a> {
             let delay = match action {
                 Action::Pause(delay) => delay,
                 Action::Restart(delay) => {
-                    self.restart(DEQUEUE_TIMEOUT);
+                    self.restart(self.rollback_timeout());
                     delay
                 }
                 Action::RestartNow => {
@@ -343,8 +343,22 @@ impl<'a> Waiter<'a> {
                 .config
                 .timeouts
                 .budget_within(max_round_trip),
-            DEQUEUE_TIMEOUT,
+            self.grace(),
         )
+    }
+
+    /// Returns enough time for a healthy server to reply. Giving up sooner closes the connection.
+    fn grace(&self) -> Duration {
+        MIN_GRACE + 2 * self.client.backend.latency(&self.request.keys)
+    }
+
+    /// After a failed request, the rollback is unlikely to succeed in the foreground.
+    fn rollback_timeout(&self) -> Duration {
+        if self.last_busy.is_some() && self.last_error.is_none() {
+            DEQUEUE_TIMEOUT.max(self.grace())
+        } else {
+            self.grace()
+        }
     }
 
     fn error_for(&self, reason: Reason) -> Error {

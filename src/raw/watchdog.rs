@@ -4,6 +4,7 @@
 //! client's [`Starter`] spawns watchdogs only for locks that are still held a moment later.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::lease_state::{LeaseState, WatchdogCommand, deadline_after};
 use crate::backend::Route;
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::{Expiry, Ownership};
+use crate::protocol::{Expiry, Ownership, Renew};
 use crate::telemetry::{EventKind, Telemetry};
 
 const SPAWN_DELAY: Duration = Duration::from_millis(5);
@@ -24,6 +25,8 @@ const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 struct Watchdog {
     commands: Sender<WatchdogCommand>,
+    /// Withdraws a renewal that is still waiting for a connection.
+    is_stopped: Arc<AtomicBool>,
     thread: JoinHandle<()>,
     /// Disconnects when the thread finishes, which allows a join with a timeout.
     finished: Receiver<Infallible>,
@@ -33,23 +36,26 @@ impl Watchdog {
     fn spawn(lease: Arc<LeaseState>) -> Result<Self> {
         let (commands, receiver) = unbounded();
         let (running, finished) = bounded(0);
-        let sender = commands.clone();
+        let is_stopped = Arc::<AtomicBool>::default();
+        let (sender, flag) = (commands.clone(), is_stopped.clone());
         let thread = thread::Builder::new()
             .name("leasehold-watchdog".into())
             .spawn(move || {
                 *lease.watchdog.lock() = Some(sender);
-                run(&lease, &receiver);
+                run(&lease, &receiver, &flag);
                 drop(running);
             })
             .map_err(Error::spawn_failed)?;
         Ok(Self {
             commands,
+            is_stopped,
             thread,
             finished,
         })
     }
 
     fn stop_and_join(self, timeout: Duration) -> Result<(), JoinHandle<()>> {
+        self.is_stopped.store(true, Ordering::Release);
         let _ = self.commands.send(WatchdogCommand::Stop);
         if self.finished.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
             return Err(self.thread);
@@ -59,7 +65,7 @@ impl Watchdog {
     }
 }
 
-fn run(lease: &LeaseState, commands: &Receiver<WatchdogCommand>) {
+fn run(lease: &LeaseState, commands: &Receiver<WatchdogCommand>, is_stopped: &Arc<AtomicBool>) {
     let mut failures = 0;
     while lease.check().is_ok() {
         let delay = match failures {
@@ -72,13 +78,13 @@ fn run(lease: &LeaseState, commands: &Receiver<WatchdogCommand>) {
         if lease.reason_at_deadline() != LossReason::Expired || !time_until_due(lease).is_zero() {
             continue;
         }
-        let event = match renew(lease) {
+        let event = match renew(lease, is_stopped) {
             Ok(()) => {
                 failures = 0;
                 *lease.renewal_error.lock() = None;
                 EventKind::Renewed
             }
-            Err(error) if error.is_lost() => return,
+            Err(error) if error.is_lost() || is_stopped.load(Ordering::Acquire) => return,
             Err(error) => {
                 failures += 1;
                 *lease.renewal_error.lock() = Some(error.clone());
@@ -99,7 +105,7 @@ fn time_until_due(lease: &LeaseState) -> Duration {
     }
 }
 
-pub(super) fn renew(lease: &LeaseState) -> Result<()> {
+pub(super) fn renew(lease: &LeaseState, is_stopped: &Arc<AtomicBool>) -> Result<()> {
     lease.check()?;
     let backend = lease.backend()?;
     let sent_at = lease.context.clock.now();
@@ -112,14 +118,13 @@ pub(super) fn renew(lease: &LeaseState) -> Result<()> {
     }
     let timeout = renewal_timeout(lease.policy(), lease.remaining());
     let budget = backend.config.timeouts.budget_within(timeout);
-    // Giving up a position in the pool's queue would only add load to a client that is behind.
+    // The request may have to wait for a connection before its own timeout starts.
     let budget = budget.extended_to(lease.remaining() * 3 / 4);
-    if backend.renew(
-        &lease.renewal(Expiry::AtLeast(ttl)),
-        Route::Watchdog,
-        budget,
-    )? == Ownership::NotHeld
-    {
+    let renew = Renew {
+        withdrawn: Some(is_stopped.clone()),
+        ..lease.renewal(Expiry::AtLeast(ttl))
+    };
+    if backend.renew(&renew, Route::Watchdog, budget)? == Ownership::NotHeld {
         return Err(lease.lose(LossReason::Revoked).into());
     }
     // A reply that arrives after the deadline must not revive the lease.

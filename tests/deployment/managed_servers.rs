@@ -69,17 +69,23 @@ fn evicted_lock_mentions_eviction_and_doctor() {
     assert_contains(error.hint().unwrap(), "doctor()");
 }
 
-/// See redsync#83.
-#[test]
+/// Returns a directory and the path of the compiled `slow_network.c` in it.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
+fn compile_slow_network() -> TestResult<(tempfile::TempDir, std::path::PathBuf)> {
     let directory = tempfile::tempdir()?;
     let library = directory.path().join("slow_network.so");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/deployment/slow_network.c");
     let mut cc = std::process::Command::new("cc");
     cc.args(["-shared", "-fPIC", source, "-ldl", "-o"]);
     assert!(cc.arg(&library).status()?.success());
+    Ok((directory, library))
+}
 
+/// See redsync#83.
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
+    let (_directory, library) = compile_slow_network()?;
     let node = ProxiedServer::start();
     node.query::<()>("ACL SETUSER job on >s3cret ~* &* +@all");
     delay_replies(&node, ms(200));
@@ -97,4 +103,30 @@ fn connect_slowly() {
     let (elapsed, error) = timed(|| ping("hung.test").unwrap_err());
     assert_contains(error, "timed out");
     assert!(elapsed < secs(10), "{elapsed:?}");
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn holder_does_not_fall_back_to_a_server_whose_name_has_moved() -> TestResult {
+    let (directory, library) = compile_slow_network()?;
+    let (node, moved) = (ProxiedServer::start(), directory.path().join("moved"));
+    let child = Child::builder(hold_until_lost).env("LD_PRELOAD", library);
+    let mut child = child.env("MOVED", &moved).arg(node.proxy.port()).spawn();
+    child.wait_for("locked", TIMEOUT);
+    node.proxy.refuse(true);
+    assert!(node.watch(is_renewal).wait_hits(2, TIMEOUT));
+    std::fs::write(moved, "")?;
+    child.assert_success(2 * TIMEOUT);
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn hold_until_lost() -> TestResult {
+    let client = Client::open(&format!("redis://moving.test:{}", child_args()[0]))?;
+    let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
+    send_line("locked");
+    let _ = guard.lost().recv();
+    assert_lost(guard.unlock(), LossReason::Expired);
+    Ok(())
 }

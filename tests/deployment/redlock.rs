@@ -1,5 +1,6 @@
 //! Redlock over several nodes: quorums, contention, fencing tokens, and cleanup.
 
+mod cleanup;
 mod slow_nodes;
 
 use std::collections::HashSet;

@@ -1,8 +1,9 @@
 // Preloaded into a test process: every host has six loopback addresses, connecting takes 200 ms,
-// and resolving hung.test takes a minute.
+// and resolving hung.test takes a minute. Hosts move to 127.0.0.2 once the file $MOVED exists.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <netdb.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -11,8 +12,9 @@
 int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints,
                 struct addrinfo **list) {
     if (strcmp(host, "hung.test") == 0) sleep(60);
+    int has_moved = getenv("MOVED") && access(getenv("MOVED"), F_OK) == 0;
     for (int i = 0; i < 6; i++, list = &(*list)->ai_next) {
-        int error = REAL(getaddrinfo)("127.0.0.1", port, hints, list);
+        int error = REAL(getaddrinfo)(has_moved ? "127.0.0.2" : "127.0.0.1", port, hints, list);
         if (error) return error;
     }
     return 0;

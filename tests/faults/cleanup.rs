@@ -220,29 +220,52 @@ fn drop_during_an_unanswered_renewal_releases_the_lock() -> TestResult {
     Ok(())
 }
 
-#[rstest]
-fn timeout_defers_the_next_release(#[values(false, true)] renewing: bool) -> TestResult {
-    let redis = ProxiedServer::start();
-    let client = redis.builder().ttl(LONG_TTL).io_timeout(secs(2)).build()?;
-    let next = client.mutex("next").with_fixed_lease(LONG_TTL).lock()?;
-    redis.proxy.always(runs_on("release", "job"), DropRequest);
-    // A slow NOSCRIPT reply followed by an unanswered EVAL outlasts one I/O timeout.
-    redis.query::<()>("SCRIPT FLUSH");
-    let renewal = redis.proxy.once(is_renewal, DelayReply(secs(1)));
-    let is_eval = |r: &Request| is_renewal(r) && r.name() == "EVAL";
-    redis.proxy.once(is_eval, DropReply);
-    if renewing {
-        redis.suspend_during(runs_on("acquire", "job"), &client, LONG_TTL / 2);
-    }
-    let guard = client.mutex("job").lock()?;
-    assert!(!renewing || renewal.wait_hit(TIMEOUT));
-    assert_err(guard.unlock(), Unavailable);
-    // A new lock has no watchdog to join yet.
-    for guard in [client.mutex("new").lock()?, next] {
-        let error = assert_err(guard.unlock(), Unavailable);
-        assert!(error.to_string().contains("is unresponsive"), "{error}");
-    }
+#[test]
+fn timeout_defers_the_next_release() -> TestResult {
+    let (redis, client) = setup();
+    let guards = lock_many(&client, 2)?;
+    redis.proxy.black_hole(true);
+    let errors = Vec::from_iter(guards.into_iter().map(|guard| guard.unlock().unwrap_err()));
+    assert!(errors[1].to_string().contains("unresponsive"), "{errors:?}");
     Ok(())
+}
+
+#[rstest]
+#[case::standalone(Standalone::start())]
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::start())]
+#[case::redlock(Redlock::start())]
+fn release_is_sent_once_the_server_has_replied_again(#[case] servers: impl Topology) -> TestResult {
+    let client = servers.builder().build()?;
+    servers.proxy().once(is_release, DropRequest);
+    client.mutex("first").lock()?.unlock().unwrap_err();
+    Ok(client.mutex("second").lock()?.unlock()?)
+}
+
+#[test]
+fn busy_pool_does_not_make_the_server_unresponsive() -> TestResult {
+    let redis = ProxiedServer::start();
+    let manager = leasehold::ConnectionManager::open(&redis.proxy.url())?;
+    let pool = r2d2::Pool::builder().max_size(1).test_on_check_out(false);
+    let pool = pool.build(manager)?;
+    let client = Client::builder().pool(pool.clone()).ttl(LONG_TTL).build()?;
+    let (first, second) = (client.mutex("a").lock()?, client.mutex("b").lock()?);
+    let busy = pool.get()?;
+    assert_err(first.unlock(), Unavailable);
+    drop(busy);
+    Ok(second.unlock()?)
+}
+
+/// A partial `MultiMutex` is rolled back within half a second of the caller's deadline.
+#[test]
+fn shortened_timeout_does_not_make_the_server_unresponsive() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder());
+    let (_holder, guard) = (hold_job(&redis), client.mutex("held").lock()?);
+    redis.proxy.always(runs_on("leave", "a"), DropRequest);
+    let both = client.multi_mutex(["a", "job"]);
+    both.try_lock_for(secs(1)).unwrap_err();
+    Ok(guard.unlock()?)
 }
 
 #[test]

@@ -174,3 +174,21 @@ fn rollback_on_an_idle_connection_sends_no_ping() {
     assert_eq!(requests[leave].name(), "EVAL");
     assert_ne!(requests[leave - 1].name(), "PING");
 }
+
+/// The shorter timeout ends while the first request is in flight.
+#[rstest]
+fn timed_out_waits_keep_their_connections_on_a_slow_link(#[values(10, 250)] timeout: u64) {
+    let redis = ProxiedServer::start();
+    let link = &redis.proxy;
+    link.set_latency(ms(100));
+    let _holder = hold_job(&redis);
+    let mutex = redis.client().mutex("job");
+    assert_err(mutex.try_lock(), ErrorKind::WouldBlock);
+    // A stall of the machine can cost a connection, so look for a series of waits without one.
+    eventually("four waits in a row reuse their connections", || {
+        let before = link.connections_total();
+        let times_out =
+            |_| error_kind(mutex.try_lock_for(ms(timeout))) == Some(ErrorKind::TimedOut);
+        (0..4).all(times_out) && link.connections_total() == before && queue_len(&redis) == 0
+    });
+}

@@ -47,17 +47,6 @@ fn process_paused_past_its_ttl_has_lost_the_lock() {
 }
 
 #[test]
-fn acquire_interrupted_by_a_signal_is_retried() {
-    let redis = ProxiedServer::start();
-    let delayed = redis.proxy.once(is_acquire, DelayReply(secs(2)));
-    let child = Child::builder(holder).arg(redis.spec()).arg(600).spawn();
-    assert!(delayed.wait_hit(TIMEOUT));
-    child.pause();
-    child.resume();
-    child.wait_for("locked", TIMEOUT);
-}
-
-#[test]
 fn exit_abandons_held_locks() -> TestResult {
     let redis = ProxiedServer::start();
     let mut child = Child::builder(holder).arg(redis.spec()).arg(6).spawn();
@@ -160,7 +149,6 @@ fn locks_are_renewed_without_free_file_descriptors() {
         let server = Server::start()?;
         let (connected, unconnected) = (server.client(), server.client());
         let guard = connected.mutex("held").with_ttl(secs(9)).lock()?;
-        wait_for_renewals(&connected, 1);
         with_exhausted(Resource::Nofile, || {
             assert_err(unconnected.mutex("job").try_lock(), Unavailable);
             wait_for_renewals(&connected, 1);

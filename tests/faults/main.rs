@@ -9,7 +9,11 @@ mod host_process;
 mod lease_validity;
 mod malformed_replies;
 mod notifications;
+mod refused_connections;
 mod renewal;
+mod renewal_batches;
 mod server_errors;
+#[cfg(target_os = "linux")]
+mod signals;
 mod timeouts;
 mod util;

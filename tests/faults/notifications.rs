@@ -29,11 +29,24 @@ fn closed_subscription_is_restored() -> TestResult {
     Ok(join_thread(waiter)?)
 }
 
-/// An idle subscription is indistinguishable from one that a firewall has dropped.
 #[test]
-fn idle_subscription_is_replaced() -> TestResult {
+fn idle_subscription_is_kept_while_it_answers_pings() -> TestResult {
     let redis = ProxiedServer::start();
     let holder = hold_job(&redis);
+    let waiter = spawn_waiter(&client_with_long_timeouts(redis.builder()));
+    let subscriber = || redis.query::<String>("CLIENT LIST TYPE pubsub");
+    eventually("the subscriber pings", || subscriber().contains("cmd=ping"));
+    assert_eq!(redis.proxy.count(named("SUBSCRIBE")), 1);
+    holder.unlock()?;
+    Ok(join_thread(waiter)?)
+}
+
+/// A firewall may drop an idle connection without closing it.
+#[test]
+fn unresponsive_subscription_is_replaced() -> TestResult {
+    let redis = ProxiedServer::start();
+    let holder = hold_job(&redis);
+    redis.proxy.always(named("PING"), DropRequest);
     let subscribe = redis.watch(named("SUBSCRIBE"));
     let waiter = spawn_waiter(&redis.client());
     assert!(subscribe.wait_hits(2, TIMEOUT));

@@ -101,8 +101,8 @@ fn hundreds_of_locks_survive_a_partition() -> TestResult {
     for guard in &guards {
         eventually("the lease is renewed", || guard.remaining() > LONG_TTL / 2);
     }
-    // Watchdogs that are queued for a connection keep their place instead of timing out.
-    assert!(failures() < 150, "{:?}", client.metrics());
+    // Each timeout costs one connection, however many renewals it carried.
+    assert!(redis.proxy.connections_total() < 50);
     Ok(())
 }
 

@@ -140,7 +140,12 @@ fn read_loop(
 ) {
     let mut buffer = Vec::new();
     let mut chunk = vec![0; READ_SIZE];
-    while let Ok(n @ 1..) = stream.read(&mut chunk) {
+    loop {
+        let n = match stream.read(&mut chunk) {
+            Ok(n @ 1..) => n,
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            _ => return,
+        };
         thread::sleep(shared.read(|state| state.latency) / 2);
         buffer.extend_from_slice(&chunk[..n]);
         let mut input = buffer.as_slice();

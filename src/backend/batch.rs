@@ -1,0 +1,211 @@
+//! Pipelines the requests that are waiting for a connection.
+//!
+//! Requests that arrive while all connections are busy form the next batch, so any number of locks
+//! or waiters need few round trips. Renewals and polls never share a batch or a connection.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use parking_lot::Mutex;
+use redis::Value;
+
+use super::config::Budget;
+use super::failure::{Cause, Failure};
+use super::pools::{Pooled, Pools, WATCHDOG_POOL_SIZE};
+use crate::error::Delivery;
+use crate::protocol::Invocation;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BatchKind {
+    Renewals,
+    Polls,
+}
+
+/// One script call, and the function that receives its result.
+pub(super) struct Entry {
+    pub(super) invocation: Invocation,
+    pub(super) budget: Budget,
+    pub(super) is_retry_safe: bool,
+    /// Set once the caller no longer wants the request to be sent.
+    pub(super) withdrawn: Option<Arc<AtomicBool>>,
+    pub(super) report: Box<dyn FnOnce(Result<Reply, Failure>) + Send>,
+}
+
+pub(super) struct Reply {
+    pub(super) value: Value,
+    /// The result of the `WAIT` that followed the batch.
+    pub(super) replicated: Result<(), Failure>,
+}
+
+/// The queue of one kind of request to one node. It has a worker thread per connection.
+#[derive(Debug)]
+pub(super) struct Batcher {
+    sender: Sender<Entry>,
+    worker: Worker,
+    /// The number of threads. They are spawned on first use and exit with the client.
+    threads: Mutex<u32>,
+}
+
+#[derive(Clone, Debug)]
+struct Worker {
+    kind: BatchKind,
+    pools: Arc<Pools>,
+    queue: Receiver<Entry>,
+}
+
+impl Batcher {
+    pub(super) fn new(kind: BatchKind, pools: Arc<Pools>) -> Self {
+        let (sender, queue) = unbounded();
+        Self {
+            sender,
+            worker: Worker { kind, pools, queue },
+            threads: Mutex::default(),
+        }
+    }
+
+    /// Adds `entry` to the next batch.
+    pub(super) fn submit(&self, entry: Entry) {
+        if self.spawn_workers() > 0 {
+            let _ = self.sender.send(entry);
+        } else {
+            // A process that has run out of threads must still renew its leases.
+            self.worker.serve(entry);
+        }
+    }
+
+    /// Returns the number of running workers.
+    fn spawn_workers(&self) -> u32 {
+        let (name, wanted) = match self.worker.kind {
+            BatchKind::Renewals => ("leasehold-renew", WATCHDOG_POOL_SIZE),
+            BatchKind::Polls => ("leasehold-poll", 1),
+        };
+        let mut threads = self.threads.lock();
+        while *threads < wanted {
+            let worker = self.worker.clone();
+            let builder = thread::Builder::new().name(name.into());
+            if builder.spawn(move || worker.run()).is_err() {
+                break;
+            }
+            *threads += 1;
+        }
+        *threads
+    }
+}
+
+impl Worker {
+    fn run(&self) {
+        while let Ok(first) = self.queue.recv() {
+            self.serve(first);
+        }
+    }
+
+    /// Sends `first` and everything that is queued behind it.
+    fn serve(&self, first: Entry) {
+        let mut batch = self.discard_unwanted(vec![first]);
+        let Some(first) = batch.first() else { return };
+        let connection = self.connect(first.budget);
+        // Connecting can be slow, so the batch is collected afterward.
+        batch.extend(self.queue.try_iter());
+
+        // A connection may have been closed while it was idle, so a new one gets a second attempt.
+        let mut retries = Vec::new();
+        let mut earlier = Delivery::NotApplied;
+        for (entry, result) in self.attempt(connection, batch) {
+            match result {
+                Err(failure) if entry.can_retry(&failure) => {
+                    earlier = earlier.max(failure.delivery);
+                    retries.push(entry);
+                }
+                result => (entry.report)(result),
+            }
+        }
+        let Some(first) = retries.first() else { return };
+        for (entry, result) in self.attempt(self.connect(first.budget), retries) {
+            (entry.report)(result.map_err(|failure| failure.after(earlier)));
+        }
+    }
+
+    /// Starts `budget` over, because other entries depend on the connection too.
+    fn connect(&self, budget: Budget) -> Result<Pooled, Failure> {
+        match self.kind {
+            BatchKind::Renewals => self.pools.connect_for_renewals(budget.restarted()),
+            BatchKind::Polls => self.pools.connect_for_polls(budget.restarted()),
+        }
+    }
+
+    fn attempt(
+        &self,
+        connection: Result<Pooled, Failure>,
+        batch: Vec<Entry>,
+    ) -> Vec<(Entry, Result<Reply, Failure>)> {
+        let batch = self.discard_unwanted(batch);
+        let results = match connection {
+            Ok(mut connection) => self.exchange(&mut connection, &batch),
+            Err(failure) => batch.iter().map(|_| Err(failure.clone())).collect(),
+        };
+        batch.into_iter().zip(results).collect()
+    }
+
+    fn exchange(&self, connection: &mut Pooled, batch: &[Entry]) -> Vec<Result<Reply, Failure>> {
+        // The shortest lease needs time for another attempt if this connection is dead.
+        let budgets = batch.iter().map(|entry| entry.budget.restarted());
+        let Some(budget) = budgets.min_by_key(|budget| budget.io_timeout()) else {
+            return Vec::new();
+        };
+        let requests: Vec<_> = batch.iter().map(|e| e.invocation.evalsha()).collect();
+        let mut results = connection.send_batch(&requests, budget);
+
+        let is_unknown = |index: &usize| matches!(&results[*index], Err(failure) if failure.cause == Cause::NoScript);
+        let unknown: Vec<usize> = (0..batch.len()).filter(is_unknown).collect();
+        if !unknown.is_empty() {
+            let eval = |&index: &usize| batch[index].invocation.eval();
+            let requests: Vec<_> = unknown.iter().map(eval).collect();
+            let resent = connection.send_batch(&requests, budget.restarted());
+            for (index, result) in unknown.into_iter().zip(resent) {
+                results[index] = result;
+            }
+        }
+
+        // `WAIT` covers only earlier commands on its connection, so it comes last. Polls skip it,
+        // because it would block their only connection.
+        let mut replicated = Ok(());
+        if self.kind == BatchKind::Renewals && results.iter().any(Result::is_ok) {
+            replicated = self.pools.wait_for_replicas(connection, budget.restarted());
+        }
+        let reply = |value| Reply {
+            value,
+            replicated: replicated.clone(),
+        };
+        results
+            .into_iter()
+            .map(|result| result.map(reply))
+            .collect()
+    }
+
+    /// Fails the entries that nobody is waiting for. Sending a poll could acquire the lock for an
+    /// abandoned owner ID.
+    fn discard_unwanted(&self, batch: Vec<Entry>) -> Vec<Entry> {
+        let (wanted, unwanted) = batch.into_iter().partition::<Vec<_>, _>(Entry::is_wanted);
+        for entry in unwanted {
+            let address = self.pools.endpoint.address();
+            (entry.report)(Err(Failure::timed_out(&address, Delivery::MaybeApplied)));
+        }
+        wanted
+    }
+}
+
+impl Entry {
+    fn is_wanted(&self) -> bool {
+        let is_withdrawn = self
+            .withdrawn
+            .as_ref()
+            .is_some_and(|flag| flag.load(Ordering::Acquire));
+        !is_withdrawn && !self.budget.remaining().is_zero()
+    }
+
+    fn can_retry(&self, failure: &Failure) -> bool {
+        failure.cause == Cause::Disconnected && self.is_retry_safe
+    }
+}

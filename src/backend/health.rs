@@ -1,0 +1,85 @@
+//! What recent requests have revealed about a node.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// How long a node counts as unresponsive after a release timed out.
+const UNRESPONSIVE_PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Health(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// When a release last used up its full timeout, unless the node has replied since.
+    timed_out_at: Option<Instant>,
+    /// The last two round-trip times.
+    round_trips: [Option<Duration>; 2],
+}
+
+impl Health {
+    /// Records a reply. Only the first reply to a pipeline has a `round_trip`.
+    pub(super) fn record_reply(&self, round_trip: Option<Duration>) {
+        let mut state = self.0.lock();
+        state.timed_out_at = None;
+        if round_trip.is_some() {
+            state.round_trips = [round_trip, state.round_trips[0]];
+        }
+    }
+
+    pub(super) fn record_timeout(&self) {
+        self.0.lock().timed_out_at = Some(Instant::now());
+    }
+
+    pub(super) fn clear_timeout(&self) {
+        self.0.lock().timed_out_at = None;
+    }
+
+    pub(super) fn has_replied(&self) -> bool {
+        self.0.lock().round_trips[0].is_some()
+    }
+
+    /// Whether a release has timed out and the node has not replied since, however long ago.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.0.lock().timed_out_at.is_some()
+    }
+
+    pub(super) fn is_unresponsive(&self, now: Instant) -> bool {
+        let timed_out_at = self.0.lock().timed_out_at;
+        timed_out_at.is_some_and(|at| now < at + UNRESPONSIVE_PERIOD)
+    }
+
+    /// Estimates the round-trip time, ignoring a single slow reply. Zero before the first reply.
+    pub(super) fn latency(&self) -> Duration {
+        let round_trips = self.0.lock().round_trips;
+        round_trips.into_iter().flatten().min().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_expires_and_any_reply_clears_it() {
+        let (health, before) = (Health::default(), Instant::now());
+        health.record_timeout();
+        assert!(health.is_unresponsive(before));
+        assert!(!health.is_unresponsive(Instant::now() + UNRESPONSIVE_PERIOD));
+        assert!(health.has_timed_out());
+        health.record_reply(None);
+        assert!(!health.is_unresponsive(before) && !health.has_timed_out());
+    }
+
+    #[test]
+    fn latency_ignores_one_slow_reply_but_not_two() {
+        let health = Health::default();
+        assert_eq!(health.latency(), Duration::ZERO);
+        let estimates = [20, 900, 21, 80, 81].map(|millis| {
+            health.record_reply(Some(Duration::from_millis(millis)));
+            health.latency().as_millis()
+        });
+        assert_eq!(estimates, [20, 20, 21, 21, 80]);
+    }
+}

@@ -1,0 +1,106 @@
+//! While new connections cannot be opened, holders use the ones that are still open.
+
+use leasehold::Credentials;
+
+use crate::util::*;
+
+#[derive(Clone, Copy, Debug)]
+enum Refusal {
+    /// The server accepts the connection, reports an error and closes it.
+    MaxClients,
+    /// Nothing listens on the port.
+    Closed,
+}
+
+#[rstest]
+#[case::standalone(Standalone::start())]
+#[case::replicated(Replicated::start())]
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::start())]
+#[case::redlock(Redlock::start())]
+fn lock_is_renewed_on_the_connection_that_acquired_it(
+    #[case] servers: impl Topology,
+    #[values(Refusal::MaxClients, Refusal::Closed)] refusal: Refusal,
+) -> TestResult {
+    let client = servers.builder().ttl(secs(6)).build()?;
+    let guard = client.mutex("job").lock()?;
+    match refusal {
+        Refusal::MaxClients => query(&mut servers.connection(), "CONFIG SET maxclients 1"),
+        Refusal::Closed => servers.proxy().refuse(true),
+    }
+    wait_for_renewals(&client, 3);
+    guard.verify()?;
+    guard.unlock()?;
+    // Falling back has not taken the connection from the main pool.
+    Ok(client.mutex("other").try_lock()?.unlock()?)
+}
+
+#[test]
+fn every_operation_of_a_holder_falls_back() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(secs(6));
+    let renewed = client.mutex("renewed").lock()?;
+    let fixed = client.mutex("fixed").with_fixed_lease(LONG_TTL).lock()?;
+    let writer = client.rw_lock("shared").write()?;
+    wait_for_renewals(&client, 2);
+    redis.query::<()>("CONFIG SET maxclients 1");
+    // One broken connection makes the others due for replacement.
+    let broken = redis.proxy.once(is_renewal, DisconnectBeforeRequest);
+    assert!(broken.wait_hit(TIMEOUT));
+    wait_for_renewals(&client, 1);
+
+    // A failed acquire must not close a connection that it cannot replace.
+    for _ in 0..3 {
+        assert_err(client.mutex("other").try_lock(), ErrorKind::Unavailable);
+    }
+    renewed.verify()?;
+    renewed.transaction::<()>(redis::pipe().set("data", 1).ignore())?;
+    fixed.extend(2 * LONG_TTL)?;
+    writer.downgrade()?.unlock()?;
+    fixed.unlock()?;
+    Ok(renewed.unlock()?)
+}
+
+#[test]
+fn slowly_failing_credentials_provider_costs_no_lock() -> TestResult {
+    let redis = ProxiedServer::start();
+    let is_down = Arc::new(AtomicBool::new(false));
+    let calls = Arc::new(AtomicUsize::new(0));
+    let provider = {
+        let (is_down, calls) = (is_down.clone(), calls.clone());
+        move || {
+            if is_down.load(Ordering::SeqCst) {
+                calls.fetch_add(1, Ordering::SeqCst);
+                thread::sleep(secs(5));
+                return Err("the vault is down".into());
+            }
+            Ok(Credentials::new("any").with_username("default"))
+        }
+    };
+    let builder = redis.builder().credentials_provider(provider);
+    let client = builder.ttl(secs(9)).build()?;
+    let guards = lock_many(&client, 60)?;
+    is_down.store(true, Ordering::SeqCst);
+    let start = Instant::now();
+    thread::sleep(secs(10));
+    guards.into_iter().try_for_each(|guard| guard.unlock())?;
+    // Three connections discover the failure. After that, one thread redials at a time.
+    let limit = 3 + start.elapsed().as_secs() as usize;
+    assert!(calls.load(Ordering::SeqCst) <= limit, "{calls:?}");
+    Ok(())
+}
+
+#[test]
+fn fallback_ends_when_connecting_works_again() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(secs(3));
+    let guard = client.mutex("job").lock()?;
+    redis.proxy.refuse(true);
+    wait_for_renewals(&client, 1);
+    redis.proxy.reset_counts();
+    redis.proxy.refuse(false);
+    eventually("a watchdog connects", || {
+        redis.proxy.connections_total() > 0
+    });
+    Ok(guard.unlock()?)
+}
