@@ -11,10 +11,15 @@
 //! The tests verify the invariants in every reachable state. As negative controls, they also
 //! disable each safeguard and expect a counterexample, which `-- --nocapture` prints.
 //!
+//! The model is written by hand, but two of its rules come from watching the real client: when it
+//! rolls back a lost grant, and whether it reuses an owner ID. Breaking either in the library makes
+//! a search fail.
+//!
 //! The model does not cover clock jumps or drift, keys deleted by an operator, or an acquire that
 //! arrives after its final rollback and is left to expire.
 #![cfg(test)]
 
+mod client;
 mod model;
 mod node;
 mod properties;

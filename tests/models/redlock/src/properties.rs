@@ -2,6 +2,7 @@
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
+use crate::client;
 use crate::model::{CLIENTS, Config, Request, Safeguard};
 use crate::node::{Quarantine, Reply};
 use crate::state::{Phase, State, client_of};
@@ -165,12 +166,20 @@ fn invariants_hold_after_restoring_a_stale_snapshot() {
 
 #[test]
 fn invariants_hold_across_repeated_attempts() {
-    assert_safe(RETRY, &[SECOND_ATTEMPT, LATE_ROLLBACK]);
+    let config = Config {
+        disabled: client::observe_retries(),
+        ..RETRY
+    };
+    assert_safe(config, &[SECOND_ATTEMPT, LATE_ROLLBACK]);
 }
 
 #[test]
 fn invariants_hold_when_grants_are_lost() {
-    assert_safe(LOST_GRANTS, &[EXTENDED, RENEWED_LOST_GRANT]);
+    let config = Config {
+        disabled: client::observe_lost_grant(),
+        ..LOST_GRANTS
+    };
+    assert_safe(config, &[EXTENDED, RENEWED_LOST_GRANT]);
 }
 
 #[test]
