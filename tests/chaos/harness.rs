@@ -12,11 +12,16 @@ use crate::checker::check;
 use crate::deployment::{Deployment, RECOVERY_TIMEOUT, Topology, retry, try_connect};
 use crate::history::{Damage, History, Journal, Loss, Operation, now};
 use crate::resource::Resource;
+use crate::signals;
 use crate::worker::{self, Config, LOCKS, TTL, Workload};
 
 /// The first worker connects directly, and the others through the proxies. The last one is never
 /// killed, so that its client accumulates any state that leaks.
 const WORKERS: usize = 3;
+/// The other workers handle `SIGCHLD` and `SIGWINCH`.
+const WORKER_WITHOUT_HANDLERS: usize = 1;
+/// Keeps requests in flight for long enough that signals interrupt them.
+const LATENCY_UNDER_SIGNALS: Duration = ms(10);
 const LONGER_THAN_TTL: Duration = TTL.saturating_add(ms(250));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,12 +31,24 @@ pub(crate) enum Fault {
     PauseWorker,
     /// Pauses a worker until its lease has expired. It writes when it resumes.
     PauseHolder,
+    /// Sends all workers a stream of signals, which some of them handle.
+    Signals,
+    /// Stops and immediately continues all workers, many times.
+    StopAndContinue,
     PauseServer,
     PauseSentinel,
     /// Kills a server, which recovers its data from the append-only file.
     Restart,
     /// Stops all traffic between a server and the workers that use its proxy.
     Partition,
+    /// Loses a Redlock node's grant, and then partitions another node from the holder.
+    MovingPartition,
+    /// Slows down all proxies. Half of the time, they stay slow during the faults that follow.
+    Latency,
+    /// Refuses new connections to a proxy, while open ones keep working.
+    RefuseConnections,
+    /// The same for a server, which accepts new connections and replies with an error.
+    MaxClients,
     Disconnect,
     KillClients,
     KillSubscribers,
@@ -56,7 +73,10 @@ pub(crate) struct Harness {
     workloads: Vec<Workload>,
     tick: Duration,
     message_faults: Vec<RuleHandle>,
+    /// The latency of the proxies between faults.
+    latency: Duration,
     deployment: Deployment,
+    /// How often each fault took effect.
     faults: BTreeMap<Fault, usize>,
     history: History,
     errors: Vec<String>,
@@ -78,6 +98,7 @@ impl Harness {
             workloads: workloads.to_vec(),
             tick,
             message_faults: deployment.proxies.values().flat_map(degrade).collect(),
+            latency: Duration::ZERO,
             deployment,
             faults: BTreeMap::new(),
             history: History::default(),
@@ -100,6 +121,7 @@ impl Harness {
             workloads: self.workloads.clone(),
             tick: self.tick,
             seed: self.rng.u64(..),
+            handles_signals: index != WORKER_WITHOUT_HANDLERS,
         };
         self.spawned += 1;
         let config = serde_json::to_string(&config).unwrap();
@@ -133,17 +155,21 @@ impl Harness {
         use Fault::*;
         let index = match fault {
             KillWorker | KillHolder => self.rng.usize(..WORKERS - 1),
+            MovingPartition => self.rng.usize(1..WORKERS),
             _ => self.rng.usize(..WORKERS),
         };
         let duration = ms(self.rng.u64(100..1000));
         let needs_holder = matches!(fault, KillHolder | PauseHolder) || fault >= Failover;
-        let fault = match (fault, needs_holder && self.wait_for_holder(index)) {
+        let thread = self.rng.usize(..self.workloads.len());
+        let has_holder =
+            needs_holder && wait_for_holder(&mut self.workers[index], thread).is_some();
+        let fault = match (fault, has_holder) {
             (KillHolder, false) => KillWorker,
             (PauseHolder, false) => PauseWorker,
             _ => fault,
         };
-        *self.faults.entry(fault).or_default() += 1;
         self.journal.comment(&format!("{fault:?} {duration:?}"));
+        let mut took_effect = true;
         match fault {
             KillWorker | KillHolder => {
                 self.workers[index].kill();
@@ -153,21 +179,61 @@ impl Harness {
             }
             PauseWorker => pause_worker(&self.workers[index], 2 * duration),
             PauseHolder => pause_worker(&self.workers[index], LONGER_THAN_TTL),
-            _ => self.inject_into_server(fault, duration),
+            Signals => took_effect = self.send_signals(duration, signals::notify),
+            StopAndContinue => {
+                took_effect = self.send_signals(duration, signals::stop_and_continue)
+            }
+            MovingPartition => took_effect = self.move_partition(index, thread),
+            Latency => took_effect = self.add_latency(duration),
+            _ => took_effect = self.inject_into_server(fault, duration),
+        }
+        if took_effect {
+            *self.faults.entry(fault).or_default() += 1;
         }
         self.workers[index].send_line("continue");
         self.journal.comment("recovered");
     }
 
-    /// Asks a thread of this worker to keep a lock. Returns whether it has renewed one in time.
-    fn wait_for_holder(&mut self, index: usize) -> bool {
-        let worker = &mut self.workers[index];
-        while worker.try_recv_line(Duration::ZERO).is_some() {}
-        worker.send_line(format!("hold {}", self.rng.usize(..self.workloads.len())));
-        worker.try_recv_line(2 * TTL).is_some()
+    /// Returns whether this thread of the worker at `index` held a lock on a lost grant.
+    fn move_partition(&mut self, index: usize, thread: usize) -> bool {
+        let mut nodes = [0, 1, 2];
+        self.rng.shuffle(&mut nodes);
+        self.deployment.move_partition([nodes[0], nodes[1]], || {
+            // The worker needs the grants of all three nodes, which is rare under contention.
+            let rivals = || (0..WORKERS).filter(|&rival| rival != index);
+            rivals().for_each(|rival| self.workers[rival].pause());
+            let lock = wait_for_holder(&mut self.workers[index], thread);
+            rivals().for_each(|rival| self.workers[rival].resume());
+            lock
+        })
     }
 
-    fn inject_into_server(&mut self, fault: Fault, duration: Duration) {
+    /// Returns whether the workers sent requests under the signals.
+    fn send_signals(&self, duration: Duration, signal: fn(&Child)) -> bool {
+        let deployment = &self.deployment;
+        deployment.set_latency(self.latency.max(LATENCY_UNDER_SIGNALS));
+        let storm = || signals::storm(&self.workers, duration, signal);
+        let took_effect = deployment.has_traffic_during(storm);
+        deployment.set_latency(self.latency);
+        took_effect
+    }
+
+    /// Returns whether the workers sent requests over the slow links.
+    fn add_latency(&mut self, duration: Duration) -> bool {
+        let (deployment, latency) = (&self.deployment, ms(self.rng.u64(2..=50)));
+        deployment.set_latency(latency);
+        let took_effect = deployment.has_traffic_during(|| thread::sleep(duration));
+        self.latency = if self.rng.bool() {
+            latency
+        } else {
+            Duration::ZERO
+        };
+        deployment.set_latency(self.latency);
+        took_effect
+    }
+
+    /// Returns whether the fault took effect.
+    fn inject_into_server(&mut self, fault: Fault, duration: Duration) -> bool {
         use Fault::*;
         let deployment = &mut self.deployment;
         let topology = deployment.topology;
@@ -188,6 +254,9 @@ impl Harness {
         let mut loss = None;
         match fault {
             KillWorker | KillHolder | PauseWorker | PauseHolder => unreachable!(),
+            Signals | StopAndContinue | MovingPartition | Latency => unreachable!(),
+            RefuseConnections => return deployment.refuse_connections(shard, 2 * duration),
+            MaxClients => return deployment.limit_clients(shard, 2 * duration),
             PauseServer => pause_server(&node.server, duration),
             PauseSentinel => pause_server(&deployment.sentinels[self.rng.usize(..3)], duration),
             Restart => node.restart(""),
@@ -252,6 +321,7 @@ impl Harness {
             self.journal.save(self.history.losses.len(), &loss);
             self.history.losses.push(loss);
         }
+        true
     }
 
     /// Returns the operations that have been recorded so far.
@@ -275,6 +345,7 @@ impl Harness {
 
     fn stop_workers(&mut self) {
         self.message_faults.iter().for_each(RuleHandle::remove);
+        self.deployment.set_latency(Duration::ZERO);
         self.history.faults_ended = now();
         let start = Instant::now();
         for worker in &mut self.workers {
@@ -344,6 +415,13 @@ impl Drop for Harness {
 
 fn seed() -> u64 {
     env::var("LEASEHOLD_SEED").map_or(1, |seed| seed.parse().expect("invalid LEASEHOLD_SEED"))
+}
+
+/// Asks a thread of `worker` to keep a lock. Returns its name if it has been renewed in time.
+fn wait_for_holder(worker: &mut Child, thread: usize) -> Option<String> {
+    while worker.try_recv_line(Duration::ZERO).is_some() {}
+    worker.send_line(format!("hold {thread}"));
+    worker.try_recv_line(2 * TTL)
 }
 
 fn pause_worker(worker: &Child, duration: Duration) {

@@ -51,6 +51,10 @@ pub(crate) struct Operation {
     pub(crate) increment: Option<(u64, Commit)>,
     /// When the read returned.
     pub(crate) read_at: Time,
+    /// Whether the critical section ran a subprocess.
+    pub(crate) spawned: bool,
+    /// How the process had dealt with signals by the end of the critical section.
+    pub(crate) signals: SignalHandling,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -59,6 +63,14 @@ pub(crate) enum Mode {
     Exclusive,
     Shared,
     Permits(u32),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) enum SignalHandling {
+    #[default]
+    NoHandlers,
+    NoneReceived,
+    Handled,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

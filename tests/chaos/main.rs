@@ -10,5 +10,6 @@ mod harness;
 mod history;
 mod increments;
 mod resource;
+mod signals;
 mod soak;
 mod worker;

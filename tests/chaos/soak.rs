@@ -12,6 +12,7 @@ use test_support::prelude::*;
 use crate::deployment::Topology;
 use crate::harness::Fault::{self, *};
 use crate::harness::{Harness, clock_file, set_clock_offset};
+use crate::history::SignalHandling;
 use crate::worker::Workload::{Job, Mixed, RwLock, Semaphore, Transaction};
 
 const TICK: Duration = ms(500);
@@ -26,8 +27,13 @@ const COMMON_FAULTS: &[Fault] = &[
     KillHolder,
     PauseWorker,
     PauseHolder,
+    Signals,
+    StopAndContinue,
     PauseServer,
     Partition,
+    Latency,
+    RefuseConnections,
+    MaxClients,
     Disconnect,
     KillClients,
     KillSubscribers,
@@ -47,6 +53,7 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
     };
     let mut harness = Harness::start(topology, workloads, TICK);
     let mut faults = [COMMON_FAULTS, extra_faults].concat();
+    let required = [&faults, losses].concat();
     let mut upcoming_losses = losses.iter().cycle();
     let (start, mut next_loss) = (Instant::now(), secs(3));
     let (mut responsive, mut overtime) = (Duration::ZERO, None);
@@ -54,7 +61,7 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
         harness.rng.shuffle(&mut faults);
         for &fault in &faults {
             if round > 0 && start.elapsed() >= duration {
-                let Some(gap) = coverage_gap(&harness, losses, duration, responsive) else {
+                let Some(gap) = coverage_gap(&harness, &required, duration, responsive) else {
                     return harness.finish();
                 };
                 if overtime.get_or_insert_with(Instant::now).elapsed() > MAX_OVERTIME {
@@ -80,21 +87,29 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
 /// Describes what the run has yet to exercise before it may pass.
 fn coverage_gap(
     harness: &Harness,
-    losses: &[Fault],
+    required: &[Fault],
     duration: Duration,
     responsive: Duration,
 ) -> Option<String> {
     if responsive < duration / 2 {
         return Some(format!("the servers were responsive for {responsive:.0?}"));
     }
-    // A holder fault counts only if its target has renewed a lease.
-    let mut required = [KillHolder, PauseHolder].iter().chain(losses);
-    if !duration.is_zero()
-        && let Some(fault) = required.find(|&&fault| !harness.has_injected(fault))
-    {
-        return Some(format!("{fault:?} was never injected"));
-    }
     let operations = harness.operations();
+    if !duration.is_zero() {
+        if let Some(fault) = required.iter().find(|&&fault| !harness.has_injected(fault)) {
+            return Some(format!("{fault:?} never took effect"));
+        }
+        for signals in [SignalHandling::NoHandlers, SignalHandling::Handled] {
+            if !operations
+                .iter()
+                .any(|op| op.spawned && op.signals == signals)
+            {
+                return Some(format!(
+                    "no subprocess ran with signals in the state {signals:?}"
+                ));
+            }
+        }
+    }
     let accepted = operations.iter().filter(|op| op.version.is_some()).count();
     (accepted <= WRITE_FLOOR).then(|| format!("{accepted} fenced writes were accepted"))
 }
@@ -122,7 +137,8 @@ fn cluster() {
 
 #[test]
 fn redlock() {
-    soak(Topology::Redlock, &[Restart], &[RestartEmpty, FlushAll]);
+    let faults = [Restart, MovingPartition, MovingPartition, MovingPartition];
+    soak(Topology::Redlock, &faults, &[RestartEmpty, FlushAll]);
 }
 
 #[test]

@@ -1,18 +1,21 @@
 //! A worker process, which runs one workload per thread on a shared client.
 //!
-//! It accepts three commands: `hold N` makes thread N keep its next lock and reply `holding`,
+//! It accepts three commands: `hold N` makes thread N keep its next lock and reply with its name,
 //! `continue` undoes that, and `finish` exits once every thread has made more progress.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::UNIX_EPOCH;
+use std::{io, iter};
 
 use leasehold::{Error, Result};
 use redis::pipe;
 use serde::{Deserialize, Serialize};
+use signal_hook::consts::{SIGCHLD, SIGWINCH};
 use test_support::prelude::*;
 
 use crate::deployment::Endpoints;
-use crate::history::{Commit, Journal, Mode, Operation, micros, now};
+use crate::history::{Commit, Journal, Mode, Operation, SignalHandling, micros, now};
 use crate::resource::ResourceClient;
 
 pub(crate) const TTL: Duration = secs(1);
@@ -55,6 +58,7 @@ pub(crate) struct Config {
     /// All threads start their operations on multiples of this, so they contend even at a low rate.
     pub(crate) tick: Duration,
     pub(crate) seed: u64,
+    pub(crate) handles_signals: bool,
 }
 
 struct Process {
@@ -64,6 +68,19 @@ struct Process {
     next_id: AtomicUsize,
     holding_thread: AtomicUsize,
     finishing: AtomicBool,
+    has_handled_signal: Arc<AtomicBool>,
+}
+
+impl Process {
+    fn signal_handling(&self) -> SignalHandling {
+        if self.has_handled_signal.load(Ordering::SeqCst) {
+            SignalHandling::Handled
+        } else if self.config.handles_signals {
+            SignalHandling::NoneReceived
+        } else {
+            SignalHandling::NoHandlers
+        }
+    }
 }
 
 #[test]
@@ -77,7 +94,12 @@ pub(crate) fn main() -> TestResult {
         next_id: AtomicUsize::new(0),
         holding_thread: AtomicUsize::new(NO_THREAD),
         finishing: AtomicBool::new(false),
+        has_handled_signal: Arc::default(),
     };
+    if process.config.handles_signals {
+        signal_hook::flag::register(SIGCHLD, Arc::default())?;
+        signal_hook::flag::register(SIGWINCH, Arc::clone(&process.has_handled_signal))?;
+    }
     thread::scope(|scope| {
         for index in 0..process.config.workloads.len() {
             scope.spawn(move || Worker::new(process, index).run());
@@ -294,6 +316,12 @@ impl<'a> Worker<'a> {
         // Most sections are short enough for a local handoff. The rest give faults a target.
         let max = if fastrand::u8(..4) == 0 { 150 } else { 3 };
         thread::sleep(ms(fastrand::u64(..max)));
+        // Even without a handler, `SIGCHLD` interrupts a thread while another one is spawning.
+        if fastrand::u8(..4) == 0 {
+            assert!(Command::new("true").status().unwrap().success());
+            held.record.spawned = true;
+        }
+        held.record.signals = self.process.signal_handling();
         if held.record.mode == Mode::Exclusive {
             held.record.version = self.resource.write(&held.record.lock, held.record.token);
             held.record.write_rejected = held.record.version.is_none();
@@ -311,7 +339,7 @@ impl<'a> Worker<'a> {
         while requested() && held.lease.check().is_ok() {
             self.save(held);
             if held.record.deadline > renewed && !announced {
-                send_line("holding");
+                send_line(&held.record.lock);
                 announced = true;
             }
             thread::sleep(ms(40));
@@ -365,6 +393,12 @@ impl<'a> Worker<'a> {
 
 fn is_expected(error: &Error) -> bool {
     use ErrorKind::*;
+    // No fault makes a signal a valid reason to fail.
+    let interrupted = io::Error::from_raw_os_error(libc::EINTR).to_string();
+    let mut causes = iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
+    if causes.any(|cause| cause.to_string().contains(&interrupted)) {
+        return false;
+    }
     let kind = error.kind();
     matches!(kind, WouldBlock | TimedOut | Cancelled | Missed | Lost)
         || matches!(kind, Unavailable | Quorum | Replication | OutOfMemory)

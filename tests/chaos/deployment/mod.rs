@@ -5,6 +5,7 @@
 
 mod cluster;
 mod failover;
+mod network;
 mod node;
 
 use std::collections::HashMap;

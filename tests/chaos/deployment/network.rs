@@ -1,0 +1,125 @@
+//! Slow links, refused connections, and a partition that moves between nodes.
+//!
+//! These faults need traffic to act on, so each returns whether it took effect.
+
+use std::collections::HashSet;
+
+use redis::InfoDict;
+use test_support::prelude::*;
+
+use super::node::Node;
+use super::{Deployment, retry, try_connect};
+use crate::worker::TTL;
+
+impl Deployment {
+    pub(crate) fn set_latency(&self, round_trip: Duration) {
+        for proxy in self.proxies.values() {
+            proxy.set_latency(round_trip);
+        }
+    }
+
+    /// Runs `fault`, and returns whether any requests passed through the proxies meanwhile.
+    pub(crate) fn has_traffic_during(&self, fault: impl FnOnce()) -> bool {
+        let round_trips = || self.proxies.values().map(Proxy::round_trips).sum::<usize>();
+        let before = round_trips();
+        fault();
+        round_trips() > before
+    }
+
+    /// Closes the port of a shard's proxy. Takes effect if the workers are left with fewer
+    /// connections, and use them.
+    pub(crate) fn refuse_connections(&self, shard: usize, duration: Duration) -> bool {
+        let (node, proxy) = (&self.primaries[shard], self.proxy(shard));
+        let mut admin = node.connect();
+        proxy.refuse(true);
+        let (connections, round_trips) = (proxy.connections(), proxy.round_trips());
+        disconnect_half(&mut admin);
+        thread::sleep(duration);
+        let took_effect = proxy.connections() < connections && proxy.round_trips() > round_trips;
+        proxy.refuse(false);
+        took_effect
+    }
+
+    /// Lowers a shard's `maxclients`. Takes effect if the server rejects a connection.
+    pub(crate) fn limit_clients(&self, shard: usize, duration: Duration) -> bool {
+        let admin = &mut self.primaries[shard].connect();
+        let (_, normal): (String, u64) = query(admin, "CONFIG GET maxclients");
+        let before = rejected_connections(admin);
+        query::<()>(admin, "CONFIG SET maxclients 1");
+        disconnect_half(admin);
+        thread::sleep(duration);
+        query::<()>(admin, &format!("CONFIG SET maxclients {normal}"));
+        rejected_connections(admin) > before
+    }
+
+    /// Loses the grants of the Redlock node `first`, and then partitions the node `second`.
+    ///
+    /// `hold` makes a worker keep a lock, and returns its name. The fault takes effect if that
+    /// worker's grant was lost, because its renewals then depend on a vote that it never received.
+    /// Rollbacks reach `first` only after the lease has expired on `second`. If one of them deletes
+    /// the holder's key, the worker that bypasses the proxies finds a free quorum.
+    pub(crate) fn move_partition(
+        &self,
+        [first, second]: [usize; 2],
+        hold: impl FnOnce() -> Option<String>,
+    ) -> bool {
+        let owners = Arc::new(parking_lot::Mutex::new(HashSet::new()));
+        let record_acquire = {
+            let owners = Arc::clone(&owners);
+            move |request: &Request| {
+                if is_acquire(request) {
+                    owners.lock().insert(request.owner().unwrap().to_vec());
+                }
+                is_acquire(request)
+            }
+        };
+        let proxy = self.proxy(first);
+        let lost_rollbacks = proxy.always(is_leave, Action::DisconnectBeforeRequest);
+        let lost_grants = proxy.always(record_acquire, Action::DisconnectBeforeReply);
+        let lock = hold();
+        lost_grants.remove();
+
+        let took_effect = lock.is_some_and(|lock| {
+            let owner = |node: &Node| node.query::<Vec<u8>>(&format!("GET {lock}"));
+            let holder = owner(&self.primaries[first]);
+            owners.lock().contains(&holder) && holder == owner(&self.primaries[second])
+        });
+        if !took_effect {
+            lost_rollbacks.remove();
+            return false;
+        }
+        self.proxy(second).black_hole(true);
+        thread::sleep(TTL);
+        lost_rollbacks.remove();
+        thread::sleep(TTL);
+        self.proxy(second).black_hole(false);
+        true
+    }
+}
+
+impl Node {
+    /// Returns a connection that the server has accepted.
+    fn connect(&self) -> Connection {
+        retry("connect", || {
+            let mut connection = try_connect(&self.server)?;
+            try_query::<()>(&mut connection, "PING").map(|()| connection)
+        })
+    }
+}
+
+/// Closes a random half of the workers' connections, so that they need new ones.
+fn disconnect_half(admin: &mut Connection) {
+    let clients: String = query(admin, "CLIENT LIST TYPE normal");
+    for client in clients.lines() {
+        if !client.contains("name=sentinel-") && fastrand::bool() {
+            let id = client.split(' ').next().unwrap().trim_start_matches("id=");
+            // This form of the command spares the caller.
+            query::<()>(admin, &format!("CLIENT KILL ID {id}"));
+        }
+    }
+}
+
+fn rejected_connections(admin: &mut Connection) -> u64 {
+    let stats: InfoDict = query(admin, "INFO stats");
+    stats.get("rejected_connections").unwrap()
+}
