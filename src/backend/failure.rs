@@ -38,19 +38,19 @@ pub(crate) enum Cause {
 pub(crate) enum Limit {
     Connect(Duration),
     Io(Duration),
+    /// For a whole operation, which may include queueing, connecting and several round trips.
+    Total(Duration),
 }
 
 impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (timeout, name) = match *self {
-            Self::Connect(timeout) => (timeout, "connect"),
-            Self::Io(timeout) => (timeout, "I/O"),
+            Self::Connect(timeout) => (timeout, "the connect timeout"),
+            Self::Io(timeout) => (timeout, "the I/O timeout"),
+            Self::Total(timeout) => (timeout, "derived from the I/O and connect timeouts"),
         };
         let timeout = Duration::from_millis(timeout.as_millis() as u64);
-        write!(
-            f,
-            " after {timeout:?} (the {name} timeout, or less near a deadline)"
-        )
+        write!(f, " after {timeout:?} ({name}, or less near a deadline)")
     }
 }
 

@@ -11,7 +11,7 @@ use super::batch::{BatchKind, Batcher, Entry, Reply};
 use super::config::{Budget, NodeConfig, Route, Timeouts};
 use super::connection::ConnectionManager;
 use super::endpoint::Endpoint;
-use super::failure::{Cause, Failure};
+use super::failure::{Cause, Failure, Limit};
 use super::pools::{Pooled, Pools, new_pool};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::{Command, Ownership, Renew};
@@ -182,9 +182,10 @@ impl Node {
         let (sender, result) = bounded(1);
         let report = move |result| drop(sender.send(result));
         batcher.submit(self.entry(command.clone(), budget, report));
-        result
-            .recv_deadline(budget.deadline())
-            .unwrap_or_else(|_| Err(Failure::timed_out(&self.address(), Delivery::MaybeApplied)))
+        let limit = Limit::Total(budget.remaining());
+        result.recv_deadline(budget.deadline()).unwrap_or_else(|_| {
+            Err(Failure::timed_out(&self.address(), Delivery::MaybeApplied).with_limit(limit))
+        })
     }
 
     /// Adds `renew` to the next batch, and passes the result to `report` on another thread.

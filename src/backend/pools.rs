@@ -9,7 +9,7 @@ use r2d2::{Pool, PooledConnection};
 use super::config::{Budget, NodeConfig, Route};
 use super::connection::{ConnectionManager, ManagedConnection};
 use super::endpoint::Endpoint;
-use super::failure::{Cause, Failure};
+use super::failure::{Cause, Failure, Limit};
 use super::fallback::Fallback;
 use crate::error::{Delivery, Error, ErrorKind};
 
@@ -78,9 +78,11 @@ impl Pools {
     }
 
     fn get(&self, pool: &Pool<ConnectionManager>, budget: Budget) -> Result<Pooled, Failure> {
-        let mut connection = pool.get_timeout(budget.checkout_timeout()).map_err(|_| {
+        let timeout = budget.checkout_timeout();
+        let mut connection = pool.get_timeout(timeout).map_err(|_| {
             let address = self.endpoint.address();
-            let message = format!("timed out waiting for a pooled connection to {address}");
+            let limit = Limit::Total(timeout);
+            let message = format!("timed out waiting for a pooled connection to {address}{limit}");
             Failure {
                 cause: Cause::TimedOut,
                 ..Failure::not_applied(Error::unavailable(message).on_node(&address))
@@ -156,7 +158,8 @@ impl Pools {
         }
         let address = self.endpoint.address();
         let message = format!(
-            "{acknowledged} of the {required} required replicas of {address} acknowledged in time"
+            "{acknowledged} of the {required} required replicas of {address} acknowledged \
+             within {timeout} ms"
         );
         Err(Failure::maybe_applied(
             Error::new(ErrorKind::Replication, message).on_node(&address),

@@ -4,7 +4,7 @@ use redis::{RedisError, Value};
 
 use super::config::{Budget, Route};
 use super::connection::ManagedConnection;
-use super::failure::{Cause, Failure};
+use super::failure::{Cause, Failure, Limit};
 use super::node::Node;
 use super::pools::Pooled;
 use crate::error::{Delivery, Error, ErrorKind};
@@ -51,6 +51,7 @@ fn run(
     transaction: &Transaction,
     budget: Budget,
 ) -> Result<Commit, Failure> {
+    let limit = Limit::Total(budget.remaining());
     let broken = match prepare(node, connection, transaction, budget) {
         Err(failure) if failure.cause == Cause::Disconnected => {
             prepare(node, connection, transaction, budget)
@@ -62,10 +63,8 @@ fn run(
     }
     // An `EXEC` that times out ends the lease, so it gets a full I/O timeout or is not sent.
     if budget.remaining().is_zero() {
-        return Err(Failure::timed_out(
-            &connection.address(),
-            Delivery::NotApplied,
-        ));
+        let failure = Failure::timed_out(&connection.address(), Delivery::NotApplied);
+        return Err(failure.with_limit(limit));
     }
 
     let mut replies = connection.send_pipeline(&transaction.commit(), budget.restarted())?;

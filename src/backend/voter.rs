@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::background::{BackgroundWorker, Cleanup, CleanupTarget};
 use super::config::{Budget, NodeConfig, Route};
-use super::failure::Failure;
+use super::failure::{Failure, Limit};
 use super::node::Node;
 use crate::error::{Delivery, Error};
 use crate::protocol::{Acquire, AcquireReply, Command, Keys, Owner, Ownership};
@@ -149,11 +149,13 @@ impl Voter {
     ) {
         let worker = self.worker(command.keys());
         let (node, pending) = (self.node.clone(), self.background.clone());
-        let start_by = Instant::now() + budget.io_timeout();
+        let timeout = budget.io_timeout();
+        let start_by = Instant::now() + timeout;
         let task: Task = Box::new(move |accepted| {
             report(accepted.and_then(|()| {
                 if Instant::now() > start_by {
-                    return Err(Failure::timed_out(&node.address(), Delivery::NotApplied));
+                    let failure = Failure::timed_out(&node.address(), Delivery::NotApplied);
+                    return Err(failure.with_limit(Limit::Io(timeout)));
                 }
                 node.execute(&command, route, budget)
             }));

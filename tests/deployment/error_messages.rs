@@ -94,6 +94,22 @@ fn timeout_names_its_limit(
 }
 
 #[test]
+fn waits_for_the_pool_and_for_replicas_name_their_limits() -> TestResult {
+    let server = Server::start()?;
+    let manager = leasehold::ConnectionManager::open(&server.url())?;
+    let pool = r2d2::Pool::builder().max_size(1).test_on_check_out(false);
+    let pool = pool.build(manager)?;
+    let builder = Client::builder().pool(pool.clone()).min_replicas(1);
+    let client = builder.io_timeout(ms(300)).build()?;
+    let reports = |text| message(probe(&client, "job")).contains(text);
+    eventually("WAIT has a limit", || reports("acknowledged within"));
+    let _exhausted = pool.get()?;
+    let limit = "ms (derived from the I/O and connect timeouts";
+    eventually("the checkout has a limit", || reports(limit));
+    Ok(())
+}
+
+#[test]
 fn slow_credentials_provider_names_its_limit() -> TestResult {
     let builder = Client::builder().url(CLOSED[0]).connect_timeout(ms(100));
     let provider = || {
