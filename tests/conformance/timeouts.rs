@@ -55,11 +55,10 @@ fn timeout_behind_a_thread_of_the_same_client_is_prompt(env: Env) {
 }
 
 #[apply(standalone_locks)]
-fn timeout_on_an_unresponsive_server_is_prompt(env: Env) -> TestResult {
-    env.client.ping()?;
+fn timeout_on_an_unresponsive_server_is_prompt(env: Env) {
+    // The client must not have had a reply: one slowed by load would extend every attempt's grace.
     env.proxy().black_hole(true);
     assert_prompt(Unavailable, || env.lock.try_lock_for(WAIT));
-    Ok(())
 }
 
 #[rstest]
