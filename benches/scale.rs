@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use leasehold::Client;
 use leasehold::testing::Server;
+use leasehold::{Client, LockOptions};
 use rustix::time::{ClockId, clock_gettime};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -133,7 +133,10 @@ fn idle(server: &Server, threads: usize) -> Result<()> {
     for (name, fair) in [("Mutex", false), ("FairMutex", true)] {
         thread::scope(|scope| -> Result<()> {
             // A fixed lease keeps renewals out of the count.
-            let _guard = holder.mutex(name).with_fixed_lease(WINDOW * 30).lock()?;
+            let _guard = holder
+                .mutex(name)
+                .with_options(LockOptions::new().fixed_lease(WINDOW * 30))
+                .lock()?;
             for _ in 0..threads {
                 scope.spawn(|| {
                     if fair {

@@ -9,13 +9,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{CancellationToken, Client, ErrorKind, Result, Wait};
+use leasehold::{CancellationToken, Client, ErrorKind, LockOptions, Result, Wait};
 
 const TICK: Duration = Duration::from_millis(50);
 
 /// Runs one node until `stop` is canceled, typically by a signal handler.
 fn run_node(client: &Client, address: &str, stop: &CancellationToken) -> Result<()> {
-    let election = client.mutex("leader").with_label(address);
+    let options = LockOptions::new().label(address);
+    let election = client.mutex("leader").with_options(options);
     while !stop.is_cancelled() {
         let wait = Wait::forever().through_outages().cancelled_by(stop);
         let leadership = match election.lock_with(wait) {

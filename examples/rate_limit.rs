@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use leasehold::Client;
 use leasehold::testing::Server; // Requires the `testing` feature.
+use leasehold::{Client, LockOptions};
 
 fn main() -> leasehold::Result<()> {
     let server = Server::start()?;
@@ -15,7 +15,8 @@ fn main() -> leasehold::Result<()> {
 
     // Each permit stays unavailable for a full period, even if it is dropped earlier.
     let period = Duration::from_millis(500);
-    let limiter = client.semaphore("requests", 5).with_hold_at_least(period);
+    let options = LockOptions::new().hold_at_least(period);
+    let limiter = client.semaphore("requests", 5).with_options(options);
     let start = Instant::now();
     for request in 1..=15 {
         drop(limiter.acquire()?);

@@ -14,7 +14,7 @@ use crate::backend::{
 use crate::client::Client;
 use crate::env::Variables;
 use crate::error::{Error, Result};
-use crate::options::{LeasePolicy, LockOptions, check_duration, check_text};
+use crate::options::{LeaseOptions, LeasePolicy, check_duration, check_text};
 use crate::raw::{ClientHandle, Settings};
 use crate::telemetry::{Observer, Telemetry};
 use crate::wait::CancellationToken;
@@ -204,7 +204,7 @@ impl ClientBuilder {
 
     /// Uses the Redlock algorithm, in which a majority of independent nodes must grant each lock.
     ///
-    /// Use three or five primaries without replicas, and call [`Client::bootstrap`] once after
+    /// Use three or five primaries without replicas, and call [`Client::end_quarantine`] once after
     /// provisioning them. Only [`Mutex`](crate::Mutex), [`ReentrantMutex`](crate::ReentrantMutex)
     /// and [`MultiMutex`](crate::MultiMutex) are supported.
     ///
@@ -341,7 +341,7 @@ impl ClientBuilder {
     /// Sets the default label that identifies this client's holders and waiters in
     /// [`LockInfo`](crate::LockInfo).
     ///
-    /// Limited to 128 bytes. [`Mutex::with_label`](crate::Mutex::with_label) overrides it per lock.
+    /// Limited to 128 bytes. [`LockOptions::label`](crate::LockOptions::label) overrides it per lock.
     pub fn label(mut self, label: &str) -> Self {
         self.label = Some(label.to_owned());
         self
@@ -423,7 +423,7 @@ impl ClientBuilder {
         let max_ttl = self
             .is_quarantined()
             .then(|| self.max_ttl.unwrap_or(DEFAULT_MAX_TTL));
-        let defaults = LockOptions {
+        let defaults = LeaseOptions {
             lease: LeasePolicy::Renewed {
                 ttl: self.ttl.unwrap_or(DEFAULT_TTL),
                 max_hold: None,

@@ -71,6 +71,21 @@ impl Client {
         ClientBuilder::default()
     }
 
+    /// Returns the kind of deployment that this client was configured for.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use leasehold::{Client, TopologyKind};
+    ///
+    /// let client = Client::open("redis://127.0.0.1/")?;
+    /// assert_eq!(client.topology(), TopologyKind::Standalone);
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn topology(&self) -> TopologyKind {
+        self.inner.backend.topology_kind()
+    }
+
     /// Returns a snapshot of this client's metrics.
     pub fn metrics(&self) -> Metrics {
         self.inner.context.telemetry.metrics()
@@ -141,7 +156,23 @@ impl Client {
     /// - [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if the client uses neither Redlock
     ///   nor a restart quarantine.
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if a node is unreachable.
-    pub fn bootstrap(&self) -> Result<()> {
-        admin::bootstrap(&self.inner)
+    pub fn end_quarantine(&self) -> Result<()> {
+        admin::end_quarantine(&self.inner)
     }
+}
+
+/// The kinds of deployment, as returned by [`Client::topology`].
+///
+/// The [guide](crate::guide::servers) compares their guarantees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum TopologyKind {
+    /// One primary at a fixed address.
+    Standalone,
+    /// One primary, discovered through [Sentinel](ClientBuilder::sentinel).
+    Sentinel,
+    /// A [Redis Cluster](ClientBuilder::cluster).
+    Cluster,
+    /// Independent [Redlock](ClientBuilder::redlock) nodes, which support only mutexes.
+    Redlock,
 }

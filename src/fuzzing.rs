@@ -5,7 +5,7 @@ use std::time::Duration;
 use redis::FromRedisValue;
 
 use crate::backend::{Endpoint, Tls};
-use crate::options::{LeasePolicy, LockOptions};
+use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{AcquireReply, Crash, Keys, Ownership, Snapshot};
 use crate::{Error, LockKind, Predecessor};
 
@@ -51,7 +51,7 @@ pub fn options(ttl: Duration, max_hold: Option<Duration>, hold_at_least: Option<
         lease.max_outage(),
         lease.max_round_trip(),
     );
-    let options = LockOptions {
+    let options = LeaseOptions {
         lease,
         hold_at_least,
         label: None,

@@ -32,8 +32,8 @@
 //! - [`MultiMutex`] acquires several mutexes in a consistent order.
 //! - [`Once`] runs a [scheduled job](guide::jobs) on one of several hosts, or shares a value.
 //!
-//! [`Wait`] configures timeouts and cancellation. The [`guide`] covers deployment, error handling,
-//! monitoring and the design.
+//! [`Wait`] configures timeouts and cancellation, and [`LockOptions`] configures the lease. The
+//! [`guide`] covers deployment, error handling, monitoring and the design.
 //!
 //! # Differences from `std::sync`
 //!
@@ -106,12 +106,13 @@ pub use admin::{
 };
 pub use backend::{ConnectionManager, Credentials, ManagedConnection};
 pub use builder::ClientBuilder;
-pub use client::Client;
+pub use client::{Client, TopologyKind};
 // Shared with the CLI, and not part of the public API.
 #[doc(hidden)]
 pub use env::parse_duration;
 pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Lost, NodeError, Result};
 pub use fencing::FencingToken;
+pub use options::LockOptions;
 pub use protocol::{AttemptOutcome, LockKind};
 pub use raw::{Lease, Predecessor};
 pub use sync::*;

@@ -4,10 +4,188 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::{Error, Result};
+use crate::protocol::LockKind;
+#[cfg(doc)]
+use crate::{ClientBuilder, ErrorKind, Lease, LockInfo, Mutex, MutexGuard, Semaphore};
 
 const MIN_DURATION: Duration = Duration::from_millis(50);
 pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 pub(crate) const MAX_LABEL_LEN: usize = 128;
+
+/// Options for one lock handle, applied with [`Mutex::with_options`] or its counterpart on any
+/// other primitive.
+///
+/// An option that is not set keeps the handle's current value, which starts out as the client's
+/// default. Options are checked on use: an acquire fails with [`ErrorKind::InvalidOptions`] before
+/// it contacts Redis.
+///
+/// # Examples
+///
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
+/// use leasehold::LockOptions;
+/// use std::time::Duration;
+///
+/// // Recover from a crash within ten seconds, and from a hang within an hour.
+/// let options = LockOptions::new()
+///     .ttl(Duration::from_secs(10))
+///     .max_hold(Duration::from_secs(3600));
+///
+/// let _index = client.mutex("index").with_options(options.clone()).lock()?;
+/// let _upload = client.semaphore("uploads", 5).with_options(options).acquire()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use = "options have no effect until they are passed to `with_options`"]
+pub struct LockOptions {
+    term: Option<Term>,
+    max_hold: Option<Duration>,
+    hold_at_least: Option<Duration>,
+    label: Option<Arc<str>>,
+}
+
+/// The two mutually exclusive ways to set the length of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Term {
+    Renewed(Duration),
+    Fixed(Duration),
+}
+
+impl LockOptions {
+    /// Creates an empty set of options.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the TTL, which bounds how long a crashed holder keeps the lock.
+    ///
+    /// The TTL does not limit a live holder: the watchdog renews the lease every third of it. A
+    /// shorter TTL speeds up crash recovery, while a longer one tolerates longer pauses and
+    /// outages. Replaces an earlier [`fixed_lease`](Self::fixed_lease).
+    ///
+    /// Must be between 50 ms and 365 days. Defaults to [`ClientBuilder::ttl`], which is 30 seconds
+    /// unless configured.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.term = Some(Term::Renewed(ttl));
+        self
+    }
+
+    /// Disables renewal, so that a holder loses the lock after `lease`.
+    ///
+    /// A critical section that outlasts its lease can overlap with the next one. Use
+    /// [`Lease::extend`] if you need more time.
+    ///
+    /// Must be between 50 ms and 365 days. Replaces an earlier [`ttl`](Self::ttl).
+    pub fn fixed_lease(mut self, lease: Duration) -> Self {
+        self.term = Some(Term::Fixed(lease));
+        self
+    }
+
+    /// Limits renewal, so that a hung holder loses the lock after `max`.
+    ///
+    /// The holder is not interrupted, but [`Lease::check`] fails from then on.
+    ///
+    /// Must be between 50 ms and 365 days, and cannot be combined with
+    /// [`fixed_lease`](Self::fixed_lease). There is no limit by default.
+    pub fn max_hold(mut self, max: Duration) -> Self {
+        self.max_hold = Some(max);
+        self
+    }
+
+    /// Keeps a mutex or a permit in use for at least `duration` after each acquisition.
+    ///
+    /// An earlier release returns without waiting and leaves the lock in cooldown for the remaining
+    /// time, unless it is a [rollback](MutexGuard::rollback). A mutex has no cooldown
+    /// after a crash or a lost lock. A permit does, which turns a [`Semaphore`] into a
+    /// [rate limiter](Semaphore#rate-limiting).
+    ///
+    /// Must be nonzero and at most 365 days. Disabled by default. Only mutexes and semaphores
+    /// support this option.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # fn send_reminder() {}
+    /// use leasehold::{BusyAsNone, LockOptions};
+    /// use std::time::Duration;
+    ///
+    /// let options = LockOptions::new().hold_at_least(Duration::from_secs(60));
+    /// let mutex = client.mutex("reminder").with_options(options);
+    /// if let Some(_guard) = mutex.try_lock().busy_as_none()? {
+    ///     send_reminder();
+    /// }
+    ///
+    /// // Hosts whose schedulers fire up to a minute late skip the job.
+    /// assert!(mutex.try_lock().busy_as_none()?.is_none());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn hold_at_least(mut self, duration: Duration) -> Self {
+        self.hold_at_least = Some(duration);
+        self
+    }
+
+    /// Sets the label that identifies the holder in [`LockInfo::holders`].
+    ///
+    /// Overrides [`ClientBuilder::label`]. Must be at most 128 bytes long and contain no control
+    /// characters.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::LockOptions;
+    ///
+    /// // The leader publishes its address.
+    /// let options = LockOptions::new().label("10.0.0.7:8080");
+    /// let _guard = client.mutex("leader").with_options(options).lock()?;
+    ///
+    /// // Followers look it up.
+    /// let info = client.mutex("leader").inspect()?;
+    /// let address = info.holders.first().and_then(|holder| holder.label.as_deref());
+    /// assert_eq!(address, Some("10.0.0.7:8080"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn label(mut self, label: impl Into<String>) -> Self {
+        self.label = Some(label.into().into());
+        self
+    }
+
+    /// Overwrites the options that are set in `other`.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.term = other.term.or(self.term);
+        self.max_hold = other.max_hold.or(self.max_hold);
+        self.hold_at_least = other.hold_at_least.or(self.hold_at_least);
+        self.label = other.label.or(self.label.take());
+    }
+
+    /// Fills in the client's defaults, and rejects options that conflict with each other or with
+    /// the `kind` of lock.
+    pub(crate) fn resolve(&self, defaults: &LeaseOptions, kind: LockKind) -> Result<LeaseOptions> {
+        let term = self.term.unwrap_or(Term::Renewed(defaults.lease.ttl()));
+        let lease = match (term, self.max_hold) {
+            (Term::Renewed(ttl), max_hold) => LeasePolicy::Renewed { ttl, max_hold },
+            (Term::Fixed(lease), None) => LeasePolicy::Fixed(lease),
+            (Term::Fixed(_), Some(_)) => {
+                let message = "a fixed lease cannot have a maximum hold time";
+                return Err(Error::invalid(message).for_option("max_hold"));
+            }
+        };
+        let supports_cooldown = matches!(kind, LockKind::Mutex | LockKind::Semaphore);
+        if self.hold_at_least.is_some() && !supports_cooldown {
+            let message = "hold_at_least applies only to mutexes and semaphores";
+            return Err(Error::invalid(message).for_option("hold_at_least"));
+        }
+        Ok(LeaseOptions {
+            lease,
+            hold_at_least: self.hold_at_least,
+            label: self.label.clone().or_else(|| defaults.label.clone()),
+        })
+    }
+}
 
 /// How long a lease lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,15 +228,16 @@ impl LeasePolicy {
     }
 }
 
+/// The options in effect for one acquisition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LockOptions {
+pub(crate) struct LeaseOptions {
     pub(crate) lease: LeasePolicy,
     /// A release before this much time has passed starts a cooldown for the remainder.
     pub(crate) hold_at_least: Option<Duration>,
     pub(crate) label: Option<Arc<str>>,
 }
 
-impl LockOptions {
+impl LeaseOptions {
     pub(crate) fn validate(&self, max_ttl: Option<Duration>) -> Result<()> {
         match self.lease {
             LeasePolicy::Renewed { ttl, .. } => check_duration("ttl", ttl)?,

@@ -67,7 +67,11 @@ impl Wait {
         Wait::new(Until::At(deadline)).through_outages()
     }
 
-    pub(crate) fn immediate() -> Wait {
+    /// Makes one attempt, as [`try_lock`](crate::Mutex::try_lock) does.
+    ///
+    /// A contended acquire fails with [`WouldBlock`](crate::ErrorKind::WouldBlock). It still blocks
+    /// for the round trip to the server.
+    pub fn immediate() -> Wait {
         Wait::new(Until::Now)
     }
 

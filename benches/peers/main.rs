@@ -122,7 +122,7 @@ fn leasehold_worker(port: &str, id: &str, urls: &[&str]) -> Result<()> {
 fn benchmark(options: &Options) -> Result<()> {
     let nodes = [Server::start()?, Server::start()?, Server::start()?];
     let urls = nodes.each_ref().map(Server::url);
-    Client::builder().redlock(&urls).build()?.bootstrap()?;
+    Client::builder().redlock(&urls).build()?.end_quarantine()?;
     let machine = report::machine(&urls[0])?;
 
     let mut launcher = Launcher::new(REPLY_TIMEOUT);

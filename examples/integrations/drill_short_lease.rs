@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use database::{Database, Result};
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{Client, Mutex};
+use leasehold::{Client, LockOptions, Mutex};
 
 const JOB_DURATION: Duration = Duration::from_secs(2);
 const TTL: Duration = Duration::from_secs(1);
@@ -54,7 +54,9 @@ fn race(db: &Database, configure: fn(Mutex) -> Mutex) -> Result<[Run; 2]> {
 }
 
 fn drill(db: &Database) -> Result<()> {
-    let [first, second] = race(db, |mutex| mutex.with_fixed_lease(TTL))?;
+    let [first, second] = race(db, |mutex| {
+        mutex.with_options(LockOptions::new().fixed_lease(TTL))
+    })?;
     assert!(second.span.start < first.span.end);
     assert!(first.lost_lock);
     println!("fixed lease: the jobs overlapped, the loss was reported, and one result was stored");

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{Client, Lease};
+use leasehold::{Client, Lease, LockOptions};
 use rusqlite::{Connection, OptionalExtension};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -52,7 +52,7 @@ fn main() -> Result<()> {
 
     // Simulates another process that reads the row and then stalls until its lease expires.
     let mutex = Client::open(&server.url())?.mutex("stock:tea");
-    let mutex = mutex.with_fixed_lease(Duration::from_secs(1));
+    let mutex = mutex.with_options(LockOptions::new().fixed_lease(Duration::from_secs(1)));
     let stale = mutex.lock()?.into_owned();
     let stale_qty = claim(&db, &stale, "tea")?;
 

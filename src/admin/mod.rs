@@ -21,7 +21,7 @@ use redis::FromRedisValue;
 
 use crate::backend::{Backend, Cause, Node, Route};
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{ForceUnlock, Ownership, SetLimit, end_quarantine};
+use crate::protocol::{self, ForceUnlock, Ownership, SetLimit};
 use crate::raw::{ClientInner, RawLock};
 
 /// Revokes all current leases, and returns whether there were any.
@@ -52,16 +52,20 @@ pub(crate) fn set_limit(lock: &RawLock, limit: Option<NonZeroU32>) -> Result<()>
 }
 
 /// Ends the restart quarantine of every node.
-pub(crate) fn bootstrap(client: &ClientInner) -> Result<()> {
+pub(crate) fn end_quarantine(client: &ClientInner) -> Result<()> {
     client.check_not_forked()?;
     let backend = &client.backend;
     if backend.config.quarantine().is_none() {
         return Err(Error::invalid(
-            "bootstrapping applies only to Redlock or a restart quarantine",
+            "this client uses neither Redlock nor a restart quarantine",
         ));
     }
     for node in backend.primaries()? {
-        node.query(&end_quarantine().eval(), Route::Main, backend.budget())?;
+        node.query(
+            &protocol::end_quarantine().eval(),
+            Route::Main,
+            backend.budget(),
+        )?;
     }
     Ok(())
 }

@@ -330,9 +330,10 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
         _ if code == "QUARANTINE" => {
             let message = format!(
                 "{address} may have forgotten locks and is in restart quarantine for {detail}s; \
-                 if the servers are new, end it with `Client::bootstrap` or `leasehold bootstrap`"
+                 if the servers are new, call `Client::end_quarantine` or run \
+                 `leasehold end-quarantine`"
             );
-            let hint = "never bootstrap after a restart: a lost lease may still have a holder";
+            let hint = "never end the quarantine after a restart: a lost lease may have a holder";
             Failure::not_applied(Error::unavailable(message).with_hint(hint))
         }
         _ if mentions(&UNAUTHENTICATED) => {

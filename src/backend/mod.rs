@@ -40,6 +40,7 @@ pub(crate) use tls::Tls;
 pub(crate) use transaction::Commit;
 
 use self::background::CleanupTarget;
+use crate::client::TopologyKind;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Command, Expiry, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck,
@@ -85,6 +86,15 @@ impl Backend {
             config,
             description,
             subscription,
+        }
+    }
+
+    pub(crate) fn topology_kind(&self) -> TopologyKind {
+        match self.topology {
+            Topology::Standalone(_) => TopologyKind::Standalone,
+            Topology::Sentinel(_) => TopologyKind::Sentinel,
+            Topology::Cluster(_) => TopologyKind::Cluster,
+            Topology::Redlock(_) => TopologyKind::Redlock,
         }
     }
 

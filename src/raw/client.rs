@@ -12,7 +12,7 @@ use super::watchdog::Starter;
 use crate::backend::{Backend, BackgroundWorker};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
-use crate::options::{LockOptions, MAX_LABEL_LEN};
+use crate::options::{LeaseOptions, MAX_LABEL_LEN};
 use crate::protocol::{Identity, Keys};
 use crate::telemetry::Telemetry;
 use crate::wait::CancellationToken;
@@ -33,7 +33,7 @@ pub(crate) struct ClientInner {
 
 pub(crate) struct Settings {
     pub(crate) namespace: String,
-    pub(crate) defaults: LockOptions,
+    pub(crate) defaults: LeaseOptions,
     pub(crate) max_wait: Option<Duration>,
     pub(crate) cancellation: Option<CancellationToken>,
     pub(crate) local_handoff: Duration,
@@ -100,7 +100,7 @@ impl ClientInner {
     }
 
     /// Returns the identity of the current thread.
-    pub(super) fn identity(&self, options: &LockOptions) -> Identity {
+    pub(super) fn identity(&self, options: &LeaseOptions) -> Identity {
         let current = thread::current();
         let thread: String = match current.name() {
             Some(name) => name

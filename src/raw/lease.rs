@@ -154,7 +154,7 @@ impl Lease {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::InvalidOptions`] if the lease is not [fixed](crate::Mutex::with_fixed_lease),
+    /// - [`ErrorKind::InvalidOptions`] if the lease is not [fixed](crate::LockOptions::fixed_lease),
     ///   or if `lease` is not between 50 ms and 365 days.
     /// - [`ErrorKind::Lost`] if the lock is no longer held.
     /// - [`ErrorKind::Unavailable`] if the server is unreachable. If the outcome is indeterminate,
@@ -168,7 +168,8 @@ impl Lease {
     /// # fn upload(_: u32) {}
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
     /// let minute = Duration::from_secs(60);
-    /// let guard = client.mutex("backup").with_fixed_lease(minute).lock()?;
+    /// let options = leasehold::LockOptions::new().fixed_lease(minute);
+    /// let guard = client.mutex("backup").with_options(options).lock()?;
     /// for chunk in 0..10 {
     ///     upload(chunk);
     ///     guard.extend(minute)?;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::request::{AcquireRequest, Acquisition, WaitPolicy};
 use crate::error::{Error, Result};
-use crate::options::LockOptions;
+use crate::options::LeaseOptions;
 
 pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";
 
@@ -28,7 +28,7 @@ struct Queue {
 }
 
 struct LocalWaiter {
-    options: LockOptions,
+    options: LeaseOptions,
     /// Makes this waiter the head, with the lock if it is handed off.
     promote: Sender<Option<Acquisition>>,
 }
@@ -159,7 +159,7 @@ impl QueueHead {
     /// Passes this position and the lock to the next thread, if it asked for the same options.
     pub(super) fn try_hand_off(
         &mut self,
-        options: &LockOptions,
+        options: &LeaseOptions,
         acquisition: impl FnOnce() -> Acquisition,
     ) -> bool {
         let sent = self.with_queue(|queue| {
@@ -212,7 +212,7 @@ mod tests {
         let request = AcquireRequest {
             keys: Arc::new(Keys::new("", "job".into(), LockKind::Mutex).unwrap()),
             mode: Mode::Exclusive,
-            options: LockOptions {
+            options: LeaseOptions {
                 lease: LeasePolicy::Fixed(ms(1000)),
                 hold_at_least: None,
                 label: None,

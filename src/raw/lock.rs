@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::client::ClientHandle;
 use super::deadlock::{self, Deadlock};
@@ -13,20 +13,20 @@ use super::request::{AcquireRequest, Acquisition, Admission, Queueing, WaitPolic
 use super::wait_state::{OutageLimits, WaitLimit};
 use super::waiter::Waiter;
 use crate::error::{Error, ErrorKind, Result};
-use crate::options::{LeasePolicy, LockOptions};
+use crate::options::LockOptions;
 use crate::protocol::{Job, Keys, LockKind, Mode};
 use crate::signal::Signal;
 use crate::telemetry::{Event, EventKind};
 use crate::wait::{Outages, Until, Wait};
 
-/// A named lock and its options. Constructors and setters are infallible, so an invalid name or a
-/// conflict between options is stored and reported on use.
+/// A named lock and its options. Creating a handle is infallible, so an invalid name or option is
+/// reported on use.
 #[derive(Clone)]
 pub(crate) struct RawLock {
     pub(crate) client: ClientHandle,
     name: Arc<str>,
     keys: Result<Arc<Keys>>,
-    options: Result<LockOptions>,
+    options: LockOptions,
 }
 
 /// The result of waiting in the local queue.
@@ -43,7 +43,7 @@ impl RawLock {
         Self {
             client: client.clone(),
             keys: Keys::new(&client.settings.namespace, name.clone(), kind).map(Arc::new),
-            options: Ok(client.settings.defaults.clone()),
+            options: LockOptions::new(),
             name,
         }
     }
@@ -193,7 +193,11 @@ impl RawLock {
 
     /// Validates the name and the options.
     pub(super) fn request(&self, mode: Mode) -> Result<AcquireRequest> {
-        let (keys, options) = (self.keys()?, self.options.clone()?);
+        let keys = self.keys()?;
+        let options = self
+            .options
+            .resolve(&self.client.settings.defaults, keys.kind)
+            .map_err(|error| error.for_lock(&self.name))?;
         options
             .validate(self.client.backend.config.max_ttl)
             .map_err(|error| error.for_lock(&self.name))?;
@@ -245,56 +249,8 @@ impl RawLock {
         !self.client.backend.is_redlock()
     }
 
-    pub(crate) fn set_ttl(&mut self, ttl: Duration) {
-        self.update_lease(|lease| {
-            Some(LeasePolicy::Renewed {
-                ttl,
-                max_hold: lease.max_hold(),
-            })
-        });
-    }
-
-    pub(crate) fn set_fixed_lease(&mut self, duration: Duration) {
-        self.update_lease(|lease| {
-            lease
-                .max_hold()
-                .is_none()
-                .then_some(LeasePolicy::Fixed(duration))
-        });
-    }
-
-    pub(crate) fn set_max_hold(&mut self, max: Duration) {
-        self.update_lease(|lease| match lease {
-            LeasePolicy::Renewed { ttl, .. } => Some(LeasePolicy::Renewed {
-                ttl,
-                max_hold: Some(max),
-            }),
-            LeasePolicy::Fixed(_) => None,
-        });
-    }
-
-    pub(crate) fn set_hold_at_least(&mut self, duration: Duration) {
-        if let Ok(options) = &mut self.options {
-            options.hold_at_least = Some(duration);
-        }
-    }
-
-    pub(crate) fn set_label(&mut self, label: String) {
-        if let Ok(options) = &mut self.options {
-            options.label = Some(label.into());
-        }
-    }
-
-    fn update_lease(&mut self, update: impl FnOnce(LeasePolicy) -> Option<LeasePolicy>) {
-        let Ok(options) = &mut self.options else {
-            return;
-        };
-        if let Some(lease) = update(options.lease) {
-            options.lease = lease;
-        } else {
-            let error = Error::invalid("a fixed lease cannot have a maximum hold time");
-            self.options = Err(error.for_option("max_hold").for_lock(&self.name));
-        }
+    pub(crate) fn set_options(&mut self, options: LockOptions) {
+        self.options.merge(options);
     }
 }
 

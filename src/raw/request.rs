@@ -10,7 +10,7 @@ use super::wait_state::{OutageLimits, WaitLimit};
 use crate::backend::Budget;
 use crate::clock::BootTime;
 use crate::error::{Error, ErrorKind, Result};
-use crate::options::LockOptions;
+use crate::options::LeaseOptions;
 use crate::protocol::{Crash, Holder, Job, Keys, Mode, StoredCompletion};
 use crate::signal::Signal;
 
@@ -19,7 +19,7 @@ use crate::signal::Signal;
 pub(crate) struct AcquireRequest {
     pub(crate) keys: Arc<Keys>,
     pub(super) mode: Mode,
-    pub(super) options: LockOptions,
+    pub(super) options: LeaseOptions,
     /// Set for a `Once`.
     pub(super) job: Option<Job>,
 }

@@ -11,6 +11,7 @@ use super::{ThreadBound, Unbound};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
 use crate::raw::{Lease, Queueing, RawGuard, RawLock, transaction};
 use crate::wait::Wait;
@@ -70,37 +71,16 @@ impl FairMutex {
 
     /// Sets the TTL, which bounds how long a crashed holder keeps the mutex.
     ///
-    /// See [`Mutex::with_ttl`] for defaults and limits.
+    /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
     #[must_use]
-    pub fn with_ttl(mut self, ttl: Duration) -> Self {
-        self.raw.set_ttl(ttl);
-        self
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        self.with_options(LockOptions::new().ttl(ttl))
     }
 
-    /// Disables renewal, so that a holder loses the mutex after `lease`.
-    ///
-    /// See [`Mutex::with_fixed_lease`] for defaults and limits.
+    /// Applies the options that are set in `options`, and keeps the others.
     #[must_use]
-    pub fn with_fixed_lease(mut self, lease: Duration) -> Self {
-        self.raw.set_fixed_lease(lease);
-        self
-    }
-
-    /// Limits renewal, so that a hung holder loses the mutex after `max`.
-    ///
-    /// See [`Mutex::with_max_hold`] for defaults and limits.
-    #[must_use]
-    pub fn with_max_hold(mut self, max: Duration) -> Self {
-        self.raw.set_max_hold(max);
-        self
-    }
-
-    /// Sets the label that identifies this holder in [`LockInfo::holders`].
-    ///
-    /// See [`Mutex::with_label`] for defaults and limits.
-    #[must_use]
-    pub fn with_label(mut self, label: impl Into<String>) -> Self {
-        self.raw.set_label(label.into());
+    pub fn with_options(mut self, options: LockOptions) -> Self {
+        self.raw.set_options(options);
         self
     }
 

@@ -12,11 +12,12 @@ use redis::{FromRedisValue, Pipeline};
 use super::{ThreadBound, Unbound};
 use crate::client::Client;
 use crate::error::{Error, Lost, Result};
+use crate::options::LockOptions;
 use crate::protocol::LockKind;
 use crate::raw::{Lease, RawLock, RawMultiGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
-use crate::{ErrorKind, LockInfo, Mutex, MutexGuard};
+use crate::{ErrorKind, Mutex, MutexGuard};
 
 const MAX_LOCKS: usize = 64;
 
@@ -76,45 +77,17 @@ impl MultiMutex {
 
     /// Sets the TTL, which bounds how long a crashed holder keeps each mutex.
     ///
-    /// See [`Mutex::with_ttl`] for defaults and limits.
+    /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
     #[must_use]
-    pub fn with_ttl(mut self, ttl: Duration) -> Self {
-        for raw in &mut self.locks {
-            raw.set_ttl(ttl);
-        }
-        self
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        self.with_options(LockOptions::new().ttl(ttl))
     }
 
-    /// Disables renewal, so that a holder loses each mutex after `lease`.
-    ///
-    /// See [`Mutex::with_fixed_lease`] for defaults and limits.
+    /// Applies the options that are set in `options`, and keeps the others.
     #[must_use]
-    pub fn with_fixed_lease(mut self, lease: Duration) -> Self {
+    pub fn with_options(mut self, options: LockOptions) -> Self {
         for raw in &mut self.locks {
-            raw.set_fixed_lease(lease);
-        }
-        self
-    }
-
-    /// Limits renewal, so that a hung holder loses each mutex after `max`.
-    ///
-    /// See [`Mutex::with_max_hold`] for defaults and limits.
-    #[must_use]
-    pub fn with_max_hold(mut self, max: Duration) -> Self {
-        for raw in &mut self.locks {
-            raw.set_max_hold(max);
-        }
-        self
-    }
-
-    /// Sets the label that identifies this holder in [`LockInfo::holders`].
-    ///
-    /// See [`Mutex::with_label`] for defaults and limits.
-    #[must_use]
-    pub fn with_label(mut self, label: impl Into<String>) -> Self {
-        let label = label.into();
-        for raw in &mut self.locks {
-            raw.set_label(label.clone());
+            raw.set_options(options.clone());
         }
         self
     }

@@ -11,6 +11,7 @@ use super::{ThreadBound, Unbound};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
+use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
 use crate::raw::{Lease, Queueing, RawGuard, RawLock, transaction};
 use crate::wait::Wait;
@@ -91,96 +92,16 @@ impl Mutex {
 
     /// Sets the TTL, which bounds how long a crashed holder keeps the mutex.
     ///
-    /// The TTL does not limit a live holder: the watchdog renews the lease every third of it. A
-    /// shorter TTL speeds up crash recovery, while a longer one tolerates longer pauses and
-    /// outages. Replaces an earlier [`with_fixed_lease`](Self::with_fixed_lease).
-    ///
-    /// Must be between 50 ms and 365 days. Defaults to [`ClientBuilder::ttl`], which is 30 seconds
-    /// unless configured.
+    /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
     #[must_use]
-    pub fn with_ttl(mut self, ttl: Duration) -> Self {
-        self.raw.set_ttl(ttl);
-        self
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        self.with_options(LockOptions::new().ttl(ttl))
     }
 
-    /// Disables renewal, so that a holder loses the mutex after `lease`.
-    ///
-    /// A critical section that outlasts its lease can overlap with the next one. Use
-    /// [`Lease::extend`] to move the expiry manually.
-    ///
-    /// Must be between 50 ms and 365 days. Replaces an earlier [`with_ttl`](Self::with_ttl).
+    /// Applies the options that are set in `options`, and keeps the others.
     #[must_use]
-    pub fn with_fixed_lease(mut self, lease: Duration) -> Self {
-        self.raw.set_fixed_lease(lease);
-        self
-    }
-
-    /// Limits renewal, so that a hung holder loses the mutex after `max`.
-    ///
-    /// The holder is not interrupted, but [`Lease::check`] fails from then on.
-    ///
-    /// Must be between 50 ms and 365 days, and cannot be combined with
-    /// [`with_fixed_lease`](Self::with_fixed_lease). There is no limit by default.
-    #[must_use]
-    pub fn with_max_hold(mut self, max: Duration) -> Self {
-        self.raw.set_max_hold(max);
-        self
-    }
-
-    /// Sets the label that identifies this holder in [`LockInfo::holders`].
-    ///
-    /// Overrides [`ClientBuilder::label`]. Must be at most 128 bytes long and contain no control
-    /// characters.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # let server = leasehold::testing::Server::start()?;
-    /// # let client = server.client();
-    /// // The leader publishes its address.
-    /// let _guard = client.mutex("leader").with_label("10.0.0.7:8080").lock()?;
-    ///
-    /// // Followers look it up.
-    /// let info = client.mutex("leader").inspect()?;
-    /// let address = info.holders.first().and_then(|holder| holder.label.as_deref());
-    /// assert_eq!(address, Some("10.0.0.7:8080"));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[must_use]
-    pub fn with_label(mut self, label: impl Into<String>) -> Self {
-        self.raw.set_label(label.into());
-        self
-    }
-
-    /// Keeps the mutex locked for at least `duration` after each acquisition.
-    ///
-    /// An earlier release returns without waiting and leaves the mutex in cooldown for the
-    /// remaining time. There is no cooldown after a crash, a lost lock or a
-    /// [rollback](MutexGuard::rollback).
-    ///
-    /// Must be nonzero and at most 365 days. Disabled by default.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # let server = leasehold::testing::Server::start()?;
-    /// # let client = server.client();
-    /// # fn send_reminder() {}
-    /// use leasehold::BusyAsNone;
-    /// use std::time::Duration;
-    ///
-    /// let mutex = client.mutex("reminder").with_hold_at_least(Duration::from_secs(60));
-    /// if let Some(_guard) = mutex.try_lock().busy_as_none()? {
-    ///     send_reminder();
-    /// }
-    ///
-    /// // Hosts whose schedulers fire up to a minute late skip the job.
-    /// assert!(mutex.try_lock().busy_as_none()?.is_none());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[must_use]
-    pub fn with_hold_at_least(mut self, duration: Duration) -> Self {
-        self.raw.set_hold_at_least(duration);
+    pub fn with_options(mut self, options: LockOptions) -> Self {
+        self.raw.set_options(options);
         self
     }
 
@@ -440,7 +361,7 @@ impl<B> MutexGuard<B> {
 
     /// Releases the mutex and records that no work was done under it.
     ///
-    /// No [cooldown](Mutex::with_hold_at_least) applies, and the next holder sees the same
+    /// No [cooldown](LockOptions::hold_at_least) applies, and the next holder sees the same
     /// [predecessor](Lease::predecessor) as this one, so an earlier crash is not masked. This does
     /// not undo changes to the protected resource.
     ///

@@ -11,6 +11,7 @@ use super::{ThreadBound, Unbound};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
+use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
 use crate::raw::{Lease, Queueing, RawGuard, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
@@ -84,37 +85,16 @@ impl RwLock {
 
     /// Sets the TTL, which bounds how long a crashed reader or writer keeps the lock.
     ///
-    /// See [`Mutex::with_ttl`] for defaults and limits.
+    /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
     #[must_use]
-    pub fn with_ttl(mut self, ttl: Duration) -> Self {
-        self.raw.set_ttl(ttl);
-        self
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        self.with_options(LockOptions::new().ttl(ttl))
     }
 
-    /// Disables renewal, so that a reader or writer loses the lock after `lease`.
-    ///
-    /// See [`Mutex::with_fixed_lease`] for defaults and limits.
+    /// Applies the options that are set in `options`, and keeps the others.
     #[must_use]
-    pub fn with_fixed_lease(mut self, lease: Duration) -> Self {
-        self.raw.set_fixed_lease(lease);
-        self
-    }
-
-    /// Limits renewal, so that a hung reader or writer loses the lock after `max`.
-    ///
-    /// See [`Mutex::with_max_hold`] for defaults and limits.
-    #[must_use]
-    pub fn with_max_hold(mut self, max: Duration) -> Self {
-        self.raw.set_max_hold(max);
-        self
-    }
-
-    /// Sets the label that identifies this reader or writer in [`LockInfo::holders`].
-    ///
-    /// See [`Mutex::with_label`] for defaults and limits.
-    #[must_use]
-    pub fn with_label(mut self, label: impl Into<String>) -> Self {
-        self.raw.set_label(label.into());
+    pub fn with_options(mut self, options: LockOptions) -> Self {
+        self.raw.set_options(options);
         self
     }
 
@@ -359,7 +339,7 @@ impl<B> RwLockWriteGuard<B> {
     /// Atomically converts the write lock into a read lock, without letting another writer in.
     ///
     /// Readers at the front of the queue are admitted. The read lock keeps the fencing token, the
-    /// expiry and the [maximum hold time](RwLock::with_max_hold). Clones of the write lease no
+    /// expiry and the [maximum hold time](LockOptions::max_hold). Clones of the write lease no
     /// longer report it as held.
     ///
     /// # Errors

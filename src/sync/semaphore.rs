@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
 use crate::raw::{Lease, Queueing, RawGuard, RawLock};
 use crate::wait::Wait;
@@ -48,6 +49,28 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// assert_eq!(uploads.available_permits()?, 5);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # Rate limiting
+///
+/// With [`LockOptions::hold_at_least`], each permit stays in use for a minimum time. That time
+/// starts when the acquire returns, and applies even if the holder releases earlier or crashes.
+///
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
+/// # fn send_request() {}
+/// use leasehold::LockOptions;
+/// use std::time::Duration;
+///
+/// // Start at most ten requests per minute across all hosts.
+/// let per_minute = LockOptions::new().hold_at_least(Duration::from_secs(60));
+/// let limiter = client.semaphore("requests", 10).with_options(per_minute);
+/// // Release right away, so that a slow request does not lower the rate.
+/// drop(limiter.acquire()?);
+/// assert_eq!(limiter.available_permits()?, 9);
+/// send_request();
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     raw: RawLock,
@@ -74,66 +97,16 @@ impl Semaphore {
 
     /// Sets the TTL, which bounds how long a crashed holder keeps its permits.
     ///
-    /// See [`Mutex::with_ttl`] for defaults and limits.
+    /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
     #[must_use]
-    pub fn with_ttl(mut self, ttl: Duration) -> Self {
-        self.raw.set_ttl(ttl);
-        self
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        self.with_options(LockOptions::new().ttl(ttl))
     }
 
-    /// Disables renewal, so that a holder loses its permits after `lease`.
-    ///
-    /// See [`Mutex::with_fixed_lease`] for defaults and limits.
+    /// Applies the options that are set in `options`, and keeps the others.
     #[must_use]
-    pub fn with_fixed_lease(mut self, lease: Duration) -> Self {
-        self.raw.set_fixed_lease(lease);
-        self
-    }
-
-    /// Limits renewal, so that a hung holder loses its permits after `max`.
-    ///
-    /// See [`Mutex::with_max_hold`] for defaults and limits.
-    #[must_use]
-    pub fn with_max_hold(mut self, max: Duration) -> Self {
-        self.raw.set_max_hold(max);
-        self
-    }
-
-    /// Sets the label that identifies this holder in [`LockInfo::holders`].
-    ///
-    /// See [`Mutex::with_label`] for defaults and limits.
-    #[must_use]
-    pub fn with_label(mut self, label: impl Into<String>) -> Self {
-        self.raw.set_label(label.into());
-        self
-    }
-
-    /// Keeps each permit in use for at least `duration`, turning the semaphore into a rate limiter.
-    ///
-    /// The duration starts when the acquire returns, and applies even if the holder releases the
-    /// permit earlier or crashes.
-    ///
-    /// Must be nonzero and at most 365 days. Disabled by default.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # let server = leasehold::testing::Server::start()?;
-    /// # let client = server.client();
-    /// # fn send_request() {}
-    /// use std::time::Duration;
-    ///
-    /// // Start at most ten requests per minute across all hosts.
-    /// let limiter = client.semaphore("requests", 10).with_hold_at_least(Duration::from_secs(60));
-    /// // Release right away, so that a slow request does not lower the rate.
-    /// drop(limiter.acquire()?);
-    /// assert_eq!(limiter.available_permits()?, 9);
-    /// send_request();
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[must_use]
-    pub fn with_hold_at_least(mut self, duration: Duration) -> Self {
-        self.raw.set_hold_at_least(duration);
+    pub fn with_options(mut self, options: LockOptions) -> Self {
+        self.raw.set_options(options);
         self
     }
 
@@ -358,7 +331,7 @@ impl SemaphorePermit {
         self.raw.unlock()
     }
 
-    /// Returns unused permits without a [cooldown](Semaphore::with_hold_at_least).
+    /// Returns unused permits without a [cooldown](LockOptions::hold_at_least).
     ///
     /// See [`MutexGuard::rollback`].
     ///

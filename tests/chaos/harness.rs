@@ -309,7 +309,7 @@ impl Harness {
         if topology == Topology::Redlock && (fault == Restart || loss.is_some()) {
             // Once the forgotten leases have expired, the node can vote and another one can fail.
             thread::sleep(LONGER_THAN_TTL);
-            deployment.bootstrap();
+            deployment.end_quarantine();
         } else if loss.is_some() {
             // The holder keeps its guard across a renewal, while others may acquire the lock.
             thread::sleep(TTL / 2);

@@ -23,7 +23,12 @@ fn show_describes_every_lock_with_the_name(cli: Cli) -> TestResult {
 #[rstest]
 fn show_lists_holders_and_waiters_in_order(cli: Cli) {
     let semaphore = || cli.client.semaphore("job", 2);
-    let _permits = ["one", "two"].map(|label| semaphore().with_label(label).acquire().unwrap());
+    let _permits = ["one", "two"].map(|label| {
+        semaphore()
+            .with_options(LockOptions::new().label(label))
+            .acquire()
+            .unwrap()
+    });
     let _waiters = [("true", 1), ("echo", 2)].map(|(program, position)| {
         let waiter = cli.spawn(&format!("run --permits 2 job -- {program}"));
         wait_for_queue(position, || semaphore().inspect());
@@ -122,25 +127,28 @@ fn doctor_fails_on_unsafe_configuration(cli: Cli) -> TestResult {
 }
 
 #[rstest]
-fn bootstrap_ends_the_restart_quarantine(cli: Cli) {
+fn end_quarantine_lets_a_new_server_grant_locks(cli: Cli) {
     let run = "run -n --restart-quarantine --max-ttl 30s job -- true";
-    assert_contains(&cli.fails(run, 69, "restart quarantine"), &["bootstrap"]);
+    assert_contains(
+        &cli.fails(run, 69, "restart quarantine"),
+        &["end-quarantine"],
+    );
     cli.ok("run -n job -- true");
-    cli.ok("bootstrap --yes --restart-quarantine --max-ttl 30s");
+    cli.ok("end-quarantine --yes --restart-quarantine --max-ttl 30s");
     cli.ok(run);
 }
 
 #[rstest]
-fn redlock_grants_exclusive_locks_after_bootstrap(mut cli: Cli) {
+fn redlock_grants_exclusive_locks_after_end_quarantine(mut cli: Cli) {
     let nodes = [(); 3].map(|()| Server::start().unwrap());
     let urls = nodes.each_ref().map(Server::url);
     cli.env.remove("LEASEHOLD_URL");
     cli.set("LEASEHOLD_REDLOCK", urls.join(","));
-    cli.fails("run -n job -- true", 69, "bootstrap");
+    cli.fails("run -n job -- true", 69, "end-quarantine");
     // A flag takes precedence over the environment.
     cli.ok(&format!("run -n --url {} job -- true", cli.server.url()));
-    cli.fails("bootstrap", 64, "--yes");
-    cli.ok("bootstrap --yes");
+    cli.fails("end-quarantine", 64, "--yes");
+    cli.ok("end-quarantine --yes");
     assert_eq!(cli.ok("run -n job -- echo ran"), "ran\n");
     cli.ok("run -x job -- true");
     cli.run("run -s job -- true").code(64);

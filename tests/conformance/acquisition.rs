@@ -138,7 +138,7 @@ fn lose_data(kind: LockType) -> TestResult {
     let mut acquire = |lock: AnyLock| lock.lock().inspect(|g| tokens.push(g.fencing_token()));
 
     lose(&acquire(lock())?.lease());
-    let expiring = acquire(lock().with_fixed_lease(secs(1)))?;
+    let expiring = acquire(lock().with_options(fixed_lease(secs(1))))?;
     eventually("the lease expires", || !lock().is_locked().unwrap());
     drop(expiring);
     assert!(acquire(lock()).and_then(|_guard| lock().force_unlock())?);

@@ -98,8 +98,16 @@ fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<(
     match step % 11 {
         0 => drop(mutex.try_lock()?),
         1 => hold(mutex.try_lock_for(ms(300))?),
-        2 => drop(mutex.with_hold_at_least(ms(40)).try_lock_for(ms(100))?),
-        3 => hold(mutex.with_fixed_lease(ms(50)).try_lock_for(ms(100))?),
+        2 => drop(
+            mutex
+                .with_options(hold_at_least(ms(40)))
+                .try_lock_for(ms(100))?,
+        ),
+        3 => hold(
+            mutex
+                .with_options(fixed_lease(ms(50)))
+                .try_lock_for(ms(100))?,
+        ),
         4 => lose(&mutex.try_lock_for(ms(100))?.lease()),
         5 => _ = mutex.force_unlock()?,
         6 => drop(rw_lock.try_write_for(ms(200))?.downgrade()?),
@@ -200,7 +208,7 @@ fn names() -> impl Strategy<Value = String> {
 }
 
 fn call_every_script(client: &Client, name: &str) -> Result<()> {
-    let mutex = client.mutex(name).with_fixed_lease(secs(30));
+    let mutex = client.mutex(name).with_options(fixed_lease(secs(30)));
     let guard = mutex.try_lock()?;
     guard.extend(secs(20))?;
     for kind in [LockType::Mutex, LockType::Fair] {
@@ -214,7 +222,7 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     once.history()?;
     once.try_begin()?.unwrap().complete()?;
     assert!(once.get()?.is_some() && once.forget()?);
-    let rw_lock = client.rw_lock(name).with_fixed_lease(secs(30));
+    let rw_lock = client.rw_lock(name).with_options(fixed_lease(secs(30)));
     let reader = rw_lock.try_write()?.downgrade()?;
     reader.extend(secs(20))?;
     assert!(rw_lock.force_unlock()?);

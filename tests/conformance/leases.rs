@@ -50,7 +50,7 @@ fn watchdog_renews_until_release(env: Env) -> TestResult {
 
 #[apply(all_combinations)]
 fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
-    let guard = env.named("job").with_fixed_lease(secs(1)).lock()?;
+    let guard = env.named("job").with_options(fixed_lease(secs(1))).lock()?;
     // A retried acquire replicates its grant with a renewal.
     env.proxy().reset_counts();
     assert!(guard.is_held() && !has_ended(&guard));
@@ -74,7 +74,10 @@ fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
 
 #[apply(all_combinations)]
 fn extend_moves_the_deadline_of_a_fixed_lease_only(env: Env) -> TestResult {
-    let guard = env.named("job").with_fixed_lease(secs(20)).lock()?;
+    let guard = env
+        .named("job")
+        .with_options(fixed_lease(secs(20)))
+        .lock()?;
     for term in [40, 10, 30].map(secs) {
         guard.extend(term)?;
         let remote = env.lock.inspect()?.expires_in.unwrap();
@@ -96,7 +99,10 @@ fn extend_moves_the_deadline_of_a_fixed_lease_only(env: Env) -> TestResult {
 
 #[apply(all_combinations)]
 fn renewal_stops_at_max_hold(env: Env) -> TestResult {
-    let lock = env.named("job").with_ttl(TTL).with_max_hold(secs(2));
+    let lock = env
+        .named("job")
+        .with_ttl(TTL)
+        .with_options(max_hold(secs(2)));
     let start = Instant::now();
     let guard = lock.lock()?;
     within(secs(4), || {

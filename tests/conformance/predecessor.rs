@@ -146,11 +146,13 @@ fn standalone_rollback_preserves_the_predecessor() -> TestResult {
 fn standalone_rollback_starts_no_cooldown() -> TestResult {
     let server = Server::start()?;
     let client = server.client();
-    let mutex = client.mutex("job").with_hold_at_least(secs(600));
+    let mutex = client.mutex("job").with_options(hold_at_least(secs(600)));
     mutex.lock()?.rollback()?;
     mutex.try_lock()?.unlock()?;
     assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
-    let semaphore = client.semaphore("job", 1).with_hold_at_least(secs(600));
+    let semaphore = client
+        .semaphore("job", 1)
+        .with_options(hold_at_least(secs(600)));
     semaphore.acquire()?.rollback()?;
     semaphore.try_acquire()?.unlock()?;
     assert_eq!(semaphore.available_permits()?, 0);

@@ -6,8 +6,8 @@ use crate::fixture::*;
 fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestResult {
     env.lock.lock()?.unlock()?;
     let traffic = || [env.proxy().round_trips(), env.proxy().count(|_| true)];
-    let fixed = env.named("job").with_fixed_lease(secs(10));
-    let capped = env.named("job").with_max_hold(TIMEOUT);
+    let fixed = env.named("job").with_options(fixed_lease(secs(10)));
+    let capped = env.named("job").with_options(max_hold(TIMEOUT));
     for lock in [&env.lock, &fixed, &capped] {
         for (i, method) in all_methods().enumerate() {
             env.proxy().reset_counts();
@@ -42,7 +42,11 @@ fn churn(lock: &AnyLock, rival: &AnyLock) -> TestResult<Option<AnyGuard>> {
         waiter.join()?;
     }
     // Under load, this lease can expire before it is returned.
-    let expiring = lock.clone().with_fixed_lease(ms(50)).try_lock().ok();
+    let expiring = lock
+        .clone()
+        .with_options(fixed_lease(ms(50)))
+        .try_lock()
+        .ok();
     Ok(expiring.inspect(|guard| wait_until_ended(guard)))
 }
 
@@ -178,7 +182,7 @@ fn local_entries_are_removed_when_a_wait_or_lease_ends(env: Env) -> TestResult {
     assert!(!expired.is_held());
     assert_empty("expiry");
     drop((revoked, expired));
-    drop(mutex.with_hold_at_least(secs(60)).lock()?);
+    drop(mutex.with_options(hold_at_least(secs(60))).lock()?);
     assert!(!env.is_free("job"));
     assert_empty("a cooldown starts");
     Ok(())

@@ -201,7 +201,7 @@ mod standalone {
     }
 
     fn take_over(kind: Kind, client: &Client) {
-        let lock = rival(kind, client).with_fixed_lease(secs(10));
+        let lock = rival(kind, client).with_options(fixed_lease(secs(10)));
         assert!(lock.force_unlock().unwrap());
         on_other_thread(|| std::mem::forget(lock.lock().unwrap()));
     }
@@ -289,7 +289,11 @@ mod standalone {
     #[test]
     fn local_deadline_is_checked_before_each_attempt() {
         let (server, client) = start(TTL);
-        let guard = client.mutex(LOCK).with_fixed_lease(secs(2)).lock().unwrap();
+        let guard = client
+            .mutex(LOCK)
+            .with_options(fixed_lease(secs(2)))
+            .lock()
+            .unwrap();
         let lease = guard.lease();
         before_commit(&server, Times::Once, move |raw| {
             query::<()>(raw, &format!("PERSIST {LOCK}"));

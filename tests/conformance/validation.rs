@@ -21,12 +21,16 @@ fn invalid_names_and_options_are_rejected_without_io(env: Env) {
             assert_eq!(error.name(), Some("job"));
         }
     };
-    assert_rejected(lock().with_fixed_lease(secs(1)).with_max_hold(secs(1)));
-    assert_rejected(lock().with_max_hold(secs(1)).with_fixed_lease(secs(1)));
+    assert_rejected(lock().with_options(fixed_lease(secs(1)).max_hold(secs(1))));
+    let limited = lock().with_options(max_hold(secs(1)));
+    assert_rejected(limited.with_options(fixed_lease(secs(1))));
+    if !matches!(env.kind.lock_kind(), LockKind::Mutex | LockKind::Semaphore) {
+        assert_rejected(lock().with_options(hold_at_least(secs(1))));
+    }
     for duration in [Duration::ZERO, ms(49), secs(366 * 86_400), Duration::MAX] {
         assert_rejected(lock().with_ttl(duration));
-        assert_rejected(lock().with_fixed_lease(duration));
-        assert_rejected(lock().with_max_hold(duration));
+        assert_rejected(lock().with_options(fixed_lease(duration)));
+        assert_rejected(lock().with_options(max_hold(duration)));
     }
     assert_eq!(env.proxy().connections_total(), 0);
     assert_eq!(entries(&env.client), 0);

@@ -137,10 +137,12 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
             Duration::from_micros(lease.fencing_token().get())
         };
         if kind.is_semaphore() {
-            let semaphore = client.semaphore("job", 1).with_hold_at_least(cooldown);
+            let semaphore = client
+                .semaphore("job", 1)
+                .with_options(hold_at_least(cooldown));
             work(&semaphore.acquire().unwrap())
         } else {
-            let mutex = client.mutex("job").with_hold_at_least(cooldown);
+            let mutex = client.mutex("job").with_options(hold_at_least(cooldown));
             work(&mutex.lock().unwrap())
         }
     };

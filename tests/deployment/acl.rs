@@ -41,7 +41,7 @@ fn use_everything(url: &str) -> leasehold::Result<()> {
         guard.unlock()?;
         join_thread(waiter)?;
 
-        let fixed = lock.clone().with_fixed_lease(secs(30)).lock()?;
+        let fixed = lock.clone().with_options(fixed_lease(secs(30))).lock()?;
         fixed.extend(secs(60))?;
         assert!(lock.force_unlock()?);
         let error = fixed.unlock().unwrap_err();
@@ -98,7 +98,7 @@ fn redlock_needs_two_more_permissions(#[case] rules: &str, #[case] expected: Opt
     let (_server, url) = start(rules);
     let builder = Client::builder().redlock([url]).namespace("billing");
     let result = builder.build().and_then(|client| {
-        client.bootstrap()?;
+        client.end_quarantine()?;
         let guard = client.mutex("job").lock()?;
         guard.verify()?;
         guard.unlock()

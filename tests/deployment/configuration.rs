@@ -75,9 +75,9 @@ fn duplicate_redlock_node_is_rejected() {
 #[test]
 fn max_ttl_limits_fixed_leases_and_cooldowns() {
     let mutex = || redlock().build().unwrap().mutex("job");
-    let fixed = mutex().with_fixed_lease(secs(120));
+    let fixed = mutex().with_options(fixed_lease(secs(120)));
     assert_fails(fixed.try_lock(), ErrorKind::InvalidOptions);
-    let cooldown = mutex().with_hold_at_least(secs(120));
+    let cooldown = mutex().with_options(hold_at_least(secs(120)));
     assert_fails(cooldown.try_lock(), ErrorKind::InvalidOptions);
 }
 

@@ -123,12 +123,12 @@ fn slow_credentials_provider_names_its_limit() -> TestResult {
 
 #[test]
 fn quarantine_says_how_to_end_it() -> TestResult {
-    let (redlock, server) = (RedlockFixture::without_bootstrap(3), Server::start()?);
+    let (redlock, server) = (RedlockFixture::quarantined(3), Server::start()?);
     let standalone = Client::builder().url(&server.url());
     for builder in [redlock.builder(), standalone.restart_quarantine(true)] {
         let message = message(probe(&client_with_long_timeouts(builder), "job"));
-        assert_contains(&message, "Client::bootstrap");
-        assert_contains(&message, "leasehold bootstrap");
+        assert_contains(&message, "Client::end_quarantine");
+        assert_contains(&message, "leasehold end-quarantine");
     }
     Ok(())
 }

@@ -110,7 +110,7 @@ fn replica_does_not_vote() -> TestResult {
 
 #[test]
 fn queued_and_counted_locks_are_unsupported() {
-    let redlock = RedlockFixture::without_bootstrap(1);
+    let redlock = RedlockFixture::quarantined(1);
     let semaphore = redlock.client().semaphore("job", 2);
     for result in [
         redlock.client().fair_mutex("job").try_lock().map(drop),
@@ -211,7 +211,7 @@ fn mutual_exclusion_holds_while_nodes_fail() {
 #[test]
 fn stale_minority_does_not_validate_a_revoked_lock() -> TestResult {
     let (redlock, client) = start(3);
-    let mutex = client.mutex("job").with_fixed_lease(secs(30));
+    let mutex = client.mutex("job").with_options(fixed_lease(secs(30)));
     let stale = mutex.lock()?.into_owned();
     wait_for_copies(&redlock, 3);
     redlock.set_partitioned(0, true);
@@ -295,7 +295,12 @@ fn background_release_preserves_the_cooldown_and_the_panic() -> TestResult {
         }
     };
     interrupt_release();
-    drop(client.mutex("job").with_hold_at_least(secs(60)).lock()?);
+    drop(
+        client
+            .mutex("job")
+            .with_options(hold_at_least(secs(60)))
+            .lock()?,
+    );
     assert!(client.flush(TIMEOUT));
     assert_fails(probe(&redlock.client(), "job"), ErrorKind::WouldBlock);
 

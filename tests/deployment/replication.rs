@@ -150,7 +150,10 @@ fn unacknowledged_renewal_does_not_count() -> TestResult {
 fn unacknowledged_extend_does_not_count() -> TestResult {
     try_each(LockType::ALL, |kind| {
         let (servers, client) = start();
-        let guard = kind.of(&client, "job").with_fixed_lease(secs(30)).lock()?;
+        let guard = kind
+            .of(&client, "job")
+            .with_options(fixed_lease(secs(30)))
+            .lock()?;
         // Without its record, a mutex has no other key to refresh.
         servers.node.query::<()>("DEL {job}:lh");
         servers.replica.pause()?;

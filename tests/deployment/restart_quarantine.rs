@@ -17,7 +17,7 @@ fn backdate_marker(node: &ProxiedServer, by: Duration) -> TestResult {
 
 #[test]
 fn new_nodes_vote_once_the_quarantine_expires() -> TestResult {
-    let redlock = RedlockFixture::without_bootstrap(3);
+    let redlock = RedlockFixture::quarantined(3);
     let client = redlock.client();
     let error = assert_fails(probe(&client, "job"), ErrorKind::Quorum);
     assert!(error.nodes().len() >= 2, "{error:?}");
@@ -41,10 +41,10 @@ fn new_nodes_vote_once_the_quarantine_expires() -> TestResult {
 fn node_that_lost_data_does_not_vote(#[case] save: bool, #[case] wipe: fn(&Server)) -> TestResult {
     let directory = tempfile::tempdir()?;
     let node = ProxiedServer::with_args(["--dir", directory.path().to_str().unwrap()]);
-    let mut redlock = RedlockFixture::without_bootstrap(2);
+    let mut redlock = RedlockFixture::quarantined(2);
     redlock.nodes.push(node);
     let node = &redlock.nodes[2];
-    redlock.client().bootstrap()?;
+    redlock.client().end_quarantine()?;
     if save {
         node.query::<()>("SAVE");
     }
@@ -69,12 +69,12 @@ fn standalone_server_can_opt_in() -> TestResult {
     let builder = node.builder().ttl(secs(3)).restart_quarantine(true);
     let (client, other) = (builder.clone().build()?, builder.build()?);
     assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
-    client.bootstrap()?;
+    client.end_quarantine()?;
     let guard = client.mutex("job").lock()?.into_owned();
     node.server.restart()?;
     for kind in LockType::ALL {
         let error = assert_fails(kind.of(&other, "job").try_lock(), ErrorKind::Unavailable);
-        assert_contains(error.hint().unwrap(), "bootstrap");
+        assert_contains(error.hint().unwrap(), "never end the quarantine");
     }
     wait_until_ended(&guard);
     Ok(())

@@ -91,7 +91,10 @@ fn resumed_former_primary_is_not_used() -> TestResult {
     let client = fixture.builder().ttl(secs(3600)).build()?;
     let revoked = client.mutex("revoked").lock()?;
     let released = client.mutex("released").lock()?;
-    let extended = client.mutex("extended").with_fixed_lease(secs(60)).lock()?;
+    let extended = client
+        .mutex("extended")
+        .with_options(fixed_lease(secs(60)))
+        .lock()?;
     wait_for_sync(&fixture.servers[0]);
     old.pause()?;
     fixture.wait_for_failover();

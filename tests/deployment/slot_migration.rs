@@ -125,7 +125,10 @@ fn release_survives_a_dead_waiter(#[case] kind: LockType, #[case] infix: &str) -
 fn delayed_extend_does_not_shorten_the_lease() -> TestResult {
     at_stages(&[Moved::Record], |client, slot| {
         let source = &slot.cluster.nodes[0];
-        let guard = client.mutex(slot.name).with_fixed_lease(secs(30)).lock()?;
+        let guard = client
+            .mutex(slot.name)
+            .with_options(fixed_lease(secs(30)))
+            .lock()?;
         slot.migrate(LockType::Mutex, || {
             guard.extend(secs(40))?;
             let delayed = source.last_request("renew");
@@ -165,7 +168,9 @@ fn panic_is_recorded() -> TestResult {
 #[test]
 fn release_starts_the_cooldown() -> TestResult {
     at_stages(&STAGES, |client, slot| {
-        let mutex = client.mutex(slot.name).with_hold_at_least(secs(300));
+        let mutex = client
+            .mutex(slot.name)
+            .with_options(hold_at_least(secs(300)));
         let guard = mutex.lock()?;
         slot.migrate(LockType::Mutex, || guard.unlock())?;
         assert_fails(mutex.try_lock(), ErrorKind::WouldBlock);
@@ -178,7 +183,10 @@ fn release_starts_the_cooldown() -> TestResult {
 fn duplicate_release_does_not_restart_the_cooldown() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
         let (source, name) = (&slot.cluster.nodes[0], slot.name);
-        let guard = client.mutex(name).with_hold_at_least(secs(300)).lock()?;
+        let guard = client
+            .mutex(name)
+            .with_options(hold_at_least(secs(300)))
+            .lock()?;
         slot.migrate(LockType::Mutex, || {
             guard.unlock()?;
             source.query::<()>(&format!("EXPIRE {name} 100"));

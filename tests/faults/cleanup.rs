@@ -109,7 +109,10 @@ fn completion_is_not_deferred_after_a_failed_release() -> TestResult {
 #[test]
 fn delayed_release_does_not_extend_the_cooldown() -> TestResult {
     let (redis, client) = setup();
-    let guard = client.mutex("job").with_hold_at_least(secs(60)).lock()?;
+    let guard = client
+        .mutex("job")
+        .with_options(hold_at_least(secs(60)))
+        .lock()?;
     let start = Instant::now();
     // Each attempt takes at least a second.
     redis.proxy.rule(is_release, DropRequest, Times::N(5));
@@ -144,7 +147,7 @@ fn writer_that_unlocks_after_expiry_has_abandoned_the_lock() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client();
     let lock = client.rw_lock("job");
-    let writer = lock.clone().with_fixed_lease(secs(1)).write()?;
+    let writer = lock.clone().with_options(fixed_lease(secs(1))).write()?;
     wait_until_ended(&writer);
     eventually("the lease expires", || !lock.is_locked().unwrap());
     assert_err(writer.unlock(), Lost);
@@ -158,7 +161,7 @@ fn locally_expired_lease_is_released_without_a_cooldown() -> TestResult {
     let (redis, client) = setup();
     let guard = client
         .mutex("job")
-        .with_hold_at_least(2 * LONG_TTL)
+        .with_options(hold_at_least(2 * LONG_TTL))
         .lock()?;
     suspend(&client, LONG_TTL);
     assert_err(guard.unlock(), Lost);

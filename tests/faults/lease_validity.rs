@@ -37,7 +37,10 @@ fn lease_starts_when_its_request_is_sent() -> TestResult {
     eventually("the lease is renewed", || client.metrics().renewals > 0);
     assert!(guard.remaining() <= max_remaining);
 
-    let fixed = client.mutex("fixed").with_fixed_lease(LONG_TTL).lock()?;
+    let fixed = client
+        .mutex("fixed")
+        .with_options(fixed_lease(LONG_TTL))
+        .lock()?;
     redis.suspend_during(is_renewal, &client, latency);
     fixed.extend(LONG_TTL)?;
     assert!(fixed.remaining() <= max_remaining);
@@ -87,7 +90,10 @@ fn waiting_for_an_own_expired_lock_is_not_a_deadlock() -> TestResult {
 #[test]
 fn shortening_a_lease_wakes_the_watchdog() -> TestResult {
     let redis = ProxiedServer::start();
-    let mutex = redis.client().mutex("job").with_fixed_lease(LONG_TTL);
+    let mutex = redis
+        .client()
+        .mutex("job")
+        .with_options(fixed_lease(LONG_TTL));
     let guard = mutex.lock()?;
     // Lets the watchdog go to sleep with the original deadline.
     thread::sleep(ms(200));
@@ -105,7 +111,10 @@ fn delayed_extend_does_not_undercut_a_later_one(
 ) -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client();
-    let guard = client.mutex("job").with_fixed_lease(initial).lock()?;
+    let guard = client
+        .mutex("job")
+        .with_options(fixed_lease(initial))
+        .lock()?;
     redis.proxy.once(is_renewal, DropRequest);
     assert_err(guard.extend(secs(120)), Unavailable);
     guard.extend(LONG_TTL)?;
@@ -119,7 +128,10 @@ fn delayed_extend_does_not_undercut_a_later_one(
 fn concurrent_extends_agree_with_the_server() -> TestResult {
     let redis = ProxiedServer::start();
     let client = client_with_long_timeouts(redis.builder());
-    let guard = client.mutex("job").with_fixed_lease(LONG_TTL).lock()?;
+    let guard = client
+        .mutex("job")
+        .with_options(fixed_lease(LONG_TTL))
+        .lock()?;
     // The longer extension runs first, but its reply is delayed.
     let delayed = redis.proxy.once(is_renewal, DelayReply(ms(500)));
     let lease = guard.lease();

@@ -40,7 +40,10 @@ fn every_operation_of_a_holder_falls_back() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(secs(6));
     let renewed = client.mutex("renewed").lock()?;
-    let fixed = client.mutex("fixed").with_fixed_lease(LONG_TTL).lock()?;
+    let fixed = client
+        .mutex("fixed")
+        .with_options(fixed_lease(LONG_TTL))
+        .lock()?;
     let writer = client.rw_lock("shared").write()?;
     wait_for_renewals(&client, 2);
     redis.query::<()>("CONFIG SET maxclients 1");

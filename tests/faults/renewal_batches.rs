@@ -39,7 +39,7 @@ fn hold_locks(deployment: Deployment, count: usize, link: Duration, ttl: Duratio
     // A large pool only speeds up the acquires. Watchdogs have their own.
     let client = builder.ttl(ttl).pool_size(64).build().unwrap();
     if let Deployment::Redlock = deployment {
-        client.bootstrap().unwrap();
+        client.end_quarantine().unwrap();
     }
     let guards = Mutex::new(Vec::new());
     for_each(0..32, |thread| {

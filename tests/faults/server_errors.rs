@@ -224,8 +224,12 @@ fn waiter_survives_maxclients(#[values("", PASSWORD)] password: &str) -> TestRes
 fn cooldowns_and_panics_are_recorded_when_out_of_memory() -> TestResult {
     let server = Server::start_with(LOW_MEMORY_ARGS)?;
     let client = server.client();
-    let mutex = client.mutex("cooldown").with_hold_at_least(LONG_TTL);
-    let semaphore = client.semaphore("rate", 1).with_hold_at_least(LONG_TTL);
+    let mutex = client
+        .mutex("cooldown")
+        .with_options(hold_at_least(LONG_TTL));
+    let semaphore = client
+        .semaphore("rate", 1)
+        .with_options(hold_at_least(LONG_TTL));
     let (guard, permit) = (mutex.lock()?, semaphore.acquire()?);
     let panicking = client.mutex("job").lock()?.into_owned();
     exhaust_memory(&mut server.connection());

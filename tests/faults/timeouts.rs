@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, TcpStream};
 
 use leasehold::ErrorKind::{Cancelled, TimedOut, Unavailable};
-use leasehold::{ConnectionManager, Error, RwLock};
+use leasehold::{ConnectionManager, Error};
 
 use crate::util::*;
 
@@ -149,7 +149,10 @@ fn request_cut_short_after_a_local_wait_is_not_an_outage() -> TestResult {
     let redis = ProxiedServer::start();
     let client = client_with_long_timeouts(redis.builder());
     // A fixed lease is never handed off, so the waiter has to contact the server.
-    let guard = client.mutex("job").with_fixed_lease(LONG_TTL).lock()?;
+    let guard = client
+        .mutex("job")
+        .with_options(fixed_lease(LONG_TTL))
+        .lock()?;
     let acquire = redis.proxy.always(is_acquire, DropRequest);
     let clone = client.clone();
     let waiter = thread::spawn(move || assert_times_out(&clone, "job", LONG_WAIT));
@@ -337,11 +340,14 @@ fn cancellation_ends_a_wait_on_an_unresponsive_server() -> TestResult {
 }
 
 #[rstest]
-#[case::max_hold(RwLock::with_max_hold)]
-#[case::fixed_lease(RwLock::with_fixed_lease)]
-fn downgrade_keeps_the_hold_limit(#[case] limit: fn(RwLock, Duration) -> RwLock) -> TestResult {
+#[case::max_hold(max_hold(secs(8)))]
+#[case::fixed_lease(fixed_lease(secs(8)))]
+fn downgrade_keeps_the_hold_limit(#[case] limit: LockOptions) -> TestResult {
     let redis = ProxiedServer::start();
-    let lock = limit(redis.client_with_ttl(secs(6)).rw_lock("job"), secs(8));
+    let lock = redis
+        .client_with_ttl(secs(6))
+        .rw_lock("job")
+        .with_options(limit);
     let writer = lock.write()?;
     thread::sleep(secs(4));
     let reader = writer.downgrade()?;

@@ -94,7 +94,7 @@ fn reports_missing_persistence_unless_restarts_are_quarantined() -> TestResult {
     let client = redis.builder().restart_quarantine(true).build()?;
     assert_eq!(severity(&client, "append-only file"), None);
     assert_eq!(severity(&client, "no lock can be acquired"), Some(Unsafe));
-    client.bootstrap()?;
+    client.end_quarantine()?;
     assert!(findings(&client).is_empty());
     Ok(())
 }
@@ -176,10 +176,10 @@ fn reports_an_unassigned_cluster_slot() {
 
 #[test]
 fn reports_quarantined_and_unreachable_redlock_nodes() {
-    let redlock = RedlockFixture::without_bootstrap(3);
+    let redlock = RedlockFixture::quarantined(3);
     let client = redlock.client();
     assert_eq!(severity(&client, "no lock can be acquired"), Some(Unsafe));
-    client.bootstrap().unwrap();
+    client.end_quarantine().unwrap();
     assert!(findings(&client).is_empty());
     redlock.set_partitioned(1, true);
     assert_eq!(severity(&client, "cannot be examined"), Some(Unsafe));

@@ -27,12 +27,19 @@ fn lock_label_overrides_the_client_label() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.builder().label("client").build()?;
     let address = "http://admin@10.0.0.7:8080/a b";
-    let _leader = client.mutex("leader").with_label(address).lock()?;
+    let _leader = client
+        .mutex("leader")
+        .with_options(LockOptions::new().label(address))
+        .lock()?;
     let _other = client.mutex("other").lock()?;
     let holders = |name| redis.client().mutex(name).inspect().unwrap().holders;
     assert_eq!(labels_and_permits(&holders("leader")), [(address, 1)]);
     assert_eq!(labels_and_permits(&holders("other")), [("client", 1)]);
-    let error = client.mutex("job").with_label("a\nb").lock().unwrap_err();
+    let error = client
+        .mutex("job")
+        .with_options(LockOptions::new().label("a\nb"))
+        .lock()
+        .unwrap_err();
     assert_eq!(error.option(), Some("label"));
     Ok(())
 }
@@ -41,7 +48,13 @@ fn lock_label_overrides_the_client_label() -> TestResult {
 fn holders_and_waiters_are_listed_in_order() -> TestResult {
     let server = Server::start()?;
     let semaphore = server.client().semaphore("pool", 3);
-    let acquire = |label, n| semaphore.clone().with_label(label).acquire_many(n).unwrap();
+    let acquire = |label, n| {
+        semaphore
+            .clone()
+            .with_options(LockOptions::new().label(label))
+            .acquire_many(n)
+            .unwrap()
+    };
     let inspect = || semaphore.inspect().unwrap();
     let start = SystemTime::now();
     let info = thread::scope(|scope| -> TestResult<_> {
@@ -70,7 +83,12 @@ fn holders_are_capped_but_all_counted() {
     let redis = ProxiedServer::start();
     let client = redis.direct_client_with_ttl(secs(3600));
     let pool = || client.semaphore("pool", 2000);
-    let acquire = |i: usize| pool().with_label(i.to_string()).acquire().unwrap();
+    let acquire = |i: usize| {
+        pool()
+            .with_options(LockOptions::new().label(i.to_string()))
+            .acquire()
+            .unwrap()
+    };
     let _permits: Vec<_> = (0..=LockInfo::MAX_LISTED).map(acquire).collect();
     let info = pool().inspect().unwrap();
     assert_capped(&info.holders, info.holder_count);

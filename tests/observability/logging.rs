@@ -85,7 +85,10 @@ fn events_are_logged_once_with_name_and_fencing_token() {
         let lease = client.mutex("released").lock()?.lease();
         assert_levels(&lease, [Debug, Debug]);
 
-        let guard = client.mutex("expired").with_fixed_lease(secs(2)).lock()?;
+        let guard = client
+            .mutex("expired")
+            .with_options(fixed_lease(secs(2)))
+            .lock()?;
         let expired = guard.lease();
         assert_levels(&expired, [Debug, Warn]);
         assert!(guard.check().is_err() && guard.verify().is_err());

@@ -54,7 +54,7 @@ fn failed_acquires_are_counted_by_reason() {
 
 #[test]
 fn failed_multi_mutex_without_a_quorum_is_counted_once() {
-    let client = RedlockFixture::without_bootstrap(3).client();
+    let client = RedlockFixture::quarantined(3).client();
     assert!(client.multi_mutex(["a", "b"]).try_lock().is_err());
     assert_eq!(failures(&client), [0, 0, 0, 1, 0]);
 }
@@ -106,7 +106,10 @@ fn cause_every_event(redis: &ProxiedServer, client: &Client) -> TestResult {
         assert!(guard.unlock().is_err());
         redis.query::<()>("DEL job");
     }
-    let fixed = client.mutex("fixed").with_fixed_lease(secs(1)).lock()?;
+    let fixed = client
+        .mutex("fixed")
+        .with_options(fixed_lease(secs(1)))
+        .lock()?;
     for _ in 0..4 {
         fixed.stale_write_rejected();
         leasehold::testing::lose(&*mutex.lock()?);

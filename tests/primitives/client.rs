@@ -90,3 +90,19 @@ fn auto_traits() {
     owned_guard::<leasehold::OwnedOnceRun, _>();
     owned_guard::<leasehold::SemaphorePermit, _>();
 }
+
+#[test]
+fn topology_is_known_without_connecting() -> TestResult {
+    use leasehold::TopologyKind::*;
+
+    let urls = [1, 2, 3].map(|port| format!("redis://127.0.0.1:{port}/"));
+    for (builder, topology) in [
+        (Client::builder().url(&urls[0]), Standalone),
+        (Client::builder().sentinel("primary", &urls), Sentinel),
+        (Client::builder().cluster(&urls), Cluster),
+        (Client::builder().redlock(&urls), Redlock),
+    ] {
+        assert_eq!(builder.build()?.topology(), topology);
+    }
+    Ok(())
+}

@@ -47,8 +47,10 @@ fn ttl_comes_from_the_handle_then_the_client_then_the_default() -> TestResult {
         (client.mutex("job"), secs(30)),
         (custom(), secs(100)),
         (custom().with_ttl(HOUR), HOUR),
-        (custom().with_fixed_lease(HOUR), HOUR),
-        (custom().with_max_hold(secs(70)), secs(70)),
+        (custom().with_options(fixed_lease(HOUR)), HOUR),
+        (custom().with_options(max_hold(secs(70))), secs(70)),
+        (custom().with_ttl(HOUR).with_options(max_hold(WEEK)), HOUR),
+        (custom().with_options(fixed_lease(WEEK).ttl(HOUR)), HOUR),
     ] {
         let guard = mutex.lock()?;
         let actual = server.ttl("job");
@@ -75,7 +77,9 @@ fn expiry_is_attributed_to_max_hold_only_at_that_limit() -> TestResult {
     for (max_hold, reason) in [(HOUR, MaxHoldExceeded), (WEEK, Expired)] {
         let (_server, client) = setup();
         let mutex = client.mutex("job").with_ttl(HOUR);
-        let guard = mutex.with_max_hold(max_hold).lock()?;
+        let guard = mutex
+            .with_options(LockOptions::new().max_hold(max_hold))
+            .lock()?;
         suspend(&client, HOUR);
         assert_lost(guard.check_for(Duration::ZERO), reason);
     }
@@ -86,7 +90,7 @@ fn expiry_is_attributed_to_max_hold_only_at_that_limit() -> TestResult {
 #[test]
 fn expiry_during_a_suspend_is_signaled() -> TestResult {
     let (_server, client) = setup();
-    let guard = client.mutex("job").with_fixed_lease(HOUR).lock()?;
+    let guard = client.mutex("job").with_options(fixed_lease(HOUR)).lock()?;
     // Let the watchdog go to sleep first.
     assert!(guard.lost().recv_timeout(ms(200)).unwrap_err().is_timeout());
     suspend(&client, 2 * HOUR);

@@ -134,7 +134,9 @@ fn fails_if_an_earlier_lease_expires_before_the_last_is_granted() {
     let (server, client) = setup();
     server.suspend_during(runs_on("acquire", "a"), &client, 2 * HOUR);
     server.suspend_during(runs_on("acquire", "b"), &client, 2 * HOUR);
-    let multi = client.multi_mutex(["a", "b"]).with_fixed_lease(3 * HOUR);
+    let multi = client
+        .multi_mutex(["a", "b"])
+        .with_options(fixed_lease(3 * HOUR));
     assert_err(multi.lock(), Lost);
     assert!(!server.exists("b"));
 }
@@ -192,7 +194,9 @@ fn owned_guard_is_exempt_from_deadlock_detection() -> TestResult {
 fn fails_if_a_fixed_lease_expires_during_the_wait() {
     let (server, client) = setup();
     set_foreign_lock(&mut server.connection(), "b", HOUR);
-    let multi = client.multi_mutex(NAMES).with_fixed_lease(SHORT_TTL);
+    let multi = client
+        .multi_mutex(NAMES)
+        .with_options(fixed_lease(SHORT_TTL));
     assert_err(tokens(&multi), Lost);
     eventually("only b is locked", || locked(&server) == ["b"]);
 }

@@ -110,7 +110,10 @@ mod cooldown {
     #[test]
     fn delays_the_next_holder() -> TestResult {
         let ((server, client), start) = (setup(), Instant::now());
-        let guard = client.mutex("job").with_hold_at_least(secs(1)).lock()?;
+        let guard = client
+            .mutex("job")
+            .with_options(hold_at_least(secs(1)))
+            .lock()?;
         let waiter = enqueue(&server, &server.client(), lock);
         guard.unlock()?;
         assert_eq!(*join_thread(waiter)?.predecessor(), Predecessor::Clean);
@@ -121,7 +124,10 @@ mod cooldown {
     #[test]
     fn is_skipped_after_a_long_enough_hold() -> TestResult {
         let (server, client) = setup();
-        let mutex = client.mutex("job").with_ttl(WEEK).with_hold_at_least(HOUR);
+        let mutex = client
+            .mutex("job")
+            .with_ttl(WEEK)
+            .with_options(hold_at_least(HOUR));
         mutex.with(|_| suspend(&client, HOUR))?;
         assert!(!server.exists("job"));
         Ok(())
@@ -130,7 +136,7 @@ mod cooldown {
     #[test]
     fn outlasts_the_ttl_even_after_a_panic() -> TestResult {
         let (server, client) = setup();
-        let mutex = client.mutex("job").with_hold_at_least(HOUR);
+        let mutex = client.mutex("job").with_options(hold_at_least(HOUR));
         for release in [drop, drop_while_panicking] {
             release(mutex.lock()?);
             assert!((HOUR - TIMEOUT..=HOUR).contains(&server.ttl("job")));
@@ -348,11 +354,11 @@ mod handoff {
         let (server, client) = setup_with_window(TIMEOUT);
         let plain = || client.mutex("job");
         for custom in [
-            Mutex::with_ttl,
-            Mutex::with_fixed_lease,
-            Mutex::with_max_hold,
+            LockOptions::new().ttl(HOUR),
+            fixed_lease(HOUR),
+            max_hold(HOUR),
         ] {
-            let custom = || custom(plain(), HOUR);
+            let custom = || plain().with_options(custom.clone());
             for (first, next) in [(plain(), custom()), (custom(), plain())] {
                 let guard = first.lock()?;
                 let waiter = enqueue_locally(&client, move |_| next.lock()?.unlock());

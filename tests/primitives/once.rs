@@ -213,9 +213,15 @@ mod late_completion {
 
     #[test]
     fn is_accepted_if_nobody_has_acquired_since() -> TestResult {
-        for limit in [Once::with_ttl, Once::with_fixed_lease, Once::with_max_hold] {
+        for limit in [
+            LockOptions::ttl,
+            LockOptions::fixed_lease,
+            LockOptions::max_hold,
+        ] {
             let (server, client) = setup();
-            let once = limit(client.once("job"), secs(60));
+            let once = client
+                .once("job")
+                .with_options(limit(LockOptions::new(), secs(60)));
             begin_and_expire(&server, &client, &once).complete_with("42")?;
             assert_eq!(get_or_init(&once, "again").value(), b"42");
             assert_eq!(outcomes(&once), [Succeeded]);

@@ -82,7 +82,7 @@ fn lost_lock_cannot_be_reentered_until_every_guard_is_dropped() -> TestResult {
 fn nested_guards_share_the_outermost_lease() -> TestResult {
     let (_server, client) = setup();
     let mutex = client.reentrant_mutex("job");
-    let outer = mutex.clone().with_fixed_lease(HOUR).lock()?;
+    let outer = mutex.clone().with_options(fixed_lease(HOUR)).lock()?;
     let inner = mutex.with_ttl(WEEK).lock()?;
     assert!(inner.remaining() <= HOUR);
     inner.extend(2 * HOUR)?;

@@ -64,7 +64,10 @@ fn downgrade_admits_readers_and_keeps_deadlock_detection() -> TestResult {
 #[test]
 fn downgrade_keeps_a_shortened_deadline() -> TestResult {
     let (_server, client) = setup();
-    let writer = client.rw_lock("job").with_fixed_lease(WEEK).write()?;
+    let writer = client
+        .rw_lock("job")
+        .with_options(fixed_lease(WEEK))
+        .write()?;
     writer.extend(HOUR)?;
     assert!(writer.downgrade()?.remaining() < HOUR);
     Ok(())
@@ -105,7 +108,7 @@ fn killed_reader_expires_while_another_is_renewed() -> TestResult {
 fn short_lease_does_not_shorten_a_long_one() -> TestResult {
     let (server, client) = setup();
     // Longer than the week for which the key outlives any lease.
-    let long = Read.of(&client, "job").with_fixed_lease(4 * WEEK);
+    let long = Read.of(&client, "job").with_options(fixed_lease(4 * WEEK));
     let long = long.hold_in_background();
     let key_ttl = || server.ttl(&Read.key("job"));
     let short = client.rw_lock("job").with_ttl(SHORT_TTL);

@@ -136,7 +136,7 @@ const PERIOD: Duration = secs(2);
 #[ignore = "child process entry point"]
 fn hold_a_permit_with_a_short_lease() -> TestResult {
     let semaphore = Client::open(&child_args()[0])?.semaphore("job", 3);
-    let semaphore = semaphore.with_hold_at_least(PERIOD);
+    let semaphore = semaphore.with_options(hold_at_least(PERIOD));
     let permit = semaphore.with_ttl(PERIOD / 2).acquire()?;
     send_line(permit.fencing_token().to_string());
     recv_line();
@@ -153,7 +153,7 @@ fn cooldown_acts_as_a_rate_limit_even_if_a_holder_is_killed() {
     let starts = parking_lot::Mutex::new(vec![first]);
     for_each(0..4, |_| {
         let semaphore = server.direct_client().semaphore("job", 3);
-        let semaphore = semaphore.with_hold_at_least(PERIOD);
+        let semaphore = semaphore.with_options(hold_at_least(PERIOD));
         for _ in 0..2 {
             // A fencing token is the server's time in microseconds.
             let token = semaphore.acquire().unwrap().fencing_token();
@@ -170,9 +170,12 @@ fn cooldown_acts_as_a_rate_limit_even_if_a_holder_is_killed() {
 #[test]
 fn cooldown_is_not_shortened_by_a_crash_an_extension_or_a_release() -> TestResult {
     let (_server, client) = setup();
-    let semaphore = client.semaphore("job", 1).with_hold_at_least(HOUR);
+    let semaphore = client.semaphore("job", 1).with_options(hold_at_least(HOUR));
     let expires_in = || semaphore.inspect().unwrap().expires_in.unwrap();
-    let permit = semaphore.clone().with_fixed_lease(secs(120)).acquire()?;
+    let permit = semaphore
+        .clone()
+        .with_options(fixed_lease(secs(120)))
+        .acquire()?;
     // If this process died now, the lease alone would have to cover the cooldown.
     let granted_at = Duration::from_micros(permit.fencing_token().get());
     assert!(expires_in() + std::time::UNIX_EPOCH.elapsed()? > granted_at + HOUR + ms(100));

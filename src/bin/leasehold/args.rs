@@ -146,9 +146,9 @@ pub(crate) enum Command {
     /// End the restart quarantine of new servers
     ///
     /// With --redlock or --restart-quarantine, a new server refuses locks because it is
-    /// indistinguishable from one that lost its data. Bootstrapping is safe only if no lock has
+    /// indistinguishable from one that lost its data. This command is safe only if no lock has
     /// been held on any of the servers within the maximum TTL.
-    Bootstrap(Confirmation),
+    EndQuarantine(Confirmation),
     /// Install man pages and completions for bash, zsh and fish
     InstallDocs {
         /// Data directory, such as ~/.local/share or /usr/local/share

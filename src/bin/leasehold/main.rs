@@ -4,11 +4,11 @@
 #![deny(unsafe_code)]
 
 mod args;
-mod bootstrap;
 mod connect;
 mod cron;
 mod doctor;
 mod duration;
+mod end_quarantine;
 mod failure;
 mod forget;
 mod history;
@@ -77,7 +77,7 @@ fn dispatch(args: Args) -> failure::Result<u8> {
         Command::Watch(options) => watch::watch(&connection, options),
         Command::Doctor(options) => doctor::doctor(&connection, options),
         Command::Unlock(options) => unlock::unlock(&connection, options),
-        Command::Bootstrap(options) => bootstrap::bootstrap(&connection, options),
+        Command::EndQuarantine(options) => end_quarantine::end_quarantine(&connection, options),
         Command::SetPermits(options) => set_permits::set_permits(&connection, options),
         Command::InstallDocs { directory } => install_docs::install_docs(directory),
     }

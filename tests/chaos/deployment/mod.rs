@@ -106,7 +106,7 @@ impl Deployment {
             Topology::Cluster => this.start_cluster(dir),
             Topology::Redlock => {
                 this.primaries.extend((0..3).map(|n| node(n, DURABLE)));
-                this.bootstrap();
+                this.end_quarantine();
             }
             _ => this.start_replicated(node(0, REPLICATED), node(1, REPLICATED)),
         }
@@ -133,9 +133,9 @@ impl Deployment {
     }
 
     /// Ends the restart quarantine of all Redlock nodes.
-    pub(crate) fn bootstrap(&self) {
+    pub(crate) fn end_quarantine(&self) {
         let client = self.endpoints(false).builder().build().unwrap();
-        retry("bootstrap", || client.bootstrap());
+        retry("end_quarantine", || client.end_quarantine());
     }
 
     /// Returns the port through which clients reach `node` while it is a primary.

@@ -15,7 +15,10 @@ fn node_whose_reply_was_lost_is_not_rolled_back_under_the_holder() -> TestResult
     };
     let lost_reply = inject_once(third, "acquire", Action::DisconnectBeforeReply);
     let stalled_rollback = inject(third, "leave", Action::DisconnectBeforeRequest);
-    let guard = client.mutex("job").with_fixed_lease(secs(30)).lock()?;
+    let guard = client
+        .mutex("job")
+        .with_options(fixed_lease(secs(30)))
+        .lock()?;
     assert!(lost_reply.wait_hit(TIMEOUT));
 
     // The extension counts the first and the third node, and the second one's lease runs out.

@@ -90,7 +90,10 @@ fn timeout_is_honored(#[values(0..1, 1..2, 1..3, 0..3)] slow: Range<usize>) -> T
 #[test]
 fn lease_expires_on_the_client_before_any_node() -> TestResult {
     let (redlock, client) = start(3);
-    let guard = client.mutex("job").with_fixed_lease(secs(20)).lock()?;
+    let guard = client
+        .mutex("job")
+        .with_options(fixed_lease(secs(20)))
+        .lock()?;
     wait_for_copies(&redlock, 3);
     for node in &redlock.nodes {
         delay_replies(node, ms(500));
@@ -108,7 +111,10 @@ fn lease_expires_on_the_client_before_any_node() -> TestResult {
 #[test]
 fn reordered_extend_does_not_shorten_the_quorum_lease() -> TestResult {
     let (redlock, client) = start(3);
-    let guard = client.mutex("job").with_fixed_lease(secs(60)).lock()?;
+    let guard = client
+        .mutex("job")
+        .with_options(fixed_lease(secs(60)))
+        .lock()?;
     let late = &redlock.nodes[2];
     let rule = inject_once(late, "renew", Action::DropRequest);
     guard.extend(secs(13))?;
@@ -142,7 +148,7 @@ fn operation_waits_for_the_deciding_vote(
     let rule = slow_voter(&redlock, script);
     // Node 0 issues the higher fencing token, so the slow node needs a second round.
     redlock.nodes[0].query::<()>("HSET {job}:lh fencing 8000000000000000");
-    let mutex = client.mutex("job").with_fixed_lease(secs(20));
+    let mutex = client.mutex("job").with_options(fixed_lease(secs(20)));
     operation(mutex.clone(), mutex.try_lock()?)?;
     assert!(rule.hits() > 0);
     Ok(())
@@ -190,7 +196,7 @@ fn requests_spawn_no_threads(#[values(false, true)] hung_node: bool) {
         let servers = [Server::start()?, Server::start()?, Server::start()?];
         let builder = Client::builder().redlock(servers.iter().map(Server::url));
         let client = client_with_long_timeouts(builder);
-        client.bootstrap()?;
+        client.end_quarantine()?;
         let mutex = client.mutex("job");
         mutex.lock()?.unlock()?;
         assert!(client.flush(TIMEOUT));

@@ -48,7 +48,7 @@ pub mod prelude {
     pub use leasehold::testing::Server;
     pub use leasehold::{
         CancellationToken, Client, ClientBuilder, ErrorKind, FencingToken, Lease, LockKind,
-        LockState, LossReason, Predecessor, Wait,
+        LockOptions, LockState, LossReason, Predecessor, Wait,
     };
     pub use redis::Connection;
 

@@ -34,6 +34,18 @@ pub fn assert_lost<T>(result: Result<T>, reason: LossReason) -> Error {
     error
 }
 
+pub fn fixed_lease(lease: Duration) -> LockOptions {
+    LockOptions::new().fixed_lease(lease)
+}
+
+pub fn max_hold(max: Duration) -> LockOptions {
+    LockOptions::new().max_hold(max)
+}
+
+pub fn hold_at_least(duration: Duration) -> LockOptions {
+    LockOptions::new().hold_at_least(duration)
+}
+
 /// A lock type, together with the mode in which it is acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockType {
@@ -283,12 +295,8 @@ impl AnyLock {
         map_handle!(self, handle => handle.with_ttl(ttl))
     }
 
-    pub fn with_fixed_lease(self, lease: Duration) -> AnyLock {
-        map_handle!(self, handle => handle.with_fixed_lease(lease))
-    }
-
-    pub fn with_max_hold(self, max: Duration) -> AnyLock {
-        map_handle!(self, handle => handle.with_max_hold(max))
+    pub fn with_options(self, options: LockOptions) -> AnyLock {
+        map_handle!(self, handle => handle.with_options(options))
     }
 
     pub fn name(&self) -> &str {

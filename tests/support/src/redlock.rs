@@ -10,15 +10,15 @@ pub struct RedlockFixture {
 }
 
 impl RedlockFixture {
-    /// Starts `count` nodes and bootstraps them to skip the restart quarantine.
+    /// Starts `count` nodes and ends their restart quarantine.
     pub fn start(count: usize) -> RedlockFixture {
-        let fixture = RedlockFixture::without_bootstrap(count);
-        fixture.client().bootstrap().unwrap();
+        let fixture = RedlockFixture::quarantined(count);
+        fixture.client().end_quarantine().unwrap();
         fixture
     }
 
     /// Starts nodes that are still in restart quarantine.
-    pub fn without_bootstrap(count: usize) -> RedlockFixture {
+    pub fn quarantined(count: usize) -> RedlockFixture {
         RedlockFixture {
             nodes: (0..count).map(|_| ProxiedServer::start()).collect(),
         }

@@ -211,7 +211,7 @@ impl Topology for Redlock {
     fn with_args<const N: usize>(args: [&str; N]) -> Redlock {
         let node = ProxiedServer::with_args(args);
         let builder = Client::builder().redlock([node.server.url()]);
-        builder.build().unwrap().bootstrap().unwrap();
+        builder.build().unwrap().end_quarantine().unwrap();
         Redlock(node)
     }
 

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use leasehold::{
-    Client, Error, ErrorKind, FairMutex, FairMutexGuard, Lease, Mutex, MutexGuard, Once, OnceRun,
-    Result, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
+    Client, Error, ErrorKind, FairMutex, FairMutexGuard, Lease, LockOptions, Mutex, MutexGuard,
+    Once, OnceRun, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
 };
 
 use crate::args::{Job, Lock, WaitPolicy};
@@ -146,11 +146,9 @@ pub(super) fn acquire(
             if fair {
                 lock_fair_mutex(client.fair_mutex(&job.name), limits, policy)
             } else {
-                let lock = apply(
-                    client.mutex(&job.name),
-                    hold_at_least,
-                    Mutex::with_hold_at_least,
-                );
+                let lock = apply(client.mutex(&job.name), hold_at_least, |lock, value| {
+                    lock.with_options(LockOptions::new().hold_at_least(value))
+                });
                 lock_mutex(lock, limits, policy)
             }
         })?,
@@ -167,7 +165,9 @@ pub(super) fn acquire(
             hold_at_least,
         } => {
             let lock = semaphore(client, job, permits);
-            let lock = apply(lock, hold_at_least, Semaphore::with_hold_at_least);
+            let lock = apply(lock, hold_at_least, |lock, value| {
+                lock.with_options(LockOptions::new().hold_at_least(value))
+            });
             Guard::Semaphore(match policy {
                 WaitPolicy::NonBlocking => lock.try_acquire()?,
                 WaitPolicy::Timeout(timeout) => lock.try_acquire_for(timeout)?,
@@ -278,8 +278,12 @@ fn is_redlock(error: &Error) -> bool {
 
 fn lock_mutex(lock: Mutex, limits: Limits, policy: WaitPolicy) -> Result<Guard> {
     let lock = apply(lock, limits.ttl, Mutex::with_ttl);
-    let lock = apply(lock, limits.lease, Mutex::with_fixed_lease);
-    let lock = apply(lock, limits.max_hold, Mutex::with_max_hold);
+    let lock = apply(lock, limits.lease, |lock, value| {
+        lock.with_options(LockOptions::new().fixed_lease(value))
+    });
+    let lock = apply(lock, limits.max_hold, |lock, value| {
+        lock.with_options(LockOptions::new().max_hold(value))
+    });
     Ok(Guard::Mutex(match policy {
         WaitPolicy::NonBlocking => lock.try_lock()?,
         WaitPolicy::Timeout(timeout) => lock.try_lock_for(timeout)?,
@@ -289,8 +293,12 @@ fn lock_mutex(lock: Mutex, limits: Limits, policy: WaitPolicy) -> Result<Guard> 
 
 fn lock_fair_mutex(lock: FairMutex, limits: Limits, policy: WaitPolicy) -> Result<Guard> {
     let lock = apply(lock, limits.ttl, FairMutex::with_ttl);
-    let lock = apply(lock, limits.lease, FairMutex::with_fixed_lease);
-    let lock = apply(lock, limits.max_hold, FairMutex::with_max_hold);
+    let lock = apply(lock, limits.lease, |lock, value| {
+        lock.with_options(LockOptions::new().fixed_lease(value))
+    });
+    let lock = apply(lock, limits.max_hold, |lock, value| {
+        lock.with_options(LockOptions::new().max_hold(value))
+    });
     Ok(Guard::FairMutex(match policy {
         WaitPolicy::NonBlocking => lock.try_lock()?,
         WaitPolicy::Timeout(timeout) => lock.try_lock_for(timeout)?,
@@ -300,20 +308,32 @@ fn lock_fair_mutex(lock: FairMutex, limits: Limits, policy: WaitPolicy) -> Resul
 
 fn rw_lock(client: &Client, job: &Job) -> RwLock {
     let lock = client.rw_lock(&job.name);
-    let lock = apply(lock, job.lease, RwLock::with_fixed_lease);
-    apply(lock, job.max_hold, RwLock::with_max_hold)
+    let lock = apply(lock, job.lease, |lock, value| {
+        lock.with_options(LockOptions::new().fixed_lease(value))
+    });
+    apply(lock, job.max_hold, |lock, value| {
+        lock.with_options(LockOptions::new().max_hold(value))
+    })
 }
 
 fn semaphore(client: &Client, job: &Job, permits: u32) -> Semaphore {
     let lock = client.semaphore(&job.name, permits);
-    let lock = apply(lock, job.lease, Semaphore::with_fixed_lease);
-    apply(lock, job.max_hold, Semaphore::with_max_hold)
+    let lock = apply(lock, job.lease, |lock, value| {
+        lock.with_options(LockOptions::new().fixed_lease(value))
+    });
+    apply(lock, job.max_hold, |lock, value| {
+        lock.with_options(LockOptions::new().max_hold(value))
+    })
 }
 
 fn once(client: &Client, job: &Job) -> Once {
     let lock = client.once(&job.name);
-    let lock = apply(lock, job.lease, Once::with_fixed_lease);
-    apply(lock, job.max_hold, Once::with_max_hold)
+    let lock = apply(lock, job.lease, |lock, value| {
+        lock.with_options(LockOptions::new().fixed_lease(value))
+    });
+    apply(lock, job.max_hold, |lock, value| {
+        lock.with_options(LockOptions::new().max_hold(value))
+    })
 }
 
 /// Calls a builder method if its option was given.

@@ -1,17 +1,17 @@
-//! `leasehold bootstrap`: ends the restart quarantine of new servers.
+//! `leasehold end-quarantine`: ends the restart quarantine of new servers.
 
 use crate::args::{Confirmation, Connection};
 use crate::failure::Result;
 use crate::term;
 
-pub(crate) fn bootstrap(connection: &Connection, options: &Confirmation) -> Result<u8> {
+pub(crate) fn end_quarantine(connection: &Connection, options: &Confirmation) -> Result<u8> {
     let client = connection.client()?;
     if !options.yes {
         term::confirm(
             "Have all of these servers been free of locks for at least the maximum TTL?",
         )?;
     }
-    client.bootstrap()?;
+    client.end_quarantine()?;
     term::print("the servers are ready to grant locks\n")?;
     Ok(0)
 }
