@@ -258,7 +258,7 @@ pub enum ErrorKind {
     WouldBlock,
     /// The lock did not become available before the timeout.
     TimedOut,
-    /// An occurrence of a scheduled [`Once`](crate::Once) was not completed before the next one
+    /// An occurrence of a scheduled [`Job`](crate::Job) was not completed before the next one
     /// was due.
     Missed,
     /// A [`CancellationToken`](crate::CancellationToken) interrupted the wait.

@@ -15,7 +15,7 @@ pub fn keys(namespace: &str, name: &str) -> Vec<String> {
         LockKind::Mutex,
         LockKind::RwLock,
         LockKind::Semaphore,
-        LockKind::Once,
+        LockKind::Job,
     ]
     .into_iter()
     .filter_map(|kind| Keys::new(namespace, name.into(), kind).ok())

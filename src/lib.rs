@@ -30,7 +30,7 @@
 //! - [`RwLock`] admits many readers or one writer.
 //! - [`Semaphore`] limits concurrency or rate.
 //! - [`MultiMutex`] acquires several mutexes in a consistent order.
-//! - [`Once`] runs a [scheduled job](guide::jobs) on one of several hosts, or shares a value.
+//! - [`Job`] runs a [scheduled job](guide::jobs) on one of several hosts.
 //!
 //! [`Wait`] configures timeouts and cancellation, and [`LockOptions`] configures the lease. The
 //! [`guide`] covers deployment, error handling, monitoring and the design.
@@ -101,9 +101,7 @@ mod wait;
 
 pub mod guide;
 
-pub use admin::{
-    Attempt, Completion, Finding, LockInfo, LockState, Participant, Permits, Severity,
-};
+pub use admin::{Attempt, Finding, LockInfo, LockState, Participant, Permits, Severity};
 pub use backend::{ConnectionManager, Credentials, ManagedConnection};
 pub use builder::ClientBuilder;
 pub use client::{Client, TopologyKind};

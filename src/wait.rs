@@ -87,7 +87,7 @@ impl Wait {
     ///
     /// By default, [`Wait::forever`] fails with [`Unavailable`](crate::ErrorKind::Unavailable)
     /// after an outage of one TTL, clamped to between 5 and 60 seconds. A wait with a timeout or
-    /// deadline always retries until it expires. A [job](crate::Once::begin) has longer limits.
+    /// deadline always retries until it expires. A [job](crate::Job::run) has longer limits.
     ///
     /// This is useful for a standby in a leader election.
     ///

@@ -9,7 +9,7 @@ use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{BusyAsNone, Client, OnceRun, Result, redis};
+use leasehold::{BusyAsNone, Client, JobRun, Result, Wait, redis};
 use rayon::prelude::*;
 
 const PARTITIONS: u64 = 32;
@@ -17,24 +17,21 @@ const CHUNKS: u64 = 4;
 const CHUNK_SIZE: u64 = 20_000;
 
 fn work(client: &Client) -> Result<()> {
-    let job = |partition| client.once(format!("{{batch}}:partition:{partition}"));
+    let job = |partition| client.job(format!("{{batch}}:partition:{partition}"));
 
     // Never wait for a lock on a rayon thread. Work stealing can start a second partition on a
     // thread that still holds the first, and two processes would then wait for each other forever.
     (0..PARTITIONS).into_par_iter().try_for_each(|partition| {
-        let Some(run) = job(partition).try_begin().busy_as_none()?.flatten() else {
-            return Ok(()); // Completed, or in progress elsewhere.
-        };
-        sum_partition(&run, partition)?;
-        run.complete()
+        let result = job(partition).try_run(|run| sum_partition(run, partition));
+        result.busy_as_none().map(drop) // Skips a partition that is in progress elsewhere.
     })?;
 
     // Outside the pool and with no lock held, wait for the rest and take over after crashes.
     for partition in 0..PARTITIONS {
-        job(partition).call_once(|run| sum_partition(run, partition))?;
+        job(partition).run(|run| sum_partition(run, partition))?;
     }
 
-    client.once("{batch}:merge").call_once(|run| {
+    client.job("{batch}:merge").run(|run| {
         let (sums,): (Vec<u64>,) = run.transaction(redis::pipe().hvals("{batch}:sums"))?;
         // Idempotent, because a crash just before the completion would repeat it.
         run.transaction::<()>(redis::pipe().set("{batch}:total", sums.iter().sum::<u64>()))
@@ -42,7 +39,7 @@ fn work(client: &Client) -> Result<()> {
     Ok(())
 }
 
-fn sum_partition(run: &OnceRun, partition: u64) -> Result<()> {
+fn sum_partition(run: &JobRun, partition: u64) -> Result<()> {
     let (checkpoint,): (Option<u64>,) =
         run.transaction(redis::pipe().hget("{batch}:checkpoints", partition))?;
     if let Some(chunk) = checkpoint {
@@ -71,8 +68,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 
     let server = Server::start()?;
-    let slow = server.client().once("{batch}:partition:0");
-    let slow_run = slow.begin()?;
+    let slow = server.client().job("{batch}:partition:0");
+    let slow_run = slow.begin(Wait::forever())?;
     let mut worker = Command::new(env::current_exe()?);
     worker.arg(server.url()).env("SIMULATE_CRASH", "1");
     assert_eq!(worker.status()?.code(), Some(9));
@@ -95,7 +92,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut db = redis::Client::open(server.url())?;
     let total: u64 = redis::cmd("GET").arg("{batch}:total").query(&mut db)?;
     assert_eq!(total, (0..PARTITIONS * CHUNKS * CHUNK_SIZE).sum::<u64>());
-    assert_eq!(server.client().once("{batch}:merge").history()?.len(), 1);
+    assert_eq!(server.client().job("{batch}:merge").history()?.len(), 1);
     println!("merged once: {total}");
     Ok(())
 }

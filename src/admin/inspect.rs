@@ -6,7 +6,7 @@ use super::job;
 use super::participant::Participant;
 use crate::error::{ErrorKind, Result};
 use crate::fencing::FencingToken;
-use crate::protocol::{Demand, LockKind, Occupant, Snapshot};
+use crate::protocol::{LockKind, Occupant, Snapshot};
 use crate::raw::{Predecessor, RawLock};
 
 const MAX_FOREIGN_CHARS: usize = 60;
@@ -85,7 +85,7 @@ pub enum LockState {
     /// The lock was released before its minimum hold time. Permits that are being handed off to a
     /// waiter also appear in this state for a moment.
     Cooldown,
-    /// The `Once` is not running, and its last completion is still retained.
+    /// The job is not running, and its last completion is still retained.
     Completed,
     /// The key holds another library's lock or unrelated data. A mutex that is being handed off to
     /// a waiter also appears in this state for a moment.
@@ -107,10 +107,9 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
     match lock.client.backend.inspect(&keys) {
         Ok(snapshot) => {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
-            if info.kind == LockKind::Once
+            if info.kind == LockKind::Job
                 && info.state != LockState::Held
-                && let Some(completion) = job::completion(lock, Demand::Completion)?
-                && (completion.occurrence.is_some() || !completion.expires_in.is_zero())
+                && let Some(completion) = job::completion(lock)?
             {
                 info.state = LockState::Completed;
                 info.expires_in = Some(completion.expires_in);

@@ -1,4 +1,4 @@
-//! The completion and the history of a `Once`, as seen by applications.
+//! The completion and the history of a `Job`, as seen by applications.
 
 use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
@@ -6,54 +6,15 @@ use std::time::{Duration, SystemTime};
 use super::participant::Participant;
 use crate::backend::Route;
 use crate::error::Result;
-use crate::fencing::FencingToken;
 use crate::protocol::{
-    AttemptOutcome, Command, Demand, Discard, GetCompletion, GetHistory, LockKind, StoredCompletion,
+    AttemptOutcome, Command, Discard, GetCompletion, GetHistory, LockKind, StoredCompletion,
 };
 use crate::raw::RawLock;
 use crate::schedule::from_unix_millis;
 
 const MAX_HISTORY: usize = 20;
 
-/// A successful run of a [`Once`](crate::Once), and the value that it stored.
-///
-/// The `Debug` output omits the value.
-#[derive(Clone, Debug)]
-pub struct Completion(pub(crate) StoredCompletion);
-
-impl Completion {
-    /// Returns the stored value.
-    pub fn value(&self) -> &[u8] {
-        &self.0.value.0
-    }
-
-    /// Returns the lifetime that the value had left when it was fetched.
-    pub fn expires_in(&self) -> Duration {
-        self.0.expires_in
-    }
-
-    /// Returns the latest completed occurrence, if the job has a schedule.
-    pub fn occurrence(&self) -> Option<SystemTime> {
-        self.0.occurrence.map(from_unix_millis)
-    }
-
-    /// Returns when the run completed, on the server's clock.
-    pub fn completed_at(&self) -> SystemTime {
-        SystemTime::UNIX_EPOCH + self.0.completed_at
-    }
-
-    /// Returns the thread that ran the job.
-    pub fn runner(&self) -> Participant {
-        Participant::holder(&self.0.holder, LockKind::Once)
-    }
-
-    /// Returns the fencing token of the run, which serves as the version of the value.
-    pub fn fencing_token(&self) -> FencingToken {
-        self.0.holder.fencing_token
-    }
-}
-
-/// One run of a job, as returned by [`Once::history`](crate::Once::history).
+/// One run of a job, as returned by [`Job::history`](crate::Job::history).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -71,15 +32,10 @@ pub struct Attempt {
     pub outcome: AttemptOutcome,
 }
 
-/// Returns the stored completion, even if its value has expired.
-pub(crate) fn completion(lock: &RawLock, demand: Demand) -> Result<Option<StoredCompletion>> {
-    read(
-        lock,
-        &GetCompletion {
-            keys: lock.keys()?,
-            demand,
-        },
-    )
+/// Returns the completion that currently keeps the job from running again, if any.
+pub(super) fn completion(lock: &RawLock) -> Result<Option<StoredCompletion>> {
+    let stored = read(lock, &GetCompletion { keys: lock.keys()? })?;
+    Ok(stored.filter(|stored| stored.occurrence.is_some() || !stored.expires_in.is_zero()))
 }
 
 pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
@@ -87,7 +43,7 @@ pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
     entries.sort_by_key(|entry| Reverse(entry.holder.fencing_token));
     let attempts = entries.iter().take(MAX_HISTORY).map(|entry| Attempt {
         occurrence: entry.occurrence.map(from_unix_millis),
-        runner: Participant::holder(&entry.holder, LockKind::Once),
+        runner: Participant::holder(&entry.holder, LockKind::Job),
         duration: entry
             .ended_at
             .map(|end| end.saturating_sub(entry.holder.acquired_at())),
@@ -96,14 +52,14 @@ pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
     Ok(attempts.collect())
 }
 
-pub(crate) fn discard(lock: &RawLock, run: FencingToken, demand: Demand) -> Result<bool> {
+pub(crate) fn forget(lock: &RawLock) -> Result<bool> {
+    let Some(completion) = completion(lock)? else {
+        return Ok(false);
+    };
+    let run = completion.holder.fencing_token;
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
     backend
-        .execute(
-            &Discard { keys, run, demand },
-            Route::Main,
-            backend.budget(),
-        )
+        .execute(&Discard { keys, run }, Route::Main, backend.budget())
         .map_err(|failure| failure.into_write_error().for_lock(lock.name()))
 }
 

@@ -14,7 +14,7 @@ pub(crate) use doctor::doctor;
 pub use doctor::{Finding, Severity};
 pub(crate) use inspect::inspect;
 pub use inspect::{LockInfo, LockState, Permits};
-pub use job::{Attempt, Completion};
+pub use job::Attempt;
 pub(crate) use list::list;
 pub use participant::Participant;
 use redis::FromRedisValue;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use redis::FromRedisValue;
 
-use super::job::{AttemptOutcome, Demand, HistoryEntry, Job, NewCompletion, StoredCompletion};
+use super::job::{AttemptOutcome, HistoryEntry, Job, NewCompletion, StoredCompletion};
 use super::keys::{Keys, LockKind};
 use super::record::{Crash, Holder, Identity, Owner};
 use super::reply::{AcquireReply, Ownership, Snapshot};
@@ -99,7 +99,7 @@ impl Command for Acquire {
         keys.extend(self.quarantine.map(|_| QUARANTINE_KEY));
         let script = match self.keys.kind {
             LockKind::Mutex => &script::ACQUIRE,
-            LockKind::Once => &script::ONCE_ACQUIRE,
+            LockKind::Job => &script::ONCE_ACQUIRE,
             LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_ACQUIRE,
         };
         let mut call = script
@@ -114,7 +114,6 @@ impl Command for Acquire {
                 .arg_or_empty(job.occurrence.map(|occurrence| occurrence.time))
                 .arg_or_empty(job.occurrence.map(|occurrence| occurrence.next))
                 .arg_or_empty(job.queued_at)
-                .arg(job.demand == Demand::Value)
                 .arg(millis(job.history_retention));
         }
         call.arg(self.quarantine.map(millis))
@@ -222,7 +221,7 @@ pub(crate) struct Release {
 pub(crate) enum Outcome {
     Clean,
     Crashed(Crash),
-    /// A run of a `Once` failed, perhaps with an exit code, leaving any earlier crash unrepaired.
+    /// A run of a `Job` failed, perhaps with an exit code, leaving any earlier crash unrepaired.
     Failed(Option<i32>, Option<Crash>),
     Completed(Arc<NewCompletion>),
 }
@@ -261,21 +260,16 @@ impl Release {
         let call = call
             .arg(millis(self.cooldown()))
             .arg_or_empty(self.fencing_token.map(FencingToken::get));
-        if self.keys.kind != LockKind::Once {
+        if self.keys.kind != LockKind::Job {
             return call;
         }
         let call = call.arg(self.outcome.of_attempt().encode());
         let Outcome::Completed(completion) = &self.outcome else {
             return call;
         };
-        let lifetime = completion
-            .expires_at
-            .saturating_duration_since(Instant::now());
         call.arg(completion.holder.to_string())
             .arg_or_empty(completion.occurrence)
-            .arg(lifetime.as_millis())
             .arg(millis(completion.retention))
-            .arg(&*completion.value.0)
     }
 
     /// Returns the steps that precede [`lock_key_only`](Self::lock_key_only), in order.
@@ -290,7 +284,7 @@ impl Release {
                 this.invoke(&script::ONCE_STORE_COMPLETION, &[this.keys.completion()])
             }));
         }
-        if self.keys.kind == LockKind::Once {
+        if self.keys.kind == LockKind::Job {
             steps.push(step(|this| {
                 this.invoke(&script::ONCE_RECORD_ATTEMPT, &[this.keys.history()])
             }));
@@ -322,7 +316,7 @@ impl Command for Release {
     fn invocation(&self) -> Invocation {
         let script = match self.keys.kind {
             LockKind::Mutex => &script::RELEASE,
-            LockKind::Once => &script::ONCE_RELEASE,
+            LockKind::Job => &script::ONCE_RELEASE,
             LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_RELEASE,
         };
         self.invoke(script, &self.keys.all())
@@ -371,7 +365,7 @@ impl Command for Rollback {
     fn invocation(&self) -> Invocation {
         let script = match self.keys.kind {
             LockKind::Mutex => &script::LEAVE,
-            LockKind::Once => &script::ONCE_LEAVE,
+            LockKind::Job => &script::ONCE_LEAVE,
             LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_RELEASE,
         };
         script
@@ -523,7 +517,6 @@ impl Command for SetLimit {
 #[derive(Clone, Debug)]
 pub(crate) struct GetCompletion {
     pub(crate) keys: Arc<Keys>,
-    pub(crate) demand: Demand,
 }
 
 impl Command for GetCompletion {
@@ -534,9 +527,7 @@ impl Command for GetCompletion {
     }
 
     fn invocation(&self) -> Invocation {
-        script::ONCE_GET
-            .with_keys(&self.keys.all())
-            .arg(self.demand == Demand::Value)
+        script::ONCE_GET.with_keys(&self.keys.all())
     }
 }
 
@@ -557,12 +548,11 @@ impl Command for GetHistory {
     }
 }
 
-/// Makes the completion of one run stop satisfying `demand`.
+/// Deletes the completion of one run, so that a late copy cannot affect a later one.
 #[derive(Clone, Debug)]
 pub(crate) struct Discard {
     pub(crate) keys: Arc<Keys>,
     pub(crate) run: FencingToken,
-    pub(crate) demand: Demand,
 }
 
 impl Command for Discard {
@@ -573,14 +563,9 @@ impl Command for Discard {
     }
 
     fn invocation(&self) -> Invocation {
-        let scope = match self.demand {
-            Demand::Value => "value",
-            Demand::Completion => "all",
-        };
         script::ONCE_DISCARD
             .with_keys(&[self.keys.completion()])
             .arg(self.run.get())
-            .arg(scope)
     }
 
     fn is_ambiguous_after_retry(&self, discarded: &bool) -> bool {
@@ -657,11 +642,10 @@ fn millis(duration: Duration) -> u64 {
 mod tests {
     use super::Ownership::{Held, NotHeld};
     use super::*;
-    use crate::protocol::job::Payload;
     use crate::protocol::record::Mode;
 
     fn keys() -> Arc<Keys> {
-        Arc::new(Keys::new("", "job".into(), LockKind::Once).unwrap())
+        Arc::new(Keys::new("", "job".into(), LockKind::Job).unwrap())
     }
 
     fn owner() -> Owner {
@@ -725,8 +709,6 @@ mod tests {
         release.outcome = Outcome::Completed(Arc::new(NewCompletion {
             holder: Holder::parse(""),
             occurrence: None,
-            value: Payload(Arc::default()),
-            expires_at: Instant::now(),
             retention: Duration::ZERO,
         }));
         assert!(release.needs_replication(&Held) && !release.needs_replication(&NotHeld));
@@ -761,7 +743,6 @@ mod tests {
         let discard = Discard {
             keys: keys(),
             run: 1_u64.into(),
-            demand: Demand::Value,
         };
         for discarded in [false, true] {
             assert_eq!(discard.is_ambiguous_after_retry(&discarded), !discarded);

@@ -1,40 +1,19 @@
-//! The completion and the history of a `Once`.
+//! The completion and the history of a `Job`.
 
-use std::fmt;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::record::{Holder, Text};
 use crate::schedule::Occurrence;
 
-/// What a caller of a `Once` is looking for.
+/// What a caller of a `Job` is looking for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Job {
     pub(crate) occurrence: Option<Occurrence>,
-    pub(crate) demand: Demand,
     pub(crate) history_retention: Duration,
     /// When the caller first found the lock busy, in Unix microseconds on the server's clock.
     pub(crate) queued_at: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Demand {
-    /// The job has run, whatever became of its value.
-    Completion,
-    /// The job's value has neither expired nor been invalidated.
-    Value,
-}
-
-/// The value of a completion. `Debug` omits it, because it may be a secret.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Payload(pub(crate) Arc<[u8]>);
-
-impl fmt::Debug for Payload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "<{} bytes>", self.0.len())
-    }
 }
 
 /// A completion on its way to the server.
@@ -42,9 +21,6 @@ impl fmt::Debug for Payload {
 pub(crate) struct NewCompletion {
     pub(crate) holder: Holder,
     pub(crate) occurrence: Option<u64>,
-    pub(crate) value: Payload,
-    /// A deadline rather than a duration, so that a retry cannot extend the value's lifetime.
-    pub(crate) expires_at: Instant,
     pub(crate) retention: Duration,
 }
 
@@ -52,24 +28,17 @@ pub(crate) struct NewCompletion {
 pub(crate) struct StoredCompletion {
     pub(crate) holder: Holder,
     pub(crate) occurrence: Option<u64>,
-    /// Since the Unix epoch.
-    pub(crate) completed_at: Duration,
-    /// Zero if the value has expired or was invalidated.
+    /// Zero once the retention has ended. The key lives longer, for callers that were waiting.
     pub(crate) expires_in: Duration,
-    /// Empty unless it was demanded.
-    pub(crate) value: Payload,
 }
 
 impl FromRedisValue for StoredCompletion {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
-        let (holder, occurrence, completed_at, left, value): (_, _, _, _, Vec<u8>) =
-            from_redis_value(reply)?;
+        let (holder, occurrence, left) = from_redis_value(reply)?;
         Ok(Self {
             holder,
             occurrence,
-            completed_at: Duration::from_micros(completed_at),
             expires_in: Duration::from_millis(left),
-            value: Payload(value.into()),
         })
     }
 }
@@ -89,7 +58,7 @@ pub enum AttemptOutcome {
     Succeeded,
     /// The run returned an error, panicked, or ended without completing the job.
     Failed {
-        /// The code passed to [`OnceRun::fail`](crate::OnceRun::fail), if that was called.
+        /// The code passed to [`JobRun::fail`](crate::JobRun::fail), if that was called.
         exit_code: Option<i32>,
     },
     /// The process died or lost the lock.
@@ -142,15 +111,5 @@ impl FromRedisValue for HistoryEntry {
             occurrence: next().parse().ok(),
             holder: Holder::parse(next()),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn debug_shows_only_the_length_of_a_payload() {
-        assert_eq!(format!("{:?}", Payload(Arc::new(*b"s3cret"))), "<6 bytes>");
     }
 }

@@ -25,14 +25,14 @@ pub enum LockKind {
     RwLock,
     /// A [`Semaphore`](crate::Semaphore).
     Semaphore,
-    /// A [`Once`](crate::Once).
-    Once,
+    /// A [`Job`](crate::Job).
+    Job,
 }
 
 impl LockKind {
     /// Whether the lock is stored as a string containing the owner ID of its sole holder.
     pub(crate) fn is_exclusive(self) -> bool {
-        matches!(self, LockKind::Mutex | LockKind::Once)
+        matches!(self, LockKind::Mutex | LockKind::Job)
     }
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Keys {
     pub(crate) record: String,
     pub(crate) waiters: String,
     pub(crate) queue: String,
-    /// The completion and the history of a `Once`.
+    /// The completion and the history of a `Job`.
     job: Option<[String; 2]>,
 }
 
@@ -66,7 +66,7 @@ impl Keys {
             LockKind::Mutex => (full, base.clone(), base),
             LockKind::RwLock => suffixed(&base, "rw"),
             LockKind::Semaphore => suffixed(&base, "sem"),
-            LockKind::Once => suffixed(&base, "once"),
+            LockKind::Job => suffixed(&base, "job"),
         };
         Ok(Keys {
             name,
@@ -75,7 +75,7 @@ impl Keys {
             record,
             waiters: format!("{base}:waiters"),
             queue: format!("{base}:queue"),
-            job: (kind == LockKind::Once)
+            job: (kind == LockKind::Job)
                 .then(|| [format!("{base}:completion"), format!("{base}:history")]),
         })
     }
@@ -88,11 +88,11 @@ impl Keys {
     }
 
     pub(super) fn completion(&self) -> &str {
-        &self.job.as_ref().expect("the lock is a Once")[0]
+        &self.job.as_ref().expect("the lock is a job")[0]
     }
 
     pub(super) fn history(&self) -> &str {
-        &self.job.as_ref().expect("the lock is a Once")[1]
+        &self.job.as_ref().expect("the lock is a job")[1]
     }
 
     /// Returns the Redis Cluster hash slot of `key`.
@@ -125,7 +125,7 @@ impl Keys {
         let kind = match suffix.trim_start_matches(':').split(':').next()? {
             "rw" => LockKind::RwLock,
             "sem" => LockKind::Semaphore,
-            "once" => LockKind::Once,
+            "job" => LockKind::Job,
             _ => LockKind::Mutex,
         };
         Some((name.to_owned(), kind))
@@ -188,7 +188,7 @@ mod tests {
         LockKind::Mutex,
         LockKind::RwLock,
         LockKind::Semaphore,
-        LockKind::Once,
+        LockKind::Job,
     ];
 
     fn keys(namespace: &str, name: &str, kind: LockKind) -> Keys {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
-use super::job::StoredCompletion;
 use super::record::{Crash, Holder, Identity, Owner, Text};
 use crate::fencing::FencingToken;
 
@@ -31,7 +30,7 @@ pub(crate) enum AcquireReply {
     Busy(Busy),
     /// More permits were requested than the semaphore has.
     ExceedsLimit(u32),
-    Completed(StoredCompletion),
+    Completed,
     /// The occurrence is this far ahead of the server's clock.
     Premature(Duration),
     /// The next occurrence was due this long ago.
@@ -64,7 +63,7 @@ pub(crate) struct Busy {
     pub(crate) expires_in: Duration,
     /// Whether the caller is now at the head of the queue.
     pub(crate) is_head: bool,
-    /// For a `Once`, the server's time in Unix microseconds.
+    /// For a `Job`, the server's time in Unix microseconds.
     pub(crate) server_time: Option<u64>,
 }
 
@@ -122,7 +121,7 @@ impl FromRedisValue for AcquireReply {
                 )),
                 server_time: from_redis_value(next())?,
             })),
-            (Value::Int(2), completion) => from_redis_value(completion).map(Self::Completed),
+            (Value::Int(2), _) => Ok(Self::Completed),
             (Value::Int(-3), ms) => Ok(Self::Premature(Duration::from_millis(from_redis_value(
                 ms,
             )?))),

@@ -70,7 +70,7 @@ impl RawLock {
         }
     }
 
-    /// Acquires a `Once`, giving up when the next occurrence is due.
+    /// Acquires a `Job`, giving up when the next occurrence is due.
     pub(crate) fn begin(&self, job: Job, wait: &Wait) -> Result<Admission<RawGuard>> {
         let request = AcquireRequest {
             job: Some(job),
@@ -140,7 +140,7 @@ impl RawLock {
             waiter.waited_locally = contended;
             let acquisition = match waiter.run(head.as_ref())? {
                 Admission::Granted(acquisition) => acquisition,
-                Admission::Completed(completion) => return Ok(Admission::Completed(completion)),
+                Admission::Completed => return Ok(Admission::Completed),
             };
             contended = waiter.was_contended();
             acquisition

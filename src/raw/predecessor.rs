@@ -7,7 +7,7 @@ use crate::protocol::Crash;
 ///
 /// This is the distributed counterpart of poisoning in `std`. It never fails an acquire, and the
 /// next clean release of exclusive access clears it. A crash is remembered for a week. For a
-/// [`Once`](crate::Once), only a completion clears it.
+/// [`Job`](crate::Job), only a completion clears it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(
     feature = "serde",

@@ -11,7 +11,7 @@ use crate::backend::Budget;
 use crate::clock::BootTime;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::LeaseOptions;
-use crate::protocol::{Crash, Holder, Job, Keys, Mode, StoredCompletion};
+use crate::protocol::{Crash, Holder, Job, Keys, Mode};
 use crate::signal::Signal;
 
 /// Which lock to acquire, and how to hold it.
@@ -20,22 +20,22 @@ pub(crate) struct AcquireRequest {
     pub(crate) keys: Arc<Keys>,
     pub(super) mode: Mode,
     pub(super) options: LeaseOptions,
-    /// Set for a `Once`.
+    /// Set for a `Job`.
     pub(super) job: Option<Job>,
 }
 
 /// How a wait ended, unless it failed.
 pub(crate) enum Admission<T> {
     Granted(T),
-    /// The caller does not need the lock, because the `Once` has completed.
-    Completed(StoredCompletion),
+    /// The caller does not need the lock, because the `Job` has completed.
+    Completed,
 }
 
 impl<T> Admission<T> {
     pub(super) fn expect_granted(self) -> Result<T> {
         match self {
             Self::Granted(granted) => Ok(granted),
-            Self::Completed(_) => Err(Error::new(
+            Self::Completed => Err(Error::new(
                 ErrorKind::Script,
                 "unexpected reply to a script",
             )),

@@ -170,9 +170,7 @@ impl<'a> Waiter<'a> {
                     "{requested} permits were requested, but the semaphore has {limit}"
                 )))
             }
-            Ok(AcquireReply::Completed(completion)) => {
-                Ok(ControlFlow::Break(Admission::Completed(completion)))
-            }
+            Ok(AcquireReply::Completed) => Ok(ControlFlow::Break(Admission::Completed)),
             Ok(AcquireReply::Premature(ahead)) => {
                 let message = format!("the occurrence is {ahead:.0?} ahead of the server's clock");
                 Err(Error::invalid(message)

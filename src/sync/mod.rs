@@ -1,9 +1,9 @@
 //! The public locking primitives, each a thin wrapper around a raw lock.
 
 mod fair_mutex;
+mod job;
 mod multi_mutex;
 mod mutex;
-mod once;
 mod reentrant_mutex;
 mod rwlock;
 mod semaphore;
@@ -11,9 +11,9 @@ mod semaphore;
 use std::marker::PhantomData;
 
 pub use fair_mutex::{FairMutex, FairMutexGuard, OwnedFairMutexGuard};
+pub use job::{Job, JobRun, OwnedJobRun};
 pub use multi_mutex::{MultiMutex, MultiMutexGuard, OwnedMultiMutexGuard};
 pub use mutex::{Mutex, MutexGuard, OwnedMutexGuard};
-pub use once::{Once, OnceRun, OwnedOnceRun};
 pub use reentrant_mutex::{ReentrantMutex, ReentrantMutexGuard};
 pub use rwlock::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use semaphore::{Semaphore, SemaphorePermit};

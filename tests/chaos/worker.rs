@@ -27,7 +27,7 @@ pub(crate) const LOCKS: [(&str, LockType); 7] = [
     ("mutex:c", LockType::Mutex),
     ("rwlock", LockType::Write),
     ("semaphore", LockType::Permits),
-    ("job", LockType::Once),
+    ("job", LockType::Job),
     ("transaction", LockType::Mutex),
 ];
 
@@ -248,8 +248,8 @@ impl<'a> Worker<'a> {
     }
 
     fn job(&mut self) -> Result<()> {
-        let job = self.process.client.once("job").every(JOB_PERIOD);
-        let Some(run) = job.begin_with(random_wait())? else {
+        let job = self.process.client.job("job").every(JOB_PERIOD);
+        let Some(run) = job.begin(random_wait())? else {
             return Ok(());
         };
         let mut held = self.acquired(&run, Mode::Exclusive, None);

@@ -44,7 +44,7 @@ fn pids(cli: &Cli) -> Vec<String> {
 fn enqueue_successor(cli: &Cli, subcommand: &str) -> Process {
     let successor = cli.spawn(&format!("{subcommand} job {SURVIVORS}"));
     if subcommand == "once" {
-        wait_for_queue(1, || cli.client.once("job").inspect());
+        wait_for_queue(1, || cli.client.job("job").inspect());
     } else {
         wait_for_queue(1, || cli.mutex().inspect());
     }

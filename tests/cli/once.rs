@@ -39,7 +39,7 @@ fn readme_crontab_entry_succeeds_once_a_day(mut cli: Cli) {
         assert_eq!(codes, expected);
         assert_eq!(fs::read_to_string(cli.path("log")).unwrap(), "run\nrun\n");
     }
-    let history = cli.client.once("report").history().unwrap();
+    let history = cli.client.job("report").history().unwrap();
     assert!(history[0].occurrence.is_some());
 }
 
@@ -60,8 +60,12 @@ fn job_is_busy_while_running_and_then_skipped_until_forgotten(cli: Cli) {
 fn old_completion_is_reported_without_keep(cli: Cli) {
     cli.run("once job -- true").success().stderr("");
     cli.run("once job -- false").success().stderr("");
-    let (key, yesterday) = ("{job}:lh:once:completion", unix_time() - 86_400);
-    cli.redis(&format!("HSET {key} completed {yesterday}000000"));
+    let (key, yesterday) = ("{job}:lh:job:history", unix_time() - 86_400);
+    let attempt = format!("succeeded {yesterday}000000 - {yesterday}000000");
+    cli.redis(&format!("DEL {key}"));
+    let mut backdate = leasehold::redis::cmd("HSET");
+    backdate.arg(key).arg("owner").arg(attempt);
+    backdate.exec(&mut cli.server.connection()).unwrap();
     let warning = stderr(cli.run("once job -- false").success());
     assert_contains(&warning, &["1day", "--schedule"]);
     cli.run("once --keep 7d job -- false").success().stderr("");
@@ -74,7 +78,7 @@ fn old_completion_is_reported_without_keep(cli: Cli) {
 fn job_that_outlasts_its_retention_runs_once(cli: Cli, #[case] keep: &str, #[case] millis: u64) {
     let mut holder = cli.hold(&format!("once --keep {keep}"));
     let waiters = [(); 2].map(|()| cli.spawn(&format!("once --keep {keep} job -- false")));
-    wait_for_queue(2, || cli.client.once("job").inspect());
+    wait_for_queue(2, || cli.client.job("job").inspect());
     thread::sleep(ms(millis));
     holder.send("\n").finish().success();
     for mut waiter in waiters {
@@ -86,7 +90,7 @@ fn job_that_outlasts_its_retention_runs_once(cli: Cli, #[case] keep: &str, #[cas
 fn graceful_exit_after_sigterm_leaves_the_job_to_a_waiter(cli: Cli) {
     let mut holder = cli.start("once", &format!("trap 'exit 0' TERM; {IDLE}"));
     let mut waiter = cli.spawn("once job -- echo ran");
-    wait_for_queue(1, || cli.client.once("job").inspect());
+    wait_for_queue(1, || cli.client.job("job").inspect());
     holder.signal(Signal::TERM);
     holder.finish().code(143).stderr(contains("not completed"));
     waiter.finish().success().stdout("ran\n");
@@ -220,7 +224,7 @@ fn early_start_waits_for_the_occurrence(cli: Cli) {
     thread::sleep(start.duration_since(SystemTime::now()).unwrap_or_default());
     let occurrence = run_occurrence(&cli, "--every 5s");
     assert!(occurrence >= due);
-    let history = cli.client.once("job").history().unwrap();
+    let history = cli.client.job("job").history().unwrap();
     assert_eq!(history[0].occurrence, Some(occurrence));
     assert!(history[0].runner.since >= occurrence);
 }
@@ -229,7 +233,7 @@ fn early_start_waits_for_the_occurrence(cli: Cli) {
 fn waiter_behind_an_overrun_reports_a_missed_occurrence(cli: Cli) {
     let _overrun = cli.hold("once");
     cli.fails("once --every 2s -E0 job -- true", 75, "missed");
-    assert_eq!(cli.client.once("job").inspect().unwrap().waiter_count, 0);
+    assert_eq!(cli.client.job("job").inspect().unwrap().waiter_count, 0);
 }
 
 #[rstest]

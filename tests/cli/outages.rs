@@ -29,7 +29,7 @@ fn assert_standby_finishes(cli: &mut Cli, client: &Client, flags: &str, outage: 
     cli.write_executable("report.sh", report);
     cli.set("TZ", zone_at_hour(3));
     let script = format!("PATH=$PATH:$PWD; exec {entry}");
-    let job = client.once("report");
+    let job = client.job("report");
 
     let mut runner = cli.sh(&script);
     runner.stdout.expect("up\n");
@@ -119,12 +119,12 @@ fn restart_as_the_job_ends_does_not_repeat_it(mut cli: Cli) {
     cli.ok("once -n job -- false");
 }
 
-/// A program that exits right after `call_once` has no background retries to fall back on.
+/// A program that exits right after `Job::run` has no background retries to fall back on.
 #[rstest]
-fn restart_as_call_once_ends_does_not_repeat_the_job(mut cli: Cli) -> TestResult {
+fn restart_as_a_run_ends_does_not_repeat_the_job(mut cli: Cli) -> TestResult {
     let server = start_durable_server(&mut cli);
     let ran = thread::scope(|scope| {
-        server.client().once("job").call_once(|_| {
+        server.client().job("job").run(|_| {
             server.kill()?;
             scope.spawn(|| {
                 thread::sleep(secs(1));

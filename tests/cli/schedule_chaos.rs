@@ -73,8 +73,11 @@ fn caller() {
         file.write_all(line.as_bytes()).unwrap();
     };
     let client = client_with_long_timeouts(Client::builder().url(url));
-    let job = client.once("job");
-    match job.for_occurrence(time, time + PERIOD).begin() {
+    let job = client.job("job");
+    match job
+        .for_occurrence(time, time + PERIOD)
+        .begin(Wait::forever())
+    {
         Ok(Some(run)) => {
             record(Started);
             thread::sleep(PERIOD / 5);
@@ -116,7 +119,7 @@ fn spawn_caller(url: &str, log: &Path, n: u32, time: SystemTime) {
     let status = child.wait(TIMEOUT).expect("the caller exits");
     if status.signal() == Some(Signal::KILL.as_raw()) {
         // Shorten only a dead holder's lease, so that a slow machine cannot expire a live one.
-        assert!(query::<bool>(&mut connect(url), "PEXPIRE {job}:lh:once 20"));
+        assert!(query::<bool>(&mut connect(url), "PEXPIRE {job}:lh:job 20"));
     } else {
         child.assert_success(TIMEOUT);
     }
@@ -163,9 +166,10 @@ fn three_hosts_run_200_occurrences() {
         println!("{kind:?}: {}", count(&events, kind));
         assert!(count(&events, kind) > 0, "no caller ended as {kind:?}");
     }
-    let job = server.client().once("job");
+    let job = server.client().job("job");
     assert_eq!(job.inspect().unwrap().waiter_count, 0);
-    let last = job.get().unwrap().unwrap().occurrence();
+    let stored: u64 = server.query("HGET {job}:lh:job:completion occurrence");
+    let last = Some(SystemTime::UNIX_EPOCH + ms(stored));
     assert_eq!(last, completed.map(|n| first + PERIOD * n));
     let attempts = count(&events, Started);
     assert_eq!(job.history().unwrap().len(), attempts.min(20));

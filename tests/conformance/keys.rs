@@ -169,13 +169,13 @@ fn record_is_retained_for_an_hour_after_a_release_and_a_week_after_a_crash(env: 
 }
 
 #[test]
-fn standalone_once_and_rw_lock_recreate_records_with_a_ttl() -> TestResult {
+fn standalone_job_and_rw_lock_recreate_records_with_a_ttl() -> TestResult {
     let server = Server::start()?;
-    let run = server.client().once("job").begin()?.unwrap();
+    let run = server.client().job("job").begin(Wait::forever())?.unwrap();
     let writer = server.client().rw_lock("job").write()?;
-    assert!(server.query::<bool>("DEL {job}:lh:once:record"));
+    assert!(server.query::<bool>("DEL {job}:lh:job:record"));
     assert!(server.query::<bool>("DEL {job}:lh:rw:record"));
-    run.complete_with("result")?;
+    run.complete()?;
     let _reader = writer.downgrade()?;
     assert_eq!(keys_without_ttl(&mut server.connection()), [""; 0]);
     Ok(())
@@ -217,11 +217,11 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     assert!(mutex.force_unlock()?);
     drop(guard);
     drop(mutex.try_lock_for(TIMEOUT)?);
-    let once = client.once(name);
-    once.begin()?.unwrap().rollback()?;
-    once.history()?;
-    once.try_begin()?.unwrap().complete()?;
-    assert!(once.get()?.is_some() && once.forget()?);
+    let job = client.job(name);
+    job.begin(Wait::forever())?.unwrap().rollback()?;
+    job.history()?;
+    job.begin(Wait::immediate())?.unwrap().complete()?;
+    assert!(job.forget()?);
     let rw_lock = client.rw_lock(name).with_options(fixed_lease(secs(30)));
     let reader = rw_lock.try_write()?.downgrade()?;
     reader.extend(secs(20))?;

@@ -38,8 +38,8 @@ fn panic_releases_the_lock_and_is_reported_to_the_next_holder(env: Env) -> TestR
     drop_while_panicking(guard);
     assert!(env.is_free("job") && !lease.is_held());
     assert_eq!(panicked_token(&try_contend(&env.rival)?), token);
-    // Unlocking a `Once` fails its run, which preserves the crash.
-    let preserved = token.filter(|_| env.kind == LockType::Once);
+    // Unlocking a `Job` fails its run, which preserves the crash.
+    let preserved = token.filter(|_| env.kind == LockType::Job);
     assert_eq!(panicked_token(&try_contend(&env.lock)?), preserved);
     assert_eq!(env.client.metrics().lost, 0);
     Ok(())
@@ -127,8 +127,8 @@ fn assert_free_after_panic(info: LockInfo) {
 fn standalone_rollback_preserves_the_predecessor() -> TestResult {
     let server = Server::start()?;
     let client = server.client();
-    let (mutex, rw_lock, once) = (client.mutex("a"), client.rw_lock("a"), client.once("a"));
-    drop_while_panicking((mutex.lock()?, rw_lock.write()?, once.begin()?));
+    let (mutex, rw_lock, job) = (client.mutex("a"), client.rw_lock("a"), client.job("a"));
+    drop_while_panicking((mutex.lock()?, rw_lock.write()?, job.begin(Wait::forever())?));
     mutex.try_lock()?.rollback()?;
     client.fair_mutex("a").try_lock()?.rollback()?;
     client.reentrant_mutex("a").try_lock()?.rollback()?;
@@ -137,8 +137,8 @@ fn standalone_rollback_preserves_the_predecessor() -> TestResult {
     rw_lock.try_write()?.rollback()?;
     rw_lock.try_read()?.rollback()?;
     assert_free_after_panic(rw_lock.inspect()?);
-    once.try_begin()?.unwrap().rollback()?;
-    assert_free_after_panic(once.inspect()?);
+    job.begin(Wait::immediate())?.unwrap().rollback()?;
+    assert_free_after_panic(job.inspect()?);
     Ok(())
 }
 

@@ -103,8 +103,8 @@ fn assert_churn_leaves_only_records(env: &Env, names: usize) -> TestResult {
     env.query::<()>("DEL leasehold:lh:boot");
     let keys: Vec<String> = env.query("KEYS *");
     assert!(keys.iter().all(|key| key.contains(":lh")), "{keys:?}");
-    // A `Once` keeps its history in addition to the record.
-    let per_lock = if env.kind == LockType::Once { 2 } else { 1 };
+    // A `Job` keeps its history in addition to the record.
+    let per_lock = if env.kind == LockType::Job { 2 } else { 1 };
     assert_eq!(keys.len(), names * per_lock, "{keys:?}");
     assert_eq!(keys_without_ttl(&mut env.connection()), [""; 0]);
     Ok(())

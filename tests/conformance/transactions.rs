@@ -21,7 +21,7 @@ enum Kind {
     Reentrant,
     Multi,
     Write,
-    Once,
+    Job,
 }
 
 #[template]
@@ -31,7 +31,7 @@ enum Kind {
 #[case::reentrant_mutex(Kind::Reentrant)]
 #[case::multi_mutex(Kind::Multi)]
 #[case::rw_lock_write(Kind::Write)]
-#[case::once(Kind::Once)]
+#[case::job(Kind::Job)]
 fn guard_types(#[case] kind: Kind) {}
 
 type Transact = dyn Fn(&Pipeline) -> Result<(i64,)>;
@@ -73,8 +73,8 @@ impl Kind {
                 let guard = client.rw_lock(LOCK).write_with(TIMEOUT).unwrap();
                 (guard.lease(), Box::new(move |p| guard.transaction(p)))
             }
-            Kind::Once => {
-                let run = client.once(LOCK).begin_with(TIMEOUT).unwrap().unwrap();
+            Kind::Job => {
+                let run = client.job(LOCK).begin(TIMEOUT).unwrap().unwrap();
                 (run.lease(), Box::new(move |p| run.transaction(p)))
             }
         };
@@ -84,7 +84,7 @@ impl Kind {
     fn key(self) -> &'static str {
         match self {
             Kind::Write => "{b}lock:lh:t:rw",
-            Kind::Once => "{b}lock:lh:t:once",
+            Kind::Job => "{b}lock:lh:t:job",
             _ => LOCK,
         }
     }
@@ -195,7 +195,7 @@ mod standalone {
     fn rival(kind: Kind, client: &Client) -> AnyLock {
         match kind {
             Kind::Write => LockType::Write.of(client, LOCK),
-            Kind::Once => LockType::Once.of(client, LOCK),
+            Kind::Job => LockType::Job.of(client, LOCK),
             _ => LockType::Fair.of(client, LOCK),
         }
     }
@@ -432,16 +432,16 @@ mod standalone {
     }
 
     #[test]
-    fn once_does_not_complete_after_an_indeterminate_exec() {
+    fn job_does_not_complete_after_an_indeterminate_exec() {
         let (server, client) = start(TTL);
-        let (once, proxy) = (client.once(LOCK), &server.proxy);
+        let (job, proxy) = (client.job(LOCK), &server.proxy);
         proxy.once(is_exec, DisconnectBeforeRequest);
-        let run = once.begin().unwrap().unwrap();
+        let run = job.begin(Wait::forever()).unwrap().unwrap();
         assert_err(run.transaction::<()>(pipe().incr(DATA, 1)), Indeterminate);
         assert_err(run.complete(), Lost);
         assert!(client.flush(TIMEOUT));
         for expected in [Some((1,)), None] {
-            let result = once.call_once(|run| run.transaction::<(i64,)>(pipe().incr(DATA, 1)));
+            let result = job.run(|run| run.transaction::<(i64,)>(pipe().incr(DATA, 1)));
             assert_eq!(result.unwrap(), expected);
         }
     }

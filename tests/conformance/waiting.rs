@@ -161,11 +161,17 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
 }
 
 #[test]
-fn standalone_once_completion_wakes_all_waiters() {
+fn standalone_job_completion_wakes_all_waiters() {
     let server = ProxiedServer::start();
-    let run = server.direct_client().once("job").begin().unwrap().unwrap();
-    let jobs = [(); 3].map(|()| server.client().once("job"));
-    let waiters = jobs.map(|job| thread::spawn(move || job.begin().unwrap().is_none()));
+    let run = server
+        .direct_client()
+        .job("job")
+        .begin(Wait::forever())
+        .unwrap()
+        .unwrap();
+    let jobs = [(); 3].map(|()| server.client().job("job"));
+    let waiters =
+        jobs.map(|job| thread::spawn(move || job.begin(Wait::forever()).unwrap().is_none()));
     let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
     eventually("the waiters subscribe", || channels().len() == 3);
     // Put a waiter that never responds, and is never pruned, at the head of the queue.

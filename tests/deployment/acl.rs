@@ -51,11 +51,11 @@ fn use_everything(url: &str) -> leasehold::Result<()> {
         lock.try_lock_for(TIMEOUT)?.unlock()?;
     }
     let write = redis::pipe().set("billing:data", 1).clone();
-    let once = client.once("job");
-    once.call_once(|run| run.transaction::<()>(&write))?;
-    once.get()?;
-    once.history()?;
-    once.forget()?;
+    let job = client.job("job");
+    job.run(|run| run.transaction::<()>(&write))?;
+    job.inspect()?;
+    job.history()?;
+    job.forget()?;
     let writer = client.rw_lock("job").write()?;
     writer.transaction::<()>(&write)?;
     writer.downgrade()?.unlock()?;

@@ -114,7 +114,7 @@ fn queued_and_counted_locks_are_unsupported() {
     let semaphore = redlock.client().semaphore("job", 2);
     for result in [
         redlock.client().fair_mutex("job").try_lock().map(drop),
-        redlock.client().once("job").begin().map(drop),
+        redlock.client().job("job").begin(Wait::forever()).map(drop),
         semaphore.try_acquire().map(drop),
         semaphore.set_permits(3),
         semaphore.inspect().map(drop),

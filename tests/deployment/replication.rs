@@ -179,12 +179,16 @@ fn stall_replica(servers: &Replicated, script: &'static str, retry: bool) -> Opt
 #[rstest]
 fn completion_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestResult {
     let (servers, client) = start();
-    let run = client.once("job").with_ttl(secs(3)).begin()?.unwrap();
+    let run = client
+        .job("job")
+        .with_ttl(secs(3))
+        .begin(Wait::forever())?
+        .unwrap();
     let fault = stall_replica(&servers, "release", retry);
     assert_fails(run.complete(), ErrorKind::Replication);
     assert!(fault.is_none_or(|fault| fault.hits() == 1));
     servers.replica.resume()?;
-    assert!(client.once("job").begin()?.is_none());
+    assert!(client.job("job").begin(Wait::forever())?.is_none());
     Ok(())
 }
 
@@ -201,12 +205,12 @@ fn downgrade_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestRes
 }
 
 #[test]
-fn set_permits_and_invalidate_need_acknowledgment() -> TestResult {
+fn set_permits_and_forget_need_acknowledgment() -> TestResult {
     let (servers, client) = start();
-    let (once, semaphore) = (client.once("job"), client.semaphore("job", 10));
-    let value = once.get_or_try_init(|_| Ok::<_, leasehold::Error>("42"))?;
+    let (job, semaphore) = (client.job("job"), client.semaphore("job", 10));
+    job.run(|_| Ok::<_, leasehold::Error>(()))?;
     let fault = stall_replica(&servers, "permits_set_limit", true);
-    assert_fails(once.invalidate(&value), ErrorKind::Replication);
+    assert_fails(job.forget(), ErrorKind::Replication);
     assert_fails(semaphore.set_permits(2), ErrorKind::Replication);
     assert!(fault.is_none_or(|fault| fault.hits() == 1));
     Ok(())

@@ -170,13 +170,13 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
     let [holder, releaser, runner, acquirer, other] = [(); 5].map(|()| client());
     let held = holder.mutex("held").lock()?;
     let released = releaser.mutex("released").lock()?.into_owned();
-    let (job, (complete, completion_due)) = (runner.once("job"), crossbeam_channel::bounded(1));
+    let (job, (complete, completion_due)) = (runner.job("job"), crossbeam_channel::bounded(1));
     let completion = thread::spawn(move || {
-        let run = job.begin()?.unwrap();
+        let run = job.begin(Wait::forever())?.unwrap();
         completion_due.recv().unwrap();
         run.complete()
     });
-    let job = LockType::Once.of(&runner, "job");
+    let job = LockType::Job.of(&runner, "job");
     eventually("the job runs", || job.is_locked().unwrap());
 
     let (release, acquire) = planned_failover(&fixture, || {
@@ -194,7 +194,7 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
         }
     }
     join_thread(completion)?;
-    assert!(other.once("job").try_begin_for(TIMEOUT)?.is_none());
+    assert!(other.job("job").begin(TIMEOUT)?.is_none());
     other.mutex("released").try_lock_for(TIMEOUT)?.unlock()?;
     other.mutex("held").try_lock_for(TIMEOUT)?.unlock()?;
     Ok(acquired.unlock()?)
@@ -229,7 +229,11 @@ fn only_a_release_works_without_a_majority() -> TestResult {
     let mutex = client()?.mutex("job");
     let guard = mutex.lock()?;
     let writer = client()?.rw_lock("job").write()?;
-    let run = client()?.once("job").with_ttl(secs(3)).begin()?.unwrap();
+    let run = client()?
+        .job("job")
+        .with_ttl(secs(3))
+        .begin(Wait::forever())?
+        .unwrap();
     fixture.sentinels[1].kill()?;
     fixture.sentinels[2].kill()?;
     assert_fails(writer.downgrade(), ErrorKind::Unavailable);
@@ -263,8 +267,8 @@ fn service_name_is_never_dialed() -> TestResult {
         error_kind(client()?.mutex("job").inspect()),
         error_kind(client()?.rw_lock("job").force_unlock()),
         error_kind(client()?.rw_lock("job").inspect()),
-        error_kind(client()?.once("job").get()),
-        error_kind(client()?.once("job").forget()),
+        error_kind(client()?.job("job").history()),
+        error_kind(client()?.job("job").forget()),
         error_kind(client()?.semaphore("job", 1).set_permits(2)),
         error_kind(client()?.list("*")),
     ];

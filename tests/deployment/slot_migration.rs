@@ -211,15 +211,14 @@ fn interrupted_release_is_indeterminate_after_a_redirect() -> TestResult {
 }
 
 #[test]
-fn completion_is_stored_with_its_result() -> TestResult {
+fn completion_is_stored() -> TestResult {
     at_stages(&STAGES, |client, slot| {
-        let once = client.once(slot.name);
-        let run = once.begin()?.unwrap();
-        slot.migrate(LockType::Once, || run.complete_with("42"))?;
-        assert!(once.try_begin()?.is_none());
+        let job = client.job(slot.name);
+        let run = job.begin(Wait::forever())?.unwrap();
+        slot.migrate(LockType::Job, || run.complete())?;
+        assert!(job.begin(Wait::immediate())?.is_none());
         assert!(client.flush(TIMEOUT));
-        assert_eq!(once.get()?.unwrap().value(), b"42");
-        assert_eq!(once.history()?[0].outcome, AttemptOutcome::Succeeded);
+        assert_eq!(job.history()?[0].outcome, AttemptOutcome::Succeeded);
         Ok(())
     })
 }
@@ -227,32 +226,37 @@ fn completion_is_stored_with_its_result() -> TestResult {
 #[test]
 fn failure_is_recorded_in_the_history() -> TestResult {
     at_stages(&STAGES, |client, slot| {
-        let once = client.once(slot.name).every(secs(3600));
-        let run = once.begin()?.unwrap();
-        slot.migrate(LockType::Once, || run.fail(3))?;
+        let job = client.job(slot.name).every(secs(3600));
+        let run = job.begin(Wait::forever())?.unwrap();
+        slot.migrate(LockType::Job, || run.fail(3))?;
         let failed = AttemptOutcome::Failed { exit_code: Some(3) };
-        assert_eq!(once.history()?[0].outcome, failed);
-        assert!(once.try_begin()?.is_some());
+        assert_eq!(job.history()?[0].outcome, failed);
+        assert!(job.begin(Wait::immediate())?.is_some());
         Ok(())
     })
 }
 
 /// The completion is stored, but the release is interrupted and retried after the migration.
 #[test]
-fn resumed_completion_does_not_restore_an_invalidated_value() -> TestResult {
+fn resumed_completion_is_not_stored_twice() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
         let (source, target) = (&slot.cluster.nodes[0], &slot.cluster.nodes[1]);
-        let run = client.once(slot.name).with_ttl(secs(3)).begin()?.unwrap();
+        let run = client
+            .job(slot.name)
+            .with_ttl(secs(3))
+            .begin(Wait::forever())?
+            .unwrap();
         inject(source, "once_record_attempt", Action::DropRequest);
         inject(target, "once_record_attempt", Action::DropRequest);
         inject(target, "once_release", Action::DropRequest);
-        slot.migrate(LockType::Once, || run.complete_with("42").unwrap_err());
-        let once = slot.cluster.builder().build()?.once(slot.name);
-        assert!(once.invalidate(&once.get()?.unwrap())?);
-        assert_eq!(once.history()?[0].outcome, AttemptOutcome::Running);
+        slot.migrate(LockType::Job, || run.complete().unwrap_err());
+        let job = slot.cluster.builder().build()?.job(slot.name);
+        let read = format!("HGET {}:completion completed", LockType::Job.key(slot.name));
+        let completed_at: u64 = target.query(&read);
+        assert_eq!(job.history()?[0].outcome, AttemptOutcome::Running);
         let retry = source.last_request("once_release");
         assert_eq!(target.replay(&retry), redis::Value::Int(1));
-        assert!(once.get()?.is_none());
+        assert_eq!(target.query::<u64>(&read), completed_at);
         Ok(())
     })
 }
@@ -260,13 +264,13 @@ fn resumed_completion_does_not_restore_an_invalidated_value() -> TestResult {
 #[test]
 fn late_completion_survives_a_migration() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
-        let once = client.once(slot.name).with_ttl(secs(3));
-        let run = once.begin()?.unwrap();
-        slot.cluster.nodes[0].query::<()>(&format!("PEXPIRE {} 0", LockType::Once.key(slot.name)));
-        let result = slot.migrate(LockType::Once, || run.complete_with("42"));
+        let job = client.job(slot.name).with_ttl(secs(3));
+        let run = job.begin(Wait::forever())?.unwrap();
+        slot.cluster.nodes[0].query::<()>(&format!("PEXPIRE {} 0", LockType::Job.key(slot.name)));
+        let result = slot.migrate(LockType::Job, || run.complete());
         assert_fails(result, ErrorKind::Unavailable);
         assert!(client.flush(TIMEOUT));
-        assert_eq!(once.get()?.unwrap().value(), b"42");
+        assert_eq!(job.inspect()?.state, LockState::Completed);
         Ok(())
     })
 }
@@ -285,19 +289,23 @@ fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
 
     try_each([Absent, Holds, Released, Expired, ForceUnlocked], |rival| {
         let node = ProxiedServer::start();
-        let (client, once) = (node.client(), node.direct_client().once("job"));
-        let expire = || node.query::<()>("PEXPIRE {job}:lh:once 0");
-        let run = client.once("job").with_ttl(secs(3)).begin()?.unwrap();
+        let (client, job) = (node.client(), node.direct_client().job("job"));
+        let expire = || node.query::<()>("PEXPIRE {job}:lh:job 0");
+        let run = client
+            .job("job")
+            .with_ttl(secs(3))
+            .begin(Wait::forever())?
+            .unwrap();
         // The lease must outlast the retries in the foreground.
-        node.query::<()>("PEXPIRE {job}:lh:once 60000");
+        node.query::<()>("PEXPIRE {job}:lh:job 60000");
         node.proxy.partition();
-        run.complete_with("42").unwrap_err();
+        run.complete().unwrap_err();
         if rival == ForceUnlocked {
-            assert!(once.force_unlock()?);
+            assert!(job.force_unlock()?);
         }
         expire();
         let acquires = matches!(rival, Holds | Released | Expired);
-        let next = acquires.then(|| once.try_begin().unwrap().unwrap());
+        let next = acquires.then(|| job.begin(Wait::immediate()).unwrap().unwrap());
         match rival {
             Released => drop(next),
             Expired => expire(),
@@ -305,8 +313,8 @@ fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
         }
         node.proxy.refuse(false);
         assert!(client.flush(TIMEOUT));
-        let value = once.get()?.map(|done| done.value().to_vec());
-        assert_eq!(value, (rival == Absent).then(|| b"42".to_vec()));
+        let is_completed: bool = node.query("EXISTS {job}:lh:job:completion");
+        assert_eq!(is_completed, rival == Absent);
         Ok(())
     })
 }

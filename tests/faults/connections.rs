@@ -121,11 +121,11 @@ fn interrupted_release_after_a_closure_is_indeterminate() {
 #[test]
 fn interrupted_forget_is_indeterminate() -> TestResult {
     let redis = ProxiedServer::start();
-    let once = redis.client().once("job");
-    once.begin()?.unwrap().complete()?;
+    let job = redis.client().job("job");
+    job.begin(Wait::forever())?.unwrap().complete()?;
     let is_discard = |r: &Request| r.runs("once_discard");
     redis.proxy.once(is_discard, DisconnectBeforeReply);
-    assert_err(once.forget(), Indeterminate);
+    assert_err(job.forget(), Indeterminate);
     Ok(())
 }
 

@@ -67,7 +67,7 @@ fn auto_traits() {
     handle::<leasehold::RwLock>();
     handle::<leasehold::Semaphore>();
     handle::<leasehold::MultiMutex>();
-    handle::<leasehold::Once>();
+    handle::<leasehold::Job>();
 
     fn error<T: std::error::Error + Send + Sync + 'static>() {}
     error::<leasehold::Error>();
@@ -80,14 +80,14 @@ fn auto_traits() {
     guard::<leasehold::RwLockReadGuard, _, _>();
     guard::<leasehold::RwLockWriteGuard, _, _>();
     guard::<leasehold::MultiMutexGuard, _, _>();
-    guard::<leasehold::OnceRun, _, _>();
+    guard::<leasehold::JobRun, _, _>();
 
     fn owned_guard<T: NotClone<A> + Send + Sync + Debug + 'static, A>() {}
     owned_guard::<leasehold::OwnedMutexGuard, _>();
     owned_guard::<leasehold::OwnedFairMutexGuard, _>();
     owned_guard::<leasehold::OwnedRwLockWriteGuard, _>();
     owned_guard::<leasehold::OwnedMultiMutexGuard, _>();
-    owned_guard::<leasehold::OwnedOnceRun, _>();
+    owned_guard::<leasehold::OwnedJobRun, _>();
     owned_guard::<leasehold::SemaphorePermit, _>();
 }
 

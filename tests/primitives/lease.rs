@@ -7,7 +7,7 @@ use crate::helpers::*;
 /// Returns one lock of each type that admits a single holder.
 fn exclusive_locks(client: &Client) -> [AnyLock; 6] {
     use LockType::*;
-    [Mutex, Reentrant, Fair, Write, Permit, Once].map(|kind| kind.of(client, &format!("{kind:?}")))
+    [Mutex, Reentrant, Fair, Write, Permit, Job].map(|kind| kind.of(client, &format!("{kind:?}")))
 }
 
 #[test]

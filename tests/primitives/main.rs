@@ -8,12 +8,12 @@ mod helpers;
 mod fair_mutex;
 mod multi_mutex;
 mod mutex;
-mod once;
 mod reentrant_mutex;
 mod rwlock;
 mod semaphore;
 
 mod client;
+mod job;
 mod lease;
 mod quickstart;
 mod redlock;

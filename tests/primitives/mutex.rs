@@ -243,7 +243,7 @@ mod deadlock {
             LockType::Mutex,
             LockType::Fair,
             LockType::Write,
-            LockType::Once,
+            LockType::Job,
         ];
         for_each(cases, |kind| {
             let (server, client) = setup();

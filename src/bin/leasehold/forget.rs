@@ -7,7 +7,7 @@ use crate::term;
 
 /// Returns 0 even if there was no completion.
 pub(crate) fn forget(connection: &Connection, name: &str) -> Result<u8> {
-    let outcome = if connection.client()?.once(name).forget()? {
+    let outcome = if connection.client()?.job(name).forget()? {
         "completion deleted; the next caller runs the job"
     } else {
         "not completed"

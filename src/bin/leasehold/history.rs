@@ -12,7 +12,7 @@ use crate::{schedule, term};
 const HEADERS: [&str; 5] = ["OCCURRENCE", "RUNNER", "STARTED", "DURATION", "OUTCOME"];
 
 pub(crate) fn history(connection: &Connection, options: &Show) -> Result<u8> {
-    let attempts = connection.client()?.once(&options.name).history()?;
+    let attempts = connection.client()?.job(&options.name).history()?;
     let text = if options.json {
         to_json(&attempts)
     } else {

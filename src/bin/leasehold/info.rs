@@ -21,7 +21,7 @@ pub(crate) enum Kind {
     RwLock,
     Semaphore,
     /// A running job of `leasehold once`
-    Once,
+    Job,
 }
 
 impl Kind {
@@ -31,7 +31,7 @@ impl Kind {
             Kind::RwLock => client.rw_lock(name).inspect(),
             // Inspection reports the server's limit and ignores this one.
             Kind::Semaphore => client.semaphore(name, 1).inspect(),
-            Kind::Once => client.once(name).inspect(),
+            Kind::Job => client.job(name).inspect(),
         }
     }
 
@@ -56,7 +56,7 @@ impl Kind {
             Kind::Mutex => client.mutex(name).force_unlock(),
             Kind::RwLock => client.rw_lock(name).force_unlock(),
             Kind::Semaphore => client.semaphore(name, 1).force_unlock(),
-            Kind::Once => client.once(name).force_unlock(),
+            Kind::Job => client.job(name).force_unlock(),
         }
     }
 }
@@ -94,7 +94,7 @@ pub(crate) fn kind_name(kind: LockKind) -> &'static str {
         LockKind::Mutex => "mutex",
         LockKind::RwLock => "rw-lock",
         LockKind::Semaphore => "semaphore",
-        LockKind::Once => "once",
+        LockKind::Job => "job",
         _ => "unknown",
     }
 }

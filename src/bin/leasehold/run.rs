@@ -17,7 +17,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
-use leasehold::{Client, Lease, LockState};
+use leasehold::{AttemptOutcome, Client, Lease, LockState};
 
 use crate::args::{Connection, Job, WaitPolicy};
 use crate::duration::rounded;
@@ -69,7 +69,7 @@ pub(crate) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         return Ok(0);
     };
     let lease = guard.lease().clone();
-    let is_once = mode.kind() == Kind::Once;
+    let is_once = mode.kind() == Kind::Job;
     let process = match command.spawn(&variables(&lease, mode)) {
         Ok(process) => process,
         // A command that is missing from cron's PATH must appear in the history.
@@ -101,7 +101,7 @@ pub(crate) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
             Ok(release(guard, &client, job, &signals, exit_code(signal)))
         }
         Outcome::LockLost => {
-            if let Guard::Once(run) = guard {
+            if let Guard::Job(run) = guard {
                 // If the lease has already ended, the attempt is recorded as abandoned instead.
                 let _ = run.fail(LOST.into());
             }
@@ -150,13 +150,18 @@ fn report_skipped(connection: &Connection, client: &Client, job: &Job, mode: Mod
     if !is_interactive && !has_defaults {
         return;
     }
-    let Ok(Some(completion)) = client.once(name).get() else {
+    let history = client.job(name).history().unwrap_or_default();
+    let success = history
+        .iter()
+        .find(|attempt| attempt.outcome == AttemptOutcome::Succeeded);
+    let Some(success) = success else {
         if is_interactive {
             report(&format!("skipping {name:?}: already completed"));
         }
         return;
     };
-    let elapsed = age(completion.completed_at());
+    let completed_at = success.runner.since + success.duration.unwrap_or_default();
+    let elapsed = age(completed_at);
     // Without a schedule, a nightly job would silently run only once a week.
     let hint = if has_defaults && elapsed > Duration::from_secs(3600) {
         "pass --schedule or --every if the job recurs, or --keep if it does not"
@@ -165,13 +170,13 @@ fn report_skipped(connection: &Connection, client: &Client, job: &Job, mode: Mod
     } else {
         return;
     };
-    let subject = completion.occurrence().map_or("already".into(), |time| {
+    let subject = success.occurrence.map_or("already".into(), |time| {
         format!("occurrence {}", schedule::format(time))
     });
     report(&format!(
         "skipping {name:?}: {subject} completed on {} at {} ({} ago); {hint}",
-        escape(completion.runner().host),
-        humantime::format_rfc3339_seconds(completion.completed_at()),
+        escape(&success.runner.host),
+        humantime::format_rfc3339_seconds(completed_at),
         rounded(elapsed)
     ));
 }

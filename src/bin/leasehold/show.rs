@@ -31,7 +31,7 @@ pub(crate) fn show(connection: &Connection, options: &Show) -> Result<u8> {
     let locks = inspect_all(&client, &options.name)?;
     for info in pair::merge(locks.into_iter().map(|(_, info)| info).collect()) {
         let last_attempt = match info.kind {
-            LockKind::Once => client.once(&options.name).history()?.into_iter().next(),
+            LockKind::Job => client.job(&options.name).history()?.into_iter().next(),
             _ => None,
         };
         entries.push(Entry { info, last_attempt });

@@ -1,15 +1,14 @@
--- Begins a run of a Once, unless a completion satisfies the caller.
+-- Begins a run of a job, unless a completion satisfies the caller.
 -- KEYS   lock, record, waiters, queue, completion, history, [quarantine marker]
 -- ARGV   1-4 as for acquire.lua; the occurrence and its successor (Unix ms, or ''); when the caller
---        first found the lock busy (Unix microseconds, or ''); '1' if it needs an unexpired value;
---        history retention (ms); [quarantine (ms)]
+--        first found the lock busy (Unix microseconds, or ''); history retention (ms);
+--        [quarantine (ms)]
 -- reply  as for acquire.lua, plus the server's time if busy; or
---        {2, completion}; {-3, ms} if the occurrence is ahead; {-4, ms} if it was missed;
+--        {2} if completed; {-3, ms} if the occurrence is ahead; {-4, ms} if it was missed;
 --        {-5} if the job has a schedule and the caller does not
 --#include once_completion.lua
 local history, MAX_SKEW, MAX_HISTORY = KEYS[6], 60000, 20
 local occurrence, successor, queued_at = tonumber(ARGV[5]), tonumber(ARGV[6]), tonumber(ARGV[7])
-local needs_value = ARGV[8] == '1'
 local function acquire()
   --#include acquire.lua
 end
@@ -27,13 +26,13 @@ if not occurrence and stored_occurrence >= 0 then
 end
 local is_done
 if occurrence then
-  is_done = stored_occurrence >= occurrence and (expires_in > 0 or not needs_value)
+  is_done = stored_occurrence >= occurrence
 else
-  is_done = expires_in > 0 or not needs_value and queued_at and completed_at >= queued_at
+  is_done = expires_in > 0 or queued_at and completed_at >= queued_at
 end
 if is_done then
   leave()
-  return {2, read_completion(needs_value)}
+  return {2}
 elseif successor and now - successor > MAX_SKEW then
   return {-4, now - successor}
 end
@@ -57,6 +56,6 @@ elseif reply[1] == 1 then
   local holder = string.format('%.0f ', reply[2]) .. ARGV[1] .. ' ' .. ARGV[3]
   local entry = 'running - ' .. (occurrence and ARGV[5] or '-') .. ' ' .. holder
   redis.call('HSET', history, ARGV[1], entry)
-  redis.call('PEXPIRE', history, math.max(ARGV[2] + ARGV[9], redis.call('PTTL', history)))
+  redis.call('PEXPIRE', history, math.max(ARGV[2] + ARGV[8], redis.call('PTTL', history)))
 end
 return reply

@@ -1,6 +1,5 @@
--- Reads the completion of a Once.
+-- Reads the completion of a job.
 -- KEYS   lock, record, waiters, queue, completion, history
--- ARGV   '1' to include the value
--- reply  {holder, occurrence or nil, completion time, ms left, value}, or nil
+-- reply  {holder, occurrence or nil, ms left}, or nil
 --#include once_completion.lua
-return read_completion(ARGV[1] == '1')
+return completion[1] and {completion[1], completion[2], expires_in}

@@ -1,4 +1,4 @@
--- Reads the history of a Once.
+-- Reads the history of a job.
 -- KEYS   lock, record, waiters, queue, completion, history
 -- reply  the entries, in no particular order
 local owner, entries, reply = redis.call('GET', KEYS[1]), redis.call('HGETALL', KEYS[6]), {}

@@ -3,7 +3,7 @@
 -- ARGV   as for once_release.lua
 -- reply  1
 local history, time = KEYS[#KEYS], redis.call('TIME')
-local retention = tonumber(ARGV[9] or 0)
+local retention = tonumber(ARGV[8] or 0)
 -- A write even on a retry, so that WAIT covers the first attempt.
 redis.call('PEXPIRE', history, math.max(retention, 604800000, redis.call('PTTL', history)))
 local rest = string.match(redis.call('HGET', history, ARGV[1]) or '', '^running %- (.*)$')

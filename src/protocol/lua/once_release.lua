@@ -1,7 +1,7 @@
--- Ends a run of a Once: frees the lock, records the outcome and notifies the waiters.
+-- Ends a run of a job: frees the lock, records the outcome and notifies the waiters.
 -- KEYS   lock, record, waiters, queue, completion, history
 -- ARGV   1-4 as for release.lua; the status for the history; and for a completion: the holder, the
---        occurrence (Unix ms, or ''), the value's lifetime (ms), the retention (ms), the value
+--        occurrence (Unix ms, or ''), the retention (ms)
 -- reply  1 recorded; 0 the caller does not hold the lock
 local function release()
   --#include release.lua

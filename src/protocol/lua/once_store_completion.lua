@@ -15,13 +15,12 @@ local is_new = old[1] ~= ARGV[6] and (KEYS[5] or token(ARGV[6]) > token(old[1]))
 local is_superseded = ARGV[7] ~= '' and tonumber(ARGV[7]) < tonumber(old[2] or 0)
 if is_new and not is_superseded then
   local expires = math.floor(now_us / 1000) + ARGV[8]
-  redis.call('HSET', key, 'holder', ARGV[6], 'completed', now_us, 'expires', expires,
-    'value', ARGV[10])
+  redis.call('HSET', key, 'holder', ARGV[6], 'completed', now_us, 'expires', expires)
   if ARGV[7] ~= '' then
     redis.call('HSET', key, 'occurrence', ARGV[7])
   end
   -- The extra minute, the lifetime of the queue, lets every waiter see the completion.
-  ttl = math.max(ARGV[9] + 60000, old[2] and ttl or 0)
+  ttl = math.max(ARGV[8] + 60000, old[2] and ttl or 0)
 end
 redis.call('PEXPIRE', key, ttl)
 return 1

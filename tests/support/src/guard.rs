@@ -30,7 +30,7 @@ macro_rules! guards {
     };
 }
 
-impl Guard for leasehold::OnceRun {
+impl Guard for leasehold::JobRun {
     fn lease(&self) -> &Lease {
         self
     }

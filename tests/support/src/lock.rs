@@ -2,7 +2,7 @@
 
 use crossbeam_channel::{Sender, bounded};
 use leasehold::{
-    Error, FairMutex, LockInfo, Mutex, Once, ReentrantMutex, Result, RwLock, Semaphore,
+    Error, FairMutex, Job, LockInfo, Mutex, ReentrantMutex, Result, RwLock, Semaphore,
 };
 
 use crate::prelude::*;
@@ -55,7 +55,7 @@ pub enum LockType {
     Write,
     Read,
     /// A job that is never completed.
-    Once,
+    Job,
     /// The only permit of a semaphore.
     Permit,
     /// Two of a semaphore's three permits.
@@ -79,7 +79,7 @@ impl LockType {
         LockType::Fair,
         LockType::Write,
         LockType::Read,
-        LockType::Once,
+        LockType::Job,
         LockType::Permit,
         LockType::Permits,
     ];
@@ -99,7 +99,7 @@ impl LockType {
             LockType::Reentrant => Handle::Reentrant(client.reentrant_mutex(name)),
             LockType::Fair => Handle::Fair(client.fair_mutex(name)),
             LockType::Write | LockType::Read => Handle::Rw(client.rw_lock(name)),
-            LockType::Once => Handle::Once(client.once(name)),
+            LockType::Job => Handle::Job(client.job(name)),
             LockType::Permit => Handle::Semaphore(client.semaphore(name, 1)),
             LockType::Permits => Handle::Semaphore(client.semaphore(name, 3)),
         };
@@ -138,7 +138,7 @@ impl LockType {
         match self {
             LockType::Mutex | LockType::Reentrant | LockType::Fair => LockKind::Mutex,
             LockType::Write | LockType::Read => LockKind::RwLock,
-            LockType::Once => LockKind::Once,
+            LockType::Job => LockKind::Job,
             LockType::Permit | LockType::Permits => LockKind::Semaphore,
         }
     }
@@ -148,7 +148,7 @@ impl LockType {
         match self {
             kind if kind.is_rw() => format!("{{{name}}}:lh:rw"),
             kind if kind.is_semaphore() => format!("{{{name}}}:lh:sem"),
-            LockType::Once => format!("{{{name}}}:lh:once"),
+            LockType::Job => format!("{{{name}}}:lh:job"),
             _ => name.to_owned(),
         }
     }
@@ -188,7 +188,7 @@ enum Handle {
     Reentrant(ReentrantMutex),
     Fair(FairMutex),
     Rw(RwLock),
-    Once(Once),
+    Job(Job),
     Semaphore(Semaphore),
 }
 
@@ -207,7 +207,7 @@ macro_rules! dispatch {
             Handle::Reentrant($handle) => $body,
             Handle::Fair($handle) => $body,
             Handle::Rw($handle) => $body,
-            Handle::Once($handle) => $body,
+            Handle::Job($handle) => $body,
             Handle::Semaphore($handle) => $body,
         }
     };
@@ -223,7 +223,7 @@ macro_rules! map_handle {
                 Handle::Reentrant($handle) => Handle::Reentrant($body),
                 Handle::Fair($handle) => Handle::Fair($body),
                 Handle::Rw($handle) => Handle::Rw($body),
-                Handle::Once($handle) => Handle::Once($body),
+                Handle::Job($handle) => Handle::Job($body),
                 Handle::Semaphore($handle) => Handle::Semaphore($body),
             },
         }
@@ -260,13 +260,13 @@ impl AnyLock {
             Handle::Rw(rw) => {
                 acquire! { rw, method, read, try_read, try_read_for, try_read_until, read_with }
             }
-            Handle::Once(once) => {
+            Handle::Job(job) => {
                 let run = match method {
-                    AcquireMethod::Blocking => once.begin(),
-                    AcquireMethod::Try => once.try_begin(),
-                    AcquireMethod::For(d) => once.try_begin_for(d),
-                    AcquireMethod::Until(i) => once.try_begin_until(i),
-                    AcquireMethod::With(wait) => once.begin_with(wait),
+                    AcquireMethod::Blocking => job.begin(Wait::forever()),
+                    AcquireMethod::Try => job.begin(Wait::immediate()),
+                    AcquireMethod::For(d) => job.begin(d),
+                    AcquireMethod::Until(i) => job.begin(i),
+                    AcquireMethod::With(wait) => job.begin(wait),
                 };
                 run.map(|run| AnyGuard::new(run.expect("already completed")))
             }
@@ -310,7 +310,7 @@ impl AnyLock {
             Handle::Fair(handle) => handle.is_locked(),
             Handle::Rw(handle) => handle.is_locked(),
             Handle::Semaphore(handle) => handle.is_locked(),
-            Handle::Once(once) => Ok(once.inspect()?.state == LockState::Held),
+            Handle::Job(job) => Ok(job.inspect()?.state == LockState::Held),
         }
     }
 

@@ -67,7 +67,7 @@ impl Request {
         SCRIPTS.iter().find(matches).map(|s| s.name.as_str())
     }
 
-    /// Whether the request runs `script`, or the script that wraps it for a `Once`.
+    /// Whether the request runs `script`, or the script that wraps it for a `Job`.
     pub fn runs(&self, script: &str) -> bool {
         self.script()
             .is_some_and(|name| name == script || name.strip_prefix("once_") == Some(script))

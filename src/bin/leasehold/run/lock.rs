@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use leasehold::{
-    Client, Error, ErrorKind, FairMutex, FairMutexGuard, Lease, LockOptions, Mutex, MutexGuard,
-    Once, OnceRun, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
+    Client, Error, ErrorKind, FairMutex, FairMutexGuard, JobRun, Lease, LockOptions, Mutex,
+    MutexGuard, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
+    Wait,
 };
 
 use crate::args::{Job, Lock, WaitPolicy};
@@ -43,7 +44,7 @@ impl Mode {
             Self::Exclusive { .. } => Kind::Mutex,
             Self::Read => Kind::RwLock,
             Self::Semaphore { .. } => Kind::Semaphore,
-            Self::Once { .. } => Kind::Once,
+            Self::Once { .. } => Kind::Job,
         }
     }
 }
@@ -80,7 +81,7 @@ pub(super) enum Guard {
         mutex: Box<Guard>,
     },
     Semaphore(SemaphorePermit),
-    Once(OnceRun),
+    Job(JobRun),
 }
 
 impl Guard {
@@ -91,7 +92,7 @@ impl Guard {
             Self::Read(guard) => guard,
             Self::Pair { mutex, .. } => mutex.lease(),
             Self::Semaphore(guard) => guard,
-            Self::Once(run) => run,
+            Self::Job(run) => run,
         }
     }
 
@@ -115,8 +116,8 @@ impl Guard {
                 (write, mutex) => mutex.and(write),
             },
             Self::Semaphore(guard) => guard.unlock(),
-            Self::Once(run) if exit_code == 0 => run.complete(),
-            Self::Once(run) => run.fail(exit_code.into()),
+            Self::Job(run) if exit_code == 0 => run.complete(),
+            Self::Job(run) => run.fail(exit_code.into()),
         }
     }
 
@@ -127,7 +128,7 @@ impl Guard {
             Self::Read(guard) => guard.rollback(),
             Self::Pair { write, mutex } => write.rollback().and(mutex.rollback()),
             Self::Semaphore(guard) => guard.rollback(),
-            Self::Once(run) => run.rollback(),
+            Self::Job(run) => run.rollback(),
         }
     }
 }
@@ -178,19 +179,19 @@ pub(super) fn acquire(
             occurrence,
             retention,
         } => {
-            let mut lock = apply(once(client, job), retention, Once::with_retention);
+            let mut lock = apply(once(client, job), retention, leasehold::Job::with_retention);
             if let Some(Occurrence { time, next }) = occurrence {
                 lock = lock.for_occurrence(time, next);
             }
             let run = match policy {
-                WaitPolicy::NonBlocking => lock.try_begin()?,
-                WaitPolicy::Timeout(timeout) => lock.try_begin_for(timeout)?,
-                WaitPolicy::Forever => lock.begin()?,
+                WaitPolicy::NonBlocking => lock.begin(Wait::immediate())?,
+                WaitPolicy::Timeout(timeout) => lock.begin(timeout)?,
+                WaitPolicy::Forever => lock.begin(Wait::forever())?,
             };
             let Some(run) = run else {
                 return Ok(Acquisition::AlreadyCompleted);
             };
-            Guard::Once(run)
+            Guard::Job(run)
         }
     };
     Ok(Acquisition::Acquired(guard))
@@ -326,8 +327,8 @@ fn semaphore(client: &Client, job: &Job, permits: u32) -> Semaphore {
     })
 }
 
-fn once(client: &Client, job: &Job) -> Once {
-    let lock = client.once(&job.name);
+fn once(client: &Client, job: &Job) -> leasehold::Job {
+    let lock = client.job(&job.name);
     let lock = apply(lock, job.lease, |lock, value| {
         lock.with_options(LockOptions::new().fixed_lease(value))
     });

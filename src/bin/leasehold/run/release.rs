@@ -34,7 +34,7 @@ pub(super) fn rollback(guard: Guard, client: &Client) {
 /// Releases the lock after the command has exited with `code`, and returns the CLI's exit code.
 pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signals, code: u8) -> u8 {
     let (start, remaining) = (Instant::now(), guard.lease().remaining());
-    let is_completion = code == 0 && matches!(guard, Guard::Once(_));
+    let is_completion = code == 0 && matches!(guard, Guard::Job(_));
     let result = if is_completion {
         complete(guard, &job.name, signals)
     } else {

@@ -124,7 +124,7 @@ impl Supervisor<'_> {
     /// A command that exits by itself may leave a daemon behind. A failed job may not, because its
     /// retry would run beside it.
     fn spares_descendants(&self, status: ExitStatus) -> bool {
-        let is_failed_job = self.kind == Kind::Once && !status.success();
+        let is_failed_job = self.kind == Kind::Job && !status.success();
         self.state == State::Running && status.signal().is_none() && !is_failed_job
     }
 
@@ -133,7 +133,7 @@ impl Supervisor<'_> {
             return Outcome::LockLost;
         }
         match termination {
-            Some(signal) if self.kind == Kind::Once && status.success() => {
+            Some(signal) if self.kind == Kind::Job && status.success() => {
                 Outcome::Interrupted(signal)
             }
             _ => Outcome::Exited(status),

@@ -11,7 +11,7 @@ use crate::server::Server;
 const MUTEX: &str = "lock,record,waiters,queue";
 const QUARANTINED: &str = "lock,record,waiters,queue,leasehold:lh:boot";
 const JOB: &str = "lock,record,waiters,queue,completion,history";
-const COMPLETION: &str = "a,,0,,completed,1 a me,1800000000000,1000,5000,value";
+const COMPLETION: &str = "a,,0,,completed,1 a me,1800000000000,5000";
 
 /// A script, its comma-separated keys and arguments, and the integer that starts its reply, if any.
 type Call = (&'static str, &'static str, &'static str, Option<i64>);
@@ -55,14 +55,14 @@ const PERMIT_CALLS: &[Call] = &[
 ];
 
 const JOB_CALLS: &[Call] = &[
-    ("once_acquire", JOB, "x,500,me,,,,,0,5000", Some(1)),
+    ("once_acquire", JOB, "x,500,me,,,,,5000", Some(1)),
     ("once_leave", JOB, "x", Some(1)),
-    ("once_acquire", JOB, "y,500,me,,,,,0,5000", Some(1)),
+    ("once_acquire", JOB, "y,500,me,,,,,5000", Some(1)),
     ("once_release", JOB, "y,,0,,failed", Some(1)),
     (
         "once_acquire",
         JOB,
-        "a,500,me,,1800000000000,1800000060000,,0,5000",
+        "a,500,me,,1800000000000,1800000060000,,5000",
         Some(1),
     ),
     ("once_release", JOB, COMPLETION, Some(1)),
@@ -71,12 +71,12 @@ const JOB_CALLS: &[Call] = &[
     (
         "once_acquire",
         JOB,
-        "b,500,me,,1800000000000,1800000060000,,0,5000",
+        "b,500,me,,1800000000000,1800000060000,,5000",
         Some(2),
     ),
-    ("once_get", JOB, "1", None),
+    ("once_get", JOB, "", None),
     ("once_history", JOB, "", None),
-    ("once_discard", "completion", "1,all", Some(1)),
+    ("once_discard", "completion", "1", Some(1)),
 ];
 
 const SEQUENCES: [&[Call]; 4] = [MUTEX_CALLS, REDLOCK_CALLS, PERMIT_CALLS, JOB_CALLS];

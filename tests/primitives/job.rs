@@ -1,0 +1,535 @@
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use leasehold::AttemptOutcome::{self, Abandoned, Failed, Running, Succeeded};
+use leasehold::{Error, Job, JobRun, Result};
+
+use crate::helpers::*;
+
+fn setup_job() -> (ProxiedServer, Job) {
+    let (server, client) = setup();
+    (server, client.job("job"))
+}
+
+#[track_caller]
+fn begin(job: &Job) -> JobRun {
+    let run = job.begin(TIMEOUT).unwrap();
+    run.expect("the job is not completed")
+}
+
+/// Calls the job and returns whether it ran.
+fn call(job: &Job) -> Result<bool> {
+    job.run(|_| Ok(())).map(|output| output.is_some())
+}
+
+fn is_completed(job: &Job) -> bool {
+    job.inspect().unwrap().state == LockState::Completed
+}
+
+fn outcomes(job: &Job) -> Vec<AttemptOutcome> {
+    let history = job.history().unwrap();
+    history.iter().map(|attempt| attempt.outcome).collect()
+}
+
+/// Returns the time in whole milliseconds, the resolution of an occurrence.
+fn now() -> SystemTime {
+    UNIX_EPOCH + ms(UNIX_EPOCH.elapsed().unwrap().as_millis() as u64)
+}
+
+fn between(job: &Job, time: SystemTime, next: SystemTime) -> Job {
+    job.clone().for_occurrence(time, next)
+}
+
+#[test]
+fn exactly_one_waiter_takes_over_from_a_killed_runner() -> TestResult {
+    let (server, job) = setup_job();
+    let mut runner = spawn_process(&server, LockType::Job, 1);
+    let token = runner.recv_line(TIMEOUT).parse()?;
+    let run = |job: &Job| job.run(|run| Ok::<_, Error>(abandoned_token(run)));
+    let callers = [(); 19].map(|()| enqueue(&server, &server.direct_client().job("job"), run));
+    runner.kill();
+    let outputs = callers.map(|caller| join_thread(caller).unwrap());
+    assert_eq!(Vec::from_iter(outputs.into_iter().flatten()), [Some(token)]);
+    assert!(job.begin(Wait::forever())?.is_none());
+    assert_eq!(waiters(&server), 0);
+    Ok(())
+}
+
+#[test]
+fn runs_again_until_completed() -> TestResult {
+    let (_server, job) = setup_job();
+    drop(begin(&job));
+    assert!(!is_completed(&job));
+    let run = begin(&job);
+    let token = run.fencing_token().get();
+    assert_eq!(*run.predecessor(), Predecessor::Clean);
+    lose(&run);
+    assert_err(run.complete(), Lost);
+    // A failed run does not hide the crash before it.
+    begin(&job).fail(127)?;
+    let run = begin(&job);
+    assert_eq!(abandoned_token(&run), Some(token));
+    run.complete()?;
+    assert!(job.begin(Wait::immediate())?.is_none());
+    Ok(())
+}
+
+#[test]
+fn run_that_returns_an_error_does_not_hide_an_earlier_crash() -> TestResult {
+    let (_server, job) = setup_job();
+    let crashed = begin(&job);
+    lose(&crashed);
+    let called: TestResult<Option<()>> = job.run(|_| Err("job failed".into()));
+    assert!(called.is_err());
+    drop(begin(&job).into_owned());
+
+    let run = begin(&job);
+    assert_eq!(abandoned_token(&run), Some(crashed.fencing_token().get()));
+    run.complete()?;
+    assert_eq!(job.inspect()?.predecessor, Predecessor::Clean);
+    Ok(())
+}
+
+#[test]
+fn runs_again_after_forget() -> TestResult {
+    let (server, job) = setup_job();
+    let is_stored = || server.query::<bool>("EXISTS {job}:lh:job:completion");
+    let run = begin(&job);
+    assert!(!job.forget()?);
+    run.complete()?;
+    assert!(is_stored());
+    assert!(job.forget()? && !is_stored());
+    assert!(call(&job)?);
+    Ok(())
+}
+
+#[test]
+fn duplicate_completion_does_not_undo_forget() -> TestResult {
+    let (server, job) = setup_job();
+    let disconnect = server.proxy.once(is_release, Action::DisconnectBeforeReply);
+    assert!(call(&job)? && job.forget()?);
+    assert_eq!(disconnect.hits(), 1);
+    server.replay(&server.last_request("release"));
+    assert!(!is_completed(&job));
+    assert_eq!(outcomes(&job), [Succeeded]);
+    Ok(())
+}
+
+#[test]
+fn is_completed_skipped_and_forgotten_when_out_of_memory() -> TestResult {
+    let server = ProxiedServer::with_args(LOW_MEMORY_ARGS);
+    let job = server.client().job("job");
+    let run = begin(&job);
+    exhaust_memory(&mut server.connection());
+    run.complete()?;
+    assert!(!call(&job)? && is_completed(&job));
+    assert!(job.forget()?);
+    assert_err(job.begin(Wait::immediate()), OutOfMemory);
+    assert_eq!(outcomes(&job), [Succeeded]);
+    Ok(())
+}
+
+#[test]
+fn try_run_and_run_with_tell_a_busy_job_from_a_completed_one() -> TestResult {
+    let (server, job) = setup_job();
+    let answer = |_: &JobRun| Result::Ok(42);
+    let run = begin(&server.direct_client().job("job")).into_owned();
+    assert_err(job.try_run(answer), WouldBlock);
+    assert_times_out(|timeout| job.run_with(timeout, answer));
+    run.fail(1)?;
+    assert_eq!(job.try_run(answer)?, Some(42));
+    assert_eq!(job.try_run(answer)?, None);
+    assert_eq!(job.run_with(TIMEOUT, answer)?, None);
+    Ok(())
+}
+
+#[test]
+fn is_independent_of_a_mutex_with_the_same_name() -> TestResult {
+    let (_server, client) = setup();
+    let guard = client.mutex("job").lock()?;
+    assert!(call(&client.job("job"))?);
+    Ok(guard.unlock()?)
+}
+
+mod outage {
+    use super::*;
+
+    /// Longer than `lock()` tolerates with [`SHORT_TTL`].
+    const LONG_OUTAGE: Duration = secs(7);
+
+    #[test]
+    fn does_not_end_a_wait_that_has_reached_the_server() -> TestResult {
+        let (server, job) = setup_job();
+        let run = begin(&server.direct_client().job("job"));
+        let polls = server.watch(is_acquire);
+        let waiter = enqueue(&server, &job.with_ttl(SHORT_TTL), call);
+        // A second poll proves that the reply to the first one has arrived.
+        assert!(polls.wait_hits(2, TIMEOUT));
+        server.proxy.partition();
+        run.fail(1)?;
+        thread::sleep(LONG_OUTAGE);
+        server.proxy.refuse(false);
+        assert!(join_thread(waiter)?);
+        Ok(())
+    }
+
+    #[test]
+    fn before_first_contact_is_outlasted_only_with_a_schedule() -> TestResult {
+        let (server, job) = setup_job();
+        let job = job.with_ttl(SHORT_TTL);
+        let scheduled = between(&job, now(), now() + HOUR);
+        server.proxy.partition();
+        let waiter = thread::spawn(move || call(&scheduled));
+        let start = Instant::now();
+        assert_err(job.begin(Wait::forever()), Unavailable);
+        thread::sleep(LONG_OUTAGE.saturating_sub(start.elapsed()));
+        server.proxy.refuse(false);
+        assert!(join_thread(waiter)?);
+        Ok(())
+    }
+
+    #[test]
+    fn ends_a_wait_at_its_timeout_or_the_next_occurrence() {
+        let (server, job) = setup_job();
+        server.server.kill().unwrap();
+        let hourly = between(&job, now(), now() + HOUR);
+        let start = Instant::now();
+        assert_err(hourly.begin(Wait::immediate()), Unavailable);
+        assert_err(hourly.begin(ms(300)), Unavailable);
+        let next = now() + ms(300);
+        assert_err(
+            between(&job, next - HOUR, next).begin(Wait::forever()),
+            Unavailable,
+        );
+        assert!(now() >= next && start.elapsed() < TIMEOUT);
+    }
+
+    #[test]
+    fn as_the_job_ends_does_not_repeat_it() -> TestResult {
+        for fault in [
+            Action::DisconnectBeforeRequest,
+            Action::DisconnectBeforeReply,
+            Action::DropRequest,
+        ] {
+            let (server, job) = setup_job();
+            let faults = if matches!(fault, Action::DropRequest) {
+                1
+            } else {
+                5
+            };
+            let rule = server.proxy.rule(is_release, fault, Times::N(faults));
+            assert!(call(&job)?);
+            assert_eq!(rule.hits(), faults);
+            assert_eq!(outcomes(&job), [Succeeded]);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn fails_a_completion_after_one_ttl_and_leaves_it_to_the_background() -> TestResult {
+        let (server, client) = setup();
+        let job = client.job("job").with_ttl(SHORT_TTL);
+        let run = begin(&job);
+        server.proxy.partition();
+        let (elapsed, result) = timed(|| run.complete());
+        assert_in_time(elapsed, SHORT_TTL, "the completion");
+        assert!(assert_err(result, Unavailable).is_indeterminate());
+        server.proxy.refuse(false);
+        assert!(client.flush(TIMEOUT) && is_completed(&job));
+        Ok(())
+    }
+}
+
+mod late_completion {
+    use super::*;
+
+    /// Begins a run, and lets its lease expire on the client and on the server.
+    fn begin_and_expire(server: &ProxiedServer, client: &Client, job: &Job) -> JobRun {
+        let run = begin(job);
+        suspend(client, HOUR);
+        assert!(!run.is_held());
+        server.query::<()>("PEXPIRE {job}:lh:job 0");
+        run
+    }
+
+    #[test]
+    fn is_accepted_if_nobody_has_acquired_since() -> TestResult {
+        for limit in [
+            LockOptions::ttl,
+            LockOptions::fixed_lease,
+            LockOptions::max_hold,
+        ] {
+            let (server, client) = setup();
+            let job = client
+                .job("job")
+                .with_options(limit(LockOptions::new(), secs(60)));
+            begin_and_expire(&server, &client, &job).complete()?;
+            assert!(!call(&job)?);
+            assert_eq!(outcomes(&job), [Succeeded]);
+            assert_eq!(job.inspect()?.predecessor, Predecessor::Clean);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn is_accepted_after_an_eviction() -> TestResult {
+        let (server, job) = setup_job();
+        let run = begin(&job);
+        server.query::<()>("DEL {job}:lh:job");
+        assert_err(run.verify(), Lost);
+        run.complete()?;
+        assert!(!call(&job)?);
+        Ok(())
+    }
+
+    #[test]
+    fn is_rejected_once_another_run_has_begun() -> TestResult {
+        let (server, client) = setup();
+        let late = begin_and_expire(&server, &client, &client.job("job"));
+        let job = server.direct_client().job("job");
+        let next = on_other_thread(|| begin(&job).into_owned());
+        assert_lost(late.complete(), LossReason::Expired);
+        assert_eq!(outcomes(&job), [Running, Abandoned]);
+        assert!(!is_completed(&job));
+        Ok(next.verify()?)
+    }
+}
+
+mod retention {
+    use super::*;
+
+    #[test]
+    fn starts_at_completion() -> TestResult {
+        let (_server, client) = setup();
+        let job = client.job("job").with_ttl(WEEK).with_retention(HOUR);
+        let run = begin(&job);
+        suspend(&client, HOUR / 2);
+        run.complete()?;
+        assert!((HOUR - TIMEOUT..=HOUR).contains(&job.inspect()?.expires_in.unwrap()));
+        Ok(())
+    }
+
+    /// ShedLock#1502.
+    #[test]
+    fn waiters_accept_an_expired_completion() -> TestResult {
+        let (server, job) = setup_job();
+        let direct = server.direct_client().job("job").with_retention(ms(50));
+        let run = begin(&direct);
+        let queue = [(); 2].map(|()| enqueue(&server, &job, call));
+        // A second poll proves that the reply to the first one has arrived.
+        for owner in server.query::<Vec<Vec<u8>>>("ZRANGE {job}:lh:job:queue 0 -1") {
+            let polls = server.watch(move |request| request.args.contains(&owner));
+            assert!(polls.wait_hit(TIMEOUT));
+        }
+        server.proxy.partition();
+        run.complete()?;
+        eventually("the retention ends", || !is_completed(&direct));
+        server.proxy.refuse(false);
+        for waiter in queue {
+            assert!(!join_thread(waiter)?);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn waiter_ignores_a_completion_that_expired_before_it_queued() -> TestResult {
+        let (server, job) = setup_job();
+        assert!(call(&job.clone().with_retention(ms(50)))?);
+        eventually("the retention ends", || !is_completed(&job));
+        let run = begin(&job);
+        let waiter = enqueue(&server, &job, call);
+        drop(run);
+        assert!(join_thread(waiter)?);
+        Ok(())
+    }
+}
+
+mod schedule {
+    use super::*;
+
+    /// celery-once#110.
+    #[test]
+    fn late_rerun_does_not_suppress_the_next_occurrence() -> TestResult {
+        let ((_server, job), now) = (setup_job(), now());
+        let yesterday = between(&job, now - 24 * HOUR, now);
+        let today = between(&job, now, now + 24 * HOUR);
+        begin(&yesterday).fail(1)?;
+        assert!(call(&yesterday)?);
+        assert_eq!([call(&today)?, call(&today)?], [true, false]);
+        assert!(today.forget()?);
+        assert!(call(&today)?);
+        Ok(())
+    }
+
+    #[test]
+    fn occurrences_share_one_lock_and_a_completion_covers_earlier_ones() {
+        let ((server, job), now) = (setup_job(), now());
+        let at = |time| between(&job, time, now + HOUR);
+        let run = begin(&at(now));
+        let queue = [now - ms(1), now, now + ms(1)].map(|time| enqueue(&server, &at(time), call));
+        run.complete().unwrap();
+        let ran = queue.map(|waiter| join_thread(waiter).unwrap());
+        assert_eq!((ran, waiters(&server)), ([false, false, true], 0));
+    }
+
+    #[test]
+    fn period_and_offset_select_the_occurrence() {
+        let ((_server, job), before) = (setup_job(), now());
+        let run = begin(&job.every_with_offset(HOUR, ms(7)));
+        let time = run.occurrence().unwrap();
+        assert!(before - HOUR < time && time <= now());
+        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap();
+        assert_eq!(since_epoch.as_millis() % HOUR.as_millis(), 7);
+    }
+
+    /// Some servers format round Lua numbers in scientific notation.
+    #[test]
+    fn round_occurrence_is_stored_exactly() -> TestResult {
+        let (server, job) = setup_job();
+        let time = UNIX_EPOCH + secs(1_700_000_000);
+        let job = between(&job, time, now() + HOUR);
+        assert!(call(&job)?);
+        let stored: String = server.query("HGET {job}:lh:job:completion occurrence");
+        assert_eq!(stored, "1700000000000");
+        Ok(())
+    }
+
+    #[test]
+    fn occurrence_outlives_a_short_retention() -> TestResult {
+        let (server, job) = setup_job();
+        let job = job.with_retention(ms(50));
+        let monthly = between(&job, now(), now() + 4 * WEEK);
+        begin(&monthly).complete()?;
+        assert!(!call(&monthly)?);
+        for key in ["{job}:lh:job:completion", "{job}:lh:job:history"] {
+            assert!(server.ttl(key).abs_diff(5 * WEEK) < secs(120), "{key}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn omitting_the_schedule_is_an_error_until_the_job_is_forgotten() -> TestResult {
+        let ((server, job), now) = (setup_job(), now());
+        let run = begin(&between(&job, now - 24 * HOUR, now));
+        let waiter = enqueue(&server, &job, call);
+        run.complete()?;
+        assert_err(join_thread(waiter), InvalidOptions);
+        assert_eq!(waiters(&server), 0);
+
+        begin(&between(&job, now, now + 24 * HOUR)).fail(1)?;
+        assert_err(call(&job), InvalidOptions);
+        assert!(job.forget()?);
+        assert!(call(&job)?);
+        Ok(())
+    }
+
+    #[test]
+    fn waiter_gives_up_when_the_next_occurrence_is_due() {
+        let (server, job) = setup_job();
+        let _run = begin(&job).into_owned();
+        let next = now() + ms(300);
+        assert_err(call(&between(&job, next - HOUR, next)), Missed);
+        assert!(now() >= next);
+        let late = between(&job, next - HOUR, now() + ms(300));
+        assert_err(late.begin(secs(5)), Missed);
+        eventually("the waiter is dequeued", || waiters(&server) == 0);
+        let job = between(&job, next, next + HOUR);
+        assert_times_out(|timeout| job.begin(timeout));
+        assert_err(job.begin(Wait::immediate()), WouldBlock);
+        assert_eq!(outcomes(&job), [Running]);
+    }
+
+    #[test]
+    fn does_not_cut_a_request_short() {
+        let (server, job) = setup_job();
+        server.proxy.always(is_acquire, Action::DelayReply(ms(300)));
+        assert!(call(&between(&job, now() - HOUR, now() + ms(100))).unwrap());
+    }
+
+    #[test]
+    fn does_not_hide_a_deadlock() {
+        let (_server, job) = setup_job();
+        let job = between(&job, now(), now() + TIMEOUT);
+        let _run = begin(&job);
+        assert_err(job.begin(Wait::forever()), Deadlock);
+    }
+
+    #[test]
+    fn tolerates_one_minute_of_clock_skew() -> TestResult {
+        let (server, job) = setup_job();
+        let ahead = |skew| call(&between(&job, now() + secs(skew), now() + HOUR));
+        let behind = |skew| call(&between(&job, now() - HOUR, now() - secs(skew)));
+        assert_err(ahead(70), InvalidOptions);
+        assert_err(behind(61), Missed);
+        assert_eq!(server.query::<u32>("DBSIZE"), 0);
+        assert!(behind(50)? && ahead(60)?);
+        assert!(!behind(61)?, "a completed occurrence is not missed");
+        Ok(())
+    }
+}
+
+mod history {
+    use super::*;
+
+    const KEY: &str = "{job}:lh:job:history";
+
+    fn failed(exit_code: Option<i32>) -> AttemptOutcome {
+        Failed { exit_code }
+    }
+
+    /// ShedLock#4.
+    #[test]
+    fn records_every_outcome_and_expires() -> TestResult {
+        let ((server, job), time) = (setup_job(), now());
+        let job = between(&job, time, time + HOUR);
+        let mut expected = Vec::new();
+        let mut assert_recorded = |outcome| {
+            expected.insert(0, outcome);
+            assert_eq!(outcomes(&job), expected);
+            assert_eq!(keys_without_ttl(&mut server.connection()), [""; 0]);
+            assert!(server.ttl(KEY).abs_diff(WEEK + HOUR) < secs(120));
+        };
+        let revoked = begin(&job);
+        assert!(job.force_unlock()?);
+        assert_err(revoked.complete(), Lost);
+        assert_recorded(Abandoned);
+
+        begin(&job).fail(-3)?;
+        assert_recorded(failed(Some(-3)));
+
+        let result: TestResult<Option<()>> = job.run(|_| Err("job failed".into()));
+        assert_eq!(result.unwrap_err().to_string(), "job failed");
+        assert_recorded(failed(None));
+
+        let panics = || job.run::<(), Error>(|_| resume_unwind(Box::new(())));
+        catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
+        assert_recorded(failed(None));
+
+        let run = begin(&job);
+        let runner = job.inspect()?.holders.remove(0);
+        thread::sleep(ms(20));
+        run.complete()?;
+        assert_recorded(Succeeded);
+        let last = job.history()?.remove(0);
+        assert_eq!((last.occurrence, last.runner), (Some(time), runner));
+        assert!((ms(20)..=time.elapsed()?).contains(&last.duration.unwrap()));
+        Ok(())
+    }
+
+    #[test]
+    fn keeps_twenty_attempts_despite_retries_and_rollbacks() -> TestResult {
+        let (server, job) = setup_job();
+        (0..30).try_for_each(|code| begin(&job).fail(code))?;
+        let expected: Vec<_> = (10..30).rev().map(Some).map(failed).collect();
+        assert_eq!(outcomes(&job), expected);
+
+        let disconnect = server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
+        let run = begin(&job);
+        server.replay(&server.last_request("acquire"));
+        run.rollback()?;
+        assert_eq!(disconnect.hits(), 1);
+        assert_eq!(outcomes(&job), expected);
+        assert_eq!(server.query::<u32>(&format!("HLEN {KEY}")), 20);
+        Ok(())
+    }
+}
