@@ -198,12 +198,16 @@ impl Harness {
     fn move_partition(&mut self, index: usize, thread: usize) -> bool {
         let mut nodes = [0, 1, 2];
         self.rng.shuffle(&mut nodes);
+        // The worker needs the grants of all three nodes, which is rare under contention.
+        for worker in &mut self.workers {
+            worker.send_line("rest");
+        }
+        self.deployment.wait_for_free_mutexes();
         self.deployment.move_partition([nodes[0], nodes[1]], || {
-            // The worker needs the grants of all three nodes, which is rare under contention.
-            let rivals = || (0..WORKERS).filter(|&rival| rival != index);
-            rivals().for_each(|rival| self.workers[rival].pause());
             let lock = wait_for_holder(&mut self.workers[index], thread);
-            rivals().for_each(|rival| self.workers[rival].resume());
+            for worker in &mut self.workers {
+                worker.send_line("work");
+            }
             lock
         })
     }

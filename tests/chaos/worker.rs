@@ -1,7 +1,10 @@
 //! A worker process, which runs one workload per thread on a shared client.
 //!
-//! It accepts three commands: `hold N` makes thread N keep its next lock and reply with its name,
-//! `continue` undoes that, and `finish` exits once every thread has made more progress.
+//! It accepts these commands:
+//!
+//! - `hold N` makes thread N keep its next lock and reply with its name, until `continue`.
+//! - `rest` keeps threads from starting an operation, other than for `hold`, until `work`.
+//! - `finish` exits once every thread has made more progress.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -67,11 +70,25 @@ struct Process {
     journal: Journal,
     next_id: AtomicUsize,
     holding_thread: AtomicUsize,
+    resting: AtomicBool,
     finishing: AtomicBool,
     has_handled_signal: Arc<AtomicBool>,
 }
 
 impl Process {
+    fn obey(&self, command: &str) {
+        match command {
+            "continue" => self.holding_thread.store(NO_THREAD, Ordering::SeqCst),
+            "rest" => self.resting.store(true, Ordering::SeqCst),
+            "work" => self.resting.store(false, Ordering::SeqCst),
+            "finish" => self.finishing.store(true, Ordering::SeqCst),
+            _ => {
+                let index = command.strip_prefix("hold ").unwrap().parse().unwrap();
+                self.holding_thread.store(index, Ordering::SeqCst);
+            }
+        }
+    }
+
     fn signal_handling(&self) -> SignalHandling {
         if self.has_handled_signal.load(Ordering::SeqCst) {
             SignalHandling::Handled
@@ -93,6 +110,7 @@ pub(crate) fn main() -> TestResult {
         config,
         next_id: AtomicUsize::new(0),
         holding_thread: AtomicUsize::new(NO_THREAD),
+        resting: AtomicBool::new(false),
         finishing: AtomicBool::new(false),
         has_handled_signal: Arc::default(),
     };
@@ -106,11 +124,7 @@ pub(crate) fn main() -> TestResult {
         }
         send_line("ready");
         while !process.finishing.load(Ordering::SeqCst) {
-            let line = recv_line();
-            let index = line.strip_prefix("hold ");
-            let index = index.map_or(NO_THREAD, |index| index.parse().unwrap());
-            process.holding_thread.store(index, Ordering::SeqCst);
-            process.finishing.store(line == "finish", Ordering::SeqCst);
+            process.obey(&recv_line());
         }
     });
     eventually("the client has no lock state left", || {
@@ -156,6 +170,9 @@ impl<'a> Worker<'a> {
         });
         while self.final_successes < FINAL_SUCCESSES {
             thread::sleep(Duration::from_micros(tick - now() % tick));
+            if self.process.resting.load(Ordering::SeqCst) && !self.is_asked_to_hold() {
+                continue;
+            }
             self.invoked = now();
             let result = match workload {
                 Workload::Mutex => self.lock(LockType::Mutex, "mutex:a"),
@@ -332,11 +349,14 @@ impl<'a> Worker<'a> {
         }
     }
 
+    fn is_asked_to_hold(&self) -> bool {
+        self.process.holding_thread.load(Ordering::SeqCst) == self.index
+    }
+
     fn hold_on_request(&self, held: &mut Held) {
-        let requested = || self.process.holding_thread.load(Ordering::SeqCst) == self.index;
         let renewed = held.record.deadline + micros(TTL / 10);
         let mut announced = false;
-        while requested() && held.lease.check().is_ok() {
+        while self.is_asked_to_hold() && held.lease.check().is_ok() {
             self.save(held);
             if held.record.deadline > renewed && !announced {
                 send_line(&held.record.lock);

@@ -52,6 +52,15 @@ impl Deployment {
         rejected_connections(admin) > before
     }
 
+    /// Waits until no node stores a mutex, or until any abandoned one must have expired.
+    pub(crate) fn wait_for_free_mutexes(&self) {
+        let deadline = Instant::now() + 2 * TTL;
+        let is_in_use = |node: &Node| node.query::<u32>("EXISTS mutex:a mutex:b mutex:c") > 0;
+        while self.primaries.iter().any(is_in_use) && Instant::now() < deadline {
+            thread::sleep(ms(20));
+        }
+    }
+
     /// Loses the grants of the Redlock node `first`, and then partitions the node `second`.
     ///
     /// `hold` makes a worker keep a lock, and returns its name. The fault takes effect if that
