@@ -36,7 +36,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ("ReentrantMutex, recursive", &|| recursive.lock()?.unlock()),
         ("RwLock, read", &|| rw_lock.read()?.unlock()),
         ("RwLock, write", &|| rw_lock.write()?.unlock()),
-        ("Semaphore", &|| semaphore.acquire()?.unlock()),
+        ("Semaphore", &|| semaphore.acquire()?.release()),
         ("MultiMutex, 3 names", &|| multi.lock()?.unlock()),
     ];
 

@@ -71,7 +71,11 @@ fn held(server: &Server, locks: usize) -> Result<()> {
         client.metrics().renewals as f64 / locks as f64,
         (cpu_time()? - cpu).div_duration_f64(start.elapsed()) * 100.0,
     );
-    match guards.iter().filter(|guard| !guard.is_held()).count() {
+    match guards
+        .iter()
+        .filter(|guard| !guard.lease().is_held())
+        .count()
+    {
         0 => Ok(()),
         lost => Err(format!("{lost} locks were lost").into()),
     }

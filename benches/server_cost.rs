@@ -159,7 +159,7 @@ fn main() -> Result<()> {
     )?;
     measure(
         "Semaphore",
-        uncontended(|client| client.semaphore("a", 5).acquire()?.unlock()),
+        uncontended(|client| client.semaphore("a", 5).acquire()?.release()),
     )?;
     measure(
         "RwLock, reader",

@@ -157,6 +157,25 @@ impl Error {
             .with_source(source)
     }
 
+    /// Reports that the lease with `fencing_token` has ended, perhaps because of `renewal_error`.
+    pub(crate) fn lost(
+        reason: LossReason,
+        fencing_token: FencingToken,
+        renewal_error: Option<Error>,
+    ) -> Self {
+        let message = format!("{reason} (fencing token {fencing_token})");
+        Self::new(ErrorKind::Lost, message).update(|inner| {
+            inner.loss_reason = Some(reason);
+            if reason == LossReason::Revoked {
+                inner.hint = Some(REVOKED_HINT);
+            }
+            if let Some(error) = renewal_error {
+                inner.message += &format!("; last renewal error: {error}");
+                inner.source = Some(Arc::new(error));
+            }
+        })
+    }
+
     pub(crate) fn message(&self) -> &str {
         &self.0.message
     }
@@ -267,7 +286,8 @@ pub enum ErrorKind {
     /// this process, none of which has a timeout.
     Deadlock,
     /// The lock is no longer held, so another holder may be in the critical section. See
-    /// [`Error::loss_reason`].
+    /// [`Error::loss_reason`]. If the last renewal failed, its error is the
+    /// [`source`](std::error::Error::source).
     Lost,
     /// The operation was interrupted, and there is no way to learn whether it took effect.
     ///
@@ -362,65 +382,6 @@ impl fmt::Display for LossReason {
             Self::Downgraded => "downgraded to a read lock",
             Self::Forked => "held by the parent of this forked process",
         })
-    }
-}
-
-/// The error returned by [`Lease::check`](crate::Lease::check) when a lock is no longer held.
-///
-/// Converts into an [`Error`] of kind [`ErrorKind::Lost`]. If the last renewal failed, its error is
-/// part of the message and is the [`source`](std::error::Error::source). Comparisons ignore it.
-#[derive(Clone, Debug)]
-pub struct Lost {
-    pub(crate) name: Arc<str>,
-    pub(crate) fencing_token: FencingToken,
-    pub(crate) reason: LossReason,
-    pub(crate) renewal_error: Option<Error>,
-}
-
-impl PartialEq for Lost {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-            && self.fencing_token == other.fencing_token
-            && self.reason == other.reason
-    }
-}
-
-impl Eq for Lost {}
-
-impl Lost {
-    /// Returns why the lock is no longer held.
-    pub fn reason(&self) -> LossReason {
-        self.reason
-    }
-}
-
-impl fmt::Display for Lost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Error::from(self.clone()).fmt(f)
-    }
-}
-
-impl std::error::Error for Lost {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.renewal_error.as_ref().map(|error| error as _)
-    }
-}
-
-impl From<Lost> for Error {
-    fn from(lost: Lost) -> Self {
-        let message = format!("{} (fencing token {})", lost.reason, lost.fencing_token);
-        Self::new(ErrorKind::Lost, message)
-            .for_lock(&lost.name)
-            .update(|inner| {
-                inner.loss_reason = Some(lost.reason);
-                if lost.reason == LossReason::Revoked {
-                    inner.hint = Some(REVOKED_HINT);
-                }
-                if let Some(error) = lost.renewal_error {
-                    inner.message += &format!("; last renewal error: {error}");
-                    inner.source = Some(Arc::new(error));
-                }
-            })
     }
 }
 

@@ -38,12 +38,12 @@
 //! # Differences from `std::sync`
 //!
 //! A lock guards no `T`, because the resource is outside the process. It is never poisoned;
-//! [`Lease::predecessor`] reports whether the previous holder panicked or crashed.
+//! [`MutexGuard::predecessor`] reports whether the previous holder panicked or crashed.
 //!
 //! **A lock can be lost while its guard is alive**, for example after a long pause or a failover.
-//! [`Lease::check`] reports a known loss, but a process can stall between the check and a write.
+//! [`MutexGuard::check`] reports a known loss, but a process can stall between a check and a write.
 //! Where correctness matters, write to Redis through [`MutexGuard::transaction`], and have any
-//! other resource validate [`Lease::fencing_token`]. See
+//! other resource validate [`MutexGuard::fencing_token`]. See
 //! [Fence your writes](guide::limits#fence-your-writes).
 //!
 //! # Cargo features
@@ -108,7 +108,7 @@ pub use client::{Client, TopologyKind};
 // Shared with the CLI, and not part of the public API.
 #[doc(hidden)]
 pub use env::parse_duration;
-pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Lost, NodeError, Result};
+pub use error::{BusyAsNone, Error, ErrorKind, LossReason, NodeError, Result};
 pub use fencing::FencingToken;
 pub use options::LockOptions;
 pub use protocol::{AttemptOutcome, LockKind};

@@ -96,8 +96,8 @@ impl LockOptions {
     /// Keeps a mutex or a permit in use for at least `duration` after each acquisition.
     ///
     /// An earlier release returns without waiting and leaves the lock in cooldown for the remaining
-    /// time, unless it is a [rollback](MutexGuard::rollback). A mutex has no cooldown
-    /// after a crash or a lost lock. A permit does, which turns a [`Semaphore`] into a
+    /// time, unless the lock is released as [unused](MutexGuard::release_unused). A mutex has no
+    /// cooldown after a crash or a lost lock. A permit does, which turns a [`Semaphore`] into a
     /// [rate limiter](Semaphore#rate-limiting).
     ///
     /// Must be nonzero and at most 365 days. Disabled by default. Only mutexes and semaphores

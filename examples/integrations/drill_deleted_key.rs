@@ -27,7 +27,7 @@ fn drill(db: &Database) -> Result<()> {
     let connect = || Client::builder().url(&server.url()).ttl(TTL).build();
 
     // An owned guard is exempt from deadlock detection, so this thread can play both holders.
-    let first = connect()?.mutex("stock").lock()?.into_owned();
+    let first = connect()?.mutex("stock").lock()?.into_sendable();
     redis::Cmd::del("stock").exec(&mut redis::Client::open(server.url())?)?;
     let deleted_at = Instant::now();
     let second = connect()?.mutex("stock").try_lock()?;
@@ -37,9 +37,9 @@ fn drill(db: &Database) -> Result<()> {
     assert_eq!(db.query("SELECT quantity FROM drill_stock")?, Some(0));
     println!("both tried to sell the last item, and only one succeeded");
 
-    let _ = first.lost().recv_deadline(deleted_at + TTL);
+    let _ = first.lease().lost().recv_deadline(deleted_at + TTL);
     let error = first.check().expect_err("the deletion went undetected");
-    assert_eq!(error.reason(), LossReason::Revoked);
+    assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
     println!("first holder, after {:.0?}: {error}", deleted_at.elapsed());
     Ok(second.unlock()?)
 }

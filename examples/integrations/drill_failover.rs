@@ -75,11 +75,11 @@ fn drill(db: &Database) -> Result<()> {
     assert_eq!(db.query("SELECT quantity FROM drill_stock")?, Some(4));
     println!("both holders tried to sell six of ten items, and only one succeeded");
 
-    assert!(fenced_write(db, &second)?);
-    assert!(!fenced_write(db, &first)?);
+    assert!(fenced_write(db, second.lease())?);
+    assert!(!fenced_write(db, first.lease())?);
     println!("the database rejected the first holder's stale write");
 
-    let _ = first.lost().recv_timeout(2 * TTL);
+    let _ = first.lease().lost().recv_timeout(2 * TTL);
     let error = first.check().expect_err("the loss went undetected");
     println!("first holder: {error}");
     Ok(())

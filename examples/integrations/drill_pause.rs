@@ -35,7 +35,7 @@ fn paused_holder(url: &str, db: &Database) -> Result<()> {
     let guard = client.mutex("settlement").lock()?;
     println!("{}", guard.fencing_token());
     io::read_to_string(io::stdin())?; // Blocks until the parent closes the pipe.
-    assert!(!fenced_write(db, &guard)?);
+    assert!(!fenced_write(db, guard.lease())?);
     assert_eq!(client.metrics().stale_writes_rejected, 1);
     Ok(())
 }
@@ -65,7 +65,7 @@ fn drill(db: &Database) -> Result<()> {
     let result = mutex.try_lock_for(30 * TTL); // Succeeds when the child's lease expires.
     signal(&child, "-CONT")?;
     let guard = result?;
-    assert!(fenced_write(db, &guard)?);
+    assert!(fenced_write(db, guard.lease())?);
     println!("a second holder wrote with token {}", guard.fencing_token());
 
     drop(child.stdin.take());

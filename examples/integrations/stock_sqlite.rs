@@ -34,9 +34,9 @@ fn write(db: &Connection, lease: &Lease, item: &str, qty: u32) -> Result<()> {
 /// Sells one item, or returns `false` if it is sold out.
 fn sell(client: &Client, db: &Connection, item: &str) -> Result<bool> {
     let guard = client.mutex(format!("stock:{item}")).lock()?;
-    let qty = claim(db, &guard, item)?;
+    let qty = claim(db, guard.lease(), item)?;
     if qty > 0 {
-        write(db, &guard, item, qty - 1)?;
+        write(db, guard.lease(), item, qty - 1)?;
     }
     Ok(qty > 0)
 }
@@ -53,14 +53,14 @@ fn main() -> Result<()> {
     // Simulates another process that reads the row and then stalls until its lease expires.
     let mutex = Client::open(&server.url())?.mutex("stock:tea");
     let mutex = mutex.with_options(LockOptions::new().fixed_lease(Duration::from_secs(1)));
-    let stale = mutex.lock()?.into_owned();
-    let stale_qty = claim(&db, &stale, "tea")?;
+    let stale = mutex.lock()?.into_sendable();
+    let stale_qty = claim(&db, stale.lease(), "tea")?;
 
     for _ in 0..5 {
         assert!(sell(&client, &db, "tea")?);
     }
     // Without fencing, this would put four sold items back in stock.
-    assert!(write(&db, &stale, "tea", stale_qty - 1).is_err());
+    assert!(write(&db, stale.lease(), "tea", stale_qty - 1).is_err());
     assert!(!sell(&client, &db, "tea")?);
     println!("sold 5 items, and rejected the stale holder's write");
     Ok(())

@@ -83,11 +83,6 @@ impl RawGuard {
         self
     }
 
-    pub(crate) fn run<R>(self, f: impl FnOnce(&Lease) -> R) -> Result<R> {
-        let value = f(&self.lease);
-        check_held_until_release(self.unlock()).map(|()| value)
-    }
-
     pub(crate) fn unlock(mut self) -> Result<()> {
         self.release(self.unlock_command(), None)
     }
@@ -102,7 +97,8 @@ impl RawGuard {
     /// lease has ended, so the server must recognize retries and decide whether it still counts.
     pub(crate) fn finish_confirmed(mut self, outcome: Outcome) -> Result<()> {
         if let Err(lost) = self.lease.check()
-            && let LossReason::Forked | LossReason::IndeterminateTransaction = lost.reason
+            && let Some(LossReason::Forked | LossReason::IndeterminateTransaction) =
+                lost.loss_reason()
         {
             // Nothing may be done under this lease, which an ordinary release reports.
             return self.finish(outcome);
@@ -124,7 +120,7 @@ impl RawGuard {
         let result = match reply {
             Ok(Ownership::NotHeld) => match &ended {
                 Ok(()) => self.check_ownership(Ownership::NotHeld),
-                Err(lost) => Err(lost.clone().into()),
+                Err(lost) => Err(lost.clone()),
             },
             Ok(Ownership::Held) => Ok(()),
             Err(failure) if failure.is_transient() => {
@@ -270,7 +266,7 @@ impl RawGuard {
         if client.context.is_forked() {
             // The lock and its watchdog belong to the parent.
             std::mem::forget((watchdog, state.clone()));
-            return Err(state.lost(LossReason::Forked).into());
+            return Err(state.lost(LossReason::Forked));
         }
         let unjoined = watchdog.stop_and_join(budget.io_timeout()).err();
 
@@ -281,10 +277,10 @@ impl RawGuard {
                 Cleanup::Release(_) => self.release_command(crash, state.mandatory_cooldown()),
                 Cleanup::Rollback(_) => command.clone(),
             };
-            if lost.reason != LossReason::Revoked || client.backend.is_redlock() {
+            if lost.loss_reason() != Some(LossReason::Revoked) || client.backend.is_redlock() {
                 client.background.submit(command, unjoined);
             }
-            return Err(lost.into());
+            return Err(lost);
         }
         let registrations = state.unregister();
         if unjoined.is_some() {
@@ -397,7 +393,7 @@ impl RawGuard {
     fn check_ownership(&self, ownership: Ownership) -> Result<()> {
         match ownership {
             Ownership::Held => Ok(()),
-            Ownership::NotHeld => Err(self.lease.state.lost(LossReason::Revoked).into()),
+            Ownership::NotHeld => Err(self.lease.state.lost(LossReason::Revoked)),
         }
     }
 
@@ -438,12 +434,4 @@ fn deferred(error: Error) -> Error {
     error
         .with_delivery(Delivery::MaybeApplied)
         .with_hint("the release is retried in the background; failing that, the lease expires")
-}
-
-/// Keeps only the release errors that cast doubt on the critical section.
-pub(super) fn check_held_until_release(released: Result<()>) -> Result<()> {
-    released.or_else(|error| match error.kind() {
-        ErrorKind::Lost | ErrorKind::Indeterminate => Err(error),
-        _ => Ok(()),
-    })
 }

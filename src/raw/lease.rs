@@ -10,7 +10,7 @@ use crossbeam_channel::Receiver;
 use super::lease_state::{LeaseState, WatchdogCommand, deadline_after};
 use super::predecessor::Predecessor;
 use crate::backend::Route;
-use crate::error::{Delivery, Error, ErrorKind, LossReason, Lost, Result};
+use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::fencing::FencingToken;
 use crate::options::{LeasePolicy, check_duration, check_max_ttl};
 use crate::protocol::{Expiry, Ownership};
@@ -18,8 +18,8 @@ use crate::telemetry::EventKind;
 
 /// The lease on a held lock: its validity, its remaining time and its fencing token.
 ///
-/// Guards dereference to this type. A clone can be sent to a worker thread, but does not keep the
-/// lock held.
+/// A guard returns its lease from a method such as [`MutexGuard::lease`](crate::MutexGuard::lease).
+/// A clone can be sent to a worker thread, but does not keep the lock held.
 ///
 /// A process can be paused between a check and the write that follows it, so checks only limit the
 /// damage of a lost lock. To rule out stale writes, use the [fencing token](FencingToken).
@@ -83,8 +83,9 @@ impl Lease {
     ///
     /// # Errors
     ///
-    /// Returns [`Lost`] if the lock is no longer held. Every later call then fails too.
-    pub fn check(&self) -> Result<(), Lost> {
+    /// [`ErrorKind::Lost`] if the lock is no longer held. [`Error::loss_reason`] returns the cause.
+    /// Every later call fails too.
+    pub fn check(&self) -> Result<()> {
         if self.state.context.is_forked() {
             return Err(self.state.lost(LossReason::Forked));
         }
@@ -140,7 +141,7 @@ impl Lease {
         {
             state.lose(LossReason::Revoked);
         }
-        Ok(self.check()?)
+        self.check()
     }
 
     /// Renews the lease now, with the same request as its watchdog.
@@ -172,7 +173,7 @@ impl Lease {
     /// let guard = client.mutex("backup").with_options(options).lock()?;
     /// for chunk in 0..10 {
     ///     upload(chunk);
-    ///     guard.extend(minute)?;
+    ///     guard.lease().extend(minute)?;
     /// }
     /// # Ok::<(), leasehold::Error>(())
     /// ```
@@ -211,9 +212,9 @@ impl Lease {
             Ok(Ownership::Held) => {
                 self.check()?;
                 set_deadline(deadline_after(sent_at, guaranteed));
-                Ok(self.check()?)
+                self.check()
             }
-            Ok(Ownership::NotHeld) => Err(state.lose(LossReason::Revoked).into()),
+            Ok(Ownership::NotHeld) => Err(state.lose(LossReason::Revoked)),
             Err(failure) => {
                 if failure.delivery == Delivery::NotApplied {
                     set_deadline(previous);
@@ -237,7 +238,7 @@ impl Lease {
     /// let guard = client.mutex("order-consumer").lock()?;
     /// select! {
     ///     recv(orders) -> order => println!("{order:?}"),
-    ///     recv(guard.lost()) -> _ => guard.check()?,
+    ///     recv(guard.lease().lost()) -> _ => guard.check()?,
     /// }
     /// # Ok::<(), leasehold::Error>(())
     /// ```

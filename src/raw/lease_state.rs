@@ -12,7 +12,7 @@ use super::predecessor::Predecessor;
 use super::request::{AcquireRequest, Acquisition};
 use crate::backend::Backend;
 use crate::clock::{BootTime, Clock, Deadline};
-use crate::error::{Error, LossReason, Lost};
+use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{Expiry, Renew};
 use crate::signal::Signal;
@@ -93,7 +93,7 @@ impl LeaseState {
     }
 
     /// Returns the backend, which the guard keeps alive.
-    pub(crate) fn backend(&self) -> Result<Arc<Backend>, Lost> {
+    pub(crate) fn backend(&self) -> Result<Arc<Backend>> {
         self.context
             .backend
             .upgrade()
@@ -159,12 +159,12 @@ impl LeaseState {
     }
 
     /// Fails once the lease has ended or passed its deadline, whatever the server replies later.
-    pub(super) fn check(&self) -> Result<(), Lost> {
+    pub(super) fn check(&self) -> Result<()> {
         self.check_with(Telemetry::report)
     }
 
     /// Like [`check`](Self::check), but reports a newly detected loss through `report`.
-    pub(super) fn check_with(&self, report: fn(&Telemetry, Event)) -> Result<(), Lost> {
+    pub(super) fn check_with(&self, report: fn(&Telemetry, Event)) -> Result<()> {
         match self.end_reason.get() {
             Some(reason) => Err(self.lost(*reason)),
             None if self.remaining().is_zero() => {
@@ -175,11 +175,11 @@ impl LeaseState {
     }
 
     /// Marks the lock as lost. If the lease has already ended, the earlier reason stands.
-    pub(crate) fn lose(&self, reason: LossReason) -> Lost {
+    pub(crate) fn lose(&self, reason: LossReason) -> Error {
         self.lose_with(reason, Telemetry::report)
     }
 
-    fn lose_with(&self, reason: LossReason, report: fn(&Telemetry, Event)) -> Lost {
+    fn lose_with(&self, reason: LossReason, report: fn(&Telemetry, Event)) -> Error {
         // Unregister first, so that a thread that learns of the loss can lock again.
         if self.end_reason.get().is_none() {
             drop(self.unregister());
@@ -197,14 +197,14 @@ impl LeaseState {
     }
 
     /// Ends the lease voluntarily. Fails if it has been lost.
-    pub(super) fn finish(&self, reason: LossReason) -> Result<(), Lost> {
+    pub(super) fn finish(&self, reason: LossReason) -> Result<()> {
         self.check()?;
         self.set_end_reason(reason)?;
         self.ended.send();
         Ok(())
     }
 
-    fn set_end_reason(&self, reason: LossReason) -> Result<(), Lost> {
+    fn set_end_reason(&self, reason: LossReason) -> Result<()> {
         self.end_reason
             .set(reason)
             .map_err(|_| self.lost(*self.end_reason.wait()))
@@ -214,16 +214,13 @@ impl LeaseState {
         std::mem::take(&mut self.registrations.lock())
     }
 
-    pub(super) fn lost(&self, reason: LossReason) -> Lost {
-        Lost {
-            name: self.request.keys.name.clone(),
-            fencing_token: self.acquisition.holder.fencing_token,
-            reason,
-            renewal_error: match reason {
-                LossReason::Expired | LossReason::Revoked => self.renewal_error.lock().clone(),
-                _ => None,
-            },
-        }
+    pub(super) fn lost(&self, reason: LossReason) -> Error {
+        let renewal_error = match reason {
+            LossReason::Expired | LossReason::Revoked => self.renewal_error.lock().clone(),
+            _ => None,
+        };
+        Error::lost(reason, self.acquisition.holder.fencing_token, renewal_error)
+            .for_lock(&self.request.keys.name)
     }
 
     pub(super) fn event(&self, kind: EventKind) -> Event {

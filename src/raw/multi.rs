@@ -10,7 +10,7 @@ use super::guard::RawGuard;
 use super::lease::Lease;
 use super::lock::RawLock;
 use super::request::Queueing;
-use crate::error::{ErrorKind, Lost, Result};
+use crate::error::{ErrorKind, Result};
 use crate::protocol::Mode;
 use crate::signal::Signal;
 use crate::wait::Wait;
@@ -43,7 +43,7 @@ impl RawMultiGuard {
             );
             Ok(())
         });
-        let Err(error) = all.check().map_err(Into::into).and(acquired) else {
+        let Err(error) = all.check().and(acquired) else {
             return Ok(all);
         };
         let deadline = policy
@@ -57,7 +57,7 @@ impl RawMultiGuard {
         self.guards.iter().map(RawGuard::lease)
     }
 
-    pub(crate) fn check(&self) -> Result<(), Lost> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.leases().try_for_each(Lease::check)
     }
 

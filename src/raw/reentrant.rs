@@ -7,7 +7,7 @@ use std::thread::{self, ThreadId};
 use parking_lot::Mutex;
 
 use super::client::ClientHandle;
-use super::guard::{RawGuard, check_held_until_release};
+use super::guard::RawGuard;
 use super::lease::Lease;
 use crate::error::Result;
 use crate::protocol::Keys;
@@ -62,11 +62,6 @@ impl ReentrantGuard {
         Arc::strong_count(&self.0)
     }
 
-    pub(crate) fn run<R>(self, f: impl FnOnce(&Lease) -> R) -> Result<R> {
-        let value = f(self.lease());
-        check_held_until_release(self.unlock()).map(|()| value)
-    }
-
     pub(crate) fn unlock(self) -> Result<()> {
         self.release_if_last(RawGuard::unlock)
     }
@@ -78,7 +73,7 @@ impl ReentrantGuard {
     fn release_if_last(self, release: fn(RawGuard) -> Result<()>) -> Result<()> {
         match Arc::try_unwrap(self.0) {
             Ok(last) => release(last.guard),
-            Err(shared) => Ok(shared.guard.lease().check()?),
+            Err(shared) => shared.guard.lease().check(),
         }
     }
 }

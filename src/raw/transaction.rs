@@ -38,7 +38,7 @@ pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipel
             Ok(Commit::Committed(results)) => return transaction.decode(results).map_err(named),
             Ok(Commit::Unreplicated(error)) => return Err(named(error)),
             Ok(Commit::NotHeld(index)) => {
-                return Err(leases[index].state.lose(LossReason::Revoked).into());
+                return Err(leases[index].state.lose(LossReason::Revoked));
             }
             Ok(Commit::Aborted) => Error::new(
                 ErrorKind::LeaseTooShort,

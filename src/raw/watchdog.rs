@@ -125,7 +125,7 @@ pub(super) fn renew(lease: &LeaseState, is_stopped: &Arc<AtomicBool>) -> Result<
         ..lease.renewal(Expiry::AtLeast(ttl))
     };
     if backend.renew(&renew, Route::Watchdog, budget)? == Ownership::NotHeld {
-        return Err(lease.lose(LossReason::Revoked).into());
+        return Err(lease.lose(LossReason::Revoked));
     }
     // A reply that arrives after the deadline must not revive the lease.
     lease.check()?;

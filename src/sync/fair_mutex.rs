@@ -1,22 +1,17 @@
 //! A distributed mutex with FIFO ordering among all threads.
 
-use std::fmt;
-use std::marker::PhantomData;
-use std::ops::Deref;
 use std::time::{Duration, Instant};
 
-use redis::{FromRedisValue, Pipeline};
-
-use super::{ThreadBound, Unbound};
+use super::MutexGuard;
+#[cfg(doc)]
+use crate::Mutex;
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
-use crate::raw::{Lease, Queueing, RawGuard, RawLock, transaction};
+use crate::raw::{Queueing, RawLock};
 use crate::wait::Wait;
-#[cfg(doc)]
-use crate::{Mutex, MutexGuard};
 
 /// A distributed mutex that is granted in FIFO order among all threads of all processes.
 ///
@@ -54,21 +49,16 @@ pub struct FairMutex {
 
 impl Client {
     /// Creates a handle to the [`FairMutex`] called `name`, without contacting Redis.
+    ///
+    /// The name and options are checked against their [limits](crate::guide::limits) on use.
     pub fn fair_mutex(&self, name: impl Into<String>) -> FairMutex {
-        FairMutex::new(self, name)
+        FairMutex {
+            raw: RawLock::new(&self.inner, name.into(), LockKind::Mutex),
+        }
     }
 }
 
 impl FairMutex {
-    /// Creates a handle without contacting Redis. Equivalent to [`Client::fair_mutex`].
-    ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
-    pub fn new(client: &Client, name: impl Into<String>) -> Self {
-        Self {
-            raw: RawLock::new(&client.inner, name.into(), LockKind::Mutex),
-        }
-    }
-
     /// Sets the TTL, which bounds how long a crashed holder keeps the mutex.
     ///
     /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
@@ -89,7 +79,7 @@ impl FairMutex {
     /// # Errors
     ///
     /// [`ErrorKind::Unsupported`] on Redlock. Other errors are the same as for [`Mutex::lock`].
-    pub fn lock(&self) -> Result<FairMutexGuard> {
+    pub fn lock(&self) -> Result<MutexGuard> {
         self.lock_with(Wait::forever())
     }
 
@@ -99,7 +89,7 @@ impl FairMutex {
     ///
     /// [`ErrorKind::WouldBlock`] if the mutex is locked or has waiters. Other errors are the same
     /// as for [`lock`](Self::lock).
-    pub fn try_lock(&self) -> Result<FairMutexGuard> {
+    pub fn try_lock(&self) -> Result<MutexGuard> {
         self.lock_with(Wait::immediate())
     }
 
@@ -111,7 +101,7 @@ impl FairMutex {
     ///
     /// [`ErrorKind::TimedOut`] if the timeout expires. Other errors are the same as for
     /// [`lock`](Self::lock).
-    pub fn try_lock_for(&self, timeout: Duration) -> Result<FairMutexGuard> {
+    pub fn try_lock_for(&self, timeout: Duration) -> Result<MutexGuard> {
         self.lock_with(Wait::for_duration(timeout))
     }
 
@@ -120,7 +110,7 @@ impl FairMutex {
     /// # Errors
     ///
     /// Same as [`try_lock_for`](Self::try_lock_for).
-    pub fn try_lock_until(&self, deadline: Instant) -> Result<FairMutexGuard> {
+    pub fn try_lock_until(&self, deadline: Instant) -> Result<MutexGuard> {
         self.lock_with(Wait::until(deadline))
     }
 
@@ -130,7 +120,7 @@ impl FairMutex {
     ///
     /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
-    pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<FairMutexGuard> {
+    pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
         if !self.raw.has_queue() {
             let error = Error::new(
                 ErrorKind::Unsupported,
@@ -143,20 +133,7 @@ impl FairMutex {
         let raw = self
             .raw
             .lock(Mode::Exclusive, Queueing::Server, &wait.into())?;
-        Ok(FairMutexGuard {
-            raw,
-            marker: PhantomData,
-        })
-    }
-
-    /// Runs `f` while holding the mutex, and returns its result if the lock was held throughout.
-    ///
-    /// # Errors
-    ///
-    /// Fails without calling `f` if [`lock`](Self::lock) fails. See [`Mutex::with`] for the errors
-    /// that can occur after `f` has run.
-    pub fn with<R>(&self, f: impl FnOnce(&Lease) -> R) -> Result<R> {
-        self.lock()?.raw.run(f)
+        Ok(MutexGuard::new(raw))
     }
 
     /// Returns the name of the mutex.
@@ -203,85 +180,5 @@ impl FairMutex {
     /// Same as [`inspect`](Self::inspect).
     pub fn waiters(&self) -> Result<u64> {
         Ok(self.inspect()?.waiter_count)
-    }
-}
-
-/// An RAII guard that releases a [`FairMutex`] when dropped.
-///
-/// Dereferences to the [`Lease`], which provides the fencing token and reports a lost lock.
-///
-/// The guard is [bound to its thread](ThreadBound). Use [`into_owned`](Self::into_owned) to move it
-/// to another one.
-#[must_use = "if unused, the lock is released immediately"]
-pub struct FairMutexGuard<B = ThreadBound> {
-    raw: RawGuard,
-    marker: PhantomData<B>,
-}
-
-/// A [`FairMutexGuard`] that can be sent to another thread. Created by
-/// [`FairMutexGuard::into_owned`].
-pub type OwnedFairMutexGuard = FairMutexGuard<Unbound>;
-
-impl<B> FairMutexGuard<B> {
-    /// Runs `pipeline` as a Redis transaction that commits only if the mutex is still held.
-    ///
-    /// # Errors
-    ///
-    /// See [`MutexGuard::transaction`] for guarantees and errors.
-    pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
-        transaction(&[self.raw.lease()], pipeline)
-    }
-
-    /// Returns a clone of the lease for other threads to monitor. It does not keep the lock held.
-    pub fn lease(&self) -> Lease {
-        self.raw.lease().clone()
-    }
-
-    /// Releases the mutex, reporting errors that dropping the guard would only log.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`MutexGuard::unlock`].
-    #[doc(alias = "release")]
-    pub fn unlock(self) -> Result<()> {
-        self.raw.unlock()
-    }
-
-    /// Releases the mutex and records that no work was done under it.
-    ///
-    /// See [`MutexGuard::rollback`].
-    ///
-    /// # Errors
-    ///
-    /// Same as [`unlock`](Self::unlock).
-    pub fn rollback(self) -> Result<()> {
-        self.raw.rollback()
-    }
-
-    /// Converts this guard into one that can be sent to another thread.
-    ///
-    /// The returned guard is [excluded from deadlock detection](Unbound).
-    pub fn into_owned(self) -> OwnedFairMutexGuard {
-        self.raw.unbind();
-        FairMutexGuard {
-            raw: self.raw,
-            marker: PhantomData,
-        }
-    }
-}
-
-impl<B> Deref for FairMutexGuard<B> {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        self.raw.lease()
-    }
-}
-
-impl<B> fmt::Debug for FairMutexGuard<B> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("FairMutexGuard")
-            .field(self.raw.lease())
-            .finish()
     }
 }

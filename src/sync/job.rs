@@ -2,19 +2,19 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{ThreadBound, Unbound};
+use super::{Sendable, ThreadBound};
 use crate::admin::{self, Attempt, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::fencing::FencingToken;
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{self, LockKind, NewCompletion, Outcome};
-use crate::raw::{Admission, Lease, RawGuard, RawLock, transaction};
+use crate::raw::{Admission, Lease, Predecessor, RawGuard, RawLock, transaction};
 use crate::schedule::{Occurrence, Schedule, from_unix_millis};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -314,22 +314,46 @@ impl Job {
 /// Dropping it without calling [`complete`](Self::complete) leaves the job to the next caller,
 /// who sees the same [`predecessor`](Lease::predecessor) as this run.
 ///
-/// Dereferences to the [`Lease`], which provides the fencing token and reports a lost lock.
-///
-/// The guard is [bound to its thread](ThreadBound). Use [`into_owned`](Self::into_owned) to move it
-/// to another one.
+/// The guard is not [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another
+/// thread.
 #[must_use = "if unused, the lock is released immediately"]
-pub struct JobRun<B = ThreadBound> {
+pub struct JobRun {
     raw: RawGuard,
     occurrence: Option<Occurrence>,
     retention: Duration,
-    marker: PhantomData<B>,
+    marker: PhantomData<ThreadBound>,
 }
 
-/// A [`JobRun`] that can be sent to another thread. Created by [`JobRun::into_owned`].
-pub type OwnedJobRun = JobRun<Unbound>;
+impl JobRun {
+    /// Returns the name of the job.
+    pub fn name(&self) -> &str {
+        self.lease().name()
+    }
 
-impl<B> JobRun<B> {
+    /// Checks that the lock is still held, without contacting Redis.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Lease::check`].
+    pub fn check(&self) -> Result<()> {
+        self.lease().check()
+    }
+
+    /// Returns the fencing token of this acquisition.
+    pub fn fencing_token(&self) -> FencingToken {
+        self.lease().fencing_token()
+    }
+
+    /// Returns how the previous holder left its critical section.
+    pub fn predecessor(&self) -> &Predecessor {
+        self.lease().predecessor()
+    }
+
+    /// Returns the lease, which has further methods for monitoring and extending it.
+    pub fn lease(&self) -> &Lease {
+        self.raw.lease()
+    }
+
     /// Runs `pipeline` as a Redis transaction that commits only if this run still holds the lock.
     ///
     /// The transaction and the completion are separate steps, so a crash between them repeats the
@@ -369,11 +393,6 @@ impl<B> JobRun<B> {
             .finish_confirmed(Outcome::Completed(Arc::new(completion)))
     }
 
-    /// Returns a clone of the lease for other threads to monitor. It does not keep the lock held.
-    pub fn lease(&self) -> Lease {
-        self.raw.lease().clone()
-    }
-
     /// Leaves the job to the next caller and records `exit_code` in the history.
     ///
     /// The next run sees the same [`predecessor`](Lease::predecessor) as this one.
@@ -388,26 +407,32 @@ impl<B> JobRun<B> {
 
     /// Leaves the job to the next caller and removes this attempt from the history.
     ///
-    /// See [`MutexGuard::rollback`].
+    /// See [`MutexGuard::release_unused`].
     ///
     /// # Errors
     ///
     /// Same as [`MutexGuard::unlock`].
-    pub fn rollback(self) -> Result<()> {
+    pub fn release_unused(self) -> Result<()> {
         self.raw.rollback()
     }
 
     /// Converts this guard into one that can be sent to another thread.
     ///
-    /// The returned guard is [excluded from deadlock detection](Unbound).
-    pub fn into_owned(self) -> OwnedJobRun {
-        self.raw.unbind();
-        JobRun {
-            raw: self.raw,
-            occurrence: self.occurrence,
-            retention: self.retention,
+    /// The lock is then excluded from deadlock detection. See [`Sendable`] for an example.
+    pub fn into_sendable(self) -> Sendable<Self> {
+        let Self {
+            raw,
+            occurrence,
+            retention,
+            ..
+        } = self;
+        raw.unbind();
+        Sendable::new(vec![raw.lease().clone()], move || Self {
+            raw,
+            occurrence,
+            retention,
             marker: PhantomData,
-        }
+        })
     }
 }
 
@@ -417,15 +442,7 @@ fn failure(run: &RawGuard, exit_code: Option<i32>) -> Outcome {
     Outcome::Failed(exit_code, crash)
 }
 
-impl<B> Deref for JobRun<B> {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        self.raw.lease()
-    }
-}
-
-impl<B> fmt::Debug for JobRun<B> {
+impl fmt::Debug for JobRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("JobRun").field(self.raw.lease()).finish()
     }

@@ -9,9 +9,9 @@ use crossbeam_channel::Receiver;
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{ThreadBound, Unbound};
+use super::{Sendable, ThreadBound};
 use crate::client::Client;
-use crate::error::{Error, Lost, Result};
+use crate::error::{Error, Result};
 use crate::options::LockOptions;
 use crate::protocol::LockKind;
 use crate::raw::{Lease, RawLock, RawMultiGuard, transaction};
@@ -27,8 +27,8 @@ const MAX_LOCKS: usize = 64;
 /// the next, so overlapping sets cannot deadlock with each other. Code that locks the same mutexes
 /// individually must use that order too.
 ///
-/// If an acquisition fails, the mutexes acquired so far are [rolled back](MutexGuard::rollback).
-/// The rollback can exceed a timeout by up to 500 ms.
+/// If an acquisition fails, the mutexes acquired so far are released as
+/// [unused](MutexGuard::release_unused). This can exceed a timeout by up to 500 ms.
 ///
 /// # Fairness
 ///
@@ -55,26 +55,21 @@ pub struct MultiMutex {
 
 impl Client {
     /// Creates a [`MultiMutex`] over `names`, without contacting Redis.
-    pub fn multi_mutex<N: Into<String>>(&self, names: impl IntoIterator<Item = N>) -> MultiMutex {
-        MultiMutex::new(self, names)
-    }
-}
-
-impl MultiMutex {
-    /// Creates a handle without contacting Redis. Equivalent to [`Client::multi_mutex`].
     ///
     /// The order of `names` does not matter, and duplicates are ignored.
-    pub fn new<N: Into<String>>(client: &Client, names: impl IntoIterator<Item = N>) -> Self {
+    pub fn multi_mutex<N: Into<String>>(&self, names: impl IntoIterator<Item = N>) -> MultiMutex {
         let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
         names.sort_unstable();
         names.dedup();
         let locks = names
             .into_iter()
-            .map(|name| RawLock::new(&client.inner, name, LockKind::Mutex))
+            .map(|name| RawLock::new(&self.inner, name, LockKind::Mutex))
             .collect();
-        Self { locks }
+        MultiMutex { locks }
     }
+}
 
+impl MultiMutex {
     /// Sets the TTL, which bounds how long a crashed holder keeps each mutex.
     ///
     /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
@@ -161,19 +156,15 @@ impl MultiMutex {
 
 /// An RAII guard that releases all mutexes of a [`MultiMutex`] when dropped.
 ///
-/// The guard is [bound to its thread](ThreadBound). Use [`into_owned`](Self::into_owned) to move it
-/// to another one.
+/// The guard is not [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another
+/// thread.
 #[must_use = "if unused, the locks are released immediately"]
-pub struct MultiMutexGuard<B = ThreadBound> {
+pub struct MultiMutexGuard {
     raw: RawMultiGuard,
-    marker: PhantomData<B>,
+    marker: PhantomData<ThreadBound>,
 }
 
-/// A [`MultiMutexGuard`] that can be sent to another thread. Created by
-/// [`MultiMutexGuard::into_owned`].
-pub type OwnedMultiMutexGuard = MultiMutexGuard<Unbound>;
-
-impl<B> MultiMutexGuard<B> {
+impl MultiMutexGuard {
     /// Runs `pipeline` as a Redis transaction that commits only if all of the locks are still held.
     ///
     /// # Errors
@@ -192,8 +183,8 @@ impl<B> MultiMutexGuard<B> {
     ///
     /// # Errors
     ///
-    /// [`Lost`] if any of them has been lost.
-    pub fn check(&self) -> Result<(), Lost> {
+    /// [`ErrorKind::Lost`] if any of them has been lost.
+    pub fn check(&self) -> Result<()> {
         self.raw.check()
     }
 
@@ -217,28 +208,29 @@ impl<B> MultiMutexGuard<B> {
 
     /// Releases all mutexes and records that no work was done under them.
     ///
-    /// See [`MutexGuard::rollback`].
+    /// See [`MutexGuard::release_unused`].
     ///
     /// # Errors
     ///
     /// Same as [`unlock`](Self::unlock).
-    pub fn rollback(self) -> Result<()> {
+    pub fn release_unused(self) -> Result<()> {
         self.raw.rollback()
     }
 
     /// Converts this guard into one that can be sent to another thread.
     ///
-    /// The returned guard is [excluded from deadlock detection](Unbound).
-    pub fn into_owned(self) -> OwnedMultiMutexGuard {
-        self.raw.unbind();
-        MultiMutexGuard {
-            raw: self.raw,
+    /// The lock is then excluded from deadlock detection. See [`Sendable`] for an example.
+    pub fn into_sendable(self) -> Sendable<Self> {
+        let raw = self.raw;
+        raw.unbind();
+        Sendable::new(raw.leases().cloned().collect(), move || Self {
+            raw,
             marker: PhantomData,
-        }
+        })
     }
 }
 
-impl<B> fmt::Debug for MultiMutexGuard<B> {
+impl fmt::Debug for MultiMutexGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("MultiMutexGuard").field(&self.raw).finish()
     }

@@ -2,18 +2,18 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::Deref;
 use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{ThreadBound, Unbound};
+use super::{Sendable, ThreadBound};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
+use crate::fencing::FencingToken;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
-use crate::raw::{Lease, Queueing, RawGuard, RawLock, transaction};
+use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
@@ -36,11 +36,11 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 ///
 /// # Differences from [`std::sync::Mutex`]
 ///
-/// - There is no `T`. The protected resource is external, so the guard dereferences to a [`Lease`].
+/// - There is no `T`. The protected resource is external, so the guard only describes the [`Lease`].
 /// - The lock can be lost while the guard is alive, for example during a long pause or a network
-///   partition. Call [`Lease::check`] between steps and protect writes with the [fencing
-///   token](Lease::fencing_token). See [Limits](crate::guide::limits).
-/// - There is no poisoning. Instead, [`Lease::predecessor`] tells the next holder whether the
+///   partition. Call [`MutexGuard::check`] between steps and protect writes with the [fencing
+///   token](MutexGuard::fencing_token). See [Limits](crate::guide::limits).
+/// - There is no poisoning. Instead, [`MutexGuard::predecessor`] tells the next holder whether the
 ///   previous one panicked, crashed or lost the lock.
 /// - Locking twice on one thread returns an error instead of deadlocking.
 ///
@@ -75,21 +75,16 @@ pub struct Mutex {
 
 impl Client {
     /// Creates a handle to the [`Mutex`] called `name`, without contacting Redis.
+    ///
+    /// The name and options are checked against their [limits](crate::guide::limits) on use.
     pub fn mutex(&self, name: impl Into<String>) -> Mutex {
-        Mutex::new(self, name)
+        Mutex {
+            raw: RawLock::new(&self.inner, name.into(), LockKind::Mutex),
+        }
     }
 }
 
 impl Mutex {
-    /// Creates a handle without contacting Redis. Equivalent to [`Client::mutex`].
-    ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
-    pub fn new(client: &Client, name: impl Into<String>) -> Self {
-        Self {
-            raw: RawLock::new(&client.inner, name.into(), LockKind::Mutex),
-        }
-    }
-
     /// Sets the TTL, which bounds how long a crashed holder keeps the mutex.
     ///
     /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
@@ -190,7 +185,7 @@ impl Mutex {
     /// ```
     /// # let server = leasehold::testing::Server::start()?;
     /// # let client = server.client();
-    /// # let _leader = server.client().mutex("leader").lock()?.into_owned();
+    /// # let _leader = server.client().mutex("leader").lock()?.into_sendable();
     /// use leasehold::{CancellationToken, ErrorKind, Wait};
     ///
     /// // Another host is the leader, so this one waits until it shuts down.
@@ -206,25 +201,7 @@ impl Mutex {
         let raw = self
             .raw
             .lock(Mode::Exclusive, Queueing::Local, &wait.into())?;
-        Ok(MutexGuard {
-            raw,
-            marker: PhantomData,
-        })
-    }
-
-    /// Runs `f` while holding the mutex, and returns its result if the lock was held throughout.
-    ///
-    /// # Errors
-    ///
-    /// Fails without calling `f` if [`lock`](Self::lock) fails. Once `f` has run, its result is
-    /// discarded in two cases:
-    ///
-    /// - [`ErrorKind::Lost`] if the lock was lost before the release.
-    /// - [`ErrorKind::Indeterminate`] if it is unknown whether the lock was still held.
-    ///
-    /// Other release errors are ignored.
-    pub fn with<R>(&self, f: impl FnOnce(&Lease) -> R) -> Result<R> {
-        self.lock()?.raw.run(f)
+        Ok(MutexGuard::new(raw))
     }
 
     /// Returns the name of the mutex.
@@ -267,25 +244,68 @@ impl Mutex {
     }
 }
 
-/// An RAII guard that releases a [`Mutex`] when dropped.
+/// An RAII guard that releases a [`Mutex`] or a [`FairMutex`] when dropped.
 ///
 /// Dropping the guard stops and joins the watchdog thread and then releases the lock, so it can
 /// block on I/O. Failures are logged. Call [`unlock`](Self::unlock) to handle them instead.
 ///
-/// Dereferences to the [`Lease`], which provides the fencing token and reports a lost lock.
+/// The guard is not [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another
+/// thread.
 ///
-/// The guard is [bound to its thread](ThreadBound). Use [`into_owned`](Self::into_owned) to move it
-/// to another one.
+/// A guard cannot be cloned, because only one owner can release the lock:
+///
+/// ```compile_fail,E0599
+/// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
+/// # let mutex = client.mutex("export");
+/// let copy = mutex.lock()?.clone();
+/// # Ok::<(), leasehold::Error>(())
+/// ```
+///
+/// To let other threads monitor the lock, clone its [`lease`](Self::lease), which does not keep the
+/// lock held.
 #[must_use = "if unused, the lock is released immediately"]
-pub struct MutexGuard<B = ThreadBound> {
+pub struct MutexGuard {
     raw: RawGuard,
-    marker: PhantomData<B>,
+    marker: PhantomData<ThreadBound>,
 }
 
-/// A [`MutexGuard`] that can be sent to another thread. Created by [`MutexGuard::into_owned`].
-pub type OwnedMutexGuard = MutexGuard<Unbound>;
+impl MutexGuard {
+    pub(super) fn new(raw: RawGuard) -> Self {
+        Self {
+            raw,
+            marker: PhantomData,
+        }
+    }
 
-impl<B> MutexGuard<B> {
+    /// Returns the name of the lock.
+    pub fn name(&self) -> &str {
+        self.lease().name()
+    }
+
+    /// Checks that the lock is still held, without contacting Redis.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Lease::check`].
+    pub fn check(&self) -> Result<()> {
+        self.lease().check()
+    }
+
+    /// Returns the fencing token of this acquisition.
+    pub fn fencing_token(&self) -> FencingToken {
+        self.lease().fencing_token()
+    }
+
+    /// Returns how the previous holder left its critical section.
+    pub fn predecessor(&self) -> &Predecessor {
+        self.lease().predecessor()
+    }
+
+    /// Returns the lease, which has further methods for monitoring and extending it.
+    pub fn lease(&self) -> &Lease {
+        self.raw.lease()
+    }
+
     /// Runs `pipeline` as a Redis transaction that commits only if the mutex is still held.
     ///
     /// Nothing commits after another holder has acquired the lock, however long this process was
@@ -340,11 +360,6 @@ impl<B> MutexGuard<B> {
         transaction(&[self.raw.lease()], pipeline)
     }
 
-    /// Returns a clone of the lease for other threads to monitor. It does not keep the lock held.
-    pub fn lease(&self) -> Lease {
-        self.raw.lease().clone()
-    }
-
     /// Releases the mutex, reporting errors that dropping the guard would only log.
     ///
     /// # Errors
@@ -376,60 +391,33 @@ impl<B> MutexGuard<B> {
     /// # let client = server.client();
     /// # fn database_is_ready() -> bool { false }
     /// # fn migrate() {}
-    /// # leasehold::testing::lose(&client.mutex("migration").lock()?.lease());
+    /// # leasehold::testing::lose(client.mutex("migration").lock()?.lease());
     /// let guard = client.mutex("migration").lock()?;
     /// if database_is_ready() {
     ///     migrate();
     ///     guard.unlock()?;
     /// } else {
-    ///     guard.rollback()?;
+    ///     guard.release_unused()?;
     /// }
     /// # let next = client.mutex("migration").try_lock()?;
     /// # assert!(matches!(next.predecessor(), leasehold::Predecessor::Abandoned { .. }));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn rollback(self) -> Result<()> {
+    pub fn release_unused(self) -> Result<()> {
         self.raw.rollback()
     }
 
     /// Converts this guard into one that can be sent to another thread.
     ///
-    /// The returned guard is [excluded from deadlock detection](Unbound).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # let server = leasehold::testing::Server::start()?;
-    /// # let client = server.client();
-    /// # fn export() {}
-    /// let mutex = client.mutex("export");
-    /// let guard = mutex.lock()?.into_owned();
-    /// let worker = std::thread::spawn(move || {
-    ///     export();
-    ///     guard.unlock()
-    /// });
-    /// worker.join().expect("the worker panicked")?;
-    /// assert!(!mutex.is_locked()?);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn into_owned(self) -> OwnedMutexGuard {
-        self.raw.unbind();
-        MutexGuard {
-            raw: self.raw,
-            marker: PhantomData,
-        }
+    /// The lock is then excluded from deadlock detection. See [`Sendable`] for an example.
+    pub fn into_sendable(self) -> Sendable<Self> {
+        let raw = self.raw;
+        raw.unbind();
+        Sendable::new(vec![raw.lease().clone()], move || Self::new(raw))
     }
 }
 
-impl<B> Deref for MutexGuard<B> {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        self.raw.lease()
-    }
-}
-
-impl<B> fmt::Debug for MutexGuard<B> {
+impl fmt::Debug for MutexGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("MutexGuard").field(self.raw.lease()).finish()
     }

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::Deref;
 use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
@@ -11,9 +10,10 @@ use super::ThreadBound;
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
+use crate::fencing::FencingToken;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
-use crate::raw::{Lease, Queueing, RawLock, ReentrantGuard, transaction};
+use crate::raw::{Lease, Predecessor, Queueing, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ErrorKind, Mutex, MutexGuard};
@@ -58,21 +58,16 @@ pub struct ReentrantMutex {
 
 impl Client {
     /// Creates a handle to the [`ReentrantMutex`] called `name`, without contacting Redis.
+    ///
+    /// The name and options are checked against their [limits](crate::guide::limits) on use.
     pub fn reentrant_mutex(&self, name: impl Into<String>) -> ReentrantMutex {
-        ReentrantMutex::new(self, name)
+        ReentrantMutex {
+            raw: RawLock::new(&self.inner, name.into(), LockKind::Mutex),
+        }
     }
 }
 
 impl ReentrantMutex {
-    /// Creates a handle without contacting Redis. Equivalent to [`Client::reentrant_mutex`].
-    ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
-    pub fn new(client: &Client, name: impl Into<String>) -> Self {
-        Self {
-            raw: RawLock::new(&client.inner, name.into(), LockKind::Mutex),
-        }
-    }
-
     /// Sets the TTL, which bounds how long a crashed holder keeps the mutex.
     ///
     /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
@@ -147,16 +142,6 @@ impl ReentrantMutex {
         })
     }
 
-    /// Runs `f` while holding the mutex, and returns its result if the lock was held throughout.
-    ///
-    /// # Errors
-    ///
-    /// Fails without calling `f` if [`lock`](Self::lock) fails. See [`Mutex::with`] for the errors
-    /// that can occur after `f` has run.
-    pub fn with<R>(&self, f: impl FnOnce(&Lease) -> R) -> Result<R> {
-        self.lock()?.raw.run(f)
-    }
-
     /// Returns the name of the mutex.
     pub fn name(&self) -> &str {
         self.raw.name()
@@ -198,8 +183,6 @@ impl ReentrantMutex {
 /// An RAII guard for a [`ReentrantMutex`]. Dropping the thread's last guard releases the lock.
 ///
 /// Reentrancy is tracked per thread, so the guard is not [`Send`].
-///
-/// Dereferences to the [`Lease`], which provides the fencing token and reports a lost lock.
 #[must_use = "if unused, the lock is released immediately"]
 pub struct ReentrantMutexGuard {
     raw: ReentrantGuard,
@@ -207,6 +190,35 @@ pub struct ReentrantMutexGuard {
 }
 
 impl ReentrantMutexGuard {
+    /// Returns the name of the lock.
+    pub fn name(&self) -> &str {
+        self.lease().name()
+    }
+
+    /// Checks that the lock is still held, without contacting Redis.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Lease::check`].
+    pub fn check(&self) -> Result<()> {
+        self.lease().check()
+    }
+
+    /// Returns the fencing token of this acquisition.
+    pub fn fencing_token(&self) -> FencingToken {
+        self.lease().fencing_token()
+    }
+
+    /// Returns how the previous holder left its critical section.
+    pub fn predecessor(&self) -> &Predecessor {
+        self.lease().predecessor()
+    }
+
+    /// Returns the lease, which has further methods for monitoring and extending it.
+    pub fn lease(&self) -> &Lease {
+        self.raw.lease()
+    }
+
     /// Runs `pipeline` as a Redis transaction that commits only if the mutex is still held.
     ///
     /// # Errors
@@ -221,11 +233,6 @@ impl ReentrantMutexGuard {
         self.raw.depth()
     }
 
-    /// Returns a clone of the lease for other threads to monitor. It does not keep the lock held.
-    pub fn lease(&self) -> Lease {
-        self.raw.lease().clone()
-    }
-
     /// Releases this guard, and the mutex if it is the thread's last one.
     ///
     /// # Errors
@@ -238,21 +245,13 @@ impl ReentrantMutexGuard {
 
     /// Releases this guard. If it is the thread's last one, records that no work was done.
     ///
-    /// See [`MutexGuard::rollback`].
+    /// See [`MutexGuard::release_unused`].
     ///
     /// # Errors
     ///
     /// Same as [`unlock`](Self::unlock).
-    pub fn rollback(self) -> Result<()> {
+    pub fn release_unused(self) -> Result<()> {
         self.raw.rollback()
-    }
-}
-
-impl Deref for ReentrantMutexGuard {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        self.raw.lease()
     }
 }
 

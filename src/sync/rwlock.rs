@@ -2,18 +2,18 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::Deref;
 use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{ThreadBound, Unbound};
+use super::{Sendable, ThreadBound};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
+use crate::fencing::FencingToken;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
-use crate::raw::{Lease, Queueing, RawGuard, RawLock, ReentrantGuard, transaction};
+use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ErrorKind, Mutex, MutexGuard};
@@ -68,21 +68,16 @@ pub struct RwLock {
 
 impl Client {
     /// Creates a handle to the [`RwLock`] called `name`, without contacting Redis.
+    ///
+    /// The name and options are checked against their [limits](crate::guide::limits) on use.
     pub fn rw_lock(&self, name: impl Into<String>) -> RwLock {
-        RwLock::new(self, name)
+        RwLock {
+            raw: RawLock::new(&self.inner, name.into(), LockKind::RwLock),
+        }
     }
 }
 
 impl RwLock {
-    /// Creates a handle without contacting Redis. Equivalent to [`Client::rw_lock`].
-    ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
-    pub fn new(client: &Client, name: impl Into<String>) -> Self {
-        Self {
-            raw: RawLock::new(&client.inner, name.into(), LockKind::RwLock),
-        }
-    }
-
     /// Sets the TTL, which bounds how long a crashed reader or writer keeps the lock.
     ///
     /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
@@ -258,8 +253,6 @@ impl RwLock {
 /// An RAII guard for shared access to a [`RwLock`]. Dropping the thread's last guard releases it.
 ///
 /// Reentrancy is tracked per thread, so the guard is not [`Send`].
-///
-/// Dereferences to the [`Lease`], which provides the fencing token and reports a lost lock.
 #[must_use = "if unused, the lock is released immediately"]
 pub struct RwLockReadGuard {
     raw: ReentrantGuard,
@@ -267,9 +260,33 @@ pub struct RwLockReadGuard {
 }
 
 impl RwLockReadGuard {
-    /// Returns a clone of the lease for other threads to monitor. It does not keep the lock held.
-    pub fn lease(&self) -> Lease {
-        self.raw.lease().clone()
+    /// Returns the name of the lock.
+    pub fn name(&self) -> &str {
+        self.lease().name()
+    }
+
+    /// Checks that the lock is still held, without contacting Redis.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Lease::check`].
+    pub fn check(&self) -> Result<()> {
+        self.lease().check()
+    }
+
+    /// Returns the fencing token of this acquisition.
+    pub fn fencing_token(&self) -> FencingToken {
+        self.lease().fencing_token()
+    }
+
+    /// Returns how the previous holder left its critical section.
+    pub fn predecessor(&self) -> &Predecessor {
+        self.lease().predecessor()
+    }
+
+    /// Returns the lease, which has further methods for monitoring and extending it.
+    pub fn lease(&self) -> &Lease {
+        self.raw.lease()
     }
 
     /// Releases this guard, and the read lock if it is the thread's last one.
@@ -284,21 +301,13 @@ impl RwLockReadGuard {
 
     /// Releases this guard. If it is the thread's last one, records that no work was done.
     ///
-    /// See [`MutexGuard::rollback`].
+    /// See [`MutexGuard::release_unused`].
     ///
     /// # Errors
     ///
     /// Same as [`unlock`](Self::unlock).
-    pub fn rollback(self) -> Result<()> {
+    pub fn release_unused(self) -> Result<()> {
         self.raw.rollback()
-    }
-}
-
-impl Deref for RwLockReadGuard {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        self.raw.lease()
     }
 }
 
@@ -312,21 +321,44 @@ impl fmt::Debug for RwLockReadGuard {
 
 /// An RAII guard that releases exclusive access to a [`RwLock`] when dropped.
 ///
-/// Dereferences to the [`Lease`], which provides the fencing token and reports a lost lock.
-///
-/// The guard is [bound to its thread](ThreadBound). Use [`into_owned`](Self::into_owned) to move it
-/// to another one.
+/// The guard is not [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another
+/// thread.
 #[must_use = "if unused, the lock is released immediately"]
-pub struct RwLockWriteGuard<B = ThreadBound> {
+pub struct RwLockWriteGuard {
     raw: RawGuard,
-    marker: PhantomData<B>,
+    marker: PhantomData<ThreadBound>,
 }
 
-/// A [`RwLockWriteGuard`] that can be sent to another thread. Created by
-/// [`RwLockWriteGuard::into_owned`].
-pub type OwnedRwLockWriteGuard = RwLockWriteGuard<Unbound>;
+impl RwLockWriteGuard {
+    /// Returns the name of the lock.
+    pub fn name(&self) -> &str {
+        self.lease().name()
+    }
 
-impl<B> RwLockWriteGuard<B> {
+    /// Checks that the lock is still held, without contacting Redis.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Lease::check`].
+    pub fn check(&self) -> Result<()> {
+        self.lease().check()
+    }
+
+    /// Returns the fencing token of this acquisition.
+    pub fn fencing_token(&self) -> FencingToken {
+        self.lease().fencing_token()
+    }
+
+    /// Returns how the previous holder left its critical section.
+    pub fn predecessor(&self) -> &Predecessor {
+        self.lease().predecessor()
+    }
+
+    /// Returns the lease, which has further methods for monitoring and extending it.
+    pub fn lease(&self) -> &Lease {
+        self.raw.lease()
+    }
+
     /// Runs `pipeline` as a Redis transaction that commits only if the write lock is still held.
     ///
     /// # Errors
@@ -353,11 +385,6 @@ impl<B> RwLockWriteGuard<B> {
         })
     }
 
-    /// Returns a clone of the lease for other threads to monitor. It does not keep the lock held.
-    pub fn lease(&self) -> Lease {
-        self.raw.lease().clone()
-    }
-
     /// Releases the write lock, reporting errors that dropping the guard would only log.
     ///
     /// # Errors
@@ -370,36 +397,29 @@ impl<B> RwLockWriteGuard<B> {
 
     /// Releases the write lock and records that no work was done under it.
     ///
-    /// See [`MutexGuard::rollback`].
+    /// See [`MutexGuard::release_unused`].
     ///
     /// # Errors
     ///
     /// Same as [`unlock`](Self::unlock).
-    pub fn rollback(self) -> Result<()> {
+    pub fn release_unused(self) -> Result<()> {
         self.raw.rollback()
     }
 
     /// Converts this guard into one that can be sent to another thread.
     ///
-    /// The returned guard is [excluded from deadlock detection](Unbound).
-    pub fn into_owned(self) -> OwnedRwLockWriteGuard {
-        self.raw.unbind();
-        RwLockWriteGuard {
-            raw: self.raw,
+    /// The lock is then excluded from deadlock detection. See [`Sendable`] for an example.
+    pub fn into_sendable(self) -> Sendable<Self> {
+        let raw = self.raw;
+        raw.unbind();
+        Sendable::new(vec![raw.lease().clone()], move || Self {
+            raw,
             marker: PhantomData,
-        }
+        })
     }
 }
 
-impl<B> Deref for RwLockWriteGuard<B> {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        self.raw.lease()
-    }
-}
-
-impl<B> fmt::Debug for RwLockWriteGuard<B> {
+impl fmt::Debug for RwLockWriteGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("RwLockWriteGuard")
             .field(self.raw.lease())

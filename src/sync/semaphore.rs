@@ -2,15 +2,15 @@
 
 use std::fmt;
 use std::num::NonZeroU32;
-use std::ops::Deref;
 use std::time::{Duration, Instant};
 
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::fencing::FencingToken;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
-use crate::raw::{Lease, Queueing, RawGuard, RawLock};
+use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ErrorKind, Mutex, MutexGuard};
@@ -79,22 +79,17 @@ pub struct Semaphore {
 
 impl Client {
     /// Creates a handle to the [`Semaphore`] called `name`, without contacting Redis.
+    ///
+    /// The name and options are checked against their [limits](crate::guide::limits) on use.
     pub fn semaphore(&self, name: impl Into<String>, permits: u32) -> Semaphore {
-        Semaphore::new(self, name, permits)
+        Semaphore {
+            raw: RawLock::new(&self.inner, name.into(), LockKind::Semaphore),
+            permits,
+        }
     }
 }
 
 impl Semaphore {
-    /// Creates a handle without contacting Redis. Equivalent to [`Client::semaphore`].
-    ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
-    pub fn new(client: &Client, name: impl Into<String>, permits: u32) -> Self {
-        Self {
-            raw: RawLock::new(&client.inner, name.into(), LockKind::Semaphore),
-            permits,
-        }
-    }
-
     /// Sets the TTL, which bounds how long a crashed holder keeps its permits.
     ///
     /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
@@ -302,8 +297,6 @@ impl Semaphore {
 /// An RAII guard that returns one or more permits to a [`Semaphore`] when dropped.
 ///
 /// It can be sent to another thread.
-///
-/// Dereferences to the [`Lease`], which provides the fencing token and reports a lost lock.
 #[must_use = "if unused, the permits are released immediately"]
 pub struct SemaphorePermit {
     raw: RawGuard,
@@ -311,14 +304,40 @@ pub struct SemaphorePermit {
 }
 
 impl SemaphorePermit {
+    /// Returns the name of the semaphore.
+    pub fn name(&self) -> &str {
+        self.lease().name()
+    }
+
+    /// Checks that the permits are still held, without contacting Redis.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Lease::check`].
+    pub fn check(&self) -> Result<()> {
+        self.lease().check()
+    }
+
+    /// Returns the fencing token of this acquisition.
+    pub fn fencing_token(&self) -> FencingToken {
+        self.lease().fencing_token()
+    }
+
+    /// Returns how the previous holder left its critical section.
+    ///
+    /// This is always [`Predecessor::Clean`], because permits are held concurrently.
+    pub fn predecessor(&self) -> &Predecessor {
+        self.lease().predecessor()
+    }
+
+    /// Returns the lease, which has further methods for monitoring and extending it.
+    pub fn lease(&self) -> &Lease {
+        self.raw.lease()
+    }
+
     /// Returns the number of permits that this guard holds.
     pub fn permits(&self) -> u32 {
         self.permits
-    }
-
-    /// Returns a clone of the lease for other threads to monitor. It does not keep the lock held.
-    pub fn lease(&self) -> Lease {
-        self.raw.lease().clone()
     }
 
     /// Releases the permits, reporting errors that dropping the guard would only log.
@@ -326,28 +345,20 @@ impl SemaphorePermit {
     /// # Errors
     ///
     /// Same as [`MutexGuard::unlock`].
-    #[doc(alias = "release")]
-    pub fn unlock(self) -> Result<()> {
+    #[doc(alias = "unlock")]
+    pub fn release(self) -> Result<()> {
         self.raw.unlock()
     }
 
     /// Returns unused permits without a [cooldown](LockOptions::hold_at_least).
     ///
-    /// See [`MutexGuard::rollback`].
+    /// See [`MutexGuard::release_unused`].
     ///
     /// # Errors
     ///
-    /// Same as [`unlock`](Self::unlock).
-    pub fn rollback(self) -> Result<()> {
+    /// Same as [`release`](Self::release).
+    pub fn release_unused(self) -> Result<()> {
         self.raw.rollback()
-    }
-}
-
-impl Deref for SemaphorePermit {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        self.raw.lease()
     }
 }
 

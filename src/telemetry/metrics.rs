@@ -102,7 +102,9 @@ impl Counter {
             EventKind::Acquired { .. } => &[Self::Acquired],
             EventKind::Renewed => &[Self::Renewals],
             EventKind::RenewalFailed(_) => &[Self::RenewalFailures],
-            EventKind::Lost(lost) if lost.reason == LossReason::FixedLeaseExpired => {
+            EventKind::Lost(error)
+                if error.loss_reason() == Some(LossReason::FixedLeaseExpired) =>
+            {
                 &[Self::Lost, Self::OverrunLeases]
             }
             EventKind::Lost(_) => &[Self::Lost],

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{Error, Lost};
+use crate::error::Error;
 use crate::fencing::FencingToken;
 
 /// Receives the events of a client's locks. Implemented for closures.
@@ -89,7 +89,7 @@ pub enum EventKind {
     /// A renewal failed. The watchdog retries until the lease expires.
     RenewalFailed(Error),
     /// The lock was lost while its guard was alive.
-    Lost(Lost),
+    Lost(Error),
     /// The lock was released.
     #[non_exhaustive]
     Released {
@@ -121,7 +121,7 @@ impl fmt::Display for Event {
             EventKind::AcquireFailed { error, .. } => write!(f, "failed to acquire {error}"),
             EventKind::Renewed => write!(f, "renewed {lock}"),
             EventKind::RenewalFailed(error) => write!(f, "{lock} was not renewed: {error}"),
-            EventKind::Lost(lost) => lost.fmt(f),
+            EventKind::Lost(error) => error.fmt(f),
             EventKind::Released { held } => write!(f, "released {lock} after {held:?}"),
             EventKind::ReleaseFailed(error) => write!(f, "failed to release {error}"),
             EventKind::StaleWriteRejected => {

@@ -243,10 +243,10 @@ impl<'a> Worker<'a> {
     fn downgrade(&mut self) -> Result<()> {
         let lock = self.process.client.rw_lock("rwlock");
         let guard = lock.write_with(random_wait())?;
-        let mut writer = self.acquired(&guard, Mode::Exclusive, None);
+        let mut writer = self.acquired(guard.lease(), Mode::Exclusive, None);
         self.work(&mut writer);
         if let Some(guard) = self.release([&mut writer], || guard.downgrade()) {
-            let mut reader = self.acquired(&guard, Mode::Shared, Some(&writer));
+            let mut reader = self.acquired(guard.lease(), Mode::Shared, Some(&writer));
             assert_eq!(reader.record.token, writer.record.token);
             self.work(&mut reader);
             self.release([&mut reader], || guard.unlock());
@@ -258,9 +258,9 @@ impl<'a> Worker<'a> {
         let semaphore = self.process.client.semaphore("semaphore", PERMITS);
         let count = fastrand::u32(1..=PERMITS);
         let permit = semaphore.acquire_many_with(count, random_wait())?;
-        let mut held = self.acquired(&permit, Mode::Permits(count), None);
+        let mut held = self.acquired(permit.lease(), Mode::Permits(count), None);
         self.work(&mut held);
-        self.release([&mut held], || permit.unlock());
+        self.release([&mut held], || permit.release());
         Ok(())
     }
 
@@ -269,7 +269,7 @@ impl<'a> Worker<'a> {
         let Some(run) = job.begin(random_wait())? else {
             return Ok(());
         };
-        let mut held = self.acquired(&run, Mode::Exclusive, None);
+        let mut held = self.acquired(run.lease(), Mode::Exclusive, None);
         let occurrence = run.occurrence().unwrap().duration_since(UNIX_EPOCH);
         held.record.occurrence = Some(micros(occurrence.unwrap()));
         self.work(&mut held);
@@ -286,7 +286,7 @@ impl<'a> Worker<'a> {
     fn transaction(&mut self) -> Result<()> {
         let mutex = self.process.client.mutex("transaction");
         let guard = mutex.lock_with(random_wait())?;
-        let mut held = self.acquired(&guard, Mode::Exclusive, None);
+        let mut held = self.acquired(guard.lease(), Mode::Exclusive, None);
         let read = guard.transaction::<(Option<u64>,)>(pipe().get(COUNTER));
         if let Some(value) = self.ok(read).map(|(value,)| value.unwrap_or(0)) {
             held.record.read_at = now();

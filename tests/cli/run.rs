@@ -112,10 +112,13 @@ fn verbose_conflict_reports_the_cooldown(cli: Cli) {
 
 #[rstest]
 fn failed_spawn_preserves_an_abandoned_predecessor(cli: Cli) -> TestResult {
-    let crashed = cli.server.client().mutex("job").lock()?.into_owned();
+    let crashed = cli.server.client().mutex("job").lock()?.into_sendable();
     cli.redis("DEL job");
     cli.run("run job -- no-such-program").code(127);
     let guard = cli.mutex().try_lock()?;
-    assert_eq!(abandoned_token(&guard), Some(crashed.fencing_token().get()));
+    assert_eq!(
+        abandoned_token(guard.lease()),
+        Some(crashed.fencing_token().get())
+    );
     Ok(())
 }

@@ -3,8 +3,8 @@
 use std::thread::JoinHandle;
 
 pub(crate) use leasehold::ErrorKind::*;
+pub(crate) use leasehold::Result;
 pub(crate) use leasehold::testing::{entries, lose, suspend};
-pub(crate) use leasehold::{Error, Result};
 pub(crate) use rstest::rstest;
 pub(crate) use rstest_reuse::{apply, template};
 pub(crate) use test_support::prelude::*;

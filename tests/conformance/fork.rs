@@ -65,7 +65,7 @@ fn build_client_in_fork() -> TestResult {
         wait_for_renewals(&client, 1);
         assert_err(build().mutex("job").try_lock_for(secs(2)), Deadlock);
         guard.unlock().unwrap();
-        drop(client.mutex("owned").lock().unwrap().into_owned());
+        drop(client.mutex("owned").lock().unwrap().into_sendable());
     });
     Ok(())
 }

@@ -210,7 +210,7 @@ fn names() -> impl Strategy<Value = String> {
 fn call_every_script(client: &Client, name: &str) -> Result<()> {
     let mutex = client.mutex(name).with_options(fixed_lease(secs(30)));
     let guard = mutex.try_lock()?;
-    guard.extend(secs(20))?;
+    guard.lease().extend(secs(20))?;
     for kind in [LockType::Mutex, LockType::Fair] {
         contend_for(&kind.of(client, name), ms(20)).unwrap_err();
     }
@@ -218,18 +218,18 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     drop(guard);
     drop(mutex.try_lock_for(TIMEOUT)?);
     let job = client.job(name);
-    job.begin(Wait::forever())?.unwrap().rollback()?;
+    job.begin(Wait::forever())?.unwrap().release_unused()?;
     job.history()?;
     job.begin(Wait::immediate())?.unwrap().complete()?;
     assert!(job.forget()?);
     let rw_lock = client.rw_lock(name).with_options(fixed_lease(secs(30)));
     let reader = rw_lock.try_write()?.downgrade()?;
-    reader.extend(secs(20))?;
+    reader.lease().extend(secs(20))?;
     assert!(rw_lock.force_unlock()?);
     let semaphore = client.semaphore(name, 3);
     let permit = semaphore.try_acquire()?;
     semaphore.set_permits(2)?;
-    permit.unlock()
+    permit.release()
 }
 
 #[test]

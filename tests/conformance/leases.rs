@@ -9,7 +9,7 @@ const TTL: Duration = ms(1500);
 #[track_caller]
 fn assert_loss_is_final(guard: AnyGuard) {
     for lease in [&*guard, &guard.lease()] {
-        assert_err(lease.check().map_err(Error::from), Lost);
+        assert_err(lease.check(), Lost);
         assert!(!lease.is_held() && lease.remaining().is_zero());
         // Another thread may have detected the loss first, and not signaled it yet.
         wait_until_ended(lease);
@@ -55,7 +55,7 @@ fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
     env.proxy().reset_counts();
     assert!(guard.is_held() && !has_ended(&guard));
     wait_until_ended(&guard.lease());
-    let error = assert_lost(guard.check().map_err(Error::from), FixedLeaseExpired);
+    let error = assert_lost(guard.check(), FixedLeaseExpired);
     assert!(error.to_string().contains("fixed lease"), "{error}");
     assert_eq!(env.calls("renew", "job"), 0);
 
@@ -122,7 +122,7 @@ fn watchdog_detects_a_deleted_key(env: Env) -> TestResult {
     let guard = lock.lock()?;
     env.delete_key();
     wait_until_ended(&guard);
-    let error = assert_lost(guard.check().map_err(Error::from), Revoked);
+    let error = assert_lost(guard.check(), Revoked);
     assert!(error.to_string().contains("server"), "{error}");
     eventually("no entry remains", || entries(&env.client) == 0);
     let (token, renewals) = (guard.fencing_token(), env.calls("renew", "job"));
@@ -170,7 +170,7 @@ fn force_unlock_revokes_the_holder_and_admits_a_waiter(env: Env) -> TestResult {
     assert!(env.rival.force_unlock()?);
     assert_eq!(abandoned_token(&waiter.join()?), env.crash_token(&guard));
     wait_until_ended(&guard);
-    assert_eq!(guard.check().unwrap_err().reason(), Revoked);
+    assert_eq!(guard.check().unwrap_err().loss_reason(), Some(Revoked));
     assert_loss_is_final(guard);
     assert_eq!(losses(&env), (1, 0, 0));
     assert!(!env.lock.is_locked()? && !env.lock.force_unlock()?);

@@ -229,7 +229,9 @@ fn many_leases_survive_an_outage_of_almost_half_their_ttl(env: Env) -> TestResul
     thread::sleep(secs(8));
     env.proxy().refuse(false);
     for guard in &guards {
-        eventually("the lease is renewed", || guard.remaining() > secs(12));
+        eventually("the lease is renewed", || {
+            guard.lease().remaining() > secs(12)
+        });
     }
     assert_eq!(client.metrics().lost, 0);
     Ok(())

@@ -129,15 +129,18 @@ fn standalone_rollback_preserves_the_predecessor() -> TestResult {
     let client = server.client();
     let (mutex, rw_lock, job) = (client.mutex("a"), client.rw_lock("a"), client.job("a"));
     drop_while_panicking((mutex.lock()?, rw_lock.write()?, job.begin(Wait::forever())?));
-    mutex.try_lock()?.rollback()?;
-    client.fair_mutex("a").try_lock()?.rollback()?;
-    client.reentrant_mutex("a").try_lock()?.rollback()?;
-    client.multi_mutex(["a", "b"]).try_lock()?.rollback()?;
+    mutex.try_lock()?.release_unused()?;
+    client.fair_mutex("a").try_lock()?.release_unused()?;
+    client.reentrant_mutex("a").try_lock()?.release_unused()?;
+    client
+        .multi_mutex(["a", "b"])
+        .try_lock()?
+        .release_unused()?;
     assert_free_after_panic(mutex.inspect()?);
-    rw_lock.try_write()?.rollback()?;
-    rw_lock.try_read()?.rollback()?;
+    rw_lock.try_write()?.release_unused()?;
+    rw_lock.try_read()?.release_unused()?;
     assert_free_after_panic(rw_lock.inspect()?);
-    job.begin(Wait::immediate())?.unwrap().rollback()?;
+    job.begin(Wait::immediate())?.unwrap().release_unused()?;
     assert_free_after_panic(job.inspect()?);
     Ok(())
 }
@@ -147,14 +150,14 @@ fn standalone_rollback_starts_no_cooldown() -> TestResult {
     let server = Server::start()?;
     let client = server.client();
     let mutex = client.mutex("job").with_options(hold_at_least(secs(600)));
-    mutex.lock()?.rollback()?;
+    mutex.lock()?.release_unused()?;
     mutex.try_lock()?.unlock()?;
     assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
     let semaphore = client
         .semaphore("job", 1)
         .with_options(hold_at_least(secs(600)));
-    semaphore.acquire()?.rollback()?;
-    semaphore.try_acquire()?.unlock()?;
+    semaphore.acquire()?.release_unused()?;
+    semaphore.try_acquire()?.release()?;
     assert_eq!(semaphore.available_permits()?, 0);
     Ok(())
 }
@@ -166,7 +169,7 @@ fn rollback_after_a_local_handoff_records_the_previous_outcome(env: Env) -> Test
     let hand_off_and_roll_back = |guard, release: fn(MutexGuard)| {
         env.proxy().reset_counts();
         thread::scope(|scope| {
-            scope.spawn(|| mutex.lock().unwrap().rollback().unwrap());
+            scope.spawn(|| mutex.lock().unwrap().release_unused().unwrap());
             eventually("the thread is queued", || queued(&client) == 1);
             release(guard);
         });
@@ -182,13 +185,13 @@ fn rollback_after_a_local_handoff_records_the_previous_outcome(env: Env) -> Test
 #[apply(standalone_mutex)]
 fn failed_multi_mutex_preserves_predecessors(env: Env) -> TestResult {
     let crashed = env.direct.mutex("a").lock()?;
-    lose(&crashed);
+    lose(crashed.lease());
     let _blocker = env.rival.hold_in_background();
     let multi = env.client.multi_mutex(["a", "b", "job"]);
     assert_err(multi.try_lock(), WouldBlock);
     assert_err(multi.try_lock_for(secs(2)), TimedOut);
     let next = env.named("a").lock()?;
-    assert_eq!(abandoned_token(&next), env.crash_token(&crashed));
+    assert_eq!(abandoned_token(&next), env.crash_token(crashed.lease()));
     assert_eq!(*env.named("b").lock()?.predecessor(), Clean);
     Ok(())
 }
@@ -239,12 +242,15 @@ fn redlock_mutex_reports_no_crash_when_a_node_missed_the_release() -> TestResult
 #[test]
 fn redlock_mutex_reports_a_crash_to_the_next_holder_only() -> TestResult {
     let redlock = RedlockFixture::start(3);
-    let crashed = lock_without(&redlock, 2)?.into_owned();
+    let crashed = lock_without(&redlock, 2)?.into_sendable();
     for node in &redlock.nodes {
         node.query::<()>("DEL job");
     }
     let next = lock_without(&redlock, 0)?;
-    assert_eq!(abandoned_token(&next), Some(crashed.fencing_token().get()));
+    assert_eq!(
+        abandoned_token(next.lease()),
+        Some(crashed.fencing_token().get())
+    );
     next.unlock()?;
     assert_eq!(*lock_without(&redlock, 1)?.predecessor(), Clean);
     Ok(())

@@ -53,15 +53,24 @@ impl Kind {
         let (lease, transact): (_, Box<Transact>) = match self {
             Kind::Mutex => {
                 let guard = client.mutex(LOCK).lock_with(TIMEOUT).unwrap();
-                (guard.lease(), Box::new(move |p| guard.transaction(p)))
+                (
+                    guard.lease().clone(),
+                    Box::new(move |p| guard.transaction(p)),
+                )
             }
             Kind::Fair => {
                 let guard = client.fair_mutex(LOCK).lock_with(TIMEOUT).unwrap();
-                (guard.lease(), Box::new(move |p| guard.transaction(p)))
+                (
+                    guard.lease().clone(),
+                    Box::new(move |p| guard.transaction(p)),
+                )
             }
             Kind::Reentrant => {
                 let guard = client.reentrant_mutex(LOCK).lock_with(TIMEOUT).unwrap();
-                (guard.lease(), Box::new(move |p| guard.transaction(p)))
+                (
+                    guard.lease().clone(),
+                    Box::new(move |p| guard.transaction(p)),
+                )
             }
             Kind::Multi => {
                 let multi = client.multi_mutex(["{b}first", LOCK]);
@@ -71,11 +80,14 @@ impl Kind {
             }
             Kind::Write => {
                 let guard = client.rw_lock(LOCK).write_with(TIMEOUT).unwrap();
-                (guard.lease(), Box::new(move |p| guard.transaction(p)))
+                (
+                    guard.lease().clone(),
+                    Box::new(move |p| guard.transaction(p)),
+                )
             }
             Kind::Job => {
                 let run = client.job(LOCK).begin(TIMEOUT).unwrap().unwrap();
-                (run.lease(), Box::new(move |p| run.transaction(p)))
+                (run.lease().clone(), Box::new(move |p| run.transaction(p)))
             }
         };
         Guard { lease, transact }
@@ -294,7 +306,7 @@ mod standalone {
             .with_options(fixed_lease(secs(2)))
             .lock()
             .unwrap();
-        let lease = guard.lease();
+        let lease = guard.lease().clone();
         before_commit(&server, Times::Once, move |raw| {
             query::<()>(raw, &format!("PERSIST {LOCK}"));
             wait_until_ended(&lease);

@@ -73,7 +73,7 @@ fn standalone_semaphore_rejects_impossible_permit_counts() -> TestResult {
     let all = three.acquire_many(3)?;
     assert_eq!((all.permits(), three.available_permits()?), (3, 0));
     assert_err(three.try_acquire(), WouldBlock);
-    all.unlock()?;
+    all.release()?;
     // An idle semaphore adopts the caller's limit.
     assert_eq!(three.available_permits()?, 3);
     assert_eq!(eight.available_permits()?, 8);
@@ -110,11 +110,11 @@ fn standalone_semaphore_prefers_the_stored_limit() -> TestResult {
 
     // Lowering the limit revokes nothing, but blocks new holders.
     three.set_permits(1)?;
-    first.verify()?;
+    first.lease().verify()?;
     drop((second, third));
     assert_err(three.try_acquire(), WouldBlock);
-    first.unlock()?;
-    three.try_acquire()?.unlock()?;
+    first.release()?;
+    three.try_acquire()?.release()?;
     three.reset_permits()?;
-    Ok(four.try_acquire_many(4)?.unlock()?)
+    Ok(four.try_acquire_many(4)?.release()?)
 }

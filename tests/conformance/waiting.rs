@@ -140,10 +140,10 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
             let semaphore = client
                 .semaphore("job", 1)
                 .with_options(hold_at_least(cooldown));
-            work(&semaphore.acquire().unwrap())
+            work(semaphore.acquire().unwrap().lease())
         } else {
             let mutex = client.mutex("job").with_options(hold_at_least(cooldown));
-            work(&mutex.lock().unwrap())
+            work(mutex.lock().unwrap().lease())
         }
     };
     let clients = [&server; 4].map(Server::client);

@@ -100,7 +100,7 @@ fn redlock_needs_two_more_permissions(#[case] rules: &str, #[case] expected: Opt
     let result = builder.build().and_then(|client| {
         client.end_quarantine()?;
         let guard = client.mutex("job").lock()?;
-        guard.verify()?;
+        guard.lease().verify()?;
         guard.unlock()
     });
     assert_eq!(error_kind(result), expected);

@@ -59,7 +59,7 @@ fn holders_and_waiters_survive_a_shard_failover() -> TestResult {
     wait_for_renewals(&holder, 2);
     let next = assert_handoff(guard, waiter)?;
     assert_eq!(*next.predecessor(), Predecessor::Clean);
-    Ok(writer.verify()?)
+    Ok(writer.lease().verify()?)
 }
 
 #[test]

@@ -240,7 +240,7 @@ fn holder_keeps_its_label_but_no_control_characters() -> TestResult {
     for label in ["a@b/c,d;e: f", "{x}%d \\n \"q\" 'q'", "日本 🦀"] {
         let labeled = at(&server.url()).label(label).build()?.mutex("job");
         let thread = thread::Builder::new().name("two\nlines\u{7f} and;all".into());
-        let _guard = join_thread(thread.spawn(move || labeled.lock().unwrap().into_owned())?);
+        let _guard = join_thread(thread.spawn(move || labeled.lock().unwrap().into_sendable())?);
         let mutex = server.client().mutex("job");
         let holder = mutex.inspect()?.holders[0].to_string();
         let suffix = format!("/{}/twolines and;all", std::process::id());

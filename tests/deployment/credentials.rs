@@ -76,9 +76,9 @@ fn demotion_prevents_the_fallback_and_the_loss_reports_why() -> TestResult {
     wait_for_renewals(&client, 1);
     set_password(&node, 1);
     inject_once(&node, "renew", reply_with("-READONLY replica"));
-    wait_until_ended(&guard);
+    wait_until_ended(guard.lease());
     let lost = guard.check().unwrap_err();
-    assert_eq!(lost.reason(), LossReason::Expired);
+    assert_eq!(lost.loss_reason(), Some(LossReason::Expired));
     let source = lost.source().unwrap().downcast_ref::<Error>().unwrap();
     assert_contains(&lost, &source.to_string());
     let error = guard.unlock().unwrap_err();

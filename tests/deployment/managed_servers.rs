@@ -126,7 +126,7 @@ fn hold_until_lost() -> TestResult {
     let client = Client::open(&format!("redis://moving.test:{}", child_args()[0]))?;
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
     send_line("locked");
-    let _ = guard.lost().recv();
+    let _ = guard.lease().lost().recv();
     assert_lost(guard.unlock(), LossReason::Expired);
     Ok(())
 }

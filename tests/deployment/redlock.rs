@@ -61,7 +61,7 @@ fn minority_may_be_down_from_the_start() -> TestResult {
     redlock.nodes[3].proxy.black_hole(true);
     let guard = client.mutex("job").with_ttl(secs(3)).lock()?;
     wait_for_renewals(&client, 4);
-    guard.verify()?;
+    guard.lease().verify()?;
     client.ping()?;
     Ok(guard.unlock()?)
 }
@@ -88,7 +88,7 @@ fn error_lists_each_node_once() -> TestResult {
     let client = redlock.builder().io_timeout(ms(30)).build()?;
     let guard = client.mutex("held").lock()?;
     black_hole(&redlock, 0..5, true);
-    for result in (0..20).flat_map(|_| [probe(&client, "job"), guard.verify()]) {
+    for result in (0..20).flat_map(|_| [probe(&client, "job"), guard.lease().verify()]) {
         let error = assert_fails(result, ErrorKind::Quorum);
         let distinct: HashSet<_> = error.nodes().iter().map(|n| &n.node).collect();
         assert_eq!(distinct.len(), error.nodes().len(), "{error:?}");
@@ -186,12 +186,12 @@ fn mutual_exclusion_holds_while_nodes_fail() {
     let contend = |client: &Client| {
         let result = client.mutex("job").try_lock_for(secs(1));
         let mut leases = leases.lock();
-        if let Some(guard) = result.as_ref().ok().filter(|guard| guard.is_held()) {
+        if let Some(guard) = result.as_ref().ok().filter(|guard| guard.lease().is_held()) {
             if let Some(previous) = leases.last() {
                 assert!(!previous.is_held(), "{previous:?} {guard:?}");
                 assert!(previous.fencing_token() < guard.fencing_token());
             }
-            leases.push(guard.lease());
+            leases.push(guard.lease().clone());
         }
         let count = leases.len();
         drop(leases);
@@ -212,7 +212,7 @@ fn mutual_exclusion_holds_while_nodes_fail() {
 fn stale_minority_does_not_validate_a_revoked_lock() -> TestResult {
     let (redlock, client) = start(3);
     let mutex = client.mutex("job").with_options(fixed_lease(secs(30)));
-    let stale = mutex.lock()?.into_owned();
+    let stale = mutex.lock()?.into_sendable();
     wait_for_copies(&redlock, 3);
     redlock.set_partitioned(0, true);
     let other = redlock.client().mutex("job");
@@ -220,10 +220,10 @@ fn stale_minority_does_not_validate_a_revoked_lock() -> TestResult {
     let guard = other.try_lock_for(TIMEOUT)?;
     redlock.set_partitioned(0, false);
     redlock.set_partitioned(2, true);
-    stale.verify().unwrap_err();
+    stale.lease().verify().unwrap_err();
     stale.unlock().unwrap_err();
     redlock.set_partitioned(2, false);
-    Ok(guard.verify()?)
+    Ok(guard.lease().verify()?)
 }
 
 fn next_token(client: &Client, name: &str) -> u64 {
@@ -308,6 +308,10 @@ fn background_release_preserves_the_cooldown_and_the_panic() -> TestResult {
     drop_while_panicking(client.mutex("crash").lock()?);
     assert!(client.flush(TIMEOUT));
     let next = redlock.client().mutex("crash").try_lock_for(TIMEOUT)?;
-    assert!(panicked_token(&next).is_some(), "{:?}", next.predecessor());
+    assert!(
+        panicked_token(next.lease()).is_some(),
+        "{:?}",
+        next.predecessor()
+    );
     Ok(())
 }

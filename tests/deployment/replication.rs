@@ -140,7 +140,10 @@ fn unacknowledged_renewal_does_not_count() -> TestResult {
     servers.replica.pause()?;
     for guard in &guards {
         wait_until_ended(guard);
-        assert_eq!(guard.check().unwrap_err().reason(), LossReason::Expired);
+        assert_eq!(
+            guard.check().unwrap_err().loss_reason(),
+            Some(LossReason::Expired)
+        );
     }
     eventually("each loss counts", || client.metrics().lost == count);
     Ok(())

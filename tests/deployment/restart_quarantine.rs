@@ -70,12 +70,12 @@ fn standalone_server_can_opt_in() -> TestResult {
     let (client, other) = (builder.clone().build()?, builder.build()?);
     assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
     client.end_quarantine()?;
-    let guard = client.mutex("job").lock()?.into_owned();
+    let guard = client.mutex("job").lock()?.into_sendable();
     node.server.restart()?;
     for kind in LockType::ALL {
         let error = assert_fails(kind.of(&other, "job").try_lock(), ErrorKind::Unavailable);
         assert_contains(error.hint().unwrap(), "never end the quarantine");
     }
-    wait_until_ended(&guard);
+    wait_until_ended(guard.lease());
     Ok(())
 }

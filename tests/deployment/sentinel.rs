@@ -52,7 +52,7 @@ fn holders_and_waiters_survive_a_failover(#[case] trigger: fn(&SentinelFixture))
     fixture.wait_for_failover();
 
     wait_for_renewals(&holder, 2);
-    reader.verify()?;
+    reader.lease().verify()?;
     let next = assert_handoff(guard, waiter)?;
     assert_eq!(*next.predecessor(), Predecessor::Clean);
     let _guard = holder.mutex("new").lock()?;
@@ -70,15 +70,15 @@ fn unreplicated_lock_is_lost_and_its_holder_is_fenced() -> TestResult {
     let fixture = SentinelFixture::start();
     let client = fixture.builder().ttl(secs(6)).build()?;
     fixture.stop_replication();
-    let stale = client.mutex("job").lock()?.into_owned();
-    assert_eq!(write(&stale)?, 1);
+    let stale = client.mutex("job").lock()?.into_sendable();
+    assert_eq!(write(stale.lease())?, 1);
     fixture.servers[0].kill()?;
     fixture.wait_for_failover();
     assert!(!fixture.servers[1].query::<bool>("EXISTS job"));
 
     let next = fixture.builder().build()?.mutex("job").lock()?;
-    assert_eq!((write(&next)?, write(&stale)?), (1, 0));
-    wait_until_ended(&stale);
+    assert_eq!((write(next.lease())?, write(stale.lease())?), (1, 0));
+    wait_until_ended(stale.lease());
     assert_fails(stale.unlock(), ErrorKind::Lost);
     assert_eq!(client.metrics().lost, 1);
     Ok(())
@@ -105,10 +105,10 @@ fn resumed_former_primary_is_not_used() -> TestResult {
 
     released.unlock()?;
     assert!(!new.query::<bool>("EXISTS released"));
-    extended.extend(secs(3600))?;
+    extended.lease().extend(secs(3600))?;
     assert!(new.query::<i64>("TTL extended") > 60);
     assert_fails(probe(&client, "job"), ErrorKind::WouldBlock);
-    assert_lost(revoked.verify(), LossReason::Revoked);
+    assert_lost(revoked.lease().verify(), LossReason::Revoked);
     Ok(())
 }
 
@@ -169,7 +169,7 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
     let client = || fixture.builder().ttl(secs(600)).build().unwrap();
     let [holder, releaser, runner, acquirer, other] = [(); 5].map(|()| client());
     let held = holder.mutex("held").lock()?;
-    let released = releaser.mutex("released").lock()?.into_owned();
+    let released = releaser.mutex("released").lock()?.into_sendable();
     let (job, (complete, completion_due)) = (runner.job("job"), crossbeam_channel::bounded(1));
     let completion = thread::spawn(move || {
         let run = job.begin(Wait::forever())?.unwrap();
@@ -181,7 +181,7 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
 
     let (release, acquire) = planned_failover(&fixture, || {
         complete.send(()).unwrap();
-        let acquire = move || acquirer.mutex("acquired").lock().unwrap().into_owned();
+        let acquire = move || acquirer.mutex("acquired").lock().unwrap().into_sendable();
         (thread::spawn(|| released.unlock()), thread::spawn(acquire))
     });
     let acquired = join_thread(acquire);
@@ -213,7 +213,7 @@ fn renewals_need_a_majority() -> TestResult {
     guards.extend((1..60).map(lock));
 
     fixture.set_unresponsive(2);
-    let (elapsed, ()) = timed(|| guards.into_iter().for_each(|g| wait_until_ended(&g)));
+    let (elapsed, ()) = timed(|| guards.into_iter().for_each(|g| wait_until_ended(g.lease())));
     assert!(elapsed < TIMEOUT, "{elapsed:?}");
     let error = assert_fails(probe(&client, "other"), ErrorKind::Unavailable);
     assert_contains(error, "sentinels");
@@ -240,7 +240,7 @@ fn only_a_release_works_without_a_majority() -> TestResult {
     assert_fails(run.complete(), ErrorKind::Unavailable);
     thread::sleep(ms(600)); // Outlasts the cached address.
     assert_fails(mutex.inspect(), ErrorKind::Unavailable);
-    assert_fails(guard.verify(), ErrorKind::Unavailable);
+    assert_fails(guard.lease().verify(), ErrorKind::Unavailable);
     assert_fails(mutex.force_unlock(), ErrorKind::Unavailable);
     Ok(guard.unlock()?)
 }

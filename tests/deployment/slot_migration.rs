@@ -130,12 +130,12 @@ fn delayed_extend_does_not_shorten_the_lease() -> TestResult {
             .with_options(fixed_lease(secs(30)))
             .lock()?;
         slot.migrate(LockType::Mutex, || {
-            guard.extend(secs(40))?;
+            guard.lease().extend(secs(40))?;
             let delayed = source.last_request("renew");
-            guard.extend(secs(300))?;
+            guard.lease().extend(secs(300))?;
             source.replay(&delayed);
             assert!(source.ttl(slot.name) > secs(200));
-            guard.extend(secs(20))?;
+            guard.lease().extend(secs(20))?;
             assert!(source.ttl(slot.name) <= secs(20));
             Ok(())
         })
@@ -160,7 +160,11 @@ fn panic_is_recorded() -> TestResult {
         slot.migrate(LockType::Mutex, || drop_while_panicking(guard));
         assert_eq!(client.metrics().release_errors, 0);
         let next = client.mutex(slot.name).try_lock_for(TIMEOUT)?;
-        assert!(panicked_token(&next).is_some(), "{:?}", next.predecessor());
+        assert!(
+            panicked_token(next.lease()).is_some(),
+            "{:?}",
+            next.predecessor()
+        );
         Ok(())
     })
 }

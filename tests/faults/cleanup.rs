@@ -148,11 +148,11 @@ fn writer_that_unlocks_after_expiry_has_abandoned_the_lock() -> TestResult {
     let client = redis.client();
     let lock = client.rw_lock("job");
     let writer = lock.clone().with_options(fixed_lease(secs(1))).write()?;
-    wait_until_ended(&writer);
+    wait_until_ended(writer.lease());
     eventually("the lease expires", || !lock.is_locked().unwrap());
     assert_err(writer.unlock(), Lost);
     assert!(client.flush(TIMEOUT));
-    assert!(abandoned_token(&*lock.write()?).is_some());
+    assert!(abandoned_token(lock.write()?.lease()).is_some());
     Ok(())
 }
 
@@ -166,7 +166,7 @@ fn locally_expired_lease_is_released_without_a_cooldown() -> TestResult {
     suspend(&client, LONG_TTL);
     assert_err(guard.unlock(), Lost);
     wait_until_free(&redis, "job");
-    assert!(abandoned_token(&*client.mutex("job").lock()?).is_some());
+    assert!(abandoned_token(client.mutex("job").lock()?.lease()).is_some());
     Ok(())
 }
 

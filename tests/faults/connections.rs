@@ -111,11 +111,12 @@ fn interrupted_unlocks_are_indeterminate<T: Topology>(#[case] _topology: Phantom
 }
 
 #[test]
-fn interrupted_release_after_a_closure_is_indeterminate() {
+fn interrupted_release_of_a_deleted_lock_is_indeterminate() {
     let redis = ProxiedServer::start();
     redis.proxy.once(is_release, DisconnectBeforeReply);
-    let mutex = redis.client().mutex("job");
-    assert_err(mutex.with(|_| redis.query::<()>("DEL job")), Indeterminate);
+    let guard = redis.client().mutex("job").lock().unwrap();
+    redis.query::<()>("DEL job");
+    assert_err(guard.unlock(), Indeterminate);
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn exit_abandons_held_locks() -> TestResult {
     child.send_line("exit");
     assert_eq!(child.wait(TIMEOUT).unwrap().code(), Some(3));
     let guard = redis.client().mutex("job").try_lock_for(TIMEOUT)?;
-    assert!(abandoned_token(&guard).is_some());
+    assert!(abandoned_token(guard.lease()).is_some());
     Ok(())
 }
 
@@ -126,9 +126,13 @@ fn five_thousand_threads_share_one_mutex() -> TestResult {
     let (sender, results) = crossbeam_channel::unbounded();
     for _ in 0..THREADS {
         let (mutex, sender) = (mutex.clone(), sender.clone());
-        let increment = |_: &_| *COUNTER.try_lock().expect("mutual exclusion") += 1;
+        let increment = move || {
+            let guard = mutex.lock()?;
+            *COUNTER.try_lock().expect("mutual exclusion") += 1;
+            guard.unlock()
+        };
         let builder = thread::Builder::new().stack_size(256 << 10);
-        builder.spawn(move || sender.send(mutex.with(increment)))?;
+        builder.spawn(move || sender.send(increment()))?;
     }
     for count in 1..=THREADS {
         eventually("another thread is queued", || queued(&client) >= count);

@@ -15,7 +15,7 @@ fn assert_server_outlasts(redis: &ProxiedServer, lease: &Lease, margin: Duration
 fn lease_leaves_a_margin_for_clock_drift() -> TestResult {
     let redis = ProxiedServer::start();
     let guard = redis.client_with_ttl(LONG_TTL).mutex("job").lock()?;
-    assert_server_outlasts(&redis, &guard, LONG_TTL / 100);
+    assert_server_outlasts(&redis, guard.lease(), LONG_TTL / 100);
     Ok(())
 }
 
@@ -28,22 +28,22 @@ fn lease_starts_when_its_request_is_sent() -> TestResult {
 
     redis.suspend_during(is_acquire, &client, latency);
     let guard = client.mutex("job").lock()?;
-    assert!(guard.remaining() <= max_remaining);
-    guard.check_for(LONG_TTL - 2 * latency)?;
-    assert_err(guard.check_for(LONG_TTL - latency), LeaseTooShort);
+    assert!(guard.lease().remaining() <= max_remaining);
+    guard.lease().check_for(LONG_TTL - 2 * latency)?;
+    assert_err(guard.lease().check_for(LONG_TTL - latency), LeaseTooShort);
 
     redis.suspend_during(is_renewal, &client, latency);
     suspend(&client, LONG_TTL / 3);
     eventually("the lease is renewed", || client.metrics().renewals > 0);
-    assert!(guard.remaining() <= max_remaining);
+    assert!(guard.lease().remaining() <= max_remaining);
 
     let fixed = client
         .mutex("fixed")
         .with_options(fixed_lease(LONG_TTL))
         .lock()?;
     redis.suspend_during(is_renewal, &client, latency);
-    fixed.extend(LONG_TTL)?;
-    assert!(fixed.remaining() <= max_remaining);
+    fixed.lease().extend(LONG_TTL)?;
+    assert!(fixed.lease().remaining() <= max_remaining);
     Ok(())
 }
 
@@ -70,7 +70,7 @@ fn renewal_confirmed_after_the_deadline_does_not_revive_the_lease() -> TestResul
     suspend(&client, LONG_TTL / 2);
     eventually("the watchdog reports a loss", || client.metrics().lost == 1);
     assert_eq!(client.metrics().renewals, 0);
-    wait_until_ended(&guard);
+    wait_until_ended(guard.lease());
     assert_err(guard.unlock(), Lost);
     Ok(())
 }
@@ -97,8 +97,8 @@ fn shortening_a_lease_wakes_the_watchdog() -> TestResult {
     let guard = mutex.lock()?;
     // Lets the watchdog go to sleep with the original deadline.
     thread::sleep(ms(200));
-    guard.extend(secs(2))?;
-    within(secs(2), || wait_until_ended(&guard));
+    guard.lease().extend(secs(2))?;
+    within(secs(2), || wait_until_ended(guard.lease()));
     Ok(())
 }
 
@@ -116,11 +116,11 @@ fn delayed_extend_does_not_undercut_a_later_one(
         .with_options(fixed_lease(initial))
         .lock()?;
     redis.proxy.once(is_renewal, DropRequest);
-    assert_err(guard.extend(secs(120)), Unavailable);
-    guard.extend(LONG_TTL)?;
-    assert!(guard.remaining() > min_remaining);
+    assert_err(guard.lease().extend(secs(120)), Unavailable);
+    guard.lease().extend(LONG_TTL)?;
+    assert!(guard.lease().remaining() > min_remaining);
     redis.replay(&redis.first_request("renew", "job"));
-    assert_server_outlasts(&redis, &guard, Duration::ZERO);
+    assert_server_outlasts(&redis, guard.lease(), Duration::ZERO);
     Ok(())
 }
 
@@ -134,12 +134,12 @@ fn concurrent_extends_agree_with_the_server() -> TestResult {
         .lock()?;
     // The longer extension runs first, but its reply is delayed.
     let delayed = redis.proxy.once(is_renewal, DelayReply(ms(500)));
-    let lease = guard.lease();
+    let lease = guard.lease().clone();
     let longer = thread::spawn(move || lease.extend(LONG_TTL));
     assert!(delayed.wait_hit(TIMEOUT));
-    guard.extend(secs(60))?;
+    guard.lease().extend(secs(60))?;
     join_thread(longer)?;
-    assert_server_outlasts(&redis, &guard, Duration::ZERO);
+    assert_server_outlasts(&redis, guard.lease(), Duration::ZERO);
     Ok(())
 }
 
@@ -155,10 +155,10 @@ fn revocation_is_final(#[case] commands: &[&str], #[case] key_type: &str) -> Tes
     let guard = client.mutex("job").lock()?;
     let owner: String = redis.query("GET job");
     commands.iter().for_each(|command| redis.query(command));
-    wait_until_ended(&guard);
+    wait_until_ended(guard.lease());
     assert_eq!(redis.query::<String>("TYPE job"), key_type);
     redis.query::<()>(&format!("SET job {owner} PX 600000"));
-    assert_err(guard.verify(), Lost);
+    assert_err(guard.lease().verify(), Lost);
     assert_lost(guard.unlock(), LossReason::Revoked);
     assert_eq!(client.metrics().lost, 1);
     Ok(())

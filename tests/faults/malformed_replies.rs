@@ -90,7 +90,7 @@ fn release_reports_an_error() {
         assert_rejected(mutex.lock()?.unlock());
         rule.remove();
         assert_eq!(client.metrics().release_errors, 1);
-        Ok(mutex.try_lock_for(TIMEOUT)?.verify()?)
+        Ok(mutex.try_lock_for(TIMEOUT)?.lease().verify()?)
     });
 }
 
@@ -100,7 +100,7 @@ fn inspection_fails_without_ending_the_lease() {
         let mutex = client.mutex("job");
         let guard = mutex.lock()?;
         proxy.always(is_admin, reply);
-        assert_rejected(guard.verify());
+        assert_rejected(guard.lease().verify());
         assert_rejected(mutex.inspect());
         assert_rejected(mutex.force_unlock());
         Ok(guard.unlock()?)

@@ -29,7 +29,7 @@ fn lock_is_renewed_on_the_connection_that_acquired_it(
         Refusal::Closed => servers.proxy().refuse(true),
     }
     wait_for_renewals(&client, 3);
-    guard.verify()?;
+    guard.lease().verify()?;
     guard.unlock()?;
     // Falling back has not taken the connection from the main pool.
     Ok(client.mutex("other").try_lock()?.unlock()?)
@@ -56,9 +56,9 @@ fn every_operation_of_a_holder_falls_back() -> TestResult {
     for _ in 0..3 {
         assert_err(client.mutex("other").try_lock(), ErrorKind::Unavailable);
     }
-    renewed.verify()?;
+    renewed.lease().verify()?;
     renewed.transaction::<()>(redis::pipe().set("data", 1).ignore())?;
-    fixed.extend(2 * LONG_TTL)?;
+    fixed.lease().extend(2 * LONG_TTL)?;
     writer.downgrade()?.unlock()?;
     fixed.unlock()?;
     Ok(renewed.unlock()?)

@@ -65,7 +65,7 @@ fn unanswered_renewals_do_not_affect_other_locks() -> TestResult {
     let redis = ProxiedServer::start();
     redis.proxy.always(runs_on("renew", "job-7"), DropRequest);
     let mut guards = lock_many(&redis.client_with_ttl(secs(9)), 20)?;
-    wait_until_ended(&guards.remove(7));
+    wait_until_ended(guards.remove(7).lease());
     for guard in guards {
         assert!(redis.renewals(guard.name()) > 0);
         guard.unlock()?;
@@ -99,7 +99,9 @@ fn hundreds_of_locks_survive_a_partition() -> TestResult {
     eventually("a renewal fails", || failures() > 0);
     redis.proxy.black_hole(false);
     for guard in &guards {
-        eventually("the lease is renewed", || guard.remaining() > LONG_TTL / 2);
+        eventually("the lease is renewed", || {
+            guard.lease().remaining() > LONG_TTL / 2
+        });
     }
     // Each timeout costs one connection, however many renewals it carried.
     assert!(redis.proxy.connections_total() < 50);
@@ -136,7 +138,7 @@ fn watchdog_waits_for_a_connection_but_not_past_the_deadline() -> TestResult {
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
     let has_failed = || client.metrics().renewal_failures > 0;
     within(secs(6), || eventually("a renewal fails", has_failed));
-    assert!(guard.remaining() < ms(2500));
+    assert!(guard.lease().remaining() < ms(2500));
     stuck.remove();
     redis.proxy.disconnect_all();
     Ok(())

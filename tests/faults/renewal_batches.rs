@@ -45,7 +45,7 @@ fn hold_locks(deployment: Deployment, count: usize, link: Duration, ttl: Duratio
     for_each(0..32, |thread| {
         for i in (thread..count).step_by(32) {
             let guard = client.mutex(format!("job-{i}")).lock().unwrap();
-            guards.lock().push(guard.into_owned());
+            guards.lock().push(guard.into_sendable());
         }
     });
     thread::sleep(periods * ttl);
@@ -112,8 +112,12 @@ fn unsent_renewal_is_discarded_when_its_guard_is_dropped() -> TestResult {
         guard
     });
     redis.suspend_during(is_acquire, &client, secs(20));
-    let guard = client.mutex("job").with_ttl(secs(60)).lock()?.into_owned();
-    let lease = Lease::clone(&guard);
+    let guard = client
+        .mutex("job")
+        .with_ttl(secs(60))
+        .lock()?
+        .into_sendable();
+    let lease = Lease::clone(guard.lease());
     // Gives the watchdog time to submit its renewal, and then the guard time to stop it.
     thread::sleep(secs(1));
     let release = thread::spawn(move || guard.unlock());

@@ -152,7 +152,7 @@ fn restart_without_persistence_revokes_locks_and_admits_waiters() -> TestResult 
     redis.server.restart()?;
     client.mutex("new").try_lock()?.unlock()?;
     join_thread(waiter)?;
-    wait_until_ended(&renewed);
+    wait_until_ended(renewed.lease());
     for guard in [guard, renewed] {
         assert_lost(guard.unlock(), LossReason::Revoked);
     }
@@ -231,15 +231,15 @@ fn cooldowns_and_panics_are_recorded_when_out_of_memory() -> TestResult {
         .semaphore("rate", 1)
         .with_options(hold_at_least(LONG_TTL));
     let (guard, permit) = (mutex.lock()?, semaphore.acquire()?);
-    let panicking = client.mutex("job").lock()?.into_owned();
+    let panicking = client.mutex("job").lock()?.into_sendable();
     exhaust_memory(&mut server.connection());
     guard.unlock()?;
-    permit.unlock()?;
+    permit.release()?;
     assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
     drop_while_panicking(panicking);
     assert_err(client.mutex("job").try_lock(), OutOfMemory);
     lift_memory_limit(&mut server.connection());
-    assert!(panicked_token(&*client.mutex("job").lock()?).is_some());
+    assert!(panicked_token(client.mutex("job").lock()?.lease()).is_some());
     assert_err(semaphore.try_acquire(), WouldBlock);
     Ok(())
 }

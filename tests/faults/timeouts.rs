@@ -353,7 +353,7 @@ fn downgrade_keeps_the_hold_limit(#[case] limit: LockOptions) -> TestResult {
     let reader = writer.downgrade()?;
     reader.check()?;
     within(secs(4), || {
-        wait_until_ended(&reader);
+        wait_until_ended(reader.lease());
         eventually("the lease expires", || !lock.is_locked().unwrap());
     });
     Ok(())

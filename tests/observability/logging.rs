@@ -82,26 +82,26 @@ fn assert_levels(lease: &Lease, expected: [Level; 2]) {
 fn events_are_logged_once_with_name_and_fencing_token() {
     let no_hook = |_: &str| ();
     with_logger(no_hook, |redis, client| {
-        let lease = client.mutex("released").lock()?.lease();
+        let lease = client.mutex("released").lock()?.lease().clone();
         assert_levels(&lease, [Debug, Debug]);
 
         let guard = client
             .mutex("expired")
             .with_options(fixed_lease(secs(2)))
             .lock()?;
-        let expired = guard.lease();
+        let expired = guard.lease().clone();
         assert_levels(&expired, [Debug, Warn]);
-        assert!(guard.check().is_err() && guard.verify().is_err());
+        assert!(guard.check().is_err() && guard.lease().verify().is_err());
         drop(guard);
 
         let guard = client.mutex("revoked").lock()?;
-        let lease = guard.lease();
+        let lease = guard.lease().clone();
         redis.query::<()>("DEL revoked");
         drop(guard);
         assert_levels(&lease, [Debug, Warn]);
 
         redis.proxy.once(is_renewal, loading_error());
-        assert_levels(&*client.mutex("retried").lock()?, [Debug, Warn]);
+        assert_levels(client.mutex("retried").lock()?.lease(), [Debug, Warn]);
         assert_levels(&expired, [Debug, Warn]);
 
         let denied = redis.builder_as("", "s3cret").build()?.mutex("job").lock();
@@ -147,7 +147,7 @@ fn faulty_logger_does_not_affect_renewal_or_release(#[case] hook: fn(&str)) {
         let guard = client.mutex("job").lock()?;
         eventually("the failure is logged", || logged("was not renewed") > 0);
         let other = client.mutex("other").lock()?;
-        redis.wait_for_renewals(&guard, 2);
+        redis.wait_for_renewals(guard.lease(), 2);
         drop(guard);
         assert!(!redis.exists("job"));
         eventually("other locks are renewed", || redis.renewals("other") >= 2);

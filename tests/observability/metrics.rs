@@ -111,15 +111,15 @@ fn cause_every_event(redis: &ProxiedServer, client: &Client) -> TestResult {
         .with_options(fixed_lease(secs(1)))
         .lock()?;
     for _ in 0..4 {
-        fixed.stale_write_rejected();
-        leasehold::testing::lose(&*mutex.lock()?);
+        fixed.lease().stale_write_rejected();
+        leasehold::testing::lose(mutex.lock()?.lease());
         redis.query::<()>("DEL job");
     }
     redis.proxy.once(is_renewal, loading_error());
     let renewed = client.mutex("renewed").with_ttl(secs(6)).lock()?;
     wait_for_renewals(client, 2);
     renewed.unlock()?;
-    wait_until_ended(&fixed);
+    wait_until_ended(fixed.lease());
 
     set_foreign_lock(&mut redis.connection(), "job", secs(60));
     redis.query::<()>("LPUSH list data");

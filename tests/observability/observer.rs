@@ -45,7 +45,7 @@ fn receives_each_event_in_order() -> TestResult {
     redis.query::<()>("DEL a");
     assert_next(&events, ["a acquired", "a lost"]);
 
-    leasehold::testing::lose(&*client.mutex("b").lock()?);
+    leasehold::testing::lose(client.mutex("b").lock()?.lease());
     assert_next(&events, ["b acquired", "b lost"]);
 
     let guard = client.mutex("c").lock()?;

@@ -41,7 +41,7 @@ fn cancellation_does_not_affect_held_locks() -> TestResult {
     let client = server.builder().cancelled_by(&token).build()?;
     let guard = client.mutex("job").lock()?;
     token.cancel();
-    guard.verify()?;
+    guard.lease().verify()?;
     Ok(guard.unlock()?)
 }
 
@@ -71,24 +71,21 @@ fn auto_traits() {
 
     fn error<T: std::error::Error + Send + Sync + 'static>() {}
     error::<leasehold::Error>();
-    error::<leasehold::Lost>();
 
     fn guard<T: NotSend<A> + NotClone<B> + Sync + Debug + 'static, A, B>() {}
     guard::<leasehold::MutexGuard, _, _>();
     guard::<leasehold::ReentrantMutexGuard, _, _>();
-    guard::<leasehold::FairMutexGuard, _, _>();
     guard::<leasehold::RwLockReadGuard, _, _>();
     guard::<leasehold::RwLockWriteGuard, _, _>();
     guard::<leasehold::MultiMutexGuard, _, _>();
     guard::<leasehold::JobRun, _, _>();
 
-    fn owned_guard<T: NotClone<A> + Send + Sync + Debug + 'static, A>() {}
-    owned_guard::<leasehold::OwnedMutexGuard, _>();
-    owned_guard::<leasehold::OwnedFairMutexGuard, _>();
-    owned_guard::<leasehold::OwnedRwLockWriteGuard, _>();
-    owned_guard::<leasehold::OwnedMultiMutexGuard, _>();
-    owned_guard::<leasehold::OwnedJobRun, _>();
-    owned_guard::<leasehold::SemaphorePermit, _>();
+    fn sendable_guard<T: NotClone<A> + Send + Sync + Debug + 'static, A>() {}
+    sendable_guard::<leasehold::Sendable<leasehold::MutexGuard>, _>();
+    sendable_guard::<leasehold::Sendable<leasehold::RwLockWriteGuard>, _>();
+    sendable_guard::<leasehold::Sendable<leasehold::MultiMutexGuard>, _>();
+    sendable_guard::<leasehold::Sendable<leasehold::JobRun>, _>();
+    sendable_guard::<leasehold::SemaphorePermit, _>();
 }
 
 #[test]

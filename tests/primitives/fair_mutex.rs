@@ -1,17 +1,17 @@
-use leasehold::{FairMutexGuard, OwnedFairMutexGuard, Result};
+use leasehold::{MutexGuard, Result, Sendable};
 
 use crate::helpers::*;
 
-fn lock(client: &Client) -> Result<OwnedFairMutexGuard> {
+fn lock(client: &Client) -> Result<Sendable<MutexGuard>> {
     let guard = client.fair_mutex("job").try_lock_for(TIMEOUT);
-    guard.map(FairMutexGuard::into_owned)
+    guard.map(MutexGuard::into_sendable)
 }
 
 /// Holds the lock briefly, and returns the fencing token.
 fn take_turn(client: &Client) -> FencingToken {
     let guard = lock(client).unwrap();
     thread::sleep(ms(10));
-    guard.verify().unwrap();
+    guard.lease().verify().unwrap();
     guard.fencing_token()
 }
 

@@ -45,7 +45,7 @@ fn exactly_one_waiter_takes_over_from_a_killed_runner() -> TestResult {
     let (server, job) = setup_job();
     let mut runner = spawn_process(&server, LockType::Job, 1);
     let token = runner.recv_line(TIMEOUT).parse()?;
-    let run = |job: &Job| job.run(|run| Ok::<_, Error>(abandoned_token(run)));
+    let run = |job: &Job| job.run(|run| Ok::<_, Error>(abandoned_token(run.lease())));
     let callers = [(); 19].map(|()| enqueue(&server, &server.direct_client().job("job"), run));
     runner.kill();
     let outputs = callers.map(|caller| join_thread(caller).unwrap());
@@ -63,12 +63,12 @@ fn runs_again_until_completed() -> TestResult {
     let run = begin(&job);
     let token = run.fencing_token().get();
     assert_eq!(*run.predecessor(), Predecessor::Clean);
-    lose(&run);
+    lose(run.lease());
     assert_err(run.complete(), Lost);
     // A failed run does not hide the crash before it.
     begin(&job).fail(127)?;
     let run = begin(&job);
-    assert_eq!(abandoned_token(&run), Some(token));
+    assert_eq!(abandoned_token(run.lease()), Some(token));
     run.complete()?;
     assert!(job.begin(Wait::immediate())?.is_none());
     Ok(())
@@ -78,13 +78,16 @@ fn runs_again_until_completed() -> TestResult {
 fn run_that_returns_an_error_does_not_hide_an_earlier_crash() -> TestResult {
     let (_server, job) = setup_job();
     let crashed = begin(&job);
-    lose(&crashed);
+    lose(crashed.lease());
     let called: TestResult<Option<()>> = job.run(|_| Err("job failed".into()));
     assert!(called.is_err());
-    drop(begin(&job).into_owned());
+    drop(begin(&job).into_sendable());
 
     let run = begin(&job);
-    assert_eq!(abandoned_token(&run), Some(crashed.fencing_token().get()));
+    assert_eq!(
+        abandoned_token(run.lease()),
+        Some(crashed.fencing_token().get())
+    );
     run.complete()?;
     assert_eq!(job.inspect()?.predecessor, Predecessor::Clean);
     Ok(())
@@ -133,10 +136,10 @@ fn is_completed_skipped_and_forgotten_when_out_of_memory() -> TestResult {
 fn try_run_and_run_with_tell_a_busy_job_from_a_completed_one() -> TestResult {
     let (server, job) = setup_job();
     let answer = |_: &JobRun| Result::Ok(42);
-    let run = begin(&server.direct_client().job("job")).into_owned();
+    let run = begin(&server.direct_client().job("job")).into_sendable();
     assert_err(job.try_run(answer), WouldBlock);
     assert_times_out(|timeout| job.run_with(timeout, answer));
-    run.fail(1)?;
+    run.into_inner().fail(1)?;
     assert_eq!(job.try_run(answer)?, Some(42));
     assert_eq!(job.try_run(answer)?, None);
     assert_eq!(job.run_with(TIMEOUT, answer)?, None);
@@ -247,7 +250,7 @@ mod late_completion {
     fn begin_and_expire(server: &ProxiedServer, client: &Client, job: &Job) -> JobRun {
         let run = begin(job);
         suspend(client, HOUR);
-        assert!(!run.is_held());
+        assert!(!run.lease().is_held());
         server.query::<()>("PEXPIRE {job}:lh:job 0");
         run
     }
@@ -276,7 +279,7 @@ mod late_completion {
         let (server, job) = setup_job();
         let run = begin(&job);
         server.query::<()>("DEL {job}:lh:job");
-        assert_err(run.verify(), Lost);
+        assert_err(run.lease().verify(), Lost);
         run.complete()?;
         assert!(!call(&job)?);
         Ok(())
@@ -287,11 +290,11 @@ mod late_completion {
         let (server, client) = setup();
         let late = begin_and_expire(&server, &client, &client.job("job"));
         let job = server.direct_client().job("job");
-        let next = on_other_thread(|| begin(&job).into_owned());
+        let next = on_other_thread(|| begin(&job).into_sendable());
         assert_lost(late.complete(), LossReason::Expired);
         assert_eq!(outcomes(&job), [Running, Abandoned]);
         assert!(!is_completed(&job));
-        Ok(next.verify()?)
+        Ok(next.lease().verify()?)
     }
 }
 
@@ -426,7 +429,7 @@ mod schedule {
     #[test]
     fn waiter_gives_up_when_the_next_occurrence_is_due() {
         let (server, job) = setup_job();
-        let _run = begin(&job).into_owned();
+        let _run = begin(&job).into_sendable();
         let next = now() + ms(300);
         assert_err(call(&between(&job, next - HOUR, next)), Missed);
         assert!(now() >= next);
@@ -526,7 +529,7 @@ mod history {
         let disconnect = server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
         let run = begin(&job);
         server.replay(&server.last_request("acquire"));
-        run.rollback()?;
+        run.release_unused()?;
         assert_eq!(disconnect.hits(), 1);
         assert_eq!(outcomes(&job), expected);
         assert_eq!(server.query::<u32>(&format!("HLEN {KEY}")), 20);

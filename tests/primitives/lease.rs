@@ -55,7 +55,7 @@ fn ttl_comes_from_the_handle_then_the_client_then_the_default() -> TestResult {
         let guard = mutex.lock()?;
         let actual = server.ttl("job");
         assert!((ttl / 2..=ttl).contains(&actual), "{actual:?} of {ttl:?}");
-        assert!(guard.remaining() <= actual);
+        assert!(guard.lease().remaining() <= actual);
     }
     Ok(())
 }
@@ -65,8 +65,11 @@ fn expires_when_the_server_is_unresponsive() -> TestResult {
     let (server, client) = setup();
     let guard = client.mutex("job").with_ttl(SHORT_TTL).lock()?;
     server.proxy.black_hole(true);
-    wait_until_ended(&guard);
-    assert_eq!(guard.check().unwrap_err().reason(), LossReason::Expired);
+    wait_until_ended(guard.lease());
+    assert_eq!(
+        guard.check().unwrap_err().loss_reason(),
+        Some(LossReason::Expired)
+    );
     drop(server.direct_client().mutex("job").try_lock_for(TIMEOUT)?);
     Ok(())
 }
@@ -81,7 +84,7 @@ fn expiry_is_attributed_to_max_hold_only_at_that_limit() -> TestResult {
             .with_options(LockOptions::new().max_hold(max_hold))
             .lock()?;
         suspend(&client, HOUR);
-        assert_lost(guard.check_for(Duration::ZERO), reason);
+        assert_lost(guard.lease().check_for(Duration::ZERO), reason);
     }
     Ok(())
 }
@@ -92,9 +95,16 @@ fn expiry_during_a_suspend_is_signaled() -> TestResult {
     let (_server, client) = setup();
     let guard = client.mutex("job").with_options(fixed_lease(HOUR)).lock()?;
     // Let the watchdog go to sleep first.
-    assert!(guard.lost().recv_timeout(ms(200)).unwrap_err().is_timeout());
+    assert!(
+        guard
+            .lease()
+            .lost()
+            .recv_timeout(ms(200))
+            .unwrap_err()
+            .is_timeout()
+    );
     suspend(&client, 2 * HOUR);
-    wait_until_ended(&guard);
+    wait_until_ended(guard.lease());
     Ok(())
 }
 
@@ -111,9 +121,9 @@ fn loss_wakes_every_selecting_thread() -> TestResult {
         assert!(lease.check().unwrap_err().to_string().contains("job"));
     };
     thread::scope(|scope| {
-        scope.spawn(|| work(&guard));
+        scope.spawn(|| work(guard.lease()));
         scope.spawn(|| work(&guard.lease()));
-        lose(&guard);
+        lose(guard.lease());
     });
     Ok(())
 }
@@ -123,7 +133,7 @@ fn outlives_its_client() -> TestResult {
     let (server, client) = setup();
     let guard = client.mutex("job").with_ttl(SHORT_TTL).lock()?;
     drop(client);
-    server.wait_for_renewals(&guard, 2);
+    server.wait_for_renewals(guard.lease(), 2);
     guard.unlock()?;
     assert!(!server.exists("job"));
     eventually("the connections close", || server.proxy.connections() == 0);
@@ -136,5 +146,5 @@ fn survives_the_late_rollback_of_an_earlier_attempt() -> TestResult {
     server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
     let guard = client.mutex("job").try_lock_for(TIMEOUT)?;
     server.replay(&server.first_request("leave", "job"));
-    Ok(guard.verify()?)
+    Ok(guard.lease().verify()?)
 }

@@ -48,7 +48,7 @@ fn accepts_one_to_64_valid_names() -> TestResult {
 fn try_lock_acquires_all_or_nothing() -> TestResult {
     let (server, client) = setup();
     for name in NAMES {
-        let _guard = client.mutex(name).lock()?.into_owned();
+        let _guard = client.mutex(name).lock()?.into_sendable();
         assert_err(client.multi_mutex(NAMES).try_lock(), WouldBlock);
         assert_eq!(locked(&server), [name]);
     }
@@ -185,7 +185,7 @@ fn unlock_reports_the_most_serious_error() -> TestResult {
 #[test]
 fn owned_guard_is_exempt_from_deadlock_detection() -> TestResult {
     let (_server, client) = setup();
-    let _guard = client.multi_mutex(NAMES).lock()?.into_owned();
+    let _guard = client.multi_mutex(NAMES).lock()?.into_sendable();
     assert_times_out(|timeout| client.mutex("c").try_lock_for(timeout));
     Ok(())
 }

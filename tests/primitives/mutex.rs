@@ -1,9 +1,9 @@
-use leasehold::{BusyAsNone, Mutex, MutexGuard, OwnedMutexGuard, Result};
+use leasehold::{BusyAsNone, Mutex, MutexGuard, Result, Sendable};
 
 use crate::helpers::*;
 
-fn lock(client: &Client) -> Result<OwnedMutexGuard> {
-    client.mutex("job").lock().map(MutexGuard::into_owned)
+fn lock(client: &Client) -> Result<Sendable<MutexGuard>> {
+    client.mutex("job").lock().map(MutexGuard::into_sendable)
 }
 
 #[test]
@@ -32,10 +32,10 @@ fn force_unlock_releases_a_foreign_lock() -> TestResult {
 mod leader_election {
     use super::*;
 
-    fn stand_by(client: &Client) -> Result<OwnedMutexGuard> {
+    fn stand_by(client: &Client) -> Result<Sendable<MutexGuard>> {
         let mutex = client.mutex("job").with_ttl(SHORT_TTL);
         let guard = mutex.lock_with(Wait::forever().through_outages())?;
-        Ok(guard.into_owned())
+        Ok(guard.into_sendable())
     }
 
     #[test]
@@ -46,7 +46,7 @@ mod leader_election {
         let standby = enqueue(&server, &client, stand_by);
         leader.kill();
         let guard = join_thread(standby)?;
-        assert_eq!(abandoned_token(&guard), Some(token));
+        assert_eq!(abandoned_token(guard.lease()), Some(token));
         Ok(())
     }
 
@@ -57,34 +57,24 @@ mod leader_election {
         let standby = enqueue(&server, &server.direct_client(), stand_by);
         server.server.kill()?;
         assert_err(client.mutex("other").with_ttl(secs(7)).lock(), Unavailable);
-        wait_until_ended(&leader);
+        wait_until_ended(leader.lease());
         server.server.restart()?;
         assert!(join_thread(standby)?.fencing_token() > leader.fencing_token());
         Ok(())
     }
 }
 
-mod with {
+mod unlock {
     use super::*;
-
-    #[test]
-    fn skips_the_closure_if_the_acquire_fails() -> TestResult {
-        let (server, client) = setup();
-        let with = |client: Client| client.mutex("job").with::<()>(|_| unreachable!());
-        let guard = client.mutex("job").lock()?;
-        assert_err(with(server.client()), Deadlock);
-        let _guard = guard.into_owned();
-        assert_times_out(|timeout| with(server.builder().max_wait(timeout).build()?));
-        Ok(())
-    }
 
     /// redisson#4698.
     #[test]
     fn fails_if_the_lock_was_lost() {
         let (_server, client) = setup();
         let check = |name, lose: &dyn Fn(&Lease)| {
-            let error = client.mutex(name).with(lose).unwrap_err();
-            assert_eq!((error.kind(), error.name()), (Lost, Some(name)));
+            let guard = client.mutex(name).lock().unwrap();
+            lose(guard.lease());
+            assert_eq!(assert_err(guard.unlock(), Lost).name(), Some(name));
         };
         check("a", &lose);
         check("b", &|_| suspend(&client, HOUR));
@@ -92,11 +82,12 @@ mod with {
     }
 
     #[test]
-    fn succeeds_if_only_the_release_times_out() -> TestResult {
+    fn is_retried_after_a_timeout() -> TestResult {
         let server = ProxiedServer::start();
         let client = server.builder().io_timeout(secs(1)).build()?;
+        let guard = client.mutex("job").lock()?;
         let dropped = server.proxy.always(is_release, Action::DropRequest);
-        client.mutex("job").with(|_| ())?;
+        assert!(assert_err(guard.unlock(), Unavailable).is_indeterminate());
         assert!(server.exists("job"));
         dropped.remove();
         eventually("the release is retried", || !server.exists("job"));
@@ -128,7 +119,9 @@ mod cooldown {
             .mutex("job")
             .with_ttl(WEEK)
             .with_options(hold_at_least(HOUR));
-        mutex.with(|_| suspend(&client, HOUR))?;
+        let guard = mutex.lock()?;
+        suspend(&client, HOUR);
+        guard.unlock()?;
         assert!(!server.exists("job"));
         Ok(())
     }
@@ -145,7 +138,7 @@ mod cooldown {
             assert!(message.contains("cooldown"), "{message}");
             assert!(mutex.force_unlock()?);
         }
-        assert!(panicked_token(&*mutex.lock()?).is_some());
+        assert!(panicked_token(mutex.lock()?.lease()).is_some());
         Ok(())
     }
 }
@@ -168,7 +161,7 @@ mod panic {
         assert_times_out(|timeout| other.try_lock_for(timeout));
         drop_while_panicking(guard);
         let (inspected, next) = (other.inspect()?.predecessor, other.lock()?);
-        assert_eq!(panicked_token(&next), Some(token));
+        assert_eq!(panicked_token(next.lease()), Some(token));
         assert_eq!(inspected, *next.predecessor());
         Ok(())
     }
@@ -182,7 +175,9 @@ mod panic {
             }
         }
         let (_server, client) = setup();
-        client.mutex("job").with(|_| drop_while_panicking(()))?;
+        let guard = client.mutex("job").lock()?;
+        drop_while_panicking(());
+        guard.unlock()?;
         assert_eq!(*lock(&client)?.predecessor(), Predecessor::Clean);
         drop_while_panicking(LockOnDrop(client.mutex("job")));
         assert_eq!(*lock(&client)?.predecessor(), Predecessor::Clean);
@@ -290,7 +285,7 @@ mod deadlock {
         for lose in [&lose as &dyn Fn(&Lease), &revoke, &expire] {
             let lost = mutex.lock()?;
             let waiter = enqueue_locally(&client, |client| lock(client)?.unlock());
-            lose(&lost);
+            lose(lost.lease());
             let guard = mutex.lock()?;
             assert!(guard.fencing_token() > lost.fencing_token());
             assert_err(lost.unlock(), Lost);
@@ -410,7 +405,7 @@ mod handoff {
             let token = guard.fencing_token().get();
             drop_while_panicking(guard);
             guard = join_thread(next)?;
-            assert_eq!(panicked_token(&guard), Some(token));
+            assert_eq!(panicked_token(guard.lease()), Some(token));
             assert!(format!("{:?}", guard.predecessor()).contains("\"me@"));
         }
         assert_eq!(server.proxy.count(is_acquire), 1);

@@ -43,13 +43,17 @@ fn does_not_nest_with_other_mutex_types_or_clients() -> TestResult {
         LockType::Fair.of(&client, "job"),
         LockType::Reentrant.of(&server.client(), "job"),
     ] {
-        mutex.with(|_| assert_err(other.try_lock_for(TIMEOUT), Deadlock))?;
-        mutex.with(|_| assert_err(other.try_lock(), WouldBlock))?;
+        let guard = mutex.lock()?;
+        assert_err(other.try_lock_for(TIMEOUT), Deadlock);
+        assert_err(other.try_lock(), WouldBlock);
+        guard.unlock()?;
         let _guard = other.lock()?;
         assert_err(mutex.lock(), Deadlock);
     }
-    mutex.with(|_| assert_err(multi.lock(), Deadlock))?;
-    mutex.with(|_| assert_err(multi.try_lock(), WouldBlock))?;
+    let guard = mutex.lock()?;
+    assert_err(multi.lock(), Deadlock);
+    assert_err(multi.try_lock(), WouldBlock);
+    guard.unlock()?;
     let _guard = multi.lock()?;
     assert_err(mutex.lock(), Deadlock);
     Ok(())
@@ -63,10 +67,9 @@ fn lost_lock_cannot_be_reentered_until_every_guard_is_dropped() -> TestResult {
     let (outer, inner) = (mutex.lock()?, mutex.lock()?);
     let token = outer.fencing_token();
     server.query::<()>("DEL job");
-    wait_until_ended(&inner);
-    assert!(!outer.is_held() && !inner.is_held());
+    wait_until_ended(inner.lease());
+    assert!(!outer.lease().is_held() && !inner.lease().is_held());
     assert_err(mutex.lock(), Lost);
-    assert_err(mutex.with(|_| ()), Lost);
     assert_err(outer.unlock(), Lost);
     assert_err(mutex.try_lock(), Lost);
     on_other_thread(|| mutex.lock()?.unlock())?;
@@ -84,8 +87,8 @@ fn nested_guards_share_the_outermost_lease() -> TestResult {
     let mutex = client.reentrant_mutex("job");
     let outer = mutex.clone().with_options(fixed_lease(HOUR)).lock()?;
     let inner = mutex.with_ttl(WEEK).lock()?;
-    assert!(inner.remaining() <= HOUR);
-    inner.extend(2 * HOUR)?;
-    assert!(outer.remaining() > HOUR);
+    assert!(inner.lease().remaining() <= HOUR);
+    inner.lease().extend(2 * HOUR)?;
+    assert!(outer.lease().remaining() > HOUR);
     Ok(())
 }

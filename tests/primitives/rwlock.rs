@@ -68,8 +68,8 @@ fn downgrade_keeps_a_shortened_deadline() -> TestResult {
         .rw_lock("job")
         .with_options(fixed_lease(WEEK))
         .write()?;
-    writer.extend(HOUR)?;
-    assert!(writer.downgrade()?.remaining() < HOUR);
+    writer.lease().extend(HOUR)?;
+    assert!(writer.downgrade()?.lease().remaining() < HOUR);
     Ok(())
 }
 

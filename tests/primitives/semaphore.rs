@@ -26,10 +26,10 @@ fn large_request_is_not_overtaken() -> TestResult {
     assert_eq!(semaphore.available_permits()?, 1);
     let [large, small] = [3, 1].map(|n| enqueue(&server, &semaphore, move |s| s.acquire_many(n)));
     assert_err(semaphore.try_acquire(), WouldBlock);
-    two.unlock()?;
+    two.release()?;
     let large = join_thread(large)?;
     assert_eq!(waiters(&server), 1);
-    large.unlock()?;
+    large.release()?;
     let _small = join_thread(small)?;
     assert_eq!(semaphore.available_permits()?, 2);
     Ok(())
@@ -42,10 +42,10 @@ fn release_admits_as_many_waiters_as_fit() -> TestResult {
     let all = semaphore.acquire_many(4)?;
     let request = |n| enqueue(&server, &semaphore, move |s| s.acquire_many(n).unwrap());
     let [admitted @ .., last] = [1, 2, 1, 1].map(request);
-    all.unlock()?;
+    all.release()?;
     assert_eq!(waiters(&server), 1);
     let [_first, second, _third] = admitted.map(join_thread);
-    second.unlock()?;
+    second.release()?;
     let _last = join_thread(last);
     assert_eq!(semaphore.available_permits()?, 1);
     Ok(())
@@ -59,15 +59,15 @@ fn raising_the_limit_admits_waiters() -> TestResult {
     let queue = [(); 2].map(|()| enqueue(&server, &semaphore, Semaphore::acquire));
     semaphore.set_permits(3)?;
     for admitted in queue.map(join_thread) {
-        admitted?.unlock()?;
+        admitted?.release()?;
     }
 
     // After a reset, a handle's limit applies once the semaphore is idle.
     semaphore.reset_permits()?;
     let larger = client.semaphore("job", 5);
     assert_err(larger.try_acquire_many(3), WouldBlock);
-    permit.unlock()?;
-    Ok(larger.try_acquire_many(5)?.unlock()?)
+    permit.release()?;
+    Ok(larger.try_acquire_many(5)?.release()?)
 }
 
 #[test]
@@ -80,11 +80,11 @@ fn lowering_the_limit_revokes_nothing() -> TestResult {
     wait_for_renewals(&client, 4);
     for permit in permits {
         assert_err(semaphore.try_acquire(), WouldBlock);
-        permit.unlock()?;
+        permit.release()?;
     }
     let _second = semaphore.try_acquire()?;
     assert_err(semaphore.try_acquire(), WouldBlock);
-    Ok(last.unlock()?)
+    Ok(last.release()?)
 }
 
 #[test]
@@ -95,9 +95,9 @@ fn waiting_for_an_own_permit_is_not_a_deadlock() -> TestResult {
     thread::scope(|scope| {
         scope.spawn(|| {
             eventually("the holder is queued", || waiters(&server) == 1);
-            permit.unlock().unwrap();
+            permit.release().unwrap();
         });
-        Ok(semaphore.acquire()?.unlock()?)
+        Ok(semaphore.acquire()?.release()?)
     })
 }
 
@@ -111,9 +111,9 @@ fn permits_of_a_killed_holder_expire_while_another_is_renewed() -> TestResult {
     holder.recv_line(TIMEOUT);
     let waiter = enqueue(&server, &semaphore, |s| s.try_acquire_many_for(2, TIMEOUT));
     holder.kill();
-    join_thread(waiter)?.unlock()?;
+    join_thread(waiter)?.release()?;
     assert_eq!(semaphore.available_permits()?, 2);
-    Ok(renewed.unlock()?)
+    Ok(renewed.release()?)
 }
 
 #[test]
@@ -123,9 +123,9 @@ fn deleting_the_key_revokes_holders_and_admits_waiters() -> TestResult {
     let both = semaphore.clone().with_ttl(SHORT_TTL).acquire_many(2)?;
     let waiter = enqueue(&server, &semaphore, Semaphore::acquire);
     server.query::<()>("DEL {job}:lh:sem");
-    wait_until_ended(&both);
-    join_thread(waiter)?.unlock()?;
-    assert_err(both.unlock(), Lost);
+    wait_until_ended(both.lease());
+    join_thread(waiter)?.release()?;
+    assert_err(both.release(), Lost);
     assert_eq!(semaphore.available_permits()?, 2);
     Ok(())
 }
@@ -179,10 +179,10 @@ fn cooldown_is_not_shortened_by_a_crash_an_extension_or_a_release() -> TestResul
     // If this process died now, the lease alone would have to cover the cooldown.
     let granted_at = Duration::from_micros(permit.fencing_token().get());
     assert!(expires_in() + std::time::UNIX_EPOCH.elapsed()? > granted_at + HOUR + ms(100));
-    permit.extend(secs(60))?;
-    assert!(permit.remaining() <= secs(60));
+    permit.lease().extend(secs(60))?;
+    assert!(permit.lease().remaining() <= secs(60));
     assert!(expires_in() > HOUR - TIMEOUT);
-    permit.unlock()?;
+    permit.release()?;
     assert_eq!(semaphore.available_permits()?, 0);
     Ok(())
 }

@@ -74,7 +74,7 @@ fn one_thread_runs_per_held_lock() {
         assert_eq!(watchdogs(), 0);
 
         // Contention spawns further threads, which must exit with their client.
-        let guard = client.mutex("job").lock()?.into_owned();
+        let guard = client.mutex("job").lock()?.into_sendable();
         assert_times_out(|timeout| server.client().mutex("job").try_lock_for(timeout));
         drop(client);
         guard.unlock()?;
@@ -117,8 +117,11 @@ fn exhaust_threads() -> TestResult {
         eventually("acquires fail", acquire_fails);
         guard.check().unwrap();
         suspend(&client, secs(60));
-        wait_until_ended(&guard);
-        assert_eq!(guard.check().unwrap_err().reason(), LossReason::Expired);
+        wait_until_ended(guard.lease());
+        assert_eq!(
+            guard.check().unwrap_err().loss_reason(),
+            Some(LossReason::Expired)
+        );
 
         eventually("no lease awaits a watchdog", || {
             survivor = client.mutex("survivor").try_lock().ok();

@@ -23,7 +23,7 @@ fn node_whose_reply_was_lost_is_not_rolled_back_under_the_holder() -> TestResult
 
     // The extension counts the first and the third node, and the second one's lease runs out.
     redlock.set_partitioned(1, true);
-    guard.extend(secs(60))?;
+    guard.lease().extend(secs(60))?;
     second.query::<()>("PEXPIRE job 0");
     stalled_rollback.remove();
     assert!(client.flush(TIMEOUT));
@@ -49,7 +49,7 @@ fn cleanup_is_repeated_where_a_vote_was_indeterminate(#[values(false, true)] use
     if used {
         guard.unlock().unwrap();
     } else {
-        guard.rollback().unwrap();
+        guard.release_unused().unwrap();
     }
     assert!(client.flush(TIMEOUT));
     assert!(cleanups.hits() >= 2, "{}", cleanups.hits());
@@ -60,7 +60,7 @@ fn cleanup_is_repeated_where_a_vote_was_indeterminate(#[values(false, true)] use
 /// Each case leaves `a` unlocked. Another library holds `z`, and `split` on two of three nodes.
 #[rstest]
 #[case::release("a", |c: &Client| c.mutex("a").lock()?.unlock())]
-#[case::rollback("a", |c: &Client| c.mutex("a").lock()?.rollback())]
+#[case::rollback("a", |c: &Client| c.mutex("a").lock()?.release_unused())]
 #[case::partial_multi_mutex("a", |c: &Client| c.multi_mutex(["a", "z"]).try_lock().map(drop))]
 #[case::minority_grant("split", |c: &Client| c.mutex("split").try_lock().map(drop))]
 fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(

@@ -66,12 +66,12 @@ fn timeout_is_honored(#[values(0..1, 1..2, 1..3, 0..3)] slow: Range<usize>) -> T
     let (redlock, holder) = start(3);
     let client = client_with_long_timeouts(redlock.builder());
     probe(&client, "warm-up")?;
-    let mut guards = vec![holder.mutex("held").lock()?.into_owned()];
+    let mut guards = vec![holder.mutex("held").lock()?.into_sendable()];
     let mut attempt = |free: &str| {
         for name in ["held", free] {
             let (elapsed, result) = timed(|| client.mutex(name).try_lock_for(ms(200)));
             assert_in_time(elapsed.max(ms(200)), ms(200), free);
-            guards.extend(result.map(MutexGuard::into_owned));
+            guards.extend(result.map(MutexGuard::into_sendable));
         }
     };
     black_hole(&redlock, slow.clone(), true);
@@ -99,10 +99,13 @@ fn lease_expires_on_the_client_before_any_node() -> TestResult {
         delay_replies(node, ms(500));
     }
     for lease in [20, 30, 10].map(secs) {
-        guard.extend(lease)?;
+        guard.lease().extend(lease)?;
         for node in &redlock.nodes {
             let limit = node.ttl("job").min(lease - ms(500));
-            assert!(guard.is_held() && guard.remaining() <= limit, "{guard:?}");
+            assert!(
+                guard.lease().is_held() && guard.lease().remaining() <= limit,
+                "{guard:?}"
+            );
         }
     }
     Ok(())
@@ -117,14 +120,14 @@ fn reordered_extend_does_not_shorten_the_quorum_lease() -> TestResult {
         .lock()?;
     let late = &redlock.nodes[2];
     let rule = inject_once(late, "renew", Action::DropRequest);
-    guard.extend(secs(13))?;
+    guard.lease().extend(secs(13))?;
     assert!(rule.wait_hit(TIMEOUT));
     redlock.set_partitioned(1, true);
-    eventually("extend succeeds", || guard.extend(secs(60)).is_ok());
+    eventually("extend succeeds", || guard.lease().extend(secs(60)).is_ok());
     late.replay(&late.first_request("renew", "job"));
     let mut ttls = [0, 1, 2].map(|node| redlock.nodes[node].ttl("job"));
     ttls.sort();
-    assert!(guard.remaining() <= ttls[1], "{guard:?} {ttls:?}");
+    assert!(guard.lease().remaining() <= ttls[1], "{guard:?} {ttls:?}");
     Ok(())
 }
 
@@ -136,8 +139,8 @@ fn slow_voter(redlock: &RedlockFixture, script: &'static str) -> RuleHandle {
 }
 
 #[rstest]
-#[case::second_round("raise", |_, guard: MutexGuard| guard.verify())]
-#[case::extend("renew", |_, guard: MutexGuard| guard.extend(secs(30)))]
+#[case::second_round("raise", |_, guard: MutexGuard| guard.lease().verify())]
+#[case::extend("renew", |_, guard: MutexGuard| guard.lease().extend(secs(30)))]
 #[case::release("release", |_, guard: MutexGuard| guard.unlock())]
 #[case::force_unlock("force_unlock", |m: Mutex, _guard| m.force_unlock().map(|held| assert!(held)))]
 fn operation_waits_for_the_deciding_vote(
@@ -168,11 +171,10 @@ fn release_waits_for_the_vote_that_proves_a_loss() {
     let (redlock, client) = start(5);
     redlock.set_partitioned(4, true);
     inject(&redlock.nodes[0], "release", Action::DelayReply(ms(300)));
-    let result = client.mutex("job").with(|_| {
-        wait_for_copies(&redlock, 4);
-        (0..3).for_each(|i| redlock.nodes[i].query("DEL job"));
-    });
-    assert_fails(result, ErrorKind::Lost);
+    let guard = client.mutex("job").lock().unwrap();
+    wait_for_copies(&redlock, 4);
+    (0..3).for_each(|i| redlock.nodes[i].query("DEL job"));
+    assert_fails(guard.unlock(), ErrorKind::Lost);
 }
 
 #[test]

@@ -19,7 +19,7 @@ macro_rules! guards {
         $(
             impl Guard for leasehold::$guard {
                 fn lease(&self) -> &Lease {
-                    self
+                    self.lease()
                 }
 
                 fn unlock(self: Box<Self>) -> Result<()> {
@@ -30,9 +30,19 @@ macro_rules! guards {
     };
 }
 
+impl Guard for leasehold::SemaphorePermit {
+    fn lease(&self) -> &Lease {
+        self.lease()
+    }
+
+    fn unlock(self: Box<Self>) -> Result<()> {
+        self.release()
+    }
+}
+
 impl Guard for leasehold::JobRun {
     fn lease(&self) -> &Lease {
-        self
+        self.lease()
     }
 
     fn unlock(self: Box<Self>) -> Result<()> {
@@ -41,7 +51,7 @@ impl Guard for leasehold::JobRun {
 }
 
 guards! {
-    MutexGuard ReentrantMutexGuard FairMutexGuard RwLockWriteGuard RwLockReadGuard SemaphorePermit
+    MutexGuard ReentrantMutexGuard RwLockWriteGuard RwLockReadGuard
 }
 
 /// A guard of any type.

@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use leasehold::{
-    Client, Error, ErrorKind, FairMutex, FairMutexGuard, JobRun, Lease, LockOptions, Mutex,
-    MutexGuard, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
-    Wait,
+    Client, Error, ErrorKind, FairMutex, JobRun, Lease, LockOptions, Mutex, MutexGuard, Result,
+    RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit, Wait,
 };
 
 use crate::args::{Job, Lock, WaitPolicy};
@@ -73,7 +72,6 @@ pub(super) enum Acquisition {
 
 pub(super) enum Guard {
     Mutex(MutexGuard),
-    FairMutex(FairMutexGuard),
     Read(RwLockReadGuard),
     /// The write lock is released first, so that the next holder of the mutex finds it free.
     Pair {
@@ -87,19 +85,18 @@ pub(super) enum Guard {
 impl Guard {
     pub(super) fn lease(&self) -> &Lease {
         match self {
-            Self::Mutex(guard) => guard,
-            Self::FairMutex(guard) => guard,
-            Self::Read(guard) => guard,
+            Self::Mutex(guard) => guard.lease(),
+            Self::Read(guard) => guard.lease(),
             Self::Pair { mutex, .. } => mutex.lease(),
-            Self::Semaphore(guard) => guard,
-            Self::Job(run) => run,
+            Self::Semaphore(guard) => guard.lease(),
+            Self::Job(run) => run.lease(),
         }
     }
 
     /// Returns both leases of a pair, or the only lease twice.
     pub(super) fn leases(&self) -> [&Lease; 2] {
         match self {
-            Self::Pair { write, mutex } => [mutex.lease(), write],
+            Self::Pair { write, mutex } => [mutex.lease(), write.lease()],
             _ => [self.lease(); 2],
         }
     }
@@ -108,14 +105,13 @@ impl Guard {
     pub(super) fn finish(self, exit_code: u8) -> Result<()> {
         match self {
             Self::Mutex(guard) => guard.unlock(),
-            Self::FairMutex(guard) => guard.unlock(),
             Self::Read(guard) => guard.unlock(),
             Self::Pair { write, mutex } => match (write.unlock(), mutex.finish(exit_code)) {
                 // A loss takes precedence over a release that is being retried.
                 (Err(e), _) if e.is_lost() || e.kind() == ErrorKind::Indeterminate => Err(e),
                 (write, mutex) => mutex.and(write),
             },
-            Self::Semaphore(guard) => guard.unlock(),
+            Self::Semaphore(guard) => guard.release(),
             Self::Job(run) if exit_code == 0 => run.complete(),
             Self::Job(run) => run.fail(exit_code.into()),
         }
@@ -123,12 +119,11 @@ impl Guard {
 
     pub(super) fn rollback(self) -> Result<()> {
         match self {
-            Self::Mutex(guard) => guard.rollback(),
-            Self::FairMutex(guard) => guard.rollback(),
-            Self::Read(guard) => guard.rollback(),
-            Self::Pair { write, mutex } => write.rollback().and(mutex.rollback()),
-            Self::Semaphore(guard) => guard.rollback(),
-            Self::Job(run) => run.rollback(),
+            Self::Mutex(guard) => guard.release_unused(),
+            Self::Read(guard) => guard.release_unused(),
+            Self::Pair { write, mutex } => write.release_unused().and(mutex.rollback()),
+            Self::Semaphore(guard) => guard.release_unused(),
+            Self::Job(run) => run.release_unused(),
         }
     }
 }
@@ -249,7 +244,7 @@ fn acquire_pair(
                     WaitPolicy::NonBlocking | WaitPolicy::Timeout(Duration::ZERO)
                 ) || is_limited
                 {
-                    return Err(loss.into());
+                    return Err(loss);
                 }
             }
             Err(error) if is_redlock(&error) => return Ok(mutex),
@@ -300,7 +295,7 @@ fn lock_fair_mutex(lock: FairMutex, limits: Limits, policy: WaitPolicy) -> Resul
     let lock = apply(lock, limits.max_hold, |lock, value| {
         lock.with_options(LockOptions::new().max_hold(value))
     });
-    Ok(Guard::FairMutex(match policy {
+    Ok(Guard::Mutex(match policy {
         WaitPolicy::NonBlocking => lock.try_lock()?,
         WaitPolicy::Timeout(timeout) => lock.try_lock_for(timeout)?,
         WaitPolicy::Forever => lock.lock()?,

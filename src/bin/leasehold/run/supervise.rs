@@ -244,7 +244,7 @@ impl Supervisor<'_> {
             ""
         };
         let message = match loss {
-            Some(loss) => describe(&loss.into()),
+            Some(loss) => describe(&loss),
             None => self.expiry_message(),
         };
         report_in_background(format!("{message}; {action}{others}"));

@@ -28,9 +28,9 @@ fn contend(client: &Client, name: &str, fault: fn(usize, &Client, &Lease)) {
         let (mutex, client, section) = (client.mutex(name), client.clone(), section.clone());
         thread::spawn(move || {
             let guard = mutex.lock().unwrap();
-            section.run(&guard, || {
+            section.run(guard.lease(), || {
                 yield_randomly();
-                fault(index, &client, &guard);
+                fault(index, &client, guard.lease());
             });
             drop(guard);
             section.run(&mutex.lock().unwrap(), yield_randomly);
@@ -79,7 +79,7 @@ fn loss_during_handoff_preserves_mutual_exclusion() {
 #[test]
 fn guard_outlives_its_client() {
     explore(|client, name| {
-        let guard = client.mutex(name).lock().unwrap().into_owned();
+        let guard = client.mutex(name).lock().unwrap().into_sendable();
         let holder = thread::spawn(move || {
             yield_randomly();
             guard.check().unwrap();
@@ -99,7 +99,7 @@ fn panicking_holder_releases_the_lock() {
         let panicking = thread::spawn(move || {
             let result = catch_unwind(AssertUnwindSafe(|| {
                 let guard = mutex.lock().unwrap();
-                shared.run(&guard, yield_randomly);
+                shared.run(guard.lease(), yield_randomly);
                 resume_unwind(Box::new(()));
             }));
             assert!(result.unwrap_err().is::<()>(), "unexpected panic");
