@@ -58,6 +58,7 @@
 //!   and [`Predecessor`].
 //! - `metrics`: exports [`Metrics`] through `metrics` 0.25. Your exporter must use the same
 //!   version, or it will not see them.
+//! - `cli`: builds the [`leasehold` binary](guide::cli). It adds nothing to the library.
 //! - `testing`: provides temporary servers and fault injection. Redis or Valkey must be installed.
 //!
 //! # Platform support

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{collections::HashMap, env, fs};
 
-use assert_cmd::assert::Assert;
 use leasehold::LockInfo;
-use tempfile::TempDir;
+use test_support::assert_cmd::assert::Assert;
+use test_support::tempfile::TempDir;
 
 use crate::prelude::*;
 

@@ -23,10 +23,10 @@ mod signals;
 mod terminal;
 
 mod prelude {
-    pub(crate) use predicates::str::contains;
-    pub(crate) use rstest::rstest;
     pub(crate) use rustix::process::Signal;
+    pub(crate) use test_support::predicates::str::contains;
     pub(crate) use test_support::prelude::*;
+    pub(crate) use test_support::rstest::rstest;
 
     pub(crate) use crate::fixture::*;
     pub(crate) use crate::process::*;

@@ -8,10 +8,10 @@ use std::os::unix::{fs::OpenOptionsExt, process::CommandExt};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Mutex;
 
-use assert_cmd::assert::Assert;
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use rustix::process::{Pid, ioctl_tiocsctty, kill_process, kill_process_group, setsid};
 use rustix::termios::{tcgetwinsize, tcsetwinsize};
+use test_support::assert_cmd::assert::Assert;
 
 use crate::prelude::*;
 

@@ -11,8 +11,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
 use test_support::prelude::*;
+use test_support::tempfile::TempDir;
 
 use Event::*;
 

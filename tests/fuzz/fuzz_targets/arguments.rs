@@ -2,28 +2,16 @@
 #![no_main]
 #![allow(dead_code, unreachable_pub)]
 
-#[path = "../../../src/bin/leasehold/args.rs"]
+#[path = "../../../src/bin/leasehold/args/mod.rs"]
 mod args;
-#[path = "../../../src/bin/leasehold/connect.rs"]
-mod connect;
-#[path = "../../../src/bin/leasehold/cron.rs"]
-mod cron;
-#[path = "../../../src/bin/leasehold/duration.rs"]
-mod duration;
+#[path = "../../../src/bin/leasehold/connection.rs"]
+mod connection;
 #[path = "../../../src/bin/leasehold/failure.rs"]
 mod failure;
-#[path = "../../../src/bin/leasehold/history.rs"]
-mod history;
-#[path = "../../../src/bin/leasehold/info.rs"]
-mod info;
-#[path = "../../../src/bin/leasehold/list.rs"]
-mod list;
-#[path = "../../../src/bin/leasehold/pair.rs"]
-mod pair;
-#[path = "../../../src/bin/leasehold/schedule.rs"]
+#[path = "../../../src/bin/leasehold/locks/mod.rs"]
+mod locks;
+#[path = "../../../src/bin/leasehold/schedule/mod.rs"]
 mod schedule;
-#[path = "../../../src/bin/leasehold/term.rs"]
-mod term;
 
 use clap::Parser;
 use libfuzzer_sys::fuzz_target;

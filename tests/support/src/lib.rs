@@ -38,6 +38,10 @@ pub use time::*;
 pub use tls::*;
 pub use topology::*;
 
+/// The dependencies of tests/cli.
+#[cfg(feature = "cli")]
+pub use {assert_cmd, predicates, rstest, tempfile};
+
 /// Everything in this crate, plus the `std`, `leasehold` and `redis` items that most tests need.
 pub mod prelude {
     pub use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,0 +1,287 @@
+//! Argument definitions. Doc comments in this file become `--help` text and man pages.
+
+pub(crate) mod usage;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Parser, Subcommand, ValueEnum};
+use jiff::tz::TimeZone;
+use leasehold::parse_duration;
+
+use crate::connection::Connection;
+use crate::locks::Kind;
+use crate::schedule;
+
+/// Distributed locks for shell scripts and cron jobs, backed by Redis or Valkey
+#[derive(Debug, Parser)]
+#[command(name = "leasehold", version, max_term_width = 100)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a command while holding a lock
+    ///
+    /// A watchdog renews the lease until the command exits. The command's environment includes
+    /// LEASEHOLD_NAME, LEASEHOLD_FENCING_TOKEN and LEASEHOLD_HELD=true. Durations are given in
+    /// seconds (0.5) or with units (1m 30s).
+    #[command(
+        alias = "lock",
+        override_usage = "leasehold run [OPTIONS] <NAME> -- <COMMAND>…\n       leasehold run [OPTIONS] <NAME> -c <STRING>"
+    )]
+    Run(Run),
+    /// Run a command on one host, unless it has already succeeded
+    ///
+    /// The first caller runs the command while the others wait. If it succeeds, they exit with 0;
+    /// otherwise one of them retries. For a recurring job, pass --schedule or --every. The command
+    /// then receives its scheduled time in LEASEHOLD_OCCURRENCE.
+    #[command(
+        override_usage = "leasehold once [OPTIONS] <NAME> -- <COMMAND>…\n       leasehold once [OPTIONS] <NAME> -c <STRING>"
+    )]
+    Once(Once),
+    /// Show the last 20 attempts of a job, newest first
+    History(Show),
+    /// Delete a job's completion, so that the next caller runs it again
+    Forget {
+        /// Job name
+        name: String,
+    },
+    /// List locks that have holders or waiters, and completed jobs
+    List(List),
+    /// Show a lock's holders and waiters, and a job's last attempt
+    Show(Show),
+    /// Revoke a lock from its holders
+    Unlock(Unlock),
+    /// Change a semaphore's permit limit
+    SetPermits(SetPermits),
+    /// Monitor locks in a live table
+    Watch(Watch),
+    /// Check the server for unsafe configuration
+    Doctor(Doctor),
+    /// End the restart quarantine of new servers
+    ///
+    /// With --redlock or --restart-quarantine, a new server refuses locks because it is
+    /// indistinguishable from one that lost its data. This command is safe only if no lock has
+    /// been held on any of the servers within the maximum TTL.
+    EndQuarantine(Confirmation),
+    /// Install man pages and completions for bash, zsh and fish
+    InstallDocs {
+        /// Data directory, such as ~/.local/share or /usr/local/share
+        directory: PathBuf,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Exit status: the command's own; 128 + N if killed by signal N; 1 (or -E) lock \
+    busy; 64 usage error; 69 server unavailable; 75 lock lost; 126 command not executable; \
+    127 command not found."
+)]
+pub(crate) struct Run {
+    #[command(flatten)]
+    pub(crate) job: Job,
+    #[command(flatten)]
+    pub(crate) lock: Lock,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Exit status: 0 if the job succeeded, now or earlier; the command's own if it \
+    failed; 1 (or -E) still running elsewhere (with --nonblock or --wait); 64 usage error; \
+    69 server unavailable; 75 lock lost or occurrence missed; 128 + N interrupted by signal N."
+)]
+pub(crate) struct Once {
+    #[command(flatten)]
+    pub(crate) job: Job,
+    /// Run once per occurrence of a crontab schedule, such as '0 3 * * *' or @daily
+    ///
+    /// This does not start a timer. Pass the same expression as in the crontab entry.
+    #[arg(long, value_name = "CRON", value_parser = schedule::parse_cron)]
+    pub(crate) schedule: Option<schedule::Crontab>,
+    /// Time zone of --schedule, such as UTC or Europe/Berlin [default: local time]
+    #[arg(long, value_name = "ZONE", value_parser = schedule::parse_time_zone, requires = "schedule")]
+    pub(crate) timezone: Option<TimeZone>,
+    /// Run once per period, aligned to the Unix epoch
+    #[arg(long, value_name = "DURATION", value_parser = schedule::parse_period, conflicts_with_all = ["schedule", "timezone"])]
+    pub(crate) every: Option<Duration>,
+    /// How long to retain a success, measured from its completion [default: 7d]
+    ///
+    /// This is not a schedule. With --schedule or --every, a success is retained for at least a
+    /// week past the next occurrence.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) keep: Option<Duration>,
+}
+
+/// Options shared by `run` and `once`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Job {
+    /// Lock name
+    pub(crate) name: String,
+    /// Command to run, with its arguments
+    #[arg(
+        last = true,
+        required_unless_present = "script",
+        conflicts_with = "script",
+        value_name = "COMMAND"
+    )]
+    pub(crate) command: Vec<OsString>,
+    /// Run STRING with $SHELL
+    #[arg(short = 'c', long = "command", value_name = "STRING")]
+    pub(crate) script: Option<OsString>,
+
+    /// Fail immediately if the lock is busy
+    #[arg(short, long, visible_aliases = ["nb", "nonblocking"])]
+    nonblock: bool,
+    /// Wait at most this long, retrying through outages (0 means --nonblock)
+    #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "nonblock")]
+    wait: Option<Duration>,
+    /// Exit status if the lock is busy
+    #[arg(short = 'E', long, value_name = "NUMBER", default_value_t = 1)]
+    pub(crate) conflict_exit_code: u8,
+
+    /// Lease TTL: how long the lock survives a crash of its holder [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) ttl: Option<Duration>,
+    /// Use a fixed lease that is never renewed
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["ttl", "max_hold"])]
+    pub(crate) lease: Option<Duration>,
+    /// Limit the total hold time, so that a hung command loses the lock
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) max_hold: Option<Duration>,
+
+    /// Action to take if the lock is lost or about to expire
+    #[arg(long, value_enum, default_value_t = OnLost::Term, value_name = "ACTION")]
+    pub(crate) on_lost: OnLost,
+    /// Grace period between SIGTERM and SIGKILL when the lock is lost
+    ///
+    /// After a forwarded signal or a failed job, this applies to processes that outlive the
+    /// command.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5s")]
+    pub(crate) kill_after: Duration,
+}
+
+impl Job {
+    pub(crate) fn wait_policy(&self) -> WaitPolicy {
+        match self.wait {
+            Some(Duration::ZERO) => WaitPolicy::NonBlocking,
+            Some(timeout) => WaitPolicy::Timeout(timeout),
+            None if self.nonblock => WaitPolicy::NonBlocking,
+            None => WaitPolicy::Forever,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitPolicy {
+    NonBlocking,
+    Timeout(Duration),
+    Forever,
+}
+
+/// Options that select the primitive.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Lock {
+    /// Acquire a shared lock
+    #[arg(short, long, group = "kind")]
+    pub(crate) shared: bool,
+    /// Acquire an exclusive lock, which also excludes --shared (default)
+    #[arg(short = 'x', long, visible_short_alias = 'e', conflicts_with_all = ["shared", "permits"])]
+    exclusive: bool,
+    /// Ignored, for compatibility with flock: the command never inherits the lock
+    #[arg(short = 'o', long)]
+    close: bool,
+    /// Acquire a semaphore permit, allowing at most NUMBER concurrent commands
+    #[arg(long, value_name = "NUMBER", group = "kind", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) permits: Option<u32>,
+    /// Acquire the exclusive lock in FIFO order
+    #[arg(long, group = "kind")]
+    pub(crate) fair: bool,
+    /// Keep the lock or permit in cooldown until this long after it was acquired
+    ///
+    /// Time spent waiting for --shared holders counts toward this duration, so a long wait can use
+    /// up the cooldown before the command starts.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["shared", "fair"])]
+    pub(crate) hold_at_least: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum OnLost {
+    /// Send SIGTERM, then SIGKILL after --kill-after
+    Term,
+    /// Send SIGKILL immediately
+    Kill,
+    /// Let the command continue without the lock
+    Ignore,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct List {
+    /// Glob pattern, such as order:* or job-?
+    #[arg(default_value = "*", hide_default_value = true)]
+    pub(crate) pattern: String,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Watch {
+    /// Glob pattern, such as order:* or job-?
+    #[arg(default_value = "*", hide_default_value = true)]
+    pub(crate) pattern: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Doctor {
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Show {
+    /// Lock name
+    pub(crate) name: String,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Unlock {
+    /// Lock name
+    pub(crate) name: String,
+    /// Acknowledge that the holder keeps running until it detects the loss
+    #[arg(long, required = true)]
+    pub(crate) force: bool,
+    /// Revoke only this kind of lock
+    #[arg(long, value_enum)]
+    pub(crate) kind: Option<Kind>,
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SetPermits {
+    /// Semaphore name
+    pub(crate) name: String,
+    /// The new limit, which overrides --permits until it is reset or unused for a week
+    #[arg(value_parser = clap::value_parser!(u32).range(1..), required_unless_present = "reset")]
+    pub(crate) permits: Option<u32>,
+    /// Remove the limit, so that --permits applies again once the semaphore is idle
+    #[arg(long, conflicts_with = "permits")]
+    pub(crate) reset: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Confirmation {
+    /// Skip the confirmation prompt
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}

@@ -1,0 +1,51 @@
+//! The subcommands. Each one returns the exit code of the process.
+
+mod doctor;
+mod end_quarantine;
+mod forget;
+mod history;
+mod install_docs;
+mod list;
+mod run;
+mod set_permits;
+mod show;
+mod unlock;
+mod watch;
+
+use crate::args::{Args, Command};
+use crate::failure::Result;
+use crate::schedule;
+use run::lock::Mode;
+
+pub(crate) fn dispatch(args: Args) -> Result<u8> {
+    let connection = args.connection;
+    if connection.verbose {
+        env_logger::Builder::new()
+            .parse_filters("leasehold=trace")
+            .init();
+    }
+    match &args.command {
+        Command::Run(options) => run::run(&connection, &options.job, Mode::from(&options.lock)),
+        Command::Once(options) => {
+            let mode = Mode::Once {
+                occurrence: schedule::current_occurrence(
+                    options.schedule.as_ref(),
+                    options.timezone.as_ref(),
+                    options.every,
+                )?,
+                retention: options.keep,
+            };
+            run::run(&connection, &options.job, mode)
+        }
+        Command::History(options) => history::history(&connection, options),
+        Command::Forget { name } => forget::forget(&connection, name),
+        Command::Show(options) => show::show(&connection, options),
+        Command::List(options) => list::list(&connection, options),
+        Command::Watch(options) => watch::watch(&connection, options),
+        Command::Doctor(options) => doctor::doctor(&connection, options),
+        Command::Unlock(options) => unlock::unlock(&connection, options),
+        Command::EndQuarantine(options) => end_quarantine::end_quarantine(&connection, options),
+        Command::SetPermits(options) => set_permits::set_permits(&connection, options),
+        Command::InstallDocs { directory } => install_docs::install_docs(directory),
+    }
+}

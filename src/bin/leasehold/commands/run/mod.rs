@@ -1,0 +1,267 @@
+//! `leasehold run` and `leasehold once`: run a command while holding a lock.
+
+pub(super) mod lock;
+mod nested;
+mod progress;
+mod release;
+
+use std::io::{IsTerminal, stderr};
+use std::mem;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::{Duration, SystemTime};
+
+use leasehold::{AttemptOutcome, Client, Lease, LockState};
+
+use crate::args::{Job, WaitPolicy};
+use crate::connection::Connection;
+use crate::failure::{Failure, LOST, Result, UNAVAILABLE, exit_code};
+use crate::locks::Kind;
+use crate::output::duration::rounded;
+use crate::output::info::{age, summary};
+use crate::output::term::{in_background, report, report_in_background};
+use crate::output::text::escape;
+use crate::schedule;
+use crate::supervision::command::Command;
+use crate::supervision::descendants::Group;
+use crate::supervision::signals::{Origin, Signals, reraise_keyboard_signal};
+use crate::supervision::supervisor::{Outcome, Supervisor};
+use lock::{Acquisition, Guard, Mode};
+use progress::Progress;
+use release::{ROLLBACK_TIMEOUT, release, rollback};
+
+/// Returns the exit status of the command, unless the lock was lost.
+pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> {
+    let start = SystemTime::now();
+    // Install handlers first, so that a signal cannot leak the lock.
+    let signals = Signals::listen().map_err(|e| {
+        Failure::new(
+            UNAVAILABLE,
+            format!("failed to install signal handlers: {e}"),
+        )
+    })?;
+    let command = Command::new(job)?;
+    let mut builder = connection.builder()?.cancelled_by(&signals.cancellation);
+    if let Some(ttl) = job.ttl {
+        builder = builder.ttl(ttl);
+    }
+    if !connection.has_label() {
+        builder = builder.label(&command.label());
+    }
+    let client = builder.build()?;
+    warn_of_overridden_permits(&client, job, mode);
+    if let Some(occurrence) = mode.occurrence()
+        && let Ok(early) = occurrence.time.duration_since(SystemTime::now())
+    {
+        signals.sleep(early);
+    }
+    let acquired = acquire(connection, &client, job, mode, &signals);
+    if acquired.is_err() {
+        // Let the library roll back an acquire whose reply was lost.
+        client.flush(ROLLBACK_TIMEOUT);
+    }
+    let Acquisition::Acquired(guard) = acquired? else {
+        report_skipped(connection, &client, job, mode);
+        warn_of_late_start(job, mode, start);
+        return Ok(0);
+    };
+    let lease = guard.lease().clone();
+    let is_once = mode.kind() == Kind::Job;
+    let process = match command.spawn(&variables(&lease, mode)) {
+        Ok(process) => process,
+        // A command that is missing from cron's PATH must appear in the history.
+        Err(failure) if is_once => {
+            release(guard, &client, job, &signals, failure.code);
+            return Err(failure);
+        }
+        Err(failure) => {
+            rollback(guard, &client);
+            return Err(failure);
+        }
+    };
+    let group = process.group();
+    match Supervisor::new(process, guard.leases(), job, mode.kind()).run(&signals) {
+        Outcome::Exited(status) => {
+            let code = release(guard, &client, job, &signals, code(status));
+            if let Some(signal) = status.signal()
+                && group == Group::Inherited
+            {
+                reraise_keyboard_signal(signal);
+            }
+            Ok(code)
+        }
+        Outcome::Interrupted(signal) => {
+            let name = &job.name;
+            report_in_background(format!(
+                "job {name:?} was interrupted by signal {signal} and is not completed"
+            ));
+            Ok(release(guard, &client, job, &signals, exit_code(signal)))
+        }
+        Outcome::LockLost => {
+            if let Guard::Job(run) = guard {
+                // If the lease has already ended, the attempt is recorded as abandoned instead.
+                let _ = run.fail(LOST.into());
+            }
+            Ok(LOST)
+        }
+        Outcome::Unkillable => {
+            // The watchdog ends with this process, and the next holder sees an abandoned lock.
+            mem::forget(guard);
+            Ok(LOST)
+        }
+    }
+}
+
+/// Warns only at a terminal, so that cron sends no mail. With `--verbose` the library logs it.
+fn warn_of_overridden_permits(client: &Client, job: &Job, mode: Mode) {
+    if let Mode::Semaphore { permits, .. } = mode
+        && stderr().is_terminal()
+    {
+        let semaphore = client.semaphore(&job.name, permits);
+        // An unresponsive server must not delay the acquire.
+        in_background(move || {
+            if let Ok(Some(leasehold::Permits { total: limit, .. })) =
+                semaphore.inspect().map(|info| info.permits)
+                && limit != permits
+            {
+                let name = semaphore.name();
+                report(&format!(
+                    "--permits {permits} is ignored: {name:?} already has a limit of {limit}"
+                ));
+            }
+        });
+    }
+}
+
+/// Explains why a completed job was skipped.
+fn report_skipped(connection: &Connection, client: &Client, job: &Job, mode: Mode) {
+    let name = &job.name;
+    let is_interactive = connection.verbose || stderr().is_terminal();
+    let has_defaults = matches!(
+        mode,
+        Mode::Once {
+            occurrence: None,
+            retention: None
+        }
+    );
+    if !is_interactive && !has_defaults {
+        return;
+    }
+    let history = client.job(name).history().unwrap_or_default();
+    let success = history
+        .iter()
+        .find(|attempt| attempt.outcome == AttemptOutcome::Succeeded);
+    let Some(success) = success else {
+        if is_interactive {
+            report(&format!("skipping {name:?}: already completed"));
+        }
+        return;
+    };
+    let completed_at = success.runner.since + success.duration.unwrap_or_default();
+    let elapsed = age(completed_at);
+    // Without a schedule, a nightly job would silently run only once a week.
+    let hint = if has_defaults && elapsed > Duration::from_secs(3600) {
+        "pass --schedule or --every if the job recurs, or --keep if it does not"
+    } else if is_interactive {
+        "use 'leasehold forget' to run it again"
+    } else {
+        return;
+    };
+    let subject = success.occurrence.map_or("already".into(), |time| {
+        format!("occurrence {}", schedule::format(time))
+    });
+    report(&format!(
+        "skipping {name:?}: {subject} completed on {} at {} ({} ago); {hint}",
+        escape(&success.runner.host),
+        humantime::format_rfc3339_seconds(completed_at),
+        rounded(elapsed)
+    ));
+}
+
+/// Warns even without a terminal, because a schedule that differs from the scheduler's would
+/// otherwise skip runs silently.
+fn warn_of_late_start(job: &Job, mode: Mode, start: SystemTime) {
+    if let Some(occurrence) = mode.occurrence()
+        && let Some(delay) = occurrence.excessive_delay(start)
+    {
+        report(&format!(
+            "job {:?} was skipped, but this call started {} after its occurrence {}; \
+             check that --schedule or --every, and the time zone, match the scheduler's",
+            job.name,
+            rounded(delay),
+            schedule::format(occurrence.time),
+        ));
+    }
+}
+
+/// Acquires the lock. Fails if a signal arrives first, so that the command never starts after one.
+fn acquire(
+    connection: &Connection,
+    client: &Client,
+    job: &Job,
+    mode: Mode,
+    signals: &Signals,
+) -> Result<Acquisition> {
+    let progress = Progress::show(client, job, mode.kind());
+    // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
+    let would_deadlock = nested::wait_would_deadlock(client, job, mode)?;
+    let policy = if would_deadlock {
+        WaitPolicy::NonBlocking
+    } else {
+        job.wait_policy()
+    };
+    let acquired = lock::acquire(client, job, mode, policy);
+    drop(progress);
+    if let Ok(signal) = signals.received.try_recv() {
+        if let Ok(Acquisition::Acquired(guard)) = acquired {
+            rollback(guard, client);
+        }
+        if signal.origin == Origin::Keyboard {
+            reraise_keyboard_signal(signal.number);
+        }
+        return Err(Failure::silent(exit_code(signal.number)));
+    }
+    match acquired {
+        Err(e) if e.is_busy() && would_deadlock => Err(nested::deadlock(&job.name)),
+        Err(e) if e.is_busy() => Err(conflict(connection, client, job, mode.kind())),
+        acquired => Ok(acquired?),
+    }
+}
+
+/// Reports a busy lock at a terminal or with `--verbose`. Otherwise prints nothing, like flock(1),
+/// so that cron sends no mail.
+fn conflict(connection: &Connection, client: &Client, job: &Job, kind: Kind) -> Failure {
+    let code = job.conflict_exit_code;
+    if !connection.verbose && !stderr().is_terminal() {
+        return Failure::silent(code);
+    }
+    let name = &job.name;
+    let hint = "increase --wait or retry later";
+    let state = match kind.inspect_blocker(client, name) {
+        Ok(info) if info.state == LockState::Cooldown => summary(&info),
+        Ok(info) if info.is_locked() => format!("{}; {hint}", summary(&info)),
+        _ => format!("busy; {hint}"),
+    };
+    Failure::new(code, format!("lock {name:?} is {state}"))
+}
+
+/// Returns the environment variables to export to the command.
+fn variables(lease: &Lease, mode: Mode) -> Vec<(&'static str, String)> {
+    let mut variables = vec![
+        ("LEASEHOLD_NAME", lease.name().to_owned()),
+        ("LEASEHOLD_FENCING_TOKEN", lease.fencing_token().to_string()),
+        ("LEASEHOLD_HELD", "true".to_owned()),
+        nested::variable(lease.name()),
+    ];
+    if let Some(occurrence) = mode.occurrence() {
+        variables.push(("LEASEHOLD_OCCURRENCE", schedule::format(occurrence.time)));
+    }
+    variables
+}
+
+fn code(status: ExitStatus) -> u8 {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => u8::try_from(code).unwrap_or(u8::MAX),
+        (None, signal) => signal.map_or(u8::MAX, exit_code),
+    }
+}

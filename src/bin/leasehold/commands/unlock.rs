@@ -1,0 +1,73 @@
+//! `leasehold unlock --force`: revokes a lock from its holders.
+
+use leasehold::{Client, LockInfo, LockKind};
+
+use crate::args::Unlock;
+use crate::connection::Connection;
+use crate::failure::Result;
+use crate::locks::{Kind, inspect_all, pair};
+use crate::output::info::{kind_name, summary};
+use crate::output::term;
+use crate::output::text::escape;
+
+/// Returns 0 even if the lock was free.
+pub(super) fn unlock(connection: &Connection, options: &Unlock) -> Result<u8> {
+    let client = connection.client()?;
+    let name = &options.name;
+    let mut held = inspect_all(&client, name)?;
+    if let [(_, mutex), (_, rw_lock), ..] = &held[..]
+        && options.kind.is_none()
+    {
+        match pair::representative(mutex, rw_lock) {
+            Some(LockKind::Mutex) => held.retain(|(kind, _)| *kind != Kind::RwLock),
+            // The mutex's holder is only waiting for readers.
+            Some(_) => held.retain(|(kind, _)| *kind != Kind::Mutex),
+            None => {}
+        }
+    }
+    held.retain(|(kind, info)| info.is_locked() && options.kind.is_none_or(|only| only == *kind));
+    if held.is_empty() {
+        term::print(&format!("{}: not locked\n", escape(name)))?;
+    }
+    for (kind, mut info) in held {
+        if !options.confirmation.yes {
+            info = confirm(&client, kind, info)?;
+        }
+        let outcome = if revoke(&client, kind, name)? {
+            "revoked"
+        } else {
+            "already released"
+        };
+        let (name, kind, state) = (escape(name), kind_name(info.kind), summary(&info));
+        term::print(&format!("{name}: {kind} {outcome}; it was {state}\n"))?;
+    }
+    Ok(0)
+}
+
+/// Revokes a lock, including the other half of an exclusive run's pair.
+fn revoke(client: &Client, kind: Kind, name: &str) -> Result<bool> {
+    if matches!(kind, Kind::Mutex | Kind::RwLock)
+        && let [(_, mutex), (_, rw_lock), ..] = &inspect_all(client, name)?[..]
+        && pair::representative(mutex, rw_lock) == Some(LockKind::Mutex)
+    {
+        let was_held = Kind::RwLock.force_unlock(client, name)?;
+        return Ok(Kind::Mutex.force_unlock(client, name)? || was_held);
+    }
+    Ok(kind.force_unlock(client, name)?)
+}
+
+/// Prompts for confirmation, and again if the holder changed in the meantime.
+fn confirm(client: &Client, kind: Kind, mut info: LockInfo) -> Result<LockInfo> {
+    loop {
+        let (name, state) = (&info.name, summary(&info));
+        term::confirm(&format!(
+            "The {} {name:?} is {state}. Revoke it?",
+            kind_name(info.kind)
+        ))?;
+        let now = kind.inspect(client, name)?;
+        if !now.is_locked() || now.fencing_token == info.fencing_token {
+            return Ok(info);
+        }
+        info = now;
+    }
+}

@@ -1,0 +1,25 @@
+//! Duration formatting.
+
+use std::time::Duration;
+
+/// Formats a duration with at most two units, such as `3m 5s` or `250ms`.
+pub(crate) fn rounded(d: Duration) -> String {
+    let rounded = match d.as_secs() {
+        0 => Duration::from_millis(u64::from(d.subsec_millis())),
+        seconds => Duration::from_secs(seconds),
+    };
+    let text = humantime::format_duration(rounded).to_string();
+    text.split(' ').take(2).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_duration_is_shown_in_whole_seconds() {
+        assert_eq!(rounded(Duration::from_millis(185_400)), "3m 5s");
+        assert_eq!(rounded(Duration::from_micros(250_900)), "250ms");
+        assert_eq!(rounded(Duration::from_secs(100_000)), "1day 3h");
+    }
+}

@@ -1,0 +1,168 @@
+//! Describes locks, their holders and their waiters.
+
+use std::time::{Duration, SystemTime};
+
+use leasehold::{Attempt, LockInfo, LockKind, LockState, Participant, Predecessor};
+
+use super::attempt;
+use super::duration::rounded;
+use super::text::escape;
+
+pub(crate) const HEADERS: [&str; 7] = [
+    "NAME",
+    "KIND",
+    "HOLDER",
+    "HELD FOR",
+    "TTL LEFT",
+    "WAITERS",
+    "FENCING TOKEN",
+];
+
+/// Returns the spelling that `--kind` accepts.
+pub(crate) fn kind_name(kind: LockKind) -> &'static str {
+    match kind {
+        LockKind::Mutex => "mutex",
+        LockKind::RwLock => "rw-lock",
+        LockKind::Semaphore => "semaphore",
+        LockKind::Job => "job",
+        _ => "unknown",
+    }
+}
+
+fn state_name(state: LockState) -> &'static str {
+    match state {
+        LockState::Free => "free",
+        LockState::Held => "held",
+        LockState::Cooldown => "cooldown",
+        LockState::Completed => "completed",
+        LockState::Foreign => "foreign",
+        _ => "unknown",
+    }
+}
+
+/// Returns a phrase such as `held by backup@db1/4711/main since 2026-12-17T03:00:00Z (5m 3s)`.
+pub(crate) fn summary(info: &LockInfo) -> String {
+    if let Some(oldest) = info.holders.first() {
+        return format!(
+            "held by {} since {}",
+            holders(info),
+            time_and_age(oldest.since)
+        );
+    }
+    match (info.state, &info.foreign_value) {
+        (LockState::Cooldown, _) => format!(
+            "in cooldown for another {}",
+            rounded(info.expires_in.unwrap_or_default())
+        ),
+        (LockState::Foreign, Some(value)) => format!("another program's key with value {value:?}"),
+        (LockState::Foreign, None) => "another program's key".into(),
+        (state, _) => state_name(state).into(),
+    }
+}
+
+/// Names the oldest holder and counts the others. Falls back to the state if there is no holder.
+fn holders(info: &LockInfo) -> String {
+    let mut text = match info.holders.first() {
+        Some(oldest) => escape(oldest),
+        None => format!("({})", state_name(info.state)),
+    };
+    if info.holder_count > 1 {
+        text += &format!(" and {} more", info.holder_count - 1);
+    }
+    if let Some(permits) = info.permits {
+        text += &format!(" ({} of {} permits free)", permits.available, permits.total);
+    }
+    text
+}
+
+/// Returns a lock's cells in the order of [`HEADERS`].
+pub(crate) fn row(info: &LockInfo) -> [String; 7] {
+    let duration = |d: Option<Duration>| d.map_or("-".into(), rounded);
+    [
+        escape(&info.name),
+        kind_name(info.kind).into(),
+        holders(info),
+        duration(info.holders.first().map(|holder| age(holder.since))),
+        duration(info.expires_in),
+        info.waiter_count.to_string(),
+        info.fencing_token
+            .map_or("-".into(), |token| token.to_string()),
+    ]
+}
+
+/// Formats a lock with one line per known property, holder and waiter.
+pub(crate) fn describe(info: &LockInfo, last_attempt: Option<&Attempt>) -> String {
+    let state = match (info.state, info.expires_in) {
+        (LockState::Foreign, None) => "foreign (unrelated data, or a lock that never expires)",
+        (state, _) => state_name(state),
+    };
+    let permits = info
+        .permits
+        .map(|permits| format!("{} of {} free", permits.available, permits.total));
+    let mut rows = vec![
+        ("name", Some(info.name.clone())),
+        ("kind", Some(kind_name(info.kind).into())),
+        ("state", Some(state.into())),
+        ("value", info.foreign_value.clone()),
+        ("expires in", info.expires_in.map(rounded)),
+        (
+            "fencing token",
+            info.fencing_token.map(|token| token.to_string()),
+        ),
+        ("permits", permits),
+        ("last attempt", last_attempt.map(attempt::summary)),
+        ("last crash", describe_crash(&info.predecessor)),
+    ];
+    for (role, listed, count) in [
+        ("holder", &info.holders, info.holder_count),
+        ("waiter", &info.waiters, info.waiter_count),
+    ] {
+        for participant in listed {
+            rows.push((role, Some(describe_participant(participant, info.kind))));
+        }
+        let unlisted = count.saturating_sub(listed.len() as u64);
+        rows.push(("", (unlisted > 0).then(|| format!("and {unlisted} more"))));
+    }
+    rows.into_iter()
+        .filter_map(|(property, value)| Some(format!("{property:<14}{}\n", escape(value?))))
+        .collect()
+}
+
+fn describe_participant(participant: &Participant, kind: LockKind) -> String {
+    let text = format!("{participant} since {}", time_and_age(participant.since));
+    match kind {
+        LockKind::RwLock if participant.shared => format!("{text}, read"),
+        LockKind::RwLock => format!("{text}, write"),
+        LockKind::Semaphore => format!("{text}, permits: {}", participant.permits),
+        LockKind::Mutex if participant.shared => format!("{text}, read"),
+        _ => text,
+    }
+}
+
+fn describe_crash(predecessor: &Predecessor) -> Option<String> {
+    match predecessor {
+        Predecessor::Panicked {
+            fencing_token,
+            holder,
+            ..
+        } => Some(format!("{holder} panicked (fencing token {fencing_token})")),
+        Predecessor::Abandoned {
+            fencing_token,
+            holder,
+            ..
+        } => Some(format!(
+            "{holder} died or lost the lock (fencing token {fencing_token} or later)"
+        )),
+        _ => None,
+    }
+}
+
+fn time_and_age(since: SystemTime) -> String {
+    let time = humantime::format_rfc3339_seconds(since);
+    format!("{time} ({})", rounded(age(since)))
+}
+
+/// Returns the time since a server timestamp. The result is subject to clock skew.
+pub(crate) fn age(since: SystemTime) -> Duration {
+    since.elapsed().unwrap_or_default()
+}

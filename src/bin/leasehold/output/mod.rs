@@ -1,0 +1,7 @@
+//! Formatting and printing.
+
+pub(crate) mod attempt;
+pub(crate) mod duration;
+pub(crate) mod info;
+pub(crate) mod term;
+pub(crate) mod text;
