@@ -29,6 +29,8 @@ pub(crate) struct ClientInner {
     pub(crate) settings: Settings,
     pub(super) starter: Starter,
     host: Arc<str>,
+    #[cfg(all(feature = "testing", unix))]
+    pub(crate) leases: crate::testing::LeaseRegistry,
 }
 
 pub(crate) struct Settings {
@@ -55,6 +57,8 @@ impl ClientHandle {
             settings,
             starter: Starter::default(),
             host: host_name().into(),
+            #[cfg(all(feature = "testing", unix))]
+            leases: Default::default(),
         }))
     }
 

@@ -60,6 +60,8 @@ impl RawGuard {
             deadlock,
             queue_head,
         };
+        #[cfg(all(feature = "testing", unix))]
+        client.leases.register(&state);
         Self {
             watchdog: Some(client.starter.watch(state.clone())),
             lease: Lease { state },

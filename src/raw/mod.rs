@@ -23,6 +23,8 @@ mod watchdog;
 pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
 pub use lease::Lease;
+#[cfg(all(feature = "testing", unix))]
+pub(crate) use lease_state::LeaseState;
 pub(crate) use lock::RawLock;
 pub(crate) use multi::RawMultiGuard;
 pub use predecessor::Predecessor;

@@ -23,19 +23,23 @@
 
 mod find;
 mod launch;
+mod lose;
 mod port;
 mod server;
 mod start;
 
+pub(crate) use lose::LeaseRegistry;
+pub use lose::{lose, lose_by_name};
+// Like the other hidden items, this serves the crate's own tests and is not part of the public API.
+#[doc(hidden)]
 pub use port::Port;
 pub use server::Server;
 
 use std::time::Duration;
 
 use crate::backend::Subscription;
-use crate::protocol::ForceUnlock;
 use crate::raw::deadlock;
-use crate::{Client, Error, Lease, LossReason};
+use crate::{Client, Error};
 
 impl Server {
     /// Returns a client for this server with default settings.
@@ -48,21 +52,8 @@ impl Server {
     }
 }
 
-/// Revokes a lease. Its guard reports the loss immediately, and the next holder sees
-/// [`Predecessor::Abandoned`](crate::Predecessor::Abandoned).
-pub fn lose(lease: &Lease) {
-    let state = &lease.state;
-    if let Ok(backend) = lease.check().and_then(|()| state.backend()) {
-        state.lose(LossReason::Revoked);
-        // If this fails, the lease expires on the server.
-        let _ = backend.force_unlock(&ForceUnlock {
-            keys: state.request.keys.clone(),
-            values: vec![state.acquisition.holder.owner.to_string().into()],
-        });
-    }
-}
-
 /// Returns the number of process-local entries for the locks that `client` holds or waits for.
+#[doc(hidden)]
 pub fn entries(client: &Client) -> usize {
     let backend = &client.inner.backend;
     client.inner.local_queues.len()
@@ -74,6 +65,7 @@ pub fn entries(client: &Client) -> usize {
 }
 
 /// Returns the number of threads that are queued behind another thread of `client`.
+#[doc(hidden)]
 pub fn queued(client: &Client) -> usize {
     client.inner.local_queues.waiting()
 }

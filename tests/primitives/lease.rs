@@ -148,3 +148,28 @@ fn survives_the_late_rollback_of_an_earlier_attempt() -> TestResult {
     server.replay(&server.first_request("leave", "job"));
     Ok(guard.lease().verify()?)
 }
+
+#[test]
+fn lose_by_name_revokes_only_that_lock_of_that_client() -> TestResult {
+    use leasehold::testing::lose_by_name;
+
+    let (server, client) = setup();
+    for kind in LockType::ALL {
+        let guard = kind.of(&client, "job").lock()?;
+        let unrelated = kind.of(&client, "other").lock()?;
+        assert!(!lose_by_name(&server.client(), "job"), "{kind:?}");
+
+        assert!(lose_by_name(&client.clone(), "job"), "{kind:?}");
+        assert_lost(guard.check(), LossReason::Revoked);
+        assert!(!kind.of(&client, "job").is_locked()?, "{kind:?}");
+        assert!(!lose_by_name(&client, "job"), "{kind:?}");
+        unrelated.unlock()?;
+    }
+
+    let uploads = client.semaphore("uploads", 20);
+    let permits = Vec::from_iter((0..20).map(|_| uploads.acquire().unwrap()));
+    assert!(lose_by_name(&client, "uploads"));
+    assert!(permits.iter().all(|permit| permit.check().is_err()));
+    assert_eq!(uploads.available_permits()?, 20);
+    Ok(())
+}

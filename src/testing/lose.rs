@@ -1,0 +1,86 @@
+//! Simulates the loss of a lock.
+
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use crate::protocol::ForceUnlock;
+use crate::raw::LeaseState;
+use crate::{Client, Lease, LossReason};
+
+/// Revokes a lease. Its guard reports the loss immediately, and the next holder sees
+/// [`Predecessor::Abandoned`](crate::Predecessor::Abandoned).
+///
+/// Use [`lose_by_name`] if the guard is out of the test's reach.
+pub fn lose(lease: &Lease) {
+    let state = &lease.state;
+    if let Ok(backend) = lease.check().and_then(|()| state.backend()) {
+        state.lose(LossReason::Revoked);
+        // If this fails, the lease expires on the server.
+        let _ = backend.force_unlock(&ForceUnlock {
+            keys: state.request.keys.clone(),
+            values: vec![state.acquisition.holder.owner.to_string().into()],
+        });
+    }
+}
+
+/// Revokes every lease that `client` or one of its clones holds on a lock called `name`, of any
+/// kind. Returns `false` if there is none.
+///
+/// The guards report the loss immediately, as with [`lose`]. After a
+/// [`force_unlock`](crate::Mutex::force_unlock), they would not notice until their next renewal.
+///
+/// # Examples
+///
+/// ```
+/// use leasehold::Client;
+/// use leasehold::testing::{self, Server};
+///
+/// // The code under test keeps its guard to itself.
+/// fn export(client: &Client, write_batch: impl Fn()) -> leasehold::Result<()> {
+///     let guard = client.mutex("export").lock()?;
+///     for _ in 0..10 {
+///         guard.check()?;
+///         write_batch();
+///     }
+///     guard.unlock()
+/// }
+///
+/// let server = Server::start()?;
+/// let client = server.client();
+/// let result = export(&client, || assert!(testing::lose_by_name(&client, "export")));
+/// assert!(result.unwrap_err().is_lost());
+/// # Ok::<(), leasehold::Error>(())
+/// ```
+#[must_use = "if no such lock was held, the test has not simulated a loss"]
+pub fn lose_by_name(client: &Client, name: &str) -> bool {
+    let mut leases = client.inner.leases.all();
+    leases.retain(|lease| lease.name() == name && lease.is_held());
+    for lease in &leases {
+        lose(lease);
+    }
+    !leases.is_empty()
+}
+
+/// The leases of one client, which [`lose_by_name`] searches.
+#[derive(Default)]
+pub(crate) struct LeaseRegistry(Mutex<Vec<Weak<LeaseState>>>);
+
+impl LeaseRegistry {
+    pub(crate) fn register(&self, state: &Arc<LeaseState>) {
+        let mut leases = self.0.lock();
+        // Leaving room for as many again keeps the amortized cost of pruning constant.
+        if leases.len() == leases.capacity() {
+            leases.retain(|lease| lease.strong_count() > 0);
+            let live = leases.len();
+            leases.reserve(live);
+        }
+        leases.push(Arc::downgrade(state));
+    }
+
+    fn all(&self) -> Vec<Lease> {
+        let leases = self.0.lock();
+        let states = leases.iter().filter_map(Weak::upgrade);
+        states.map(|state| Lease { state }).collect()
+    }
+}
