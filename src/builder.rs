@@ -16,7 +16,7 @@ use crate::env::Variables;
 use crate::error::{Error, Result};
 use crate::options::{LeaseOptions, LeasePolicy, check_duration, check_text};
 use crate::raw::{ClientHandle, Settings};
-use crate::telemetry::{Observer, Telemetry};
+use crate::telemetry::{Event, Observer, Telemetry};
 use crate::wait::CancellationToken;
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
@@ -63,7 +63,7 @@ pub struct ClientBuilder {
     max_ttl: Option<Duration>,
     restart_quarantine: bool,
     cancellation: Option<CancellationToken>,
-    observer: Option<Arc<dyn Observer>>,
+    observer: Option<Observer>,
 }
 
 #[derive(Clone)]
@@ -401,8 +401,28 @@ impl ClientBuilder {
         self
     }
 
-    /// Registers an [`Observer`] for this client's lock events.
-    pub fn observer(mut self, observer: impl Observer) -> Self {
+    /// Registers a closure that receives the [`Event`]s of this client's locks.
+    ///
+    /// Events are delivered in order on a dedicated thread, so a slow or panicking observer cannot
+    /// affect locking. Up to 4,096 events are buffered, and further ones are dropped.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use leasehold::Client;
+    /// use leasehold::telemetry::EventKind;
+    ///
+    /// let client = Client::builder()
+    ///     .url("redis://127.0.0.1/")
+    ///     .observer(|event| {
+    ///         if let EventKind::Lost(_) | EventKind::ReleaseFailed(_) = event.kind() {
+    ///             eprintln!("alert: {event}");
+    ///         }
+    ///     })
+    ///     .build()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn observer(mut self, observer: impl Fn(&Event) + Send + Sync + 'static) -> Self {
         self.observer = Some(Arc::new(observer));
         self
     }

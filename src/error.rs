@@ -20,8 +20,9 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// The error type for lock operations.
 ///
 /// Match on [`kind`](Self::kind) to handle an error. `Display` names the lock and states what
-/// failed and why, so it can be logged alone. `Debug` adds the [`hint`](Self::hint) and the
-/// underlying errors, so an error returned from `main` is readable. Neither includes credentials.
+/// failed and why, so it can be logged alone. `Debug` adds the kind, the underlying errors and the
+/// [`hint`](Self::hint), so an error returned from `main` is readable. Neither includes
+/// credentials.
 ///
 /// # Examples
 ///
@@ -239,7 +240,7 @@ impl fmt::Display for Error {
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self}")?;
+        write!(f, "{:?}: {self}", self.kind())?;
         if let Some(source) = &self.0.source {
             write!(f, "\ncaused by: {source}")?;
         }
@@ -441,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn only_debug_shows_causes_and_the_hint() {
+    fn only_debug_shows_the_kind_causes_and_the_hint() {
         let error = Error::unavailable("failed")
             .for_lock("a")
             .on_node("host:1")
@@ -451,7 +452,7 @@ mod tests {
         assert_eq!(error.to_string(), "lock \"a\": failed");
         assert_eq!(
             format!("{error:?}"),
-            "lock \"a\": failed\ncaused by: reset\nhost:2: down\nhint: retry"
+            "Unavailable: lock \"a\": failed\ncaused by: reset\nhost:2: down\nhint: retry"
         );
     }
 }

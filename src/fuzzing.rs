@@ -35,7 +35,10 @@ pub fn reply(bytes: &[u8]) {
     let _ = AcquireReply::from_redis_value_ref(&value);
     let _ = Ownership::from_redis_value_ref(&value);
     let _ = Snapshot::from_redis_value_ref(&value);
-    let _ = Predecessor::new(Crash::from_redis_value(value).ok().as_ref());
+    let _ = Predecessor::new(
+        Crash::from_redis_value(value).ok().as_ref(),
+        crate::protocol::LockKind::Mutex,
+    );
 }
 
 /// Returns the error if `url` is invalid.

@@ -115,7 +115,7 @@ pub use options::LockOptions;
 pub use protocol::{AttemptOutcome, LockKind};
 pub use raw::{Lease, Predecessor};
 pub use sync::*;
-pub use telemetry::{AcquireFailures, Event, EventKind, Metrics, Observer};
+pub use telemetry::{AcquireFailures, Event, EventKind, Metrics};
 pub use wait::{CancellationToken, Wait};
 
 pub use {crossbeam_channel, r2d2, redis};

@@ -184,6 +184,7 @@ impl CancellationToken {
     }
 
     /// Returns `true` if the token has been cancelled.
+    #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.is_sent()
     }

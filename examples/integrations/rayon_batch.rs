@@ -83,7 +83,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         std::thread::sleep(Duration::from_millis(20));
     }
     let waiters = slow.inspect()?.waiters;
-    assert!(waiters.iter().all(|waiter| waiter.thread == "main"));
+    assert!(
+        waiters
+            .iter()
+            .all(|waiter| waiter.thread.as_deref() == Some("main"))
+    );
     drop(slow_run);
     for mut child in children {
         assert!(child.wait()?.success());

@@ -95,6 +95,7 @@ pub enum LockState {
 /// The permit counts of a semaphore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
 pub struct Permits {
     /// The number of permits that are neither held nor in cooldown.
     pub available: u32,
@@ -171,6 +172,6 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
                 .take(MAX_FOREIGN_CHARS)
                 .collect()
         }),
-        predecessor: Predecessor::new(snapshot.past.crash.as_ref()),
+        predecessor: Predecessor::new(snapshot.past.crash.as_ref(), kind),
     }
 }

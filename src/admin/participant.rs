@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::protocol::{Holder, Identity, LockKind};
 
-/// A thread that holds a lock or waits for it. Displays as `[label@]host/pid/thread`.
+/// A thread that holds a lock or waits for it. Displays as `[label@]host/pid[/thread]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -16,8 +16,9 @@ pub struct Participant {
     pub host: String,
     /// The process ID.
     pub pid: u32,
-    /// The thread's name, or its ID if it has none.
-    pub thread: String,
+    /// The thread's name, or its ID if it has none. This is `None` if only the process is known,
+    /// as for an [abandoned](crate::Predecessor::Abandoned) lock.
+    pub thread: Option<String>,
     /// When it acquired the lock or joined the queue, on the server's clock.
     ///
     /// For a mutex on Redlock or with a restart quarantine, this is rounded down to 10 ms.
@@ -30,7 +31,7 @@ pub struct Participant {
 }
 
 impl Participant {
-    pub(super) fn holder(holder: &Holder, kind: LockKind) -> Self {
+    pub(crate) fn holder(holder: &Holder, kind: LockKind) -> Self {
         Self::new(
             &holder.identity,
             holder.acquired_at(),
@@ -50,7 +51,7 @@ impl Participant {
             label: identity.label.as_deref().map(Into::into),
             host: identity.host.to_string(),
             pid: identity.pid,
-            thread: identity.thread.to_string(),
+            thread: Some(identity.thread.to_string()),
             since: SystemTime::UNIX_EPOCH + since,
             permits: permits.filter(|_| is_semaphore).unwrap_or(1),
             shared: is_semaphore || permits == Some(1),
@@ -63,6 +64,10 @@ impl fmt::Display for Participant {
         if let Some(label) = &self.label {
             write!(f, "{label}@")?;
         }
-        write!(f, "{}/{}/{}", self.host, self.pid, self.thread)
+        write!(f, "{}/{}", self.host, self.pid)?;
+        if let Some(thread) = &self.thread {
+            write!(f, "/{thread}")?;
+        }
+        Ok(())
     }
 }

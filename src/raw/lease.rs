@@ -73,6 +73,7 @@ impl Lease {
     }
 
     /// Returns `true` if [`check`](Self::check) would succeed.
+    #[must_use]
     pub fn is_held(&self) -> bool {
         self.check().is_ok()
     }
@@ -116,6 +117,7 @@ impl Lease {
     }
 
     /// Returns how long the lease lasts without another renewal, or zero if the lock is not held.
+    #[must_use]
     pub fn remaining(&self) -> Duration {
         self.check()
             .map_or(Duration::ZERO, |()| self.state.remaining())
@@ -242,6 +244,7 @@ impl Lease {
     /// }
     /// # Ok::<(), leasehold::Error>(())
     /// ```
+    #[must_use]
     pub fn lost(&self) -> &Receiver<Infallible> {
         &self.state.ended.receiver
     }

@@ -73,7 +73,7 @@ impl LeaseState {
         ended: Arc<Signal>,
     ) -> Self {
         Self {
-            predecessor: Predecessor::new(acquisition.previous_crash.as_ref()),
+            predecessor: Predecessor::new(acquisition.previous_crash.as_ref(), request.keys.kind),
             acquired_at: context.clock.now(),
             deadline: Arc::new(Deadline::new(acquisition.deadline)),
             context,

@@ -1,7 +1,8 @@
 //! How the previous holder's critical section ended.
 
+use crate::admin::Participant;
 use crate::fencing::FencingToken;
-use crate::protocol::Crash;
+use crate::protocol::{Crash, LockKind};
 
 /// How the previous holder of a lock left its critical section.
 ///
@@ -26,8 +27,8 @@ pub enum Predecessor {
     Panicked {
         /// The holder's fencing token.
         fencing_token: FencingToken,
-        /// The holder, formatted as `[label@]host/pid/thread`.
-        holder: String,
+        /// The thread that panicked.
+        holder: Participant,
     },
     /// The previous holder died, lost its lease, or could not deliver its release in time, so its
     /// work may be incomplete.
@@ -41,22 +42,25 @@ pub enum Predecessor {
     Abandoned {
         /// A lower bound for the holder's fencing token, which is higher after a local handoff.
         fencing_token: FencingToken,
-        /// The holder's process, formatted as `[label@]host/pid`.
-        holder: String,
+        /// The holder's process. Its [`thread`](Participant::thread) is `None`.
+        holder: Participant,
     },
 }
 
 impl Predecessor {
-    pub(crate) fn new(crash: Option<&Crash>) -> Self {
+    pub(crate) fn new(crash: Option<&Crash>, kind: LockKind) -> Self {
         match crash {
             None => Self::Clean,
             Some(Crash::Panicked(holder)) => Self::Panicked {
                 fencing_token: holder.fencing_token,
-                holder: holder.identity.to_string(),
+                holder: Participant::holder(holder, kind),
             },
             Some(Crash::Expired(holder)) => Self::Abandoned {
                 fencing_token: holder.fencing_token,
-                holder: holder.identity.process(),
+                holder: Participant {
+                    thread: None,
+                    ..Participant::holder(holder, kind)
+                },
             },
         }
     }

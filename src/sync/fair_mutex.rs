@@ -51,6 +51,7 @@ impl Client {
     /// Creates a handle to the [`FairMutex`] called `name`, without contacting Redis.
     ///
     /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    #[must_use = "creating a handle does not acquire the lock"]
     pub fn fair_mutex(&self, name: impl Into<String>) -> FairMutex {
         FairMutex {
             raw: RawLock::new(&self.inner, name.into(), LockKind::Mutex),

@@ -64,6 +64,7 @@ impl Client {
     /// Creates a handle to the [`Job`] called `name`, without contacting Redis.
     ///
     /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    #[must_use = "creating a handle does not acquire the lock"]
     pub fn job(&self, name: impl Into<String>) -> Job {
         Job {
             raw: RawLock::new(&self.inner, name.into(), LockKind::Job),

@@ -57,6 +57,7 @@ impl Client {
     /// Creates a [`MultiMutex`] over `names`, without contacting Redis.
     ///
     /// The order of `names` does not matter, and duplicates are ignored.
+    #[must_use = "creating a handle does not acquire the lock"]
     pub fn multi_mutex<N: Into<String>>(&self, names: impl IntoIterator<Item = N>) -> MultiMutex {
         let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
         names.sort_unstable();

@@ -77,6 +77,7 @@ impl Client {
     /// Creates a handle to the [`Mutex`] called `name`, without contacting Redis.
     ///
     /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    #[must_use = "creating a handle does not acquire the lock"]
     pub fn mutex(&self, name: impl Into<String>) -> Mutex {
         Mutex {
             raw: RawLock::new(&self.inner, name.into(), LockKind::Mutex),

@@ -60,6 +60,7 @@ impl Client {
     /// Creates a handle to the [`ReentrantMutex`] called `name`, without contacting Redis.
     ///
     /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    #[must_use = "creating a handle does not acquire the lock"]
     pub fn reentrant_mutex(&self, name: impl Into<String>) -> ReentrantMutex {
         ReentrantMutex {
             raw: RawLock::new(&self.inner, name.into(), LockKind::Mutex),

@@ -70,6 +70,7 @@ impl Client {
     /// Creates a handle to the [`RwLock`] called `name`, without contacting Redis.
     ///
     /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    #[must_use = "creating a handle does not acquire the lock"]
     pub fn rw_lock(&self, name: impl Into<String>) -> RwLock {
         RwLock {
             raw: RawLock::new(&self.inner, name.into(), LockKind::RwLock),

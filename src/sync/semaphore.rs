@@ -81,6 +81,7 @@ impl Client {
     /// Creates a handle to the [`Semaphore`] called `name`, without contacting Redis.
     ///
     /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    #[must_use = "creating a handle does not acquire the lock"]
     pub fn semaphore(&self, name: impl Into<String>, permits: u32) -> Semaphore {
         Semaphore {
             raw: RawLock::new(&self.inner, name.into(), LockKind::Semaphore),

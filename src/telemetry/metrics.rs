@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::observer::EventKind;
+use super::event::EventKind;
 use crate::error::{Error, ErrorKind, LossReason};
 
 /// A snapshot of a client's counters, as returned by [`Client::metrics`](crate::Client::metrics).

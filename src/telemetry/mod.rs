@@ -1,7 +1,7 @@
-//! One event stream that feeds the counters, the log, the [`Observer`] and the `metrics` crate.
+//! One event stream that feeds the counters, the log, the observer and the `metrics` crate.
 
+mod event;
 mod metrics;
-mod observer;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -11,12 +11,14 @@ use crossbeam_channel::{Sender, bounded};
 use log::Level;
 use parking_lot::Mutex;
 
+pub use self::event::{Event, EventKind};
 pub use self::metrics::{AcquireFailures, Metrics};
 use self::metrics::{Counter, Counters};
-pub use self::observer::{Event, EventKind, Observer};
 use crate::error::{Error, ErrorKind, Result};
 
 const MAX_BUFFERED_EVENTS: usize = 4096;
+
+pub(crate) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
 
 #[derive(Debug)]
 pub(crate) struct Telemetry {
@@ -27,11 +29,11 @@ pub(crate) struct Telemetry {
 }
 
 impl Telemetry {
-    pub(crate) fn new(observer: Option<Arc<dyn Observer>>) -> Result<Self> {
+    pub(crate) fn new(observer: Option<Observer>) -> Result<Self> {
         #[cfg(feature = "metrics")]
         isolate(Counters::register);
-        let observer = observer
-            .map(|observer| spawn("leasehold-event", move |event| observer.on_event(event)));
+        let observer =
+            observer.map(|observer| spawn("leasehold-event", move |event| observer(event)));
         Ok(Self {
             counters: Arc::default(),
             observer: observer.transpose()?,

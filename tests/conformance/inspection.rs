@@ -37,7 +37,7 @@ fn inspect_reports_the_holder_and_waiters(env: Env) -> TestResult {
         let holder = &info.holders[0];
         assert_eq!(holder.label.as_deref(), Some("settle"));
         assert_eq!((holder.pid, holder.permits), (process::id(), held));
-        assert_eq!(Some(&*holder.thread), thread::current().name());
+        assert_eq!(holder.thread.as_deref(), thread::current().name());
         assert_eq!(holder.shared, env.kind.is_shared());
         assert!((before..SystemTime::now() + secs(1)).contains(&holder.since));
     }

@@ -68,7 +68,7 @@ fn holders_and_waiters_are_listed_in_order() -> TestResult {
     })?;
     assert_eq!(labels_and_permits(&info.holders), [("a", 2), ("b", 1)]);
     assert_eq!(labels_and_permits(&info.waiters), [("c", 3), ("d", 1)]);
-    assert_eq!(info.waiters[0].thread, "waiter c");
+    assert_eq!(info.waiters[0].thread.as_deref(), Some("waiter c"));
     let uname = rustix::system::uname();
     for participant in info.holders.iter().chain(&info.waiters) {
         assert_eq!(participant.pid, std::process::id());

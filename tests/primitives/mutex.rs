@@ -386,10 +386,11 @@ mod handoff {
         else {
             panic!("{:?}", next.predecessor());
         };
-        let process = format!("/{}", std::process::id());
-        assert!(
-            holder.starts_with("me@") && holder.ends_with(&process),
-            "{holder}"
+        assert_eq!(holder.label.as_deref(), Some("me"));
+        assert_eq!((holder.pid, &holder.thread), (std::process::id(), &None));
+        assert_eq!(
+            holder.to_string(),
+            format!("me@{}/{}", holder.host, holder.pid)
         );
         assert!(*fencing_token <= crashed.fencing_token());
         Ok(())

@@ -1,4 +1,4 @@
-//! Lock events, and the trait that receives them.
+//! Lock events.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,37 +6,6 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::fencing::FencingToken;
-
-/// Receives the events of a client's locks. Implemented for closures.
-///
-/// Events are delivered in order on a dedicated thread, so a slow or panicking observer cannot
-/// affect locking. Up to 4,096 events are buffered, and further ones are dropped.
-///
-/// # Examples
-///
-/// ```no_run
-/// use leasehold::{Client, Event, EventKind};
-///
-/// let client = Client::builder()
-///     .url("redis://127.0.0.1/")
-///     .observer(|event: &Event| {
-///         if let EventKind::Lost(_) | EventKind::ReleaseFailed(_) = event.kind() {
-///             eprintln!("alert: {event}");
-///         }
-///     })
-///     .build()?;
-/// # Ok::<(), leasehold::Error>(())
-/// ```
-pub trait Observer: Send + Sync + 'static {
-    /// Handles one event.
-    fn on_event(&self, event: &Event);
-}
-
-impl<F: Fn(&Event) + Send + Sync + 'static> Observer for F {
-    fn on_event(&self, event: &Event) {
-        self(event);
-    }
-}
 
 /// Something that happened to a lock. `Display` produces its log message.
 #[derive(Clone, Debug)]
