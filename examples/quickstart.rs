@@ -14,7 +14,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, thread};
 
-use leasehold::{Client, ErrorKind, MutexGuard, Predecessor, redis};
+use leasehold::guard::MutexGuard;
+use leasehold::{Client, ErrorKind, Predecessor, redis};
 use support::Setup;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

@@ -8,8 +8,9 @@
 use std::thread;
 use std::time::Duration;
 
+use leasehold::guard::{MutexGuard, SemaphorePermit};
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{BusyAsNone, Client, MutexGuard, Result, SemaphorePermit};
+use leasehold::{BusyAsNone, Client, Result};
 
 const DEVICES: u32 = 3;
 

@@ -285,7 +285,8 @@ impl ClientBuilder {
     /// # Examples
     ///
     /// ```no_run
-    /// use leasehold::{Client, Credentials};
+    /// use leasehold::connection::Credentials;
+    /// use leasehold::Client;
     ///
     /// let client = Client::builder()
     ///     .url("redis://billing@cache.internal/")
@@ -339,7 +340,7 @@ impl ClientBuilder {
     }
 
     /// Sets the default label that identifies this client's holders and waiters in
-    /// [`LockInfo`](crate::LockInfo).
+    /// [`LockInfo`](crate::inspect::LockInfo).
     ///
     /// Limited to 128 bytes. [`LockOptions::label`](crate::LockOptions::label) overrides it per lock.
     pub fn label(mut self, label: &str) -> Self {

@@ -76,7 +76,8 @@ impl Client {
     /// # Examples
     ///
     /// ```
-    /// use leasehold::{Client, TopologyKind};
+    /// use leasehold::connection::TopologyKind;
+    /// use leasehold::Client;
     ///
     /// let client = Client::open("redis://127.0.0.1/")?;
     /// assert_eq!(client.topology(), TopologyKind::Standalone);

@@ -5,9 +5,10 @@ use std::time::Duration;
 use redis::FromRedisValue;
 
 use crate::backend::{Endpoint, Tls};
+use crate::inspect::LockKind;
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{AcquireReply, Crash, Keys, Ownership, Snapshot};
-use crate::{Error, LockKind, Predecessor};
+use crate::{Error, Predecessor};
 
 /// Returns the keys of all valid locks with this name, and asserts that they share a cluster slot.
 pub fn keys(namespace: &str, name: &str) -> Vec<String> {

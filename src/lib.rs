@@ -69,6 +69,14 @@
 //! It is tested on x86-64 Linux. For macOS and Windows it is only type-checked, without the `tls`
 //! feature. The `testing` module requires Unix. On platforms other than Linux and macOS,
 //! lease deadlines may not account for system suspend.
+//!
+//! [`LockInfo`]: inspect::LockInfo
+//! [`Finding`]: inspect::Finding
+//! [`Metrics`]: telemetry::Metrics
+//! [`MutexGuard::check`]: guard::MutexGuard::check
+//! [`MutexGuard::fencing_token`]: guard::MutexGuard::fencing_token
+//! [`MutexGuard::predecessor`]: guard::MutexGuard::predecessor
+//! [`MutexGuard::transaction`]: guard::MutexGuard::transaction
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -94,7 +102,7 @@ mod raw;
 mod schedule;
 mod signal;
 mod sync;
-mod telemetry;
+pub mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 #[cfg_attr(docsrs, doc(cfg(feature = "testing")))]
 pub mod testing;
@@ -102,20 +110,49 @@ mod wait;
 
 pub mod guide;
 
-pub use admin::{Attempt, Finding, LockInfo, LockState, Participant, Permits, Severity};
-pub use backend::{ConnectionManager, Credentials, ManagedConnection};
+pub mod connection {
+    //! Custom connection pools, rotating credentials, and details about the servers.
+    //!
+    //! Most programs need none of these types. Start with [`ClientBuilder`](crate::ClientBuilder).
+
+    pub use crate::backend::{ConnectionManager, Credentials, ManagedConnection};
+    pub use crate::client::TopologyKind;
+    pub use crate::error::NodeError;
+}
+
+pub mod guard {
+    //! The RAII guards that the locks return.
+    //!
+    //! Dropping a guard releases its lock. While it is alive, it provides the fencing token and
+    //! reports a lost lock. [`MutexGuard`] documents the behavior that all guards share.
+
+    pub use crate::sync::{
+        JobRun, MultiMutexGuard, MutexGuard, ReentrantMutexGuard, RwLockReadGuard,
+        RwLockWriteGuard, SemaphorePermit, Sendable,
+    };
+}
+
+pub mod inspect {
+    //! Snapshots of locks, jobs and servers.
+    //!
+    //! They are returned by [`Mutex::inspect`](crate::Mutex::inspect) and its counterparts,
+    //! [`Client::list`](crate::Client::list), [`Job::history`](crate::Job::history) and
+    //! [`Client::doctor`](crate::Client::doctor).
+
+    pub use crate::admin::{Attempt, Finding, LockInfo, LockState, Participant, Permits, Severity};
+    pub use crate::protocol::{AttemptOutcome, LockKind};
+}
+
 pub use builder::ClientBuilder;
-pub use client::{Client, TopologyKind};
+pub use client::Client;
 // Shared with the CLI, and not part of the public API.
 #[doc(hidden)]
 pub use env::parse_duration;
-pub use error::{BusyAsNone, Error, ErrorKind, LossReason, NodeError, Result};
+pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Result};
 pub use fencing::FencingToken;
 pub use options::LockOptions;
-pub use protocol::{AttemptOutcome, LockKind};
 pub use raw::{Lease, Predecessor};
-pub use sync::*;
-pub use telemetry::{AcquireFailures, Event, EventKind, Metrics};
+pub use sync::{FairMutex, Job, MultiMutex, Mutex, ReentrantMutex, RwLock, Semaphore};
 pub use wait::{CancellationToken, Wait};
 
 pub use {crossbeam_channel, r2d2, redis};

@@ -32,7 +32,7 @@ const MIN_SUSPICIOUS_TIMEOUT: Duration = Duration::from_millis(250);
 ///
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let manager = leasehold::ConnectionManager::open("redis://127.0.0.1:6379/")?;
+/// let manager = leasehold::connection::ConnectionManager::open("redis://127.0.0.1:6379/")?;
 /// let pool = r2d2::Pool::builder()
 ///     .max_size(4)
 ///     .test_on_check_out(false)

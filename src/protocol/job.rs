@@ -43,7 +43,7 @@ impl FromRedisValue for StoredCompletion {
     }
 }
 
-/// How an [`Attempt`](crate::Attempt) ended.
+/// How an [`Attempt`](crate::inspect::Attempt) ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(
     feature = "serde",
@@ -58,7 +58,7 @@ pub enum AttemptOutcome {
     Succeeded,
     /// The run returned an error, panicked, or ended without completing the job.
     Failed {
-        /// The code passed to [`JobRun::fail`](crate::JobRun::fail), if that was called.
+        /// The code passed to [`JobRun::fail`](crate::guard::JobRun::fail), if that was called.
         exit_code: Option<i32>,
     },
     /// The process died or lost the lock.

@@ -18,7 +18,7 @@ use crate::telemetry::EventKind;
 
 /// The lease on a held lock: its validity, its remaining time and its fencing token.
 ///
-/// A guard returns its lease from a method such as [`MutexGuard::lease`](crate::MutexGuard::lease).
+/// A guard returns its lease from a method such as [`MutexGuard::lease`](crate::guard::MutexGuard::lease).
 /// A clone can be sent to a worker thread, but does not keep the lock held.
 ///
 /// A process can be paused between a check and the write that follows it, so checks only limit the

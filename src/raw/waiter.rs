@@ -397,8 +397,9 @@ fn jittered_backoff(attempts: u32, latency: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::inspect::LockKind;
     use crate::raw::RawLock;
-    use crate::{Client, LockKind, Wait};
+    use crate::{Client, Wait};
 
     #[test]
     fn expiry_shortens_the_delay_only_if_it_is_known() -> Result<()> {

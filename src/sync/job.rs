@@ -12,13 +12,15 @@ use crate::admin::{self, Attempt, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
+#[cfg(doc)]
+use crate::guard::MutexGuard;
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{self, LockKind, NewCompletion, Outcome};
 use crate::raw::{Admission, Lease, Predecessor, RawGuard, RawLock, transaction};
 use crate::schedule::{Occurrence, Schedule, from_unix_millis};
 use crate::wait::Wait;
 #[cfg(doc)]
-use crate::{ErrorKind, Mutex, MutexGuard};
+use crate::{ErrorKind, Mutex};
 
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a scheduled job tries to reach the server. Nobody will start it again before its next

@@ -12,12 +12,14 @@ use redis::{FromRedisValue, Pipeline};
 use super::{Sendable, ThreadBound};
 use crate::client::Client;
 use crate::error::{Error, Result};
+#[cfg(doc)]
+use crate::guard::MutexGuard;
 use crate::options::LockOptions;
 use crate::protocol::LockKind;
 use crate::raw::{Lease, RawLock, RawMultiGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
-use crate::{ErrorKind, Mutex, MutexGuard};
+use crate::{ErrorKind, Mutex};
 
 const MAX_LOCKS: usize = 64;
 

@@ -11,12 +11,14 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
 use crate::fencing::FencingToken;
+#[cfg(doc)]
+use crate::guard::MutexGuard;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, Mode};
 use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
-use crate::{ErrorKind, Mutex, MutexGuard};
+use crate::{ErrorKind, Mutex};
 
 /// A distributed reader-writer lock.
 ///

@@ -1,4 +1,7 @@
-//! One event stream that feeds the counters, the log, the observer and the `metrics` crate.
+//! Counters and events for monitoring a client's locks.
+//!
+//! One stream of [`Event`]s feeds the log, the [`Metrics`] counters and the client's
+//! [observer](crate::ClientBuilder::observer). The [guide](crate::guide::operations) suggests alerts.
 
 mod event;
 mod metrics;

@@ -4,7 +4,8 @@
 
 use std::env;
 
-use leasehold::{Error, Mutex, MutexGuard};
+use leasehold::guard::MutexGuard;
+use leasehold::{Error, Mutex};
 use parking_lot::RwLock;
 use redis::{FromRedisValue, Pipeline, pipe};
 use test_support::prelude::*;

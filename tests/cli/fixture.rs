@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{collections::HashMap, env, fs};
 
-use leasehold::LockInfo;
+use leasehold::inspect::LockInfo;
 use test_support::assert_cmd::assert::Assert;
 use test_support::tempfile::TempDir;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use leasehold::AttemptOutcome::{Abandoned, Succeeded};
+use leasehold::inspect::AttemptOutcome::{Abandoned, Succeeded};
 
 use crate::once::zone_at_hour;
 use crate::prelude::*;

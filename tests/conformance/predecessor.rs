@@ -1,8 +1,9 @@
 //! What a holder learns about the previous one after a release, panic, crash or rollback.
 
 use leasehold::Predecessor::{Clean, Panicked};
+use leasehold::guard::MutexGuard;
+use leasehold::inspect::LockInfo;
 use leasehold::testing::queued;
-use leasehold::{LockInfo, MutexGuard};
 
 use crate::fixture::*;
 

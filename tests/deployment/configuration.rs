@@ -1,6 +1,6 @@
 //! URLs, pools and options. A setting either takes effect or is rejected.
 
-use leasehold::{ConnectionManager, Credentials};
+use leasehold::connection::{ConnectionManager, Credentials};
 use rstest::rstest;
 use test_support::prelude::*;
 

@@ -2,7 +2,8 @@
 
 use std::error::Error as _;
 
-use leasehold::{ConnectionManager, Credentials, Error};
+use leasehold::Error;
+use leasehold::connection::{ConnectionManager, Credentials};
 use parking_lot::Mutex;
 use rstest::rstest;
 use test_support::prelude::*;

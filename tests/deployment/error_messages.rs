@@ -96,7 +96,7 @@ fn timeout_names_its_limit(
 #[test]
 fn waits_for_the_pool_and_for_replicas_name_their_limits() -> TestResult {
     let server = Server::start()?;
-    let manager = leasehold::ConnectionManager::open(&server.url())?;
+    let manager = leasehold::connection::ConnectionManager::open(&server.url())?;
     let pool = r2d2::Pool::builder().max_size(1).test_on_check_out(false);
     let pool = pool.build(manager)?;
     let builder = Client::builder().pool(pool.clone()).min_replicas(1);
@@ -114,7 +114,7 @@ fn slow_credentials_provider_names_its_limit() -> TestResult {
     let builder = Client::builder().url(CLOSED[0]).connect_timeout(ms(100));
     let provider = || {
         thread::sleep(secs(5));
-        Ok(leasehold::Credentials::new(SECRET))
+        Ok(leasehold::connection::Credentials::new(SECRET))
     };
     let client = builder.credentials_provider(provider).build()?;
     assert_contains(message(client.ping()), "after 100ms (the connect timeout");

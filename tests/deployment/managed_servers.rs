@@ -1,6 +1,6 @@
 //! Address mapping, DNS and eviction, as found on hosted services.
 
-use leasehold::Credentials;
+use leasehold::connection::Credentials;
 use test_support::prelude::*;
 
 use crate::helpers::*;

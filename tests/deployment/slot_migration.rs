@@ -1,6 +1,6 @@
 //! Locks whose cluster slot is migrating, and the late completions that this can cause.
 
-use leasehold::AttemptOutcome;
+use leasehold::inspect::AttemptOutcome;
 use rstest::rstest;
 use test_support::prelude::*;
 

@@ -6,7 +6,8 @@ use std::error::Error as _;
 use std::{io, iter};
 
 use leasehold::ErrorKind::{Lost, Unavailable};
-use leasehold::{ConnectionManager, Event};
+use leasehold::connection::ConnectionManager;
+use leasehold::telemetry::Event;
 use rustix::process::Resource;
 
 use crate::util::*;

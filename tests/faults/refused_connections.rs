@@ -1,6 +1,6 @@
 //! While new connections cannot be opened, holders use the ones that are still open.
 
-use leasehold::Credentials;
+use leasehold::connection::Credentials;
 
 use crate::util::*;
 

@@ -2,8 +2,9 @@
 
 use std::net::{Ipv4Addr, TcpStream};
 
+use leasehold::Error;
 use leasehold::ErrorKind::{Cancelled, TimedOut, Unavailable};
-use leasehold::{ConnectionManager, Error};
+use leasehold::connection::ConnectionManager;
 
 use crate::util::*;
 

@@ -1,7 +1,7 @@
 //! `Client::doctor` reports the settings that can break locks, and nothing else.
 
-use leasehold::Finding;
-use leasehold::Severity::{self, Advisory, Unsafe};
+use leasehold::inspect::Finding;
+use leasehold::inspect::Severity::{self, Advisory, Unsafe};
 use test_support::prelude::*;
 
 fn healthy_server() -> (ProxiedServer, Client) {

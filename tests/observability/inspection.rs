@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use leasehold::{LockInfo, Participant};
+use leasehold::inspect::{LockInfo, Participant};
 use serde_json::json;
 use test_support::prelude::*;
 

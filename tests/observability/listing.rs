@@ -1,6 +1,6 @@
 //! `Client::list` returns the locks that are held or waited for, across all nodes.
 
-use leasehold::LockKind::{Mutex, RwLock, Semaphore};
+use leasehold::inspect::LockKind::{Mutex, RwLock, Semaphore};
 use rstest::rstest;
 use test_support::prelude::*;
 

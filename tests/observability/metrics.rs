@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crossbeam_channel::unbounded;
-use leasehold::{Event, EventKind};
+use leasehold::telemetry::{Event, EventKind};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use test_support::prelude::*;
 

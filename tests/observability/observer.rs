@@ -1,7 +1,7 @@
 //! An observer receives a client's events in order, and cannot affect its locks.
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
-use leasehold::{Event, EventKind};
+use leasehold::telemetry::{Event, EventKind};
 use test_support::prelude::*;
 
 /// Returns a client whose observer reports each event as `name kind`, and then calls `hook`.

@@ -60,7 +60,7 @@ fn auto_traits() {
     handle::<Client>();
     handle::<Lease>();
     handle::<CancellationToken>();
-    handle::<leasehold::ConnectionManager>();
+    handle::<leasehold::connection::ConnectionManager>();
     handle::<leasehold::Mutex>();
     handle::<leasehold::ReentrantMutex>();
     handle::<leasehold::FairMutex>();
@@ -73,24 +73,24 @@ fn auto_traits() {
     error::<leasehold::Error>();
 
     fn guard<T: NotSend<A> + NotClone<B> + Sync + Debug + 'static, A, B>() {}
-    guard::<leasehold::MutexGuard, _, _>();
-    guard::<leasehold::ReentrantMutexGuard, _, _>();
-    guard::<leasehold::RwLockReadGuard, _, _>();
-    guard::<leasehold::RwLockWriteGuard, _, _>();
-    guard::<leasehold::MultiMutexGuard, _, _>();
-    guard::<leasehold::JobRun, _, _>();
+    guard::<leasehold::guard::MutexGuard, _, _>();
+    guard::<leasehold::guard::ReentrantMutexGuard, _, _>();
+    guard::<leasehold::guard::RwLockReadGuard, _, _>();
+    guard::<leasehold::guard::RwLockWriteGuard, _, _>();
+    guard::<leasehold::guard::MultiMutexGuard, _, _>();
+    guard::<leasehold::guard::JobRun, _, _>();
 
     fn sendable_guard<T: NotClone<A> + Send + Sync + Debug + 'static, A>() {}
-    sendable_guard::<leasehold::Sendable<leasehold::MutexGuard>, _>();
-    sendable_guard::<leasehold::Sendable<leasehold::RwLockWriteGuard>, _>();
-    sendable_guard::<leasehold::Sendable<leasehold::MultiMutexGuard>, _>();
-    sendable_guard::<leasehold::Sendable<leasehold::JobRun>, _>();
-    sendable_guard::<leasehold::SemaphorePermit, _>();
+    sendable_guard::<leasehold::guard::Sendable<leasehold::guard::MutexGuard>, _>();
+    sendable_guard::<leasehold::guard::Sendable<leasehold::guard::RwLockWriteGuard>, _>();
+    sendable_guard::<leasehold::guard::Sendable<leasehold::guard::MultiMutexGuard>, _>();
+    sendable_guard::<leasehold::guard::Sendable<leasehold::guard::JobRun>, _>();
+    sendable_guard::<leasehold::guard::SemaphorePermit, _>();
 }
 
 #[test]
 fn topology_is_known_without_connecting() -> TestResult {
-    use leasehold::TopologyKind::*;
+    use leasehold::connection::TopologyKind::*;
 
     let urls = [1, 2, 3].map(|port| format!("redis://127.0.0.1:{port}/"));
     for (builder, topology) in [

@@ -1,4 +1,5 @@
-use leasehold::{MutexGuard, Result, Sendable};
+use leasehold::Result;
+use leasehold::guard::{MutexGuard, Sendable};
 
 use crate::helpers::*;
 

@@ -1,8 +1,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use leasehold::AttemptOutcome::{self, Abandoned, Failed, Running, Succeeded};
-use leasehold::{Error, Job, JobRun, Result};
+use leasehold::guard::JobRun;
+use leasehold::inspect::AttemptOutcome::{self, Abandoned, Failed, Running, Succeeded};
+use leasehold::{Error, Job, Result};
 
 use crate::helpers::*;
 

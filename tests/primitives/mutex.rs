@@ -1,4 +1,5 @@
-use leasehold::{BusyAsNone, Mutex, MutexGuard, Result, Sendable};
+use leasehold::guard::{MutexGuard, Sendable};
+use leasehold::{BusyAsNone, Mutex, Result};
 
 use crate::helpers::*;
 

@@ -5,7 +5,8 @@
 use std::process;
 
 use crossbeam_channel::{Receiver, unbounded};
-use leasehold::{Error, MutexGuard};
+use leasehold::Error;
+use leasehold::guard::MutexGuard;
 
 use crate::helpers::*;
 

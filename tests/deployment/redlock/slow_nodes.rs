@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use leasehold::{Mutex, MutexGuard, Result};
+use leasehold::guard::MutexGuard;
+use leasehold::{Mutex, Result};
 use rstest::rstest;
 use test_support::prelude::*;
 

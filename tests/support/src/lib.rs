@@ -49,10 +49,11 @@ pub mod prelude {
     pub use std::thread;
     pub use std::time::{Duration, Instant};
 
+    pub use leasehold::inspect::{LockKind, LockState};
     pub use leasehold::testing::Server;
     pub use leasehold::{
-        CancellationToken, Client, ClientBuilder, ErrorKind, FencingToken, Lease, LockKind,
-        LockOptions, LockState, LossReason, Predecessor, Wait,
+        CancellationToken, Client, ClientBuilder, ErrorKind, FencingToken, Lease, LockOptions,
+        LossReason, Predecessor, Wait,
     };
     pub use redis::Connection;
 

@@ -1,9 +1,8 @@
 //! A uniform interface to every lock type.
 
 use crossbeam_channel::{Sender, bounded};
-use leasehold::{
-    Error, FairMutex, Job, LockInfo, Mutex, ReentrantMutex, Result, RwLock, Semaphore,
-};
+use leasehold::inspect::LockInfo;
+use leasehold::{Error, FairMutex, Job, Mutex, ReentrantMutex, Result, RwLock, Semaphore};
 
 use crate::prelude::*;
 

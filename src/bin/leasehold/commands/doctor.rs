@@ -1,7 +1,7 @@
 //! `leasehold doctor`: checks the server for unsafe configuration.
 
 use anstyle::AnsiColor;
-use leasehold::{Finding, Severity};
+use leasehold::inspect::{Finding, Severity};
 
 use crate::args::Doctor;
 use crate::connection::Connection;

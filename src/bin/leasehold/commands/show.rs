@@ -1,6 +1,6 @@
 //! `leasehold show`: describes every lock with a given name.
 
-use leasehold::{Attempt, LockInfo, LockKind, LockState};
+use leasehold::inspect::{Attempt, LockInfo, LockKind, LockState};
 use serde::Serialize;
 
 use crate::args::Show;

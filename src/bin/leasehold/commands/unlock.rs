@@ -1,6 +1,7 @@
 //! `leasehold unlock --force`: revokes a lock from its holders.
 
-use leasehold::{Client, LockInfo, LockKind};
+use leasehold::Client;
+use leasehold::inspect::{LockInfo, LockKind};
 
 use crate::args::Unlock;
 use crate::connection::Connection;

@@ -4,8 +4,9 @@ use std::io::{self, IsTerminal, stdin, stdout};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use leasehold::Client;
 use leasehold::crossbeam_channel::{Receiver, bounded, select, unbounded};
-use leasehold::{Client, LockInfo};
+use leasehold::inspect::LockInfo;
 use ratatui::backend::TermionBackend;
 use ratatui::layout::Constraint;
 use ratatui::style::{Style, Stylize};

@@ -3,7 +3,8 @@
 pub(crate) mod pair;
 
 use clap::ValueEnum;
-use leasehold::{Client, ErrorKind, LockInfo};
+use leasehold::inspect::LockInfo;
+use leasehold::{Client, ErrorKind};
 
 use crate::failure::Result;
 

@@ -1,6 +1,7 @@
 //! Presents the mutex and the write lock of an exclusive `run` as one lock.
 
-use leasehold::{Client, LockInfo, LockKind, Participant, Result};
+use leasehold::inspect::{LockInfo, LockKind, Participant};
+use leasehold::{Client, Result};
 
 /// Returns the kind that represents both locks, if the mutex's holder holds or awaits the write
 /// lock. While it waits, the read-write lock's holders are the ones that are running.

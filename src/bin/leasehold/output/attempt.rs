@@ -1,6 +1,6 @@
 //! Describes the attempts of a job.
 
-use leasehold::{Attempt, AttemptOutcome};
+use leasehold::inspect::{Attempt, AttemptOutcome};
 
 use super::duration::rounded;
 use super::text::escape;

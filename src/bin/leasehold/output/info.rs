@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use leasehold::{Attempt, LockInfo, LockKind, LockState, Participant, Predecessor};
+use leasehold::Predecessor;
+use leasehold::inspect::{Attempt, LockInfo, LockKind, LockState, Participant};
 
 use super::attempt;
 use super::duration::rounded;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use leasehold::guard::{JobRun, MutexGuard, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit};
 use leasehold::{
-    Client, Error, ErrorKind, FairMutex, JobRun, Lease, LockOptions, Mutex, MutexGuard, Result,
-    RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit, Wait,
+    Client, Error, ErrorKind, FairMutex, Lease, LockOptions, Mutex, Result, RwLock, Semaphore, Wait,
 };
 
 use crate::args::{Job, Lock, WaitPolicy};

@@ -11,7 +11,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
-use leasehold::{AttemptOutcome, Client, Lease, LockState};
+use leasehold::inspect::{AttemptOutcome, LockState};
+use leasehold::{Client, Lease};
 
 use crate::args::{Job, WaitPolicy};
 use crate::connection::Connection;
@@ -120,7 +121,7 @@ fn warn_of_overridden_permits(client: &Client, job: &Job, mode: Mode) {
         let semaphore = client.semaphore(&job.name, permits);
         // An unresponsive server must not delay the acquire.
         in_background(move || {
-            if let Ok(Some(leasehold::Permits { total: limit, .. })) =
+            if let Ok(Some(leasehold::inspect::Permits { total: limit, .. })) =
                 semaphore.inspect().map(|info| info.permits)
                 && limit != permits
             {

@@ -5,7 +5,8 @@
 
 use std::{env, process};
 
-use leasehold::{Client, Participant};
+use leasehold::Client;
+use leasehold::inspect::Participant;
 use rustix::system::uname;
 use serde::{Deserialize, Serialize};
 

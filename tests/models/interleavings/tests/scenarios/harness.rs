@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold::testing::entries;
-use leasehold::{Client, ConnectionManager, Lease};
+use leasehold::connection::ConnectionManager;
+use leasehold::{Client, Lease};
 use shuttle::scheduler::RandomScheduler;
 use shuttle::{Config, FailurePersistence, MaxSteps, Runner, thread};
 use uninstrumented::testing::Server;
