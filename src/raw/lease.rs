@@ -18,8 +18,8 @@ use crate::telemetry::EventKind;
 
 /// The lease on a held lock: its validity, its remaining time and its fencing token.
 ///
-/// A guard returns its lease from a method such as [`MutexGuard::lease`](crate::guard::MutexGuard::lease).
-/// A clone can be sent to a worker thread, but does not keep the lock held.
+/// Each guard returns its lease from a [`lease`](crate::guard::MutexGuard::lease) method. A clone
+/// can be sent to a worker thread, but does not keep the lock held.
 ///
 /// A process can be paused between a check and the write that follows it, so checks only limit the
 /// damage of a lost lock. To rule out stale writes, use the [fencing token](FencingToken).
@@ -157,8 +157,8 @@ impl Lease {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::InvalidOptions`] if the lease is not [fixed](crate::LockOptions::fixed_lease),
-    ///   or if `lease` is not between 50 ms and 365 days.
+    /// - [`ErrorKind::InvalidOptions`] if the lease is not
+    ///   [fixed](crate::LockOptions::fixed_lease), or if `lease` is not between 50 ms and 365 days.
     /// - [`ErrorKind::Lost`] if the lock is no longer held.
     /// - [`ErrorKind::Unavailable`] if the server is unreachable. If the outcome is indeterminate,
     ///   the earlier expiry applies. An indeterminate attempt to shorten the lease may still

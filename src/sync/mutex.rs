@@ -36,7 +36,8 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 ///
 /// # Differences from [`std::sync::Mutex`]
 ///
-/// - There is no `T`. The protected resource is external, so the guard only describes the [`Lease`].
+/// - There is no `T`. The protected resource is external, so the guard only describes the
+///   [`Lease`].
 /// - The lock can be lost while the guard is alive, for example during a long pause or a network
 ///   partition. Call [`MutexGuard::check`] between steps and protect writes with the [fencing
 ///   token](MutexGuard::fencing_token). See [Limits](crate::guide::limits).

@@ -1,7 +1,8 @@
 //! Counters and events for monitoring a client's locks.
 //!
 //! One stream of [`Event`]s feeds the log, the [`Metrics`] counters and the client's
-//! [observer](crate::ClientBuilder::observer). The [guide](crate::guide::operations) suggests alerts.
+//! [observer](crate::ClientBuilder::observer). The [guide](crate::guide::operations) suggests
+//! alerts.
 
 mod event;
 mod metrics;

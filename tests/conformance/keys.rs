@@ -108,7 +108,7 @@ fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<(
                 .with_options(fixed_lease(ms(50)))
                 .try_lock_for(ms(100))?,
         ),
-        4 => lose(&mutex.try_lock_for(ms(100))?.lease()),
+        4 => lose(mutex.try_lock_for(ms(100))?.lease()),
         5 => _ = mutex.force_unlock()?,
         6 => drop(rw_lock.try_write_for(ms(200))?.downgrade()?),
         7 => hold(rw_lock.try_read_for(ms(200))?),

@@ -122,7 +122,7 @@ fn loss_wakes_every_selecting_thread() -> TestResult {
     };
     thread::scope(|scope| {
         scope.spawn(|| work(guard.lease()));
-        scope.spawn(|| work(&guard.lease()));
+        scope.spawn(|| work(guard.lease()));
         lose(guard.lease());
     });
     Ok(())
@@ -171,5 +171,28 @@ fn lose_by_name_revokes_only_that_lock_of_that_client() -> TestResult {
     assert!(lose_by_name(&client, "uploads"));
     assert!(permits.iter().all(|permit| permit.check().is_err()));
     assert_eq!(uploads.available_permits()?, 20);
+    Ok(())
+}
+
+#[test]
+fn every_mutex_type_supports_a_cooldown() -> TestResult {
+    let (_server, client) = setup();
+    let options = || hold_at_least(HOUR);
+    drop(client.fair_mutex("fair").with_options(options()).lock()?);
+    drop(
+        client
+            .reentrant_mutex("reentrant")
+            .with_options(options())
+            .lock()?,
+    );
+    drop(
+        client
+            .multi_mutex(["a", "b"])
+            .with_options(options())
+            .lock()?,
+    );
+    for name in ["fair", "reentrant", "a", "b"] {
+        assert_eq!(client.mutex(name).inspect()?.state, LockState::Cooldown);
+    }
     Ok(())
 }

@@ -200,3 +200,18 @@ fn fails_if_a_fixed_lease_expires_during_the_wait() {
     assert_err(tokens(&multi), Lost);
     eventually("only b is locked", || locked(&server) == ["b"]);
 }
+
+#[test]
+fn sendable_guard_covers_every_mutex() -> TestResult {
+    let (_server, client) = setup();
+    let guard = client.multi_mutex(["b", "a"]).lock()?.into_sendable();
+    assert!(guard.leases().map(Lease::name).eq(["a", "b"]));
+    guard.check()?;
+    lose(guard.leases().last().unwrap());
+    assert!(guard.lost().try_recv().unwrap_err().is_disconnected());
+    assert_eq!(assert_err(guard.check(), Lost).name(), Some("b"));
+    assert_err(guard.transaction::<()>(redis::pipe().set("data", 1)), Lost);
+    assert_err(join_thread(thread::spawn(move || guard.unlock())), Lost);
+    assert!(!client.mutex("a").is_locked()?);
+    Ok(())
+}
