@@ -408,7 +408,11 @@ mod handoff {
             drop_while_panicking(guard);
             guard = join_thread(next)?;
             assert_eq!(panicked_token(guard.lease()), Some(token));
-            assert!(format!("{:?}", guard.predecessor()).contains("\"me@"));
+            let Predecessor::Panicked { holder, .. } = guard.predecessor() else {
+                panic!("{:?}", guard.predecessor());
+            };
+            assert_eq!(holder.label.as_deref(), Some("me"));
+            assert!(holder.thread.is_some());
         }
         assert_eq!(server.proxy.count(is_acquire), 1);
         Ok(())
