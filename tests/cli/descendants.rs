@@ -40,7 +40,7 @@ fn pids(cli: &Cli) -> Vec<String> {
     pids.lines().map(String::from).collect()
 }
 
-/// Starts the next holder, which checks for survivors as soon as it has the lock.
+/// Starts the next holder, which checks for survivors as soon as it holds the lock.
 fn enqueue_successor(cli: &Cli, subcommand: &str) -> Process {
     let successor = cli.spawn(&format!("{subcommand} job {SURVIVORS}"));
     if subcommand == "once" {

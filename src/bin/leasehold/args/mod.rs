@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use jiff::tz::TimeZone;
-use leasehold::parse_duration;
+use leasehold::{Wait, parse_duration};
 
 use crate::connection::Connection;
 use crate::locks::Kind;
@@ -184,6 +184,30 @@ pub(crate) enum WaitPolicy {
     Forever,
 }
 
+impl WaitPolicy {
+    /// Returns what is left of the wait after `elapsed`.
+    pub(crate) fn after(self, elapsed: Duration) -> Self {
+        match self {
+            Self::Timeout(timeout) => Self::Timeout(timeout.saturating_sub(elapsed)),
+            Self::NonBlocking | Self::Forever => self,
+        }
+    }
+
+    pub(crate) fn has_time_left(self) -> bool {
+        !matches!(self, Self::NonBlocking | Self::Timeout(Duration::ZERO))
+    }
+}
+
+impl From<WaitPolicy> for Wait {
+    fn from(policy: WaitPolicy) -> Self {
+        match policy {
+            WaitPolicy::NonBlocking => Wait::immediate(),
+            WaitPolicy::Timeout(timeout) => Wait::for_duration(timeout),
+            WaitPolicy::Forever => Wait::forever(),
+        }
+    }
+}
+
 /// Options that select the primitive.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Lock {
@@ -199,14 +223,11 @@ pub(crate) struct Lock {
     /// Acquire a semaphore permit, allowing at most NUMBER concurrent commands
     #[arg(long, value_name = "NUMBER", group = "kind", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
-    /// Acquire the exclusive lock in FIFO order
-    #[arg(long, group = "kind")]
-    pub(crate) fair: bool,
     /// Keep the lock or permit in cooldown until this long after it was acquired
     ///
     /// Time spent waiting for --shared holders counts toward this duration, so a long wait can use
     /// up the cooldown before the command starts.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["shared", "fair"])]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "shared")]
     pub(crate) hold_at_least: Option<Duration>,
 }
 

@@ -3,8 +3,9 @@
 pub(crate) mod pair;
 
 use clap::ValueEnum;
+use leasehold::Client;
+use leasehold::connection::TopologyKind;
 use leasehold::inspect::LockInfo;
-use leasehold::{Client, ErrorKind};
 
 use crate::failure::Result;
 
@@ -20,6 +21,10 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    fn is_supported(self, client: &Client) -> bool {
+        self == Kind::Mutex || client.topology() != TopologyKind::Redlock
+    }
+
     pub(crate) fn inspect(self, client: &Client, name: &str) -> leasehold::Result<LockInfo> {
         match self {
             Kind::Mutex => client.mutex(name).inspect(),
@@ -36,11 +41,10 @@ impl Kind {
         client: &Client,
         name: &str,
     ) -> leasehold::Result<LockInfo> {
-        if self == Kind::Mutex {
-            match Kind::RwLock.inspect(client, name) {
-                Ok(info) if info.holder_count > 0 => return Ok(info),
-                Err(e) if e.kind() != ErrorKind::Unsupported => return Err(e),
-                _ => {}
+        if self == Kind::Mutex && Kind::RwLock.is_supported(client) {
+            let info = Kind::RwLock.inspect(client, name)?;
+            if info.holder_count > 0 {
+                return Ok(info);
             }
         }
         self.inspect(client, name)
@@ -60,11 +64,8 @@ impl Kind {
 pub(crate) fn inspect_all(client: &Client, name: &str) -> Result<Vec<(Kind, LockInfo)>> {
     let mut locks = Vec::new();
     for &kind in Kind::value_variants() {
-        match kind.inspect(client, name) {
-            Ok(info) => locks.push((kind, info)),
-            // Redlock supports only mutexes.
-            Err(e) if e.kind() == ErrorKind::Unsupported && e.nodes().is_empty() => {}
-            Err(e) => return Err(e.into()),
+        if kind.is_supported(client) {
+            locks.push((kind, kind.inspect(client, name)?));
         }
     }
     Ok(locks)

@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use leasehold::connection::TopologyKind;
 use leasehold::guard::{JobRun, MutexGuard, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit};
-use leasehold::{
-    Client, Error, ErrorKind, FairMutex, Lease, LockOptions, Mutex, Result, RwLock, Semaphore, Wait,
-};
+use leasehold::{Client, ErrorKind, Lease, LockOptions, Mutex, Result, RwLock, Wait};
 
 use crate::args::{Job, Lock, WaitPolicy};
 use crate::locks::Kind;
@@ -16,7 +15,6 @@ use crate::schedule::Occurrence;
 pub(crate) enum Mode {
     /// The mutex, which excludes Rust programs, and then the write lock, which excludes readers.
     Exclusive {
-        fair: bool,
         hold_at_least: Option<Duration>,
     },
     Read,
@@ -57,10 +55,7 @@ impl From<&Lock> for Mode {
                 hold_at_least,
             },
             None if flags.shared => Self::Read,
-            None => Self::Exclusive {
-                fair: flags.fair,
-                hold_at_least,
-            },
+            None => Self::Exclusive { hold_at_least },
         }
     }
 }
@@ -71,12 +66,13 @@ pub(super) enum Acquisition {
 }
 
 pub(super) enum Guard {
+    /// An exclusive lock on Redlock, which has no readers to exclude.
     Mutex(MutexGuard),
     Read(RwLockReadGuard),
     /// The write lock is released first, so that the next holder of the mutex finds it free.
     Pair {
         write: RwLockWriteGuard,
-        mutex: Box<Guard>,
+        mutex: MutexGuard,
     },
     Semaphore(SemaphorePermit),
     Job(JobRun),
@@ -106,7 +102,7 @@ impl Guard {
         match self {
             Self::Mutex(guard) => guard.unlock(),
             Self::Read(guard) => guard.unlock(),
-            Self::Pair { write, mutex } => match (write.unlock(), mutex.finish(exit_code)) {
+            Self::Pair { write, mutex } => match (write.unlock(), mutex.unlock()) {
                 // A loss takes precedence over a release that is being retried.
                 (Err(e), _) if e.is_lost() || e.kind() == ErrorKind::Indeterminate => Err(e),
                 (write, mutex) => mutex.and(write),
@@ -121,7 +117,7 @@ impl Guard {
         match self {
             Self::Mutex(guard) => guard.release_unused(),
             Self::Read(guard) => guard.release_unused(),
-            Self::Pair { write, mutex } => write.release_unused().and(mutex.rollback()),
+            Self::Pair { write, mutex } => write.release_unused().and(mutex.release_unused()),
             Self::Semaphore(guard) => guard.release_unused(),
             Self::Job(run) => run.release_unused(),
         }
@@ -134,208 +130,112 @@ pub(super) fn acquire(
     mode: Mode,
     policy: WaitPolicy,
 ) -> Result<Acquisition> {
+    let (name, limits) = (&job.name, limits(job));
     let guard = match mode {
-        Mode::Exclusive {
-            fair,
-            hold_at_least,
-        } => acquire_pair(client, job, policy, |limits, policy| {
-            if fair {
-                lock_fair_mutex(client.fair_mutex(&job.name), limits, policy)
+        Mode::Exclusive { hold_at_least } => {
+            let mutex = client.mutex(name).with_options(cooldown(hold_at_least));
+            if client.topology() == TopologyKind::Redlock {
+                Guard::Mutex(mutex.with_options(limits).lock_with(policy)?)
             } else {
-                let lock = apply(client.mutex(&job.name), hold_at_least, |lock, value| {
-                    lock.with_options(LockOptions::new().hold_at_least(value))
-                });
-                lock_mutex(lock, limits, policy)
+                let rw_lock = client.rw_lock(name).with_options(limits);
+                acquire_pair(mutex, &rw_lock, job, policy)?
             }
-        })?,
+        }
         Mode::Read => {
-            let lock = rw_lock(client, job);
-            Guard::Read(match policy {
-                WaitPolicy::NonBlocking => lock.try_read()?,
-                WaitPolicy::Timeout(timeout) => lock.try_read_for(timeout)?,
-                WaitPolicy::Forever => lock.read()?,
-            })
+            let rw_lock = client.rw_lock(name).with_options(limits);
+            Guard::Read(rw_lock.read_with(policy)?)
         }
         Mode::Semaphore {
             permits,
             hold_at_least,
         } => {
-            let lock = semaphore(client, job, permits);
-            let lock = apply(lock, hold_at_least, |lock, value| {
-                lock.with_options(LockOptions::new().hold_at_least(value))
-            });
-            Guard::Semaphore(match policy {
-                WaitPolicy::NonBlocking => lock.try_acquire()?,
-                WaitPolicy::Timeout(timeout) => lock.try_acquire_for(timeout)?,
-                WaitPolicy::Forever => lock.acquire()?,
-            })
+            let semaphore = client
+                .semaphore(name, permits)
+                .with_options(limits)
+                .with_options(cooldown(hold_at_least));
+            Guard::Semaphore(semaphore.acquire_with(policy)?)
         }
         Mode::Once {
             occurrence,
             retention,
         } => {
-            let mut lock = apply(once(client, job), retention, leasehold::Job::with_retention);
-            if let Some(Occurrence { time, next }) = occurrence {
-                lock = lock.for_occurrence(time, next);
+            let mut once = client.job(name).with_options(limits);
+            if let Some(retention) = retention {
+                once = once.with_retention(retention);
             }
-            let run = match policy {
-                WaitPolicy::NonBlocking => lock.begin(Wait::immediate())?,
-                WaitPolicy::Timeout(timeout) => lock.begin(timeout)?,
-                WaitPolicy::Forever => lock.begin(Wait::forever())?,
-            };
-            let Some(run) = run else {
-                return Ok(Acquisition::AlreadyCompleted);
-            };
-            Guard::Job(run)
+            if let Some(Occurrence { time, next }) = occurrence {
+                once = once.for_occurrence(time, next);
+            }
+            match once.begin(policy)? {
+                Some(run) => Guard::Job(run),
+                None => return Ok(Acquisition::AlreadyCompleted),
+            }
         }
     };
     Ok(Acquisition::Acquired(guard))
 }
 
-/// The lease options of a pair's mutex.
-#[derive(Clone, Copy)]
-struct Limits {
-    ttl: Option<Duration>,
-    lease: Option<Duration>,
-    max_hold: Option<Duration>,
-}
-
 /// Acquires the mutex and then the write lock, under one deadline.
 fn acquire_pair(
-    client: &Client,
+    mut mutex: Mutex,
+    rw_lock: &RwLock,
     job: &Job,
     policy: WaitPolicy,
-    lock_mutex: impl Fn(Limits, WaitPolicy) -> Result<Guard>,
 ) -> Result<Guard> {
     let start = Instant::now();
-    let remaining = || match policy {
-        WaitPolicy::Timeout(timeout) => {
-            WaitPolicy::Timeout(timeout.saturating_sub(start.elapsed()))
+    let remaining = || policy.after(start.elapsed());
+
+    // Waiting for readers would use up a limited hold time, so such a mutex does not wait for them.
+    if job.lease.is_some() || job.max_hold.is_some() {
+        let guard = mutex.clone().with_options(limits(job)).lock_with(policy)?;
+        match add_write_lock(guard, rw_lock, Wait::immediate()) {
+            Err(error) if error.is_retryable() && policy != WaitPolicy::NonBlocking => {}
+            result => return result,
         }
-        _ => policy,
-    };
-    let lock = rw_lock(client, job);
-    let mut limits = Limits {
-        ttl: None,
-        lease: job.lease,
-        max_hold: job.max_hold,
-    };
+        // Start over with a renewed mutex, and let the write lock enforce the limit.
+        if let Some(lease) = job.lease {
+            mutex = mutex.with_ttl(lease);
+        }
+    }
     loop {
-        let mutex = lock_mutex(limits, remaining())?;
-        let is_limited = limits.lease.or(limits.max_hold).is_some();
-        let write = match remaining() {
-            WaitPolicy::Timeout(timeout) if !is_limited => lock.try_write_for(timeout),
-            WaitPolicy::Forever if !is_limited => lock.write(),
-            _ => lock.try_write(),
-        };
-        match write {
-            Ok(write) => {
-                let checked = mutex.lease().check();
-                let pair = Guard::Pair {
-                    write,
-                    mutex: Box::new(mutex),
-                };
-                let Err(loss) = checked else {
-                    return Ok(pair);
-                };
-                let _ = pair.rollback();
-                if matches!(
-                    remaining(),
-                    WaitPolicy::NonBlocking | WaitPolicy::Timeout(Duration::ZERO)
-                ) || is_limited
-                {
-                    return Err(loss);
-                }
-            }
-            Err(error) if is_redlock(&error) => return Ok(mutex),
-            Err(error) => {
-                let _ = mutex.rollback();
-                let can_wait =
-                    policy != WaitPolicy::NonBlocking && (error.is_busy() || error.is_retryable());
-                if !(is_limited && can_wait) {
-                    return Err(error);
-                }
-                // Waiting for readers would use up the mutex's hold time. Retry with a renewed
-                // mutex, and let the write lock enforce the limit.
-                limits = Limits {
-                    ttl: job.lease,
-                    lease: None,
-                    max_hold: None,
-                };
-            }
+        let guard = mutex.lock_with(remaining())?;
+        match add_write_lock(guard, rw_lock, remaining().into()) {
+            Err(error) if error.is_lost() && remaining().has_time_left() => {}
+            result => return result,
         }
     }
 }
 
-/// Redlock has no readers to exclude. A command that a server rejected must remain an error.
-fn is_redlock(error: &Error) -> bool {
-    error.kind() == ErrorKind::Unsupported && error.nodes().is_empty()
+/// Releases the mutex if the write lock cannot be acquired. Fails with [`ErrorKind::Lost`], holding
+/// neither lock, if the mutex was lost during the wait.
+fn add_write_lock(mutex: MutexGuard, rw_lock: &RwLock, wait: Wait) -> Result<Guard> {
+    let write = match rw_lock.write_with(wait) {
+        Ok(write) => write,
+        Err(error) => {
+            let _ = mutex.release_unused();
+            return Err(error);
+        }
+    };
+    let pair = Guard::Pair { write, mutex };
+    if let Err(loss) = pair.lease().check() {
+        let _ = pair.rollback();
+        return Err(loss);
+    }
+    Ok(pair)
 }
 
-fn lock_mutex(lock: Mutex, limits: Limits, policy: WaitPolicy) -> Result<Guard> {
-    let lock = apply(lock, limits.ttl, Mutex::with_ttl);
-    let lock = apply(lock, limits.lease, |lock, value| {
-        lock.with_options(LockOptions::new().fixed_lease(value))
-    });
-    let lock = apply(lock, limits.max_hold, |lock, value| {
-        lock.with_options(LockOptions::new().max_hold(value))
-    });
-    Ok(Guard::Mutex(match policy {
-        WaitPolicy::NonBlocking => lock.try_lock()?,
-        WaitPolicy::Timeout(timeout) => lock.try_lock_for(timeout)?,
-        WaitPolicy::Forever => lock.lock()?,
-    }))
+/// Returns the options that limit the hold time.
+fn limits(job: &Job) -> LockOptions {
+    match (job.lease, job.max_hold) {
+        (Some(lease), _) => LockOptions::new().fixed_lease(lease),
+        (None, Some(max)) => LockOptions::new().max_hold(max),
+        (None, None) => LockOptions::new(),
+    }
 }
 
-fn lock_fair_mutex(lock: FairMutex, limits: Limits, policy: WaitPolicy) -> Result<Guard> {
-    let lock = apply(lock, limits.ttl, FairMutex::with_ttl);
-    let lock = apply(lock, limits.lease, |lock, value| {
-        lock.with_options(LockOptions::new().fixed_lease(value))
-    });
-    let lock = apply(lock, limits.max_hold, |lock, value| {
-        lock.with_options(LockOptions::new().max_hold(value))
-    });
-    Ok(Guard::Mutex(match policy {
-        WaitPolicy::NonBlocking => lock.try_lock()?,
-        WaitPolicy::Timeout(timeout) => lock.try_lock_for(timeout)?,
-        WaitPolicy::Forever => lock.lock()?,
-    }))
-}
-
-fn rw_lock(client: &Client, job: &Job) -> RwLock {
-    let lock = client.rw_lock(&job.name);
-    let lock = apply(lock, job.lease, |lock, value| {
-        lock.with_options(LockOptions::new().fixed_lease(value))
-    });
-    apply(lock, job.max_hold, |lock, value| {
-        lock.with_options(LockOptions::new().max_hold(value))
-    })
-}
-
-fn semaphore(client: &Client, job: &Job, permits: u32) -> Semaphore {
-    let lock = client.semaphore(&job.name, permits);
-    let lock = apply(lock, job.lease, |lock, value| {
-        lock.with_options(LockOptions::new().fixed_lease(value))
-    });
-    apply(lock, job.max_hold, |lock, value| {
-        lock.with_options(LockOptions::new().max_hold(value))
-    })
-}
-
-fn once(client: &Client, job: &Job) -> leasehold::Job {
-    let lock = client.job(&job.name);
-    let lock = apply(lock, job.lease, |lock, value| {
-        lock.with_options(LockOptions::new().fixed_lease(value))
-    });
-    apply(lock, job.max_hold, |lock, value| {
-        lock.with_options(LockOptions::new().max_hold(value))
-    })
-}
-
-/// Calls a builder method if its option was given.
-fn apply<L>(lock: L, option: Option<Duration>, method: fn(L, Duration) -> L) -> L {
-    match option {
-        Some(value) => method(lock, value),
-        None => lock,
+fn cooldown(hold_at_least: Option<Duration>) -> LockOptions {
+    match hold_at_least {
+        Some(duration) => LockOptions::new().hold_at_least(duration),
+        None => LockOptions::new(),
     }
 }
