@@ -119,6 +119,20 @@ fn restart_as_the_job_ends_does_not_repeat_it(mut cli: Cli) {
     cli.ok("once -n job -- false");
 }
 
+#[rstest]
+fn user_signal_does_not_abandon_a_completion(mut cli: Cli) {
+    let server = start_durable_server(&mut cli);
+    let mut run = cli.hold("once --ttl 10m");
+    server.kill().unwrap();
+    run.send("\n").stderr.expect("retrying");
+    run.signal(Signal::USR1);
+    // Leaves time to react to the signal.
+    thread::sleep(secs(1));
+    server.restart().unwrap();
+    run.finish().success();
+    cli.ok("once -n job -- false");
+}
+
 /// A program that exits right after `Job::run` has no background retries to fall back on.
 #[rstest]
 fn restart_as_a_run_ends_does_not_repeat_the_job(mut cli: Cli) -> TestResult {

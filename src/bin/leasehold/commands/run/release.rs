@@ -3,32 +3,31 @@
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
-use leasehold::crossbeam_channel::{RecvTimeoutError, bounded, select};
+use leasehold::crossbeam_channel::{Receiver, after, bounded, select};
 use leasehold::{Client, ErrorKind};
 
 use super::lock::Guard;
 use crate::args::{Job, OnLost};
 use crate::failure::{LOST, describe};
 use crate::output::duration::rounded;
-use crate::output::term::report;
-use crate::supervision::signals::Signals;
+use crate::output::term::{report, report_in_background};
+use crate::supervision::signals::{Received, Signals};
 
 /// How long to wait for a release that is being retried in the background.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Avoids warning about a completion that is delayed by a brief restart.
 const WARNING_DELAY: Duration = Duration::from_secs(3);
 pub(super) const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to wait for slow Redlock nodes once a quorum has released the lock.
-const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a completion may continue after a termination signal. A healthy server replies sooner.
+const COMPLETION_GRACE: Duration = Duration::from_millis(250);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Releases a lock under which no command ran. This starts no cooldown and preserves the record of
 /// a crashed predecessor.
 pub(super) fn rollback(guard: Guard, client: &Client) {
-    client.flush(match guard.rollback() {
-        Ok(()) => STRAGGLER_TIMEOUT,
-        Err(_) => ROLLBACK_TIMEOUT,
-    });
+    if guard.rollback().is_err() {
+        client.flush(ROLLBACK_TIMEOUT);
+    }
 }
 
 /// Releases the lock after the command has exited with `code`, and returns the CLI's exit code.
@@ -41,7 +40,6 @@ pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signal
         guard.finish(code)
     };
     let Err(error) = result else {
-        client.flush(STRAGGLER_TIMEOUT);
         return code;
     };
     if error.is_lost() || error.kind() == ErrorKind::Indeterminate {
@@ -61,7 +59,7 @@ pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signal
     report(&format!("{error}; retrying for up to {}", rounded(timeout)));
     while !client.flush(SIGNAL_POLL_INTERVAL)
         && start.elapsed() < timeout
-        && signals.received.is_empty()
+        && !signals.received.try_iter().any(Received::is_termination)
     {}
     let name = &job.name;
     if !client.flush(Duration::ZERO) {
@@ -74,22 +72,13 @@ pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signal
 }
 
 /// Completes a job. During an outage the library blocks for up to one TTL, so another thread
-/// explains the delay and lets a signal end it.
+/// explains the delay and lets a termination signal end it.
 fn complete(guard: Guard, name: &str, signals: &Signals) -> leasehold::Result<()> {
     let (in_progress, finished) = bounded::<()>(0);
     let watch = || {
-        if finished.recv_timeout(WARNING_DELAY) != Err(RecvTimeoutError::Timeout) {
-            return;
-        }
-        report(&format!(
-            "the completion of {name:?} is not confirmed yet; retrying"
-        ));
-        select! {
-            recv(finished) -> _ => {}
-            recv(signals.received) -> _ => {
-                report(&unconfirmed(name));
-                process::exit(0);
-            }
+        if is_interrupted(name, &finished, &signals.received, &after(WARNING_DELAY)) {
+            report_in_background(unconfirmed(name));
+            process::exit(0);
         }
     };
     thread::scope(|scope| {
@@ -101,6 +90,52 @@ fn complete(guard: Guard, name: &str, signals: &Signals) -> leasehold::Result<()
     })
 }
 
+/// Blocks until `finished` disconnects, or returns `true` if a termination signal ends the wait.
+fn is_interrupted(
+    name: &str,
+    finished: &Receiver<()>,
+    signals: &Receiver<Received>,
+    warning: &Receiver<Instant>,
+) -> bool {
+    loop {
+        select! {
+            recv(finished) -> _ => return false,
+            recv(warning) -> _ => report_in_background(format!(
+                "the completion of {name:?} is not confirmed yet; retrying"
+            )),
+            recv(signals) -> signal => if signal.is_ok_and(Received::is_termination) {
+                break;
+            },
+        }
+    }
+    select! {
+        recv(finished) -> _ => false,
+        default(COMPLETION_GRACE) => true,
+    }
+}
+
 fn unconfirmed(name: &str) -> String {
     format!("failed to confirm the completion of {name:?}; another host may run it again")
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold::crossbeam_channel::never;
+    use signal_hook::consts::{SIGTERM, SIGUSR1};
+
+    use super::*;
+    use crate::supervision::signals::Origin;
+
+    #[test]
+    fn only_a_termination_signal_interrupts_a_completion_even_before_the_warning() {
+        let (_in_progress, finished) = bounded(0);
+        let (sender, signals) = bounded(0);
+        let waiter = thread::spawn(move || is_interrupted("job", &finished, &signals, &never()));
+        for number in [SIGUSR1, SIGTERM] {
+            // This fails if the previous signal ended the wait.
+            let origin = Origin::Other;
+            sender.send(Received { number, origin }).unwrap();
+        }
+        assert!(waiter.join().unwrap());
+    }
 }
