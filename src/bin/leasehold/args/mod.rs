@@ -101,7 +101,8 @@ pub(crate) struct Once {
     pub(crate) job: Job,
     /// Run once per occurrence of a crontab schedule, such as '0 3 * * *' or @daily
     ///
-    /// This does not start a timer. Pass the same expression as in the crontab entry.
+    /// This does not start a timer. Pass the same expression as in the crontab entry. For a
+    /// Kubernetes CronJob, prefix it with CRON_TZ=ZONE, which selects the rules of Kubernetes.
     #[arg(long, value_name = "CRON", value_parser = schedule::parse_cron)]
     pub(crate) schedule: Option<schedule::Crontab>,
     /// Time zone of --schedule, such as UTC or Europe/Berlin [default: local time]

@@ -1,10 +1,9 @@
 //! Parses the two dialects of cron expressions that schedulers use.
 //!
-//! Vixie cron and cronie define the usual one. Kubernetes uses robfig/cron, which accepts more
-//! syntax and differs in what it counts as a wildcard. An expression that needs that syntax cannot
-//! come from a crontab, so it is translated and follows the rules of robfig/cron.
+//! Both accept the same syntax, which is that of robfig/cron. They differ in what an expression
+//! means, so the caller names the [`Dialect`], and it is never guessed from a field's spelling.
 
-use std::iter::zip;
+use std::array;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
@@ -14,45 +13,62 @@ const MAXIMA: [u8; 5] = [59, 23, 31, 12, 6];
 /// Any step of at least this size selects only the start of its range.
 const MAX_STEP: u64 = 1000;
 
-pub(super) fn parse(fields: &[&str]) -> Result<Cron, String> {
-    let text = fields.join(" ");
+/// The scheduler whose rules give an expression its meaning.
+#[derive(Clone, Copy)]
+pub(super) enum Dialect {
+    /// Vixie cron and cronie.
+    Vixie,
+    /// robfig/cron, which Kubernetes uses.
+    Kubernetes,
+}
+
+impl Dialect {
+    /// Returns whether a translated day field counts as a wildcard. If either day field does, a
+    /// date must match both. Otherwise it must match one.
+    fn is_wildcard(self, field: &str) -> bool {
+        match self {
+            Self::Vixie => field.starts_with('*'),
+            Self::Kubernetes => field.split(',').any(|item| match item.strip_prefix("*/") {
+                Some(step) => step.parse() == Ok(1),
+                None => item == "*",
+            }),
+        }
+    }
+
+    /// Returns whether the job runs exactly once when daylight saving skips or repeats its time.
+    fn is_fixed_time(self, minute: &str, hour: &str) -> bool {
+        match self {
+            Self::Vixie => !minute.starts_with('*') && !hour.starts_with('*'),
+            Self::Kubernetes => false,
+        }
+    }
+}
+
+pub(super) fn parse(fields: &[&str], dialect: Dialect) -> Result<Cron, String> {
+    // The parser's errors repeat an invalid field, which must not reveal credentials.
+    let may_be_secret = fields.iter().any(|field| field.contains([':', '@', '=']));
     let parsed = match *fields {
         ["@every", _] => return Err("use --every for a fixed period".into()),
         [nickname] if nickname.starts_with('@') => CronParser::new().parse(nickname),
-        // The parser's errors repeat an invalid field, which must not reveal credentials.
-        [minute, hour, day, _month, weekday] if !text.contains([':', '@', '=']) => {
-            let translated: Vec<_> = zip(fields, MAXIMA)
-                .map(|(field, max)| translate_field(field, max))
-                .collect();
-            let (is_fixed_time, has_wildcard_day);
-            if translated == fields {
-                is_fixed_time = !minute.starts_with('*') && !hour.starts_with('*');
-                has_wildcard_day = day.starts_with('*') || weekday.starts_with('*');
+        [_, _, _, _, _] if !may_be_secret => {
+            let [minute, hour, day, month, weekday] =
+                array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
+            // croner has no rule under which no job is fixed-time, but a wildcard in the seconds
+            // field has that effect. `*/60` selects only second 0.
+            let (rule, second) = if dialect.is_fixed_time(&minute, &hour) {
+                (FixedTimeRule::All, "0")
             } else {
-                is_fixed_time = false;
-                has_wildcard_day = is_wildcard(&translated[2]) || is_wildcard(&translated[4]);
-            }
-            // Only fixed-time jobs are adjusted for daylight saving transitions.
-            let rule = if is_fixed_time {
-                FixedTimeRule::All
-            } else {
-                FixedTimeRule::SingleValue
+                (FixedTimeRule::NoWildcard, "*/60")
             };
-            let parser = CronParser::builder().fixed_time_rule(rule);
-            let parser = parser.dom_and_dow(has_wildcard_day).build();
-            parser.parse(&translated.join(" "))
+            CronParser::builder()
+                .fixed_time_rule(rule)
+                .dom_and_dow(dialect.is_wildcard(&day) || dialect.is_wildcard(&weekday))
+                .build()
+                .parse(&format!("{second} {minute} {hour} {day} {month} {weekday}"))
         }
         _ => return Err("expected five fields in quotes, such as '0 3 * * *', or @daily".into()),
     };
     parsed.map_err(|e| e.to_string())
-}
-
-/// Returns whether robfig/cron counts a translated field as a wildcard.
-fn is_wildcard(field: &str) -> bool {
-    field.split(',').any(|item| match item.strip_prefix("*/") {
-        Some(step) => step.parse() == Ok(1),
-        None => item == "*",
-    })
 }
 
 /// Rewrites the syntax that only robfig/cron accepts, and leaves anything else unchanged.

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use leasehold::parse_duration;
 
+use self::cron::Dialect;
 use crate::failure::{Failure, Result, USAGE};
 
 /// How early a start may be, because Kubernetes fires on another node's clock.
@@ -137,15 +138,17 @@ pub(crate) fn parse_time_zone(name: &str) -> std::result::Result<TimeZone, Strin
         .map_err(|_| "unknown time zone; use an IANA name such as Europe/Berlin".into())
 }
 
-/// Parses an expression, which may start with a time zone as in robfig/cron.
+/// Parses an expression. Only robfig/cron lets one start with a time zone, so that prefix selects
+/// its dialect.
 pub(crate) fn parse_cron(text: &str) -> std::result::Result<Crontab, String> {
     let mut fields: Vec<_> = text.split_whitespace().collect();
-    let mut zone = None;
+    let (mut zone, mut dialect) = (None, Dialect::Vixie);
     if let Some(("TZ" | "CRON_TZ", name)) = fields.first().and_then(|first| first.split_once('=')) {
         zone = Some(parse_time_zone(name)?);
+        dialect = Dialect::Kubernetes;
         fields.remove(0);
     }
-    let cron = Box::new(cron::parse(&fields)?);
+    let cron = Box::new(cron::parse(&fields, dialect)?);
     Ok(Crontab { cron, zone })
 }
 
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_syntax_follows_robfig_cron() {
+    fn kubernetes_syntax_is_accepted_without_a_prefix() {
         assert_fires(&[
             (
                 "0/5 * * * *",
@@ -294,16 +297,45 @@ mod tests {
             ("0 0 5 * +5", "01-02T00:00+01 01-05T00:00+01 01-09T00:00+01"),
             (",+1,,2, *-5/12 * * *", "01-01T00:02+01 01-01T12:01+01"),
             ("1-9/99999 0 * * *", "01-01T00:01+01 01-02T00:01+01"),
-            // A day field is a wildcard if any item is one, unless that has a step.
-            ("0 0 1,? * fri", "01-02T00:00+01 01-09T00:00+01"),
-            ("0 0 ?/01 * fri", "01-02T00:00+01 01-09T00:00+01"),
-            ("0 0 ?/10 * fri", "01-09T00:00+01 01-11T00:00+01"),
-            ("0/60 0 */10 * fri", "01-09T00:00+01 01-11T00:00+01"),
-            (
-                "30 0/2 * * *",
-                "10-25T02:30+02 10-25T02:30+01 10-25T04:30+01",
-            ),
         ]);
+    }
+
+    #[test]
+    fn spelling_of_one_field_does_not_change_the_others() {
+        let both_days = "05-01T00:00+02 07-31T00:00+02";
+        let skipped_time = "03-28T02:45+01 03-29T03:00+02 03-30T02:15+02";
+        assert_fires(&[
+            ("0 0 */10 * fri", both_days),
+            ("0/60 0 */10 * fri", both_days),
+            ("0 0 ?/10 * fri", both_days),
+            ("15,45 2 * * ?", skipped_time),
+            ("15/30 2 * * *", skipped_time),
+        ]);
+    }
+
+    #[test]
+    fn time_zone_prefix_selects_the_rules_of_kubernetes() {
+        let only_fridays = "01-02T00:00+01 01-09T00:00+01";
+        let either_day = "01-09T00:00+01 01-11T00:00+01";
+        for prefix in ["CRON_TZ", "TZ"] {
+            for (expression, firings) in [
+                // A day field is a wildcard if any item is one, unless that has a step.
+                ("0 0 1,? * fri", only_fridays),
+                ("0 0 ?/01 * fri", only_fridays),
+                ("0 0 ?/10 * fri", either_day),
+                ("0 0 */10 * fri", either_day),
+                ("0/60 0 */10 * fri", either_day),
+                // Nothing is adjusted for daylight saving.
+                ("30 2 * * *", "03-28T02:30+01 03-30T02:30+02"),
+                ("30 2 * * *", "10-25T02:30+02 10-25T02:30+01 10-26T02:30+01"),
+                (
+                    "30 0/2 * * *",
+                    "10-25T02:30+02 10-25T02:30+01 10-25T04:30+01",
+                ),
+            ] {
+                assert_fires(&[(&format!("{prefix}=Europe/Berlin {expression}"), firings)]);
+            }
+        }
     }
 
     #[test]
