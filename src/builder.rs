@@ -521,13 +521,15 @@ impl ClientBuilder {
             }
             _ => return Ok(()),
         };
-        Err(Error::invalid(format!("{option} {problem}")).for_option(option))
+        Err(Error::invalid(problem).for_option(option))
     }
 
     fn topology(&self, config: &NodeConfig) -> Result<Topology> {
         let servers = self.servers.as_ref().ok_or_else(|| {
-            Error::invalid("no server was specified")
-                .with_hint("call url(), connection(), pool(), sentinel(), cluster() or redlock()")
+            Error::invalid("no server was specified").suggesting(
+                "url",
+                "call url(), connection(), pool(), sentinel(), cluster() or redlock()",
+            )
         })?;
         let tls = &self.tls;
         let standalone = |node| Topology::Standalone(Arc::new(node));
@@ -561,6 +563,6 @@ fn check_timeout(option: &'static str, timeout: Option<Duration>) -> Result<()> 
     let Some(timeout) = timeout.filter(|timeout| !valid.contains(timeout)) else {
         return Ok(());
     };
-    let message = format!("{option} is {timeout:?}; it must be between 1 ms and 60 s");
+    let message = format!("{timeout:?} is not between 1 ms and 60 s");
     Err(Error::invalid(message).for_option(option))
 }

@@ -46,6 +46,7 @@ struct Inner {
     message: String,
     name: Option<String>,
     hint: Option<&'static str>,
+    suggested_method: Option<&'static str>,
     option: Option<&'static str>,
     loss_reason: Option<LossReason>,
     delivery: Delivery,
@@ -72,9 +73,23 @@ impl Error {
         self.0.name.as_deref()
     }
 
+    /// Returns what failed and why. `Display` prefixes this with the [`name`](Self::name) and the
+    /// [`option`](Self::option).
+    pub fn message(&self) -> &str {
+        &self.0.message
+    }
+
     /// Returns advice on resolving this error. It never contains user data.
     pub fn hint(&self) -> Option<&'static str> {
         self.0.hint
+    }
+
+    /// Returns the method that the [`hint`](Self::hint) recommends, such as `"tls_roots"`, if any.
+    ///
+    /// The hint addresses programmers. Match on this to give the users of your program advice in
+    /// terms of its own flags or settings.
+    pub fn suggested_method(&self) -> Option<&'static str> {
+        self.0.suggested_method
     }
 
     /// Returns the name of the invalid option, such as `"ttl"`, if one can be singled out.
@@ -136,6 +151,7 @@ impl Error {
             message: message.into(),
             name: None,
             hint: kind.default_hint(),
+            suggested_method: None,
             option: None,
             loss_reason: None,
             delivery: Delivery::NotApplied,
@@ -177,10 +193,6 @@ impl Error {
         })
     }
 
-    pub(crate) fn message(&self) -> &str {
-        &self.0.message
-    }
-
     pub(crate) fn for_lock(self, name: &str) -> Self {
         self.update(|inner| inner.name = Some(name.to_owned()))
     }
@@ -190,7 +202,19 @@ impl Error {
     }
 
     pub(crate) fn with_hint(self, hint: impl Into<Option<&'static str>>) -> Self {
-        self.update(|inner| inner.hint = hint.into())
+        self.update(|inner| (inner.hint, inner.suggested_method) = (hint.into(), None))
+    }
+
+    /// Sets a hint that recommends `method`.
+    pub(crate) fn suggesting(self, method: &'static str, hint: &'static str) -> Self {
+        self.update(|inner| (inner.hint, inner.suggested_method) = (Some(hint), Some(method)))
+    }
+
+    pub(crate) fn with_hint_of(self, other: &Self) -> Self {
+        self.update(|inner| {
+            inner.hint = other.hint();
+            inner.suggested_method = other.suggested_method();
+        })
     }
 
     /// Extends the message.
@@ -233,6 +257,9 @@ impl fmt::Display for Error {
             let shown: String = name.chars().take(MAX_DISPLAYED_CHARS).collect();
             let ellipsis = if shown.len() < name.len() { "…" } else { "" };
             write!(f, "lock {shown:?}{ellipsis}: ")?;
+        }
+        if let Some(option) = self.option() {
+            write!(f, "{option}: ")?;
         }
         f.write_str(self.message())
     }
@@ -337,7 +364,7 @@ impl ErrorKind {
             LeaseTooShort => "use a longer TTL",
             Unavailable | Quorum => "check that the server is running and reachable",
             AccessDenied => "check the credentials and the user's ACL permissions",
-            Replication => "check that the replicas are connected, or lower min_replicas",
+            Replication => "check that the replicas are connected, or require fewer of them",
             Script => "check the server's version, and that no other program writes these keys",
             OutOfMemory => "free memory on the server or raise its maxmemory",
             KeyConflict | InvalidName => "choose another name for the lock",

@@ -145,8 +145,6 @@ pub mod inspect {
 
 pub use builder::ClientBuilder;
 pub use client::Client;
-// Shared with the CLI, and not part of the public API.
-#[doc(hidden)]
 pub use env::parse_duration;
 pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Result};
 pub use fencing::FencingToken;

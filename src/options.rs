@@ -180,7 +180,7 @@ impl LockOptions {
         };
         let supports_cooldown = matches!(kind, LockKind::Mutex | LockKind::Semaphore);
         if self.hold_at_least.is_some() && !supports_cooldown {
-            let message = "hold_at_least applies only to mutexes and semaphores";
+            let message = "applies only to mutexes and semaphores";
             return Err(Error::invalid(message).for_option("hold_at_least"));
         }
         Ok(LeaseOptions {
@@ -253,8 +253,7 @@ impl LeaseOptions {
         if let Some(min) = self.hold_at_least
             && (min.is_zero() || min > MAX_DURATION)
         {
-            let message =
-                format!("hold_at_least is {min:?}; it must be positive and at most 365 days");
+            let message = format!("must be positive and at most 365 days, but is {min:?}");
             return Err(Error::invalid(message).for_option("hold_at_least"));
         }
         check_text("label", self.label.as_deref().unwrap_or(""), MAX_LABEL_LEN)?;
@@ -269,7 +268,7 @@ pub(crate) fn check_duration(option: &'static str, value: Duration) -> Result<()
     if (MIN_DURATION..=MAX_DURATION).contains(&value) {
         return Ok(());
     }
-    let message = format!("{option} is {value:?}; it must be between 50 ms and 365 days");
+    let message = format!("{value:?} is not between 50 ms and 365 days");
     Err(Error::invalid(message).for_option(option))
 }
 
@@ -284,9 +283,9 @@ pub(crate) fn check_max_ttl(lease: Duration, max_ttl: Option<Duration>) -> Resul
 
 pub(crate) fn check_text(option: &'static str, text: &str, max_len: usize) -> Result<()> {
     let message = if text.len() > max_len {
-        format!("{option} has {} bytes; the limit is {max_len}", text.len())
+        format!("has {} bytes; the limit is {max_len}", text.len())
     } else if text.chars().any(char::is_control) {
-        format!("{option} contains control characters")
+        "contains control characters".into()
     } else {
         return Ok(());
     };

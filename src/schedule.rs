@@ -29,7 +29,7 @@ impl Schedule {
     /// Returns the latest occurrence at or before `now`.
     fn occurrence(self, now: SystemTime) -> Result<Occurrence> {
         let invalid = |option, message| Error::invalid(message).for_option(option);
-        let out_of_range = || invalid("occurrence", "the occurrence is not between 1970 and 9999");
+        let out_of_range = || invalid("occurrence", "not between 1970 and 9999");
         let unix_millis = |time: SystemTime| {
             let millis = time
                 .duration_since(SystemTime::UNIX_EPOCH)
@@ -43,7 +43,7 @@ impl Schedule {
             Self::Periodic { period, offset } => {
                 check_duration("period", period)?;
                 if offset >= period {
-                    return Err(invalid("offset", "the offset must be less than the period"));
+                    return Err(invalid("offset", "must be less than the period"));
                 }
                 if [period, offset]
                     .iter()

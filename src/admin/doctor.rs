@@ -25,6 +25,9 @@ pub struct Finding {
     pub message: String,
     /// How to fix it.
     pub remedy: String,
+    /// The method that the remedy recommends, if any. See [`Error::suggested_method`].
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub suggested_method: Option<&'static str>,
 }
 
 /// How serious a [`Finding`] is.
@@ -84,6 +87,7 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
             .hint()
             .unwrap_or("check the client's configuration")
             .into(),
+        suggested_method: error.suggested_method(),
     };
     // The name is fixed because each leaves a record for an hour.
     let lock = RawLock::new(client, "leasehold-doctor".into(), LockKind::Mutex);
@@ -204,42 +208,34 @@ impl NodeChecks<'_> {
 
     fn check_persistence(&mut self, info: &InfoDict) {
         if info.get("aof_enabled") == Some(0) && self.backend.config.quarantine().is_none() {
-            let remedy = if is_cluster(info) {
-                "set appendonly yes"
+            let problem = "has no append-only file, so a restart loses all locks";
+            if is_cluster(info) {
+                self.report(Severity::Unsafe, problem, "set appendonly yes");
             } else {
-                "set appendonly yes, or use restart_quarantine in all clients"
-            };
-            self.report(
-                Severity::Unsafe,
-                "has no append-only file, so a restart loses all locks",
-                remedy,
-            );
+                let remedy = "set appendonly yes, or use restart_quarantine in all clients";
+                self.suggest("restart_quarantine", problem, remedy);
+            }
         }
     }
 
     fn check_replication(&mut self, info: &InfoDict) {
         if info.get::<String>("role").as_deref() == Some("slave") {
-            self.report(
-                Severity::Unsafe,
-                "is a replica",
-                "connect to the primary, or use sentinel()",
-            );
+            let remedy = "connect to the primary, or use sentinel()";
+            self.suggest("sentinel", "is a replica", remedy);
         }
         if info.get("connected_slaves").unwrap_or(0) == 0 {
             return;
         }
         let is_redlock = self.backend.is_redlock();
         if self.backend.config.min_replicas == 0 {
-            let remedy = if is_redlock {
-                "Redlock nodes must have no replicas: remove them"
+            let problem = "has replicas that may lack the latest locks after a failover";
+            if is_redlock {
+                let remedy = "Redlock nodes must have no replicas: remove them";
+                self.report(Severity::Unsafe, problem, remedy);
             } else {
-                "use min_replicas(1), and fence your writes"
-            };
-            self.report(
-                Severity::Unsafe,
-                "has replicas that may lack the latest locks after a failover",
-                remedy,
-            );
+                let remedy = "use min_replicas(1), and fence your writes";
+                self.suggest("min_replicas", problem, remedy);
+            }
         }
         // INFO includes this field only while `min-replicas-to-write` is in effect.
         if !info.contains_key(&"min_slaves_good_slaves") && !is_cluster(info) && !is_redlock {
@@ -268,11 +264,24 @@ impl NodeChecks<'_> {
     }
 
     fn report(&mut self, severity: Severity, problem: &str, remedy: &str) {
+        self.findings.push(self.finding(severity, problem, remedy));
+    }
+
+    /// Reports an unsafe setting whose remedy recommends `method`.
+    fn suggest(&mut self, method: &'static str, problem: &str, remedy: &str) {
         self.findings.push(Finding {
+            suggested_method: Some(method),
+            ..self.finding(Severity::Unsafe, problem, remedy)
+        });
+    }
+
+    fn finding(&self, severity: Severity, problem: &str, remedy: &str) -> Finding {
+        Finding {
             severity,
             message: format!("{} {problem}", self.node.address()),
             remedy: remedy.to_owned(),
-        });
+            suggested_method: None,
+        }
     }
 }
 

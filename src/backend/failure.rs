@@ -174,10 +174,10 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
         )
     } else if text.contains("certificate") || text.contains("fatal alert") {
         // redis-rs has no error kind for TLS failures.
-        let (problem, hint) = explain_tls(&text);
+        let (problem, method, hint) = explain_tls(&text);
         let message = format!("TLS handshake with {address} failed: {problem} ({text})");
         let error = Error::new(ErrorKind::AccessDenied, message);
-        (Cause::Other, error.with_hint(hint))
+        (Cause::Other, error.suggesting(method, hint))
     } else {
         (
             Cause::Disconnected,
@@ -190,38 +190,44 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
     }
 }
 
-/// Returns what an error from rustls means, and how to fix it.
-fn explain_tls(error: &str) -> (&'static str, &'static str) {
+/// Returns what an error from rustls means, which method can fix it, and how.
+fn explain_tls(error: &str) -> (&'static str, &'static str, &'static str) {
     if error.contains("CaUsedAsEndEntity") {
         (
             "the server's certificate is a CA certificate",
+            "tls_insecure",
             "`openssl req -x509` creates those by default; reissue it with \
              basicConstraints=CA:FALSE, or skip verification with tls_insecure",
         )
     } else if error.contains("not valid for name") || error.contains("NotValidForName") {
         (
             "the server's certificate is for another host",
+            "address_mapping",
             "connect to a host that the certificate names; if a cluster or sentinel announced \
              this address, translate it with address_mapping",
         )
     } else if error.contains("CertificateRequired") {
         (
             "the server requires a client certificate",
+            "tls_identity",
             "supply one with tls_identity",
         )
     } else if error.contains("fatal alert") {
         (
             "the server rejected the client",
+            "tls_identity",
             "check the client certificate in tls_identity",
         )
     } else if error.contains("UnknownIssuer") || error.contains("BadSignature") {
         (
             "the server's certificate is not signed by a trusted CA",
+            "tls_roots",
             "to trust a private CA, use tls_roots",
         )
     } else {
         (
             "the server's certificate is invalid",
+            "tls_roots",
             "check the server's certificate; to trust a private CA, use tls_roots",
         )
     }
@@ -300,7 +306,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
     let redirected = || {
         error(ErrorKind::Unsupported)
             .with_suffix(", so it is a cluster node")
-            .with_hint("connect with cluster()")
+            .suggesting("cluster", "connect with cluster()")
     };
     match source.kind() {
         RedisKind::Server(ServerErrorKind::NoScript) => {
@@ -324,7 +330,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
             let hint = "this is a replica; connect to the primary, or use sentinel()";
             rejected(
                 Cause::Disconnected,
-                error(ErrorKind::Unavailable).with_hint(hint),
+                error(ErrorKind::Unavailable).suggesting("sentinel", hint),
             )
         }
         _ if code == "QUARANTINE" => {
@@ -340,7 +346,8 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
             let message = format!("{address} requires a password, but none was given (NOAUTH)");
             let hint =
                 "put it in the URL, as in redis://:PASSWORD@host, or use credentials_provider";
-            Failure::not_applied(Error::new(ErrorKind::AccessDenied, message).with_hint(hint))
+            let error = Error::new(ErrorKind::AccessDenied, message);
+            Failure::not_applied(error.suggesting("credentials_provider", hint))
         }
         _ if mentions(&["without any password configured"]) => Failure::not_applied(
             error(ErrorKind::AccessDenied)

@@ -390,7 +390,7 @@ impl Redlock {
         );
         let error = match failures.first() {
             Some(first) => Error::new(ErrorKind::Quorum, format!("{summary}: {}", first.error))
-                .with_hint(first.error.hint()),
+                .with_hint_of(&first.error),
             None => Error::new(ErrorKind::Quorum, format!("{summary} agreed in time")),
         };
         let mut combined = Failure::maybe_applied(error);

@@ -36,7 +36,7 @@ impl Tls {
         match info.addr() {
             ConnectionAddr::TcpTls { insecure: true, .. } if !self.insecure => {
                 let error = Error::invalid("a URL cannot disable certificate verification");
-                Err(error.with_hint("remove #insecure, or use tls_insecure"))
+                Err(error.suggesting("tls_insecure", "remove #insecure, or use tls_insecure"))
             }
             ConnectionAddr::TcpTls {
                 tls_params: Some(_),

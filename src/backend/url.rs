@@ -116,7 +116,10 @@ fn invalid_db() -> Error {
 fn unsupported_parameter(name: &str) -> Error {
     if name.starts_with("ssl") || name.starts_with("tls") {
         return Error::invalid("TLS cannot be configured through the URL's query parameters")
-            .with_hint("use rediss://, with tls_roots, tls_identity or tls_insecure if necessary");
+            .suggesting(
+                "tls_roots",
+                "use rediss://, with tls_roots, tls_identity or tls_insecure if necessary",
+            );
     }
     Error::invalid("the URL has a query parameter other than db, username and password")
         .with_hint("remove it; in a password, encode & as %26")

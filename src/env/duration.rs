@@ -2,26 +2,46 @@
 
 use std::time::Duration;
 
+use crate::error::{Error, Result};
 use crate::options::MAX_DURATION;
 
 /// Rejected although `humantime` accepts them, because `M` is easily mistaken for minutes.
 const REJECTED_UNITS: [&str; 6] = ["M", "month", "months", "y", "year", "years"];
 
-/// Parses `5`, `0.5`, `90s` or `1m 30s`. A bare number means seconds, as in flock(1).
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+/// Parses a duration as [`Client::from_env`](crate::Client::from_env) and the CLI do.
+///
+/// The text is either a number of seconds, such as `0.5`, or has units, such as `1m 30s`. Use this
+/// for your own settings, so that they have the same syntax as the `LEASEHOLD_*` variables.
+///
+/// # Errors
+///
+/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if the text is malformed, counts months or
+/// years, or exceeds 365 days. The error never quotes the text.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// assert_eq!(leasehold::parse_duration("1m 30s")?, Duration::from_secs(90));
+/// # Ok::<(), leasehold::Error>(())
+/// ```
+pub fn parse_duration(text: &str) -> Result<Duration> {
     let duration = match text.trim().parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
         Err(_) => humantime::parse_duration(text).ok(),
     };
     let mut units = text.split(|c: char| !c.is_ascii_alphabetic());
     match duration {
-        Some(_) if units.any(|unit| REJECTED_UNITS.contains(&unit)) => {
-            Err("months and years are not allowed; write minutes as 'm', or use days".into())
-        }
-        Some(duration) if duration > MAX_DURATION => Err("longer than 365 days".into()),
+        Some(_) if units.any(|unit| REJECTED_UNITS.contains(&unit)) => Err(Error::invalid(
+            "months and years are not allowed; write minutes as 'm', or use days",
+        )),
+        Some(duration) if duration > MAX_DURATION => Err(Error::invalid("longer than 365 days")),
         Some(duration) => Ok(duration),
         // The parser's own message would quote part of the argument, which may be a secret.
-        None => Err("not a duration; write seconds (0.5) or units (1m 30s)".into()),
+        None => Err(Error::invalid(
+            "not a duration; write seconds (0.5) or units (1m 30s)",
+        )),
     }
 }
 
@@ -39,8 +59,8 @@ mod tests {
             ("250ms", 250),
         ] {
             assert_eq!(
-                parse_duration(text),
-                Ok(Duration::from_millis(millis)),
+                parse_duration(text).unwrap(),
+                Duration::from_millis(millis),
                 "{text}"
             );
         }

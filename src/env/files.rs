@@ -48,10 +48,9 @@ impl Input {
         let Self { name, path } = self;
         let text = path.to_string_lossy();
         if text.contains("-----BEGIN") || text.contains('\n') {
-            let message = format!("{name}: expected the name of a file, not its contents");
-            return invalid(name, message);
+            return invalid(name, "expected the name of a file, not its contents");
         }
-        invalid(name, format!("{name} {path:?}: {problem}"))
+        invalid(name, format!("{path:?}: {problem}"))
     }
 }
 

@@ -67,13 +67,13 @@ impl Variables<'_> {
         let mut set = SERVER_VARIABLES.into_iter().filter(|name| self.has(name));
         let name = set.next().unwrap_or("REDIS_URL");
         if let Some(other) = set.next() {
-            let message = format!("{name} and {other} are mutually exclusive");
+            let message = format!("mutually exclusive with {other}");
             return Err(invalid(name, message).with_hint("set only one of them"));
         }
         let Some(value) = self.text(name)? else {
             let message = "no server was specified in LEASEHOLD_URL or REDIS_URL";
             let hint = "set LEASEHOLD_URL to redis://host:6379/";
-            return Err(Error::invalid(message).with_hint(hint));
+            return Err(Error::invalid(message).suggesting("url", hint));
         };
         let (builder, mut parts) = (ClientBuilder::default(), value.split_terminator(','));
         Ok(match name {
@@ -95,10 +95,8 @@ impl Variables<'_> {
                 Ok(builder.tls_identity(cert, key))
             }
             (None, None) => Ok(builder),
-            _ => {
-                let message = "LEASEHOLD_CERT and LEASEHOLD_KEY must be used together";
-                Err(invalid("LEASEHOLD_CERT", message))
-            }
+            (Some(_), None) => Err(invalid("LEASEHOLD_KEY", "required with a certificate")),
+            (None, Some(_)) => Err(invalid("LEASEHOLD_CERT", "required with a private key")),
         }
     }
 
@@ -123,19 +121,18 @@ impl Variables<'_> {
 
     fn with_credentials(&self, builder: ClientBuilder) -> Result<ClientBuilder> {
         let user = self.text("LEASEHOLD_USER")?;
-        let Some(mut file) = self.file("LEASEHOLD_PASSWORD_FILE") else {
+        let Some(file) = self.file("LEASEHOLD_PASSWORD_FILE") else {
             if user.is_some() {
-                let message = "LEASEHOLD_USER requires LEASEHOLD_PASSWORD_FILE";
-                return Err(invalid("LEASEHOLD_USER", message));
+                return Err(invalid("LEASEHOLD_PASSWORD_FILE", "required with a user"));
             }
             return Ok(builder);
         };
         // Report a bad file now, rather than as a failure to connect.
         file.password()?;
-        // The CLI translates variables into flags only at startup.
-        file.name = "password file";
         Ok(builder.credentials_provider(move || {
-            let credentials = Credentials::new(file.password()?);
+            // The variable was valid, so only the file can be at fault now.
+            let password = file.password().map_err(|e| e.message().to_owned())?;
+            let credentials = Credentials::new(password);
             Ok(match &user {
                 Some(user) => credentials.with_username(user),
                 None => credentials,
@@ -159,7 +156,7 @@ impl Variables<'_> {
 
     fn text(&self, name: &'static str) -> Result<Option<String>> {
         let text = self.get(name).map(OsString::into_string).transpose();
-        text.map_err(|_| invalid(name, format!("{name}: not valid UTF-8")))
+        text.map_err(|_| invalid(name, "not valid UTF-8"))
     }
 
     fn parse<T, E: Display>(
@@ -168,7 +165,7 @@ impl Variables<'_> {
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Result<Option<T>> {
         let value = self.text(name)?.as_deref().map(parse).transpose();
-        value.map_err(|problem| invalid(name, format!("{name}: {problem}")))
+        value.map_err(|problem| invalid(name, problem.to_string()))
     }
 }
 
@@ -186,7 +183,7 @@ fn invalid(name: &'static str, message: impl Into<String>) -> Error {
 
 #[cfg(not(feature = "tls-insecure"))]
 fn missing_feature(name: &'static str, feature: &str) -> Error {
-    let message = format!("{name} is set, but the Cargo feature `{feature}` is disabled");
+    let message = format!("requires the Cargo feature `{feature}`");
     Error::new(crate::ErrorKind::Unsupported, message).for_option(name)
 }
 

@@ -183,7 +183,7 @@ impl<'a> Waiter<'a> {
             Ok(AcquireReply::ScheduleRequired) => {
                 Err(Error::invalid("the job has a schedule, but none was given")
                     .for_option("occurrence")
-                    .with_hint("to remove the job's schedule, call forget()"))
+                    .suggesting("forget", "to remove the job's schedule, call forget()"))
             }
             Err(failure) => self.on_failure(failure),
         }

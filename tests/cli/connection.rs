@@ -61,6 +61,8 @@ fn invalid_setting_is_reported_by_its_source(mut cli: Cli) {
     cli.fails("list", 64, "LEASEHOLD_IO_TIMEOUT: not a duration");
     cli.fails("list --io-timeout x", 64, "--io-timeout: not a duration");
     cli.ok("list --io-timeout 20");
+    cli.set("LEASEHOLD_CLUSTER", "redis://host");
+    cli.fails("list", 64, "LEASEHOLD_CLUSTER; set only one of them");
 }
 
 #[rstest]
@@ -227,6 +229,6 @@ fn invalid_file_is_reported_by_name(#[case] flag: &str, #[case] rest: &str, #[ca
     cli.write("binary", b"secret\xff");
     for file in ["missing", ".", "empty", "binary", "/dev/zero", invalid] {
         let flags = format!("--url rediss://localhost:1 {flag} {file} {rest}");
-        assert_rejected(&cli, &flags, 64, &format!("{flag} {file:?}: "));
+        assert_rejected(&cli, &flags, 64, &format!("{flag}: {file:?}: "));
     }
 }

@@ -73,9 +73,6 @@ fn invalid_option_is_reported_by_its_flag(cli: Cli) {
         "run --io-timeout 1h",
         "run --label '\t'",
         "run --map-address a=b",
-        "run --user job",
-        "run --cert file",
-        "run --key file",
         "run --max-hold 1ms",
         "run --max-ttl 1m",
         "run --hold-at-least 0",
@@ -94,6 +91,29 @@ fn invalid_option_is_reported_by_its_flag(cli: Cli) {
 }
 
 #[rstest]
+fn flag_that_another_requires_is_named(cli: Cli) {
+    cli.fails(
+        "list --user job",
+        64,
+        "--password-file: required with a user",
+    );
+    cli.fails("list --cert file", 64, "--key: required");
+    cli.fails("list --key file", 64, "--cert: required");
+}
+
+#[rstest]
+fn advice_names_flags_instead_of_methods(cli: Cli) {
+    cli.fails("list --url 'rediss://host/#insecure'", 64, "--insecure");
+    cli.fails("list --url 'redis://host/?ssl=true'", 64, "--cacert");
+    cli.fails("run -n --min-replicas 1 job -- true", 69, "--min-replicas");
+    cli.redis("REPLICAOF 127.0.0.1 1");
+    cli.fails("run -n job -- true", 69, "--sentinel");
+    cli.run("doctor").code(1).stdout(contains("--sentinel"));
+    cli.redis("CONFIG SET requirepass secret");
+    cli.fails("list", 69, "--password-file");
+}
+
+#[rstest]
 fn max_ttl_limits_every_lease(cli: Cli, #[values("ttl", "lease", "hold-at-least")] flag: &str) {
     let run = format!("run --restart-quarantine --{flag} 61s job -- true");
     cli.fails(&run, 64, "--max-ttl");
@@ -107,7 +127,7 @@ fn user_data_that_resembles_an_option_is_not_rewritten(cli: Cli) {
     cli.fails("run job -- ./min_replicas", 127, "./min_replicas");
     cli.fails("restart_quarantine", 64, "'restart_quarantine'");
     let run = r#"run --max-hold 1ms '": max_hold' -- true"#;
-    cli.fails(run, 64, r#""\": max_hold": --max-hold is"#);
+    cli.fails(run, 64, r#""\": max_hold": --max-hold: 1ms"#);
 }
 
 #[rstest]

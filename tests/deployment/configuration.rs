@@ -32,7 +32,7 @@ fn redlock() -> ClientBuilder {
 #[case(standalone().namespace(&"n".repeat(257)), "namespace")]
 #[case(standalone().namespace("a\nb"), "namespace")]
 #[case(standalone().label(&"l".repeat(129)), "label")]
-#[case(standalone().max_ttl(secs(60)), "max_ttl applies only to Redlock")]
+#[case(standalone().max_ttl(secs(60)), "max_ttl: applies only to Redlock")]
 #[case(Client::builder().cluster([""; 0]), "no cluster node")]
 #[case(Client::builder().cluster(["redis://h/2"]), "selects a database")]
 #[case(Client::builder().cluster(["http://h"]), "not a Redis URL")]

@@ -96,17 +96,17 @@ fn credentials_and_certificates_are_honored() -> TestResult {
 }
 
 #[rstest]
-#[case("CONNECT_TIMEOUT", "2m", "connect_timeout is 120s")]
-#[case("IO_TIMEOUT", "0", "io_timeout is 0ns")]
+#[case("CONNECT_TIMEOUT", "2m", "connect_timeout: 120s")]
+#[case("IO_TIMEOUT", "0", "io_timeout: 0ns")]
 #[case("IO_TIMEOUT", SECRET, "LEASEHOLD_IO_TIMEOUT: not a duration")]
 #[case("MAX_TTL", "10M", "LEASEHOLD_MAX_TTL: months")]
 #[case("MIN_REPLICAS", "-1", "LEASEHOLD_MIN_REPLICAS")]
 #[case("RESTART_QUARANTINE", "ture", "LEASEHOLD_RESTART_QUARANTINE")]
 #[case("MAP_ADDRESS", "a", "LEASEHOLD_MAP_ADDRESS")]
 #[case("MAP_ADDRESS", "a=b", "applies only to Sentinel or a cluster")]
-#[case("USER", "job", "requires LEASEHOLD_PASSWORD_FILE")]
-#[case("PASSWORD_FILE", "/missing", "LEASEHOLD_PASSWORD_FILE \"/missing\"")]
-#[case("KEY", "key", "LEASEHOLD_CERT and LEASEHOLD_KEY")]
+#[case("USER", "job", "LEASEHOLD_PASSWORD_FILE: required")]
+#[case("PASSWORD_FILE", "/missing", "LEASEHOLD_PASSWORD_FILE: \"/missing\"")]
+#[case("KEY", "key", "LEASEHOLD_CERT: required with a private key")]
 #[case("INSECURE", "1", "without TLS")]
 #[case("CLUSTER", "redis://h", "mutually exclusive")]
 fn invalid_variable_is_rejected(#[case] name: &str, #[case] value: &str, #[case] message: &str) {

@@ -109,7 +109,7 @@ fn invalid_options_are_rejected() {
         (trusting(&ca, "redis://localhost/"), "without TLS"),
     ] {
         let error = assert_invalid(builder);
-        assert!(!error.to_string().contains("tls_"), "{error}");
+        assert!(!error.message().contains("tls_"), "{error}");
         assert_contains(format!("{error:?} {:?}", error.option()), expected);
     }
 }

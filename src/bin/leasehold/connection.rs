@@ -7,9 +7,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
-use leasehold::{Client, ClientBuilder, Error};
+use leasehold::{Client, ClientBuilder};
 
-use crate::failure::{Failure, Result, USAGE};
+use crate::failure::{Failure, Result, USAGE, describe_as};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -116,7 +116,19 @@ impl Connection {
                 find(&servers)?.1
             }
         };
-        ClientBuilder::from_variables(lookup).map_err(|error| explain(error, &options))
+        ClientBuilder::from_variables(lookup).map_err(|error| {
+            let has_flag = |variable| {
+                let mut flags = servers.iter().chain(&options);
+                flags.any(|(name, value)| *name == variable && value.is_some())
+            };
+            match error.option() {
+                // The value came from the environment, so naming its flag would mislead.
+                Some(variable) if is_set(variable) && !has_flag(variable) => {
+                    Failure::new(USAGE, describe_as(&error, Some(variable.into())))
+                }
+                _ => error.into(),
+            }
+        })
     }
 
     pub(crate) fn client(&self) -> Result<Client> {
@@ -169,19 +181,4 @@ fn list(items: &[String]) -> Option<OsString> {
 
 fn is_set(variable: &str) -> bool {
     env::var_os(variable).is_some_and(|value| !value.is_empty())
-}
-
-/// Names the flag in place of each variable, unless the value came from that variable.
-fn explain(error: Error, flags: &[Flag]) -> Failure {
-    if error.option().is_none() {
-        return error.into();
-    }
-    let mut message = error.to_string();
-    for (variable, value) in flags {
-        if value.is_some() || !is_set(variable) {
-            let flag = variable.replace("LEASEHOLD_", "--").replace('_', "-");
-            message = message.replacen(variable, &flag.to_lowercase(), 1);
-        }
-    }
-    Failure::new(USAGE, message)
 }

@@ -1,6 +1,6 @@
 //! Error messages and exit codes.
 
-use leasehold::{Error, ErrorKind};
+use leasehold::{Error, ErrorKind, LossReason};
 
 /// Invalid arguments (`EX_USAGE` in sysexits.h).
 pub(crate) const USAGE: u8 = 64;
@@ -62,80 +62,82 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
-/// Formats an error with CLI flags in place of library options, leaving user data unchanged.
+/// Formats an error for the CLI's user, who knows flags and subcommands rather than methods.
 pub(crate) fn describe(error: &Error) -> String {
-    let text = match error.option() {
-        Some(option) => with_option_flag(error, option),
-        None => error.to_string(),
+    describe_as(error, error.option().map(flag))
+}
+
+/// Like [`describe`], but calls the invalid option `setting`.
+pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
+    let problem = match (error.name(), setting) {
+        (Some(name), Some(setting)) => format!("lock {name:?}: {setting}: {}", error.message()),
+        (None, Some(setting)) => format!("{setting}: {}", error.message()),
+        (_, None) => error.to_string(),
     };
-    match error.hint() {
-        Some(hint) => format!("{text}; {}", with_flags(hint)),
-        None => text,
+    match advice(error) {
+        Some(advice) => format!("{problem}; {advice}"),
+        None => problem,
     }
 }
 
-fn with_option_flag(error: &Error, option: &str) -> String {
+/// Returns the flag that sets one of the library's options or environment variables.
+fn flag(option: &str) -> String {
     let flag = match option {
-        "retention" => "--keep".into(),
-        "period" => "--every".into(),
-        "occurrence" => "--schedule or --every".into(),
-        _ if FLAGS.iter().any(|(name, _)| *name == option) => with_flags(option),
-        _ => format!("--{}", option.replace('_', "-")),
+        "address_mapping" => "--map-address",
+        "occurrence" => "--schedule or --every",
+        "period" => "--every",
+        "retention" => "--keep",
+        "tls_identity" => "--cert and --key",
+        "tls_roots" => "--cacert",
+        _ => {
+            let name = option.strip_prefix("LEASEHOLD_").unwrap_or(option);
+            return format!("--{}", name.to_lowercase().replace('_', "-"));
+        }
     };
-    let text = error.to_string();
-    // The message follows the quoted lock name, and contains no quotes itself.
-    let name_end = error.name().and(text.rfind('"')).unwrap_or(0);
-    let (name, message) = text.split_at(name_end);
-    let problem = message.trim_start_matches(['"', '…', ':', ' ']);
-    if problem.starts_with(option) {
-        format!("{name}{}", message.replacen(option, &flag, 1))
-    } else {
-        format!("{text}; check {flag}")
+    flag.into()
+}
+
+/// Returns the library's hint, or the CLI's own if that one addresses programmers.
+fn advice(error: &Error) -> Option<&'static str> {
+    match (error.kind(), error.suggested_method()) {
+        (ErrorKind::Lost, _) if error.loss_reason() == Some(LossReason::Revoked) => Some(
+            "another process may hold the lock; unless it was force-unlocked or its key was \
+             overwritten, suspect eviction, a restart or a failover, and run 'leasehold doctor'",
+        ),
+        (ErrorKind::Lost, _) => Some("another process may hold the lock"),
+        (ErrorKind::Replication, _) => {
+            Some("check that the replicas are connected, or lower --min-replicas")
+        }
+        (ErrorKind::InvalidOptions, Some("tls_insecure" | "tls_roots")) => Some(
+            "use a plain rediss:// URL, with --cacert, --cert, --key or --insecure if necessary",
+        ),
+        (_, Some(method)) => advice_for(method).or(error.hint()),
+        (_, None) => error.hint(),
     }
 }
 
-/// Replaces library methods with CLI flags and commands. `text` must not contain user data.
-pub(crate) fn with_flags(text: &str) -> String {
-    FLAGS
-        .iter()
-        .fold(text.to_owned(), |text, (function, flag)| {
-            text.replace(function, flag)
-        })
-}
-
-/// Replacements, applied in order.
-const FLAGS: &[(&str, &str)] = &[
-    (
-        "set LEASEHOLD_URL to redis://host:6379/",
-        "add --url redis://host:6379/ or set LEASEHOLD_URL",
-    ),
-    ("call forget()", "run 'leasehold forget'"),
-    ("min_replicas(1)", "--min-replicas 1"),
-    ("min_replicas", "--min-replicas"),
-    ("restart_quarantine", "--restart-quarantine"),
-    ("sentinel()", "--sentinel"),
-    ("cluster()", "--cluster"),
-    ("stop working: ", ""),
-    ("inspect()", "'leasehold show'"),
-    ("doctor()", "'leasehold doctor'"),
-    ("use a blocking method", "omit --nonblock"),
-    ("tls_roots", "--cacert"),
-    ("tls_identity", "--cert and --key"),
-    ("tls_insecure", "--insecure"),
-    ("address_mapping", "--map-address"),
-    ("credentials_provider", "--password-file"),
-    ("connect_timeout", "--connect-timeout"),
-    ("io_timeout", "--io-timeout"),
-    ("a Mutex", "a plain 'leasehold run'"),
-];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn advice_names_flags_instead_of_functions() {
-        let text = with_flags("connect to the primary, or use sentinel()");
-        assert_eq!(text, "connect to the primary, or use --sentinel");
-    }
+/// Returns the CLI's advice for the situation in which the library suggests `method`.
+pub(crate) fn advice_for(method: &str) -> Option<&'static str> {
+    Some(match method {
+        "address_mapping" => {
+            "connect to a host that the certificate names; if a cluster or sentinel announced \
+             this address, translate it with --map-address"
+        }
+        "cluster" => "connect with --cluster",
+        "credentials_provider" => {
+            "use --password-file, or put it in the URL, as in redis://:PASSWORD@host"
+        }
+        "forget" => "to remove the job's schedule, run 'leasehold forget'",
+        "min_replicas" => "use --min-replicas 1, and fence your writes",
+        "restart_quarantine" => "set appendonly yes, or use --restart-quarantine on all hosts",
+        "sentinel" => "connect to the primary instead of a replica, or use --sentinel",
+        "tls_identity" => "pass a certificate that the server trusts with --cert and --key",
+        "tls_insecure" => {
+            "`openssl req -x509` creates those by default; reissue it with \
+             basicConstraints=CA:FALSE, or skip verification with --insecure"
+        }
+        "tls_roots" => "check the server's certificate; to trust a private CA, use --cacert",
+        "url" => "add --url redis://host:6379/ or set LEASEHOLD_URL",
+        _ => return None,
+    })
 }

@@ -5,7 +5,7 @@ use leasehold::inspect::{Finding, Severity};
 
 use crate::args::Doctor;
 use crate::connection::Connection;
-use crate::failure::{Result, with_flags};
+use crate::failure::{Result, advice_for};
 use crate::output::term;
 use crate::output::text::to_json;
 
@@ -13,7 +13,9 @@ use crate::output::text::to_json;
 pub(super) fn doctor(connection: &Connection, options: &Doctor) -> Result<u8> {
     let mut findings = connection.client()?.doctor()?;
     for finding in &mut findings {
-        finding.remedy = with_flags(&finding.remedy);
+        if let Some(advice) = finding.suggested_method.and_then(advice_for) {
+            finding.remedy = advice.into();
+        }
     }
     let text = if options.json {
         to_json(&findings)

@@ -153,7 +153,7 @@ pub(crate) fn parse_cron(text: &str) -> std::result::Result<Crontab, String> {
 }
 
 pub(crate) fn parse_period(text: &str) -> std::result::Result<Duration, String> {
-    let period = parse_duration(text)?;
+    let period = parse_duration(text).map_err(|e| e.to_string())?;
     if period < MIN_PERIOD || period.subsec_nanos() % 1_000_000 != 0 {
         return Err("must be a whole number of milliseconds, and at least 50ms".into());
     }
