@@ -74,7 +74,12 @@ fn killed_holder_is_replaced_after_its_ttl(env: Env) -> TestResult {
         assert_eq!(*next.predecessor(), Clean);
     } else {
         assert_eq!(abandoned_token(&next), Some(token));
-        assert!(format!("{:?}", next.predecessor()).contains("victim@"));
+        let (Predecessor::Abandoned { holder, .. } | Predecessor::Panicked { holder, .. }) =
+            next.predecessor()
+        else {
+            panic!("{:?}", next.predecessor());
+        };
+        assert_eq!(holder.label.as_deref(), Some("victim"));
     }
     assert!(next.fencing_token().get() > token && env.is_free("job"));
     Ok(())

@@ -247,9 +247,14 @@ fn holder_keeps_its_label_but_no_control_characters() -> TestResult {
         assert!(holder.starts_with(&format!("{label}@")), "{holder:?}");
         assert!(holder.ends_with(&suffix), "{holder:?}");
         mutex.force_unlock()?;
-        let predecessor = format!("{:?}", mutex.lock()?.predecessor());
+        let Predecessor::Abandoned {
+            holder: previous, ..
+        } = mutex.lock()?.predecessor().clone()
+        else {
+            panic!("the lock was not abandoned");
+        };
         let (process, _thread) = holder.rsplit_once('/').unwrap();
-        assert_contains(predecessor, &format!("{process:?}"));
+        assert_eq!(previous.to_string(), process);
     }
     Ok(())
 }

@@ -33,7 +33,7 @@ fn contend(client: &Client, name: &str, fault: fn(usize, &Client, &Lease)) {
                 fault(index, &client, guard.lease());
             });
             drop(guard);
-            section.run(&mutex.lock().unwrap(), yield_randomly);
+            section.run(mutex.lock().unwrap().lease(), yield_randomly);
         })
     });
     join_all(client, threads);
@@ -105,7 +105,7 @@ fn panicking_holder_releases_the_lock() {
             assert!(result.unwrap_err().is::<()>(), "unexpected panic");
         });
         for _ in 0..2 {
-            section.run(&client.mutex(name).lock().unwrap(), || {});
+            section.run(client.mutex(name).lock().unwrap().lease(), || {});
         }
         join_all(&client, [panicking]);
     });
