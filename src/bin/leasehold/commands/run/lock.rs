@@ -60,11 +60,6 @@ impl From<&Lock> for Mode {
     }
 }
 
-pub(super) enum Acquisition {
-    Acquired(Guard),
-    AlreadyCompleted,
-}
-
 pub(super) enum Guard {
     /// An exclusive lock on Redlock, which has no readers to exclude.
     Mutex(MutexGuard),
@@ -124,12 +119,13 @@ impl Guard {
     }
 }
 
+/// Returns `None` if the job is already completed.
 pub(super) fn acquire(
     client: &Client,
     job: &Job,
     mode: Mode,
     policy: WaitPolicy,
-) -> Result<Acquisition> {
+) -> Result<Option<Guard>> {
     let (name, limits) = (&job.name, limits(job));
     let guard = match mode {
         Mode::Exclusive { hold_at_least } => {
@@ -168,11 +164,11 @@ pub(super) fn acquire(
             }
             match once.begin(policy)? {
                 Some(run) => Guard::Job(run),
-                None => return Ok(Acquisition::AlreadyCompleted),
+                None => return Ok(None),
             }
         }
     };
-    Ok(Acquisition::Acquired(guard))
+    Ok(Some(guard))
 }
 
 /// Acquires the mutex and then the write lock, under one deadline.

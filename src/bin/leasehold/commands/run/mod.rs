@@ -27,7 +27,7 @@ use crate::supervision::command::Command;
 use crate::supervision::descendants::Group;
 use crate::supervision::signals::{Origin, Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, Supervisor};
-use lock::{Acquisition, Guard, Mode};
+use lock::{Guard, Mode};
 use progress::Progress;
 use release::{ROLLBACK_TIMEOUT, release, rollback};
 
@@ -61,7 +61,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         // Let the library roll back an acquire whose reply was lost.
         client.flush(ROLLBACK_TIMEOUT);
     }
-    let Acquisition::Acquired(guard) = acquired? else {
+    let Some(guard) = acquired? else {
         report_skipped(connection, &client, job, mode);
         warn_of_late_start(job, mode, start);
         return Ok(0);
@@ -202,7 +202,7 @@ fn acquire(
     job: &Job,
     mode: Mode,
     signals: &Signals,
-) -> Result<Acquisition> {
+) -> Result<Option<Guard>> {
     let progress = Progress::show(client, job, mode.kind());
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
     let would_deadlock = nested::wait_would_deadlock(client, job, mode)?;
@@ -214,7 +214,7 @@ fn acquire(
     let acquired = lock::acquire(client, job, mode, policy);
     drop(progress);
     if let Ok(signal) = signals.received.try_recv() {
-        if let Ok(Acquisition::Acquired(guard)) = acquired {
+        if let Ok(Some(guard)) = acquired {
             rollback(guard, client);
         }
         if signal.origin == Origin::Keyboard {
