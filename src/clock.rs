@@ -28,21 +28,22 @@ impl Add<Duration> for BootTime {
     }
 }
 
-/// A deadline that can be read and updated atomically.
+/// A timestamp that can be read and updated atomically.
 #[derive(Debug)]
-pub(crate) struct Deadline(AtomicU64);
+pub(crate) struct AtomicBootTime(AtomicU64);
 
-impl Deadline {
-    pub(crate) fn new(at: BootTime) -> Deadline {
-        Deadline(AtomicU64::new(at.0))
+impl AtomicBootTime {
+    pub(crate) fn new(at: BootTime) -> AtomicBootTime {
+        AtomicBootTime(AtomicU64::new(at.0))
     }
 
     pub(crate) fn get(&self) -> BootTime {
         BootTime(self.0.load(Ordering::Acquire))
     }
 
-    pub(crate) fn set(&self, at: BootTime) {
-        self.0.store(at.0, Ordering::Release);
+    /// Moves the timestamp to `at`, unless it is already later.
+    pub(crate) fn raise(&self, at: BootTime) {
+        self.0.fetch_max(at.0, Ordering::AcqRel);
     }
 }
 

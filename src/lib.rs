@@ -106,6 +106,7 @@ pub mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 #[cfg_attr(docsrs, doc(cfg(feature = "testing")))]
 pub mod testing;
+mod timing;
 mod wait;
 
 pub mod guide;

@@ -27,6 +27,8 @@ pub struct Wait {
     pub(crate) until: Until,
     pub(crate) cancellation: Option<CancellationToken>,
     pub(crate) outages: Outages,
+    /// Ends the wait like a deadline, but never cuts a request short.
+    pub(crate) obsolete_at: Option<Instant>,
 }
 
 /// How long a wait retries while the server is unavailable, unless its deadline comes first.
@@ -80,6 +82,7 @@ impl Wait {
             until,
             cancellation: None,
             outages: Outages::Limited,
+            obsolete_at: None,
         }
     }
 

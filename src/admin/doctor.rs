@@ -7,7 +7,7 @@ use redis::InfoDict;
 use super::query;
 use crate::backend::{Backend, Node};
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{LockKind, Mode};
+use crate::protocol::{LockKind, MutexClaim};
 use crate::raw::{ClientHandle, Queueing, RawLock};
 use crate::wait::Wait;
 
@@ -91,7 +91,7 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
     };
     // The name is fixed because each leaves a record for an hour.
     let lock = RawLock::new(client, "leasehold-doctor".into(), LockKind::Mutex);
-    let guard = match lock.lock(Mode::Exclusive, Queueing::Server, &Wait::immediate()) {
+    let guard = match lock.lock(MutexClaim, Queueing::Server, &Wait::immediate()) {
         Ok(guard) => guard,
         // Another doctor has proved that it can be acquired.
         Err(error) if error.is_busy() => return Ok(()),

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
 
 use super::participant::Participant;
-use crate::backend::Route;
 use crate::error::Result;
 use crate::protocol::{
     AttemptOutcome, Command, Discard, GetCompletion, GetHistory, LockKind, StoredCompletion,
@@ -59,13 +58,13 @@ pub(crate) fn forget(lock: &RawLock) -> Result<bool> {
     let run = completion.holder.fencing_token;
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
     backend
-        .execute(&Discard { keys, run }, Route::Main, backend.budget())
+        .execute(&Discard { keys, run }, backend.budget())
         .map_err(|failure| failure.into_write_error().for_lock(lock.name()))
 }
 
 fn read<C: Command>(lock: &RawLock, command: &C) -> Result<C::Reply> {
     let backend = &lock.client.backend;
     backend
-        .execute(command, Route::Main, backend.budget())
+        .execute(command, backend.budget())
         .map_err(|failure| failure.error.for_lock(lock.name()))
 }

@@ -19,7 +19,7 @@ pub(crate) use list::list;
 pub use participant::Participant;
 use redis::FromRedisValue;
 
-use crate::backend::{Backend, Cause, Node, Route};
+use crate::backend::{Backend, Cause, Node};
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{self, ForceUnlock, Ownership, SetLimit};
 use crate::raw::{ClientInner, RawLock};
@@ -47,7 +47,7 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
 pub(crate) fn set_limit(lock: &RawLock, limit: Option<NonZeroU32>) -> Result<()> {
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
     backend
-        .execute(&SetLimit { keys, limit }, Route::Main, backend.budget())
+        .execute(&SetLimit { keys, limit }, backend.budget())
         .map_err(|failure| failure.into_write_error().for_lock(lock.name()))
 }
 
@@ -61,11 +61,7 @@ pub(crate) fn end_quarantine(client: &ClientInner) -> Result<()> {
         ));
     }
     for node in backend.primaries()? {
-        node.query(
-            &protocol::end_quarantine().eval(),
-            Route::Main,
-            backend.budget(),
-        )?;
+        node.query(&protocol::end_quarantine().eval(), backend.budget())?;
     }
     Ok(())
 }
@@ -75,7 +71,7 @@ pub(crate) fn end_quarantine(client: &ClientInner) -> Result<()> {
 fn query<T: FromRedisValue>(backend: &Backend, node: &Node, command: &[&str]) -> Result<T> {
     let (name, address) = (command[0], node.address());
     let request = redis::cmd(name).arg(&command[1..]).get_packed_command();
-    match node.query(&request, Route::Main, backend.budget()) {
+    match node.query(&request, backend.budget()) {
         Ok(reply) => redis::from_redis_value(reply).map_err(|_| {
             Error::new(
                 ErrorKind::Script,

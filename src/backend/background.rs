@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::config::{Budget, NodeConfig, Timeouts};
 use super::failure::Failure;
-use crate::protocol::{Keys, Owner, Ownership, Release, Rollback};
+use crate::protocol::{Keys, Owner, Release, Rollback};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -19,10 +19,10 @@ const JOIN_INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// An acquire may arrive after its rollback, so the rollback is repeated after this delay.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
-/// How long a job is retried if the client has no `max_ttl`.
-const DEFAULT_JOB_LIFETIME: Duration = Duration::from_secs(600);
-/// Further jobs are dropped, and their leases expire.
-const MAX_JOBS: usize = 16_384;
+/// How long a cleanup is retried if the client has no `max_ttl`.
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
+/// Further cleanups are dropped, and their leases expire.
+const MAX_PENDING: usize = 16_384;
 
 /// A command that frees a lock.
 #[derive(Clone, Debug)]
@@ -48,22 +48,29 @@ pub(crate) trait CleanupTarget: Send + Sync + 'static {
     /// Returns the address of the node that serves `keys`, without any I/O.
     fn node_address(&self, keys: &Keys) -> Arc<str>;
 
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure>;
+    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure>;
+}
+
+/// What a confirmed cleanup has achieved.
+pub(crate) enum Progress {
+    Done,
+    /// The acquire may still arrive.
+    NeedsRepeat,
 }
 
 #[derive(Debug)]
 pub(crate) struct BackgroundWorker<T> {
     target: Arc<T>,
     timeouts: Timeouts,
-    job_lifetime: Duration,
-    sender: Sender<Job>,
-    receiver: Receiver<Job>,
+    lifetime: Duration,
+    sender: Sender<Pending>,
+    receiver: Receiver<Pending>,
     is_running: Arc<Mutex<bool>>,
-    /// Cloned by every pending job.
+    /// Cloned by every pending cleanup.
     pending: Arc<()>,
 }
 
-struct Job {
+struct Pending {
     cleanup: Cleanup,
     /// Must be joined before the command is sent.
     watchdog: Option<JoinHandle<()>>,
@@ -79,7 +86,7 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
         Self {
             target,
             timeouts: config.timeouts,
-            job_lifetime: config.max_ttl.unwrap_or(DEFAULT_JOB_LIFETIME),
+            lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
             sender,
             receiver,
             is_running: Arc::default(),
@@ -92,14 +99,17 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
     }
 
     /// Joins `watchdog`, if there is one, and then sends `cleanup` until it is confirmed.
-    pub(crate) fn submit(&self, cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
-        if Arc::strong_count(&self.pending) <= MAX_JOBS {
+    pub(crate) fn submit(&self, mut cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
+        if let Cleanup::Release(release) = &mut cleanup {
+            release.is_deferred = true;
+        }
+        if Arc::strong_count(&self.pending) <= MAX_PENDING {
             let now = Instant::now();
-            let _ = self.sender.send(Job {
+            let _ = self.sender.send(Pending {
                 cleanup,
                 watchdog,
                 due: now,
-                expires_at: now + self.job_lifetime,
+                expires_at: now + self.lifetime,
                 is_repeat: false,
                 _pending: self.pending.clone(),
             });
@@ -108,7 +118,7 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
         if !*is_running {
             let (target, timeouts) = (self.target.clone(), self.timeouts);
             let (receiver, flag) = (self.receiver.clone(), self.is_running.clone());
-            // Keeps the channel connected, so that pending jobs finish after the client is dropped.
+            // Keeps the channel connected, so that pending cleanups finish after the client is dropped.
             let sender = self.sender.clone();
             // If the spawn fails, the next submission tries again.
             *is_running = thread::Builder::new()
@@ -125,17 +135,17 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
 fn run(
     target: &impl CleanupTarget,
     timeouts: Timeouts,
-    submitted: &Receiver<Job>,
+    submitted: &Receiver<Pending>,
     is_running: &Mutex<bool>,
 ) {
-    let mut jobs: Vec<Job> = Vec::new();
+    let mut cleanups: Vec<Pending> = Vec::new();
     loop {
-        let next_due = jobs.iter().map(|job| job.due).min();
-        jobs.extend(
+        let next_due = cleanups.iter().map(|cleanup| cleanup.due).min();
+        cleanups.extend(
             submitted.recv_deadline(next_due.unwrap_or_else(|| Instant::now() + IDLE_TIMEOUT)),
         );
-        jobs.extend(submitted.try_iter());
-        if jobs.is_empty() {
+        cleanups.extend(submitted.try_iter());
+        if cleanups.is_empty() {
             let mut is_running = is_running.lock();
             *is_running = !submitted.is_empty();
             if !*is_running {
@@ -145,17 +155,19 @@ fn run(
 
         let now = Instant::now();
         let mut failed_nodes = Vec::new();
-        jobs.retain_mut(|job| job.due > now || job.attempt(target, timeouts, &mut failed_nodes));
+        cleanups.retain_mut(|cleanup| {
+            cleanup.due > now || cleanup.attempt(target, timeouts, &mut failed_nodes)
+        });
         if !failed_nodes.is_empty() {
             thread::sleep(RETRY_DELAY);
-            // A job that keeps failing must not starve the others.
-            jobs.sort_by_key(|job| job.due);
+            // A cleanup that keeps failing must not starve the others.
+            cleanups.sort_by_key(|cleanup| cleanup.due);
         }
     }
 }
 
-impl Job {
-    /// Returns whether the job needs another attempt. Skips nodes that failed in this round.
+impl Pending {
+    /// Returns whether the cleanup needs another attempt. Skips nodes that failed in this round.
     fn attempt(
         &mut self,
         target: &impl CleanupTarget,
@@ -169,9 +181,8 @@ impl Job {
         if self.watchdog.is_some() {
             self.due = Instant::now() + JOIN_INTERVAL;
         } else if !failed_nodes.contains(&node) {
-            match target.clean_up(&self.cleanup, timeouts.budget_with_io(REQUEST_TIMEOUT)) {
-                // The lock was there, so its acquire is no longer in flight.
-                Ok(Ownership::Held) if matches!(self.cleanup, Cleanup::Release(_)) => return false,
+            match target.send_cleanup(&self.cleanup, timeouts.budget_with_io(REQUEST_TIMEOUT)) {
+                Ok(Progress::Done) => return false,
                 Err(failure) if failure.is_transient() => {
                     failed_nodes.push(node);
                     self.due = Instant::now() + RETRY_DELAY;

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use redis::{Value, from_redis_value_ref};
 
-use super::config::{Budget, NodeConfig, Route};
+use super::config::{Budget, NodeConfig};
 use super::endpoint::{Endpoint, join_addresses};
 use super::failure::{Cause, Failure};
 use super::node::{Addressing, Node};
 use super::tls::Tls;
 use crate::error::{Delivery, Error, Result};
-use crate::protocol::{Command, Expiry, Keys, Ownership, Release, Renew};
+use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew, Route};
 
 const MAX_REDIRECTS: u32 = 5;
 
@@ -78,10 +78,9 @@ impl Cluster {
     pub(super) fn execute<C: Command>(
         &self,
         command: &C,
-        route: Route,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        self.retry(command, Delivery::NotApplied, route, budget)
+        self.retry(command, Delivery::NotApplied, budget)
     }
 
     /// Executes `command`, given the delivery of any `earlier` attempts.
@@ -89,15 +88,15 @@ impl Cluster {
         &self,
         command: &C,
         mut earlier: Delivery,
-        route: Route,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         self.on_slot(
             Keys::slot_of(&command.keys().lock),
-            route,
+            command.primary_check(),
+            command.route(),
             budget,
             |node, addressing| {
-                let result = node.execute_as(addressing, command, route, budget);
+                let result = node.execute_as(addressing, command, budget);
                 node.resolve_retry(command, earlier, result)
                     .inspect_err(|failure| earlier = failure.delivery)
             },
@@ -108,12 +107,13 @@ impl Cluster {
     pub(super) fn on_slot<T>(
         &self,
         slot: u16,
+        check: PrimaryCheck,
         route: Route,
         budget: Budget,
         mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut node = self
-            .locate(slot, route, budget)
+            .locate(slot, check, route, budget)
             .map_err(Failure::not_applied)?;
         let mut addressing = Addressing::Direct;
         let mut redirects = 0;
@@ -148,28 +148,18 @@ impl Cluster {
     }
 
     /// Renews a lease. An exclusive lock needs only its own key for that during a migration.
-    pub(super) fn renew(
-        &self,
-        renew: &Renew,
-        route: Route,
-        budget: Budget,
-    ) -> Result<Ownership, Failure> {
-        match self.execute(renew, route, budget) {
+    pub(super) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
+        match self.execute(renew, budget) {
             Err(failure) if failure.cause == Cause::Migrating && renew.keys.kind.is_exclusive() => {
-                self.retry(&renew.lock_key_only(), failure.delivery, route, budget)
+                self.retry(&renew.lock_key_only(), failure.delivery, budget)
             }
             result => result,
         }
     }
 
     /// Releases a lock. An exclusive lock is released one key at a time during a migration.
-    pub(super) fn release(
-        &self,
-        release: &Release,
-        route: Route,
-        budget: Budget,
-    ) -> Result<Ownership, Failure> {
-        let failure = match self.execute(release, route, budget) {
+    pub(super) fn release(&self, release: &Release, budget: Budget) -> Result<Ownership, Failure> {
+        let failure = match self.execute(release, budget) {
             Err(failure)
                 if failure.cause == Cause::Migrating && release.keys.kind.is_exclusive() =>
             {
@@ -182,18 +172,18 @@ impl Cluster {
         let renew = Renew {
             keys: release.keys.clone(),
             owner: release.owner,
-            expiry: Expiry::AtLeast(budget.remaining()),
+            ttl: budget.remaining(),
             withdrawn: None,
         };
         if release.is_completion()
-            && self.execute(&renew.lock_key_only(), route, budget)? == Ownership::NotHeld
+            && self.execute(&renew.lock_key_only(), budget)? == Ownership::NotHeld
         {
             return Err(failure);
         }
         for step in release.other_keys() {
-            self.execute(&step, route, budget)?;
+            self.execute(&step, budget)?;
         }
-        self.retry(&release.lock_key_only(), failure.delivery, route, budget)
+        self.retry(&release.lock_key_only(), failure.delivery, budget)
     }
 
     /// Returns all primaries according to a fresh slot map.
@@ -236,11 +226,19 @@ impl Cluster {
         distinct([self.cached_primaries(), self.seeds.clone()].concat())
     }
 
-    fn locate(&self, slot: u16, route: Route, budget: Budget) -> Result<Arc<Node>> {
+    fn locate(
+        &self,
+        slot: u16,
+        check: PrimaryCheck,
+        route: Route,
+        budget: Budget,
+    ) -> Result<Arc<Node>> {
         match self.cached_primary(slot) {
             Some(node) if self.slots.read().is_current => return Ok(node),
             // A refresh needs a reply, which cleanup must not depend on.
-            Some(_) if route == Route::Cleanup => drop(self.refresh_slots(route, budget.half())),
+            Some(_) if check == PrimaryCheck::BestEffort => {
+                drop(self.refresh_slots(route, budget.half()))
+            }
             _ => {
                 self.slots.write().is_current = false;
                 self.refresh_slots(route, budget)?;

@@ -1,4 +1,4 @@
-//! Per-node settings, routes and time budgets.
+//! Per-node settings and time budgets.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -83,19 +83,6 @@ impl fmt::Debug for Scheduler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Scheduler")
     }
-}
-
-/// The connections that a request uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
-    /// The main pool.
-    Main,
-    /// The connections that batch renewals, so that these never queue behind acquires.
-    Watchdog,
-    /// The connection that batches the polls of all waiters.
-    Poll,
-    /// The main pool, without depending on any reply.
-    Cleanup,
 }
 
 #[derive(Clone, Copy, Debug)]

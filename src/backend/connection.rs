@@ -13,11 +13,10 @@ use super::fallback::Fallback;
 use super::socket::Socket;
 use super::tls::Tls;
 use crate::error::{Delivery, Error, Result};
+use crate::timing::MAX_IDLE;
 
 /// Connections are replaced at this age, which bounds split brain behind an address that moves.
 const MAX_AGE: Duration = Duration::from_secs(300);
-/// A server may close a connection after this much idle time, its shortest `timeout` setting.
-const MAX_IDLE: Duration = Duration::from_secs(1);
 /// A timeout at least this long suggests that the endpoint's other connections are dead too.
 const MIN_SUSPICIOUS_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -109,12 +108,12 @@ pub struct ManagedConnection {
 /// An authenticated socket.
 pub(super) struct Open {
     socket: Socket,
-    generation: u64,
-    epoch: u64,
+    invalidations: u64,
+    topology_changes: u64,
     /// Set once a request has succeeded. A server at its connection limit accepts a socket first,
     /// and only then refuses it.
     working: Option<Arc<()>>,
-    /// Waives the checks of age and generation until the next checkout.
+    /// Waives the checks of age and invalidation until the next checkout.
     is_fallback: bool,
     since: Instant,
     last_used: Instant,
@@ -163,9 +162,10 @@ impl ManagedConnection {
     /// Whether the connection is open, and neither aged nor invalidated.
     pub(crate) fn is_usable(&self, now: Instant) -> bool {
         self.open.as_ref().is_some_and(|open| {
-            let is_fresh = open.generation == self.endpoint().generation()
+            let is_fresh = open.invalidations == self.endpoint().invalidations()
                 && now.duration_since(open.since) < MAX_AGE;
-            open.epoch == self.endpoint().epoch() && (is_fresh || open.is_fallback)
+            open.topology_changes == self.endpoint().topology_changes()
+                && (is_fresh || open.is_fallback)
         })
     }
 
@@ -176,7 +176,9 @@ impl ManagedConnection {
             && let Some(open) = self.open.take().or_else(|| self.fallback().take_retired())
         {
             // After a topology change, it may lead to a former primary.
-            if open.epoch != self.endpoint().epoch() || !self.endpoint().resolves_to(&open.socket) {
+            if open.topology_changes != self.endpoint().topology_changes()
+                || !self.endpoint().resolves_to(&open.socket)
+            {
                 continue;
             }
             self.open = Some(Open {
@@ -208,7 +210,10 @@ impl ManagedConnection {
         {
             self.fallback().retire(old);
         }
-        let (generation, epoch) = (self.endpoint().generation(), self.endpoint().epoch());
+        let (invalidations, topology_changes) = (
+            self.endpoint().invalidations(),
+            self.endpoint().topology_changes(),
+        );
         let timeout = budget.connect_timeout();
         let socket = match self.endpoint().connect(timeout) {
             Ok(socket) => socket,
@@ -221,8 +226,8 @@ impl ManagedConnection {
         let now = Instant::now();
         self.open = Some(Open {
             socket,
-            generation,
-            epoch,
+            invalidations,
+            topology_changes,
             working: None,
             is_fallback: false,
             since: now,
@@ -397,16 +402,16 @@ impl ManagedConnection {
             return failure;
         };
         let failure = endpoint.explain(failure, Limit::Io(open.socket.timeout()));
-        if open.epoch != endpoint.epoch() {
+        if open.topology_changes != endpoint.topology_changes() {
             // This says nothing about the current primary.
             return failure;
         }
         if is_replica {
-            endpoint.advance_epoch();
+            endpoint.record_topology_change();
         } else if is_disconnected && open.working.is_none() {
             fallback.record_failure(&failure.error);
         } else if is_disconnected || open.socket.timeout() >= MIN_SUSPICIOUS_TIMEOUT {
-            endpoint.invalidate_connections(open.generation);
+            endpoint.invalidate_connections(open.invalidations);
         }
         failure
     }

@@ -27,10 +27,10 @@ pub(crate) struct Endpoint {
     address: Mutex<Arc<str>>,
     /// Cleared while the host is a Sentinel service name, which must never be dialed.
     is_discovered: AtomicBool,
-    /// Connections of an earlier generation are replaced before their next use.
-    generation: AtomicU64,
-    /// Counts topology changes. Connections of an earlier epoch are not even used as a fallback.
-    epoch: AtomicU64,
+    /// Counts broken connections. Those opened before the last one are replaced on their next use.
+    invalidations: AtomicU64,
+    /// Connections opened before the last change are not even used as a fallback.
+    topology_changes: AtomicU64,
     /// What the host last resolved to.
     resolved: Mutex<Vec<SocketAddr>>,
     pub(super) health: Health,
@@ -63,8 +63,8 @@ impl Endpoint {
             info: Mutex::new(info),
             address: Mutex::new(address.into()),
             is_discovered: AtomicBool::new(true),
-            generation: AtomicU64::new(0),
-            epoch: AtomicU64::new(0),
+            invalidations: AtomicU64::new(0),
+            topology_changes: AtomicU64::new(0),
             resolved: Mutex::default(),
             health: Health::default(),
             credentials: None,
@@ -98,8 +98,8 @@ impl Endpoint {
             address: Mutex::new(format!("{addr}/{}", info.redis_settings().db()).into()),
             is_discovered: AtomicBool::new(true),
             info: Mutex::new(info.set_addr(addr)),
-            generation: AtomicU64::new(0),
-            epoch: AtomicU64::new(0),
+            invalidations: AtomicU64::new(0),
+            topology_changes: AtomicU64::new(0),
             resolved: Mutex::default(),
             health: Health::default(),
             credentials: self.credentials.clone(),
@@ -122,7 +122,7 @@ impl Endpoint {
         if !self.is_discovered.swap(true, Ordering::AcqRel) || *info.addr() != addr {
             *self.address.lock() = format!("{addr}/{}", info.redis_settings().db()).into();
             *info = info.clone().set_addr(addr);
-            self.advance_epoch();
+            self.record_topology_change();
             self.health.clear_timeout();
         }
     }
@@ -142,17 +142,17 @@ impl Endpoint {
         matches!(self.info.lock().addr(), ConnectionAddr::TcpTls { .. })
     }
 
-    pub(crate) fn generation(&self) -> u64 {
-        self.generation.load(Ordering::Acquire)
+    pub(crate) fn invalidations(&self) -> u64 {
+        self.invalidations.load(Ordering::Acquire)
     }
 
-    pub(super) fn epoch(&self) -> u64 {
-        self.epoch.load(Ordering::Acquire)
+    pub(super) fn topology_changes(&self) -> u64 {
+        self.topology_changes.load(Ordering::Acquire)
     }
 
     /// Retires all connections, because they may lead to a former primary.
-    pub(super) fn advance_epoch(&self) {
-        self.epoch.fetch_add(1, Ordering::AcqRel);
+    pub(super) fn record_topology_change(&self) {
+        self.topology_changes.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Whether the host still resolved to the peer of `socket` at the last attempt to connect. If
@@ -162,12 +162,13 @@ impl Endpoint {
         socket.peers.iter().all(|peer| resolved.contains(peer))
     }
 
-    /// Invalidates all connections of `generation`. When one fails, the rest are likely stale too.
-    pub(crate) fn invalidate_connections(&self, generation: u64) {
-        let next = generation + 1;
+    /// Invalidates all connections, because the rest are likely stale when one fails. Does nothing
+    /// if that has happened since the failed one was opened, after `seen` invalidations.
+    pub(crate) fn invalidate_connections(&self, seen: u64) {
+        let next = seen + 1;
         let _ =
-            self.generation
-                .compare_exchange(generation, next, Ordering::AcqRel, Ordering::Acquire);
+            self.invalidations
+                .compare_exchange(seen, next, Ordering::AcqRel, Ordering::Acquire);
     }
 
     pub(super) fn classify(&self, error: RedisError) -> Failure {

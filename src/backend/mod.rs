@@ -26,25 +26,25 @@ use std::time::{Duration, Instant};
 
 pub(crate) use background::{BackgroundWorker, Cleanup};
 pub(crate) use cluster::Cluster;
-pub(crate) use config::{AddressMapping, Budget, NodeConfig, Route, Scheduler, Timeouts};
+pub(crate) use config::{AddressMapping, Budget, NodeConfig, Scheduler, Timeouts};
 pub use connection::{ConnectionManager, ManagedConnection};
 pub use credentials::Credentials;
 pub(crate) use credentials::CredentialsProvider;
 pub(crate) use endpoint::Endpoint;
 pub(crate) use failure::{Cause, Failure};
 pub(crate) use node::Node;
-pub(crate) use pubsub::{Notifications, Subscription};
+pub(crate) use pubsub::{Notifications, Subscription, Wakeup};
 pub(crate) use redlock::Redlock;
 pub(crate) use sentinel::Sentinel;
 pub(crate) use tls::Tls;
 pub(crate) use transaction::Commit;
 
-use self::background::CleanupTarget;
+use self::background::{CleanupTarget, Progress};
 use crate::client::TopologyKind;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, Command, Expiry, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck,
-    Release, Renew, Rollback, Snapshot, Transaction,
+    Acquire, AcquireReply, Claim, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck,
+    Renew, Route, Snapshot, Transaction,
 };
 
 #[derive(Debug)]
@@ -112,38 +112,35 @@ impl Backend {
     pub(crate) fn execute<C: Command>(
         &self,
         command: &C,
-        route: Route,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         match &self.topology {
-            Topology::Standalone(node) => node.execute(command, route, budget),
-            Topology::Sentinel(sentinel) => sentinel.execute(command, route, budget),
-            Topology::Cluster(cluster) => cluster.execute(command, route, budget),
+            Topology::Standalone(node) => node.execute(command, budget),
+            Topology::Sentinel(sentinel) => sentinel.execute(command, budget),
+            Topology::Cluster(cluster) => cluster.execute(command, budget),
             Topology::Redlock(_) => Err(redlock::unsupported()),
         }
     }
 
-    pub(crate) fn acquire(
+    pub(crate) fn acquire<C: Claim>(
         &self,
-        acquire: &Acquire,
-        route: Route,
+        acquire: &Acquire<C>,
         budget: Budget,
-    ) -> Result<AcquireReply, Failure> {
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
         if let Topology::Redlock(redlock) = &self.topology {
             return redlock.acquire(acquire, budget);
         }
-        let reply = self.execute(acquire, route, budget)?;
+        let reply = self.execute(acquire, budget)?;
         // `WAIT` would block the connection that polls share, so a renewal replicates the grant.
-        if route == Route::Poll && self.config.min_replicas > 0 && acquire.needs_replication(&reply)
-        {
+        if acquire.is_poll && self.config.min_replicas > 0 && acquire.needs_replication(&reply) {
             let renew = Renew {
                 keys: acquire.keys.clone(),
                 owner: acquire.owner,
-                expiry: Expiry::AtLeast(acquire.ttl),
+                ttl: acquire.ttl,
                 withdrawn: None,
             };
             let ownership = self
-                .renew(&renew, Route::Main, budget)
+                .renew(&renew, budget)
                 .map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))?;
             if ownership == Ownership::NotHeld {
                 return Err(Failure::maybe_applied(Error::unavailable(
@@ -154,40 +151,25 @@ impl Backend {
         Ok(reply)
     }
 
-    pub(crate) fn renew(
-        &self,
-        renew: &Renew,
-        route: Route,
-        budget: Budget,
-    ) -> Result<Ownership, Failure> {
+    pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
         match &self.topology {
-            Topology::Cluster(cluster) => cluster.renew(renew, route, budget),
+            Topology::Cluster(cluster) => cluster.renew(renew, budget),
             Topology::Redlock(redlock) => redlock.renew(renew, budget),
-            _ => self.execute(renew, route, budget),
+            _ => self.execute(renew, budget),
         }
     }
 
-    pub(crate) fn release(
-        &self,
-        release: &Release,
-        route: Route,
-        budget: Budget,
-    ) -> Result<Ownership, Failure> {
-        match &self.topology {
-            Topology::Cluster(cluster) => cluster.release(release, route, budget),
-            Topology::Redlock(redlock) => {
-                redlock.clean_up(&Cleanup::Release(release.clone()), route, budget)
+    /// Sends a release or a rollback. A rollback reports `Held` whether or not it finds the lock.
+    pub(crate) fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
+        match (&self.topology, cleanup) {
+            (Topology::Redlock(redlock), _) => redlock.clean_up(cleanup, budget),
+            (Topology::Cluster(cluster), Cleanup::Release(release)) => {
+                cluster.release(release, budget)
             }
-            _ => self.execute(release, route, budget),
-        }
-    }
-
-    pub(crate) fn rollback(&self, rollback: &Rollback, budget: Budget) -> Result<(), Failure> {
-        match &self.topology {
-            Topology::Redlock(redlock) => redlock
-                .clean_up(&Cleanup::Rollback(rollback.clone()), Route::Cleanup, budget)
-                .map(drop),
-            _ => self.execute(rollback, Route::Cleanup, budget).map(drop),
+            (_, Cleanup::Release(release)) => self.execute(release, budget),
+            (_, Cleanup::Rollback(rollback)) => {
+                self.execute(rollback, budget).map(|_| Ownership::Held)
+            }
         }
     }
 
@@ -202,7 +184,13 @@ impl Backend {
             }
             Topology::Cluster(cluster) => {
                 let slot = Keys::slot_of(&transaction.fences[0].keys.lock);
-                cluster.on_slot(slot, Route::Main, budget, |node, _| attempt(node))
+                cluster.on_slot(
+                    slot,
+                    PrimaryCheck::Recent,
+                    Route::Main,
+                    budget,
+                    |node, _| attempt(node),
+                )
             }
             Topology::Redlock(_) => Err(Failure::not_applied(
                 Error::new(
@@ -218,14 +206,14 @@ impl Backend {
         let inspect = Inspect { keys: keys.clone() };
         match &self.topology {
             Topology::Redlock(redlock) => redlock.inspect(&inspect, self.budget()),
-            _ => self.execute(&inspect, Route::Main, self.budget()),
+            _ => self.execute(&inspect, self.budget()),
         }
     }
 
     pub(crate) fn force_unlock(&self, command: &ForceUnlock) -> Result<Ownership, Failure> {
         match &self.topology {
             Topology::Redlock(redlock) => redlock.force_unlock(command, self.budget()),
-            _ => self.execute(command, Route::Main, self.budget()),
+            _ => self.execute(command, self.budget()),
         }
     }
 
@@ -237,7 +225,9 @@ impl Backend {
                 sentinel.on_primary(PrimaryCheck::Recent, budget, |node| node.ping(budget))
             }
             Topology::Cluster(cluster) => {
-                cluster.on_slot(0, Route::Main, budget, |node, _| node.ping(budget))
+                cluster.on_slot(0, PrimaryCheck::Recent, Route::Main, budget, |node, _| {
+                    node.ping(budget)
+                })
             }
             Topology::Redlock(redlock) => redlock.ping(),
         }
@@ -267,14 +257,14 @@ impl Backend {
         }
     }
 
-    /// Returns the failure of a request for `keys` that was not sent because of earlier timeouts.
-    pub(crate) fn unresponsive(&self, keys: &Keys) -> Failure {
+    /// Returns the error for a request that was not sent because of earlier timeouts.
+    pub(crate) fn unresponsive(&self, keys: &Keys) -> Error {
         let kind = match self.topology {
             Topology::Redlock(_) => ErrorKind::Quorum,
             _ => ErrorKind::Unavailable,
         };
         let message = format!("{} is unresponsive", self.node_address(keys));
-        Failure::not_applied(Error::new(kind, message))
+        Error::new(kind, message)
     }
 
     /// Estimates how long a request for `keys` takes. Returns zero before the first reply.
@@ -305,12 +295,12 @@ impl CleanupTarget for Backend {
         self.description.clone()
     }
 
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
-        match cleanup {
-            Cleanup::Release(release) => self.release(release, Route::Cleanup, budget),
-            Cleanup::Rollback(rollback) => {
-                self.rollback(rollback, budget).map(|()| Ownership::NotHeld)
-            }
-        }
+    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure> {
+        self.clean_up(cleanup, budget)?;
+        // A release follows a grant, so no acquire can still be in flight.
+        Ok(match cleanup {
+            Cleanup::Release(_) => Progress::Done,
+            Cleanup::Rollback(_) => Progress::NeedsRepeat,
+        })
     }
 }

@@ -8,13 +8,13 @@ use r2d2::Pool;
 use redis::Value;
 
 use super::batch::{BatchKind, Batcher, Entry, Reply};
-use super::config::{Budget, NodeConfig, Route, Timeouts};
+use super::config::{Budget, NodeConfig, Timeouts};
 use super::connection::ConnectionManager;
 use super::endpoint::Endpoint;
 use super::failure::{Cause, Failure, Limit};
 use super::pools::{Pooled, Pools, new_pool};
 use crate::error::{Delivery, Error, ErrorKind};
-use crate::protocol::{Command, Ownership, Renew};
+use crate::protocol::{Command, Ownership, Renew, Route};
 
 /// The connections to one server.
 #[derive(Debug)]
@@ -67,14 +67,9 @@ impl Node {
     }
 
     /// Sends a packed, idempotent request that is not a lock command.
-    pub(crate) fn query(
-        &self,
-        request: &[u8],
-        route: Route,
-        budget: Budget,
-    ) -> Result<Value, Failure> {
+    pub(crate) fn query(&self, request: &[u8], budget: Budget) -> Result<Value, Failure> {
         self.pools
-            .checkout(route, budget)?
+            .checkout(Route::Main, budget)?
             .send_idempotent(request, budget)
     }
 
@@ -99,24 +94,23 @@ impl Node {
     pub(super) fn execute<C: Command>(
         &self,
         command: &C,
-        route: Route,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        self.execute_as(Addressing::Direct, command, route, budget)
+        self.execute_as(Addressing::Direct, command, budget)
     }
 
     pub(super) fn execute_as<C: Command>(
         &self,
         addressing: Addressing,
         command: &C,
-        route: Route,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
+        let route = command.route();
         match (addressing, route) {
-            (Addressing::Direct, Route::Watchdog) => {
+            (Addressing::Direct, Route::Renewals) => {
                 return self.execute_in_batch(&self.renewals, command, budget);
             }
-            (Addressing::Direct, Route::Poll) => {
+            (Addressing::Direct, Route::Polls) => {
                 // A waiter with little time must not shorten the timeout of the whole batch.
                 let deadline = Instant::now() + budget.io_timeout();
                 let budget = self.timeouts.budget().capped_at(deadline);
@@ -128,7 +122,7 @@ impl Node {
         // A busy pool or a shortened timeout says nothing about the node. Neither should a dead
         // connection that some other request ran into keep a release from being sent.
         let tests_health = C::IS_CLEANUP && budget.has_full_io_timeout();
-        let result = self.execute_on(connection, addressing, command, route, budget);
+        let result = self.execute_on(connection, addressing, command, budget);
         if tests_health && matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
             self.endpoint.health.record_timeout();
         }
@@ -140,17 +134,16 @@ impl Node {
         mut connection: Pooled,
         addressing: Addressing,
         command: &C,
-        route: Route,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        if matches!(route, Route::Main | Route::Poll) {
+        if !command.is_blind() {
             connection.validate(budget)?;
         }
         let mut attempt = || {
             if C::IS_FROM_HOLDER {
                 self.pools.connect_holder(&mut connection, budget)?;
             }
-            self.run_script(command, route, |request| {
+            self.run_script(command, |request| {
                 if addressing == Addressing::Asking {
                     connection.send(&redis::cmd("ASKING").get_packed_command(), budget)?;
                 }
@@ -238,12 +231,10 @@ impl Node {
     fn run_script<C: Command>(
         &self,
         command: &C,
-        route: Route,
         mut send: impl FnMut(&[u8]) -> Result<Value, Failure>,
     ) -> Result<C::Reply, Failure> {
         let invocation = command.invocation();
-        // Cleanup must work for a client that would never receive `NOSCRIPT`.
-        let request = if route == Route::Cleanup {
+        let request = if command.is_blind() {
             invocation.eval()
         } else {
             invocation.evalsha()

@@ -6,12 +6,13 @@ use std::{iter, thread};
 
 use r2d2::{Pool, PooledConnection};
 
-use super::config::{Budget, NodeConfig, Route};
+use super::config::{Budget, NodeConfig};
 use super::connection::{ConnectionManager, ManagedConnection};
 use super::endpoint::Endpoint;
 use super::failure::{Cause, Failure, Limit};
 use super::fallback::Fallback;
 use crate::error::{Delivery, Error, ErrorKind};
+use crate::protocol::Route;
 
 pub(super) const WATCHDOG_POOL_SIZE: u32 = 3;
 /// How often to look for an open connection while other threads are using the candidates.
@@ -55,7 +56,7 @@ impl Pools {
 
     /// Checks out a connection for a request that is not part of a batch.
     pub(super) fn checkout(&self, route: Route, budget: Budget) -> Result<Pooled, Failure> {
-        if route == Route::Watchdog {
+        if route == Route::Renewals {
             self.get(&self.watchdog, budget)
         } else {
             self.get(&self.main, budget)

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
-use super::config::{Route, Timeouts};
+use super::config::Timeouts;
 use super::connection::ManagedConnection;
 use super::endpoint::Endpoint;
 use super::failure::Failure;
@@ -44,15 +44,23 @@ struct State {
     /// Whether the listener thread is running.
     is_running: bool,
     is_subscribed: bool,
-    waiters: HashMap<Owner, Sender<Route>>,
+    waiters: HashMap<Owner, Sender<Wakeup>>,
     last_waiter: Option<Instant>,
+}
+
+/// Why a waiter should try again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wakeup {
+    /// The server has named this waiter.
+    Notified,
+    /// A notification may have been missed.
+    Resubscribed,
 }
 
 /// Receives the notifications for one owner ID, and unregisters on drop.
 #[derive(Debug)]
 pub(crate) struct Notifications {
-    /// Yields the route for the waiter's next attempt.
-    pub(crate) receiver: Receiver<Route>,
+    pub(crate) receiver: Receiver<Wakeup>,
     owner: Owner,
     shared: Arc<Shared>,
 }
@@ -182,7 +190,7 @@ impl Shared {
     /// cannot exhaust the pool.
     fn wake_all(&self) {
         for waiter in self.state.lock().waiters.values() {
-            let _ = waiter.try_send(Route::Poll);
+            let _ = waiter.try_send(Wakeup::Resubscribed);
         }
     }
 
@@ -191,7 +199,7 @@ impl Shared {
         if let Some(owner) = Owner::parse(owner)
             && let Some(waiter) = self.state.lock().waiters.get(&owner)
         {
-            let _ = waiter.try_send(Route::Main);
+            let _ = waiter.try_send(Wakeup::Notified);
         }
     }
 

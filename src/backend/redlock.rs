@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, bounded};
 
 use super::background::Cleanup;
-use super::config::{Budget, NodeConfig, Route, Timeouts};
+use super::config::{Budget, NodeConfig, Timeouts};
 use super::endpoint::{join_addresses, parse_voters};
 use super::failure::{Cause, Failure};
 use super::node::Node;
@@ -25,7 +25,7 @@ use super::tls::Tls;
 use super::voter::{Voter, recv_parked};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, Busy, Command, Expiry, ForceUnlock, Grant, Inspect, Keys, LockKind,
+    Acquire, AcquireReply, Busy, Claim, Command, ForceUnlock, Grant, Inspect, Keys, LockKind,
     Ownership, PastHolders, RaiseToken, Renew, Snapshot,
 };
 
@@ -66,11 +66,11 @@ impl Redlock {
     }
 
     /// Acquires the lock on a quorum. After any other result the caller must roll back.
-    pub(super) fn acquire(
+    pub(super) fn acquire<C: Claim>(
         &self,
-        acquire: &Acquire,
+        acquire: &Acquire<C>,
         budget: Budget,
-    ) -> Result<AcquireReply, Failure> {
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
         let start = Instant::now();
         check_supported(&acquire.keys)?;
         let votes = self.ask_all(|voter, ballot| voter.acquire(acquire, budget, ballot));
@@ -112,18 +112,19 @@ impl Redlock {
                 .max()
                 .unwrap_or_default(),
             is_head: false,
+            is_partial: true,
             server_time: None,
         }))
     }
 
     /// Stores the highest fencing token on a quorum. Any two quorums share a node, so the next
     /// holder's token is higher.
-    fn agree_on_token(
+    fn agree_on_token<C: Claim>(
         &self,
-        acquire: &Acquire,
+        acquire: &Acquire<C>,
         grants: &[(usize, Grant)],
         budget: Budget,
-    ) -> Result<AcquireReply, Failure> {
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
         let fencing_token = grants
             .iter()
             .map(|(_, grant)| grant.fencing_token)
@@ -143,7 +144,7 @@ impl Redlock {
         let others = (0..self.voters.len())
             .filter(|node| issuers.len() < self.quorum() && !issuers.contains(node));
         let votes = self.ask(others, |voter, ballot| {
-            voter.submit(raise.clone(), Route::Main, budget, ballot);
+            voter.submit(raise.clone(), budget, ballot);
         });
         match self.tally(issuers.len(), &votes, budget)? {
             Ownership::Held => Ok(AcquireReply::Granted(Grant {
@@ -156,11 +157,6 @@ impl Redlock {
     }
 
     pub(super) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
-        // A straggler that shortens the lease could undercut a later extension unnoticed.
-        let renew = Renew {
-            expiry: Expiry::AtLeast(renew.expiry.ttl()),
-            ..renew.clone()
-        };
         let votes = self.ask_all(|voter, ballot| {
             voter.node.submit_renewal(renew.clone(), budget, ballot);
         });
@@ -169,13 +165,12 @@ impl Redlock {
 
     /// Sends a release or a rollback to every node. Waits for a quorum, and briefly for the other
     /// nodes that granted the lock, so that the program can exit afterward.
-    pub(super) fn clean_up(
-        &self,
-        cleanup: &Cleanup,
-        route: Route,
-        budget: Budget,
-    ) -> Result<Ownership, Failure> {
+    pub(super) fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         check_supported(cleanup.keys())?;
+        let mut cleanup = cleanup.clone();
+        if let Cleanup::Release(release) = &mut cleanup {
+            release.records_token = true;
+        }
         let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
         // Disconnects when the last node that granted has replied.
         let (outstanding, finished) = bounded::<()>(0);
@@ -184,7 +179,7 @@ impl Redlock {
                 .is_granting(cleanup.owner())
                 .then(|| outstanding.clone());
             // The request continues if the caller has less time.
-            voter.clean_up(cleanup, route, self.timeouts.budget(), move |vote| {
+            voter.clean_up(&cleanup, self.timeouts.budget(), move |vote| {
                 // A rollback succeeds whether or not it finds the lock.
                 match vote {
                     Ok(_) if is_rollback => ballot(Ok(Ownership::Held)),
@@ -308,11 +303,7 @@ impl Redlock {
         budget: Budget,
     ) -> Result<Votes<C::Reply>, Failure> {
         check_supported(command.keys())?;
-        Ok(
-            self.ask_all(|voter, ballot| {
-                voter.submit(command.clone(), Route::Main, budget, ballot)
-            }),
-        )
+        Ok(self.ask_all(|voter, ballot| voter.submit(command.clone(), budget, ballot)))
     }
 
     fn ask_all<R: Send + 'static>(&self, send: impl Fn(&Voter, Ballot<R>)) -> Votes<R> {

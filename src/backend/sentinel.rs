@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::config::{AddressMapping, Budget, NodeConfig, Route};
+use super::config::{AddressMapping, Budget, NodeConfig};
 use super::endpoint::{Endpoint, join_addresses, parse_voters};
 use super::failure::{Cause, Failure, Limit};
 use super::node::Node;
@@ -13,7 +13,7 @@ use super::tls::Tls;
 use super::url::invalid_url;
 use crate::clock::{BootTime, Clock};
 use crate::error::{Delivery, Error, Result};
-use crate::protocol::{Command, PrimaryCheck};
+use crate::protocol::{Command, PrimaryCheck, Route};
 
 /// How long the sentinels' answer counts as [`PrimaryCheck::Recent`].
 const MAX_DISCOVERY_AGE: Duration = Duration::from_millis(500);
@@ -115,11 +115,10 @@ impl Sentinel {
     pub(super) fn execute<C: Command>(
         &self,
         command: &C,
-        route: Route,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         self.on_primary(command.primary_check(), budget, |primary| {
-            primary.execute(command, route, budget)
+            primary.execute(command, budget)
         })
     }
 

@@ -2,13 +2,13 @@
 
 use redis::{RedisError, Value};
 
-use super::config::{Budget, Route};
+use super::config::Budget;
 use super::connection::ManagedConnection;
 use super::failure::{Cause, Failure, Limit};
 use super::node::Node;
 use super::pools::Pooled;
 use crate::error::{Delivery, Error, ErrorKind};
-use crate::protocol::{Keys, Transaction};
+use crate::protocol::{Keys, Route, Transaction};
 
 /// The known outcomes of an attempt. A [`Failure`] that may have been applied means that the
 /// `EXEC` may still be in flight.

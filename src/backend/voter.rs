@@ -11,12 +11,12 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Select, Sender, bounded};
 use parking_lot::Mutex;
 
-use super::background::{BackgroundWorker, Cleanup, CleanupTarget};
-use super::config::{Budget, NodeConfig, Route};
+use super::background::{BackgroundWorker, Cleanup, CleanupTarget, Progress};
+use super::config::{Budget, NodeConfig};
 use super::failure::{Failure, Limit};
 use super::node::Node;
 use crate::error::{Delivery, Error};
-use crate::protocol::{Acquire, AcquireReply, Command, Keys, Owner, Ownership};
+use crate::protocol::{Acquire, AcquireReply, Claim, Command, Keys, Owner, Ownership};
 
 /// Requests beyond this backlog fail immediately.
 const MAX_BACKLOG: usize = 1024;
@@ -70,11 +70,11 @@ impl Voter {
     }
 
     /// Asks for this node's vote. Whatever the result, [`clean_up`](Self::clean_up) must follow.
-    pub(super) fn acquire(
+    pub(super) fn acquire<C: Claim>(
         &self,
-        acquire: &Acquire,
+        acquire: &Acquire<C>,
         budget: Budget,
-        report: impl Report<AcquireReply>,
+        report: impl Report<AcquireReply<C::Reply>>,
     ) {
         let vote = match &*self.worker(&acquire.keys).lock() {
             Some(tasks) if !tasks.is_empty() => Vote::Backlogged,
@@ -82,7 +82,12 @@ impl Voter {
         };
         let (votes, owner) = (self.votes.clone(), acquire.owner);
         votes.lock().insert(owner, vote);
-        self.submit(acquire.clone(), Route::Main, budget, move |result| {
+        // A poll would overtake the requests of this lock's worker.
+        let acquire = Acquire {
+            is_poll: false,
+            ..acquire.clone()
+        };
+        self.submit(acquire, budget, move |result| {
             let vote = match &result {
                 Ok(AcquireReply::Granted(_)) => Some(Vote::Granted),
                 Err(failure) if failure.delivery == Delivery::MaybeApplied => {
@@ -113,14 +118,13 @@ impl Voter {
     pub(super) fn clean_up(
         &self,
         cleanup: &Cleanup,
-        route: Route,
         budget: Budget,
         report: impl Report<Ownership>,
     ) {
-        let (votes, background, job) =
+        let (votes, background, retry) =
             (self.votes.clone(), self.background.clone(), cleanup.clone());
         let report = move |result: Result<Ownership, Failure>| {
-            let vote = votes.lock().remove(&job.owner());
+            let vote = votes.lock().remove(&retry.owner());
             let is_done = match (vote, &result) {
                 (None, _) => true,
                 (Some(_), Err(_)) => false,
@@ -129,13 +133,13 @@ impl Voter {
                 (Some(_), Ok(_)) => true,
             };
             if !is_done {
-                background.submit(job, None);
+                background.submit(retry, None);
             }
             report(result);
         };
         match cleanup {
-            Cleanup::Release(release) => self.submit(release.clone(), route, budget, report),
-            Cleanup::Rollback(rollback) => self.submit(rollback.clone(), route, budget, report),
+            Cleanup::Release(release) => self.submit(release.clone(), budget, report),
+            Cleanup::Rollback(rollback) => self.submit(rollback.clone(), budget, report),
         }
     }
 
@@ -143,7 +147,6 @@ impl Voter {
     pub(super) fn submit<C: Command>(
         &self,
         command: C,
-        route: Route,
         budget: Budget,
         report: impl Report<C::Reply>,
     ) {
@@ -157,7 +160,7 @@ impl Voter {
                     let failure = Failure::timed_out(&node.address(), Delivery::NotApplied);
                     return Err(failure.with_limit(Limit::Io(timeout)));
                 }
-                node.execute(&command, route, budget)
+                node.execute(&command, budget)
             }));
             drop(pending);
         });
@@ -211,10 +214,15 @@ impl CleanupTarget for Node {
         self.address()
     }
 
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
-        match cleanup {
-            Cleanup::Release(release) => self.execute(release, Route::Cleanup, budget),
-            Cleanup::Rollback(rollback) => self.execute(rollback, Route::Cleanup, budget),
-        }
+    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure> {
+        let ownership = match cleanup {
+            Cleanup::Release(release) => self.execute(release, budget)?,
+            Cleanup::Rollback(rollback) => self.execute(rollback, budget)?,
+        };
+        // If the lock was there, its acquire is no longer in flight.
+        Ok(match ownership {
+            Ownership::Held => Progress::Done,
+            Ownership::NotHeld => Progress::NeedsRepeat,
+        })
     }
 }

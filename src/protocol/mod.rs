@@ -2,21 +2,31 @@
 //!
 //! This module performs no I/O. The atomic steps themselves are the scripts in `lua/`.
 
+mod acquire;
+mod admin;
 mod command;
 mod command_keys;
 mod job;
 mod keys;
+mod permits;
 mod record;
+mod release;
+mod renew;
 mod reply;
 mod script;
 mod transaction;
 
+pub(crate) use acquire::*;
+pub(crate) use admin::*;
 pub(crate) use command::*;
 pub use job::AttemptOutcome;
 pub(crate) use job::*;
 pub(crate) use keys::Keys;
 pub use keys::LockKind;
+pub(crate) use permits::*;
 pub(crate) use record::*;
+pub(crate) use release::*;
+pub(crate) use renew::*;
 pub(crate) use reply::*;
 pub(crate) use script::Invocation;
 pub(crate) use transaction::*;

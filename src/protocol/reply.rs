@@ -25,18 +25,11 @@ impl FromRedisValue for Ownership {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum AcquireReply {
+pub(crate) enum AcquireReply<T> {
     Granted(Grant),
     Busy(Busy),
-    /// More permits were requested than the semaphore has.
-    ExceedsLimit(u32),
-    Completed,
-    /// The occurrence is this far ahead of the server's clock.
-    Premature(Duration),
-    /// The next occurrence was due this long ago.
-    Missed(Duration),
-    /// The job has completed an occurrence, but the caller has no schedule.
-    ScheduleRequired,
+    /// A reply of the claim's own, which ends the wait.
+    Done(T),
 }
 
 #[derive(Clone, Debug)]
@@ -63,7 +56,9 @@ pub(crate) struct Busy {
     pub(crate) expires_in: Duration,
     /// Whether the caller is now at the head of the queue.
     pub(crate) is_head: bool,
-    /// For a `Job`, the server's time in Unix microseconds.
+    /// Whether some nodes may have granted the lock, so that the attempt must be rolled back.
+    pub(crate) is_partial: bool,
+    /// For a job, the server's time in Unix microseconds.
     pub(crate) server_time: Option<u64>,
 }
 
@@ -96,11 +91,14 @@ impl Occupant {
     }
 }
 
-impl FromRedisValue for AcquireReply {
+impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
         let Value::Array(fields) = value else {
             return Err("expected an array".into());
         };
+        if !matches!(fields.first(), Some(Value::Int(0 | 1))) {
+            return from_redis_value(Value::Array(fields)).map(Self::Done);
+        }
         let mut fields = fields.into_iter();
         let mut next = || fields.next().unwrap_or(Value::Nil);
         match (next(), next()) {
@@ -119,15 +117,9 @@ impl FromRedisValue for AcquireReply {
                     &from_redis_value::<Vec<u8>>(next())?,
                     from_redis_value(next())?,
                 )),
+                is_partial: false,
                 server_time: from_redis_value(next())?,
             })),
-            (Value::Int(2), _) => Ok(Self::Completed),
-            (Value::Int(-3), ms) => Ok(Self::Premature(Duration::from_millis(from_redis_value(
-                ms,
-            )?))),
-            (Value::Int(-4), ms) => Ok(Self::Missed(Duration::from_millis(from_redis_value(ms)?))),
-            (Value::Int(-5), _) => Ok(Self::ScheduleRequired),
-            (Value::Int(-2), limit) => from_redis_value(limit).map(Self::ExceedsLimit),
             _ => Err("unknown status".into()),
         }
     }
@@ -223,7 +215,7 @@ mod tests {
     fn busy_reply_identifies_the_head_of_the_queue() {
         for is_head in [false, true] {
             let fields = [0, 100, i64::from(is_head)].map(Value::Int);
-            let reply = from_redis_value(Value::Array(fields.into()));
+            let reply = from_redis_value::<AcquireReply<()>>(Value::Array(fields.into()));
             assert!(matches!(reply, Ok(AcquireReply::Busy(busy)) if busy.is_head == is_head));
         }
     }

@@ -9,7 +9,7 @@ use std::thread::{self, ThreadId};
 
 use parking_lot::Mutex;
 
-use crate::clock::{BootTime, Deadline};
+use crate::clock::{AtomicBootTime, BootTime};
 use crate::protocol::Mode;
 
 /// Identifies a lock across all clients in this process.
@@ -23,7 +23,7 @@ pub(crate) struct LockId {
 
 #[derive(Default)]
 struct WaitForGraph {
-    holders: HashMap<LockId, Vec<Holder>>,
+    holders: HashMap<LockId, Vec<Holding>>,
     waits: HashMap<ThreadId, Waiting>,
 }
 
@@ -34,11 +34,12 @@ pub(crate) struct Waiting {
     pub(crate) has_deadline: bool,
 }
 
-struct Holder {
+/// A thread that holds a lock.
+struct Holding {
     thread: ThreadId,
     mode: Mode,
     /// The entry is ignored once this deadline has passed.
-    deadline: Arc<Deadline>,
+    deadline: Arc<AtomicBootTime>,
 }
 
 static GRAPH: LazyLock<Mutex<WaitForGraph>> = LazyLock::new(Mutex::default);
@@ -58,13 +59,13 @@ pub(crate) struct Entry {
     thread: ThreadId,
     lock: LockId,
     /// The lease deadline of a holder, or `None` for a waiter.
-    deadline: Option<Arc<Deadline>>,
+    deadline: Option<Arc<AtomicBootTime>>,
 }
 
 /// Records that the current thread holds `lock` until `deadline`.
-pub(crate) fn register_holder(lock: LockId, mode: Mode, deadline: Arc<Deadline>) -> Entry {
+pub(crate) fn register_holder(lock: LockId, mode: Mode, deadline: Arc<AtomicBootTime>) -> Entry {
     let thread = thread::current().id();
-    let holder = Holder {
+    let holder = Holding {
         thread,
         mode,
         deadline: deadline.clone(),
@@ -120,7 +121,7 @@ pub(crate) fn entries(server: &str) -> usize {
 }
 
 impl WaitForGraph {
-    fn holders(&self, lock: &LockId, now: BootTime) -> impl Iterator<Item = &Holder> {
+    fn holders(&self, lock: &LockId, now: BootTime) -> impl Iterator<Item = &Holding> {
         let holders = self.holders.get(lock).into_iter().flatten();
         holders.filter(move |holder| now < holder.deadline.get())
     }
@@ -203,8 +204,8 @@ mod tests {
 
     const NOW: BootTime = BootTime::from_nanos(1000);
 
-    fn deadline(seconds: u64) -> Arc<Deadline> {
-        Arc::new(Deadline::new(NOW + Duration::from_secs(seconds)))
+    fn deadline(seconds: u64) -> Arc<AtomicBootTime> {
+        Arc::new(AtomicBootTime::new(NOW + Duration::from_secs(seconds)))
     }
 
     fn wait_for(lock: LockId) -> Result<Entry, Deadlock> {

@@ -1,8 +1,9 @@
 //! The RAII guard behind every public guard. It joins the watchdog, then releases the lock.
 
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
-use std::{fmt, thread};
+use std::{fmt, mem};
 
 use super::client::ClientHandle;
 use super::deadlock;
@@ -11,20 +12,14 @@ use super::lease_state::{LeaseState, Registrations};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
 use super::watchdog::WatchdogSlot;
-use crate::backend::{Budget, Cleanup, Failure, Route};
+use crate::backend::{Budget, Cleanup, Failure};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
-use crate::options::LeasePolicy;
 use crate::protocol::{
     Crash, Downgrade, Holder, Mode, Outcome, Owner, Ownership, Release, Rollback,
 };
 use crate::signal::Signal;
 use crate::telemetry::EventKind;
-
-/// `acquire.lua` leaves a gap of this many fencing tokens for local handoffs.
-const MAX_HANDOFFS: u32 = 31;
-/// Shorter than a waiter's poll interval, so that after an outage a late outcome usually arrives
-/// before the next acquire.
-const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
+use crate::timing::{CONFIRM_RETRY_DELAY, MAX_CONFIRM_TIME};
 
 pub(crate) struct RawGuard {
     lease: Lease,
@@ -37,6 +32,23 @@ pub(crate) struct RawGuard {
     default_outcome: Outcome,
 }
 
+/// How a release ended.
+#[must_use]
+enum Ending {
+    /// The server confirmed the release.
+    Released,
+    /// The next thread of this client holds the lock now.
+    HandedOff,
+    /// The lease had ended before the release began.
+    AlreadyLost(Error),
+    /// The server no longer had the lease.
+    Revoked,
+    /// The background worker has taken over.
+    Deferred(Error),
+    /// The server rejected the script, and would do so again.
+    Failed(Error),
+}
+
 impl RawGuard {
     pub(super) fn new(
         client: &ClientHandle,
@@ -44,6 +56,7 @@ impl RawGuard {
         acquisition: Acquisition,
         queue_head: Option<QueueHead>,
         ended: Arc<Signal>,
+        waited: Duration,
     ) -> Self {
         let state = Arc::new(LeaseState::new(
             client.context.clone(),
@@ -62,10 +75,13 @@ impl RawGuard {
         };
         #[cfg(all(feature = "testing", unix))]
         client.leases.register(&state);
+        let watchdog = client.starter.watch(state.clone());
+        let contended = state.acquisition.was_contended;
+        state.emit(EventKind::Acquired { waited, contended });
         Self {
-            watchdog: Some(client.starter.watch(state.clone())),
             lease: Lease { state },
             client: client.clone(),
+            watchdog: Some(watchdog),
             was_panicking: thread::panicking(),
             default_outcome: Outcome::Clean,
         }
@@ -86,17 +102,161 @@ impl RawGuard {
     }
 
     pub(crate) fn unlock(mut self) -> Result<()> {
-        self.release(self.unlock_command(), None)
+        let ending = self.release(self.unlock_command(), None);
+        self.report(ending)
     }
 
     /// Releases the lock, and records `outcome`.
     pub(crate) fn finish(mut self, outcome: Outcome) -> Result<()> {
-        self.release(self.release_command(outcome, Duration::ZERO), None)
+        let ending = self.release(self.release_command(outcome, Duration::ZERO), None);
+        self.report(ending)
+    }
+
+    /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
+    pub(crate) fn rollback(self) -> Result<()> {
+        self.rollback_by(None)
+    }
+
+    pub(super) fn rollback_by(mut self, cutoff: Option<Instant>) -> Result<()> {
+        let acquisition = &self.lease.state.acquisition;
+        let command = if acquisition.handoffs == 0 {
+            self.rollback_command(acquisition.holder.owner)
+        } else {
+            // The server has yet to learn how the previous thread's critical section ended.
+            let crash = acquisition.previous_crash.clone();
+            self.release_command(
+                crash.map_or(Outcome::Clean, Outcome::Crashed),
+                Duration::ZERO,
+            )
+        };
+        let ending = self.release(command, cutoff);
+        self.report(ending)
+    }
+
+    /// Frees the lock with `command`. Whatever is unfinished at `cutoff` is deferred.
+    fn release(&mut self, command: Cleanup, cutoff: Option<Instant>) -> Ending {
+        // 1. Join the watchdog, so that no renewal follows the release.
+        let unjoined = self.join_watchdog(self.join_timeout(cutoff));
+
+        // 2. End the lease, so that nobody in this process trusts it any longer.
+        let mut queue_head = match self.lease.state.finish(LossReason::Released) {
+            Ok(queue_head) => queue_head,
+            Err(lost) => return self.abandon(command, unjoined, lost),
+        };
+
+        // 3. Send the script, unless the next local thread takes the lock over as it is. Without a
+        //    handoff, that thread waits until `queue_head` is dropped and finds the lock free.
+        if unjoined.is_none()
+            && let (Some(head), Cleanup::Release(release)) = (&mut queue_head, &command)
+            && head.try_hand_off(
+                &self.lease.state,
+                &release.outcome,
+                self.client.settings.local_handoff,
+            )
+        {
+            return Ending::HandedOff;
+        }
+        let Some(budget) = self.budget(cutoff).filter(|_| unjoined.is_none()) else {
+            return self.defer(command, unjoined, self.unresponsive());
+        };
+        let reply = self.client.backend.clean_up(&command, budget);
+        self.conclude(command, reply)
+    }
+
+    /// Stops the watchdog, and returns its thread if it is still in a renewal after `timeout`.
+    fn join_watchdog(&mut self, timeout: Duration) -> Option<JoinHandle<()>> {
+        let watchdog = self.watchdog.take().expect("a guard is released once");
+        if self.client.context.is_forked() {
+            // The watchdog belongs to the parent, and its state may be locked forever.
+            mem::forget((watchdog, self.lease.state.clone()));
+            return None;
+        }
+        watchdog.stop_and_join(timeout)
+    }
+
+    /// Returns how long to wait for a renewal that is in flight.
+    fn join_timeout(&self, cutoff: Option<Instant>) -> Duration {
+        self.budget(cutoff)
+            .map_or(Duration::ZERO, Budget::io_timeout)
+    }
+
+    /// Returns `None` if there is no time left, or if the server is unresponsive. Dropping many
+    /// guards then costs only one timeout.
+    fn budget(&self, cutoff: Option<Instant>) -> Option<Budget> {
+        let backend = &self.client.backend;
+        if self.client.context.is_forked()
+            || backend.is_unresponsive(&self.lease.state.request.keys)
+        {
+            return None;
+        }
+        let budget = cutoff.map_or(backend.budget(), |cutoff| {
+            backend.budget().capped_at(cutoff)
+        });
+        (!budget.remaining().is_zero()).then_some(budget)
+    }
+
+    /// Frees a lost lock in the background. The server may still have the lease, for example if
+    /// only its replies were lost.
+    fn abandon(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, lost: Error) -> Ending {
+        let state = &self.lease.state;
+        let crash = Outcome::Crashed(Crash::Expired(state.acquisition.holder.clone()));
+        let command = match command {
+            Cleanup::Release(_) => self.release_command(crash, state.mandatory_cooldown()),
+            Cleanup::Rollback(_) => command,
+        };
+        // After a fork, the lock still belongs to the parent.
+        if !self.client.context.is_forked() {
+            self.client.background.submit(command, unjoined);
+        }
+        Ending::AlreadyLost(lost)
+    }
+
+    fn defer(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, cause: Error) -> Ending {
+        self.client.background.submit(command, unjoined);
+        let hint = "the release is retried in the background; failing that, the lease expires";
+        Ending::Deferred(cause.with_delivery(Delivery::MaybeApplied).with_hint(hint))
+    }
+
+    fn conclude(&self, command: Cleanup, reply: Result<Ownership, Failure>) -> Ending {
+        match reply {
+            Ok(Ownership::Held) => Ending::Released,
+            Ok(Ownership::NotHeld) => Ending::Revoked,
+            Err(failure) if failure.is_transient() => self.defer(command, None, failure.error),
+            Err(failure) => Ending::Failed(failure.into_write_error()),
+        }
+    }
+
+    /// Emits the event for `ending`, and returns what the caller learns of it.
+    fn report(&self, ending: Ending) -> Result<()> {
+        let state = &self.lease.state;
+        // A loss was reported when it was detected.
+        let is_news = !matches!(ending, Ending::AlreadyLost(_));
+        let result = self.result_of(ending);
+        if is_news {
+            state.emit(match &result {
+                Ok(()) => EventKind::Released {
+                    held: state.held_for(),
+                },
+                Err(error) => EventKind::ReleaseFailed(error.clone()),
+            });
+        }
+        result
+    }
+
+    fn result_of(&self, ending: Ending) -> Result<()> {
+        match ending {
+            Ending::Released | Ending::HandedOff => Ok(()),
+            Ending::AlreadyLost(lost) => Err(lost),
+            Ending::Revoked => Err(self.lease.state.lost(LossReason::Revoked)),
+            Ending::Deferred(error) | Ending::Failed(error) => {
+                Err(error.for_lock(self.lease.name()))
+            }
+        }
     }
 
     /// Like [`finish`](Self::finish), for an outcome that is costly to lose. It is retried on this
-    /// thread for up to one TTL, because the program may be about to exit. It is sent even if the
-    /// lease has ended, so the server must recognize retries and decide whether it still counts.
+    /// thread, because the program may be about to exit. It is sent even if the lease has ended, so
+    /// the server must recognize retries and decide whether it still counts.
     pub(crate) fn finish_confirmed(mut self, outcome: Outcome) -> Result<()> {
         if let Err(lost) = self.lease.check()
             && let Some(LossReason::Forked | LossReason::IndeterminateTransaction) =
@@ -105,53 +265,38 @@ impl RawGuard {
             // Nothing may be done under this lease, which an ordinary release reports.
             return self.finish(outcome);
         }
-        let watchdog = self.watchdog.take().expect("a guard is released once");
-        let (client, state) = (&self.client, &self.lease.state);
-        let ttl = state.policy().ttl();
-        let deadline = Instant::now() + ttl;
-        let release = self.new_release(outcome, Duration::ZERO);
+        let timeout = self.lease.state.policy().ttl().min(MAX_CONFIRM_TIME);
+        let give_up_at = Instant::now() + timeout;
+        let command = self.release_command(outcome, Duration::ZERO);
 
-        let join_timeout = ttl.max(client.backend.config.timeouts.io);
-        let unjoined = watchdog.stop_and_join(join_timeout).err();
-        let ended = state.finish(LossReason::Released);
-        drop(state.unregister());
-        let reply = match unjoined {
-            None => self.send_until(&release, deadline),
-            Some(_) => Err(self.unresponsive()),
-        };
-        let result = match reply {
-            Ok(Ownership::NotHeld) => match &ended {
-                Ok(()) => self.check_ownership(Ownership::NotHeld),
-                Err(lost) => Err(lost.clone()),
-            },
-            Ok(Ownership::Held) => Ok(()),
-            Err(failure) if failure.is_transient() => {
-                let command = Cleanup::Release(release);
-                client.background.submit(command, unjoined);
-                Err(deferred(failure.error))
-            }
-            Err(failure) => Err(failure.into_write_error()),
-        };
-        if ended.is_ok() {
-            self.report(result)
+        let unjoined = self.join_watchdog(timeout.max(self.client.backend.config.timeouts.io));
+        let ended = self.lease.state.finish(LossReason::Released).map(drop);
+        let ending = if unjoined.is_some() {
+            self.defer(command, unjoined, self.unresponsive())
         } else {
+            let reply = self.send_until(&command, give_up_at);
+            self.conclude(command, reply)
+        };
+        match (ended, ending) {
+            (Ok(()), ending) => self.report(ending),
+            (Err(lost), Ending::Revoked) => Err(lost),
             // The loss was this lease's last event.
-            result.map_err(|error| error.for_lock(self.lease.name()))
+            (Err(_), ending) => self.result_of(ending),
         }
     }
 
-    /// Repeats `release` until the server gives a definite answer or `deadline` passes.
-    fn send_until(&self, release: &Release, deadline: Instant) -> Result<Ownership, Failure> {
+    /// Repeats `command` until the server gives a definite answer or `give_up_at` passes.
+    fn send_until(&self, command: &Cleanup, give_up_at: Instant) -> Result<Ownership, Failure> {
         let backend = &self.client.backend;
         let mut delivery = Delivery::NotApplied;
         loop {
-            let failure = match backend.release(release, Route::Main, backend.budget()) {
+            let failure = match backend.clean_up(command, backend.budget()) {
                 Ok(ownership) => return Ok(ownership),
                 Err(failure) => failure.after(delivery),
             };
             let may_succeed =
                 failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
-            let left = deadline.saturating_duration_since(Instant::now());
+            let left = give_up_at.saturating_duration_since(Instant::now());
             if !may_succeed || left.is_zero() {
                 return Err(failure);
             }
@@ -160,200 +305,67 @@ impl RawGuard {
         }
     }
 
-    /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
-    pub(crate) fn rollback(self) -> Result<()> {
-        self.rollback_by(None)
-    }
-
-    pub(super) fn rollback_by(mut self, deadline: Option<Instant>) -> Result<()> {
-        let acquisition = &self.lease.state.acquisition;
-        let command = if acquisition.handoffs == 0 {
-            self.rollback_command(acquisition.holder.owner)
-        } else {
-            // The server has yet to learn how the previous thread's critical section ended.
-            let outcome = acquisition
-                .previous_crash
-                .clone()
-                .map_or(Outcome::Clean, Outcome::Crashed);
-            self.release_command(outcome, Duration::ZERO)
-        };
-        self.release(command, deadline)
-    }
-
     /// Turns a writer into a reader. After an error, neither lock is held.
     pub(crate) fn downgrade(mut self) -> Result<Self> {
         self.lease.check()?;
-        let (client, state) = (self.client.clone(), self.lease.state.clone());
-        // An extension must not move the deadline that the reader inherits.
-        let _no_extensions = state.pending_shortening.lock();
-        let release_writer = self.unlock_command();
-        self.end_lease(
-            LossReason::Downgraded,
-            &release_writer,
-            client.backend.budget(),
-        )?;
-
-        let writer = &state.acquisition.holder;
+        let state = self.lease.state.clone();
         let reader = Holder {
             owner: Owner::generate(Mode::Read),
-            ..writer.clone()
+            ..state.acquisition.holder.clone()
         };
-        let command = Downgrade {
-            keys: state.request.keys.clone(),
-            writer: writer.owner,
-            reader,
-        };
-        let result = match client
-            .backend
-            .execute(&command, Route::Main, client.backend.budget())
-        {
-            Ok(ownership) => self.check_ownership(ownership),
-            Err(failure) => {
-                client.background.submit(release_writer, None);
-                client
-                    .background
-                    .submit(self.rollback_command(command.reader.owner), None);
-                Err(failure.into_write_error())
-            }
-        };
-        self.report(result)?;
+        let ending = self.release_to(&reader);
+        self.report(ending)?;
 
         let request = AcquireRequest {
             mode: Mode::Read,
             ..state.request.clone()
         };
         let acquisition = Acquisition {
-            holder: command.reader,
+            holder: reader,
             previous_crash: None,
+            was_contended: false,
             deadline: state.deadline.get(),
             ..state.acquisition
         };
-        let guard = Self::new(&client, request, acquisition, None, Arc::default());
-        guard.lease.state.emit(EventKind::Acquired {
-            waited: Duration::ZERO,
-            contended: false,
-        });
+        let guard = Self::new(
+            &self.client,
+            request,
+            acquisition,
+            None,
+            Arc::default(),
+            Duration::ZERO,
+        );
         guard.lease.check()?;
         Ok(guard)
     }
 
-    fn release(&mut self, command: Cleanup, deadline: Option<Instant>) -> Result<()> {
-        // Registered until the end, so that the next local thread finds the lock free.
-        let mut registrations =
-            self.end_lease(LossReason::Released, &command, self.budget(deadline))?;
-        registrations.deadlock = None;
-        let is_handed_off = registrations
-            .queue_head
-            .as_mut()
-            .is_some_and(|head| self.try_hand_off(head, &command));
-        let result = if is_handed_off {
-            Ok(())
-        } else {
-            self.send(&command, self.budget(deadline))
-        };
-        drop(registrations);
-        self.report(result)
-    }
-
-    /// Stops and joins the watchdog, and ends the lease. After an error, the background worker has
-    /// taken over and frees the lock once the watchdog has exited.
-    fn end_lease(
-        &mut self,
-        reason: LossReason,
-        command: &Cleanup,
-        budget: Budget,
-    ) -> Result<Registrations> {
-        let watchdog = self.watchdog.take().expect("a guard is released once");
-        let (client, state) = (&self.client, &self.lease.state);
-        if client.context.is_forked() {
-            // The lock and its watchdog belong to the parent.
-            std::mem::forget((watchdog, state.clone()));
-            return Err(state.lost(LossReason::Forked));
+    /// Like [`release`](Self::release), but passes the lease on to `reader`.
+    fn release_to(&mut self, reader: &Holder) -> Ending {
+        let release_writer = self.unlock_command();
+        let unjoined = self.join_watchdog(self.join_timeout(None));
+        let (state, backend) = (&self.lease.state, &self.client.backend);
+        if let Err(lost) = state.finish(LossReason::Downgraded) {
+            return self.abandon(release_writer, unjoined, lost);
         }
-        let unjoined = watchdog.stop_and_join(budget.io_timeout()).err();
-
-        if let Err(lost) = state.finish(reason) {
-            // The server may still have the lease, for example if only its replies were lost.
-            let crash = Outcome::Crashed(Crash::Expired(state.acquisition.holder.clone()));
-            let command = match command {
-                Cleanup::Release(_) => self.release_command(crash, state.mandatory_cooldown()),
-                Cleanup::Rollback(_) => command.clone(),
-            };
-            if lost.loss_reason() != Some(LossReason::Revoked) || client.backend.is_redlock() {
-                client.background.submit(command, unjoined);
-            }
-            return Err(lost);
-        }
-        let registrations = state.unregister();
         if unjoined.is_some() {
-            client.background.submit(command.clone(), unjoined);
-            self.report(Err(deferred(self.unresponsive().error)))?;
+            return self.defer(release_writer, unjoined, self.unresponsive());
         }
-        Ok(registrations)
-    }
-
-    /// Passes the lock to the next thread of this client without a round trip.
-    fn try_hand_off(&self, head: &mut QueueHead, command: &Cleanup) -> bool {
-        let state = &self.lease.state;
-        let (options, acquisition) = (&state.request.options, &state.acquisition);
-        let (
-            Cleanup::Release(release),
-            LeasePolicy::Renewed {
-                ttl,
-                max_hold: None,
-            },
-        ) = (command, options.lease)
-        else {
-            return false;
+        let command = Downgrade {
+            keys: state.request.keys.clone(),
+            writer: state.acquisition.holder.owner,
+            reader: reader.clone(),
         };
-        let age = state.context.clock.now().since(acquisition.granted_at);
-        options.hold_at_least.is_none()
-            && age < self.client.settings.local_handoff
-            && acquisition.handoffs < MAX_HANDOFFS
-            && state.remaining() > ttl / 2
-            && head.try_hand_off(options, || Acquisition {
-                holder: Holder {
-                    fencing_token: (acquisition.holder.fencing_token.get() + 1).into(),
-                    ..acquisition.holder.clone()
-                },
-                previous_crash: match &release.outcome {
-                    Outcome::Crashed(crash) => Some(crash.clone()),
-                    _ => None,
-                },
-                granted_at: acquisition.granted_at,
-                deadline: state.deadline.get(),
-                handoffs: acquisition.handoffs + 1,
-            })
-    }
-
-    /// Runs the release script. The background worker retries after a transient failure.
-    fn send(&self, command: &Cleanup, budget: Budget) -> Result<()> {
-        let backend = &self.client.backend;
-        let result = match command {
-            _ if budget.remaining().is_zero() => Err(self.unresponsive()),
-            Cleanup::Release(release) => backend.release(release, Route::Main, budget),
-            Cleanup::Rollback(rollback) => {
-                backend.rollback(rollback, budget).map(|()| Ownership::Held)
+        match backend.execute(&command, backend.budget()) {
+            Ok(ownership) => self.conclude(release_writer, Ok(ownership)),
+            Err(failure) => {
+                // Either of the two may hold the lock now.
+                self.client.background.submit(release_writer, None);
+                self.client
+                    .background
+                    .submit(self.rollback_command(reader.owner), None);
+                Ending::Deferred(failure.into_write_error())
             }
-        };
-        match result {
-            Ok(ownership) => self.check_ownership(ownership),
-            Err(failure) if failure.is_transient() => {
-                self.client.background.submit(command.clone(), None);
-                Err(deferred(failure.error))
-            }
-            Err(failure) => Err(failure.into_write_error()),
         }
-    }
-
-    /// Allows no time for an unresponsive server, so that dropping many guards costs one timeout.
-    fn budget(&self, deadline: Option<Instant>) -> Budget {
-        let budget = self.client.backend.budget();
-        let keys = &self.lease.state.request.keys;
-        if self.client.backend.is_unresponsive(keys) {
-            return budget.capped_at(Instant::now());
-        }
-        deadline.map_or(budget, |deadline| budget.capped_at(deadline))
     }
 
     fn unlock_command(&self) -> Cleanup {
@@ -367,61 +379,28 @@ impl RawGuard {
     }
 
     fn release_command(&self, outcome: Outcome, cooldown: Duration) -> Cleanup {
-        Cleanup::Release(self.new_release(outcome, cooldown))
-    }
-
-    fn new_release(&self, outcome: Outcome, cooldown: Duration) -> Release {
         let state = &self.lease.state;
-        Release {
-            keys: state.request.keys.clone(),
-            owner: state.acquisition.holder.owner,
-            outcome,
-            cooldown_until: (!cooldown.is_zero()).then(|| Instant::now() + cooldown),
-            fencing_token: self
-                .client
-                .backend
-                .is_redlock()
-                .then(|| self.lease.fencing_token()),
-        }
+        let (keys, holder) = (state.request.keys.clone(), &state.acquisition.holder);
+        Cleanup::Release(Release::new(keys, holder, outcome, cooldown))
     }
 
     fn rollback_command(&self, owner: Owner) -> Cleanup {
-        Cleanup::Rollback(Rollback {
-            keys: self.lease.state.request.keys.clone(),
-            owner,
-        })
+        let keys = self.lease.state.request.keys.clone();
+        Cleanup::Rollback(Rollback { keys, owner })
     }
 
-    fn check_ownership(&self, ownership: Ownership) -> Result<()> {
-        match ownership {
-            Ownership::Held => Ok(()),
-            Ownership::NotHeld => Err(self.lease.state.lost(LossReason::Revoked)),
-        }
-    }
-
-    fn unresponsive(&self) -> Failure {
-        let keys = &self.lease.state.request.keys;
-        self.client.backend.unresponsive(keys)
-    }
-
-    /// Emits the event for the result of a release.
-    fn report(&self, result: Result<()>) -> Result<()> {
-        let state = &self.lease.state;
-        let result = result.map_err(|error| error.for_lock(self.lease.name()));
-        state.emit(match &result {
-            Ok(()) => EventKind::Released {
-                held: state.held_for(),
-            },
-            Err(error) => EventKind::ReleaseFailed(error.clone()),
-        });
-        result
+    fn unresponsive(&self) -> Error {
+        self.client
+            .backend
+            .unresponsive(&self.lease.state.request.keys)
     }
 }
 
 impl Drop for RawGuard {
     fn drop(&mut self) {
         if self.watchdog.is_some() {
-            let _ = self.release(self.unlock_command(), None);
+            let ending = self.release(self.unlock_command(), None);
+            let _ = self.report(ending);
         }
     }
 }
@@ -430,10 +409,4 @@ impl fmt::Debug for RawGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.lease.fmt(f)
     }
-}
-
-fn deferred(error: Error) -> Error {
-    error
-        .with_delivery(Delivery::MaybeApplied)
-        .with_hint("the release is retried in the background; failing that, the lease expires")
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 
-use super::lease_state::{LeaseState, WatchdogCommand, deadline_after};
+use super::lease_state::{LeaseState, deadline_after};
 use super::predecessor::Predecessor;
-use crate::backend::Route;
-use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
+use crate::backend::Failure;
+use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::fencing::FencingToken;
 use crate::options::{LeasePolicy, check_duration, check_max_ttl};
-use crate::protocol::{Expiry, Ownership};
+use crate::protocol::Ownership;
 use crate::telemetry::EventKind;
 
 /// The lease on a held lock: its validity, its remaining time and its fencing token.
@@ -151,18 +151,14 @@ impl Lease {
         super::watchdog::renew(&self.state, &Arc::default())
     }
 
-    /// Resets a fixed lease to expire `lease` from now, which may be earlier than before.
-    ///
-    /// Redlock nodes never shorten a lease, so there an earlier expiry applies only locally.
+    /// Extends a fixed lease so that it lasts at least `lease` from now. It is never shortened.
     ///
     /// # Errors
     ///
     /// - [`ErrorKind::InvalidOptions`] if the lease is not
     ///   [fixed](crate::LockOptions::fixed_lease), or if `lease` is not between 50 ms and 365 days.
     /// - [`ErrorKind::Lost`] if the lock is no longer held.
-    /// - [`ErrorKind::Unavailable`] if the server is unreachable. If the outcome is indeterminate,
-    ///   the earlier expiry applies. An indeterminate attempt to shorten the lease may still
-    ///   arrive, so it also caps all later extensions.
+    /// - [`ErrorKind::Unavailable`] if the server is unreachable. The earlier expiry then applies.
     ///
     /// # Examples
     ///
@@ -180,11 +176,11 @@ impl Lease {
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     pub fn extend(&self, lease: Duration) -> Result<()> {
-        self.reset_expiry(lease)
+        self.try_extend(lease)
             .map_err(|error| error.for_lock(self.name()))
     }
 
-    fn reset_expiry(&self, lease: Duration) -> Result<()> {
+    fn try_extend(&self, lease: Duration) -> Result<()> {
         let state = &self.state;
         let LeasePolicy::Fixed(_) = state.policy() else {
             return Err(Error::invalid("only a fixed lease can be extended"));
@@ -192,40 +188,16 @@ impl Lease {
         let backend = state.backend()?;
         check_duration("lease", lease)?;
         check_max_ttl(lease, backend.config.max_ttl)?;
-        let set_deadline = |deadline| {
-            state.deadline.set(deadline);
-            state.notify_watchdog(WatchdogCommand::Reschedule);
-        };
-
-        let mut pending = state.pending_shortening.lock();
         self.check()?;
-        let (previous, sent_at) = (state.deadline.get(), state.context.clock.now());
-        let ttl = lease.max(state.mandatory_cooldown());
-        let may_shorten = sent_at + lease < previous || pending.is_some();
-        let expiry = if may_shorten {
-            Expiry::Exactly(ttl)
-        } else {
-            Expiry::AtLeast(ttl)
-        };
-        let guaranteed = pending.map_or(lease, |pending| pending.min(lease));
-        // The earlier deadline applies until the server replies.
-        set_deadline(previous.min(deadline_after(sent_at, lease)));
-        match backend.renew(&state.renewal(expiry), Route::Main, backend.budget()) {
-            Ok(Ownership::Held) => {
-                self.check()?;
-                set_deadline(deadline_after(sent_at, guaranteed));
-                self.check()
-            }
-            Ok(Ownership::NotHeld) => Err(state.lose(LossReason::Revoked)),
-            Err(failure) => {
-                if failure.delivery == Delivery::NotApplied {
-                    set_deadline(previous);
-                } else if may_shorten {
-                    *pending = Some(guaranteed);
-                }
-                Err(failure.into_write_error())
-            }
+        let sent_at = state.context.clock.now();
+        let reply = backend.renew(&state.renewal(lease), backend.budget());
+        if reply.map_err(Failure::into_write_error)? == Ownership::NotHeld {
+            return Err(state.lose(LossReason::Revoked));
         }
+        // A reply that arrives after the deadline must not revive the lease.
+        self.check()?;
+        state.deadline.raise(deadline_after(sent_at, lease));
+        Ok(())
     }
 
     /// Returns a channel that disconnects when the lock is lost or released.

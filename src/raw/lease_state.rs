@@ -11,10 +11,10 @@ use super::local_queue::QueueHead;
 use super::predecessor::Predecessor;
 use super::request::{AcquireRequest, Acquisition};
 use crate::backend::Backend;
-use crate::clock::{BootTime, Clock, Deadline};
+use crate::clock::{AtomicBootTime, BootTime, Clock};
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::{Expiry, Renew};
+use crate::protocol::Renew;
 use crate::signal::Signal;
 use crate::telemetry::{Event, EventKind, Telemetry};
 
@@ -33,11 +33,8 @@ impl LeaseContext {
     }
 }
 
-pub(super) enum WatchdogCommand {
-    /// The deadline has moved.
-    Reschedule,
-    Stop,
-}
+/// Tells a watchdog to exit.
+pub(super) struct Stop;
 
 pub(crate) struct LeaseState {
     pub(super) context: Arc<LeaseContext>,
@@ -46,16 +43,13 @@ pub(crate) struct LeaseState {
     pub(super) predecessor: Predecessor,
     acquired_at: BootTime,
     /// The server's lease lasts at least until then.
-    pub(super) deadline: Arc<Deadline>,
-    /// The shortest unconfirmed attempt to shorten the lease, which may still reach the server.
-    /// Locked for the duration of an extension.
-    pub(super) pending_shortening: Mutex<Option<Duration>>,
+    pub(super) deadline: Arc<AtomicBootTime>,
     /// The error of the latest renewal, if it failed.
     pub(super) renewal_error: Mutex<Option<Error>>,
     end_reason: OnceLock<LossReason>,
     pub(super) ended: Arc<Signal>,
     pub(super) registrations: Mutex<Registrations>,
-    pub(super) watchdog: Mutex<Option<Sender<WatchdogCommand>>>,
+    pub(super) watchdog: Mutex<Option<Sender<Stop>>>,
 }
 
 /// A lease's entries in process-local tables. They are dropped on loss, even if the guard lives on.
@@ -75,11 +69,10 @@ impl LeaseState {
         Self {
             predecessor: Predecessor::new(acquisition.previous_crash.as_ref(), request.keys.kind),
             acquired_at: context.clock.now(),
-            deadline: Arc::new(Deadline::new(acquisition.deadline)),
+            deadline: Arc::new(AtomicBootTime::new(acquisition.deadline)),
             context,
             request,
             acquisition,
-            pending_shortening: Mutex::default(),
             renewal_error: Mutex::default(),
             end_reason: OnceLock::new(),
             ended,
@@ -117,13 +110,10 @@ impl LeaseState {
             .saturating_sub(self.held_for())
     }
 
-    /// Returns the cooldown that applies even after a loss, which keeps a rate limit intact.
+    /// Returns what is left of the cooldown that applies even after a loss.
     pub(super) fn mandatory_cooldown(&self) -> Duration {
-        if self.request.mode.is_semaphore() {
-            self.cooldown()
-        } else {
-            Duration::ZERO
-        }
+        let cooldown = self.request.mandatory_cooldown().unwrap_or_default();
+        cooldown.saturating_sub(self.held_for())
     }
 
     pub(super) fn max_hold_deadline(&self) -> Option<BootTime> {
@@ -143,18 +133,12 @@ impl LeaseState {
         }
     }
 
-    pub(super) fn renewal(&self, expiry: Expiry) -> Renew {
+    pub(super) fn renewal(&self, ttl: Duration) -> Renew {
         Renew {
             keys: self.request.keys.clone(),
             owner: self.acquisition.holder.owner,
-            expiry,
+            ttl,
             withdrawn: None,
-        }
-    }
-
-    pub(super) fn notify_watchdog(&self, command: WatchdogCommand) {
-        if let Some(watchdog) = &*self.watchdog.lock() {
-            let _ = watchdog.send(command);
         }
     }
 
@@ -191,17 +175,23 @@ impl LeaseState {
         self.context.telemetry.record(&event);
         // A logger that blocks must not delay the signal.
         self.ended.send();
-        self.notify_watchdog(WatchdogCommand::Stop);
+        if let Some(watchdog) = &*self.watchdog.lock() {
+            let _ = watchdog.send(Stop);
+        }
         report(&self.context.telemetry, event);
         self.lost(reason)
     }
 
-    /// Ends the lease voluntarily. Fails if it has been lost.
-    pub(super) fn finish(&self, reason: LossReason) -> Result<()> {
+    /// Ends the lease voluntarily, and returns its position in the local queue. Fails if the lease
+    /// has been lost.
+    pub(super) fn finish(&self, reason: LossReason) -> Result<Option<QueueHead>> {
+        if self.context.is_forked() {
+            return Err(self.lost(LossReason::Forked));
+        }
         self.check()?;
         self.set_end_reason(reason)?;
         self.ended.send();
-        Ok(())
+        Ok(self.unregister().queue_head)
     }
 
     fn set_end_reason(&self, reason: LossReason) -> Result<()> {
@@ -210,7 +200,7 @@ impl LeaseState {
             .map_err(|_| self.lost(*self.end_reason.wait()))
     }
 
-    pub(super) fn unregister(&self) -> Registrations {
+    fn unregister(&self) -> Registrations {
         std::mem::take(&mut self.registrations.lock())
     }
 
@@ -231,13 +221,13 @@ impl LeaseState {
         }
     }
 
-    pub(super) fn emit(&self, kind: EventKind) {
+    pub(crate) fn emit(&self, kind: EventKind) {
         self.context.telemetry.emit(self.event(kind));
     }
 }
 
-/// Returns the client's deadline for a lease requested at `sent_at`. As in Redlock, 1% and 2 ms
-/// are subtracted for clock drift.
+/// Returns the client's deadline for a lease requested at `sent_at`. It subtracts 1% and 2 ms
+/// for clock drift.
 pub(super) fn deadline_after(sent_at: BootTime, ttl: Duration) -> BootTime {
     sent_at + ttl.saturating_sub(ttl / 100 + Duration::from_millis(2))
 }

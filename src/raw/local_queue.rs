@@ -5,14 +5,20 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
-use super::request::{AcquireRequest, Acquisition, WaitPolicy};
+use super::call::Call;
+use super::lease_state::LeaseState;
+use super::request::{AcquireRequest, Acquisition};
 use crate::error::{Error, Result};
-use crate::options::LeaseOptions;
+use crate::options::{LeaseOptions, LeasePolicy};
+use crate::protocol::{Holder, Identity, Outcome};
+
+/// The acquire script leaves a gap of this many fencing tokens for local handoffs.
+const MAX_HANDOFFS: u32 = 31;
 
 pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";
 
@@ -29,6 +35,7 @@ struct Queue {
 
 struct LocalWaiter {
     options: LeaseOptions,
+    identity: Identity,
     /// Makes this waiter the head, with the lock if it is handed off.
     promote: Sender<Option<Acquisition>>,
 }
@@ -40,6 +47,15 @@ pub(super) struct Outage {
     pub(super) error: Error,
 }
 
+/// A thread's turn to acquire the lock. The default is that of a lock without a local queue.
+#[derive(Default)]
+pub(super) struct Turn {
+    pub(super) head: Option<QueueHead>,
+    /// The lock, if the previous thread handed it off.
+    pub(super) handoff: Option<Acquisition>,
+    pub(super) has_waited: bool,
+}
+
 /// The head position of a queue. Dropping it promotes the next thread.
 pub(super) struct QueueHead {
     /// `None` after a handoff.
@@ -49,36 +65,46 @@ pub(super) struct QueueHead {
 
 impl LocalQueues {
     /// Becomes the head if the queue is empty.
-    pub(super) fn try_enter(self: &Arc<Self>, key: &Arc<str>) -> Option<QueueHead> {
+    pub(super) fn try_enter(self: &Arc<Self>, key: &Arc<str>) -> Option<Turn> {
         let mut queues = self.0.lock();
         if queues.contains_key(key) {
             return None;
         }
         queues.insert(key.clone(), Queue::default());
-        Some(self.head(key))
+        Some(Turn {
+            head: Some(self.head(key)),
+            ..Turn::default()
+        })
     }
 
-    /// Blocks until the current thread is the head. Also returns the lock if it was handed off.
+    /// Blocks until the current thread is the head.
     pub(super) fn enter(
         self: &Arc<Self>,
         request: &AcquireRequest,
-        policy: &WaitPolicy,
-    ) -> Result<(QueueHead, Option<Acquisition>)> {
+        identity: Identity,
+        call: &Call,
+    ) -> Result<Turn> {
         let key = &request.keys.lock;
+        let turn = |handoff| Turn {
+            head: Some(self.head(key)),
+            handoff,
+            has_waited: true,
+        };
         let (promote, promoted) = bounded(1);
         {
             let mut queues = self.0.lock();
             let Some(queue) = queues.get_mut(key) else {
                 queues.insert(key.clone(), Queue::default());
-                return Ok((self.head(key), None));
+                return Ok(turn(None));
             };
             queue.waiters.push_back(LocalWaiter {
                 options: request.options.clone(),
+                identity,
                 promote: promote.clone(),
             });
         }
-        let error = match self.wait(key, &promoted, policy) {
-            Ok(handoff) => return Ok((self.head(key), handoff)),
+        let error = match self.wait(key, &promoted, call) {
+            Ok(handoff) => return Ok(turn(handoff)),
             Err(error) => error,
         };
         if let Some(queue) = self.0.lock().get_mut(key) {
@@ -88,34 +114,26 @@ impl LocalQueues {
         }
         // The promotion may have raced with the timeout.
         match promoted.try_recv() {
-            Ok(handoff @ Some(_)) => return Ok((self.head(key), handoff)),
+            Ok(Some(handoff)) => return Ok(turn(Some(handoff))),
             Ok(None) => drop(self.head(key)),
             Err(_) => {}
         }
         Err(error)
     }
 
-    fn wait<T>(&self, key: &str, promoted: &Receiver<T>, policy: &WaitPolicy) -> Result<T> {
+    fn wait<T>(&self, key: &str, promoted: &Receiver<T>, call: &Call) -> Result<T> {
         loop {
             let (now, outage) = (Instant::now(), self.outage(key));
-            let since = outage
-                .as_ref()
-                .map_or(now, |outage| outage.since.max(policy.started_at));
-            let max_outage = policy.outage_limits.after_contact;
-            let outage_deadline = max_outage.map(|max| since + max);
-            let deadline = policy
-                .limit
-                .deadline()
-                .into_iter()
-                .chain(outage_deadline)
-                .min();
-            if deadline.is_some_and(|deadline| deadline <= now) {
-                return Err(outage.map_or_else(
-                    || policy.busy_error(CONTENDED_LOCALLY),
-                    |outage| outage.error,
-                ));
+            // Without an outage, wake up in time for one that begins now.
+            let since = outage.as_ref().map_or(now, |outage| outage.since);
+            let give_up_at = call.deadline.during_outage(since, true);
+            if give_up_at.is_some_and(|at| at <= now) {
+                return Err(match outage {
+                    Some(outage) => outage.error,
+                    None => call.busy_error(CONTENDED_LOCALLY),
+                });
             }
-            if let Some(message) = policy.recv(promoted, deadline)? {
+            if let Some(message) = call.recv(promoted, give_up_at)? {
                 return Ok(message);
             }
         }
@@ -147,39 +165,81 @@ impl LocalQueues {
     }
 }
 
-impl QueueHead {
+impl Turn {
+    /// Returns the outage that the previous head ran into.
     pub(super) fn outage(&self) -> Option<Outage> {
-        self.with_queue(|queue| queue.outage.clone())
+        let head = self.head.as_ref()?;
+        head.queues.as_ref()?.outage(&head.key)
     }
 
     pub(super) fn set_outage(&self, outage: Option<Outage>) {
-        self.with_queue(|queue| std::mem::replace(&mut queue.outage, outage));
+        if let Some(QueueHead {
+            queues: Some(queues),
+            key,
+        }) = &self.head
+            && let Some(queue) = queues.0.lock().get_mut(key)
+        {
+            queue.outage = outage;
+        }
     }
+}
 
-    /// Passes this position and the lock to the next thread, if it asked for the same options.
+impl QueueHead {
+    /// Passes this position and `lease` to the next thread, without a round trip. The server
+    /// granted the lock less than `window` ago, or else other clients get their turn.
     pub(super) fn try_hand_off(
         &mut self,
-        options: &LeaseOptions,
-        acquisition: impl FnOnce() -> Acquisition,
+        lease: &LeaseState,
+        outcome: &Outcome,
+        window: Duration,
     ) -> bool {
-        let sent = self.with_queue(|queue| {
-            queue
-                .waiters
-                .front()
-                .filter(|next| next.options == *options)?;
-            queue
-                .waiters
-                .pop_front()?
-                .promote
-                .try_send(Some(acquisition()))
-                .ok()
-        });
-        self.queues.take_if(|_| sent.is_some()).is_some()
+        let Some(queues) = &self.queues else {
+            return false;
+        };
+        let mut queues = queues.0.lock();
+        let queue = queues.get_mut(&self.key).expect("a head has a queue");
+        let accepts = |next: &LocalWaiter| next.options == lease.request.options;
+        if !queue.waiters.front().is_some_and(accepts) || !can_hand_off(lease, window) {
+            return false;
+        }
+        let next = queue.waiters.pop_front().expect("checked above");
+        let previous = &lease.acquisition;
+        // A waiter keeps its receiver until it has left the queue, so this cannot fail.
+        let _ = next.promote.try_send(Some(Acquisition {
+            holder: Holder {
+                fencing_token: (previous.holder.fencing_token.get() + 1).into(),
+                owner: previous.holder.owner,
+                identity: next.identity,
+            },
+            previous_crash: match outcome {
+                Outcome::Crashed(crash) => Some(crash.clone()),
+                _ => None,
+            },
+            was_contended: true,
+            deadline: lease.deadline.get(),
+            handoffs: previous.handoffs + 1,
+            ..*previous
+        }));
+        drop(queues);
+        self.queues = None;
+        true
     }
+}
 
-    fn with_queue<T>(&self, f: impl FnOnce(&mut Queue) -> Option<T>) -> Option<T> {
-        f(self.queues.as_ref()?.0.lock().get_mut(&self.key)?)
-    }
+/// Whether `lease` is as good as a new one. A hold limit or a cooldown needs the server.
+fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
+    let (options, acquisition) = (&lease.request.options, &lease.acquisition);
+    let LeasePolicy::Renewed {
+        ttl,
+        max_hold: None,
+    } = options.lease
+    else {
+        return false;
+    };
+    options.hold_at_least.is_none()
+        && lease.context.clock.now().since(acquisition.granted_at) < window
+        && acquisition.handoffs < MAX_HANDOFFS
+        && lease.remaining() > ttl / 2
 }
 
 impl Drop for QueueHead {
@@ -199,43 +259,37 @@ impl Drop for QueueHead {
 #[cfg(test)]
 mod tests {
     use std::thread;
-    use std::time::Duration;
 
     use super::*;
-    use crate::options::LeasePolicy;
     use crate::protocol::{Keys, LockKind, Mode};
-    use crate::raw::wait_state::{OutageLimits, WaitLimit};
+    use crate::raw::deadline::Deadline;
 
     #[test]
     fn promotion_that_races_with_a_cancellation_is_passed_on() {
         let ms = Duration::from_millis;
         let request = AcquireRequest {
-            keys: Arc::new(Keys::new("", "job".into(), LockKind::Mutex).unwrap()),
+            keys: Arc::new(Keys::new("", "a".into(), LockKind::Mutex).unwrap()),
             mode: Mode::Exclusive,
             options: LeaseOptions {
                 lease: LeasePolicy::Fixed(ms(1000)),
                 hold_at_least: None,
                 label: None,
             },
-            job: None,
         };
-        let policy = WaitPolicy {
-            started_at: Instant::now(),
-            limit: WaitLimit::Forever,
-            caller_deadline: None,
-            outage_limits: OutageLimits::default(),
+        let call = Call {
+            deadline: Deadline::unlimited(Instant::now(), Duration::from_secs(3600)),
             cancellations: vec![Arc::default()],
         };
         let (queues, key) = (Arc::<LocalQueues>::default(), &request.keys.lock);
         queues.0.lock().insert(key.clone(), Queue::default());
         thread::scope(|scope| {
-            scope.spawn(|| drop(queues.enter(&request, &policy)));
+            scope.spawn(|| drop(queues.enter(&request, Identity::default(), &call)));
             while queues.0.lock()[key].waiters.is_empty() {
                 thread::sleep(ms(50));
             }
             // Holding the mutex stalls the waiter between giving up and leaving the queue.
             let mut locked = queues.0.lock();
-            policy.cancellations[0].send();
+            call.cancellations[0].send();
             thread::sleep(ms(100));
             let next = locked.get_mut(key).unwrap().waiters.pop_front().unwrap();
             next.promote.try_send(None).unwrap();

@@ -1,23 +1,23 @@
 //! The lock behind every public primitive.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Instant;
 
+use super::call::Call;
 use super::client::ClientHandle;
 use super::deadlock::{self, Deadlock};
 use super::guard::RawGuard;
-use super::local_queue::{CONTENDED_LOCALLY, QueueHead};
+use super::local_queue::{CONTENDED_LOCALLY, Turn};
 use super::reentrant::ReentrantGuard;
-use super::request::{AcquireRequest, Acquisition, Admission, Queueing, WaitPolicy};
-use super::wait_state::{OutageLimits, WaitLimit};
+use super::request::{AcquireRequest, Admission, Queueing};
 use super::waiter::Waiter;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::options::LockOptions;
-use crate::protocol::{Job, Keys, LockKind, Mode};
+use crate::protocol::{Claim, Keys, LockKind, Mode};
 use crate::signal::Signal;
 use crate::telemetry::{Event, EventKind};
-use crate::wait::{Outages, Until, Wait};
+use crate::wait::Wait;
 
 /// A named lock and its options. Creating a handle is infallible, so an invalid name or option is
 /// reported on use.
@@ -27,14 +27,6 @@ pub(crate) struct RawLock {
     name: Arc<str>,
     keys: Result<Arc<Keys>>,
     options: LockOptions,
-}
-
-/// The result of waiting in the local queue.
-#[derive(Default)]
-struct LocalTurn {
-    head: Option<QueueHead>,
-    handoff: Option<Acquisition>,
-    contended: bool,
 }
 
 impl RawLock {
@@ -48,16 +40,20 @@ impl RawLock {
         }
     }
 
-    pub(crate) fn lock(&self, mode: Mode, queueing: Queueing, wait: &Wait) -> Result<RawGuard> {
-        let request = self.request(mode)?;
-        let policy = self.wait_policy(&request, wait);
-        self.acquire(request, queueing, &policy, Arc::default())?
-            .expect_granted()
+    /// Acquires a lock whose claim is always either granted or refused.
+    pub(crate) fn lock(
+        &self,
+        claim: impl Claim<Done = Infallible>,
+        queueing: Queueing,
+        wait: &Wait,
+    ) -> Result<RawGuard> {
+        let Admission::Granted(guard) = self.admit(claim, queueing, wait)?;
+        Ok(guard)
     }
 
     pub(crate) fn lock_reentrant(
         &self,
-        mode: Mode,
+        claim: impl Claim<Done = Infallible>,
         queueing: Queueing,
         wait: &Wait,
     ) -> Result<ReentrantGuard> {
@@ -66,129 +62,94 @@ impl RawLock {
                 guard.lease().check()?;
                 Ok(guard)
             }
-            None => self.lock(mode, queueing, wait).map(ReentrantGuard::new),
+            None => self.lock(claim, queueing, wait).map(ReentrantGuard::new),
         }
     }
 
-    /// Acquires a `Job`, giving up when the next occurrence is due.
-    pub(crate) fn begin(&self, job: Job, wait: &Wait) -> Result<Admission<RawGuard>> {
-        let request = AcquireRequest {
-            job: Some(job),
-            ..self.request(Mode::Exclusive)?
-        };
-        // Read the wall clock first, so that the wait cannot end before the next occurrence.
-        let until_next = job.occurrence.map(|occurrence| occurrence.until_next());
-        let mut policy = self.wait_policy(&request, wait);
-        let next_due = until_next
-            .map(|left| policy.started_at + left)
-            .filter(|due| {
-                !policy.is_one_attempt() && policy.limit.deadline().is_none_or(|own| *due < own)
-            });
-        policy.limit = next_due.map_or(policy.limit, WaitLimit::Until);
-        match self.acquire(request, Queueing::Server, &policy, Arc::default()) {
-            Err(error) if next_due.is_some() && error.kind() == ErrorKind::TimedOut => {
-                let message = format!(
-                    "occurrence missed because the next is due; {}",
-                    error.message()
-                );
-                Err(Error::new(ErrorKind::Missed, message).for_lock(&self.name))
-            }
-            result => result,
-        }
+    /// Acquires the lock, unless the server replies that `claim` does not need it.
+    pub(crate) fn admit<C: Claim>(
+        &self,
+        claim: C,
+        queueing: Queueing,
+        wait: &Wait,
+    ) -> Result<Admission<RawGuard, C::Done>> {
+        let request = self.request(claim.mode())?;
+        let call = self.start(&request, wait);
+        self.acquire(request, claim, queueing, &call, Arc::default())
+            .map_err(|error| self.report_failure(error, &call))
     }
 
     /// Waits in this process and then on the server. An error leaves nothing held or queued.
-    pub(super) fn acquire(
+    /// `ended` is signaled when the lease ends.
+    pub(super) fn acquire<C: Claim>(
         &self,
         request: AcquireRequest,
+        claim: C,
         queueing: Queueing,
-        policy: &WaitPolicy,
+        call: &Call,
         ended: Arc<Signal>,
-    ) -> Result<Admission<RawGuard>> {
-        self.wait_for_grant(request, queueing, policy, ended)
-            .map_err(|error| error.for_lock(&self.name))
-            .inspect_err(|error| {
-                self.client.context.telemetry.emit(Event {
-                    name: self.name.clone(),
-                    fencing_token: None,
-                    kind: EventKind::AcquireFailed {
-                        waited: policy.started_at.elapsed(),
-                        error: error.clone(),
-                    },
-                });
-            })
-    }
+    ) -> Result<Admission<RawGuard, C::Done>> {
+        let client = &self.client;
+        client.starter.ensure_ready()?;
+        call.check_cancelled()?;
+        self.check_not_held(&request, call)?;
 
-    fn wait_for_grant(
-        &self,
-        request: AcquireRequest,
-        queueing: Queueing,
-        policy: &WaitPolicy,
-        ended: Arc<Signal>,
-    ) -> Result<Admission<RawGuard>> {
-        self.client.starter.ensure_ready()?;
-        let LocalTurn {
-            head,
-            handoff,
-            mut contended,
-        } = self.wait_locally(&request, queueing, policy)?;
-        let acquisition = if let Some(mut handoff) = handoff {
-            handoff.holder.identity = self.client.identity(&request.options);
-            handoff
-        } else {
-            let mut waiter = Waiter::new(&self.client, &request, policy);
-            waiter.waited_locally = contended;
-            let acquisition = match waiter.run(head.as_ref())? {
-                Admission::Granted(acquisition) => acquisition,
-                Admission::Completed => return Ok(Admission::Completed),
-            };
-            contended = waiter.was_contended();
-            acquisition
+        // Wait behind this client's other threads. The previous one may hand the lock off.
+        let mut turn = match queueing {
+            Queueing::Local => self.wait_for_turn(&request, call)?,
+            Queueing::Server => Turn::default(),
         };
-        let guard = RawGuard::new(&self.client, request, acquisition, head, ended);
-        let waited = policy.started_at.elapsed();
-        guard
-            .lease()
-            .state
-            .emit(EventKind::Acquired { waited, contended });
+        // Otherwise, repeat the acquire script until the server grants the lock.
+        let acquisition = match turn.handoff.take() {
+            Some(acquisition) => acquisition,
+            None => match Waiter::new(client, &request, claim, call, &turn).run()? {
+                Admission::Granted(acquisition) => acquisition,
+                Admission::Done(done) => return Ok(Admission::Done(done)),
+            },
+        };
+        // The guard's watchdog renews the lease from here on.
+        let waited = call.deadline.started_at.elapsed();
+        let guard = RawGuard::new(client, request, acquisition, turn.head, ended, waited);
         Ok(Admission::Granted(guard))
     }
 
-    fn wait_locally(
-        &self,
-        request: &AcquireRequest,
-        queueing: Queueing,
-        policy: &WaitPolicy,
-    ) -> Result<LocalTurn> {
-        policy.check_cancelled()?;
-        let (id, now) = (
-            self.client.lock_id(&request.keys),
-            self.client.context.clock.now(),
-        );
+    fn check_not_held(&self, request: &AcquireRequest, call: &Call) -> Result<()> {
+        let lock = self.client.lock_id(&request.keys);
+        let now = self.client.context.clock.now();
         // A reader can share the lock with itself, so it is checked only if it has to wait.
-        if request.mode != Mode::Read && deadlock::is_held_by_current_thread(&id, now) {
-            return Err(policy.deadlock_error(Deadlock::AlreadyHeld));
+        if request.mode != Mode::Read && deadlock::is_held_by_current_thread(&lock, now) {
+            return Err(call.deadlock_error(Deadlock::AlreadyHeld));
         }
-        if queueing == Queueing::Server {
-            return Ok(LocalTurn::default());
+        Ok(())
+    }
+
+    fn wait_for_turn(&self, request: &AcquireRequest, call: &Call) -> Result<Turn> {
+        let client = &self.client;
+        if let Some(turn) = client.local_queues.try_enter(&request.keys.lock) {
+            return Ok(turn);
         }
-        let queues = &self.client.local_queues;
-        if let head @ Some(_) = queues.try_enter(&request.keys.lock) {
-            return Ok(LocalTurn {
-                head,
-                ..LocalTurn::default()
-            });
+        if call.deadline.is_immediate {
+            return Err(call.busy_error(CONTENDED_LOCALLY));
         }
-        if policy.is_one_attempt() {
-            return Err(policy.busy_error(CONTENDED_LOCALLY));
-        }
-        let _waiting = policy.register_waiter(id, request.mode, now)?;
-        let (head, handoff) = queues.enter(request, policy)?;
-        Ok(LocalTurn {
-            head: Some(head),
-            handoff,
-            contended: true,
-        })
+        let (lock, now) = (client.lock_id(&request.keys), client.context.clock.now());
+        let _waiting = call.register_waiter(lock, request.mode, now)?;
+        client
+            .local_queues
+            .enter(request, client.identity(&request.options), call)
+    }
+
+    /// Names the lock in the `error` of an acquire, and emits it as an event.
+    pub(super) fn report_failure(&self, error: Error, call: &Call) -> Error {
+        let error = error.for_lock(&self.name);
+        self.client.context.telemetry.emit(Event {
+            name: self.name.clone(),
+            fencing_token: None,
+            kind: EventKind::AcquireFailed {
+                waited: call.deadline.started_at.elapsed(),
+                error: error.clone(),
+            },
+        });
+        error
     }
 
     /// Validates the name and the options.
@@ -205,32 +166,11 @@ impl RawLock {
             keys,
             mode,
             options,
-            job: None,
         })
     }
 
-    pub(super) fn wait_policy(&self, request: &AcquireRequest, wait: &Wait) -> WaitPolicy {
-        let (settings, started_at) = (&self.client.settings, Instant::now());
-        let tokens = settings.cancellation.iter().chain(&wait.cancellation);
-        let deadline = wait.deadline(started_at, settings.max_wait);
-        let max_outage = request.options.lease.max_outage();
-        WaitPolicy {
-            caller_deadline: deadline.filter(|deadline| *deadline > started_at),
-            started_at,
-            limit: match wait.until {
-                Until::Now => WaitLimit::OneAttempt,
-                _ => deadline.map_or(WaitLimit::Forever, WaitLimit::Until),
-            },
-            outage_limits: match wait.outages {
-                Outages::Limited => OutageLimits::always(max_outage),
-                Outages::UnlimitedAfterContact { at_least } => OutageLimits {
-                    before_contact: Some(max_outage.max(at_least)),
-                    after_contact: None,
-                },
-                Outages::Unlimited => OutageLimits::default(),
-            },
-            cancellations: tokens.map(|token| token.0.clone()).collect(),
-        }
+    pub(super) fn start(&self, request: &AcquireRequest, wait: &Wait) -> Call {
+        Call::start(wait, &self.client.settings, request.options.lease)
     }
 
     /// Returns the keys, if the name is valid and this process may use the client.
@@ -243,10 +183,6 @@ impl RawLock {
 
     pub(crate) fn name(&self) -> &str {
         &self.name
-    }
-
-    pub(crate) fn has_queue(&self) -> bool {
-        !self.client.backend.is_redlock()
     }
 
     pub(crate) fn set_options(&mut self, options: LockOptions) {

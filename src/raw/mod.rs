@@ -1,10 +1,55 @@
 //! The life cycle of one lock, shared by all primitives.
 //!
-//! [`RawLock::lock`] waits in the `local_queue`, then as a `waiter` on the server, and returns a
-//! [`RawGuard`]. A `watchdog` renews the guard's lease. Dropping the guard joins the watchdog and
-//! then runs the release script.
+//! # Acquiring
+//!
+//! [`RawLock::acquire`] takes a `Claim`, which supplies the script and the replies of one kind of
+//! lock, and a `Call`, which says when to give up.
+//!
+//! 1. The threads of a client that want the same mutex wait for their `Turn` in a `local_queue`, so
+//!    that only one of them talks to the server.
+//! 2. A `Waiter` repeats the acquire script. Between attempts it sleeps until it is notified or a
+//!    poll is due. It rolls back any request whose outcome is indeterminate, and never uses that
+//!    owner ID again.
+//! 3. The grant becomes a [`RawGuard`]. If that is still alive a moment later, the client's
+//!    `Starter` spawns a `watchdog` thread, which renews the lease.
+//!
+//! # The states of a lease
+//!
+//! A lease is *held* until its deadline, which counts from the time a request was sent. Renewals
+//! only move the deadline forward. It then ends exactly once, in one of two ways:
+//!
+//! - It is *finished* by its guard, with a release or a downgrade.
+//! - It is *lost* when its deadline passes, the server denies having it, or a transaction under it
+//!   is indeterminate. Whichever thread notices first records the reason and signals `ended`.
+//!
+//! Both are final, so a late reply never revives a lease.
+//!
+//! # Releasing
+//!
+//! [`RawGuard::release`] joins the watchdog, ends the lease, and sends the script. Its `Ending` is
+//! one of these:
+//!
+//! | Ending | Meaning | `unlock` returns |
+//! |---|---|---|
+//! | `Released` | The server confirmed it | `Ok` |
+//! | `HandedOff` | The next local thread took over, and nothing was sent | `Ok` |
+//! | `AlreadyLost` | The lease had been lost; any remains are freed in the background | `Lost` |
+//! | `Revoked` | The server no longer had the lease | `Lost` |
+//! | `Deferred` | The watchdog or the server did not respond; the background worker joins the one and retries the other | An indeterminate error |
+//! | `Failed` | The server rejected the script | That error |
+//!
+//! # Lock order
+//!
+//! A thread may take these mutexes only from top to bottom, and holds none of them during I/O or
+//! while it calls application code:
+//!
+//! 1. A `WatchdogSlot`.
+//! 2. The `registrations` of a lease.
+//! 3. The local queues, the wait-for graph or the table of reentrant guards, one at a time.
 
+mod call;
 mod client;
+mod deadline;
 pub(crate) mod deadlock;
 mod guard;
 mod lease;

@@ -2,21 +2,19 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 
+use super::call::Call;
 use super::guard::RawGuard;
 use super::lease::Lease;
 use super::lock::RawLock;
-use super::request::Queueing;
+use super::request::{AcquireRequest, Admission, Queueing};
 use crate::error::{ErrorKind, Result};
-use crate::protocol::Mode;
+use crate::protocol::{Mode, MutexClaim};
 use crate::signal::Signal;
+use crate::timing::ROLLBACK_TIMEOUT;
 use crate::wait::Wait;
-
-/// How long a rollback may run past the caller's deadline before it moves to the background.
-const ROLLBACK_GRACE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct RawMultiGuard {
@@ -33,24 +31,33 @@ impl RawMultiGuard {
             .map(|lock| lock.request(Mode::Exclusive))
             .collect::<Result<Vec<_>>>()?;
         let mut all = Self::default();
-        let mut policy = locks[0].wait_policy(&requests[0], wait);
+        let mut call = locks[0].start(&requests[0], wait);
         // Losing an earlier lock interrupts the wait for the next.
-        policy.cancellations.push(all.ended.clone());
-        let acquired = locks.iter().zip(requests).try_for_each(|(lock, request)| {
-            all.guards.push(
-                lock.acquire(request, Queueing::Server, &policy, all.ended.clone())?
-                    .expect_granted()?,
-            );
-            Ok(())
-        });
-        let Err(error) = all.check().and(acquired) else {
-            return Ok(all);
-        };
-        let deadline = policy
-            .cap(locks[0].client.backend.budget(), ROLLBACK_GRACE)
-            .deadline();
-        let _ = all.release_all(|guard| guard.rollback_by(Some(deadline)));
-        Err(error)
+        call.cancellations.push(all.ended.clone());
+        for (lock, request) in locks.iter().zip(requests) {
+            if let Err(error) = all.add(lock, request, &call) {
+                let error = lock.report_failure(error, &call);
+                let budget = call.cap(lock.client.backend.budget(), ROLLBACK_TIMEOUT);
+                let _ = all.release_all(|guard| guard.rollback_by(Some(budget.deadline())));
+                return Err(error);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Acquires one more lock. The loss of an earlier one takes precedence over other errors.
+    fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
+        let result = lock
+            .acquire(
+                request,
+                MutexClaim,
+                Queueing::Server,
+                call,
+                self.ended.clone(),
+            )
+            .map(|Admission::Granted(guard)| self.guards.push(guard));
+        self.check()?;
+        result
     }
 
     pub(crate) fn leases(&self) -> impl Iterator<Item = &Lease> {

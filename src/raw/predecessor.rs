@@ -7,8 +7,7 @@ use crate::protocol::{Crash, LockKind};
 /// How the previous holder of a lock left its critical section.
 ///
 /// This is the distributed counterpart of poisoning in `std`. It never fails an acquire, and the
-/// next clean release of exclusive access clears it. A crash is remembered for a week. For a
-/// [`Job`](crate::Job), only a completion clears it.
+/// next clean release of exclusive access clears it. A crash is remembered for a week.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(
     feature = "serde",

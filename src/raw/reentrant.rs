@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn dropping_an_entry_removes_its_key() {
-        let key: Key = (thread::current().id(), 0, "job".into());
+        let key: Key = (thread::current().id(), 0, "a".into());
         HELD.lock().insert(key.clone(), Weak::new());
         drop(Entry(key.clone()));
         assert!(!HELD.lock().contains_key(&key));

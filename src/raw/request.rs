@@ -1,18 +1,12 @@
-//! The inputs and the result of an acquire.
+//! The input and the result of an acquire.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Select};
-
-use super::deadlock::{self, Deadlock, LockId, Waiting};
-use super::wait_state::{OutageLimits, WaitLimit};
-use crate::backend::Budget;
+use super::lease_state::deadline_after;
 use crate::clock::BootTime;
-use crate::error::{Error, ErrorKind, Result};
 use crate::options::LeaseOptions;
-use crate::protocol::{Crash, Holder, Job, Keys, Mode};
-use crate::signal::Signal;
+use crate::protocol::{Crash, Grant, Holder, Identity, Keys, Mode, Owner};
 
 /// Which lock to acquire, and how to hold it.
 #[derive(Clone, Debug)]
@@ -20,27 +14,32 @@ pub(crate) struct AcquireRequest {
     pub(crate) keys: Arc<Keys>,
     pub(super) mode: Mode,
     pub(super) options: LeaseOptions,
-    /// Set for a `Job`.
-    pub(super) job: Option<Job>,
+}
+
+impl AcquireRequest {
+    /// Returns the cooldown that applies even if the holder dies, which keeps a rate limit intact.
+    pub(super) fn mandatory_cooldown(&self) -> Option<Duration> {
+        self.options
+            .hold_at_least
+            .filter(|_| self.mode.is_semaphore())
+    }
+
+    /// Returns the TTL to ask the server for. It covers a mandatory cooldown after a slow grant.
+    pub(super) fn server_ttl(&self, io_timeout: Duration) -> Duration {
+        let lease = self.options.lease;
+        let Some(cooldown) = self.mandatory_cooldown() else {
+            return lease.initial_ttl();
+        };
+        let round_trip = io_timeout.min(lease.max_round_trip());
+        lease.initial_ttl().max(cooldown + 2 * round_trip)
+    }
 }
 
 /// How a wait ended, unless it failed.
-pub(crate) enum Admission<T> {
-    Granted(T),
-    /// The caller does not need the lock, because the `Job` has completed.
-    Completed,
-}
-
-impl<T> Admission<T> {
-    pub(super) fn expect_granted(self) -> Result<T> {
-        match self {
-            Self::Granted(granted) => Ok(granted),
-            Self::Completed => Err(Error::new(
-                ErrorKind::Script,
-                "unexpected reply to a script",
-            )),
-        }
-    }
+pub(crate) enum Admission<G, D> {
+    Granted(G),
+    /// The server replied that the caller does not need the lock.
+    Done(D),
 }
 
 /// Where the threads of one client wait for a lock.
@@ -57,6 +56,10 @@ pub(crate) enum Queueing {
 pub(crate) struct Acquisition {
     pub(crate) holder: Holder,
     pub(crate) previous_crash: Option<Crash>,
+    /// The number of permits that the server enforces, unless `set_permits` chose it.
+    pub(crate) implicit_limit: Option<u32>,
+    /// Whether the caller had to wait for another holder.
+    pub(super) was_contended: bool,
     /// When the request that the server granted was sent.
     pub(super) granted_at: BootTime,
     /// The deadline with which the lease starts.
@@ -65,100 +68,29 @@ pub(crate) struct Acquisition {
     pub(super) handoffs: u32,
 }
 
-/// How long a call may wait, and what interrupts it.
-pub(super) struct WaitPolicy {
-    pub(super) started_at: Instant,
-    pub(super) limit: WaitLimit,
-    /// Also bounds requests in flight. `None` for a zero timeout, which gets one full attempt.
-    pub(super) caller_deadline: Option<Instant>,
-    pub(super) outage_limits: OutageLimits,
-    pub(super) cancellations: Vec<Arc<Signal>>,
-}
-
-impl WaitPolicy {
-    pub(super) fn is_one_attempt(&self) -> bool {
-        self.limit == WaitLimit::OneAttempt
-    }
-
-    /// Caps `budget` at `grace` past the caller's deadline.
-    pub(super) fn cap(&self, budget: Budget, grace: Duration) -> Budget {
-        self.caller_deadline
-            .and_then(|deadline| deadline.max(Instant::now()).checked_add(grace))
-            .map_or(budget, |deadline| budget.capped_at(deadline))
-    }
-
-    pub(super) fn check_cancelled(&self) -> Result<()> {
-        if self.cancellations.iter().any(|signal| signal.is_sent()) {
-            return Err(cancelled());
-        }
-        Ok(())
-    }
-
-    /// Blocks until a message arrives, `deadline` passes (`None`), or the wait is cancelled.
-    pub(super) fn recv<T>(
-        &self,
-        messages: &Receiver<T>,
-        deadline: Option<Instant>,
-    ) -> Result<Option<T>> {
-        let mut select = Select::new();
-        for signal in &self.cancellations {
-            select.recv(&signal.receiver);
-        }
-        select.recv(messages);
-        let ready = match deadline {
-            Some(deadline) => select.select_deadline(deadline).ok(),
-            None => Some(select.select()),
-        };
-        let Some(ready) = ready else { return Ok(None) };
-        match self.cancellations.get(ready.index()) {
-            Some(signal) => {
-                let _ = ready.recv(&signal.receiver);
-                Err(cancelled())
-            }
-            None => Ok(ready.recv(messages).ok()),
+impl Acquisition {
+    /// Accepts a grant. The lease counts from `sent_at`, because the server may have granted it
+    /// at any time between the request and the reply.
+    pub(super) fn new(
+        request: &AcquireRequest,
+        (owner, identity): (Owner, Identity),
+        grant: Grant,
+        sent_at: BootTime,
+        was_contended: bool,
+    ) -> Self {
+        Self {
+            holder: Holder {
+                fencing_token: grant.fencing_token,
+                owner,
+                identity,
+            },
+            // Permits are independent of each other, so they have no predecessor.
+            previous_crash: grant.past.crash.filter(|_| !request.mode.is_semaphore()),
+            implicit_limit: grant.implicit_limit,
+            was_contended,
+            granted_at: sent_at,
+            deadline: deadline_after(sent_at, request.options.lease.initial_ttl()),
+            handoffs: 0,
         }
     }
-
-    /// Returns the error for a lock that is still busy when the caller stops waiting.
-    pub(super) fn busy_error(&self, cause: &str) -> Error {
-        if self.is_one_attempt() {
-            return Error::new(ErrorKind::WouldBlock, cause);
-        }
-        let waited = self.started_at.elapsed();
-        Error::new(
-            ErrorKind::TimedOut,
-            format!("not acquired within {waited:.1?}: {cause}"),
-        )
-    }
-
-    /// Adds the current thread to the wait-for graph, unless waiting for `lock` would deadlock.
-    pub(super) fn register_waiter(
-        &self,
-        lock: LockId,
-        mode: Mode,
-        now: BootTime,
-    ) -> Result<deadlock::Entry> {
-        let waiting = Waiting {
-            lock,
-            mode,
-            has_deadline: self.limit != WaitLimit::Forever,
-        };
-        deadlock::register_waiter(waiting, now).map_err(|deadlock| self.deadlock_error(deadlock))
-    }
-
-    pub(super) fn deadlock_error(&self, deadlock: Deadlock) -> Error {
-        let message = match deadlock {
-            Deadlock::AlreadyHeld => "already held by the current thread",
-            Deadlock::Cycle => "waiting would create a cycle among the threads of this process",
-        };
-        if self.is_one_attempt() {
-            self.busy_error(message).with_hint("drop its guard first")
-        } else {
-            Error::new(ErrorKind::Deadlock, message)
-        }
-    }
-}
-
-fn cancelled() -> Error {
-    Error::new(ErrorKind::Cancelled, "the wait was cancelled")
 }

@@ -2,20 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-/// The poll interval between notifications. It is just under a second, so that the connection does
-/// not need an idle check.
-const POLL_INTERVAL: Duration = Duration::from_millis(950);
+use super::deadline::Deadline;
+use crate::timing::POLL_INTERVAL;
+
 /// The initial backoff after a failure, which doubles up to [`POLL_INTERVAL`].
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
-/// How long `try_lock` keeps retrying after a split Redlock vote.
+/// How long `try_lock` keeps retrying after a split vote.
 const MAX_SPLIT_DURATION: Duration = Duration::from_secs(5);
 
 /// The outcome of an unsuccessful attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Event {
+pub(super) enum Setback {
     /// The lock is contended. A blocking caller is now queued.
     Busy,
-    /// No Redlock quorum granted the lock, so any minority grants must be rolled back.
+    /// Only some of several nodes may have granted the lock, and those must be rolled back.
     Split,
     /// The request failed and was definitely not applied.
     Rejected,
@@ -27,7 +27,7 @@ pub(crate) enum Event {
 
 /// The waiter's next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(super) enum Action {
     /// Roll back and retry immediately with a new owner ID.
     RestartNow,
     /// Wait up to this long for a notification, then retry unless the deadline has passed.
@@ -40,57 +40,20 @@ pub(crate) enum Action {
 
 /// The reason why an acquire failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
-    /// A non-blocking attempt found the lock contended.
-    WouldBlock,
-    /// The deadline passed while the lock was contended.
-    TimedOut,
+pub(super) enum Reason {
+    /// The lock was still contended.
+    Busy,
     /// An outage lasted longer than the caller was willing to wait.
     Unavailable,
 }
 
-/// How long a caller is willing to wait.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaitLimit {
-    OneAttempt,
-    Until(Instant),
-    Forever,
-}
-
-impl WaitLimit {
-    pub(crate) fn deadline(self) -> Option<Instant> {
-        match self {
-            Self::Until(deadline) => Some(deadline),
-            Self::OneAttempt | Self::Forever => None,
-        }
-    }
-}
-
-/// How long the servers may be unavailable before a wait fails. `None` is unlimited.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct OutageLimits {
-    /// Applies until the lock is found contended. Until then, the address may simply be wrong.
-    pub(crate) before_contact: Option<Duration>,
-    pub(crate) after_contact: Option<Duration>,
-}
-
-impl OutageLimits {
-    pub(crate) fn always(max: Duration) -> Self {
-        Self {
-            before_contact: Some(max),
-            after_contact: Some(max),
-        }
-    }
-}
-
 /// The retry state of one acquire.
 #[derive(Clone, Debug)]
-pub(crate) struct WaitState {
-    limit: WaitLimit,
-    outage_limits: OutageLimits,
-    pub(crate) unavailable_since: Option<Instant>,
+pub(super) struct WaitState {
+    deadline: Deadline,
+    pub(super) unavailable_since: Option<Instant>,
     /// Whether the lock was found contended, on the server or in the local queue.
-    pub(crate) was_busy: bool,
+    pub(super) was_busy: bool,
     backoff: Duration,
     /// The first disconnect may just be a stale connection, so it does not count as an outage.
     has_reconnected: bool,
@@ -98,10 +61,9 @@ pub(crate) struct WaitState {
 }
 
 impl WaitState {
-    pub(crate) fn new(limit: WaitLimit, outage_limits: OutageLimits) -> WaitState {
-        WaitState {
-            limit,
-            outage_limits,
+    pub(super) fn new(deadline: Deadline) -> Self {
+        Self {
+            deadline,
             unavailable_since: None,
             was_busy: false,
             backoff: MIN_BACKOFF,
@@ -111,106 +73,97 @@ impl WaitState {
     }
 
     /// Returns the reason to give up if the deadline has passed.
-    pub(crate) fn expired(&self, now: Instant) -> Option<Reason> {
-        let reason = match self.unavailable_since {
-            Some(_) => Reason::Unavailable,
-            None => Reason::TimedOut,
-        };
-        self.limit
-            .deadline()
-            .is_some_and(|until| now >= until)
-            .then_some(reason)
+    pub(super) fn expired(&self, now: Instant) -> Option<Reason> {
+        if !self.deadline.has_passed(now) {
+            None
+        } else if self.unavailable_since.is_some() {
+            Some(Reason::Unavailable)
+        } else {
+            Some(Reason::Busy)
+        }
     }
 
-    /// Returns what to do after `event`.
-    pub(crate) fn on(&mut self, event: Event, now: Instant) -> Action {
-        match event {
-            Event::Busy | Event::Split => {
-                self.unavailable_since = None;
-                self.was_busy = true;
-                self.backoff = MIN_BACKOFF;
-                self.has_reconnected = false;
-                let may_win = event == Event::Split
-                    && now - *self.split_since.get_or_insert(now) < MAX_SPLIT_DURATION;
-                let pause = self.cap_at_deadline(POLL_INTERVAL, now);
-                match self.expired(now) {
-                    Some(reason) => Action::GiveUp(reason),
-                    None if self.limit == WaitLimit::OneAttempt && !may_win => {
-                        Action::GiveUp(Reason::WouldBlock)
-                    }
-                    None if event == Event::Split => Action::Restart(pause),
-                    None => Action::Pause(pause),
-                }
-            }
-            Event::Disconnected if !self.has_reconnected => {
+    /// Returns what to do after an attempt that ended in `setback`.
+    pub(super) fn on(&mut self, setback: Setback, now: Instant) -> Action {
+        match setback {
+            Setback::Busy | Setback::Split => self.on_contention(setback, now),
+            Setback::Disconnected if !self.has_reconnected => {
                 self.has_reconnected = true;
                 Action::RestartNow
             }
             // A request cut short by the caller's deadline is not evidence of an outage.
-            Event::Indeterminate
-                if self.was_busy
-                    && self.unavailable_since.is_none()
-                    && self.expired(now).is_some() =>
-            {
-                Action::GiveUp(Reason::TimedOut)
+            Setback::Indeterminate if self.was_busy && self.expired(now) == Some(Reason::Busy) => {
+                Action::GiveUp(Reason::Busy)
             }
-            Event::Rejected | Event::Indeterminate | Event::Disconnected => {
-                let since = *self.unavailable_since.get_or_insert(now);
-                if self.limit == WaitLimit::OneAttempt
-                    || self.expired(now).is_some()
-                    || self.max_outage().is_some_and(|max| now - since >= max)
-                {
-                    return Action::GiveUp(Reason::Unavailable);
-                }
-                let pause = self.cap_at_deadline(self.backoff, now);
-                self.backoff = (2 * self.backoff).min(POLL_INTERVAL);
-                match event {
-                    Event::Rejected => Action::Pause(pause),
-                    _ => Action::Restart(pause),
-                }
+            Setback::Rejected | Setback::Indeterminate | Setback::Disconnected => {
+                self.on_outage(setback, now)
             }
         }
     }
 
-    fn max_outage(&self) -> Option<Duration> {
-        if self.was_busy {
-            self.outage_limits.after_contact
+    fn on_contention(&mut self, setback: Setback, now: Instant) -> Action {
+        self.unavailable_since = None;
+        self.was_busy = true;
+        self.backoff = MIN_BACKOFF;
+        self.has_reconnected = false;
+        // Nobody has won a split vote, so even a caller that does not wait tries again.
+        let may_win = setback == Setback::Split
+            && now - *self.split_since.get_or_insert(now) < MAX_SPLIT_DURATION;
+        if self.deadline.has_passed(now) || self.deadline.is_immediate && !may_win {
+            return Action::GiveUp(Reason::Busy);
+        }
+        let pause = self.cap_at_deadline(POLL_INTERVAL, now);
+        if setback == Setback::Split {
+            Action::Restart(pause)
         } else {
-            self.outage_limits.before_contact
+            Action::Pause(pause)
+        }
+    }
+
+    fn on_outage(&mut self, setback: Setback, now: Instant) -> Action {
+        let since = *self.unavailable_since.get_or_insert(now);
+        let give_up_at = self.deadline.during_outage(since, self.was_busy);
+        if self.deadline.is_immediate || give_up_at.is_some_and(|at| now >= at) {
+            return Action::GiveUp(Reason::Unavailable);
+        }
+        let pause = self.cap_at_deadline(self.backoff, now);
+        self.backoff = (2 * self.backoff).min(POLL_INTERVAL);
+        if setback == Setback::Rejected {
+            Action::Pause(pause)
+        } else {
+            Action::Restart(pause)
         }
     }
 
     fn cap_at_deadline(&self, pause: Duration, now: Instant) -> Duration {
-        let left = self
-            .limit
-            .deadline()
-            .map(|until| until.saturating_duration_since(now));
-        left.map_or(pause, |left| pause.min(left))
+        match self.deadline.at {
+            Some(at) => pause.min(at.saturating_duration_since(now)),
+            None => pause,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::Action::*;
-    use super::Event::*;
+    use super::Setback::*;
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Asserts the action for each `(milliseconds, event, action)` step, and returns the reason for
+    /// Asserts the action for each `(milliseconds, setback, action)` step, and returns the reason for
     /// giving up at `until`.
-    fn check(until: Option<u32>, is_try: bool, steps: &[(u32, Event, Action)]) -> Option<Reason> {
+    fn check(until: Option<u32>, is_try: bool, steps: &[(u32, Setback, Action)]) -> Option<Reason> {
         let start = Instant::now();
         let until = until.map(|ms| start + ms * MS);
-        let limit = if is_try {
-            WaitLimit::OneAttempt
-        } else {
-            until.map_or(WaitLimit::Forever, WaitLimit::Until)
-        };
-        let mut state = WaitState::new(limit, OutageLimits::always(5000 * MS));
-        for (at, event, expected) in steps {
-            let action = state.on(*event, start + *at * MS);
-            assert_eq!(action, *expected, "after {event:?} at {at} ms");
+        let mut state = WaitState::new(Deadline {
+            is_immediate: is_try,
+            at: until,
+            ..Deadline::unlimited(start, 5000 * MS)
+        });
+        for (at, setback, expected) in steps {
+            let action = state.on(*setback, start + *at * MS);
+            assert_eq!(action, *expected, "after {setback:?} at {at} ms");
         }
         until.and_then(|until| state.expired(until))
     }
@@ -221,12 +174,12 @@ mod tests {
             (0, Busy, Pause(POLL_INTERVAL)),
             (1001, Busy, Pause(499 * MS)),
         ];
-        assert_eq!(check(Some(1500), false, &steps), Some(Reason::TimedOut));
+        assert_eq!(check(Some(1500), false, &steps), Some(Reason::Busy));
     }
 
     #[test]
     fn one_attempt_never_waits() {
-        check(None, true, &[(0, Busy, GiveUp(Reason::WouldBlock))]);
+        check(None, true, &[(0, Busy, GiveUp(Reason::Busy))]);
         check(
             None,
             true,
@@ -259,7 +212,7 @@ mod tests {
         let steps = [
             (0, Split, Restart(POLL_INTERVAL)),
             (4900, Split, Restart(POLL_INTERVAL)),
-            (5000, Split, GiveUp(Reason::WouldBlock)),
+            (5000, Split, GiveUp(Reason::Busy)),
         ];
         check(None, true, &steps);
     }
@@ -281,16 +234,16 @@ mod tests {
 
     #[test]
     fn outage_limit_depends_on_whether_the_server_was_reached() {
-        let limits = OutageLimits {
-            before_contact: Some(5000 * MS),
-            after_contact: None,
-        };
         let start = Instant::now();
+        let deadline = Deadline {
+            max_outage: None,
+            ..Deadline::unlimited(start, 5000 * MS)
+        };
         for (first, last) in [
             (Rejected, GiveUp(Reason::Unavailable)),
             (Busy, Pause(50 * MS)),
         ] {
-            let mut state = WaitState::new(WaitLimit::Forever, limits);
+            let mut state = WaitState::new(deadline);
             state.on(first, start);
             assert!(matches!(state.on(Rejected, start + 4999 * MS), Pause(_)));
             assert_eq!(state.on(Rejected, start + 3_600_000 * MS), last);
@@ -301,7 +254,7 @@ mod tests {
     fn request_cut_short_by_the_deadline_is_a_timeout() {
         let steps = [
             (0, Busy, Pause(POLL_INTERVAL)),
-            (1510, Indeterminate, GiveUp(Reason::TimedOut)),
+            (1510, Indeterminate, GiveUp(Reason::Busy)),
         ];
         check(Some(1500), false, &steps);
     }

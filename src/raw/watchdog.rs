@@ -12,11 +12,10 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use parking_lot::Mutex;
 
-use super::lease_state::{LeaseState, WatchdogCommand, deadline_after};
-use crate::backend::Route;
+use super::lease_state::{LeaseState, Stop, deadline_after};
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::{Expiry, Ownership, Renew};
+use crate::protocol::{Ownership, Renew};
 use crate::telemetry::{EventKind, Telemetry};
 
 const SPAWN_DELAY: Duration = Duration::from_millis(5);
@@ -24,7 +23,7 @@ const SPAWN_DELAY: Duration = Duration::from_millis(5);
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 struct Watchdog {
-    commands: Sender<WatchdogCommand>,
+    commands: Sender<Stop>,
     /// Withdraws a renewal that is still waiting for a connection.
     is_stopped: Arc<AtomicBool>,
     thread: JoinHandle<()>,
@@ -54,25 +53,25 @@ impl Watchdog {
         })
     }
 
-    fn stop_and_join(self, timeout: Duration) -> Result<(), JoinHandle<()>> {
+    fn stop_and_join(self, timeout: Duration) -> Option<JoinHandle<()>> {
         self.is_stopped.store(true, Ordering::Release);
-        let _ = self.commands.send(WatchdogCommand::Stop);
+        let _ = self.commands.send(Stop);
         if self.finished.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-            return Err(self.thread);
+            return Some(self.thread);
         }
         let _ = self.thread.join();
-        Ok(())
+        None
     }
 }
 
-fn run(lease: &LeaseState, commands: &Receiver<WatchdogCommand>, is_stopped: &Arc<AtomicBool>) {
+fn run(lease: &LeaseState, commands: &Receiver<Stop>, is_stopped: &Arc<AtomicBool>) {
     let mut failures = 0;
     while lease.check().is_ok() {
         let delay = match failures {
             0 => time_until_due(lease),
             _ => backoff(lease.policy().ttl(), failures, lease.remaining()),
         };
-        if let Ok(WatchdogCommand::Stop) = commands.recv_timeout(delay.min(MAX_SLEEP)) {
+        if commands.recv_timeout(delay.min(MAX_SLEEP)).is_ok() {
             return;
         }
         if lease.reason_at_deadline() != LossReason::Expired || !time_until_due(lease).is_zero() {
@@ -122,14 +121,14 @@ pub(super) fn renew(lease: &LeaseState, is_stopped: &Arc<AtomicBool>) -> Result<
     let budget = budget.extended_to(lease.remaining() * 3 / 4);
     let renew = Renew {
         withdrawn: Some(is_stopped.clone()),
-        ..lease.renewal(Expiry::AtLeast(ttl))
+        ..lease.renewal(ttl)
     };
-    if backend.renew(&renew, Route::Watchdog, budget)? == Ownership::NotHeld {
+    if backend.renew(&renew, budget)? == Ownership::NotHeld {
         return Err(lease.lose(LossReason::Revoked));
     }
     // A reply that arrives after the deadline must not revive the lease.
     lease.check()?;
-    lease.deadline.set(deadline);
+    lease.deadline.raise(deadline);
     Ok(())
 }
 
@@ -172,11 +171,11 @@ impl WatchdogSlot {
 
     /// Stops and joins the watchdog, or prevents it from being spawned. Returns the thread instead
     /// if it is still in a renewal after `timeout`.
-    pub(super) fn stop_and_join(&self, timeout: Duration) -> Result<(), JoinHandle<()>> {
+    pub(super) fn stop_and_join(&self, timeout: Duration) -> Option<JoinHandle<()>> {
         let state = std::mem::replace(&mut *self.0.lock(), SlotState::Stopped);
         match state {
             SlotState::Running(watchdog) => watchdog.stop_and_join(timeout),
-            SlotState::Pending(_) | SlotState::Stopped => Ok(()),
+            SlotState::Pending(_) | SlotState::Stopped => None,
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, Mode};
+use crate::protocol::{LockKind, MutexClaim};
 use crate::raw::{Queueing, RawLock};
 use crate::wait::Wait;
 
@@ -122,7 +122,7 @@ impl FairMutex {
     /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
-        if !self.raw.has_queue() {
+        if self.raw.client.backend.is_redlock() {
             let error = Error::new(
                 ErrorKind::Unsupported,
                 "Redlock does not support fair locks",
@@ -131,9 +131,7 @@ impl FairMutex {
                 .with_hint("use a Mutex, or a standalone, Sentinel or Cluster deployment")
                 .for_lock(self.name()));
         }
-        let raw = self
-            .raw
-            .lock(Mode::Exclusive, Queueing::Server, &wait.into())?;
+        let raw = self.raw.lock(MutexClaim, Queueing::Server, &wait.into())?;
         Ok(MutexGuard::new(raw))
     }
 

@@ -3,24 +3,24 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use redis::{FromRedisValue, Pipeline};
 
 use super::{Sendable, ThreadBound};
+#[cfg(doc)]
+use crate::Mutex;
 use crate::admin::{self, Attempt, LockInfo};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
 #[cfg(doc)]
 use crate::guard::MutexGuard;
 use crate::options::{LockOptions, check_duration};
-use crate::protocol::{self, LockKind, NewCompletion, Outcome};
-use crate::raw::{Admission, Lease, Predecessor, RawGuard, RawLock, transaction};
+use crate::protocol::{LockKind, NewCompletion, Outcome, RunClaim};
+use crate::raw::{Admission, Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
 use crate::schedule::{Occurrence, Schedule, from_unix_millis};
 use crate::wait::Wait;
-#[cfg(doc)]
-use crate::{ErrorKind, Mutex};
 
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a scheduled job tries to reach the server. Nobody will start it again before its next
@@ -231,7 +231,7 @@ impl Job {
         let occurrence = self.occurrence()?;
         let min = occurrence.map(|occurrence| occurrence.until_next() + WEEK);
         let retention = self.retention.max(min.unwrap_or_default());
-        let claim = protocol::Job {
+        let claim = RunClaim {
             occurrence,
             history_retention: retention.max(WEEK),
             queued_at: None,
@@ -241,9 +241,22 @@ impl Job {
             None => Duration::ZERO,
         };
         // An outage also stops the current run, so its standby must still be there afterward.
-        let wait = wait.into().through_outages_after_contact(first_contact);
-        let Admission::Granted(raw) = self.raw.begin(claim, &wait)? else {
-            return Ok(None);
+        let mut wait = wait.into().through_outages_after_contact(first_contact);
+        // The wall clock is read first, so that the wait cannot end before the next occurrence.
+        let until_next = occurrence.map(|occurrence| occurrence.until_next());
+        wait.obsolete_at = until_next.map(|left| Instant::now() + left);
+        let is_next_due = || wait.obsolete_at.is_some_and(|due| due <= Instant::now());
+        let raw = match self.raw.admit(claim, Queueing::Server, &wait) {
+            Ok(Admission::Granted(raw)) => raw,
+            Ok(Admission::Done(())) => return Ok(None),
+            Err(error) if error.kind() == ErrorKind::TimedOut && is_next_due() => {
+                let message = format!(
+                    "occurrence missed because the next is due; {}",
+                    error.message()
+                );
+                return Err(Error::new(ErrorKind::Missed, message).for_lock(self.name()));
+            }
+            Err(error) => return Err(error),
         };
         let failed = failure(&raw, None);
         Ok(Some(JobRun {
@@ -377,15 +390,15 @@ impl JobRun {
 
     /// Marks the job as completed and releases the lock.
     ///
-    /// During an outage, this blocks and retries for up to one TTL. The completion counts even if
-    /// the lease has expired, as long as no other run has begun since.
+    /// During an outage, this blocks and retries for one TTL, or five minutes if that is shorter.
+    /// The completion counts even if the lease has expired, as long as no other run has begun since.
     ///
     /// # Errors
     ///
     /// - [`ErrorKind::Lost`] if the completion was not recorded: another run has begun, this one
     ///   was force-unlocked or had an indeterminate transaction, or the server has lost its data.
     /// - [`ErrorKind::Unavailable`] or [`ErrorKind::Replication`] if it is still unconfirmed after
-    ///   one TTL. Retries continue in the background until the process exits.
+    ///   that time. Retries continue in the background until the process exits.
     pub fn complete(self) -> Result<()> {
         let completion = NewCompletion {
             holder: self.raw.lease().state.acquisition.holder.clone(),

@@ -14,7 +14,7 @@ use crate::fencing::FencingToken;
 #[cfg(doc)]
 use crate::guard::MutexGuard;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, Mode};
+use crate::protocol::{LockKind, MutexClaim};
 use crate::raw::{Lease, Predecessor, Queueing, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -138,7 +138,7 @@ impl ReentrantMutex {
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<ReentrantMutexGuard> {
         let raw = self
             .raw
-            .lock_reentrant(Mode::Exclusive, Queueing::Local, &wait.into())?;
+            .lock_reentrant(MutexClaim, Queueing::Local, &wait.into())?;
         Ok(ReentrantMutexGuard {
             raw,
             marker: PhantomData,

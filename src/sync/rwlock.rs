@@ -14,7 +14,7 @@ use crate::fencing::FencingToken;
 #[cfg(doc)]
 use crate::guard::MutexGuard;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, Mode};
+use crate::protocol::{LockKind, PermitsClaim};
 use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -151,7 +151,7 @@ impl RwLock {
     pub fn read_with(&self, wait: impl Into<Wait>) -> Result<RwLockReadGuard> {
         let raw = self
             .raw
-            .lock_reentrant(Mode::Read, Queueing::Server, &wait.into())?;
+            .lock_reentrant(PermitsClaim::READ, Queueing::Server, &wait.into())?;
         Ok(RwLockReadGuard {
             raw,
             marker: PhantomData,
@@ -207,7 +207,9 @@ impl RwLock {
     /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
     /// [`try_write_for`](Self::try_write_for).
     pub fn write_with(&self, wait: impl Into<Wait>) -> Result<RwLockWriteGuard> {
-        let raw = self.raw.lock(Mode::Write, Queueing::Server, &wait.into())?;
+        let raw = self
+            .raw
+            .lock(PermitsClaim::WRITE, Queueing::Server, &wait.into())?;
         Ok(RwLockWriteGuard {
             raw,
             marker: PhantomData,

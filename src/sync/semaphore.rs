@@ -11,8 +11,9 @@ use crate::fencing::FencingToken;
 #[cfg(doc)]
 use crate::guard::MutexGuard;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, Mode};
+use crate::protocol::{LockKind, PermitsClaim};
 use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock};
+use crate::telemetry::EventKind;
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ErrorKind, Mutex};
@@ -210,11 +211,14 @@ impl Semaphore {
     /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
     /// [`try_acquire_many_for`](Self::try_acquire_many_for).
     pub fn acquire_many_with(&self, n: u32, wait: impl Into<Wait>) -> Result<SemaphorePermit> {
-        let mode = Mode::Permits {
-            count: self.nonzero(n)?,
-            limit: self.nonzero(self.permits)?,
-        };
-        let raw = self.raw.lock(mode, Queueing::Server, &wait.into())?;
+        let claim = PermitsClaim::new(self.nonzero(n)?, self.nonzero(self.permits)?);
+        let raw = self.raw.lock(claim, Queueing::Server, &wait.into())?;
+        let (state, requested) = (&raw.lease().state, self.permits);
+        if let Some(actual) = state.acquisition.implicit_limit
+            && actual != requested
+        {
+            state.emit(EventKind::LimitMismatch { requested, actual });
+        }
         Ok(SemaphorePermit { raw, permits: n })
     }
 

@@ -78,14 +78,14 @@ fn extend_moves_the_deadline_of_a_fixed_lease_only(env: Env) -> TestResult {
         .named("job")
         .with_options(fixed_lease(secs(20)))
         .lock()?;
-    for term in [40, 10, 30].map(secs) {
-        guard.extend(term)?;
+    // A shorter extension changes nothing.
+    for (seconds, term) in [(40, secs(40)), (10, secs(40)), (50, secs(50))] {
+        guard.extend(secs(seconds))?;
         let remote = env.lock.inspect()?.expires_in.unwrap();
         let local = guard.remaining();
         assert!(term - secs(5) < local && local < term, "{local:?}");
         assert!(local <= remote, "{local:?} outlasts {remote:?}");
-        // Redlock nodes never shorten a lease.
-        assert!(remote <= term || !env.has_queue, "{remote:?}");
+        assert!(remote <= term, "{remote:?}");
     }
     for term in [Duration::ZERO, ms(49), Duration::MAX] {
         assert_err(guard.extend(term), InvalidOptions);

@@ -136,7 +136,7 @@ fn delayed_extend_does_not_shorten_the_lease() -> TestResult {
             source.replay(&delayed);
             assert!(source.ttl(slot.name) > secs(200));
             guard.lease().extend(secs(20))?;
-            assert!(source.ttl(slot.name) <= secs(20));
+            assert!(source.ttl(slot.name) > secs(200));
             Ok(())
         })
     })

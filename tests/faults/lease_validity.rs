@@ -88,37 +88,17 @@ fn waiting_for_an_own_expired_lock_is_not_a_deadlock() -> TestResult {
 }
 
 #[test]
-fn shortening_a_lease_wakes_the_watchdog() -> TestResult {
-    let redis = ProxiedServer::start();
-    let mutex = redis
-        .client()
-        .mutex("job")
-        .with_options(fixed_lease(LONG_TTL));
-    let guard = mutex.lock()?;
-    // Lets the watchdog go to sleep with the original deadline.
-    thread::sleep(ms(200));
-    guard.lease().extend(secs(2))?;
-    within(secs(2), || wait_until_ended(guard.lease()));
-    Ok(())
-}
-
-#[rstest]
-#[case::shortening(LONG_TTL, secs(60))]
-#[case::lengthening(secs(60), LONG_TTL / 2)]
-fn delayed_extend_does_not_undercut_a_later_one(
-    #[case] initial: Duration,
-    #[case] min_remaining: Duration,
-) -> TestResult {
+fn delayed_extend_does_not_undercut_a_later_one() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client();
     let guard = client
         .mutex("job")
-        .with_options(fixed_lease(initial))
+        .with_options(fixed_lease(secs(60)))
         .lock()?;
     redis.proxy.once(is_renewal, DropRequest);
     assert_err(guard.lease().extend(secs(120)), Unavailable);
     guard.lease().extend(LONG_TTL)?;
-    assert!(guard.lease().remaining() > min_remaining);
+    assert!(guard.lease().remaining() > LONG_TTL / 2);
     redis.replay(&redis.first_request("renew", "job"));
     assert_server_outlasts(&redis, guard.lease(), Duration::ZERO);
     Ok(())

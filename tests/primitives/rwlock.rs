@@ -62,14 +62,14 @@ fn downgrade_admits_readers_and_keeps_deadlock_detection() -> TestResult {
 }
 
 #[test]
-fn downgrade_keeps_a_shortened_deadline() -> TestResult {
+fn downgrade_keeps_an_extended_deadline() -> TestResult {
     let (_server, client) = setup();
     let writer = client
         .rw_lock("job")
-        .with_options(fixed_lease(WEEK))
+        .with_options(fixed_lease(HOUR))
         .write()?;
-    writer.lease().extend(HOUR)?;
-    assert!(writer.downgrade()?.lease().remaining() < HOUR);
+    writer.lease().extend(WEEK)?;
+    assert!(writer.downgrade()?.lease().remaining() > HOUR);
     Ok(())
 }
 

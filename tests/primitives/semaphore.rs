@@ -180,7 +180,6 @@ fn cooldown_is_not_shortened_by_a_crash_an_extension_or_a_release() -> TestResul
     let granted_at = Duration::from_micros(permit.fencing_token().get());
     assert!(expires_in() + std::time::UNIX_EPOCH.elapsed()? > granted_at + HOUR + ms(100));
     permit.lease().extend(secs(60))?;
-    assert!(permit.lease().remaining() <= secs(60));
     assert!(expires_in() > HOUR - TIMEOUT);
     permit.release()?;
     assert_eq!(semaphore.available_permits()?, 0);

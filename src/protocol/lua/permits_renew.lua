@@ -10,6 +10,6 @@ if not lease_end or not redis.call('HGET', record, 'holder:' .. ARGV[1]) then
 end
 -- Redis allows this write when out of memory, and then the ones that follow.
 retain()
-redis.call('ZADD', leases, math.max(now + ARGV[2], ARGV[3] == '1' and 0 or lease_end), ARGV[1])
+redis.call('ZADD', leases, math.max(now + ARGV[2], lease_end), ARGV[1])
 retain()
 return 1

@@ -6,11 +6,17 @@
 //! A failing test prints a minimized trace. Set `PROPTEST_CASES=100000` for a longer search.
 #![cfg(test)]
 
+#[allow(dead_code)]
+#[path = "../../../../src/raw/deadline.rs"]
+mod deadline;
 mod every_script;
 mod properties;
 mod redis;
 mod server;
 mod simulation;
+#[allow(dead_code)]
+#[path = "../../../../src/timing.rs"]
+mod timing;
 #[allow(dead_code)]
 #[path = "../../../../src/raw/wait_state.rs"]
 mod wait_state;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::{Kind, Request, SHORT_TTL, Simulation};
+use crate::deadline::Deadline;
 use crate::redis::{Reply, Result};
-use crate::wait_state::{Action, Event, OutageLimits, WaitLimit, WaitState};
+use crate::wait_state::{Action, Setback, WaitState};
 
 /// Each local handoff consumes a fencing token without contacting the server.
 const MAX_LOCAL_HANDOFFS: i64 = 31;
@@ -51,13 +52,12 @@ pub(super) struct Rollback {
 impl Simulation<'_> {
     /// Takes one of the actions that are possible in the client's state.
     pub(super) fn act(&mut self, id: usize, choice: u8) {
-        let now = self.now();
+        let (now, instant) = (self.now(), self.instant());
         let client = &mut self.clients[id];
         match client.state {
             State::Crashed { until } if now < until => {}
             State::Idle | State::Crashed { .. } => {
-                let limits = OutageLimits::always(Duration::from_secs(60));
-                let wait = WaitState::new(WaitLimit::Forever, limits);
+                let wait = WaitState::new(Deadline::unlimited(instant, Duration::from_secs(60)));
                 client.state = State::Waiting { wait, poll_at: now };
                 client.permits = [1, self.limit][usize::from(choice % 2)];
                 self.assign_owner(id);
@@ -82,7 +82,7 @@ impl Simulation<'_> {
             State::Waiting { .. } => self.poll(id),
             State::Holding { .. } if choice.is_multiple_of(3) => {
                 let (owner, ttl) = (client.owner.clone(), self.ttl.to_string());
-                self.clients[id].pending = Some(self.send(id, "renew", &[&owner, &ttl, "0"]));
+                self.clients[id].pending = Some(self.send(id, "renew", &[&owner, &ttl]));
             }
             State::Holding { .. } => self.release_if_held(id, choice % 4 == 1),
         }
@@ -125,16 +125,16 @@ impl Simulation<'_> {
     pub(super) fn on_timeout(&mut self, id: usize) {
         if let Some(request) = self.clients[id].pending.take() {
             self.log(format!("request #{request} times out"));
-            self.on_failed_attempt(id, Event::Indeterminate);
+            self.on_failed_attempt(id, Setback::Indeterminate);
         }
     }
 
-    fn on_failed_attempt(&mut self, id: usize, event: Event) {
+    fn on_failed_attempt(&mut self, id: usize, setback: Setback) {
         let (now, instant) = (self.now(), self.instant());
         let State::Waiting { wait, poll_at } = &mut self.clients[id].state else {
             return;
         };
-        match wait.on(event, instant) {
+        match wait.on(setback, instant) {
             Action::Pause(delay) => *poll_at = now + delay.as_millis() as i64,
             Action::Restart(delay) => {
                 *poll_at = now + delay.as_millis() as i64;
@@ -163,10 +163,10 @@ impl Simulation<'_> {
                 [Reply::Int(1), Reply::Int(token), ..] if now < expiry => {
                     self.on_grant(id, token, fields.get(2), expiry)?;
                 }
-                [Reply::Int(1), ..] => self.on_failed_attempt(id, Event::Indeterminate),
-                _ => self.on_failed_attempt(id, Event::Busy),
+                [Reply::Int(1), ..] => self.on_failed_attempt(id, Setback::Indeterminate),
+                _ => self.on_failed_attempt(id, Setback::Busy),
             },
-            ("acquire", _) => self.on_failed_attempt(id, Event::Rejected),
+            ("acquire", _) => self.on_failed_attempt(id, Setback::Rejected),
             ("renew", Ok(Reply::Int(1))) => {
                 if let State::Holding { deadline, .. } = &mut self.clients[id].state {
                     *deadline = expiry;

@@ -1,0 +1,152 @@
+//! The acquire command, and the claim that each kind of lock makes with it.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{FromRedisValue, ParsingError, Value};
+
+use super::command::{Command, Route, millis};
+use super::keys::Keys;
+use super::record::{Identity, Mode, Owner};
+use super::reply::{AcquireReply, Busy, Ownership};
+use super::script::{self, Invocation, Script};
+use crate::error::Result;
+use crate::fencing::FencingToken;
+
+/// The key of `restart_quarantine.lua`. It is not a valid lock name.
+pub(super) const QUARANTINE_KEY: &str = "leasehold:lh:boot";
+
+/// The part of an acquire that depends on the kind of lock: its script and its own replies.
+pub(crate) trait Claim: Clone + Send + 'static {
+    /// A reply that ends the wait without granting the lock.
+    type Reply: FromRedisValue + Send;
+    /// What such a reply means for the caller, unless it is an error.
+    type Done;
+
+    fn mode(&self) -> Mode;
+
+    fn invocation(acquire: &Acquire<Self>) -> Invocation;
+
+    fn conclude(&self, reply: Self::Reply) -> Result<Self::Done>;
+
+    /// Updates the claim for the next attempt.
+    fn on_busy(&mut self, _busy: &Busy) {}
+}
+
+/// Acquires a lock, or joins its queue if there is a `channel` to be notified on.
+#[derive(Clone, Debug)]
+pub(crate) struct Acquire<C> {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) owner: Owner,
+    pub(crate) identity: Identity,
+    pub(crate) ttl: Duration,
+    pub(crate) channel: Option<Arc<str>>,
+    /// How long a restarted node must refuse to grant locks.
+    pub(crate) quarantine: Option<Duration>,
+    /// Whether this is a routine repetition, which can wait for the next batch.
+    pub(crate) is_poll: bool,
+    pub(crate) claim: C,
+}
+
+impl<C> Acquire<C> {
+    /// Calls `script` with the arguments that all claims share, and those that `append` adds.
+    pub(super) fn invoke(
+        &self,
+        script: &'static Script,
+        append: impl FnOnce(Invocation) -> Invocation,
+    ) -> Invocation {
+        let mut keys = self.keys.all();
+        keys.extend(self.quarantine.map(|_| QUARANTINE_KEY));
+        let call = script
+            .with_keys(&keys)
+            .arg(self.owner)
+            .arg(millis(self.ttl))
+            .arg(self.identity.to_string())
+            .arg_or_empty(self.channel.as_deref());
+        append(call).arg(self.quarantine.map(millis))
+    }
+}
+
+impl<C: Claim> Command for Acquire<C> {
+    type Reply = AcquireReply<C::Reply>;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        C::invocation(self)
+    }
+
+    fn route(&self) -> Route {
+        if self.is_poll {
+            Route::Polls
+        } else {
+            Route::Main
+        }
+    }
+
+    /// A late copy would take the lock again after its release.
+    fn is_retry_safe(&self) -> bool {
+        false
+    }
+
+    fn needs_replication(&self, reply: &Self::Reply) -> bool {
+        matches!(reply, AcquireReply::Granted(_))
+    }
+}
+
+/// Asks for an exclusive lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MutexClaim;
+
+/// The replies of a script that only grants or refuses the lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NoReply {}
+
+impl FromRedisValue for NoReply {
+    fn from_redis_value(_: Value) -> Result<Self, ParsingError> {
+        Err("unknown status".into())
+    }
+}
+
+impl Claim for MutexClaim {
+    type Reply = NoReply;
+    type Done = Infallible;
+
+    fn mode(&self) -> Mode {
+        Mode::Exclusive
+    }
+
+    fn invocation(acquire: &Acquire<Self>) -> Invocation {
+        acquire.invoke(&script::ACQUIRE, |call| call)
+    }
+
+    fn conclude(&self, reply: NoReply) -> Result<Infallible> {
+        match reply {}
+    }
+}
+
+/// Raises a Redlock node's fencing token to the one that the quorum agreed on.
+#[derive(Clone, Debug)]
+pub(crate) struct RaiseToken {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) owner: Owner,
+    pub(crate) fencing_token: FencingToken,
+}
+
+impl Command for RaiseToken {
+    type Reply = Ownership;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        script::RAISE
+            .with_keys(&[&self.keys.lock, &self.keys.record])
+            .arg(self.owner)
+            .arg(self.fencing_token.get())
+    }
+}

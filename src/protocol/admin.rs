@@ -1,0 +1,83 @@
+//! The commands with which an operator inspects and repairs locks.
+
+use std::sync::Arc;
+
+use super::acquire::QUARANTINE_KEY;
+use super::command::{Command, by_kind};
+use super::keys::Keys;
+use super::reply::{Ownership, Snapshot};
+use super::script::{self, Invocation};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Inspect {
+    pub(crate) keys: Arc<Keys>,
+}
+
+impl Command for Inspect {
+    type Reply = Snapshot;
+
+    const IS_FROM_HOLDER: bool = true;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        by_kind(&self.keys, &script::INSPECT, &script::PERMITS_INSPECT).with_keys(&self.keys.all())
+    }
+}
+
+/// Revokes the leases that the caller has seen, so that a late copy cannot affect a later holder.
+#[derive(Clone, Debug)]
+pub(crate) struct ForceUnlock {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) values: Vec<Vec<u8>>,
+}
+
+impl Command for ForceUnlock {
+    type Reply = Ownership;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        by_kind(
+            &self.keys,
+            &script::FORCE_UNLOCK,
+            &script::PERMITS_FORCE_UNLOCK,
+        )
+        .with_keys(&self.keys.all())
+        .arg(&self.values)
+    }
+
+    fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
+        *reply == Ownership::NotHeld
+    }
+}
+
+/// Returns the request that ends a node's restart quarantine.
+pub(crate) fn end_quarantine() -> Invocation {
+    script::BOOTSTRAP.with_keys(&[QUARANTINE_KEY])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Ownership::{Held, NotHeld};
+    use super::*;
+    use crate::protocol::LockKind;
+
+    fn keys() -> Arc<Keys> {
+        Arc::new(Keys::new("", "a".into(), LockKind::Mutex).unwrap())
+    }
+
+    #[test]
+    fn force_unlock_is_ambiguous_only_if_its_retry_finds_nothing() {
+        let unlock = ForceUnlock {
+            keys: keys(),
+            values: Vec::new(),
+        };
+        assert!(unlock.is_ambiguous_after_retry(&NotHeld));
+        assert!(!unlock.is_ambiguous_after_retry(&Held));
+    }
+}

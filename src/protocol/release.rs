@@ -1,0 +1,251 @@
+//! The commands that free a lock.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::command::{Command, PrimaryCheck, SingleKey, millis};
+use super::job::{AttemptOutcome, NewCompletion};
+use super::keys::{Keys, LockKind};
+use super::record::{Crash, Holder, Owner};
+use super::reply::Ownership;
+use super::script::{self, Invocation, Script};
+use crate::fencing::FencingToken;
+
+/// Releases a lock and hands it off to the head of the queue.
+#[derive(Clone, Debug)]
+pub(crate) struct Release {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) owner: Owner,
+    pub(crate) outcome: Outcome,
+    /// The lock stays unavailable until then.
+    pub(crate) cooldown_until: Option<Instant>,
+    pub(crate) fencing_token: FencingToken,
+    /// Set on Redlock, where the token refutes a crash reported by a node that missed the release.
+    pub(crate) records_token: bool,
+    /// Set once the background worker has taken over.
+    pub(crate) is_deferred: bool,
+}
+
+/// How a critical section ended.
+#[derive(Clone, Debug)]
+pub(crate) enum Outcome {
+    Clean,
+    Crashed(Crash),
+    /// A run of a job failed, perhaps with an exit code, leaving any earlier crash unrepaired.
+    Failed(Option<i32>, Option<Crash>),
+    Completed(Arc<NewCompletion>),
+}
+
+impl Outcome {
+    fn of_attempt(&self) -> AttemptOutcome {
+        match self {
+            Self::Completed(_) => AttemptOutcome::Succeeded,
+            Self::Failed(code, _) => AttemptOutcome::Failed { exit_code: *code },
+            Self::Clean | Self::Crashed(Crash::Panicked(_)) => {
+                AttemptOutcome::Failed { exit_code: None }
+            }
+            Self::Crashed(Crash::Expired(_)) => AttemptOutcome::Abandoned,
+        }
+    }
+}
+
+impl Release {
+    pub(crate) fn new(
+        keys: Arc<Keys>,
+        holder: &Holder,
+        outcome: Outcome,
+        cooldown: Duration,
+    ) -> Self {
+        Self {
+            keys,
+            owner: holder.owner,
+            outcome,
+            cooldown_until: (!cooldown.is_zero()).then(|| Instant::now() + cooldown),
+            fencing_token: holder.fencing_token,
+            records_token: false,
+            is_deferred: false,
+        }
+    }
+
+    pub(crate) fn is_completion(&self) -> bool {
+        matches!(self.outcome, Outcome::Completed(_))
+    }
+
+    fn cooldown(&self) -> Duration {
+        self.cooldown_until.map_or(Duration::ZERO, |until| {
+            until.saturating_duration_since(Instant::now())
+        })
+    }
+
+    fn invoke(&self, script: &'static Script, keys: &[&str]) -> Invocation {
+        let call = script.with_keys(keys).arg(self.owner);
+        let call = match &self.outcome {
+            Outcome::Crashed(crash) | Outcome::Failed(_, Some(crash)) => call.arg(crash),
+            _ if self.keys.kind.is_exclusive() => call.arg(""),
+            _ => call.arg("done"),
+        };
+        let call = call
+            .arg(millis(self.cooldown()))
+            .arg_or_empty(self.records_token.then(|| self.fencing_token.get()));
+        if self.keys.kind != LockKind::Job {
+            return call;
+        }
+        let call = call.arg(self.outcome.of_attempt().encode());
+        let Outcome::Completed(completion) = &self.outcome else {
+            return call;
+        };
+        call.arg(completion.holder.to_string())
+            .arg_or_empty(completion.occurrence)
+            .arg(millis(completion.retention))
+    }
+
+    /// Returns the steps that precede [`lock_key_only`](Self::lock_key_only), in order.
+    pub(crate) fn other_keys(&self) -> Vec<SingleKey<Self>> {
+        let step = |invocation| SingleKey {
+            whole: self.clone(),
+            invocation,
+        };
+        let mut steps = Vec::new();
+        if self.is_completion() {
+            steps.push(step(|this: &Self| {
+                this.invoke(&script::ONCE_STORE_COMPLETION, &[this.keys.completion()])
+            }));
+        }
+        if self.keys.kind == LockKind::Job {
+            steps.push(step(|this| {
+                this.invoke(&script::ONCE_RECORD_ATTEMPT, &[this.keys.history()])
+            }));
+        }
+        steps.push(step(|this| {
+            this.invoke(&script::RELEASE_RECORD, &[&this.keys.record])
+        }));
+        steps
+    }
+
+    pub(crate) fn lock_key_only(&self) -> SingleKey<Self> {
+        SingleKey {
+            whole: self.clone(),
+            invocation: |this| this.invoke(&script::RELEASE_KEY, &[&this.keys.lock]),
+        }
+    }
+}
+
+impl Command for Release {
+    type Reply = Ownership;
+
+    const IS_FROM_HOLDER: bool = true;
+    const IS_CLEANUP: bool = true;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        let script = match self.keys.kind {
+            LockKind::Mutex => &script::RELEASE,
+            LockKind::Job => &script::ONCE_RELEASE,
+            LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_RELEASE,
+        };
+        self.invoke(script, &self.keys.all())
+    }
+
+    fn is_blind(&self) -> bool {
+        self.is_deferred
+    }
+
+    /// Only a cooldown leaves evidence of the first attempt.
+    fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
+        *reply == Ownership::NotHeld && self.cooldown().is_zero()
+    }
+
+    fn needs_replication(&self, reply: &Ownership) -> bool {
+        *reply == Ownership::Held && self.is_completion()
+    }
+
+    fn on_key_conflict(&self) -> Option<Ownership> {
+        Some(Ownership::NotHeld)
+    }
+
+    fn primary_check(&self) -> PrimaryCheck {
+        if self.is_completion() {
+            PrimaryCheck::Always
+        } else {
+            PrimaryCheck::BestEffort
+        }
+    }
+}
+
+/// Undoes an [`Acquire`], whether it was queued, granted, or never arrived. Unlike a [`Release`],
+/// it preserves the record of an earlier crash.
+#[derive(Clone, Debug)]
+pub(crate) struct Rollback {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) owner: Owner,
+}
+
+impl Command for Rollback {
+    type Reply = Ownership;
+
+    const IS_FROM_HOLDER: bool = true;
+    const IS_CLEANUP: bool = true;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        let script = match self.keys.kind {
+            LockKind::Mutex => &script::LEAVE,
+            LockKind::Job => &script::ONCE_LEAVE,
+            LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_RELEASE,
+        };
+        script
+            .with_keys(&self.keys.all())
+            .arg(self.owner)
+            .arg("")
+            .arg(0)
+    }
+
+    fn is_blind(&self) -> bool {
+        true
+    }
+
+    fn on_key_conflict(&self) -> Option<Ownership> {
+        Some(Ownership::NotHeld)
+    }
+
+    fn primary_check(&self) -> PrimaryCheck {
+        PrimaryCheck::BestEffort
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Ownership::{Held, NotHeld};
+    use super::*;
+
+    fn keys() -> Arc<Keys> {
+        Arc::new(Keys::new("", "a".into(), LockKind::Mutex).unwrap())
+    }
+
+    #[test]
+    fn release_needs_replication_only_for_an_accepted_completion() {
+        let (holder, cooldown) = (Holder::parse(""), Duration::ZERO);
+        let mut release = Release::new(keys(), &holder, Outcome::Clean, cooldown);
+        assert!(!release.needs_replication(&Held));
+        release.outcome = Outcome::Completed(Arc::new(NewCompletion {
+            holder: Holder::parse(""),
+            occurrence: None,
+            retention: Duration::ZERO,
+        }));
+        assert!(release.needs_replication(&Held) && !release.needs_replication(&NotHeld));
+    }
+
+    #[test]
+    fn rollback_needs_no_replication_and_tolerates_a_key_conflict() {
+        let (keys, owner) = (keys(), Holder::parse("").owner);
+        let rollback = Rollback { keys, owner };
+        assert!(!rollback.needs_replication(&Held));
+        assert_eq!(rollback.on_key_conflict(), Some(NotHeld));
+    }
+}

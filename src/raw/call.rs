@@ -1,0 +1,132 @@
+//! One blocking call: when it gives up, what cancels it, and the errors that say so.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Select};
+
+use super::client::Settings;
+use super::deadline::Deadline;
+use super::deadlock::{self, Deadlock, LockId, Waiting};
+use crate::backend::Budget;
+use crate::clock::BootTime;
+use crate::error::{Error, ErrorKind, Result};
+use crate::options::LeasePolicy;
+use crate::protocol::Mode;
+use crate::signal::Signal;
+use crate::wait::{Outages, Until, Wait};
+
+pub(super) struct Call {
+    pub(super) deadline: Deadline,
+    pub(super) cancellations: Vec<Arc<Signal>>,
+}
+
+impl Call {
+    /// Starts `wait`, within the limits of the client and the lock.
+    pub(super) fn start(wait: &Wait, settings: &Settings, lease: LeasePolicy) -> Self {
+        let now = Instant::now();
+        let mut deadline = Deadline::unlimited(now, lease.max_outage());
+        if let Until::Now = wait.until {
+            deadline.is_immediate = true;
+        } else {
+            let timeout = wait.deadline(now, settings.max_wait);
+            deadline.at = timeout.into_iter().chain(wait.obsolete_at).min();
+            deadline.cutoff = timeout.filter(|at| *at > now);
+        }
+        (deadline.max_outage_before_contact, deadline.max_outage) = match wait.outages {
+            Outages::Limited => (deadline.max_outage, deadline.max_outage),
+            Outages::UnlimitedAfterContact { at_least } => {
+                (Some(lease.max_outage().max(at_least)), None)
+            }
+            Outages::Unlimited => (None, None),
+        };
+        let tokens = settings.cancellation.iter().chain(&wait.cancellation);
+        Self {
+            deadline,
+            cancellations: tokens.map(|token| token.0.clone()).collect(),
+        }
+    }
+
+    /// Caps `budget` at `grace` past the caller's timeout.
+    pub(super) fn cap(&self, budget: Budget, grace: Duration) -> Budget {
+        self.deadline
+            .cutoff
+            .and_then(|cutoff| cutoff.max(Instant::now()).checked_add(grace))
+            .map_or(budget, |cutoff| budget.capped_at(cutoff))
+    }
+
+    pub(super) fn check_cancelled(&self) -> Result<()> {
+        if self.cancellations.iter().any(|signal| signal.is_sent()) {
+            return Err(cancelled());
+        }
+        Ok(())
+    }
+
+    /// Blocks until a message arrives, `until` passes (`None`), or the wait is cancelled.
+    pub(super) fn recv<T>(
+        &self,
+        messages: &Receiver<T>,
+        until: Option<Instant>,
+    ) -> Result<Option<T>> {
+        let mut select = Select::new();
+        for signal in &self.cancellations {
+            select.recv(&signal.receiver);
+        }
+        select.recv(messages);
+        let ready = match until {
+            Some(until) => select.select_deadline(until).ok(),
+            None => Some(select.select()),
+        };
+        let Some(ready) = ready else { return Ok(None) };
+        match self.cancellations.get(ready.index()) {
+            Some(signal) => {
+                let _ = ready.recv(&signal.receiver);
+                Err(cancelled())
+            }
+            None => Ok(ready.recv(messages).ok()),
+        }
+    }
+
+    /// Returns the error for a lock that is still busy when the caller stops waiting.
+    pub(super) fn busy_error(&self, cause: &str) -> Error {
+        if self.deadline.is_immediate {
+            return Error::new(ErrorKind::WouldBlock, cause);
+        }
+        let waited = self.deadline.started_at.elapsed();
+        Error::new(
+            ErrorKind::TimedOut,
+            format!("not acquired within {waited:.1?}: {cause}"),
+        )
+    }
+
+    /// Adds the current thread to the wait-for graph, unless waiting for `lock` would deadlock.
+    pub(super) fn register_waiter(
+        &self,
+        lock: LockId,
+        mode: Mode,
+        now: BootTime,
+    ) -> Result<deadlock::Entry> {
+        let waiting = Waiting {
+            lock,
+            mode,
+            has_deadline: self.deadline.is_immediate || self.deadline.at.is_some(),
+        };
+        deadlock::register_waiter(waiting, now).map_err(|deadlock| self.deadlock_error(deadlock))
+    }
+
+    pub(super) fn deadlock_error(&self, deadlock: Deadlock) -> Error {
+        let message = match deadlock {
+            Deadlock::AlreadyHeld => "already held by the current thread",
+            Deadlock::Cycle => "waiting would create a cycle among the threads of this process",
+        };
+        if self.deadline.is_immediate {
+            self.busy_error(message).with_hint("drop its guard first")
+        } else {
+            Error::new(ErrorKind::Deadlock, message)
+        }
+    }
+}
+
+fn cancelled() -> Error {
+    Error::new(ErrorKind::Cancelled, "the wait was cancelled")
+}

@@ -1,0 +1,48 @@
+//! When a wait gives up.
+
+use std::time::{Duration, Instant};
+
+/// The time limits of a wait that has started.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deadline {
+    pub(super) started_at: Instant,
+    /// Whether the caller makes one attempt instead of waiting.
+    pub(super) is_immediate: bool,
+    /// When the wait times out, if ever.
+    pub(super) at: Option<Instant>,
+    /// When requests in flight are cut short. `None` for a zero timeout, which gets a full attempt.
+    pub(super) cutoff: Option<Instant>,
+    /// How long the servers may be unavailable. `None` is unlimited.
+    pub(super) max_outage: Option<Duration>,
+    /// Applies instead until they have replied, because the address may simply be wrong.
+    pub(super) max_outage_before_contact: Option<Duration>,
+}
+
+impl Deadline {
+    /// Returns a deadline that only an outage of `max_outage` ends.
+    pub(super) fn unlimited(started_at: Instant, max_outage: Duration) -> Self {
+        Self {
+            started_at,
+            is_immediate: false,
+            at: None,
+            cutoff: None,
+            max_outage: Some(max_outage),
+            max_outage_before_contact: Some(max_outage),
+        }
+    }
+
+    pub(super) fn has_passed(&self, now: Instant) -> bool {
+        self.at.is_some_and(|at| now >= at)
+    }
+
+    /// Returns when to give up if the servers stay unavailable, as they have been `since` then.
+    pub(super) fn during_outage(&self, since: Instant, has_contact: bool) -> Option<Instant> {
+        let limit = if has_contact {
+            self.max_outage
+        } else {
+            self.max_outage_before_contact
+        };
+        let outage_ends = limit.map(|limit| since.max(self.started_at) + limit);
+        self.at.into_iter().chain(outage_ends).min()
+    }
+}

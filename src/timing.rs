@@ -1,0 +1,38 @@
+//! The intervals that depend on each other, or on the scripts.
+
+use std::time::Duration;
+
+/// How long the server reserves a lock for the next waiter, and keeps a waiter that has stopped
+/// polling. The scripts define the same value.
+const RESERVATION: Duration = Duration::from_secs(3);
+
+/// A server may close a connection after this much idle time, its shortest `timeout` setting.
+pub(crate) const MAX_IDLE: Duration = Duration::from_secs(1);
+
+/// The interval at which a waiter polls between notifications.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(950);
+
+/// The poll interval without notifications, and the shortest one behind the head of the queue.
+pub(crate) const FAST_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The pause between attempts at a confirmed release.
+pub(crate) const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A confirmed release is retried for one TTL, but no longer than this. A fixed lease may be hours.
+pub(crate) const MAX_CONFIRM_TIME: Duration = Duration::from_secs(5 * 60);
+
+/// How far a request may run past the caller's deadline, in addition to two measured round trips.
+pub(crate) const MIN_GRACE: Duration = Duration::from_millis(10);
+
+/// How long a failed acquire waits for its rollback if the server is likely to reply. The process
+/// may be about to exit, and the background worker with it.
+pub(crate) const ROLLBACK_TIMEOUT: Duration = Duration::from_millis(500);
+
+const _: () = {
+    // The connection for polls never needs an idle check.
+    assert!(POLL_INTERVAL.as_millis() < MAX_IDLE.as_millis());
+    // A waiter keeps its position and its reservation although two polls in a row fail.
+    assert!(3 * POLL_INTERVAL.as_millis() < RESERVATION.as_millis());
+    // After an outage, a late outcome usually arrives before the next acquire.
+    assert!(CONFIRM_RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
+};
