@@ -343,6 +343,9 @@ pub enum ErrorKind {
     OutOfMemory,
     /// One of the lock's keys holds unrelated data, which was left unchanged.
     KeyConflict,
+    /// The data of a `SharedValue` does not parse as its type, or a new value cannot be stored as
+    /// JSON. The stored data was left unchanged.
+    InvalidData,
     /// The lock name is empty, longer than 1,024 bytes, or reserved.
     InvalidName,
     /// An option or argument is out of range, or conflicts with another.
@@ -369,7 +372,7 @@ impl ErrorKind {
             OutOfMemory => "free memory on the server or raise its maxmemory",
             KeyConflict | InvalidName => "choose another name for the lock",
             Missed => "check the job's history for an overrun, and this host's clock",
-            Command | Cancelled | InvalidOptions | Unsupported => return None,
+            Command | Cancelled | InvalidData | InvalidOptions | Unsupported => return None,
         })
     }
 }

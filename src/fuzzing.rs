@@ -17,6 +17,7 @@ pub fn keys(namespace: &str, name: &str) -> Vec<String> {
         LockKind::RwLock,
         LockKind::Semaphore,
         LockKind::Job,
+        LockKind::SharedValue,
     ]
     .into_iter()
     .filter_map(|kind| Keys::new(namespace, name.into(), kind).ok())

@@ -31,6 +31,7 @@
 //! - [`Semaphore`] limits concurrency or rate.
 //! - [`MultiMutex`] acquires several mutexes in a consistent order.
 //! - [`Job`] runs a [scheduled job](guide::jobs) on one of several hosts.
+//! - `SharedValue<T>` stores a value and updates it under a lock. It requires the `serde` feature.
 //!
 //! [`Wait`] configures timeouts and cancellation, and [`LockOptions`] configures the lease. The
 //! [`guide`] covers deployment, error handling, monitoring and the design.
@@ -54,8 +55,8 @@
 //!   rustls provider, unless you have already installed one.
 //! - `tls-insecure`: adds `ClientBuilder::tls_insecure`, which skips certificate verification.
 //!   Cargo unifies features, so your own `redis` clients will then accept `#insecure` URLs too.
-//! - `serde`: implements `Serialize` for [`FencingToken`], [`LockInfo`], [`Metrics`], [`Finding`]
-//!   and [`Predecessor`].
+//! - `serde`: provides `SharedValue`, and implements `Serialize` for [`FencingToken`], [`LockInfo`],
+//!   [`Metrics`], [`Finding`] and [`Predecessor`].
 //! - `metrics`: exports [`Metrics`] through `metrics` 0.25. Your exporter must use the same
 //!   version, or it will not see them.
 //! - `cli`: builds the [`leasehold` binary](guide::cli). It adds nothing to the library.
@@ -151,6 +152,8 @@ pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Result};
 pub use fencing::FencingToken;
 pub use options::LockOptions;
 pub use raw::{Lease, Predecessor};
+#[cfg(feature = "serde")]
+pub use sync::SharedValue;
 pub use sync::{FairMutex, Job, MultiMutex, Mutex, ReentrantMutex, RwLock, Semaphore};
 pub use wait::{CancellationToken, Wait};
 

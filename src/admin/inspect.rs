@@ -52,7 +52,8 @@ pub struct LockInfo {
     /// The time until the last lease, the cooldown or the completion expires.
     #[cfg_attr(feature = "serde", serde(serialize_with = "super::seconds::duration"))]
     pub expires_in: Option<Duration>,
-    /// The first 60 characters of a [foreign](LockState::Foreign) lock's value.
+    /// The first 60 characters of a [foreign](LockState::Foreign) lock's value, unless that looks
+    /// like a JSON object, array or string.
     pub foreign_value: Option<String>,
     /// How the previous holder left its critical section. For a semaphore, this covers only holders
     /// of all its permits.
@@ -166,12 +167,19 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
             }),
         fencing_token: snapshot.fencing_token,
         expires_in: leases.iter().map(|lease| lease.expires_in).max(),
-        foreign_value: (state == LockState::Foreign).then(|| {
-            String::from_utf8_lossy(&leases[0].value)
-                .chars()
-                .take(MAX_FOREIGN_CHARS)
-                .collect()
-        }),
+        foreign_value: match state {
+            LockState::Foreign => preview(&leases[0].value),
+            _ => None,
+        },
         predecessor: Predecessor::new(snapshot.past.crash.as_ref(), kind),
     }
+}
+
+/// Withholds JSON, which is likely the data of a `SharedValue` and may be secret.
+fn preview(value: &[u8]) -> Option<String> {
+    if matches!(value.first(), Some(b'{' | b'[' | b'"')) {
+        return None;
+    }
+    let text = String::from_utf8_lossy(value);
+    Some(text.chars().take(MAX_FOREIGN_CHARS).collect())
 }

@@ -217,6 +217,24 @@ impl Backend {
         }
     }
 
+    /// Reads the string at `key` from the primary that serves it, without a fence.
+    #[cfg(feature = "serde")]
+    pub(crate) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
+        let get = |node: &Node, addressing| node.get(addressing, key, budget);
+        let get_directly = |node: &Node| get(node, node::Addressing::Direct);
+        match &self.topology {
+            Topology::Standalone(node) => get_directly(node),
+            Topology::Sentinel(sentinel) => {
+                sentinel.on_primary(PrimaryCheck::Recent, budget, get_directly)
+            }
+            Topology::Cluster(cluster) => {
+                let slot = Keys::slot_of(key);
+                cluster.on_slot(slot, PrimaryCheck::Recent, Route::Main, budget, get)
+            }
+            Topology::Redlock(_) => Err(redlock::unsupported()),
+        }
+    }
+
     pub(crate) fn ping(&self) -> Result<Duration, Failure> {
         let budget = self.budget();
         match &self.topology {

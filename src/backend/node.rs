@@ -73,6 +73,28 @@ impl Node {
             .send_idempotent(request, budget)
     }
 
+    /// Reads the string at `key`.
+    #[cfg(feature = "serde")]
+    pub(super) fn get(
+        &self,
+        addressing: Addressing,
+        key: &str,
+        budget: Budget,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let mut connection = self.pools.checkout(Route::Main, budget)?;
+        if addressing == Addressing::Asking {
+            connection.send_idempotent(&redis::cmd("ASKING").get_packed_command(), budget)?;
+        }
+        match connection.send_idempotent(&redis::Cmd::get(key).get_packed_command(), budget)? {
+            Value::Nil => Ok(None),
+            Value::BulkString(data) => Ok(Some(data)),
+            _ => {
+                let message = format!("{} sent an unexpected reply to GET", self.address());
+                Err(Failure::not_applied(Error::new(ErrorKind::Script, message)))
+            }
+        }
+    }
+
     /// Like [`query`](Self::query), for the discovery that renewals and releases depend on.
     pub(super) fn query_topology(
         &self,

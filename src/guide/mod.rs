@@ -3,7 +3,7 @@
 //! - [choosing]: primitives, timeouts and lease options.
 //! - [limits]: how locks can be lost, and how fencing protects your data.
 //! - [transactions]: fenced reads and writes of data in the same Redis.
-//! - [jobs]: scheduled jobs, shared values and run history.
+//! - [jobs]: scheduled jobs and their history.
 //! - [patterns]: common mistakes, failure scenarios and drills.
 //! - [servers]: standalone, Sentinel, Cluster and Redlock deployments, TLS and ACLs.
 //! - [errors]: error kinds, outages and troubleshooting.

@@ -27,12 +27,17 @@ pub enum LockKind {
     Semaphore,
     /// A [`Job`](crate::Job).
     Job,
+    /// The lock of a `SharedValue`. The value itself is not part of the lock.
+    SharedValue,
 }
 
 impl LockKind {
     /// Whether the lock is stored as a string containing the owner ID of its sole holder.
     pub(crate) fn is_exclusive(self) -> bool {
-        matches!(self, LockKind::Mutex | LockKind::Job)
+        matches!(
+            self,
+            LockKind::Mutex | LockKind::Job | LockKind::SharedValue
+        )
     }
 }
 
@@ -55,7 +60,7 @@ pub(crate) struct Keys {
 impl Keys {
     /// Validates `name` and derives its keys.
     pub(crate) fn new(namespace: &str, name: Arc<str>, kind: LockKind) -> Result<Keys> {
-        let full = format!("{}{name}", prefix(namespace));
+        let full = Keys::qualified(namespace, &name);
         validate_name(&name, &full).map_err(|error| error.for_lock(&name))?;
         // Preserve an existing hash tag. The `:t` suffix keeps `a` and `{a}` from colliding.
         let base = match hash_tag(&full) {
@@ -67,6 +72,7 @@ impl Keys {
             LockKind::RwLock => suffixed(&base, "rw"),
             LockKind::Semaphore => suffixed(&base, "sem"),
             LockKind::Job => suffixed(&base, "job"),
+            LockKind::SharedValue => suffixed(&base, "value"),
         };
         Ok(Keys {
             name,
@@ -78,6 +84,11 @@ impl Keys {
             job: (kind == LockKind::Job)
                 .then(|| [format!("{base}:completion"), format!("{base}:history")]),
         })
+    }
+
+    /// Returns `name` in its namespace, which is the key of a mutex or of a shared value's data.
+    pub(crate) fn qualified(namespace: &str, name: &str) -> String {
+        format!("{}{name}", prefix(namespace))
     }
 
     /// Returns the keys in the order in which the scripts expect them.
@@ -126,6 +137,7 @@ impl Keys {
             "rw" => LockKind::RwLock,
             "sem" => LockKind::Semaphore,
             "job" => LockKind::Job,
+            "value" => LockKind::SharedValue,
             _ => LockKind::Mutex,
         };
         Some((name.to_owned(), kind))
@@ -184,11 +196,12 @@ mod tests {
 
     use super::*;
 
-    const KINDS: [LockKind; 4] = [
+    const KINDS: [LockKind; 5] = [
         LockKind::Mutex,
         LockKind::RwLock,
         LockKind::Semaphore,
         LockKind::Job,
+        LockKind::SharedValue,
     ];
 
     fn keys(namespace: &str, name: &str, kind: LockKind) -> Keys {

@@ -142,7 +142,7 @@ impl Command for Release {
 
     fn invocation(&self) -> Invocation {
         let script = match self.keys.kind {
-            LockKind::Mutex => &script::RELEASE,
+            LockKind::Mutex | LockKind::SharedValue => &script::RELEASE,
             LockKind::Job => &script::ONCE_RELEASE,
             LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_RELEASE,
         };
@@ -195,7 +195,7 @@ impl Command for Rollback {
 
     fn invocation(&self) -> Invocation {
         let script = match self.keys.kind {
-            LockKind::Mutex => &script::LEAVE,
+            LockKind::Mutex | LockKind::SharedValue => &script::LEAVE,
             LockKind::Job => &script::ONCE_LEAVE,
             LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_RELEASE,
         };

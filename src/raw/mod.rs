@@ -57,6 +57,8 @@ mod lease_state;
 mod local_queue;
 mod lock;
 mod multi;
+#[cfg(feature = "serde")]
+mod poll;
 mod predecessor;
 mod reentrant;
 mod request;

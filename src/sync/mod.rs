@@ -8,6 +8,8 @@ mod reentrant_mutex;
 mod rwlock;
 mod semaphore;
 mod sendable;
+#[cfg(feature = "serde")]
+mod shared_value;
 
 use std::marker::PhantomData;
 
@@ -19,6 +21,8 @@ pub use reentrant_mutex::{ReentrantMutex, ReentrantMutexGuard};
 pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use semaphore::{Semaphore, SemaphorePermit};
 pub use sendable::Sendable;
+#[cfg(feature = "serde")]
+pub use shared_value::SharedValue;
 
 /// Makes a guard `Sync` but not `Send`, because deadlock detection and reentrancy track which
 /// thread holds each lock.

@@ -46,8 +46,31 @@ fn show_lists_holders_and_waiters_in_order(cli: Cli) {
 fn foreign_lock_is_described_before_it_is_revoked(cli: Cli) {
     cli.redis("SET session logged-in PX 60000");
     assert_contains(&cli.ok("show session"), &["foreign", "expires in"]);
-    cli.fails("unlock --force session", 64, "logged-in");
+    cli.fails("unlock --force --kind mutex session", 64, "logged-in");
     assert_eq!(cli.server.query::<String>("GET session"), "logged-in");
+}
+
+/// With an expiry, the data looks like another library's lock.
+#[rstest]
+fn shared_value_is_unlocked_without_deleting_or_showing_its_data(cli: Cli) -> TestResult {
+    let token = cli
+        .client
+        .shared_value::<String>("token")
+        .with_expiry(secs(3600));
+    token.set(&"s3cret".into())?;
+    cli.fails("unlock --force --yes token", 64, "--kind mutex");
+    let update = token.update(|token| {
+        token.clear();
+        assert_eq!(cli.json("list")[0]["kind"], "shared_value");
+        assert!(!cli.ok("show token").contains("s3cret"));
+        assert_contains(
+            &cli.ok("unlock --force --yes token"),
+            &["shared-value revoked"],
+        );
+    });
+    assert!(update.unwrap_err().is_lost());
+    assert_eq!(token.get()?, "s3cret");
+    Ok(())
 }
 
 #[rstest]

@@ -188,7 +188,11 @@ fn unreachable_server_is_reported_once(mut cli: Cli) {
 fn conflicting_key_is_left_intact(cli: Cli) {
     cli.redis("SET job data");
     cli.fails("run job -- true", 64, "choose another name");
-    cli.fails("unlock --force --yes job", 64, "choose another name");
+    cli.fails(
+        "unlock --force --yes --kind mutex job",
+        64,
+        "choose another name",
+    );
     assert_eq!(cli.server.query::<String>("GET job"), "data");
 }
 

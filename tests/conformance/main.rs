@@ -16,6 +16,7 @@ mod network_faults;
 mod predecessor;
 mod resource_usage;
 mod server_limits;
+mod shared_value;
 mod timeouts;
 mod transactions;
 mod validation;

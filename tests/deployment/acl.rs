@@ -56,6 +56,10 @@ fn use_everything(url: &str) -> leasehold::Result<()> {
     job.inspect()?;
     job.history()?;
     job.forget()?;
+    let value = client.shared_value::<u32>("value");
+    value.update(|count| *count += 1)?;
+    value.get()?;
+    value.remove()?;
     let writer = client.rw_lock("job").write()?;
     writer.transaction::<()>(&write)?;
     writer.downgrade()?.unlock()?;

@@ -1,11 +1,11 @@
 //! `leasehold unlock --force`: revokes a lock from its holders.
 
 use leasehold::Client;
-use leasehold::inspect::{LockInfo, LockKind};
+use leasehold::inspect::{LockInfo, LockKind, LockState};
 
 use crate::args::Unlock;
 use crate::connection::Connection;
-use crate::failure::Result;
+use crate::failure::{Failure, Result, USAGE};
 use crate::locks::{Kind, inspect_all, pair};
 use crate::output::info::{kind_name, summary};
 use crate::output::term;
@@ -27,6 +27,18 @@ pub(super) fn unlock(connection: &Connection, options: &Unlock) -> Result<u8> {
         }
     }
     held.retain(|(kind, info)| info.is_locked() && options.kind.is_none_or(|only| only == *kind));
+    // A foreign key may be data, such as a `SharedValue`, so deleting it must be explicit.
+    let is_foreign =
+        |(kind, info): &(Kind, LockInfo)| *kind == Kind::Mutex && info.state == LockState::Foreign;
+    if options.kind.is_none() && held.iter().any(is_foreign) {
+        held.retain(|lock| !is_foreign(lock));
+        if held.is_empty() {
+            let message = format!(
+                "key {name:?} holds data or another library's lock; pass --kind mutex to delete it"
+            );
+            return Err(Failure::new(USAGE, message));
+        }
+    }
     if held.is_empty() {
         term::print(&format!("{}: not locked\n", escape(name)))?;
     }

@@ -18,6 +18,8 @@ pub(crate) enum Kind {
     Semaphore,
     /// A running job of `leasehold once`
     Job,
+    /// The lock of a `SharedValue`, but not its data
+    SharedValue,
 }
 
 impl Kind {
@@ -32,6 +34,7 @@ impl Kind {
             // Inspection reports the server's limit and ignores this one.
             Kind::Semaphore => client.semaphore(name, 1).inspect(),
             Kind::Job => client.job(name).inspect(),
+            Kind::SharedValue => client.shared_value::<()>(name).inspect(),
         }
     }
 
@@ -56,6 +59,7 @@ impl Kind {
             Kind::RwLock => client.rw_lock(name).force_unlock(),
             Kind::Semaphore => client.semaphore(name, 1).force_unlock(),
             Kind::Job => client.job(name).force_unlock(),
+            Kind::SharedValue => client.shared_value::<()>(name).force_unlock(),
         }
     }
 }

@@ -26,6 +26,7 @@ pub(crate) fn kind_name(kind: LockKind) -> &'static str {
         LockKind::RwLock => "rw-lock",
         LockKind::Semaphore => "semaphore",
         LockKind::Job => "job",
+        LockKind::SharedValue => "shared-value",
         _ => "unknown",
     }
 }

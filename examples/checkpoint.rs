@@ -1,0 +1,68 @@
+//! Resumes a batch from a checkpoint, and waits for its workers with a latch.
+//!
+//! ```text
+//! cargo run --example checkpoint
+//! ```
+
+use std::collections::BTreeSet;
+use std::thread;
+
+use leasehold::testing::Server; // Requires the `testing` feature.
+use leasehold::{Client, Result}; // `SharedValue` requires the `serde` feature.
+use serde::{Deserialize, Serialize};
+
+const WORKERS: usize = 3;
+const ROWS: u64 = 100;
+
+/// The result and the position are written together, so no row is counted twice.
+#[derive(Default, Deserialize, Serialize)]
+struct Checkpoint {
+    next_row: u64,
+    sum: u64,
+}
+
+/// Processes the next row, and returns whether there was one.
+fn step(client: &Client) -> Result<bool> {
+    client
+        .shared_value("batch:checkpoint")
+        .update(|checkpoint: &mut Checkpoint| {
+            if checkpoint.next_row == ROWS {
+                return false;
+            }
+            checkpoint.sum += checkpoint.next_row;
+            checkpoint.next_row += 1;
+            true
+        })
+}
+
+fn work(client: &Client, worker: usize) -> Result<()> {
+    while step(client)? {}
+    // A set rather than a counter, so that a restarted worker does not arrive twice.
+    let latch = client.shared_value::<BTreeSet<usize>>("batch:finished");
+    latch.update(|finished| finished.insert(worker))?;
+    Ok(())
+}
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let server = Server::start()?;
+    let client = Client::open(&server.url())?;
+    let checkpoint = client.shared_value::<Checkpoint>("batch:checkpoint");
+
+    // An earlier run stopped partway.
+    for _ in 0..40 {
+        step(&client)?;
+    }
+    println!("resuming at row {}", checkpoint.get()?.next_row);
+
+    for worker in 0..WORKERS {
+        let client = Client::open(&server.url())?;
+        thread::spawn(move || work(&client, worker).expect("the worker failed"));
+    }
+    let latch = client.shared_value::<BTreeSet<usize>>("batch:finished");
+    latch.wait_while(|finished| finished.len() < WORKERS)?;
+
+    let sum = checkpoint.get()?.sum;
+    assert_eq!(sum, (0..ROWS).sum::<u64>());
+    println!("{WORKERS} workers finished with a sum of {sum}");
+    Ok(())
+}

@@ -1,0 +1,413 @@
+//! A value in Redis, together with the lock that protects it.
+
+use std::any::type_name;
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::admin::{self, LockInfo};
+use crate::backend::Budget;
+use crate::client::Client;
+use crate::error::{Delivery, Error, ErrorKind, Result};
+use crate::options::{LockOptions, check_duration};
+use crate::protocol::{Keys, LockKind, MutexClaim};
+use crate::raw::{Queueing, RawGuard, RawLock, transaction};
+use crate::wait::Wait;
+#[cfg(doc)]
+use crate::{ClientBuilder, Mutex};
+
+/// A value that processes share through Redis: the distributed counterpart of
+/// [`std::sync::Mutex<T>`].
+///
+/// [`update`](Self::update) acquires a lock, reads the value, calls your closure, writes the result
+/// and releases the lock. The read and the write are [fenced](crate::guide::transactions), so a
+/// process that stalls and loses the lock gets an error instead of overwriting a newer value. There
+/// is no guard, because dropping one could not report a failed write.
+///
+/// # Storage
+///
+/// The value is stored as unencrypted JSON at the key with its name, in the client's namespace, so
+/// other programs can read it. A missing value is `T::default()`. It never expires unless you
+/// [set an expiry](Self::with_expiry).
+///
+/// A write drops the fields that `T` does not know. If different versions of your program share the
+/// value, collect them in a `#[serde(flatten)]` map.
+///
+/// A [`Mutex`] is also stored at the key with its name, so **a mutex and a value must not share a
+/// name**. Like any data in Redis, a recent write can be lost in a restart or a failover; see
+/// [`ClientBuilder::min_replicas`]. Redlock is not supported.
+///
+/// # Examples
+///
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Default, Deserialize, Serialize)]
+/// struct Stock {
+///     available: u32,
+/// }
+///
+/// let stock = client.shared_value::<Stock>("stock:tea");
+/// stock.set(&Stock { available: 3 })?;
+///
+/// let sold = stock.update(|stock| {
+///     let sold = stock.available.min(5);
+///     stock.available -= sold;
+///     sold
+/// })?;
+/// assert_eq!(sold, 3);
+/// assert_eq!(stock.get()?.available, 0);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct SharedValue<T> {
+    raw: RawLock,
+    /// Stores the value. The lock has keys of its own in the same cluster slot.
+    key: String,
+    expiry: Option<Duration>,
+    marker: PhantomData<fn() -> T>,
+}
+
+impl Client {
+    /// Creates a handle to the [`SharedValue`] called `name`, without contacting Redis.
+    ///
+    /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    pub fn shared_value<T>(&self, name: impl Into<String>) -> SharedValue<T> {
+        let name = name.into();
+        SharedValue {
+            key: Keys::qualified(&self.inner.settings.namespace, &name),
+            raw: RawLock::new(&self.inner, name, LockKind::SharedValue),
+            expiry: None,
+            marker: PhantomData,
+        }
+    }
+}
+
+impl<T> SharedValue<T> {
+    /// Sets the TTL of the lock, which bounds how long a crashed update blocks the next one.
+    ///
+    /// This does not make the value expire. See [`LockOptions::ttl`] for defaults and limits.
+    #[must_use]
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        self.with_options(LockOptions::new().ttl(ttl))
+    }
+
+    /// Applies the lock options that are set in `options`.
+    #[must_use]
+    pub fn with_options(mut self, options: LockOptions) -> Self {
+        self.raw.set_options(options);
+        self
+    }
+
+    /// Makes the value expire `expiry` after each write through this handle.
+    ///
+    /// A handle without this option preserves the expiry that the value already has. An expired
+    /// value is `T::default()` again.
+    ///
+    /// Must be between 50 ms and 365 days.
+    #[must_use]
+    pub fn with_expiry(mut self, expiry: Duration) -> Self {
+        self.expiry = Some(expiry);
+        self
+    }
+
+    /// Returns the name of the value.
+    pub fn name(&self) -> &str {
+        self.raw.name()
+    }
+
+    /// Fetches a snapshot of the lock's state, holder and waiters. It does not include the value.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Mutex::inspect`].
+    pub fn inspect(&self) -> Result<LockInfo> {
+        admin::inspect(&self.raw)
+    }
+
+    /// Revokes the lock from the update in progress, whose write then fails. Returns `false` if
+    /// there is none.
+    ///
+    /// The value is not affected.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Mutex::force_unlock`].
+    pub fn force_unlock(&self) -> Result<bool> {
+        admin::force_unlock(&self.raw)
+    }
+}
+
+impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
+    /// Modifies the value under its lock, blocking the current thread until that is available.
+    ///
+    /// Calls `f` at most once, and returns its output. Nothing is written if `f` panics, or if the
+    /// value serializes the same before and after. Once the write is confirmed, this returns `Ok`
+    /// even if the release fails.
+    ///
+    /// # Errors
+    ///
+    /// If [`Error::is_indeterminate`] returns `true`, the write may have taken effect. It is never
+    /// retried. To learn the outcome, record an operation ID in the value and look for it in the
+    /// next update. After any other error, nothing was written.
+    ///
+    /// - [`ErrorKind::Lost`] if the lock was lost before the write.
+    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or if the new value could not
+    ///   be read back, as with a NaN. [`set`](Self::set) and [`remove`](Self::remove) repair the
+    ///   former.
+    /// - [`ErrorKind::KeyConflict`] if the key holds something other than a string.
+    /// - [`ErrorKind::Unsupported`] on Redlock.
+    /// - Any error of [`Mutex::lock`], including [`ErrorKind::Deadlock`] for a nested update.
+    pub fn update<R>(&self, f: impl FnOnce(&mut T) -> R) -> Result<R> {
+        self.try_update(|value| Ok(f(value)))
+    }
+
+    /// Like [`update`](Self::update), with a closure that can fail. Nothing is written if it does.
+    ///
+    /// # Errors
+    ///
+    /// The closure's error, or any error of [`update`](Self::update).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let seats = client.shared_value::<u32>("seats:7");
+    /// let booking: Result<(), Box<dyn std::error::Error>> = seats.try_update(|seats| {
+    ///     *seats = seats.checked_sub(1).ok_or("sold out")?;
+    ///     Ok(())
+    /// });
+    /// assert_eq!(booking.unwrap_err().to_string(), "sold out");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn try_update<R, E: From<Error>>(
+        &self,
+        f: impl FnOnce(&mut T) -> Result<R, E>,
+    ) -> Result<R, E> {
+        self.try_update_with(Wait::forever(), f)
+    }
+
+    /// Like [`try_update`](Self::try_update), but waits for the lock with the timeout and
+    /// cancellation token of a [`Wait`].
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if the wait ends first. Other errors are
+    /// the same as for [`try_update`](Self::try_update).
+    pub fn try_update_with<R, E: From<Error>>(
+        &self,
+        wait: impl Into<Wait>,
+        f: impl FnOnce(&mut T) -> Result<R, E>,
+    ) -> Result<R, E> {
+        let guard = self.lock(&wait.into())?;
+        let (stored, is_expiring) = self.read_fenced(&guard)?;
+        let mut value = self.decode(stored)?;
+        let before = self.serialize(&value)?;
+
+        let output = f(&mut value)?;
+
+        let after = self.serialize(&value)?;
+        if after != before {
+            self.check_readable(&after)?;
+            self.write_fenced(&guard, &after, is_expiring)?;
+        }
+        Ok(output)
+    }
+
+    /// Replaces the value under its lock, without parsing what was stored.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`update`](Self::update), except that the stored data is never an error.
+    pub fn set(&self, value: &T) -> Result<()> {
+        let json = self.serialize(value)?;
+        self.check_readable(&json)?;
+        let guard = self.lock(&Wait::forever())?;
+        self.write_fenced(&guard, &json, false)
+    }
+
+    /// Deletes the value under its lock, without parsing it. Returns whether there was one.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`set`](Self::set).
+    pub fn remove(&self) -> Result<bool> {
+        let guard = self.lock(&Wait::forever())?;
+        let (existed,) = transaction(&[guard.lease()], redis::pipe().del(&self.key))?;
+        Ok(existed)
+    }
+
+    /// Fetches a snapshot of the value, without taking its lock.
+    ///
+    /// The snapshot may be stale after a failover. Use [`update`](Self::update) for any decision
+    /// that must hold until it is written.
+    ///
+    /// # Errors
+    ///
+    /// - [`ErrorKind::InvalidData`] or [`ErrorKind::KeyConflict`] if the stored data is not a `T`.
+    /// - [`ErrorKind::Unavailable`] if the server is unreachable.
+    /// - [`ErrorKind::InvalidName`] if the name is invalid.
+    /// - [`ErrorKind::Unsupported`] on Redlock.
+    pub fn get(&self) -> Result<T> {
+        self.get_within(self.raw.client.backend.budget())
+    }
+
+    /// Blocks the current thread while `condition` returns `true`, and returns the first snapshot
+    /// for which it does not.
+    ///
+    /// This polls [`get`](Self::get) with exponential backoff, from every 5 ms to every 500 ms, so
+    /// it may miss intermediate values. It takes no lock, and the value may change again before you
+    /// act on it. Outages are retried for as long as in [`Mutex::lock`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`wait_while_with`](Self::wait_while_with), because the client may have a
+    /// [maximum wait](ClientBuilder::max_wait) or a cancellation token.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let schema = client.shared_value::<u32>("schema-version");
+    /// # schema.set(&7)?;
+    /// // Serve requests only after another host has migrated the database.
+    /// schema.wait_while(|version| *version < 7)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn wait_while(&self, condition: impl FnMut(&T) -> bool) -> Result<T> {
+        self.wait_while_with(Wait::forever(), condition)
+    }
+
+    /// Like [`wait_while`](Self::wait_while), with the timeout and cancellation token of a [`Wait`].
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if the wait ends first. Other errors are
+    /// the same as for [`get`](Self::get).
+    pub fn wait_while_with(
+        &self,
+        wait: impl Into<Wait>,
+        mut condition: impl FnMut(&T) -> bool,
+    ) -> Result<T> {
+        self.raw.poll(&wait.into(), |budget| {
+            let value = self.get_within(budget)?;
+            Ok(if condition(&value) { None } else { Some(value) })
+        })
+    }
+
+    /// Callers drop the guard rather than unlock it, because a failed release cannot undo a write.
+    fn lock(&self, wait: &Wait) -> Result<RawGuard> {
+        if let Some(expiry) = self.expiry {
+            check_duration("expiry", expiry).map_err(|error| error.for_lock(self.name()))?;
+        }
+        self.raw.lock(MutexClaim, Queueing::Local, wait)
+    }
+
+    fn get_within(&self, budget: Budget) -> Result<T> {
+        // Validates the name, and rejects a forked process.
+        self.raw.keys()?;
+        match self.raw.client.backend.get(&self.key, budget) {
+            Ok(stored) => self.decode(stored),
+            Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
+                Err(self.not_a_string())
+            }
+            Err(failure) => Err(failure.error.for_lock(self.name())),
+        }
+    }
+
+    /// Returns the stored data and whether it has an expiry. A plain `GET` could reach a demoted
+    /// primary, which does not have this lock and may have missed earlier updates.
+    fn read_fenced(&self, guard: &RawGuard) -> Result<(Option<Vec<u8>>, bool)> {
+        let mut read = redis::pipe();
+        read.get(&self.key).pttl(&self.key);
+        let error = match transaction::<(_, i64)>(&[guard.lease()], &read) {
+            Ok((stored, expires_in)) => return Ok((stored, expires_in >= 0)),
+            Err(error) => error,
+        };
+        // Whatever became of this transaction, it wrote nothing, so the update is safe to retry.
+        Err(match error.kind() {
+            ErrorKind::Command if error.is_indeterminate() => self.not_a_string(),
+            ErrorKind::Indeterminate => Error::unavailable("the read of the value was interrupted")
+                .for_lock(self.name())
+                .with_nodes_of(&error),
+            _ => error.with_delivery(Delivery::NotApplied),
+        })
+    }
+
+    /// `is_expiring` says whether `json` is derived from a value that has an expiry.
+    fn write_fenced(&self, guard: &RawGuard, json: &[u8], is_expiring: bool) -> Result<()> {
+        let mut write = redis::pipe();
+        write.cmd("SET").arg(&self.key).arg(json);
+        if let Some(expiry) = self.expiry {
+            write.arg("PX").arg(expiry.as_millis());
+        } else if is_expiring {
+            // A value that has expired since the read must not come back without its expiry. The
+            // update then counts as having happened just before it expired.
+            write.arg("KEEPTTL").arg("XX");
+        } else {
+            write.arg("KEEPTTL");
+        }
+        transaction(&[guard.lease()], &write)
+    }
+
+    fn decode(&self, stored: Option<Vec<u8>>) -> Result<T> {
+        let Some(json) = stored else {
+            return Ok(T::default());
+        };
+        serde_json::from_slice(&json).map_err(|error| {
+            let (line, column) = (error.line(), error.column());
+            self.invalid_data("the stored JSON does not parse as")
+                .with_suffix(&format!(" (line {line}, column {column})"))
+                .with_hint("check the type, or repair the value with set() or remove()")
+        })
+    }
+
+    fn serialize(&self, value: &T) -> Result<Vec<u8>> {
+        serde_json::to_vec(value).map_err(|_| {
+            self.invalid_data("JSON cannot represent this")
+                .with_hint("check that map keys are strings or numbers")
+        })
+    }
+
+    /// Rejects JSON that would make every later read fail.
+    fn check_readable(&self, json: &[u8]) -> Result<()> {
+        serde_json::from_slice::<T>(json).map(drop).map_err(|_| {
+            self.invalid_data("the new value's JSON does not parse as")
+                .with_hint("check for a NaN or an infinity, which JSON cannot represent")
+        })
+    }
+
+    /// Omits serde's error, because that quotes the data, which may be secret.
+    fn invalid_data(&self, problem: &str) -> Error {
+        let message = format!("{problem} `{}`", type_name::<T>());
+        Error::new(ErrorKind::InvalidData, message).for_lock(self.name())
+    }
+
+    fn not_a_string(&self) -> Error {
+        let message = format!("key {:?} holds something other than a string", self.key);
+        Error::new(ErrorKind::KeyConflict, message).for_lock(self.name())
+    }
+}
+
+impl<T> Clone for SharedValue<T> {
+    fn clone(&self) -> Self {
+        Self {
+            raw: self.raw.clone(),
+            key: self.key.clone(),
+            expiry: self.expiry,
+            marker: PhantomData,
+        }
+    }
+}
+
+impl<T> fmt::Debug for SharedValue<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SharedValue").field(&self.raw).finish()
+    }
+}

@@ -1,0 +1,182 @@
+//! Eight processes update a `SharedValue` while holders are paused, killed and force-unlocked.
+//!
+//! `LEASEHOLD_INCREMENTS` sets the number of acknowledged updates in each test.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::env;
+
+use leasehold::{ErrorKind, SharedValue};
+use parking_lot::Mutex;
+use rstest::rstest;
+use serde::{Deserialize, Serialize};
+use test_support::prelude::*;
+
+const WORKERS: u64 = 8;
+const TTL: Duration = ms(300);
+/// Force-unlocks at arbitrary moments are paced by updates, so that they cannot starve a slow
+/// machine.
+const RANDOM_UNLOCK_INTERVAL: u64 = 15;
+
+#[derive(Default, Deserialize, Serialize)]
+struct Ledger {
+    total: u64,
+    by_writer: BTreeMap<String, u64>,
+}
+
+fn ledger(spec: &str) -> SharedValue<Ledger> {
+    let client = client_with_long_timeouts(builder_from_spec(spec));
+    client.shared_value("ledger").with_ttl(TTL)
+}
+
+/// Makes one update, and returns the new total if it is acknowledged. No reply is ever lost here,
+/// so every other update must leave no trace.
+fn update(ledger: &SharedValue<Ledger>, writer: &str, after_read: impl FnOnce()) -> Option<u64> {
+    let result = ledger.update(|ledger| {
+        after_read();
+        *ledger.by_writer.entry(writer.into()).or_default() += 1;
+        ledger.total += 1;
+        ledger.total
+    });
+    if let Err(error) = &result {
+        let is_lost = error.kind() == ErrorKind::Lost;
+        assert!(is_lost || error.is_retryable(), "{error}");
+    }
+    result.ok()
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn worker() {
+    let args = child_args();
+    let (ledger, writer) = (ledger(&args[0]), std::process::id().to_string());
+    let [mut remaining, stall_interval] = [&args[1], &args[2]].map(|n| n.parse::<u64>().unwrap());
+    let mut reads = 0;
+    while remaining > 0 {
+        let total = update(&ledger, &writer, || {
+            reads += 1;
+            if reads % stall_interval == 0 {
+                send_line("stalled");
+                recv_line();
+            }
+        });
+        if let Some(total) = total {
+            remaining -= 1;
+            send_line(total.to_string());
+        } else {
+            send_line("rejected");
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    Pause,
+    Kill,
+    ForceUnlock,
+}
+
+const FAULTS: [Fault; 3] = [Fault::Pause, Fault::Kill, Fault::ForceUnlock];
+
+#[derive(Default)]
+struct Observed {
+    /// The total that each acknowledged update returned.
+    totals: BTreeSet<u64>,
+    by_writer: BTreeMap<String, u64>,
+    /// The faults that hit a holder between its read and its write.
+    hits: BTreeMap<Fault, u64>,
+    random_unlocks: u64,
+}
+
+impl Observed {
+    fn acknowledge(&mut self, writer: &str, total: u64) {
+        assert!(self.totals.insert(total), "two updates returned {total}");
+        *self.by_writer.entry(writer.into()).or_default() += 1;
+    }
+}
+
+/// Runs a worker until it and its replacements have made `quota` updates.
+fn supervise(spec: &str, quota: u64, first_fault: usize, observed: &Mutex<Observed>) {
+    let ledger = ledger(spec);
+    let stall_interval = (quota / 20).max(20);
+    let spawn = |remaining: u64| {
+        let builder = Child::builder(worker).arg(spec);
+        builder.arg(remaining).arg(stall_interval).spawn()
+    };
+    let mut faults = FAULTS.into_iter().cycle().skip(first_fault);
+    let (mut child, mut remaining) = (spawn(quota), quota);
+    while remaining > 0 {
+        let line = child.recv_line(secs(120));
+        if let Ok(total) = line.parse() {
+            observed.lock().acknowledge(&child.pid().to_string(), total);
+            remaining -= 1;
+            if total % RANDOM_UNLOCK_INTERVAL == 0 && ledger.force_unlock().unwrap() {
+                observed.lock().random_unlocks += 1;
+            }
+        }
+        if line != "stalled" {
+            continue;
+        }
+        let holders = ledger.inspect().unwrap().holders;
+        if holders
+            .first()
+            .is_none_or(|holder| holder.pid != child.pid())
+        {
+            child.send_line("resume");
+            continue;
+        }
+
+        let fault = faults.next().unwrap();
+        match fault {
+            Fault::Pause => {
+                child.pause();
+                thread::sleep(TTL);
+            }
+            Fault::Kill => drop(child.kill()),
+            Fault::ForceUnlock => drop(ledger.force_unlock().unwrap()),
+        }
+        // Makes the worker's value stale, even if the other workers are done.
+        eventually_within(secs(120), "another update succeeds", || {
+            let total = update(&ledger, "supervisor", || ());
+            total
+                .inspect(|total| observed.lock().acknowledge("supervisor", *total))
+                .is_some()
+        });
+        if fault == Fault::Kill {
+            child = spawn(remaining);
+        } else {
+            child.resume();
+            child.send_line("resume");
+            assert_eq!(child.recv_line(secs(120)), "rejected", "after {fault:?}");
+        }
+        *observed.lock().hits.entry(fault).or_default() += 1;
+    }
+    child.assert_success(TIMEOUT);
+}
+
+#[rstest]
+#[case::standalone(Standalone::start)]
+#[case::sentinel(Sentinel::start)]
+#[case::cluster(|| Cluster::with_args([]))]
+fn no_update_is_lost_or_applied_twice<T: Topology>(#[case] start: fn() -> T) {
+    let _serial = serialize_cpu_heavy();
+    let servers = start();
+    let updates: u64 = env::var("LEASEHOLD_INCREMENTS").map_or(400, |n| n.parse().unwrap());
+    let (spec, observed) = (servers.spec(), Mutex::default());
+    for_each(0..WORKERS as usize, |worker| {
+        supervise(&spec, updates.div_ceil(WORKERS), worker, &observed);
+    });
+
+    let (observed, stored) = (observed.into_inner(), ledger(&spec).get().unwrap());
+    let Observed {
+        hits,
+        random_unlocks,
+        ..
+    } = &observed;
+    println!(
+        "{} updates, {hits:?}, {random_unlocks} random unlocks",
+        stored.total
+    );
+    assert_eq!(stored.by_writer, observed.by_writer);
+    assert!(observed.totals.iter().copied().eq(1..=stored.total));
+    assert!(hits.keys().eq(&FAULTS), "a fault never hit a holder");
+}

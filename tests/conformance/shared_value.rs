@@ -1,0 +1,422 @@
+//! `SharedValue` on every topology that supports it.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use leasehold::ErrorKind::*;
+use leasehold::{Result, SharedValue};
+use rstest::rstest;
+use rstest_reuse::{apply, template};
+use serde::{Deserialize, Serialize};
+use test_support::prelude::*;
+
+const NAME: &str = "stock";
+const LOCK_KEY: &str = "{stock}:lh:value";
+const HOUR: Duration = secs(3600);
+
+#[template]
+#[rstest]
+#[case::standalone(Standalone::start())]
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::start())]
+fn deployments(#[case] servers: impl Topology) {}
+
+#[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
+struct Stock {
+    available: u32,
+}
+
+fn value<T>(servers: &impl Topology) -> SharedValue<T> {
+    client_with_long_timeouts(servers.builder()).shared_value(NAME)
+}
+
+/// Returns a handle that bypasses the proxy.
+fn rival(servers: &impl Topology) -> SharedValue<u32> {
+    servers.direct_client().shared_value(NAME)
+}
+
+fn stored(servers: &impl Topology) -> Option<String> {
+    get(&mut servers.connection(), NAME)
+}
+
+fn increment(value: &SharedValue<u32>) -> Result<u32> {
+    value.update(|count| {
+        *count += 1;
+        *count
+    })
+}
+
+fn is_free<T>(value: &SharedValue<T>) -> bool {
+    value.inspect().unwrap().state == LockState::Free
+}
+
+#[apply(deployments)]
+fn value_is_json_at_its_name_in_the_namespace(servers: impl Topology) -> TestResult {
+    let client = client_with_long_timeouts(servers.builder().namespace("shop"));
+    for name in ["tea", "{tea}:green"] {
+        let (stock, key) = (client.shared_value::<Stock>(name), format!("shop:{name}"));
+        assert_eq!(stock.get()?, Stock::default());
+        stock.update(|stock| stock.available += 3)?;
+        let json: String = servers.node().query(&format!("GET {key}"));
+        assert_eq!(json, r#"{"available":3}"#);
+        assert_eq!(servers.node().query::<i64>(&format!("PTTL {key}")), -1);
+        assert_eq!(stock.get()?, Stock { available: 3 });
+        assert_eq!([stock.remove()?, stock.remove()?], [true, false]);
+        assert_eq!(stock.get()?, Stock::default());
+    }
+    Ok(())
+}
+
+#[apply(deployments)]
+fn concurrent_updates_are_serialized(servers: impl Topology) -> TestResult {
+    let clients = [(); 2].map(|()| value::<u32>(&servers));
+    for_each(0..6, |thread| {
+        for _ in 0..20 {
+            increment(&clients[thread % 2]).unwrap();
+        }
+    });
+    assert_eq!(clients[0].get()?, 120);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn every_write_waits_for_the_lock_and_no_read_does(servers: impl Topology) -> TestResult {
+    let writes: [fn(SharedValue<u32>) -> Result<()>; 3] = [
+        |value| increment(&value).map(drop),
+        |value| value.set(&7),
+        |value| value.remove().map(drop),
+    ];
+    let (value, holder) = (value::<u32>(&servers), rival(&servers));
+    for (write, expected) in writes.into_iter().zip([3, 7, 0]) {
+        holder.set(&1)?;
+        let writer = holder.update(|count| {
+            *count = 2;
+            let waiter = value.clone();
+            let writer = thread::spawn(move || write(waiter));
+            eventually("it is queued", || {
+                holder.inspect().unwrap().waiter_count == 1
+            });
+            assert_eq!(value.get().unwrap(), 1);
+            assert_eq!(value.wait_while(|_| false).unwrap(), 1);
+            writer
+        })?;
+        join_thread(writer)?;
+        assert_eq!(value.get()?, expected);
+    }
+    Ok(())
+}
+
+#[apply(deployments)]
+fn read_is_fenced(servers: impl Topology) {
+    let (value, rival) = (value::<u32>(&servers), rival(&servers));
+    let revoke = move |r: &Request| r.name() == "WATCH" && rival.force_unlock().unwrap();
+    servers.proxy().once(revoke, Action::DelayReply(ms(0)));
+    let result = value.update(|_| panic!("the closure saw an unfenced read"));
+    assert_lost(result, LossReason::Revoked);
+}
+
+#[apply(deployments)]
+fn write_is_fenced(servers: impl Topology) -> TestResult {
+    let (value, rival) = (value::<u32>(&servers), rival(&servers));
+    let result = value.update(|count| {
+        assert!(rival.force_unlock().unwrap());
+        on_other_thread(|| rival.set(&7)).unwrap();
+        *count += 1;
+    });
+    assert_lost(result, LossReason::Revoked);
+    assert_eq!(value.get()?, 7);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn list_and_force_unlock_see_only_the_lock(servers: impl Topology) -> TestResult {
+    let (value, client) = (value::<u32>(&servers), servers.direct_client());
+    // With an expiry, the data looks like another library's lock.
+    value.clone().with_expiry(HOUR).set(&7)?;
+    assert!(client.list("*")?.is_empty() && !value.force_unlock()?);
+    value.update(|_| {
+        assert!(servers.node().exists(LOCK_KEY));
+        let [lock] = &client.list("*").unwrap()[..] else {
+            panic!("expected one lock");
+        };
+        assert_eq!((&*lock.name, lock.kind), (NAME, LockKind::SharedValue));
+        assert!(value.force_unlock().unwrap());
+    })?;
+    assert_eq!(value.get()?, 7);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn write_preserves_the_expiry_unless_the_handle_sets_one(servers: impl Topology) -> TestResult {
+    let value = value::<u32>(&servers);
+    let expires_in = |expiry| (expiry - secs(600)..=expiry).contains(&servers.node().ttl(NAME));
+    value.clone().with_expiry(HOUR).set(&1)?;
+    increment(&value)?;
+    assert!(expires_in(HOUR) && value.get()? == 2);
+    value.set(&5)?;
+    assert!(expires_in(HOUR));
+    increment(&value.clone().with_expiry(2 * HOUR))?;
+    assert!(expires_in(2 * HOUR) && value.get()? == 6);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn value_that_expires_during_an_update_stays_expired(servers: impl Topology) -> TestResult {
+    let value = value::<u32>(&servers);
+    value.clone().with_expiry(HOUR).set(&1)?;
+    value.update(|count| {
+        servers.node().query::<()>("PEXPIRE stock 0");
+        *count += 1;
+    })?;
+    assert_eq!(stored(&servers), None);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn failing_or_panicking_closure_leaves_the_value_unchanged(servers: impl Topology) -> TestResult {
+    let value = value::<u32>(&servers);
+    value.set(&1)?;
+    let failed: TestResult = value.try_update(|count| {
+        *count = 2;
+        Err("out of stock".into())
+    });
+    assert_eq!(failed.unwrap_err().to_string(), "out of stock");
+    assert!(is_free(&value) && value.get()? == 1);
+
+    let update = || {
+        value.update(|count| {
+            *count = 2;
+            resume_unwind(Box::new(()))
+        })
+    };
+    assert!(catch_unwind(AssertUnwindSafe(update)).is_err());
+    assert!(is_free(&value) && value.get()? == 1);
+    assert_eq!(increment(&value)?, 2);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn only_a_change_is_written_and_it_drops_unknown_fields(servers: impl Topology) -> TestResult {
+    let stock = value::<Stock>(&servers);
+    stock.update(|_| ())?;
+    assert_eq!(stored(&servers), None);
+
+    let json = r#"{"origin":"Assam","available":3}"#;
+    servers.node().query::<()>(&format!("SET stock {json}"));
+    stock.update(|stock| stock.available = 3)?;
+    assert_eq!(stored(&servers).unwrap(), json);
+    stock.update(|stock| stock.available = 2)?;
+    assert_eq!(stored(&servers).unwrap(), r#"{"available":2}"#);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn value_that_could_not_be_read_back_is_rejected(servers: impl Topology) -> TestResult {
+    let price = value::<f64>(&servers);
+    price.set(&1.5)?;
+    assert_err(price.update(|price| *price = f64::NAN), InvalidData);
+    assert_err(price.set(&f64::INFINITY), InvalidData);
+    let grid = value::<BTreeMap<(u8, u8), u8>>(&servers);
+    assert_err(grid.set(&BTreeMap::from([((0, 0), 0)])), InvalidData);
+    assert_eq!(price.get()?, 1.5);
+    Ok(())
+}
+
+/// By default, serde_json parses some floats inexactly, so unrelated updates would change them.
+#[test]
+fn standalone_floats_are_read_back_exactly() -> TestResult {
+    let servers = Standalone::start();
+    let floats: Vec<f64> = (1..1000).map(|n| f64::from(n).sqrt().recip()).collect();
+    value(&servers).set(&floats)?;
+    assert_eq!(value::<Vec<f64>>(&servers).get()?, floats);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn unparsable_data_is_an_error_until_it_is_repaired(servers: impl Topology) -> TestResult {
+    let (stock, node) = (value::<Stock>(&servers), servers.node());
+    let dump = || node.query::<Vec<u8>>("DUMP stock");
+    for (corrupt, kind) in [
+        ("SET stock s3cret", InvalidData),
+        (r#"SET stock {"available":"s3cret"}"#, InvalidData),
+        ("HSET stock available s3cret", KeyConflict),
+    ] {
+        node.query::<()>(corrupt);
+        let before = dump();
+        for result in [
+            stock.get(),
+            stock.wait_while(|_| true),
+            stock.update(|_| panic!("the closure was called")),
+        ] {
+            let error = assert_err(result, kind);
+            assert!(!error.is_indeterminate() && !format!("{error:?}").contains("s3cret"));
+        }
+        assert!(is_free(&stock) && dump() == before);
+
+        assert!(stock.remove()?);
+        node.query::<()>(corrupt);
+        stock.set(&Stock { available: 1 })?;
+        assert_eq!(stock.get()?.available, 1);
+        assert!(stock.remove()?);
+    }
+    Ok(())
+}
+
+#[apply(deployments)]
+fn confirmed_write_succeeds_although_the_release_fails(servers: impl Topology) -> TestResult {
+    let client = client_with_long_timeouts(servers.builder());
+    let value = client.shared_value(NAME);
+    let release = |r: &Request| r.runs("release");
+    servers.proxy().once(release, reply_with("-ERR broken"));
+    assert_eq!(increment(&value)?, 1);
+    assert_eq!((client.metrics().release_errors, value.get()?), (1, 1));
+    Ok(())
+}
+
+#[apply(deployments)]
+fn indeterminate_write_is_reported_and_not_retried(servers: impl Topology) -> TestResult {
+    let value = value::<u32>(&servers);
+    for (fault, expected) in [
+        (Action::DisconnectBeforeRequest, 0),
+        (Action::DisconnectBeforeReply, 1),
+    ] {
+        let result = value.update(|count| {
+            *count += 1;
+            servers.proxy().once(named("EXEC"), fault);
+        });
+        assert!(!assert_err(result, Indeterminate).is_retryable());
+        assert_eq!(value.update(|count| *count)?, expected);
+    }
+    Ok(())
+}
+
+#[apply(deployments)]
+fn interrupted_read_is_safe_to_retry(servers: impl Topology) -> TestResult {
+    let value = value::<u32>(&servers);
+    servers
+        .proxy()
+        .once(named("EXEC"), Action::DisconnectBeforeReply);
+    assert!(assert_err(increment(&value), Unavailable).is_retryable());
+    assert_eq!(increment(&value)?, 1);
+    Ok(())
+}
+
+#[apply(deployments)]
+fn update_can_time_out_and_detects_nesting(servers: impl Topology) -> TestResult {
+    let value = value::<u32>(&servers);
+    value.update(|_| {
+        assert_err(increment(&value), Deadlock);
+        let waited = on_other_thread(|| value.try_update_with(ms(50), |_| Ok(())));
+        assert_err(waited, TimedOut);
+    })?;
+    Ok(())
+}
+
+#[apply(deployments)]
+fn wait_while_polls_through_an_outage_until_the_value_changes(
+    servers: impl Topology,
+) -> TestResult {
+    let (value, rival) = (value::<u32>(&servers), rival(&servers));
+    let outage = servers
+        .proxy()
+        .rule(named("GET"), loading_error(), Times::N(3));
+    let mut seen = Vec::new();
+    let last = value.wait_while(|count| {
+        seen.push(*count);
+        rival.set(&(count + 1)).unwrap();
+        *count < 2
+    })?;
+    assert_eq!((last, seen, outage.hits()), (2, vec![0, 1, 2], 3));
+    Ok(())
+}
+
+#[apply(deployments)]
+fn wait_while_backs_off_until_it_times_out_or_is_cancelled(servers: impl Topology) -> TestResult {
+    let value = value::<u32>(&servers);
+    assert_err(
+        value.wait_while_with(Wait::immediate(), |_| true),
+        WouldBlock,
+    );
+
+    let (start, mut polls) = (Instant::now(), 0);
+    let result = value.wait_while_with(secs(1), |_| {
+        polls += 1;
+        true
+    });
+    assert_err(result, TimedOut);
+    // The delays double from 5 ms, so the ninth poll would be due after 1,135 ms.
+    assert!(start.elapsed() >= secs(1) && polls <= 8, "{polls} polls");
+
+    let stop = CancellationToken::new();
+    let result = value.wait_while_with(Wait::forever().cancelled_by(&stop), |_| {
+        stop.cancel();
+        true
+    });
+    assert_err(result, Cancelled);
+    Ok(())
+}
+
+#[test]
+fn standalone_wait_while_gives_up_after_a_long_outage() {
+    let servers = Standalone::start();
+    let value = value::<u32>(&servers).with_ttl(secs(1));
+    servers.proxy.partition();
+    let (elapsed, result) = timed(|| value.wait_while(|_| true));
+    assert_err(result, Unavailable);
+    assert_in_time(elapsed, secs(5), "the wait");
+}
+
+#[test]
+fn standalone_invalid_name_or_expiry_is_rejected_before_anything_is_sent() {
+    let servers = Standalone::start();
+    let unnamed = servers.client().shared_value("");
+    assert_err(unnamed.get(), InvalidName);
+    assert_err(increment(&unnamed), InvalidName);
+    let fleeting = value(&servers).with_expiry(ms(1));
+    assert_eq!(
+        assert_err(fleeting.set(&1), InvalidOptions).option(),
+        Some("expiry")
+    );
+    assert!(servers.proxy.commands().is_empty());
+}
+
+#[test]
+fn replicated_write_without_an_acknowledgment_is_indeterminate() -> TestResult {
+    let servers = Replicated::start();
+    let value = value::<u32>(&servers);
+    let lose_acknowledgment = || servers.proxy().once(named("WAIT"), reply_with(":0"));
+    let result = value.update(|count| {
+        *count += 1;
+        lose_acknowledgment();
+    });
+    assert!(assert_err(result, Replication).is_indeterminate());
+    assert_eq!(value.get()?, 1);
+    Ok(())
+}
+
+#[test]
+fn cluster_get_follows_a_migrating_value() -> TestResult {
+    let cluster = ClusterFixture::start(2, 0);
+    let (name, client) = (cluster.name_on(NAME, 0), cluster.builder().build()?);
+    let (value, slot) = (client.shared_value(&name), cluster.slot(&name));
+    value.set(&7)?;
+    cluster.begin_migration(slot, 0, 1);
+    cluster.migrate_key(&name, 0, 1);
+    assert_eq!(value.get()?, 7);
+    cluster.migrate_key(&format!("{{{name}}}:lh:value:record"), 0, 1);
+    cluster.finish_migration(slot, 1);
+    assert_eq!((value.get()?, increment(&value)?), (7, 8));
+    Ok(())
+}
+
+#[test]
+fn redlock_is_unsupported() {
+    let servers = Redlock::start();
+    let value = value::<u32>(&servers);
+    assert_err(increment(&value), Unsupported);
+    assert_err(value.set(&1), Unsupported);
+    assert_err(value.remove(), Unsupported);
+    assert_err(value.get(), Unsupported);
+    assert_err(value.wait_while(|_| true), Unsupported);
+    assert!(servers.proxy().commands().is_empty());
+}
