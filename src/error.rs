@@ -393,6 +393,8 @@ pub enum LossReason {
     /// A transaction had an indeterminate outcome. It may still reach the server, so nothing else
     /// may be done under this lease.
     IndeterminateTransaction,
+    /// The holder gave the lock up with [`Lease::abandon`](crate::Lease::abandon).
+    Abandoned,
     /// The guard was dropped or unlocked.
     Released,
     /// The write guard was downgraded. The read guard has a lease of its own.
@@ -409,6 +411,7 @@ impl fmt::Display for LossReason {
             Self::FixedLeaseExpired => "lost because its fixed lease expired",
             Self::MaxHoldExceeded => "lost because it exceeded its maximum hold time",
             Self::IndeterminateTransaction => "given up after an indeterminate transaction",
+            Self::Abandoned => "abandoned by its holder",
             Self::Released => "already released",
             Self::Downgraded => "downgraded to a read lock",
             Self::Forked => "held by the parent of this forked process",

@@ -259,8 +259,9 @@ impl RawGuard {
     /// the server must recognize retries and decide whether it still counts.
     pub(crate) fn finish_confirmed(mut self, outcome: Outcome) -> Result<()> {
         if let Err(lost) = self.lease.check()
-            && let Some(LossReason::Forked | LossReason::IndeterminateTransaction) =
-                lost.loss_reason()
+            && let Some(
+                LossReason::Forked | LossReason::IndeterminateTransaction | LossReason::Abandoned,
+            ) = lost.loss_reason()
         {
             // Nothing may be done under this lease, which an ordinary release reports.
             return self.finish(outcome);

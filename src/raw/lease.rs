@@ -221,6 +221,30 @@ impl Lease {
         &self.state.ended.receiver
     }
 
+    /// Gives the lock up as a crash would, because the critical section was cut short.
+    ///
+    /// The lease is lost from now on and is no longer renewed. Dropping the guard then frees the
+    /// lock [in the background](crate::Client::flush), and the next holder's predecessor is
+    /// [`Predecessor::Abandoned`]. This has no effect if the lease has already ended.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # fn export() -> std::io::Result<()> { Ok(()) }
+    /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
+    /// let guard = client.mutex("export").lock()?;
+    /// if export().is_err() {
+    ///     // Tells the next holder to remove the partial files.
+    ///     guard.lease().abandon();
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn abandon(&self) {
+        if self.is_held() {
+            self.state.lose(LossReason::Abandoned);
+        }
+    }
+
     /// Records in the log and the metrics that a resource rejected this lease's fencing token.
     pub fn stale_write_rejected(&self) {
         self.state.emit(EventKind::StaleWriteRejected);

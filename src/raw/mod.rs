@@ -19,8 +19,9 @@
 //! only move the deadline forward. It then ends exactly once, in one of two ways:
 //!
 //! - It is *finished* by its guard, with a release or a downgrade.
-//! - It is *lost* when its deadline passes, the server denies having it, or a transaction under it
-//!   is indeterminate. Whichever thread notices first records the reason and signals `ended`.
+//! - It is *lost* when its deadline passes, the server denies having it, a transaction under it is
+//!   indeterminate, or its holder abandons it. Whichever thread notices first records the reason
+//!   and signals `ended`.
 //!
 //! Both are final, so a late reply never revives a lease.
 //!

@@ -70,6 +70,23 @@ fn hold_limit_terminates_a_hung_command(cli: Cli, #[values("--lease", "--max-hol
 }
 
 #[rstest]
+fn command_that_is_cut_short_abandons_its_lock(cli: Cli) -> TestResult {
+    let is_abandoned = |info: leasehold::inspect::LockInfo| {
+        !info.is_locked() && matches!(info.predecessor, Predecessor::Abandoned { .. })
+    };
+    let runs = ["run", "once"]
+        .map(|subcommand| cli.start(&format!("{subcommand} --max-hold 6"), &exit_on_sigterm()));
+    for mut run in runs {
+        run.finish().code(75);
+    }
+    assert!(is_abandoned(cli.mutex().inspect()?));
+    assert!(is_abandoned(cli.rw_lock().inspect()?));
+    assert!(is_abandoned(cli.client.job("job").inspect()?));
+    assert_eq!(cli.json("history job")[0]["outcome"], "abandoned");
+    Ok(())
+}
+
+#[rstest]
 fn pause_longer_than_the_ttl_terminates_the_command(cli: Cli) -> TestResult {
     let mut run = cli.start("run --ttl 3", &exit_on_sigterm());
     run.signal(Signal::STOP);

@@ -261,3 +261,17 @@ fn redlock_mutex_reports_a_crash_to_the_next_holder_only() -> TestResult {
     assert_eq!(*lock_without(&redlock, 1)?.predecessor(), Clean);
     Ok(())
 }
+
+#[apply(all_combinations)]
+fn abandoned_lock_is_freed_and_reported_as_a_crash(env: Env) -> TestResult {
+    let guard = env.lock.lock()?;
+    let token = guard.fencing_token().get();
+    guard.abandon();
+    assert_lost(guard.unlock(), LossReason::Abandoned);
+    let next = env.rival.try_lock_for(TIMEOUT)?;
+    assert_eq!(
+        abandoned_token(&next),
+        (!env.kind.is_shared()).then_some(token)
+    );
+    Ok(())
+}

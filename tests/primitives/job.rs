@@ -276,6 +276,16 @@ mod late_completion {
     }
 
     #[test]
+    fn is_rejected_after_the_run_was_abandoned() -> TestResult {
+        let (_server, job) = setup_job();
+        let run = begin(&job);
+        run.lease().abandon();
+        assert_lost(run.complete(), LossReason::Abandoned);
+        assert!(call(&job)?);
+        Ok(())
+    }
+
+    #[test]
     fn is_accepted_after_an_eviction() -> TestResult {
         let (server, job) = setup_job();
         let run = begin(&job);

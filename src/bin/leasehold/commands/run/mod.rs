@@ -29,7 +29,7 @@ use crate::supervision::signals::{Origin, Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, Supervisor};
 use lock::{Guard, Mode};
 use progress::Progress;
-use release::{ROLLBACK_TIMEOUT, release, rollback};
+use release::{ROLLBACK_TIMEOUT, abandon, release, rollback};
 
 /// Returns the exit status of the command, unless the lock was lost.
 pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> {
@@ -99,10 +99,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
             Ok(release(guard, &client, job, &signals, exit_code(signal)))
         }
         Outcome::LockLost => {
-            if let Guard::Job(run) = guard {
-                // If the lease has already ended, the attempt is recorded as abandoned instead.
-                let _ = run.fail(LOST.into());
-            }
+            abandon(guard, &client);
             Ok(LOST)
         }
         Outcome::Unkillable => {

@@ -30,6 +30,16 @@ pub(super) fn rollback(guard: Guard, client: &Client) {
     }
 }
 
+/// Releases a lock whose command was cut short. The lease may still be valid, but the next holder
+/// must not find a clean predecessor.
+pub(super) fn abandon(guard: Guard, client: &Client) {
+    for lease in guard.leases() {
+        lease.abandon();
+    }
+    drop(guard);
+    client.flush(ROLLBACK_TIMEOUT);
+}
+
 /// Releases the lock after the command has exited with `code`, and returns the CLI's exit code.
 pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signals, code: u8) -> u8 {
     let (start, remaining) = (Instant::now(), guard.lease().remaining());
