@@ -121,3 +121,23 @@ fn zombies_do_not_delay_the_release(cli: Cli) {
         cli.sh(&run).finish().code(143);
     }
 }
+
+#[rstest]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires GNU env and /proc")]
+fn inherited_signal_mask_applies_only_to_the_command(cli: Cli) {
+    let (blocked, print_mask) = (
+        "exec env --block-signal=CHLD,TERM",
+        "grep SigBlk /proc/self/status",
+    );
+    let mask = cli
+        .sh(&format!("{blocked} {print_mask}"))
+        .stdout
+        .expect("\n");
+    let run = format!("{blocked} leasehold run job -- {print_mask}");
+    cli.sh(&run).finish().success().stdout(mask + "\n");
+
+    let _guard = cli.mutex().try_lock().unwrap();
+    let mut waiter = cli.sh(&run);
+    wait_for_queue(1, || cli.mutex().inspect());
+    waiter.signal(Signal::TERM).finish().code(143);
+}

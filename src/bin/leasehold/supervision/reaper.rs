@@ -112,6 +112,8 @@ fn run(socket: &UnixStream) -> io::Result<()> {
     })?;
 
     let command = spawn(&request)?;
+    // The command has inherited the original mask. If it has already exited, SIGCHLD is pending.
+    signals::unblock(&[SIGCHLD]);
     if request.group == Group::Inherited {
         // Leave the shell job's group, to survive a SIGKILL to it. Leave its session too: a parent
         // in the same session would make the kernel assume that a shell can resume a stopped job.

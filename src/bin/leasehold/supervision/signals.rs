@@ -66,6 +66,8 @@ impl Signals {
         let termination = Arc::new(OnceLock::new());
         let first_termination = termination.clone();
         let listen = move || {
+            // Only on this thread, so that the reaper inherits the original mask.
+            unblock(&[]);
             let mut last: Option<(i32, Instant)> = None;
             for origin in signals.forever() {
                 let number = origin.signal;
@@ -104,6 +106,21 @@ impl Signals {
 pub(super) fn install(extra: &[i32]) -> io::Result<Handlers> {
     let forwarded = FORWARDED.iter().filter(|signal| !is_ignored(**signal));
     Handlers::new(forwarded.chain(extra))
+}
+
+/// Unblocks `extra` and the forwarded signals on the current thread. The signal mask is inherited
+/// across `exec`, and a handler never runs if every thread blocks its signal.
+#[expect(unsafe_code, reason = "no safe API changes the signal mask")]
+pub(super) fn unblock(extra: &[i32]) {
+    // SAFETY: `sigemptyset` initializes the set, and the previous mask is not requested.
+    unsafe {
+        let mut set: libc::sigset_t = mem::zeroed();
+        libc::sigemptyset(&mut set);
+        for signal in FORWARDED.iter().chain(extra) {
+            libc::sigaddset(&mut set, *signal);
+        }
+        libc::pthread_sigmask(libc::SIG_UNBLOCK, &set, ptr::null_mut());
+    }
 }
 
 /// Returns whether SIGHUP is ignored, as it is under `nohup`.
