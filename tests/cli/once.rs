@@ -244,7 +244,8 @@ fn invalid_schedule_is_rejected_before_connecting(mut cli: Cli) -> TestResult {
     for (flags, text) in [
         ("--schedule '0 3 * *'", "five fields"),
         ("--schedule '0 0 3 * * *'", "five fields"),
-        ("--schedule '0 24 * * *'", "--schedule"),
+        ("--schedule '0 24 * * *'", "hour field is invalid"),
+        ("--schedule '0 3 * * 8'", "day of week field is invalid"),
         ("--schedule '*/0 * * * *'", "--schedule"),
         ("--schedule '60/5 * * * *'", "--schedule"),
         ("--schedule '/5 * * * *'", "--schedule"),

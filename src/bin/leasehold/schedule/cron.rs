@@ -10,6 +10,14 @@ use croner::parser::{CronParser, FixedTimeRule};
 
 /// The last value of each field in robfig/cron, where Sunday is only 0.
 const MAXIMA: [u8; 5] = [59, 23, 31, 12, 6];
+/// The name of each field, and its valid values.
+const FIELDS: [(&str, &str); 5] = [
+    ("minute", "0-59"),
+    ("hour", "0-23"),
+    ("day of month", "1-31"),
+    ("month", "1-12 or JAN-DEC"),
+    ("day of week", "0-7 or SUN-SAT"),
+];
 /// Any step of at least this size selects only the start of its range.
 const MAX_STEP: u64 = 1000;
 
@@ -51,8 +59,9 @@ pub(super) fn parse(fields: &[&str], dialect: Dialect) -> Result<Cron, String> {
         ["@every", _] => return Err("use --every for a fixed period".into()),
         [nickname] if nickname.starts_with('@') => CronParser::new().parse(nickname),
         [_, _, _, _, _] if !may_be_secret => {
-            let [minute, hour, day, month, weekday] =
-                array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
+            let translated = array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
+            check_fields(&translated)?;
+            let [minute, hour, day, month, weekday] = translated;
             // croner has no rule under which no job is fixed-time, but a wildcard in the seconds
             // field has that effect. `*/60` selects only second 0.
             let (rule, second) = if dialect.is_fixed_time(&minute, &hour) {
@@ -68,7 +77,21 @@ pub(super) fn parse(fields: &[&str], dialect: Dialect) -> Result<Cron, String> {
         }
         _ => return Err("expected five fields in quotes, such as '0 3 * * *', or @daily".into()),
     };
-    parsed.map_err(|e| e.to_string())
+    parsed.map_err(|e| e.to_string().trim_end_matches('.').into())
+}
+
+/// Parses each field on its own, because croner's errors do not say which one is invalid.
+fn check_fields(fields: &[String; 5]) -> Result<(), String> {
+    for (i, (name, values)) in FIELDS.into_iter().enumerate() {
+        let mut alone = ["*"; 5];
+        alone[i] = &fields[i];
+        if CronParser::new().parse(&alone.join(" ")).is_err() {
+            return Err(format!(
+                "the {name} field is invalid (its values are {values})"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Rewrites the syntax that only robfig/cron accepts, and leaves anything else unchanged.
