@@ -351,7 +351,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
         }
         _ if mentions(&["without any password configured"]) => Failure::not_applied(
             error(ErrorKind::AccessDenied)
-                .with_hint("the server has no password, so remove it from the URL"),
+                .with_hint("the server has no password, so connect without one"),
         ),
         _ if mentions(&FORBIDDEN_COMMAND) => {
             let hint = "allow the command in the user's ACL permissions and the server's settings";

@@ -27,7 +27,20 @@ impl fmt::Debug for Tls {
 
 impl Tls {
     pub(crate) fn is_configured(&self) -> bool {
-        self.roots.is_some() || self.identity.is_some() || self.insecure
+        self.first_option().is_some()
+    }
+
+    /// Returns the name of an option that is set.
+    fn first_option(&self) -> Option<&'static str> {
+        if self.roots.is_some() {
+            Some("tls_roots")
+        } else if self.identity.is_some() {
+            Some("tls_identity")
+        } else if self.insecure {
+            Some("tls_insecure")
+        } else {
+            None
+        }
     }
 
     /// Adds these settings to `info`. Fails if either would be ignored, or is invalid.
@@ -46,10 +59,14 @@ impl Tls {
             )),
             #[cfg(feature = "tls")]
             ConnectionAddr::TcpTls { .. } => self.configure(info),
-            _ if self.is_configured() => Err(Error::invalid(
-                "TLS options were given for a connection without TLS; use a rediss:// URL",
-            )),
-            _ => Ok(info),
+            _ => match self.first_option() {
+                Some(option) => {
+                    let message =
+                        "cannot be used for a connection without TLS; use a rediss:// URL";
+                    Err(Error::invalid(message).for_option(option))
+                }
+                None => Ok(info),
+            },
         }
     }
 

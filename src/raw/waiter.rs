@@ -15,6 +15,7 @@ use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Busy, Claim, Holder, Mode, Occupant, Owner, Rollback,
 };
+use crate::telemetry::{Event, EventKind};
 use crate::timing::{FAST_POLL_INTERVAL, MIN_GRACE, ROLLBACK_TIMEOUT};
 
 pub(super) struct Waiter<'a, C> {
@@ -178,11 +179,26 @@ impl<'a, C: Claim> Waiter<'a, C> {
             }
             Action::GiveUp(reason) => return Err(self.error_for(reason)),
         };
+        self.report_outage();
         // A notified waiter is likely to get the lock, so it does not wait for a batch.
         self.command.is_poll = self.sleep(delay, latency)? != Some(Wakeup::Notified);
         match self.state.expired(Instant::now()) {
             Some(reason) => Err(self.error_for(reason)),
             None => Ok(()),
+        }
+    }
+
+    fn report_outage(&self) {
+        if let (Some(since), Some(error)) = (self.state.unavailable_since, &self.last_error) {
+            let name = &self.request.keys.name;
+            self.client.context.telemetry.emit(Event {
+                name: name.clone(),
+                fencing_token: None,
+                kind: EventKind::AcquireRetrying {
+                    outage: since.elapsed(),
+                    error: error.clone().for_lock(name),
+                },
+            });
         }
     }
 

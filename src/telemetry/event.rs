@@ -44,6 +44,14 @@ pub enum EventKind {
         /// Whether the caller had to wait for another holder.
         contended: bool,
     },
+    /// An attempt to acquire the lock failed because the server is unavailable, and will be retried.
+    #[non_exhaustive]
+    AcquireRetrying {
+        /// How long attempts have been failing.
+        outage: Duration,
+        /// Why they fail.
+        error: Error,
+    },
     /// An acquire returned an error, after any retries. A call that is rejected up front because of
     /// its name or options causes no event.
     #[non_exhaustive]
@@ -87,6 +95,7 @@ impl fmt::Display for Event {
         }
         match &self.kind {
             EventKind::Acquired { waited, .. } => write!(f, "acquired {lock} after {waited:?}"),
+            EventKind::AcquireRetrying { error, .. } => write!(f, "retrying {error}"),
             EventKind::AcquireFailed { error, .. } => write!(f, "failed to acquire {error}"),
             EventKind::Renewed => write!(f, "renewed {lock}"),
             EventKind::RenewalFailed(error) => write!(f, "{lock} was not renewed: {error}"),

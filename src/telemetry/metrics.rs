@@ -101,6 +101,7 @@ impl Counter {
             } => &[Self::Acquired, Self::Contended],
             EventKind::Acquired { .. } => &[Self::Acquired],
             EventKind::Renewed => &[Self::Renewals],
+            EventKind::AcquireRetrying { .. } => &[],
             EventKind::RenewalFailed(_) => &[Self::RenewalFailures],
             EventKind::Lost(error)
                 if error.loss_reason() == Some(LossReason::FixedLeaseExpired) =>

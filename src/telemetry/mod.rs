@@ -99,6 +99,8 @@ fn level(event: &Event) -> Option<Level> {
     let level = match &event.kind {
         EventKind::Renewed => return None,
         EventKind::Acquired { .. } | EventKind::Released { .. } => Level::Debug,
+        // If the outage lasts, `AcquireFailed` follows.
+        EventKind::AcquireRetrying { .. } => Level::Debug,
         // The caller asked for these outcomes.
         EventKind::AcquireFailed { error, .. }
             if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Cancelled) =>

@@ -66,6 +66,23 @@ fn invalid_setting_is_reported_by_its_source(mut cli: Cli) {
 }
 
 #[rstest]
+#[case("LEASEHOLD_MAX_TTL", "90", 64, "LEASEHOLD_MAX_TTL: applies only")]
+#[case("LEASEHOLD_INSECURE", "true", 64, "LEASEHOLD_INSECURE: cannot be used")]
+#[case("LEASEHOLD_PASSWORD_FILE", "password", 69, "connect without one")]
+fn inapplicable_variable_is_explained(
+    mut cli: Cli,
+    #[case] variable: &'static str,
+    #[case] value: &str,
+    #[case] code: i32,
+    #[case] text: &str,
+) {
+    cli.write("password", "secret");
+    cli.set(variable, value);
+    cli.fails("list", code, text);
+    cli.fails("run job -- true", code, text);
+}
+
+#[rstest]
 fn help_names_variables_without_their_values(cli: Cli) {
     let names = "URL USER PASSWORD_FILE CACERT CERT KEY INSECURE MAP_ADDRESS CONNECT_TIMEOUT \
                  IO_TIMEOUT LABEL NAMESPACE MIN_REPLICAS RESTART_QUARANTINE MAX_TTL";

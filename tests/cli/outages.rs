@@ -177,3 +177,22 @@ fn unconfirmed_completion_is_reported(
     let log = stderr(run.finish().success());
     assert_contains(&log, &["another host may run it again"]);
 }
+
+#[rstest]
+fn restart_quarantine_is_reported_without_repetition(mut cli: Cli) {
+    let nodes = [(); 3].map(|()| Server::start().unwrap());
+    let urls = nodes.each_ref().map(Server::url);
+    cli.env.remove("LEASEHOLD_URL");
+    cli.set("LEASEHOLD_REDLOCK", urls.join(","));
+    let error = cli.fails("run -n job -- true", 69, "restart quarantine");
+    assert_eq!(error.matches("end-quarantine").count(), 1, "{error}");
+    for url in &urls {
+        let address = url.trim_start_matches("redis://");
+        assert!(error.matches(address).count() <= 1, "{error}");
+    }
+
+    let mut waiter = cli.spawn("run job -- true");
+    assert_contains(&waiter.stderr.expect("; retrying\n"), &["end-quarantine"]);
+    cli.ok("end-quarantine --yes");
+    waiter.finish().success();
+}

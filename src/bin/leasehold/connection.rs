@@ -7,9 +7,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
-use leasehold::{Client, ClientBuilder};
+use leasehold::{Client, ClientBuilder, Error};
 
-use crate::failure::{Failure, Result, USAGE, describe_as};
+use crate::failure::{Failure, Result, USAGE, describe_as, flag};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -116,23 +116,33 @@ impl Connection {
                 find(&servers)?.1
             }
         };
-        ClientBuilder::from_variables(lookup).map_err(|error| {
-            let has_flag = |variable| {
-                let mut flags = servers.iter().chain(&options);
-                flags.any(|(name, value)| *name == variable && value.is_some())
-            };
-            match error.option() {
-                // The value came from the environment, so naming its flag would mislead.
-                Some(variable) if is_set(variable) && !has_flag(variable) => {
-                    Failure::new(USAGE, describe_as(&error, Some(variable.into())))
-                }
-                _ => error.into(),
-            }
-        })
+        ClientBuilder::from_variables(lookup).map_err(|error| self.explain(error))
+    }
+
+    pub(crate) fn build(&self, builder: ClientBuilder) -> Result<Client> {
+        builder.build().map_err(|error| self.explain(error))
     }
 
     pub(crate) fn client(&self) -> Result<Client> {
-        Ok(self.builder()?.build()?)
+        self.build(self.builder()?)
+    }
+
+    /// Names the variable instead of its flag if an invalid value came from the environment.
+    fn explain(&self, error: Error) -> Failure {
+        let Some(option) = error.option() else {
+            return error.into();
+        };
+        if option == "REDIS_URL" {
+            return Failure::new(USAGE, describe_as(&error, Some(option.into())));
+        }
+        let culprits = flag(option);
+        let mut flags = self.server_flags().into_iter().chain(self.option_flags());
+        match flags.find(|(variable, _)| culprits.split(' ').any(|word| word == flag(variable))) {
+            Some((variable, None)) if is_set(variable) => {
+                Failure::new(USAGE, describe_as(&error, Some(variable.into())))
+            }
+            _ => error.into(),
+        }
     }
 
     /// Whether a flag or variable sets the label.

@@ -49,8 +49,14 @@ impl From<Error> for Failure {
         };
         let mut text = describe(&error);
         for node in error.nodes() {
-            if !text.contains(&node.message) {
-                text += &format!("; {}: {}", node.node, node.message);
+            // Nodes that fail for the same reason give the same advice.
+            let clauses = node.message.split("; ");
+            let clauses: Vec<_> = clauses.filter(|clause| !text.contains(clause)).collect();
+            let message = clauses.join("; ");
+            if message.contains(&node.node) {
+                text += &format!("; {message}");
+            } else if !message.is_empty() {
+                text += &format!("; {}: {message}", node.node);
             }
         }
         Failure::new(code, text)
@@ -81,13 +87,14 @@ pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
 }
 
 /// Returns the flag that sets one of the library's options or environment variables.
-fn flag(option: &str) -> String {
+pub(crate) fn flag(option: &str) -> String {
     let flag = match option {
         "address_mapping" => "--map-address",
         "occurrence" => "--schedule or --every",
         "period" => "--every",
         "retention" => "--keep",
         "tls_identity" => "--cert and --key",
+        "tls_insecure" => "--insecure",
         "tls_roots" => "--cacert",
         _ => {
             let name = option.strip_prefix("LEASEHOLD_").unwrap_or(option);

@@ -28,7 +28,7 @@ use crate::supervision::descendants::Group;
 use crate::supervision::signals::{Origin, Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, Supervisor};
 use lock::{Guard, Mode};
-use progress::Progress;
+use progress::{Progress, warn_of_outage};
 use release::{ROLLBACK_TIMEOUT, abandon, release, rollback};
 
 /// Returns the exit status of the command, unless the lock was lost.
@@ -49,7 +49,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     if !connection.has_label() {
         builder = builder.label(&command.label());
     }
-    let client = builder.build()?;
+    let client = connection.build(warn_of_outage(builder))?;
     warn_of_overridden_permits(&client, job, mode);
     if let Some(occurrence) = mode.occurrence()
         && let Ok(early) = occurrence.time.duration_since(SystemTime::now())

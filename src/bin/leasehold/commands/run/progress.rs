@@ -2,11 +2,12 @@
 
 use std::io::{IsTerminal, Write, stderr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use leasehold::Client;
+use leasehold::telemetry::{Event, EventKind};
+use leasehold::{Client, ClientBuilder};
 use rustix::process::getpgrp;
 use rustix::termios::{tcgetpgrp, tcgetwinsize};
 
@@ -22,6 +23,22 @@ const DISPLAY_DELAY: Duration = Duration::from_millis(300);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Avoids warning about a brief restart or failover.
 const WARNING_DELAY: Duration = Duration::from_secs(3);
+
+/// Makes the client print a single warning if an outage delays the acquire. A terminal has the
+/// status line instead.
+pub(super) fn warn_of_outage(builder: ClientBuilder) -> ClientBuilder {
+    if stderr().is_terminal() {
+        return builder;
+    }
+    let warning = Once::new();
+    builder.observer(move |event: &Event| {
+        if let EventKind::AcquireRetrying { outage, error, .. } = event.kind()
+            && *outage >= WARNING_DELAY
+        {
+            warning.call_once(|| report(&format!("{}; retrying", describe(error))));
+        }
+    })
+}
 
 /// Clears the status line when dropped.
 pub(super) struct Progress(Arc<StatusLine>);
@@ -42,14 +59,9 @@ impl Progress {
             name: job.name.clone(),
             line: line.clone(),
         };
-        let report = if stderr().is_terminal() {
-            Reporter::update_status_line
-        } else {
-            Reporter::warn_once
-        };
-        if job.wait_policy() != WaitPolicy::NonBlocking {
+        if stderr().is_terminal() && job.wait_policy() != WaitPolicy::NonBlocking {
             // Progress reporting is best effort.
-            let _ = thread::Builder::new().spawn(move || report(&reporter));
+            let _ = thread::Builder::new().spawn(move || reporter.update_status_line());
         }
         Progress(line)
     }
@@ -109,19 +121,5 @@ impl Reporter {
         let max_width = width.checked_sub(1).unwrap_or(usize::MAX);
         let text: String = text.chars().take(max_width).collect();
         let _ = write!(stderr(), "\r{text}\x1b[K");
-    }
-
-    /// Prints a single warning if the server is unavailable. Used without a terminal.
-    fn warn_once(&self) {
-        thread::sleep(WARNING_DELAY);
-        if self.is_finished() {
-            return;
-        }
-        if let Err(e) = self.kind.inspect(&self.client, &self.name)
-            && e.is_retryable()
-            && !self.is_finished()
-        {
-            report(&format!("{}; retrying", describe(&e)));
-        }
     }
 }
