@@ -101,7 +101,7 @@ fn contended(server: &ProfiledServer, locks: usize, waiters: usize) -> Result<()
         pipe.hset(
             "{contended}:lh:waiters",
             &owner,
-            format!("{last_poll} nobody"),
+            format!("polled={last_poll} channel=nobody"),
         );
         pipe.exec(&mut connection)?;
     }

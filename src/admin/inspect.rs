@@ -83,13 +83,14 @@ pub enum LockState {
     Free,
     /// The lock has at least one holder.
     Held,
+    /// A mutex or job has been handed off to a waiter, which has 3 seconds to claim it.
+    Reserved,
     /// The lock was released before its minimum hold time. Permits that are being handed off to a
     /// waiter also appear in this state for a moment.
     Cooldown,
     /// The job is not running, and its last completion is still retained.
     Completed,
-    /// The key holds another library's lock or unrelated data. A mutex that is being handed off to
-    /// a waiter also appears in this state for a moment.
+    /// The key holds another library's lock or unrelated data.
     Foreign,
 }
 
@@ -142,6 +143,7 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
     let state = match leases.first().map(|lease| &lease.occupant) {
         None => LockState::Free,
         Some(_) if holder_count > 0 => LockState::Held,
+        Some(Occupant::Reserved) => LockState::Reserved,
         Some(Occupant::Anonymous) if kind.is_exclusive() => LockState::Foreign,
         Some(_) => LockState::Cooldown,
     };

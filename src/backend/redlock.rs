@@ -1,7 +1,7 @@
 //! The [Redlock] algorithm: a lock is held if a majority of independent nodes grant it.
 //!
 //! Two additions: a restarted node does not vote until the longest lease has expired
-//! (`restart_quarantine.lua`), and a quorum stores the fencing token before the lock counts.
+//! (`lib/quarantine.lua`), and a quorum stores the fencing token before the lock counts.
 //!
 //! Cleanup must never remove a vote that a holder counts on. A node whose reply was lost may hold
 //! the lock all the same, and a later renewal would count it. Two rules prevent a second holder:

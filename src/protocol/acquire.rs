@@ -8,13 +8,14 @@ use redis::{FromRedisValue, ParsingError, Value};
 
 use super::command::{Command, Route, millis};
 use super::keys::Keys;
+use super::lua::{self, Script};
 use super::record::{Identity, Mode, Owner};
 use super::reply::{AcquireReply, Busy, Ownership};
-use super::script::{self, Invocation, Script};
+use super::script::Invocation;
 use crate::error::Result;
 use crate::fencing::FencingToken;
 
-/// The key of `restart_quarantine.lua`. It is not a valid lock name.
+/// The key of `lib/quarantine.lua`. It is not a valid lock name.
 pub(super) const QUARANTINE_KEY: &str = "leasehold:lh:boot";
 
 /// The part of an acquire that depends on the kind of lock: its script and its own replies.
@@ -50,21 +51,17 @@ pub(crate) struct Acquire<C> {
 }
 
 impl<C> Acquire<C> {
-    /// Calls `script` with the arguments that all claims share, and those that `append` adds.
-    pub(super) fn invoke(
-        &self,
-        script: &'static Script,
-        append: impl FnOnce(Invocation) -> Invocation,
-    ) -> Invocation {
+    /// Calls `script` with the arguments that all claims share. A claim may append more.
+    pub(super) fn invoke(&self, script: &'static Script) -> Invocation {
         let mut keys = self.keys.all();
         keys.extend(self.quarantine.map(|_| QUARANTINE_KEY));
-        let call = script
+        script
             .with_keys(&keys)
             .arg(self.owner)
             .arg(millis(self.ttl))
-            .arg(self.identity.to_string())
-            .arg_or_empty(self.channel.as_deref());
-        append(call).arg(self.quarantine.map(millis))
+            .arg(self.identity.encode())
+            .optional_arg(self.channel.as_deref())
+            .optional_arg(self.quarantine.map(millis))
     }
 }
 
@@ -120,7 +117,7 @@ impl Claim for MutexClaim {
     }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
-        acquire.invoke(&script::ACQUIRE, |call| call)
+        acquire.invoke(&lua::MUTEX_ACQUIRE)
     }
 
     fn conclude(&self, reply: NoReply) -> Result<Infallible> {
@@ -144,7 +141,7 @@ impl Command for RaiseToken {
     }
 
     fn invocation(&self) -> Invocation {
-        script::RAISE
+        lua::MUTEX_RAISE_TOKEN
             .with_keys(&[&self.keys.lock, &self.keys.record])
             .arg(self.owner)
             .arg(self.fencing_token.get())

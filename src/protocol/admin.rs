@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::acquire::QUARANTINE_KEY;
 use super::command::{Command, by_kind};
 use super::keys::Keys;
+use super::lua;
 use super::reply::{Ownership, Snapshot};
-use super::script::{self, Invocation};
+use super::script::Invocation;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Inspect {
@@ -23,7 +24,7 @@ impl Command for Inspect {
     }
 
     fn invocation(&self) -> Invocation {
-        by_kind(&self.keys, &script::INSPECT, &script::PERMITS_INSPECT).with_keys(&self.keys.all())
+        by_kind(&self.keys, &lua::MUTEX_INSPECT, &lua::PERMITS_INSPECT).with_keys(&self.keys.all())
     }
 }
 
@@ -44,8 +45,8 @@ impl Command for ForceUnlock {
     fn invocation(&self) -> Invocation {
         by_kind(
             &self.keys,
-            &script::FORCE_UNLOCK,
-            &script::PERMITS_FORCE_UNLOCK,
+            &lua::MUTEX_FORCE_UNLOCK,
+            &lua::PERMITS_FORCE_UNLOCK,
         )
         .with_keys(&self.keys.all())
         .arg(&self.values)
@@ -58,7 +59,7 @@ impl Command for ForceUnlock {
 
 /// Returns the request that ends a node's restart quarantine.
 pub(crate) fn end_quarantine() -> Invocation {
-    script::BOOTSTRAP.with_keys(&[QUARANTINE_KEY])
+    lua::MUTEX_END_QUARANTINE.with_keys(&[QUARANTINE_KEY])
 }
 
 #[cfg(test)]

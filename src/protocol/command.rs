@@ -7,7 +7,8 @@ use std::time::Duration;
 use redis::FromRedisValue;
 
 use super::keys::Keys;
-use super::script::{Invocation, Script};
+use super::lua::Script;
+use super::script::Invocation;
 
 /// One atomic operation on one lock.
 pub(crate) trait Command: Clone + Send + 'static {

@@ -7,10 +7,12 @@ use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, Claim};
 use super::command::{Command, millis};
+use super::entry::Entry;
 use super::keys::Keys;
-use super::record::{Holder, Mode, Text};
-use super::reply::Busy;
-use super::script::{self, Invocation};
+use super::lua;
+use super::record::{Holder, Mode};
+use super::reply::{Busy, split_status};
+use super::script::Invocation;
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::schedule::Occurrence;
@@ -39,11 +41,11 @@ pub(crate) enum RunReply {
 impl FromRedisValue for RunReply {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
         let millis = |value| redis::from_redis_value_ref(value).map(Duration::from_millis);
-        match value.as_sequence().unwrap_or_default() {
-            [Value::Int(2)] => Ok(Self::Completed),
-            [Value::Int(-3), ahead] => millis(ahead).map(Self::Premature),
-            [Value::Int(-4), late] => millis(late).map(Self::Missed),
-            [Value::Int(-5)] => Ok(Self::ScheduleRequired),
+        match split_status(&value) {
+            Some((b"completed", [])) => Ok(Self::Completed),
+            Some((b"premature", [ahead])) => millis(ahead).map(Self::Premature),
+            Some((b"missed", [late])) => millis(late).map(Self::Missed),
+            Some((b"schedule_required", [])) => Ok(Self::ScheduleRequired),
             _ => Err("unknown status".into()),
         }
     }
@@ -59,12 +61,12 @@ impl Claim for RunClaim {
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         let run = acquire.claim;
-        acquire.invoke(&script::ONCE_ACQUIRE, |call| {
-            call.arg_or_empty(run.occurrence.map(|occurrence| occurrence.time))
-                .arg_or_empty(run.occurrence.map(|occurrence| occurrence.next))
-                .arg_or_empty(run.queued_at)
-                .arg(millis(run.history_retention))
-        })
+        acquire
+            .invoke(&lua::JOB_ACQUIRE)
+            .optional_arg(run.occurrence.map(|occurrence| occurrence.time))
+            .optional_arg(run.occurrence.map(|occurrence| occurrence.next))
+            .optional_arg(run.queued_at)
+            .arg(millis(run.history_retention))
     }
 
     fn conclude(&self, reply: RunReply) -> Result<()> {
@@ -144,29 +146,29 @@ pub enum AttemptOutcome {
 impl AttemptOutcome {
     pub(super) fn encode(self) -> String {
         match self {
-            Self::Running => "running".into(),
-            Self::Succeeded => "succeeded".into(),
-            Self::Failed { exit_code: None } => "failed".into(),
+            Self::Running => "outcome=running".into(),
+            Self::Succeeded => "outcome=succeeded".into(),
+            Self::Failed { exit_code: None } => "outcome=failed".into(),
             Self::Failed {
                 exit_code: Some(code),
-            } => format!("failed:{code}"),
-            Self::Abandoned => "abandoned".into(),
+            } => format!("outcome=failed exit_code={code}"),
+            Self::Abandoned => "outcome=abandoned".into(),
         }
     }
 
-    fn decode(status: &str) -> Self {
-        match status.split_once(':').unwrap_or((status, "")) {
-            ("running", _) => Self::Running,
-            ("succeeded", _) => Self::Succeeded,
-            ("failed", code) => Self::Failed {
-                exit_code: code.parse().ok(),
+    fn decode(entry: &Entry) -> Self {
+        match entry.get("outcome") {
+            Some("running") => Self::Running,
+            Some("succeeded") => Self::Succeeded,
+            Some("failed") => Self::Failed {
+                exit_code: entry.number("exit_code"),
             },
             _ => Self::Abandoned,
         }
     }
 }
 
-/// One attempt, encoded as `STATUS END OCCURRENCE HOLDER` with `-` for absent fields.
+/// One attempt, as described in `lib/history.lua`.
 #[derive(Clone, Debug)]
 pub(crate) struct HistoryEntry {
     pub(crate) outcome: AttemptOutcome,
@@ -178,14 +180,12 @@ pub(crate) struct HistoryEntry {
 
 impl FromRedisValue for HistoryEntry {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        let Text(text) = from_redis_value(value)?;
-        let mut fields = text.splitn(4, ' ');
-        let mut next = || fields.next().unwrap_or_default();
+        let entry = Entry::from_redis_value(value)?;
         Ok(Self {
-            outcome: AttemptOutcome::decode(next()),
-            ended_at: next().parse().ok().map(Duration::from_micros),
-            occurrence: next().parse().ok(),
-            holder: Holder::parse(next()),
+            outcome: AttemptOutcome::decode(&entry),
+            ended_at: entry.number("ended").map(Duration::from_micros),
+            occurrence: entry.number("occurrence"),
+            holder: Holder::decode(&entry),
         })
     }
 }
@@ -203,7 +203,7 @@ impl Command for GetCompletion {
     }
 
     fn invocation(&self) -> Invocation {
-        script::ONCE_GET.with_keys(&self.keys.all())
+        lua::JOB_GET_COMPLETION.with_keys(&[self.keys.completion()])
     }
 }
 
@@ -220,7 +220,7 @@ impl Command for GetHistory {
     }
 
     fn invocation(&self) -> Invocation {
-        script::ONCE_HISTORY.with_keys(&self.keys.all())
+        lua::JOB_GET_HISTORY.with_keys(&[&self.keys.lock, self.keys.history()])
     }
 }
 
@@ -239,7 +239,7 @@ impl Command for Discard {
     }
 
     fn invocation(&self) -> Invocation {
-        script::ONCE_DISCARD
+        lua::JOB_DISCARD
             .with_keys(&[self.keys.completion()])
             .arg(self.run.get())
     }

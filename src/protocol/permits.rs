@@ -4,14 +4,15 @@ use std::convert::Infallible;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
+use redis::{FromRedisValue, ParsingError, Value, from_redis_value_ref};
 
 use super::acquire::{Acquire, Claim};
 use super::command::{Command, PrimaryCheck};
 use super::keys::Keys;
+use super::lua;
 use super::record::{Holder, Mode, Owner};
-use super::reply::Ownership;
-use super::script::{self, Invocation};
+use super::reply::{Ownership, split_status};
+use super::script::Invocation;
 use crate::error::{Error, Result};
 
 /// Asks for some of a counted lock's permits.
@@ -33,8 +34,8 @@ pub(crate) struct ExceedsLimit(u32);
 
 impl FromRedisValue for ExceedsLimit {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        match from_redis_value(value)? {
-            (-2, limit) => Ok(Self(limit)),
+        match split_status(&value) {
+            Some((b"exceeds_limit", [limit])) => from_redis_value_ref(limit).map(Self),
             _ => Err("unknown status".into()),
         }
     }
@@ -50,7 +51,7 @@ impl Claim for PermitsClaim {
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         let limit = acquire.claim.0.limit();
-        acquire.invoke(&script::PERMITS_ACQUIRE, |call| call.arg(limit))
+        acquire.invoke(&lua::PERMITS_ACQUIRE).arg(limit)
     }
 
     fn conclude(&self, ExceedsLimit(limit): ExceedsLimit) -> Result<Infallible> {
@@ -78,11 +79,11 @@ impl Command for Downgrade {
     }
 
     fn invocation(&self) -> Invocation {
-        script::PERMITS_DOWNGRADE
+        lua::PERMITS_DOWNGRADE
             .with_keys(&self.keys.all())
             .arg(self.writer)
             .arg(self.reader.owner)
-            .arg(self.reader.to_string())
+            .arg(self.reader.encode())
     }
 
     fn needs_replication(&self, reply: &Ownership) -> bool {
@@ -109,9 +110,9 @@ impl Command for SetLimit {
     }
 
     fn invocation(&self) -> Invocation {
-        script::PERMITS_SET_LIMIT
+        lua::PERMITS_SET_LIMIT
             .with_keys(&self.keys.all())
-            .arg_or_empty(self.limit)
+            .optional_arg(self.limit)
     }
 
     fn needs_replication(&self, (): &()) -> bool {

@@ -1,4 +1,4 @@
-//! The values that the scripts store, and their text encodings.
+//! The values that the scripts store, and their fields in an [`Entry`].
 //!
 //! Decoding is lenient: a malformed record must neither hide a crash nor make a lock unusable.
 
@@ -10,6 +10,7 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, RedisWrite, ToRedisArgs, Value};
 use uuid::Uuid;
 
+use super::entry::{Entry, escape};
 use crate::fencing::FencingToken;
 
 /// A `RwLock` is a semaphore with this many permits. A reader takes one and a writer takes all.
@@ -98,7 +99,7 @@ impl ToRedisArgs for Owner {
     }
 }
 
-/// The thread behind an acquisition, encoded as `[LABEL@]HOST/PID/THREAD`.
+/// The thread behind an acquisition, displayed as `[LABEL@]HOST/PID/THREAD`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) label: Option<Arc<str>>,
@@ -108,39 +109,35 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    pub(crate) fn parse(text: &str) -> Self {
-        let (label, rest) = match text.rsplit_once('@') {
-            Some((label, rest)) => (Some(label.into()), rest),
-            None => (None, text),
-        };
-        let mut fields = rest.splitn(3, '/');
-        let mut next = || fields.next().unwrap_or_default();
+    pub(super) fn decode(entry: &Entry) -> Self {
         Self {
-            label,
-            host: next().into(),
-            pid: next().parse().unwrap_or_default(),
-            thread: next().replace("%40", "@").replace("%25", "%").into(),
+            label: entry.text("label"),
+            host: entry.text("host").unwrap_or_default(),
+            pid: entry.number("pid").unwrap_or_default(),
+            thread: entry.text("thread").unwrap_or_default(),
         }
     }
 
-    /// Returns `[LABEL@]HOST/PID`.
-    pub(crate) fn process(&self) -> String {
-        match &self.label {
-            Some(label) => format!("{label}@{}/{}", self.host, self.pid),
-            None => format!("{}/{}", self.host, self.pid),
+    pub(super) fn encode(&self) -> String {
+        let (host, thread) = (escape(&self.host), escape(&self.thread));
+        let mut entry = format!("host={host} pid={} thread={thread}", self.pid);
+        if let Some(label) = &self.label {
+            entry += &format!(" label={}", escape(label));
         }
+        entry
     }
 }
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The label ends at the last `@`, so the thread name must not contain one.
-        let thread = self.thread.replace('%', "%25").replace('@', "%40");
-        write!(f, "{}/{thread}", self.process())
+        if let Some(label) = &self.label {
+            write!(f, "{label}@")?;
+        }
+        write!(f, "{}/{}/{}", self.host, self.pid, self.thread)
     }
 }
 
-/// A current or former holder, encoded as `FENCING OWNER IDENTITY`.
+/// A current or former holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Holder {
     pub(crate) fencing_token: FencingToken,
@@ -154,33 +151,36 @@ impl Holder {
         Duration::from_micros(self.fencing_token.get())
     }
 
-    pub(super) fn parse(text: &str) -> Self {
-        let mut fields = text.splitn(3, ' ');
-        let mut next = || fields.next().unwrap_or_default();
+    pub(super) fn decode(entry: &Entry) -> Self {
+        let owner = entry.get("owner").and_then(Owner::parse);
         Self {
-            fencing_token: next().parse::<u64>().unwrap_or_default().into(),
-            owner: Owner::parse(next()).unwrap_or(Owner {
+            fencing_token: entry.number::<u64>("token").unwrap_or_default().into(),
+            owner: owner.unwrap_or(Owner {
                 id: OwnerId(Uuid::nil()),
                 permits: None,
             }),
-            identity: Identity::parse(next()),
+            identity: Identity::decode(entry),
         }
     }
-}
 
-impl fmt::Display for Holder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.fencing_token, self.owner, self.identity)
+    pub(super) fn encode(&self) -> String {
+        let (token, owner) = (self.fencing_token, self.owner);
+        format!("token={token} owner={owner} {}", self.identity.encode())
+    }
+
+    #[cfg(test)]
+    pub(super) fn parse(text: &str) -> Self {
+        Self::decode(&Entry(text.into()))
     }
 }
 
 impl FromRedisValue for Holder {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        Ok(Self::parse(&Text::from_redis_value(value)?.0))
+        Ok(Self::decode(&Entry::from_redis_value(value)?))
     }
 }
 
-/// A holder that did not finish its critical section, encoded as `panicked|expired HOLDER`.
+/// A holder that did not finish its critical section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
     Panicked(Holder),
@@ -192,35 +192,24 @@ impl Crash {
         let (Self::Panicked(holder) | Self::Expired(holder)) = self;
         holder
     }
-}
 
-impl ToRedisArgs for Crash {
-    fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
+    pub(super) fn encode(&self) -> String {
         match self {
-            Self::Panicked(holder) => out.write_arg_fmt(format_args!("panicked {holder}")),
-            Self::Expired(holder) => out.write_arg_fmt(format_args!("expired {holder}")),
+            Self::Panicked(holder) => format!("cause=panicked {}", holder.encode()),
+            Self::Expired(holder) => format!("cause=expired {}", holder.encode()),
         }
     }
 }
 
 impl FromRedisValue for Crash {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        let Text(text) = Text::from_redis_value(value)?;
-        Ok(match text.split_once(' ').unwrap_or_default() {
-            ("panicked", holder) => Self::Panicked(Holder::parse(holder)),
-            (_, holder) => Self::Expired(Holder::parse(holder)),
-        })
-    }
-}
-
-/// A string that is decoded lossily, because another program may have written it.
-pub(super) struct Text(pub(super) String);
-
-impl FromRedisValue for Text {
-    fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        Ok(Self(
-            String::from_utf8_lossy(&Vec::<u8>::from_redis_value(value)?).into_owned(),
-        ))
+        let entry = Entry::from_redis_value(value)?;
+        let holder = Holder::decode(&entry);
+        match entry.get("cause") {
+            Some("panicked") => Ok(Self::Panicked(holder)),
+            // A cause that a later version has added is still a crash.
+            _ => Ok(Self::Expired(holder)),
+        }
     }
 }
 
@@ -235,14 +224,14 @@ mod tests {
                 label,
                 host: "web-1".into(),
                 pid: 7,
-                thread: "a/b@c %40".into(),
+                thread: "a pid=1 %20".into(),
             };
             let holder = Holder {
                 fencing_token: 9.into(),
                 owner: Owner::generate(Mode::Write),
                 identity,
             };
-            assert_eq!(Holder::parse(&holder.to_string()), holder);
+            assert_eq!(Holder::parse(&holder.encode()), holder);
         }
     }
 }

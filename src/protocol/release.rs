@@ -1,14 +1,16 @@
 //! The commands that free a lock.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::command::{Command, PrimaryCheck, SingleKey, millis};
 use super::job::{AttemptOutcome, NewCompletion};
 use super::keys::{Keys, LockKind};
+use super::lua::{self, Script};
 use super::record::{Crash, Holder, Owner};
 use super::reply::Ownership;
-use super::script::{self, Invocation, Script};
+use super::script::Invocation;
 use crate::fencing::FencingToken;
 
 /// Releases a lock and hands it off to the head of the queue.
@@ -37,6 +39,13 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
+    fn crash(&self) -> Option<&Crash> {
+        match self {
+            Self::Crashed(crash) | Self::Failed(_, Some(crash)) => Some(crash),
+            _ => None,
+        }
+    }
+
     fn of_attempt(&self) -> AttemptOutcome {
         match self {
             Self::Completed(_) => AttemptOutcome::Succeeded,
@@ -78,15 +87,13 @@ impl Release {
     }
 
     fn invoke(&self, script: &'static Script, keys: &[&str]) -> Invocation {
-        let call = script.with_keys(keys).arg(self.owner);
-        let call = match &self.outcome {
-            Outcome::Crashed(crash) | Outcome::Failed(_, Some(crash)) => call.arg(crash),
-            _ if self.keys.kind.is_exclusive() => call.arg(""),
-            _ => call.arg("done"),
-        };
-        let call = call
-            .arg(millis(self.cooldown()))
-            .arg_or_empty(self.records_token.then(|| self.fencing_token.get()));
+        let cooldown_ms = millis(self.cooldown());
+        let call = script
+            .with_keys(keys)
+            .arg(self.owner)
+            .optional_arg(self.outcome.crash().map(Crash::encode))
+            .optional_arg(NonZeroU64::new(cooldown_ms))
+            .optional_arg(self.records_token.then(|| self.fencing_token.get()));
         if self.keys.kind != LockKind::Job {
             return call;
         }
@@ -94,8 +101,8 @@ impl Release {
         let Outcome::Completed(completion) = &self.outcome else {
             return call;
         };
-        call.arg(completion.holder.to_string())
-            .arg_or_empty(completion.occurrence)
+        call.arg(completion.holder.encode())
+            .optional_arg(completion.occurrence)
             .arg(millis(completion.retention))
     }
 
@@ -108,16 +115,16 @@ impl Release {
         let mut steps = Vec::new();
         if self.is_completion() {
             steps.push(step(|this: &Self| {
-                this.invoke(&script::ONCE_STORE_COMPLETION, &[this.keys.completion()])
+                this.invoke(&lua::JOB_RELEASE_COMPLETION, &[this.keys.completion()])
             }));
         }
         if self.keys.kind == LockKind::Job {
             steps.push(step(|this| {
-                this.invoke(&script::ONCE_RECORD_ATTEMPT, &[this.keys.history()])
+                this.invoke(&lua::JOB_RELEASE_HISTORY, &[this.keys.history()])
             }));
         }
         steps.push(step(|this| {
-            this.invoke(&script::RELEASE_RECORD, &[&this.keys.record])
+            this.invoke(&lua::MUTEX_RELEASE_RECORD, &[&this.keys.record])
         }));
         steps
     }
@@ -125,7 +132,7 @@ impl Release {
     pub(crate) fn lock_key_only(&self) -> SingleKey<Self> {
         SingleKey {
             whole: self.clone(),
-            invocation: |this| this.invoke(&script::RELEASE_KEY, &[&this.keys.lock]),
+            invocation: |this| this.invoke(&lua::MUTEX_RELEASE_KEY, &[&this.keys.lock]),
         }
     }
 }
@@ -142,9 +149,9 @@ impl Command for Release {
 
     fn invocation(&self) -> Invocation {
         let script = match self.keys.kind {
-            LockKind::Mutex | LockKind::SharedValue => &script::RELEASE,
-            LockKind::Job => &script::ONCE_RELEASE,
-            LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_RELEASE,
+            LockKind::Mutex | LockKind::SharedValue => &lua::MUTEX_RELEASE,
+            LockKind::Job => &lua::JOB_RELEASE,
+            LockKind::RwLock | LockKind::Semaphore => &lua::PERMITS_RELEASE,
         };
         self.invoke(script, &self.keys.all())
     }
@@ -195,15 +202,11 @@ impl Command for Rollback {
 
     fn invocation(&self) -> Invocation {
         let script = match self.keys.kind {
-            LockKind::Mutex | LockKind::SharedValue => &script::LEAVE,
-            LockKind::Job => &script::ONCE_LEAVE,
-            LockKind::RwLock | LockKind::Semaphore => &script::PERMITS_RELEASE,
+            LockKind::Mutex | LockKind::SharedValue => &lua::MUTEX_ROLLBACK,
+            LockKind::Job => &lua::JOB_ROLLBACK,
+            LockKind::RwLock | LockKind::Semaphore => &lua::PERMITS_ROLLBACK,
         };
-        script
-            .with_keys(&self.keys.all())
-            .arg(self.owner)
-            .arg("")
-            .arg(0)
+        script.with_keys(&self.keys.all()).arg(self.owner)
     }
 
     fn is_blind(&self) -> bool {

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::command::{Command, PrimaryCheck, Route, SingleKey, by_kind, millis};
 use super::keys::Keys;
+use super::lua;
 use super::record::Owner;
 use super::reply::Ownership;
-use super::script::{self, Invocation};
+use super::script::Invocation;
 
 /// Makes a lease last at least `ttl` from the arrival of the command. It never shortens a lease,
 /// so a late or repeated copy is harmless.
@@ -22,7 +23,7 @@ pub(crate) struct Renew {
 
 impl Renew {
     fn invoke(&self, keys: &[&str]) -> Invocation {
-        by_kind(&self.keys, &script::RENEW, &script::PERMITS_RENEW)
+        by_kind(&self.keys, &lua::MUTEX_RENEW, &lua::PERMITS_RENEW)
             .with_keys(keys)
             .arg(self.owner)
             .arg(millis(self.ttl))

@@ -4,8 +4,23 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
-use super::record::{Crash, Holder, Identity, Owner, Text};
+use super::entry::Entry;
+use super::record::{Crash, Holder, Identity, Owner};
 use crate::fencing::FencingToken;
+
+fn word(value: &Value) -> Option<&[u8]> {
+    match value {
+        Value::BulkString(word) => Some(word),
+        Value::SimpleString(word) => Some(word.as_bytes()),
+        _ => None,
+    }
+}
+
+/// Splits an array into the word that it starts with and its other fields.
+pub(super) fn split_status(reply: &Value) -> Option<(&[u8], &[Value])> {
+    let (status, fields) = reply.as_sequence()?.split_first()?;
+    Some((word(status)?, fields))
+}
 
 /// Whether the owner named in a command held the lock. If it did not, the lock is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,10 +31,10 @@ pub(crate) enum Ownership {
 
 impl FromRedisValue for Ownership {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        match value {
-            Value::Int(1) => Ok(Self::Held),
-            Value::Int(0) => Ok(Self::NotHeld),
-            _ => Err("expected 0 or 1".into()),
+        match word(&value) {
+            Some(b"held") => Ok(Self::Held),
+            Some(b"not_held") => Ok(Self::NotHeld),
+            _ => Err("unknown status".into()),
         }
     }
 }
@@ -67,16 +82,22 @@ pub(crate) struct Busy {
 pub(crate) enum Occupant {
     Holder(Holder),
     Cooldown,
-    /// A reservation for a waiter, permits in cooldown, or another library's lock.
+    /// An exclusive lock that a waiter has yet to claim.
+    Reserved,
+    /// Another library's lock, or permits that are reserved or in cooldown.
     Anonymous,
 }
 
 impl Occupant {
     fn new(value: &[u8], recorded: Option<Holder>) -> Self {
-        if value.starts_with(b"cooldown ") {
+        let has_prefix = |prefix: &[u8]| value.strip_prefix(prefix).and_then(parse_owner).is_some();
+        if has_prefix(b"cooldown ") {
             return Self::Cooldown;
         }
-        let owner = str::from_utf8(value).ok().and_then(Owner::parse);
+        if has_prefix(b"reserved ") {
+            return Self::Reserved;
+        }
+        let owner = parse_owner(value);
         recorded
             .filter(|holder| Some(holder.owner) == owner)
             .map_or(Self::Anonymous, Self::Holder)
@@ -93,16 +114,11 @@ impl Occupant {
 
 impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        let Value::Array(fields) = value else {
-            return Err("expected an array".into());
-        };
-        if !matches!(fields.first(), Some(Value::Int(0 | 1))) {
-            return from_redis_value(Value::Array(fields)).map(Self::Done);
-        }
-        let mut fields = fields.into_iter();
+        let (status, fields) = split_status(&value).ok_or("expected a status")?;
+        let mut fields = fields.iter().cloned();
         let mut next = || fields.next().unwrap_or(Value::Nil);
-        match (next(), next()) {
-            (Value::Int(1), Value::Int(token @ 0..)) => Ok(Self::Granted(Grant {
+        match (status, next()) {
+            (b"granted", Value::Int(token @ 0..)) => Ok(Self::Granted(Grant {
                 fencing_token: token.unsigned_abs().into(),
                 past: PastHolders {
                     crash: from_redis_value(next())?,
@@ -110,9 +126,9 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                 },
                 implicit_limit: from_redis_value(next())?,
             })),
-            (Value::Int(0), Value::Int(left)) => Ok(Self::Busy(Busy {
+            (b"busy", Value::Int(left)) => Ok(Self::Busy(Busy {
                 expires_in: Duration::from_millis(left.try_into().unwrap_or(0)),
-                is_head: from_redis_value::<u8>(next())? == 1,
+                is_head: word(&next()) == Some(b"head"),
                 occupant: Some(Occupant::new(
                     &from_redis_value::<Vec<u8>>(next())?,
                     from_redis_value(next())?,
@@ -120,9 +136,13 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                 is_partial: false,
                 server_time: from_redis_value(next())?,
             })),
-            _ => Err("unknown status".into()),
+            _ => from_redis_value(value).map(Self::Done),
         }
     }
+}
+
+fn parse_owner(value: &[u8]) -> Option<Owner> {
+    Owner::parse(str::from_utf8(value).ok()?)
 }
 
 /// Everything that a node knows about a lock.
@@ -146,7 +166,7 @@ pub(crate) struct LeaseEntry {
 
 impl LeaseEntry {
     pub(crate) fn owner(&self) -> Option<Owner> {
-        Owner::parse(str::from_utf8(&self.value).ok()?)
+        parse_owner(&self.value)
     }
 }
 
@@ -187,11 +207,11 @@ impl FromRedisValue for LeaseEntry {
 
 impl FromRedisValue for QueueEntry {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        let (Text(owner), since, Text(identity)) = from_redis_value(value)?;
+        let (owner, since, entry): (Vec<u8>, _, Entry) = from_redis_value(value)?;
         Ok(Self {
-            permits: Owner::parse(&owner).and_then(|owner| owner.permits),
+            permits: parse_owner(&owner).and_then(|owner| owner.permits),
             since: Duration::from_millis(since),
-            identity: Identity::parse(&identity),
+            identity: Identity::decode(&entry),
         })
     }
 }
@@ -204,7 +224,8 @@ mod tests {
     #[test]
     fn occupants_are_compared_without_their_fencing_tokens() {
         let [a, b] = [Mode::Exclusive; 2].map(Owner::generate);
-        let holder = |token, owner| Occupant::Holder(Holder::parse(&format!("{token} {owner}")));
+        let holder =
+            |token, owner| Occupant::Holder(Holder::parse(&format!("token={token} owner={owner}")));
         assert!(holder(1, a).is_same(&holder(2, a)));
         assert!(!holder(1, a).is_same(&holder(1, b)));
         assert!(Occupant::Cooldown.is_same(&Occupant::Cooldown));
@@ -213,8 +234,9 @@ mod tests {
 
     #[test]
     fn busy_reply_identifies_the_head_of_the_queue() {
-        for is_head in [false, true] {
-            let fields = [0, 100, i64::from(is_head)].map(Value::Int);
+        for (place, is_head) in [("head", true), ("behind", false), ("unqueued", false)] {
+            let word = |word: &str| Value::BulkString(word.into());
+            let fields = [word("busy"), Value::Int(100), word(place)];
             let reply = from_redis_value::<AcquireReply<()>>(Value::Array(fields.into()));
             assert!(matches!(reply, Ok(AcquireReply::Busy(busy)) if busy.is_head == is_head));
         }

@@ -1,76 +1,20 @@
-//! The Lua scripts, and their encoding as `EVAL` and `EVALSHA` requests.
-
-use std::sync::OnceLock;
+//! The encoding of a script call as an `EVAL` or `EVALSHA` request.
 
 use redis::ToRedisArgs;
 
-pub(super) static ACQUIRE: Script = Script::new(include_str!("lua/acquire.lua"));
-pub(super) static RENEW: Script = Script::new(include_str!("lua/renew.lua"));
-pub(super) static RELEASE: Script = Script::new(include_str!("lua/release.lua"));
-pub(super) static RELEASE_RECORD: Script = Script::new(include_str!("lua/release_record.lua"));
-pub(super) static RELEASE_KEY: Script = Script::new(include_str!("lua/release_key.lua"));
-pub(super) static ONCE_ACQUIRE: Script = Script::new(include_str!("lua/once_acquire.lua"));
-pub(super) static ONCE_RELEASE: Script = Script::new(include_str!("lua/once_release.lua"));
-pub(super) static ONCE_LEAVE: Script = Script::new(include_str!("lua/once_leave.lua"));
-pub(super) static ONCE_RECORD_ATTEMPT: Script =
-    Script::new(include_str!("lua/once_record_attempt.lua"));
-pub(super) static ONCE_STORE_COMPLETION: Script =
-    Script::new(include_str!("lua/once_store_completion.lua"));
-pub(super) static ONCE_GET: Script = Script::new(include_str!("lua/once_get.lua"));
-pub(super) static ONCE_HISTORY: Script = Script::new(include_str!("lua/once_history.lua"));
-pub(super) static ONCE_DISCARD: Script = Script::new(include_str!("lua/once_discard.lua"));
-pub(super) static LEAVE: Script = Script::new(include_str!("lua/leave.lua"));
-pub(super) static INSPECT: Script = Script::new(include_str!("lua/inspect.lua"));
-pub(super) static FORCE_UNLOCK: Script = Script::new(include_str!("lua/force_unlock.lua"));
-pub(super) static RAISE: Script = Script::new(include_str!("lua/raise.lua"));
-pub(super) static BOOTSTRAP: Script = Script::new(include_str!("lua/bootstrap.lua"));
-pub(super) static PERMITS_ACQUIRE: Script = Script::new(include_str!("lua/permits_acquire.lua"));
-pub(super) static PERMITS_RENEW: Script = Script::new(include_str!("lua/permits_renew.lua"));
-pub(super) static PERMITS_RELEASE: Script = Script::new(include_str!("lua/permits_release.lua"));
-pub(super) static PERMITS_DOWNGRADE: Script =
-    Script::new(include_str!("lua/permits_downgrade.lua"));
-pub(super) static PERMITS_INSPECT: Script = Script::new(include_str!("lua/permits_inspect.lua"));
-pub(super) static PERMITS_FORCE_UNLOCK: Script =
-    Script::new(include_str!("lua/permits_force_unlock.lua"));
-pub(super) static PERMITS_SET_LIMIT: Script =
-    Script::new(include_str!("lua/permits_set_limit.lua"));
-
-/// A Lua script. Its `--#include` lines are expanded on first use.
-#[derive(Debug)]
-pub(super) struct Script {
-    template: &'static str,
-    expanded: OnceLock<Expanded>,
-}
-
-#[derive(Debug)]
-struct Expanded {
-    source: String,
-    sha1: String,
-}
+use super::lua::Script;
 
 impl Script {
-    const fn new(template: &'static str) -> Self {
-        Self {
-            template,
-            expanded: OnceLock::new(),
-        }
-    }
-
     pub(super) fn with_keys(&'static self, keys: &[&str]) -> Invocation {
-        let script = self.expanded.get_or_init(|| {
-            let source = expand(self.template);
-            let sha1 = redis::Script::new(&source).get_hash().to_owned();
-            Expanded { source, sha1 }
-        });
+        let sha1 = self
+            .sha1
+            .get_or_init(|| redis::Script::new(self.source).get_hash().to_owned());
         let mut evalsha = redis::Cmd::with_capacity(16, 512);
-        evalsha
-            .arg("EVALSHA")
-            .arg(&script.sha1)
-            .arg(keys.len())
-            .arg(keys);
+        evalsha.arg("EVALSHA").arg(sha1).arg(keys.len()).arg(keys);
         Invocation {
-            source: &script.source,
+            source: self.source,
             evalsha,
+            omitted: 0,
         }
     }
 }
@@ -79,19 +23,29 @@ impl Script {
 pub(crate) struct Invocation {
     source: &'static str,
     evalsha: redis::Cmd,
+    /// The number of absent arguments since the last one that was present.
+    omitted: usize,
 }
 
 impl Invocation {
     pub(super) fn arg(mut self, arg: impl ToRedisArgs) -> Self {
+        for _ in 0..self.omitted {
+            self.evalsha.arg("none");
+        }
+        self.omitted = 0;
         self.evalsha.arg(arg);
         self
     }
 
-    /// Appends `arg`, or an empty string so that later arguments keep their positions.
-    pub(super) fn arg_or_empty(self, arg: Option<impl ToRedisArgs>) -> Self {
+    /// Appends an argument that the script reads with `optional`. An absent one is sent as `none`
+    /// if later arguments need it to keep their positions.
+    pub(super) fn optional_arg(mut self, arg: Option<impl ToRedisArgs>) -> Self {
         match arg {
             Some(arg) => self.arg(arg),
-            None => self.arg(""),
+            None => {
+                self.omitted += 1;
+                self
+            }
         }
     }
 
@@ -111,23 +65,63 @@ impl Invocation {
     }
 }
 
-fn expand(template: &str) -> String {
-    let expand_line = |line: &str| match line.trim().strip_prefix("--#include ") {
-        Some("acquire.lua") => expand(include_str!("lua/acquire.lua")),
-        Some("leave.lua") => expand(include_str!("lua/leave.lua")),
-        Some("release.lua") => expand(include_str!("lua/release.lua")),
-        Some("once_completion.lua") => expand(include_str!("lua/once_completion.lua")),
-        Some("once_record_attempt.lua") => expand(include_str!("lua/once_record_attempt.lua")),
-        Some("once_store_completion.lua") => expand(include_str!("lua/once_store_completion.lua")),
-        Some("handoff.lua") => expand(include_str!("lua/handoff.lua")),
-        Some("list_waiters.lua") => expand(include_str!("lua/list_waiters.lua")),
-        Some("outcome.lua") => expand(include_str!("lua/outcome.lua")),
-        Some("permits.lua") => expand(include_str!("lua/permits.lua")),
-        Some("queue.lua") => expand(include_str!("lua/queue.lua")),
-        Some("restart_quarantine.lua") => expand(include_str!("lua/restart_quarantine.lua")),
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
 
-        Some(other) => unreachable!("unknown include {other}"),
-        None => format!("{line}\n"),
-    };
-    template.lines().map(expand_line).collect()
+    use crate::protocol::lua;
+
+    /// Returns the source of each file in `lua/lib`.
+    fn shared_files() -> Vec<String> {
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/protocol/lua/lib");
+        let files = fs::read_dir(directory).unwrap();
+        let sources = Vec::from_iter(files.map(|file| fs::read_to_string(file?.path())));
+        assert!(!sources.is_empty());
+        sources.into_iter().map(Result::unwrap).collect()
+    }
+
+    /// Returns the identifiers and keywords of `source`, without comments, strings and members.
+    fn words(source: &str) -> impl Iterator<Item = &str> {
+        source
+            .lines()
+            .filter_map(|line| line.split("--").next())
+            .flat_map(|code| code.split('\'').step_by(2))
+            .flat_map(|code| code.split(|c: char| !c.is_alphanumeric() && !"_.".contains(c)))
+            .filter_map(|path| path.split('.').next())
+    }
+
+    /// Returns the functions and constants that `source` defines at its top level.
+    fn definitions(source: &str) -> impl Iterator<Item = &str> {
+        source
+            .lines()
+            .filter_map(|line| line.strip_prefix("local ")?.split(['(', '=']).next())
+            .flat_map(words)
+            .filter(|word| !["", "function"].contains(word))
+    }
+
+    #[test]
+    fn shared_files_never_read_keys_or_argv() {
+        for source in shared_files() {
+            let reads_input = words(&source).any(|word| word == "KEYS" || word == "ARGV");
+            assert!(!reads_input, "{source}");
+        }
+    }
+
+    /// Lua would report a missing file only when a rare branch uses one of its functions.
+    #[test]
+    fn scripts_include_what_they_use() {
+        let files = shared_files();
+        let shared = BTreeSet::from_iter(files.iter().flat_map(|source| definitions(source)));
+        assert!(shared.contains("hand_off") && shared.contains("RESERVED_PREFIX"));
+        for script in lua::ALL {
+            let mut defined = BTreeSet::new();
+            for line in script.source.lines() {
+                defined.extend(definitions(line));
+                for word in words(line).filter(|word| shared.contains(word)) {
+                    assert!(defined.contains(word), "{} lacks {word}", script.name);
+                }
+            }
+        }
+    }
 }

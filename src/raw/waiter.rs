@@ -300,7 +300,11 @@ impl<'a, C: Claim> Waiter<'a, C> {
             (Some(Occupant::Cooldown), _) => call
                 .busy_error(&format!("in cooldown for another {left:.0?}"))
                 .with_hint(None),
-            (_, Mode::Exclusive) => call.busy_error("contended, or held through another library"),
+            (Some(Occupant::Reserved), _) => call.busy_error("reserved for the next waiter"),
+            (Some(Occupant::Anonymous), Mode::Exclusive) => {
+                call.busy_error("held through another library")
+            }
+            (None, Mode::Exclusive) => call.busy_error("contended"),
             (_, Mode::Read) => call.busy_error("a writer holds it or is waiting for it"),
             (_, Mode::Write) => call.busy_error("held by readers or a writer"),
             (_, Mode::Permits { .. }) => call.busy_error("not enough permits are available"),

@@ -468,10 +468,10 @@ fn degrade(proxy: &Proxy) -> [RuleHandle; 5] {
             let targets = [
                 "acquire",
                 "renew",
-                "raise",
+                "raise_token",
                 "downgrade",
                 "release",
-                "leave",
+                "rollback",
                 "EXEC",
             ];
             targets.iter().any(|target| name.ends_with(target))

@@ -61,7 +61,7 @@ fn old_completion_is_reported_without_keep(cli: Cli) {
     cli.run("once job -- true").success().stderr("");
     cli.run("once job -- false").success().stderr("");
     let (key, yesterday) = ("{job}:lh:job:history", unix_time() - 86_400);
-    let attempt = format!("succeeded {yesterday}000000 - {yesterday}000000");
+    let attempt = format!("outcome=succeeded token={yesterday}000000 ended={yesterday}000000");
     cli.redis(&format!("DEL {key}"));
     let mut backdate = leasehold::redis::cmd("HSET");
     backdate.arg(key).arg("owner").arg(attempt);

@@ -188,11 +188,11 @@ fn redlock_mutex_second_round_leaves_no_persistent_record() -> TestResult {
     // Node 1 issues the higher fencing token, so node 0 has to be raised.
     redlock.nodes[1].query::<()>("HSET {job}:lh fencing 8000000000000000");
     let node = &redlock.nodes[0];
-    let raise = node.watch(|request| request.runs("raise"));
+    let raise = node.watch(|request| request.runs("raise_token"));
     let _guard = redlock.client().mutex("job").lock()?;
     assert!(raise.wait_hit(TIMEOUT) && node.query("DEL {job}:lh"));
     // Replaying the request avoids racing with it.
-    node.replay(&node.last_request("raise"));
+    node.replay(&node.last_request("raise_token"));
     assert_ne!(node.query::<i64>("PTTL {job}:lh"), -1);
     Ok(())
 }
@@ -229,6 +229,7 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     let semaphore = client.semaphore(name, 3);
     let permit = semaphore.try_acquire()?;
     semaphore.set_permits(2)?;
+    semaphore.try_acquire_many_for(2, ms(20)).unwrap_err();
     permit.release()
 }
 
@@ -262,8 +263,8 @@ fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
     })?;
     assert!((6..50).contains(&rejected.get()), "{rejected:?}");
     // These are used only by Redlock or during a slot migration.
-    let exempt = "bootstrap once_record_attempt once_store_completion raise release_key \
-        release_record";
+    let exempt = "job/release_completion job/release_history mutex/end_quarantine \
+        mutex/raise_token mutex/release_key mutex/release_record";
     called.borrow_mut().extend(exempt.split(' '));
     assert_eq!(called.into_inner(), script_names().collect());
     Ok(())

@@ -88,10 +88,9 @@ fn run(env: &Env, script: &'static str, faults: &[Action], test: fn(Scenario) ->
 
 #[apply(all_combinations)]
 fn fault_in_any_script_preserves_mutual_exclusion(env: Env) {
-    let mut scripts = vec!["acquire", "renew", "release", "inspect", "force"];
-    // Counted locks dequeue with their release script.
-    scripts.extend((!env.kind.is_counted()).then_some("leave"));
-    for script in scripts {
+    for script in [
+        "acquire", "renew", "release", "rollback", "inspect", "force",
+    ] {
         run(&env, script, &FAULTS, call_every_script);
     }
 }
@@ -111,7 +110,7 @@ fn call_every_script(s: Scenario) -> TestResult {
     };
     call_until_hit("inspect", &|| s.tolerate(s.lock.inspect(), &[]));
     let rival = s.rival(&s.env.builder().ttl(ttl).io_timeout(IO_TIMEOUT).build()?);
-    call_until_hit("leave", &|| {
+    call_until_hit("rollback", &|| {
         assert_err_in(contend_for(&rival, ms(150)), &[TimedOut, s.env.outage]);
     });
     if s.script == "renew" {

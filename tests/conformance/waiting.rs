@@ -179,7 +179,7 @@ fn standalone_job_completion_wakes_all_waiters() {
         ["queue", "waiters"].map(|key| server.query::<(String,)>(&format!("KEYS *:{key}")).0);
     let mut enqueue = redis::pipe();
     enqueue.zadd(queue, "stalled", 1);
-    enqueue.hset(polls, "stalled", "1e15 channel identity");
+    enqueue.hset(polls, "stalled", "polled=1e15 channel=nobody");
     enqueue.exec(&mut server.connection()).unwrap();
     server.assert_notifies(3, is_acquire, || {
         run.complete().unwrap();

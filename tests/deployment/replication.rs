@@ -78,7 +78,7 @@ fn grant_is_rolled_back_if_its_confirmation_finds_no_lock() -> TestResult {
     servers.node.query::<()>("DEL job");
     join_thread(waiter)?;
     assert_eq!(not_held.hits(), 1);
-    assert!(servers.proxy().count(is_leave) > 0);
+    assert!(servers.proxy().count(is_rollback) > 0);
     Ok(())
 }
 
@@ -199,7 +199,7 @@ fn completion_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestRe
 fn downgrade_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestResult {
     let (servers, client) = start();
     let writer = client.rw_lock("job").write()?;
-    let fault = stall_replica(&servers, "permits_downgrade", retry);
+    let fault = stall_replica(&servers, "permits/downgrade", retry);
     assert_fails(writer.downgrade(), ErrorKind::Replication);
     assert!(fault.is_none_or(|fault| fault.hits() == 1));
     eventually("it is free", || LockType::Write.is_free(&servers, "job"));
@@ -212,7 +212,7 @@ fn set_permits_and_forget_need_acknowledgment() -> TestResult {
     let (servers, client) = start();
     let (job, semaphore) = (client.job("job"), client.semaphore("job", 10));
     job.run(|_| Ok::<_, leasehold::Error>(()))?;
-    let fault = stall_replica(&servers, "permits_set_limit", true);
+    let fault = stall_replica(&servers, "permits/set_limit", true);
     assert_fails(job.forget(), ErrorKind::Replication);
     assert_fails(semaphore.set_permits(2), ErrorKind::Replication);
     assert!(fault.is_none_or(|fault| fault.hits() == 1));

@@ -10,8 +10,8 @@ const MARKER: &str = "leasehold:lh:boot";
 fn backdate_marker(node: &ProxiedServer, by: Duration) -> TestResult {
     eventually("the node has a marker", || node.exists(MARKER));
     let marker: String = node.query(&format!("GET {MARKER}"));
-    let since = marker.split(' ').next().unwrap().parse::<u128>()? - by.as_millis();
-    node.query::<()>(&format!("SETRANGE {MARKER} 0 {since}"));
+    let since = marker.split([' ', '=']).nth(1).unwrap().parse::<u128>()? - by.as_millis();
+    node.query::<()>(&format!("SETRANGE {MARKER} 0 since={since}"));
     Ok(())
 }
 

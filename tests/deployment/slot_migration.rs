@@ -195,7 +195,10 @@ fn duplicate_release_does_not_restart_the_cooldown() -> TestResult {
             guard.unlock()?;
             source.query::<()>(&format!("EXPIRE {name} 100"));
             let duplicate = source.last_request("release_key");
-            assert_eq!(source.replay(&duplicate), redis::Value::Int(1));
+            assert_eq!(
+                source.replay(&duplicate),
+                redis::Value::BulkString("held".into())
+            );
             assert!(source.ttl(name) <= secs(100));
             Ok(())
         })
@@ -250,16 +253,19 @@ fn resumed_completion_is_not_stored_twice() -> TestResult {
             .with_ttl(secs(3))
             .begin(Wait::forever())?
             .unwrap();
-        inject(source, "once_record_attempt", Action::DropRequest);
-        inject(target, "once_record_attempt", Action::DropRequest);
-        inject(target, "once_release", Action::DropRequest);
+        inject(source, "release_history", Action::DropRequest);
+        inject(target, "release_history", Action::DropRequest);
+        inject(target, "job/release", Action::DropRequest);
         slot.migrate(LockType::Job, || run.complete().unwrap_err());
         let job = slot.cluster.builder().build()?.job(slot.name);
         let read = format!("HGET {}:completion completed", LockType::Job.key(slot.name));
         let completed_at: u64 = target.query(&read);
         assert_eq!(job.history()?[0].outcome, AttemptOutcome::Running);
-        let retry = source.last_request("once_release");
-        assert_eq!(target.replay(&retry), redis::Value::Int(1));
+        let retry = source.last_request("job/release");
+        assert_eq!(
+            target.replay(&retry),
+            redis::Value::BulkString("held".into())
+        );
         assert_eq!(target.query::<u64>(&read), completed_at);
         Ok(())
     })

@@ -58,7 +58,7 @@ fn cleanup_is_retried_until_confirmed_and_outlives_the_client() -> TestResult {
     let (redis, client) = setup();
     let proxy = &redis.proxy;
     let guard = client.mutex("released").lock()?;
-    let is_cleanup = |r: &Request| is_leave(r) || is_release(r);
+    let is_cleanup = |r: &Request| is_rollback(r) || is_release(r);
     let outage = proxy.always(is_cleanup, DisconnectBeforeRequest);
     proxy.once(is_acquire, DropReply);
     assert_err(client.mutex("unconfirmed").try_lock(), Unavailable);
@@ -265,7 +265,7 @@ fn shortened_timeout_does_not_make_the_server_unresponsive() -> TestResult {
     let redis = ProxiedServer::start();
     let client = client_with_long_timeouts(redis.builder());
     let (_holder, guard) = (hold_job(&redis), client.mutex("held").lock()?);
-    redis.proxy.always(runs_on("leave", "a"), DropRequest);
+    redis.proxy.always(runs_on("rollback", "a"), DropRequest);
     let both = client.multi_mutex(["a", "job"]);
     both.try_lock_for(secs(1)).unwrap_err();
     Ok(guard.unlock()?)
@@ -282,7 +282,7 @@ fn rollback_is_repeated_in_case_the_acquire_arrives_late() -> TestResult {
         client.mutex("job").lock()?.unlock()?;
         assert!(client.flush(TIMEOUT));
     }
-    assert!(redis.proxy.count(is_leave) >= 2);
+    assert!(redis.proxy.count(is_rollback) >= 2);
     Ok(())
 }
 
@@ -290,7 +290,7 @@ fn rollback_is_repeated_in_case_the_acquire_arrives_late() -> TestResult {
 fn only_a_cancelled_call_waits_for_a_slow_rollback() {
     let redis = ProxiedServer::start();
     let _holder = hold_job(&redis);
-    let delay = redis.proxy.always(is_leave, DelayRequest(ms(300)));
+    let delay = redis.proxy.always(is_rollback, DelayRequest(ms(300)));
     let token = CancellationToken::new();
     let client = client_with_long_timeouts(redis.builder().cancelled_by(&token));
     let waiter = spawn_waiter(&client);
@@ -304,8 +304,8 @@ fn only_a_cancelled_call_waits_for_a_slow_rollback() {
     assert!(timed_out || (is_dequeued && delay.hits() == 1));
 
     delay.remove();
-    redis.proxy.once(is_leave, DelayRequest(ms(300)));
-    redis.proxy.always(is_leave, DropRequest);
+    redis.proxy.once(is_rollback, DelayRequest(ms(300)));
+    redis.proxy.always(is_rollback, DropRequest);
     redis.proxy.always(is_acquire, reply_with("+malformed"));
     let client = redis.client();
     assert_err(client.mutex("job").try_lock(), Script);

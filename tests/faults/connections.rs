@@ -124,7 +124,7 @@ fn interrupted_forget_is_indeterminate() -> TestResult {
     let redis = ProxiedServer::start();
     let job = redis.client().job("job");
     job.begin(Wait::forever())?.unwrap().complete()?;
-    let is_discard = |r: &Request| r.runs("once_discard");
+    let is_discard = |r: &Request| r.runs("discard");
     redis.proxy.once(is_discard, DisconnectBeforeReply);
     assert_err(job.forget(), Indeterminate);
     Ok(())
@@ -169,9 +169,9 @@ fn rollback_on_an_idle_connection_sends_no_ping() {
     let _holder = hold_job(&redis);
     let mutex = redis.client().fair_mutex("job");
     mutex.try_lock_for(ms(2500)).unwrap_err();
-    eventually("the waiter leaves", || redis.proxy.count(is_leave) > 0);
+    eventually("the waiter leaves", || redis.proxy.count(is_rollback) > 0);
     let requests = redis.proxy.commands();
-    let leave = requests.iter().position(|r| is_leave(r)).unwrap();
+    let leave = requests.iter().position(|r| is_rollback(r)).unwrap();
     assert_eq!(requests[leave].name(), "EVAL");
     assert_ne!(requests[leave - 1].name(), "PING");
 }

@@ -79,7 +79,7 @@ fn unresponsive_nodes(server: &Server) -> [Proxy; 4] {
 #[case::black_hole(Fault::BlackHole)]
 #[case::stalled_subscribe(Fault::NoReplyTo("SUBSCRIBE"))]
 #[case::stalled_acquire(Fault::NoReplyTo("acquire"))]
-#[case::stalled_dequeue(Fault::NoReplyTo("leave"))]
+#[case::stalled_dequeue(Fault::NoReplyTo("rollback"))]
 fn timeout_holds_despite_a_fault(#[case] fault: Fault, #[values(false, true)] mid_wait: bool) {
     let redis = ProxiedServer::start();
     let _holder = hold_job(&redis);
@@ -140,7 +140,7 @@ fn unanswered_dequeue_is_not_an_outage() {
     let redis = ProxiedServer::start();
     set_foreign_lock(&mut redis.connection(), "job", LONG_TTL);
     let client = client_with_long_timeouts(redis.builder());
-    let dequeue = redis.proxy.always(is_leave, DropReply);
+    let dequeue = redis.proxy.always(is_rollback, DropReply);
     assert_eq!(assert_times_out(&client, "job", LONG_WAIT).kind(), TimedOut);
     assert!(dequeue.wait_hit(TIMEOUT));
 }

@@ -102,7 +102,7 @@ fn waiters_are_capped_but_all_counted() -> TestResult {
     let mut enqueue = redis::pipe();
     for i in 0..=LockInfo::MAX_LISTED {
         // A last poll in the distant future keeps the waiter alive.
-        let (owner, entry) = (format!("{i:032x}"), format!("1e15 channel {i}@host/1/main"));
+        let (owner, entry) = (format!("{i:032x}"), format!("polled=1e15 label={i}"));
         enqueue.zadd("{job}:lh:queue", &owner, i + 1);
         enqueue.hset("{job}:lh:waiters", &owner, entry);
     }

@@ -145,7 +145,7 @@ fn survives_the_late_rollback_of_an_earlier_attempt() -> TestResult {
     let (server, client) = setup();
     server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
     let guard = client.mutex("job").try_lock_for(TIMEOUT)?;
-    server.replay(&server.first_request("leave", "job"));
+    server.replay(&server.first_request("rollback", "job"));
     Ok(guard.lease().verify()?)
 }
 

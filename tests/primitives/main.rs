@@ -17,5 +17,6 @@ mod job;
 mod lease;
 mod quickstart;
 mod redlock;
+mod stored_format;
 #[cfg(target_os = "linux")]
 mod watchdog;

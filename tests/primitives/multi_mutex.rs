@@ -61,7 +61,9 @@ fn rolls_back_before_reporting_a_timeout() {
     let (server, client) = setup();
     let mut connection = server.connection();
     set_foreign_lock(&mut connection, "c", HOUR);
-    server.proxy.always(is_leave, Action::DelayRequest(ms(40)));
+    server
+        .proxy
+        .always(is_rollback, Action::DelayRequest(ms(40)));
     let (elapsed, result) = timed(|| client.multi_mutex(NAMES).try_lock_for(secs(2)));
     let held: usize = query(&mut connection, "EXISTS a b");
     assert_err(result, TimedOut);

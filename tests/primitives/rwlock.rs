@@ -143,7 +143,7 @@ fn self_deadlock_is_detected() -> TestResult {
 fn deadlock_between_a_reader_and_a_writer_is_detected() -> TestResult {
     let (server, client) = setup();
     let reader = client.rw_lock("job").read()?;
-    let polls = server.watch(|request| request.runs("permits_acquire"));
+    let polls = server.watch(|request| request.runs("permits/acquire"));
     let writer = enqueue(&server, &client, |client| {
         let _guard = client.mutex("other").lock()?;
         client.rw_lock("job").write()?.unlock()
@@ -165,7 +165,7 @@ fn readers_deadlock_only_behind_a_writer_without_a_timeout() -> TestResult {
             let _reader = client.rw_lock("job").read()?;
             client.mutex("other").lock()?.unlock()
         });
-        let polls = server.watch(|request| request.runs("permits_acquire"));
+        let polls = server.watch(|request| request.runs("permits/acquire"));
         let lock = client.rw_lock("job");
         let writer = enqueue(&server, &lock, |lock| error_kind(lock.write_with(wait)));
         // By its second poll, the writer has registered with the deadlock detector.
@@ -186,7 +186,7 @@ fn retrying_a_read_is_not_mistaken_for_a_deadlock() -> TestResult {
         let _reader = client.rw_lock("job").read()?;
         client.mutex("other").lock()?.unlock()
     });
-    let is_read = |request: &Request| request.runs("permits_acquire");
+    let is_read = |request: &Request| request.runs("permits/acquire");
     let failure = server.proxy.once(is_read, loading_error());
     client.rw_lock("job").read()?.unlock()?;
     assert_eq!(failure.hits(), 1);

@@ -83,7 +83,7 @@ impl Deployment {
             }
         };
         let proxy = self.proxy(first);
-        let lost_rollbacks = proxy.always(is_leave, Action::DisconnectBeforeRequest);
+        let lost_rollbacks = proxy.always(is_rollback, Action::DisconnectBeforeRequest);
         let lost_grants = proxy.always(record_acquire, Action::DisconnectBeforeReply);
         let lock = hold();
         lost_grants.remove();

@@ -14,7 +14,7 @@ fn node_whose_reply_was_lost_is_not_rolled_back_under_the_holder() -> TestResult
         unreachable!()
     };
     let lost_reply = inject_once(third, "acquire", Action::DisconnectBeforeReply);
-    let stalled_rollback = inject(third, "leave", Action::DisconnectBeforeRequest);
+    let stalled_rollback = inject(third, "rollback", Action::DisconnectBeforeRequest);
     let guard = client
         .mutex("job")
         .with_options(fixed_lease(secs(30)))
@@ -44,7 +44,7 @@ fn cleanup_is_repeated_where_a_vote_was_indeterminate(#[values(false, true)] use
     let withheld = inject_once(late, "acquire", Action::DisconnectBeforeRequest);
     let guard = client.mutex("job").lock().unwrap();
     assert!(withheld.wait_hit(TIMEOUT));
-    let script = if used { "release" } else { "leave" };
+    let script = if used { "release" } else { "rollback" };
     let cleanups = late.watch(runs_on(script, "job"));
     if used {
         guard.unlock().unwrap();
@@ -75,7 +75,7 @@ fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
         }
     }
     let slow = &redlock.nodes[2];
-    let is_cleanup = |r: &Request| is_release(r) || is_leave(r);
+    let is_cleanup = |r: &Request| is_release(r) || is_rollback(r);
     slow.proxy.always(is_cleanup, Action::DelayRequest(ms(50)));
     // The wait is brief, so a busy machine may need several tries.
     let (mut raw, mut streak) = (slow.connection(), 0);

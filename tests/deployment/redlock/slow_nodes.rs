@@ -140,7 +140,7 @@ fn slow_voter(redlock: &RedlockFixture, script: &'static str) -> RuleHandle {
 }
 
 #[rstest]
-#[case::second_round("raise", |_, guard: MutexGuard| guard.lease().verify())]
+#[case::second_round("raise_token", |_, guard: MutexGuard| guard.lease().verify())]
 #[case::extend("renew", |_, guard: MutexGuard| guard.lease().extend(secs(30)))]
 #[case::release("release", |_, guard: MutexGuard| guard.unlock())]
 #[case::force_unlock("force_unlock", |m: Mutex, _guard| m.force_unlock().map(|held| assert!(held)))]

@@ -154,7 +154,7 @@ impl LockType {
 
     /// Whether `request` runs an operation, such as `acquire` or `renew`, on the lock `name`.
     pub fn matches_script(self, operation: &str, name: &str, request: &Request) -> bool {
-        let is_operation = |script: &str| script.split('_').any(|word| word == operation);
+        let is_operation = |script: &str| script.split(['/', '_']).any(|word| word == operation);
         request.script().is_some_and(is_operation)
             && request
                 .keys()

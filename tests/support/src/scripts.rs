@@ -1,76 +1,48 @@
 //! Identifies the Lua script that a request runs.
 
-use std::fs;
-use std::sync::LazyLock;
-
 use crate::prelude::*;
 
-const LUA_DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../src/protocol/lua");
-const INCLUDE: &str = "--#include ";
+#[allow(dead_code)]
+#[path = "../../../src/protocol/lua/mod.rs"]
+mod lua;
 
-struct Script {
-    name: String,
-    source: String,
-    sha: String,
+fn sha1(script: &lua::Script) -> &str {
+    let hash = || redis::Script::new(script.source).get_hash().to_owned();
+    script.sha1.get_or_init(hash)
 }
 
-/// Every Lua file that the library sends as a script, as opposed to only including it.
-static SCRIPTS: LazyLock<Vec<Script>> = LazyLock::new(|| {
-    let files: Vec<String> = fs::read_dir(LUA_DIRECTORY)
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .filter(|file| file.ends_with(".lua"))
-        .collect();
-    let definitions = read("../script.rs");
-    files
-        .iter()
-        .filter(|file| definitions.contains(&format!("Script::new(include_str!(\"lua/{file}")))
-        .map(|file| {
-            let source = expand(file);
-            Script {
-                name: file.trim_end_matches(".lua").to_owned(),
-                sha: redis::Script::new(&source).get_hash().to_owned(),
-                source,
-            }
-        })
-        .collect()
-});
-
-fn read(file: &str) -> String {
-    fs::read_to_string(format!("{LUA_DIRECTORY}/{file}")).unwrap()
-}
-
-/// Resolves includes as the library does, so that the hashes match.
-fn expand(file: &str) -> String {
-    read(file)
-        .lines()
-        .map(|line| match line.trim().strip_prefix(INCLUDE) {
-            Some(included) => expand(included),
-            None => format!("{line}\n"),
-        })
-        .collect()
+/// Returns the source of the script with this name, such as `mutex/acquire`.
+pub fn script_source(name: &str) -> &'static str {
+    let script = lua::ALL.iter().find(|script| script.name == name);
+    script.expect("no such script").source
 }
 
 pub fn script_names() -> impl Iterator<Item = &'static str> {
-    SCRIPTS.iter().map(|s| s.name.as_str())
+    lua::ALL.iter().map(|script| script.name)
 }
 
 impl Request {
-    /// Returns the name of the script that an `EVAL` or `EVALSHA` runs, such as `acquire`.
+    /// Returns the name of the script that an `EVAL` or `EVALSHA` runs, such as `job/acquire`.
     pub fn script(&self) -> Option<&'static str> {
         let body = self.args.get(1)?.as_slice();
-        let matches = |s: &&Script| match self.name() {
-            "EVALSHA" => body == s.sha.as_bytes(),
-            "EVAL" => body == s.source.as_bytes(),
+        let matches = |script: &&&lua::Script| match self.name() {
+            "EVALSHA" => body == sha1(script).as_bytes(),
+            "EVAL" => body == script.source.as_bytes(),
             _ => false,
         };
-        SCRIPTS.iter().find(matches).map(|s| s.name.as_str())
+        lua::ALL.iter().find(matches).map(|script| script.name)
     }
 
-    /// Whether the request runs `script`, or the script that wraps it for a `Job`.
+    /// Whether the request runs `script`. A name without a directory, such as `acquire`, matches
+    /// the scripts of both mutexes and jobs.
     pub fn runs(&self, script: &str) -> bool {
-        self.script()
-            .is_some_and(|name| name == script || name.strip_prefix("once_") == Some(script))
+        let matches = |name: &str| {
+            ["", "mutex/", "job/"]
+                .iter()
+                .any(|directory| name.strip_prefix(directory) == Some(script))
+        };
+        assert!(script_names().any(matches), "no script is named {script}");
+        self.script().is_some_and(matches)
     }
 
     /// Returns the first argument of a script call after its keys, which is the owner ID.
@@ -105,8 +77,8 @@ impl Request {
 /// Preloads scripts, so that their first call takes a single round trip.
 pub(crate) fn load_scripts(connection: &mut Connection) {
     let mut load = redis::pipe();
-    for Script { source, .. } in &*SCRIPTS {
-        load.cmd("SCRIPT").arg("LOAD").arg(source).ignore();
+    for script in lua::ALL {
+        load.cmd("SCRIPT").arg("LOAD").arg(script.source).ignore();
     }
     // Avoid `EINTR`, which only affects reads with a timeout.
     set_timeout(connection, None);
@@ -126,8 +98,8 @@ pub fn is_release(request: &Request) -> bool {
     request.runs("release")
 }
 
-pub fn is_leave(request: &Request) -> bool {
-    request.runs("leave")
+pub fn is_rollback(request: &Request) -> bool {
+    request.runs("rollback")
 }
 
 /// Whether the request inspects or force-unlocks a lock.

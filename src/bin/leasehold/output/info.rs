@@ -35,6 +35,7 @@ fn state_name(state: LockState) -> &'static str {
     match state {
         LockState::Free => "free",
         LockState::Held => "held",
+        LockState::Reserved => "reserved",
         LockState::Cooldown => "cooldown",
         LockState::Completed => "completed",
         LockState::Foreign => "foreign",
@@ -52,6 +53,7 @@ pub(crate) fn summary(info: &LockInfo) -> String {
         );
     }
     match (info.state, &info.foreign_value) {
+        (LockState::Reserved, _) => "reserved for the next waiter".into(),
         (LockState::Cooldown, _) => format!(
             "in cooldown for another {}",
             rounded(info.expires_in.unwrap_or_default())

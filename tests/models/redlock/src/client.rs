@@ -17,7 +17,7 @@ pub(crate) fn observe_lost_grant() -> Option<Safeguard> {
     let _guard = client.mutex(LOCK).lock().unwrap();
     assert!(lost.wait_hit(TIMEOUT));
     assert!(client.flush(TIMEOUT), "the client's cleanup did not finish");
-    (proxy.count(is_leave) > 0).then_some(Safeguard::DeferredRollback)
+    (proxy.count(is_rollback) > 0).then_some(Safeguard::DeferredRollback)
 }
 
 /// Lets only one node grant the lock, and looks for an owner ID that returns after its rollback.
@@ -34,7 +34,7 @@ pub(crate) fn observe_retries() -> Option<Safeguard> {
         scope.spawn(|| assert!(mutex.lock_with(wait).is_err()));
         eventually("the client retries after a rollback", || {
             let requests = proxy.commands();
-            let mut after_rollback = requests.iter().skip_while(|request| !is_leave(request));
+            let mut after_rollback = requests.iter().skip_while(|request| !is_rollback(request));
             after_rollback.any(|request| is_acquire(request))
         });
         token.cancel();
@@ -43,7 +43,7 @@ pub(crate) fn observe_retries() -> Option<Safeguard> {
     let requests = proxy.commands();
     let mut rolled_back = Vec::new();
     for request in &requests {
-        if is_leave(request) {
+        if is_rollback(request) {
             rolled_back.push(request.owner());
         } else if is_acquire(request) && rolled_back.contains(&request.owner()) {
             return Some(Safeguard::FreshOwnerId);

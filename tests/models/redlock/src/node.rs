@@ -11,7 +11,7 @@ pub(crate) enum Reply {
     Ack,
 }
 
-/// The marker of `restart_quarantine.lua`. The model writes it as soon as a node loses data.
+/// The marker of `lib/quarantine.lua`. The model writes it as soon as a node loses data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Quarantine {
     #[default]

@@ -5,92 +5,81 @@
 
 use std::collections::BTreeSet;
 
-use crate::redis::Reply;
+use crate::lua;
 use crate::server::Server;
 
-const MUTEX: &str = "lock,record,waiters,queue";
-const QUARANTINED: &str = "lock,record,waiters,queue,leasehold:lh:boot";
+const LOCK: &str = "lock,record,waiters,queue";
+const QUARANTINED: &str = "lock,record,waiters,queue,marker";
 const JOB: &str = "lock,record,waiters,queue,completion,history";
-const COMPLETION: &str = "a,,0,,completed,1 a me,1800000000000,5000";
+const SCHEDULED: &str = "a,500,me,none,none,1800000000000,1800000060000,none,5000";
+const SUCCESS: &str = "a,none,none,none,outcome=succeeded,token=1 owner=a,1800000000000,5000";
+const LATER_SUCCESS: &str = "a,none,none,none,outcome=succeeded,token=2 owner=a,none,5000";
 
-/// A script, its comma-separated keys and arguments, and the integer that starts its reply, if any.
-type Call = (&'static str, &'static str, &'static str, Option<i64>);
+/// A script, its comma-separated keys and arguments, and the start of its reply's debug output.
+type Call = (&'static str, &'static str, &'static str, &'static str);
+
+const GRANTED: &str = r#"List([Text("granted"), Int(18"#;
+const BUSY: &str = r#"List([Text("busy"), Int("#;
+const HELD: &str = r#"Text("held")"#;
+const OK: &str = r#"Text("ok")"#;
+const SNAPSHOT: &str = "List([List([List([Text(";
 
 const MUTEX_CALLS: &[Call] = &[
-    ("acquire", MUTEX, "a,500,me,", Some(1)),
-    ("acquire", MUTEX, "b,500,me,channel", Some(0)),
-    ("acquire", MUTEX, "b,500,me,channel", Some(0)),
-    ("renew", "lock,record", "a,500", Some(1)),
-    ("renew", "lock", "a,100", Some(1)),
-    ("inspect", MUTEX, "", None),
-    ("release", MUTEX, "a,,0,", Some(1)),
-    ("acquire", MUTEX, "b,500,me,channel", Some(1)),
-    ("release", MUTEX, "b,,100,", Some(1)),
-    ("force_unlock", MUTEX, "cooldown b", Some(1)),
-    ("acquire", MUTEX, "c,500,me,", Some(1)),
-    ("leave", MUTEX, "c", Some(1)),
-    ("acquire", MUTEX, "d,500,me,", Some(1)),
-    ("release_record", "record", "d,,100,", Some(1)),
-    ("release_key", "lock", "d,,100,", Some(1)),
+    ("mutex/acquire", LOCK, "a,500,me", GRANTED),
+    ("mutex/acquire", LOCK, "b,500,me,channel", BUSY),
+    ("mutex/acquire", LOCK, "b,500,me,channel", BUSY),
+    ("mutex/renew", "lock,record", "a,500", HELD),
+    ("mutex/renew", "lock", "a,100", HELD),
+    ("mutex/inspect", LOCK, "", SNAPSHOT),
+    ("mutex/release", LOCK, "a", HELD),
+    ("mutex/acquire", LOCK, "b,500,me,channel", GRANTED),
+    ("mutex/release", LOCK, "b,none,100", HELD),
+    ("mutex/force_unlock", LOCK, "cooldown b", HELD),
+    ("mutex/acquire", LOCK, "c,500,me", GRANTED),
+    ("mutex/rollback", LOCK, "c", HELD),
+    ("mutex/acquire", LOCK, "d,500,me", GRANTED),
+    ("mutex/release_record", "record", "d,none,100", HELD),
+    ("mutex/release_key", "lock", "d,none,100", HELD),
 ];
 
 const REDLOCK_CALLS: &[Call] = &[
-    ("bootstrap", "leasehold:lh:boot", "", Some(1)),
-    ("acquire", QUARANTINED, "a,500,me,,120000", Some(1)),
-    ("raise", "lock,record", "a,1900000000000000", Some(1)),
-    ("release", MUTEX, "a,,0,1900000000000000", Some(1)),
+    ("mutex/end_quarantine", "marker", "", OK),
+    ("mutex/acquire", QUARANTINED, "a,500,me,none,9000", GRANTED),
+    ("mutex/raise_token", LOCK, "a,1900000000000000", HELD),
+    ("mutex/release", LOCK, "a,none,none,1900000000000000", HELD),
 ];
 
 const PERMIT_CALLS: &[Call] = &[
-    ("permits_acquire", MUTEX, "3:a,500,me,,3", Some(1)),
-    ("permits_acquire", MUTEX, "1:b,500,me,channel,3", Some(0)),
-    ("permits_renew", "lock,record", "3:a,500", Some(1)),
-    ("permits_renew", "lock,record", "3:a,100", Some(1)),
-    ("permits_inspect", MUTEX, "", None),
-    ("permits_downgrade", MUTEX, "3:a,1:a,1 1:a me", Some(1)),
-    ("permits_acquire", MUTEX, "1:b,500,me,channel,3", Some(1)),
-    ("permits_release", MUTEX, "1:b,done,100", Some(1)),
-    ("permits_set_limit", MUTEX, "5", Some(1)),
-    ("permits_force_unlock", MUTEX, "1:a,1:b", Some(1)),
+    ("permits/acquire", LOCK, "3:a,500,me,none,none,3", GRANTED),
+    ("permits/acquire", LOCK, "1:b,500,me,chan,none,3", BUSY),
+    ("permits/renew", "lock,record", "3:a,500", HELD),
+    ("permits/renew", "lock,record", "3:a,100", HELD),
+    ("permits/inspect", LOCK, "", SNAPSHOT),
+    ("permits/downgrade", LOCK, "3:a,1:a,owner=1:a", HELD),
+    ("permits/acquire", LOCK, "1:b,500,me,chan,none,3", GRANTED),
+    ("permits/release", LOCK, "1:b,none,100", HELD),
+    ("permits/set_limit", LOCK, "5", OK),
+    ("permits/force_unlock", LOCK, "1:a,1:b", HELD),
+    ("permits/acquire", LOCK, "1:c,500,me,none,none,3", GRANTED),
+    ("permits/rollback", LOCK, "1:c", HELD),
 ];
 
 const JOB_CALLS: &[Call] = &[
-    ("once_acquire", JOB, "x,500,me,,,,,5000", Some(1)),
-    ("once_leave", JOB, "x", Some(1)),
-    ("once_acquire", JOB, "y,500,me,,,,,5000", Some(1)),
-    ("once_release", JOB, "y,,0,,failed", Some(1)),
-    (
-        "once_acquire",
-        JOB,
-        "a,500,me,,1800000000000,1800000060000,,5000",
-        Some(1),
-    ),
-    ("once_release", JOB, COMPLETION, Some(1)),
-    ("once_store_completion", "completion", COMPLETION, Some(1)),
-    ("once_record_attempt", "history", COMPLETION, Some(1)),
-    (
-        "once_acquire",
-        JOB,
-        "b,500,me,,1800000000000,1800000060000,,5000",
-        Some(2),
-    ),
-    ("once_get", JOB, "", None),
-    ("once_history", JOB, "", None),
-    ("once_discard", "completion", "1", Some(1)),
+    ("job/acquire", JOB, SCHEDULED, GRANTED),
+    ("job/rollback", JOB, "a", HELD),
+    ("job/acquire", JOB, SCHEDULED, GRANTED),
+    ("job/release", JOB, "a,none,none,none,outcome=failed", HELD),
+    ("job/acquire", JOB, SCHEDULED, GRANTED),
+    ("job/release", JOB, SUCCESS, HELD),
+    ("job/release_completion", "completion", LATER_SUCCESS, HELD),
+    ("job/release_history", "history", SUCCESS, HELD),
+    ("job/acquire", JOB, SCHEDULED, r#"List([Text("completed")"#),
+    ("job/get_completion", "completion", "", "List([Text("),
+    ("job/get_history", "lock,history", "", "List([Text("),
+    ("job/discard", "completion", "2", "Int(1)"),
 ];
 
 const SEQUENCES: [&[Call]; 4] = [MUTEX_CALLS, REDLOCK_CALLS, PERMIT_CALLS, JOB_CALLS];
-
-fn status(reply: &Reply) -> Option<i64> {
-    match reply {
-        Reply::Int(status) => Some(*status),
-        Reply::List(items) => match items[0] {
-            Reply::Int(status) => Some(status),
-            _ => None,
-        },
-        _ => panic!("unexpected reply: {reply:?}"),
-    }
-}
 
 #[test]
 fn every_script_runs() {
@@ -102,7 +91,7 @@ fn every_script_runs() {
             let keys: Vec<_> = keys.split(',').collect();
             let args: Vec<_> = args.split(',').map(String::from).collect();
             let reply = server.eval_on(script, &keys, &args);
-            if reply.as_ref().map(status) != Ok(expected) {
+            if !format!("{reply:?}").starts_with(&format!("Ok({expected}")) {
                 failures.push(format!("{script} {args:?}: {reply:?}"));
             }
         }
@@ -112,9 +101,7 @@ fn every_script_runs() {
 
 #[test]
 fn no_script_is_omitted() {
-    let source = include_str!("../../../../src/protocol/script.rs");
-    let files = source.split("Script::new(include_str!(\"lua/").skip(1);
-    let sent: BTreeSet<_> = files.filter_map(|rest| rest.split('.').next()).collect();
+    let sent: BTreeSet<_> = lua::ALL.iter().map(|script| script.name).collect();
     let tested: BTreeSet<_> = SEQUENCES.concat().iter().map(|call| call.0).collect();
     assert_eq!(tested, sent);
 }

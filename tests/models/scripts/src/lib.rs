@@ -10,6 +10,9 @@
 #[path = "../../../../src/raw/deadline.rs"]
 mod deadline;
 mod every_script;
+#[allow(dead_code)]
+#[path = "../../../../src/protocol/lua/mod.rs"]
+mod lua;
 mod properties;
 mod redis;
 mod server;

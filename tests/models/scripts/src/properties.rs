@@ -5,7 +5,6 @@ use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-use crate::redis::Reply;
 use crate::server::Server;
 use crate::simulation::Kind::{self, Mutex, Semaphore};
 use crate::simulation::{Fate, LONG_TTL, SHORT_TTL, Simulation, Step};
@@ -46,6 +45,13 @@ fn check_invariants(kind: Kind) {
     });
 }
 
+/// Runs a script and returns the status of its reply.
+fn eval(server: &Server, script: &str, args: &[&str]) -> String {
+    let args: Vec<_> = args.iter().map(|&arg| arg.into()).collect();
+    let reply = server.eval(script, &args).unwrap();
+    reply.status().unwrap().into()
+}
+
 #[test]
 fn mutex_has_at_most_one_holder() {
     check_invariants(Mutex);
@@ -69,14 +75,13 @@ fn crash_is_reported_to_the_next_holder() {
 #[test]
 fn unresponsive_waiter_is_skipped() {
     let server = Server::new();
-    let eval = |script, args: [&str; 4]| server.eval(script, &args.map(String::from)).unwrap();
-    let acquire = |owner| eval("acquire", [owner, "60000", owner, "channel"]);
+    let acquire = |owner| eval(&server, "mutex/acquire", &[owner, "60000", "me", "channel"]);
     acquire("holder");
     acquire("unresponsive");
     acquire("waiter");
     server.redis().elapsed_ms += 3500;
     acquire("waiter");
-    eval("release", ["holder", "", "0", ""]);
+    eval(&server, "mutex/release", &["holder"]);
     let notification = ("channel".to_owned(), "waiter".to_owned());
     assert_eq!(server.redis().published, [notification]);
 }
@@ -85,12 +90,13 @@ fn unresponsive_waiter_is_skipped() {
 #[test]
 fn duplicate_release_does_not_affect_the_next_holder() {
     let server = Server::new();
-    let eval = |script, args: [&str; 4]| server.eval(script, &args.map(String::from)).unwrap();
-    eval("acquire", ["first", "60000", "identity", ""]);
-    assert_eq!(eval("release", ["first", "", "0", ""]), Reply::Int(1));
-    eval("acquire", ["second", "60000", "identity", ""]);
-    assert_eq!(eval("release", ["first", "", "0", ""]), Reply::Int(0));
-    assert_eq!(eval("release", ["second", "", "0", ""]), Reply::Int(1));
+    let acquire = |owner| eval(&server, "mutex/acquire", &[owner, "60000", "me"]);
+    let release = |owner| eval(&server, "mutex/release", &[owner]);
+    acquire("first");
+    assert_eq!(release("first"), "held");
+    acquire("second");
+    assert_eq!(release("first"), "not_held");
+    assert_eq!(release("second"), "held");
 }
 
 /// Negative controls: each injected bug must cause the expected violation, not just any failure.
@@ -98,17 +104,37 @@ fn duplicate_release_does_not_affect_the_next_holder() {
 fn injected_bugs_are_detected() {
     for (kind, old, new, violation) in [
         // A rollback keeps a lock that was granted to the caller.
-        (Mutex, "if not hand_off() then", "if false then", "liveness"),
+        (
+            Mutex,
+            "  if not hand_off(",
+            "  if false and not hand_off(",
+            "liveness",
+        ),
         // A reservation outlasts an unresponsive waiter.
-        (Mutex, "'PX', GRACE", "'PX', 60000", "liveness"),
+        (
+            Mutex,
+            "'PX', queue.RESERVATION_MS",
+            "'PX', 60000",
+            "liveness",
+        ),
         // Any client can release or renew the lock.
-        (Mutex, "~= ARGV[1] then", "== 'x' then", "exclusion"),
+        (Mutex, "~= owner then", "== 'x' then", "exclusion"),
         // Fencing tokens leave no room for local handoffs.
-        (Mutex, "fencing + 32", "fencing + 1", "fencing"),
+        (Mutex, "TOKEN_GAP = 32", "TOKEN_GAP = 1", "fencing"),
         // The limit is off by one.
-        (Semaphore, "<= limit", "<= limit + 1", "exclusion"),
+        (
+            Semaphore,
+            "<= state.limit",
+            "<= state.limit + 1",
+            "exclusion",
+        ),
         // A duplicate release returns its permits twice.
-        (Semaphore, "= had == 1 and redis", "= redis", "accounting"),
+        (
+            Semaphore,
+            "leases, owner) == 0",
+            "leases, owner) == 2",
+            "accounting",
+        ),
     ] {
         let server = Server::with_mutation(old, new);
         let mut runner = TestRunner::deterministic();

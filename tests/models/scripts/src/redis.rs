@@ -17,6 +17,17 @@ pub(crate) enum Reply {
     List(Vec<Reply>),
 }
 
+impl Reply {
+    /// Returns the word that the reply consists of or starts with.
+    pub(crate) fn status(&self) -> Option<&str> {
+        match self {
+            Reply::Text(word) => Some(word),
+            Reply::List(items) => items.first()?.status(),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Value {
     Text(String),
@@ -75,11 +86,6 @@ impl Redis {
             ("SET", &[key, value, "PX", ttl]) => {
                 let entry = (Value::Text(value.into()), Some(now + parse::<i64>(ttl)?));
                 self.keys.insert(key.into(), entry);
-                text("OK")
-            }
-            ("SET", &[key, value]) => {
-                self.keys
-                    .insert(key.into(), (Value::Text(value.into()), None));
                 text("OK")
             }
             ("INFO", ["server"]) => text("# Server\r\nrun_id:0123abcd\r\n"),

@@ -2,19 +2,16 @@
 
 use std::cell::{RefCell, RefMut};
 use std::collections::HashMap;
-use std::fs;
 use std::rc::Rc;
 
 use mlua::{Function, IntoLua, Lua, MultiValue, Value};
 
 use crate::redis::{Redis, Reply, Result};
 
-const SCRIPT_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../src/protocol/lua");
-
 pub(crate) struct Server {
     redis: Rc<RefCell<Redis>>,
     lua: Lua,
-    scripts: HashMap<String, Function>,
+    scripts: HashMap<&'static str, Function>,
 }
 
 impl Server {
@@ -43,12 +40,11 @@ impl Server {
 
         let mut scripts = HashMap::new();
         let mut is_mutated = false;
-        for entry in fs::read_dir(SCRIPT_DIR).unwrap() {
-            let file = entry.unwrap().file_name().into_string().unwrap();
-            let source = expand_includes(&file);
-            is_mutated |= source.contains(old);
-            let chunk = lua.load(source.replace(old, new)).set_name(&file);
-            scripts.insert(file.replace(".lua", ""), chunk.into_function().unwrap());
+        for script in crate::lua::ALL {
+            is_mutated |= script.source.contains(old);
+            let chunk = lua.load(script.source.replace(old, new));
+            let function = chunk.set_name(script.name).into_function().unwrap();
+            scripts.insert(script.name, function);
         }
         assert!(is_mutated, "no script contains {old:?}");
         Self {
@@ -74,15 +70,6 @@ impl Server {
         let result = self.scripts[script].call(());
         to_reply(result.map_err(|error| error.to_string())?)
     }
-}
-
-fn expand_includes(file: &str) -> String {
-    let source = fs::read_to_string(format!("{SCRIPT_DIR}/{file}")).expect(file);
-    let expand = |line: &str| match line.trim().strip_prefix("--#include ") {
-        Some(file) => expand_includes(file),
-        None => format!("{line}\n"),
-    };
-    source.lines().map(expand).collect()
 }
 
 /// Formats numbers at full precision, unlike Lua's `tostring`. A Lua 5.4 float keeps its decimal

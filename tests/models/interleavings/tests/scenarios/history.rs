@@ -4,8 +4,22 @@ use std::collections::HashSet;
 
 use redis::{Connection, Value};
 
+#[allow(dead_code)]
+#[path = "../../../../../src/protocol/lua/mod.rs"]
+mod lua;
+
+/// The slow log replaces the rest of a longer argument with its length.
+const MAX_LOGGED_BYTES: usize = 128;
+
 /// Makes the slow log record every command, including those that scripts call.
 pub(crate) const SERVER_ARGS: &str = "--slowlog-log-slower-than 0 --slowlog-max-len 100000";
+
+/// Whether the first argument of a logged `EVAL` or `EVALSHA` refers to `script`.
+fn is(argument: &str, script: &lua::Script) -> bool {
+    let hash = || redis::Script::new(script.source).get_hash().to_owned();
+    let truncation = format!("({} more bytes)", script.source.len() - MAX_LOGGED_BYTES);
+    argument == script.sha1.get_or_init(hash) || argument.ends_with(&truncation)
+}
 
 #[derive(Default)]
 pub(crate) struct History {
@@ -26,23 +40,22 @@ impl History {
         drain.cmd("SLOWLOG").arg("RESET").ignore();
         let (newest_first,): (Vec<Entry>,) = drain.query(connection).unwrap();
         for (_, _, _, command, _, _) in newest_first.iter().rev() {
-            // Scripts are identified by their number of keys and the shape of their arguments.
             match command.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-                ["SET", key, owner, ..] if key == lock => {
+                ["SET", key, value, ..] if key == lock => {
+                    let owner = value.trim_start_matches("reserved ");
                     self.grants += 1;
                     self.outstanding.insert(owner.into());
                     self.last_owner = owner.into();
                 }
                 ["DEL", key] if key == lock => _ = self.outstanding.remove(&self.last_owner),
-                // leave.lua
-                [_, _, "4", _, _, _, _, owner, "", "0"] => _ = self.outstanding.remove(owner),
-                // release.lua
-                [_, _, "4", _, _, _, _, owner, _outcome, "0", _token] => {
+                [_, script, "4", _, _, _, _, owner] if is(script, &lua::MUTEX_ROLLBACK) => {
+                    self.outstanding.remove(owner);
+                }
+                [_, script, "4", _, _, _, _, owner, ..] if is(script, &lua::MUTEX_RELEASE) => {
                     self.outstanding.remove(owner);
                     self.released.insert(owner.into());
                 }
-                // renew.lua
-                [_, _, "2", _, _, owner, _ttl, "0" | "1"] => {
+                [_, script, "2", _, _, owner, _ttl] if is(script, &lua::MUTEX_RENEW) => {
                     self.renewals += 1;
                     assert!(!self.released.contains(owner), "renewed after release");
                 }

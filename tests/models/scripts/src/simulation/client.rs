@@ -96,7 +96,8 @@ impl Simulation<'_> {
     fn poll(&mut self, id: usize) {
         let owner = self.clients[id].owner.clone();
         let (ttl, channel, limit) = (self.ttl.to_string(), id.to_string(), self.limit.to_string());
-        let request = self.send(id, "acquire", &[&owner, &ttl, "identity", &channel, &limit]);
+        let args = [&*owner, &ttl, "pid=1", &channel, "none", &limit];
+        let request = self.send(id, "acquire", &args);
         self.clients[id].pending = Some(request);
         self.clients[id].is_notified = false;
     }
@@ -159,15 +160,15 @@ impl Simulation<'_> {
         let drift_margin = self.ttl / 100 + 2;
         let expiry = request.sent_at + self.ttl - drift_margin;
         match (request.script, reply) {
-            ("acquire", Ok(Reply::List(fields))) => match fields[..] {
-                [Reply::Int(1), Reply::Int(token), ..] if now < expiry => {
+            ("acquire", Ok(Reply::List(fields))) => match (fields[0].status(), &fields[1]) {
+                (Some("granted"), &Reply::Int(token)) if now < expiry => {
                     self.on_grant(id, token, fields.get(2), expiry)?;
                 }
-                [Reply::Int(1), ..] => self.on_failed_attempt(id, Setback::Indeterminate),
+                (Some("granted"), _) => self.on_failed_attempt(id, Setback::Indeterminate),
                 _ => self.on_failed_attempt(id, Setback::Busy),
             },
             ("acquire", _) => self.on_failed_attempt(id, Setback::Rejected),
-            ("renew", Ok(Reply::Int(1))) => {
+            ("renew", Ok(reply)) if reply.status() == Some("held") => {
                 if let State::Holding { deadline, .. } = &mut self.clients[id].state {
                     *deadline = expiry;
                 }
@@ -188,7 +189,10 @@ impl Simulation<'_> {
 
         let expected = self.crashed.as_deref();
         let reported = match crash {
-            Some(Reply::Text(record)) => record.split(' ').nth(2),
+            Some(Reply::Text(record)) => {
+                let mut fields = record.split(' ');
+                fields.find_map(|field| field.strip_prefix("owner="))
+            }
             _ => None,
         };
         if self.is_reliable && reported != expected {
@@ -208,12 +212,12 @@ impl Simulation<'_> {
             return;
         };
         let owner = self.clients[id].owner.clone();
-        let outcome = match self.kind {
-            _ if is_panicking => &format!("panicked {token} {owner}"),
-            Kind::Mutex => "",
-            Kind::Semaphore => "done",
-        };
-        self.send(id, "release", &[&owner, outcome, "0", ""]);
+        if is_panicking {
+            let crash = format!("cause=panicked token={token} owner={owner}");
+            self.send(id, "release", &[&owner, &crash]);
+        } else {
+            self.send(id, "release", &[&owner]);
+        }
         self.crashed = is_panicking.then_some(owner);
         // Stands in for the background retry of a release that gets no reply.
         self.schedule_rollback(id);
@@ -238,7 +242,7 @@ impl Simulation<'_> {
                 Some(_) => self.requests.retain(|request| request.args[0] != owner),
                 None => {}
             }
-            let request = self.send(rollback.client, "leave", &[&owner, "", "0"]);
+            let request = self.send(rollback.client, "rollback", &[&owner]);
             self.rollbacks[index].pending = Some(request);
         }
     }

@@ -62,7 +62,7 @@ impl Fate {
 struct Request {
     id: u32,
     client: usize,
-    /// The name of the mutex script, which `execute` translates for a semaphore.
+    /// The name of the script, without its directory.
     script: &'static str,
     args: Vec<String>,
     sent_at: i64,
@@ -185,12 +185,11 @@ impl<'a> Simulation<'a> {
     }
 
     fn execute(&mut self, request: Request) -> Result {
-        let script = match (self.kind, request.script) {
-            (Kind::Mutex, script) => script,
-            (Kind::Semaphore, "leave") => "permits_release",
-            (Kind::Semaphore, script) => &format!("permits_{script}"),
+        let script = match self.kind {
+            Kind::Mutex => format!("mutex/{}", request.script),
+            Kind::Semaphore => format!("permits/{}", request.script),
         };
-        let reply = self.server.eval(script, &request.args);
+        let reply = self.server.eval(&script, &request.args);
         self.log(format!("server executes #{}: {reply:?}", request.id));
         match reply {
             Err(error) if !error.contains("OOM") => return Err(format!("script error: {error}")),

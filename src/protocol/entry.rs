@@ -1,0 +1,55 @@
+//! The text encoding of everything that the scripts store about a holder, a waiter or an attempt.
+//!
+//! An entry is a list of `name=value` fields, separated by spaces and in any order. Two entries can
+//! be joined by concatenation. Readers ignore fields that they do not know, so a later version can
+//! add some. `field` in `lua/lib/prelude.lua` is the scripts' reader.
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use redis::{FromRedisValue, ParsingError, Value};
+
+/// A stored entry. Decoding is lossy and never fails, because another program may have written it.
+pub(super) struct Entry(pub(super) String);
+
+impl Entry {
+    /// Returns the value of a field as it is stored.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        let mut fields = self.0.split(' ');
+        fields.find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    pub(super) fn number<T: FromStr>(&self, name: &str) -> Option<T> {
+        self.get(name)?.parse().ok()
+    }
+
+    /// Returns the value of a field that was written with [`escape`].
+    pub(super) fn text(&self, name: &str) -> Option<Arc<str>> {
+        let text = self.get(name)?.replace("%20", " ").replace("%25", "%");
+        Some(text.into())
+    }
+}
+
+impl FromRedisValue for Entry {
+    fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
+        let bytes = Vec::<u8>::from_redis_value(value)?;
+        Ok(Self(String::from_utf8_lossy(&bytes).into_owned()))
+    }
+}
+
+/// Makes arbitrary text safe to use as the value of a field.
+pub(super) fn escape(text: &str) -> String {
+    text.replace('%', "%25").replace(' ', "%20")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_are_found_by_their_whole_name() {
+        let entry = Entry("old_pid=1 pids=2 flag note=pid=3 pid=4".into());
+        assert_eq!(entry.number("pid"), Some(4));
+        assert_eq!(entry.get("flag"), None);
+    }
+}

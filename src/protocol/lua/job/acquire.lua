@@ -1,0 +1,72 @@
+-- Begins a run of a job, unless a completion satisfies the caller.
+--
+-- Replies as mutex/acquire.lua does, with the server's time (Unix microseconds) after a 'busy'
+-- reply, or with one of:
+--   {'completed'}
+--   {'premature', ms until the occurrence}
+--   {'missed', ms since the next occurrence}
+--   {'schedule_required'}
+local lock, record, waiters, queue_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
+local completion_key, history = KEYS[5], KEYS[6]
+local quarantine_marker = KEYS[7] -- only with a quarantine
+local owner = ARGV[1]
+local ttl_ms = tonumber(ARGV[2])
+local identity = ARGV[3]
+local channel = optional(ARGV[4])
+local quarantine_ms = tonumber(optional(ARGV[5]))
+local occurrence_ms = tonumber(optional(ARGV[6]))
+local next_occurrence_ms = tonumber(optional(ARGV[7]))
+local queued_us = tonumber(optional(ARGV[8])) -- when the caller first found the lock busy
+local history_retention_ms = tonumber(ARGV[9])
+
+-- How far the caller's clock may be from the server's.
+local MAX_SKEW_MS = 60000
+
+local function satisfies_caller(completion)
+  if occurrence_ms then
+    return completion.occurrence_ms ~= nil and completion.occurrence_ms >= occurrence_ms
+  end
+  local was_waiting = queued_us ~= nil and completion.completed_us >= queued_us
+  return completion.left_ms > 0 or was_waiting
+end
+
+local now_us = clock_us()
+local now_ms = math.floor(now_us / 1000)
+if occurrence_ms and occurrence_ms - now_ms > MAX_SKEW_MS then
+  return {'premature', occurrence_ms - now_ms}
+end
+
+local completion = read_completion(completion_key, now_ms)
+-- Without an occurrence, the caller would mistake an earlier night's completion for tonight's.
+if completion and completion.occurrence_ms and not occurrence_ms then
+  roll_back(lock, record, waiters, queue_key, owner)
+  return {'schedule_required'}
+end
+if completion and satisfies_caller(completion) then
+  roll_back(lock, record, waiters, queue_key, owner)
+  return {'completed'}
+end
+if next_occurrence_ms and now_ms - next_occurrence_ms > MAX_SKEW_MS then
+  return {'missed', now_ms - next_occurrence_ms}
+end
+
+if quarantine_ms then
+  local refusal = check_quarantine(quarantine_marker, quarantine_ms, now_us)
+  if refusal then
+    return refusal
+  end
+end
+
+local reply =
+  acquire(lock, record, waiters, queue_key, owner, ttl_ms, identity, channel, EXACT_CLOCK_US)
+if reply[1] == 'busy' then
+  reply[#reply + 1] = now_us
+elseif reply[1] == 'granted' then
+  local token = reply[2]
+  local attempt = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity
+  if occurrence_ms then
+    attempt = attempt .. ' occurrence=' .. format_integer(occurrence_ms)
+  end
+  begin_attempt(history, owner, attempt, ttl_ms + history_retention_ms)
+end
+return reply

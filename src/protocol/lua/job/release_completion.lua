@@ -1,0 +1,18 @@
+-- The part of a release that stores the completion, for a slot migration. Takes the arguments of
+-- job/release.lua, and always replies with 'held'.
+local key = KEYS[1]
+local completion = {
+  holder = ARGV[6],
+  occurrence_ms = tonumber(optional(ARGV[7])),
+  retention_ms = tonumber(ARGV[8]),
+}
+
+local now_us = clock_us()
+local old = read_completion(key, math.floor(now_us / 1000))
+-- The lock does not protect this script, so a late copy must not replace a newer completion.
+if not old or old.token < tonumber(field(completion.holder, 'token')) then
+  store_completion(key, old, completion, now_us)
+end
+-- Write even on a retry, so that WAIT covers the first request.
+redis.call('PEXPIRE', key, redis.call('PTTL', key))
+return 'held'

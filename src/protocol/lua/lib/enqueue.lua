@@ -1,0 +1,28 @@
+-- A shorter lease could expire before the head of the queue polls again.
+local POLL_INTERVAL_MS = 1000
+
+-- Enqueues a waiter or records its poll. Returns its place: 'head', 'behind', or 'unqueued' if it
+-- has no channel.
+local function enqueue(waiters, queue_key, owner, identity, channel)
+  local QUEUE_TTL_MS = 60000 -- every poll extends it
+  if not channel then
+    return 'unqueued'
+  end
+  -- The fractional part orders arrivals within one millisecond.
+  local now_ms = clock_us() / 1000
+  local is_new = redis.call('ZADD', queue_key, 'NX', now_ms, owner) == 1
+  local poll = 'polled=' .. format_integer(now_ms) .. ' channel=' .. channel
+  redis.call('HSET', waiters, owner, poll .. ' ' .. identity)
+  redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
+  redis.call('PEXPIRE', waiters, QUEUE_TTL_MS)
+
+  -- Every dead waiter is ahead of the head or behind a live waiter, so polls prune them all.
+  local queue = open_queue(waiters, queue_key)
+  if not is_new then
+    queue.first(now_ms, redis.call('ZSCORE', queue_key, owner))
+  end
+  if queue.first(now_ms) == owner then
+    return 'head'
+  end
+  return 'behind'
+end

@@ -1,0 +1,18 @@
+-- Reserves the lock for the first waiter and notifies it. Returns the lock's new value, or nil if
+-- nobody is waiting.
+local function hand_off(lock, waiters, queue_key)
+  -- Most locks are uncontended.
+  if redis.call('EXISTS', queue_key) == 0 then
+    return nil
+  end
+  local queue = open_queue(waiters, queue_key)
+  local owner, waiter = queue.first()
+  if not owner then
+    return nil
+  end
+  local reservation = RESERVED_PREFIX .. owner
+  queue.remove(owner)
+  redis.call('SET', lock, reservation, 'PX', queue.RESERVATION_MS)
+  queue.notify(owner, waiter)
+  return reservation
+end

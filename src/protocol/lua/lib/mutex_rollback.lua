@@ -1,0 +1,26 @@
+-- Dequeues `owner`, and hands off a lock that was granted to it or reserved for it. Preserves
+-- `crashed` for the next holder. Returns 'held' if there was such a lock, otherwise 'not_held'.
+local function roll_back(lock, record, waiters, queue_key, owner)
+  local queue = open_queue(waiters, queue_key)
+  queue.remove(owner)
+  if is_last_holder(record, owner) then
+    -- The lock was never used, so even an expired lease is not a crash.
+    redis.call('HDEL', record, 'holder')
+    if not redis.call('HGET', record, 'crashed') then
+      redis.call('PEXPIRE', record, CLEAN_RETENTION_MS)
+    end
+  end
+
+  local value = redis.call('GET', lock)
+  if value == owner or value == RESERVED_PREFIX .. owner then
+    if not hand_off(lock, waiters, queue_key) then
+      redis.call('DEL', lock)
+    end
+    return 'held'
+  end
+  if value and string.sub(value, 1, #COOLDOWN_PREFIX) == COOLDOWN_PREFIX then
+    -- The new head must learn when the cooldown ends.
+    queue.notify_head()
+  end
+  return 'not_held'
+end

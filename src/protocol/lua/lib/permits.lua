@@ -1,0 +1,75 @@
+-- A counted lock. A RwLock is a semaphore with a million permits, of which a reader takes one and
+-- a writer takes all. Owner IDs are prefixed with their permit count, as in '3:9f...'.
+--
+-- keys.leases  sorted set: owner IDs, scored by expiry (ms), and `used`, scored by the permits in
+--              use. A lease without a holder in the record is a reservation or a cooldown.
+-- keys.record  hash: `fencing` (the latest token), `limit`, `pinned` (if set_limit.lua chose the
+--              limit), the entry `crashed`, and an entry `holder:OWNER` for each holder
+--
+-- The functions take the `state` that `load_state` returns.
+
+-- Every expiry is above this score, and every count is below it.
+local MIN_EXPIRY_SCORE = '1000000000000'
+
+local function permit_count(owner)
+  return tonumber(string.match(owner, '^%d+'))
+end
+
+-- Makes both keys outlive the last lease.
+local function retain(state)
+  local keys = state.keys
+  local last_expiry_ms = tonumber(redis.call('ZRANGE', keys.leases, '-1', '-1', 'WITHSCORES')[2])
+  local until_ms = math.ceil(last_expiry_ms or state.now_ms) + CRASH_RETENTION_MS
+  redis.call('PEXPIREAT', keys.leases, until_ms)
+  redis.call('PEXPIREAT', keys.record, until_ms)
+end
+
+-- Returns whether `owner` had a lease, and whether that was the last one.
+local function remove_lease(state, owner)
+  local leases = state.keys.leases
+  if redis.call('ZREM', leases, owner) == 0 then
+    return false, false
+  end
+  local is_last = tonumber(redis.call('ZINCRBY', leases, -permit_count(owner), 'used')) == 0
+  if is_last then
+    redis.call('DEL', leases)
+  end
+  return true, is_last
+end
+
+-- Reclaims a holder's permits, and records a crash if it held all of them.
+local function revoke(state, owner)
+  local record = state.keys.record
+  local holder = redis.call('HGET', record, 'holder:' .. owner)
+  -- Delete first: Redis allows that when out of memory, and then the writes that follow.
+  redis.call('HDEL', record, 'holder:' .. owner)
+  remove_lease(state, owner)
+  if holder and permit_count(owner) == state.limit then
+    redis.call('HSET', record, 'crashed', 'cause=expired ' .. holder)
+  end
+end
+
+-- Revokes expired leases, and returns the `keys`, the time `now_ms` and the `limit` (0 if unset).
+local function load_state(keys)
+  local state = {
+    keys = keys,
+    now_ms = clock_us() / 1000,
+    limit = tonumber(redis.call('HGET', keys.record, 'limit')) or 0,
+  }
+  if redis.call('EXISTS', keys.leases) == 1 then
+    local expired = redis.call('ZRANGEBYSCORE', keys.leases, MIN_EXPIRY_SCORE, state.now_ms)
+    for _, owner in ipairs(expired) do
+      revoke(state, owner)
+    end
+  elseif state.limit > 0 then
+    -- Holders remain in the record if their leases were evicted or deleted.
+    local fields = redis.call('HGETALL', keys.record)
+    for i = 1, #fields, 2 do
+      local owner = string.match(fields[i], '^holder:(%d+:.*)$')
+      if owner then
+        revoke(state, owner)
+      end
+    end
+  end
+  return state
+end

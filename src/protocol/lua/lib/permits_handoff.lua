@@ -1,0 +1,31 @@
+-- Bounds the run time of a script. The next call picks up any remaining waiters.
+local MAX_HANDOFFS = 100
+
+local function fits(state, owner)
+  local used = tonumber(redis.call('ZSCORE', state.keys.leases, 'used')) or 0
+  return used + permit_count(owner) <= state.limit
+end
+
+local function add_lease(state, owner, expiry_ms)
+  redis.call('ZADD', state.keys.leases, expiry_ms, owner)
+  redis.call('ZINCRBY', state.keys.leases, permit_count(owner), 'used')
+  retain(state)
+end
+
+-- Reserves the available permits for waiters in FIFO order, and notifies them.
+local function hand_off_permits(state)
+  -- Most locks are uncontended.
+  if redis.call('EXISTS', state.keys.queue) == 0 then
+    return
+  end
+  local queue = open_queue(state.keys.waiters, state.keys.queue)
+  for _ = 1, MAX_HANDOFFS do
+    local owner, waiter = queue.first(state.now_ms)
+    if not owner or not fits(state, owner) then
+      return
+    end
+    queue.remove(owner)
+    add_lease(state, owner, state.now_ms + queue.RESERVATION_MS)
+    queue.notify(owner, waiter)
+  end
+end

@@ -1,0 +1,63 @@
+-- The FIFO wait queue, which consists of two keys:
+--
+-- queue_key  sorted set: owner IDs, scored by arrival time (ms)
+-- waiters    hash: owner ID to an entry with `polled` (ms), `channel` and the identity
+
+-- Returns the operations on a queue. They are defined on demand, so that an uncontended lock does
+-- not pay for them.
+local function open_queue(waiters, queue_key)
+  local queue = {}
+
+  -- How long a waiter has to claim a lock that was handed off to it.
+  queue.RESERVATION_MS = 3000
+
+  -- Whether a waiter has polled recently.
+  function queue.is_live(waiter, now_ms)
+    local WAITER_TIMEOUT_MS = 3000
+    local polled_ms = tonumber(field(waiter, 'polled'))
+    return polled_ms ~= nil and polled_ms + WAITER_TIMEOUT_MS > now_ms
+  end
+
+  function queue.remove(owner)
+    redis.call('ZREM', queue_key, owner)
+    redis.call('HDEL', waiters, owner)
+  end
+
+  -- Returns the owner ID and the entry of the first live waiter, or nil. Prunes the dead waiters
+  -- that it passes. Starts behind `after_score`, if any. Reads the clock unless given `now_ms`.
+  function queue.first(now_ms, after_score)
+    while true do
+      local owner
+      if after_score then
+        local min = '(' .. after_score
+        owner = redis.call('ZRANGEBYSCORE', queue_key, min, '+inf', 'LIMIT', '0', '1')[1]
+      else
+        owner = redis.call('ZRANGE', queue_key, '0', '0')[1]
+      end
+      if not owner then
+        return nil
+      end
+      local waiter = redis.call('HGET', waiters, owner)
+      now_ms = now_ms or clock_us() / 1000
+      if queue.is_live(waiter, now_ms) then
+        return owner, waiter
+      end
+      queue.remove(owner)
+    end
+  end
+
+  -- Makes a waiter poll now. This is best effort, because waiters also poll on a timer.
+  function queue.notify(owner, waiter)
+    redis.pcall('PUBLISH', field(waiter, 'channel'), owner)
+  end
+
+  -- Makes the head poll now, so that it learns when the lock becomes available.
+  function queue.notify_head()
+    local owner, waiter = queue.first()
+    if owner then
+      queue.notify(owner, waiter)
+    end
+  end
+
+  return queue
+end

@@ -1,0 +1,8 @@
+-- Ends a node's restart quarantine. Replies with 'ok'.
+local marker = KEYS[1]
+
+-- Start over, with a quarantine that began in 1970.
+local NO_QUARANTINE_MS, UNIX_EPOCH_US = 0, 0
+redis.call('DEL', marker)
+check_quarantine(marker, NO_QUARANTINE_MS, UNIX_EPOCH_US)
+return 'ok'

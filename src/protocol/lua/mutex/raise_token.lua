@@ -1,0 +1,16 @@
+-- Raises a Redlock node's fencing token to the one that the quorum agreed on.
+-- Replies with 'held' once the stored token is at least that high, or with 'not_held'.
+local lock, record = KEYS[1], KEYS[2]
+local owner = ARGV[1]
+local token = tonumber(ARGV[2])
+
+if redis.call('GET', lock) ~= owner then
+  return 'not_held'
+end
+-- A delayed request must not lower the token.
+local stored_token = tonumber(redis.call('HGET', record, 'fencing')) or 0
+if stored_token < token then
+  redis.call('HSET', record, 'fencing', token)
+  redis.call('PEXPIRE', record, redis.call('PTTL', lock) + CRASH_RETENTION_MS)
+end
+return 'held'

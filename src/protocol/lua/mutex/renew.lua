@@ -1,0 +1,16 @@
+-- Lengthens the lease of an exclusive lock. Replies with 'held' or 'not_held'.
+local lock = KEYS[1]
+local record = KEYS[2] -- omitted during a slot migration, when it may be on another node
+local owner = ARGV[1]
+local ttl_ms = tonumber(ARGV[2])
+
+if redis.call('GET', lock) ~= owner then
+  return 'not_held'
+end
+-- Always write, so that WAIT covers a retry too.
+local left_ms = math.max(ttl_ms, redis.call('PTTL', lock))
+if record then
+  redis.call('PEXPIRE', record, left_ms + CRASH_RETENTION_MS)
+end
+redis.call('PEXPIRE', lock, left_ms)
+return 'held'

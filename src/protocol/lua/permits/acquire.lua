@@ -1,0 +1,75 @@
+-- Acquires permits or joins the queue. Waiters poll by repeating this call.
+--
+-- Replies with one of:
+--   {'granted', fencing token, last crash or nil, nil, limit or nil if it is pinned}
+--   {'busy', ms until the next lease expires, place in the queue}
+--   {'exceeds_limit', limit}
+local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEYS[4]}
+local quarantine_marker = KEYS[5] -- only with a quarantine
+local owner = ARGV[1]
+local ttl_ms = tonumber(ARGV[2])
+local identity = ARGV[3]
+local channel = optional(ARGV[4])
+local quarantine_ms = tonumber(optional(ARGV[5]))
+local requested_limit = tonumber(ARGV[6])
+
+-- Whether the caller's limit replaces the stored one, which requires an idle, unpinned lock.
+local function adopts_limit(state)
+  if state.limit == 0 then
+    return true
+  end
+  return state.limit ~= requested_limit
+    and redis.call('EXISTS', keys.leases, keys.queue) == 0
+    and not redis.call('HGET', keys.record, 'pinned')
+end
+
+local function ms_until_next_expiry(now_ms)
+  local lease =
+    redis.call('ZRANGEBYSCORE', keys.leases, now_ms, '+inf', 'WITHSCORES', 'LIMIT', '0', '1')
+  return math.ceil((tonumber(lease[2]) or now_ms) - now_ms)
+end
+
+if quarantine_ms then
+  local refusal = check_quarantine(quarantine_marker, quarantine_ms, clock_us())
+  if refusal then
+    return refusal
+  end
+end
+
+local state = load_state(keys)
+local now_ms = state.now_ms
+if adopts_limit(state) then
+  state.limit = requested_limit
+  redis.call('HSET', keys.record, 'limit', state.limit)
+  retain(state)
+end
+if permit_count(owner) > state.limit then
+  return {'exceeds_limit', state.limit}
+end
+
+hand_off_permits(state)
+if redis.call('ZSCORE', keys.leases, owner) then
+  -- The permits are reserved for the caller, or already granted to it by an earlier call.
+  -- Redis allows the first `retain` when out of memory, and then the writes that follow.
+  retain(state)
+  redis.call('ZADD', keys.leases, now_ms + ttl_ms, owner)
+  retain(state)
+  if ms_until_next_expiry(now_ms) < POLL_INTERVAL_MS then
+    open_queue(keys.waiters, keys.queue).notify_head()
+  end
+elseif redis.call('EXISTS', keys.queue) == 0 and fits(state, owner) then
+  add_lease(state, owner, now_ms + ttl_ms)
+else
+  local left_ms = ms_until_next_expiry(now_ms)
+  return {'busy', left_ms, enqueue(keys.waiters, keys.queue, owner, identity, channel)}
+end
+
+local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed', 'pinned')
+local last_token, crash, is_pinned = tonumber(fields[1]) or 0, fields[2], fields[3]
+local token = math.max(math.floor(now_ms * 1000), last_token + 1)
+local holder = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity
+redis.call('HSET', keys.record, 'fencing', token, 'holder:' .. owner, holder)
+if is_pinned then
+  return {'granted', token, crash}
+end
+return {'granted', token, crash, false, state.limit}

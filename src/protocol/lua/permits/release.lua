@@ -1,0 +1,43 @@
+-- Releases permits, and either starts their cooldown or hands them off.
+-- Replies with 'held' or 'not_held'.
+local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEYS[4]}
+local owner = ARGV[1]
+local crash = optional(ARGV[2])
+local cooldown_ms = tonumber(optional(ARGV[3])) or 0
+
+-- `load_state` records a crash for a holder whose lease has expired, so the order matters.
+local state
+if crash then
+  state = load_state(keys)
+  redis.call('HDEL', keys.record, 'holder:' .. owner)
+else
+  redis.call('HDEL', keys.record, 'holder:' .. owner)
+  state = load_state(keys)
+end
+
+if cooldown_ms > 0 and redis.call('ZSCORE', keys.leases, owner) then
+  redis.call('ZADD', keys.leases, state.now_ms + cooldown_ms, owner)
+  open_queue(keys.waiters, keys.queue).notify_head()
+  return 'held'
+end
+
+local was_held, was_last = remove_lease(state, owner)
+-- Only a holder of all permits can leave a crash behind, or repair one.
+if was_held and permit_count(owner) == state.limit then
+  if crash then
+    redis.call('HSET', keys.record, 'crashed', crash)
+  else
+    redis.call('HDEL', keys.record, 'crashed')
+  end
+end
+if was_last and not crash then
+  local fields = redis.call('HMGET', keys.record, 'crashed', 'pinned')
+  local earlier_crash, is_pinned = fields[1], fields[2]
+  if earlier_crash or is_pinned then
+    redis.call('PEXPIRE', keys.record, CRASH_RETENTION_MS)
+  else
+    redis.call('PEXPIRE', keys.record, CLEAN_RETENTION_MS)
+  end
+end
+hand_off_permits(state)
+return was_held and 'held' or 'not_held'
