@@ -6,7 +6,7 @@ use super::job;
 use super::participant::Participant;
 use crate::error::{ErrorKind, Result};
 use crate::fencing::FencingToken;
-use crate::protocol::{LockKind, Occupant, Snapshot};
+use crate::protocol::{Inspect, LockKind, Occupant, Snapshot};
 use crate::raw::{Predecessor, RawLock};
 
 const MAX_FOREIGN_CHARS: usize = 60;
@@ -107,7 +107,7 @@ pub struct Permits {
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
     let keys = lock.keys()?;
-    match lock.client.backend.inspect(&keys) {
+    match lock.client.backend.inspect(&Inspect::new(&keys)) {
         Ok(snapshot) => {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job

@@ -21,14 +21,14 @@ use redis::FromRedisValue;
 
 use crate::backend::{Backend, Cause, Node};
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{self, ForceUnlock, Ownership, SetLimit};
+use crate::protocol::{self, ForceUnlock, Inspect, Ownership, SetLimit};
 use crate::raw::{ClientInner, RawLock};
 
 /// Revokes all current leases, and returns whether there were any.
 pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
     let snapshot = backend
-        .inspect(&keys)
+        .inspect(&Inspect::new(&keys))
         .map_err(|failure| failure.error.for_lock(lock.name()))?;
     let values: Vec<_> = snapshot
         .leases

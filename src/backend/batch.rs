@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
@@ -16,6 +17,9 @@ use super::failure::{Cause, Failure};
 use super::pools::{Pooled, Pools, WATCHDOG_POOL_SIZE};
 use crate::error::Delivery;
 use crate::protocol::Invocation;
+
+/// The time that a batch gets in addition to two round trips, however urgent one of its entries is.
+const MIN_SHARED_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchKind {
@@ -129,10 +133,15 @@ impl Worker {
 
     /// Starts `budget` over, because other entries depend on the connection too.
     fn connect(&self, budget: Budget) -> Result<Pooled, Failure> {
+        let budget = budget.restarted_with_at_least(self.min_shared_timeout());
         match self.kind {
-            BatchKind::Renewals => self.pools.connect_for_renewals(budget.restarted()),
-            BatchKind::Polls => self.pools.connect_for_polls(budget.restarted()),
+            BatchKind::Renewals => self.pools.connect_for_renewals(budget),
+            BatchKind::Polls => self.pools.connect_for_polls(budget),
         }
+    }
+
+    fn min_shared_timeout(&self) -> Duration {
+        MIN_SHARED_TIMEOUT + 2 * self.pools.endpoint.health.latency()
     }
 
     fn attempt(
@@ -149,16 +158,16 @@ impl Worker {
     }
 
     fn exchange(&self, connection: &mut Pooled, batch: &[Entry]) -> Vec<Result<Reply, Failure>> {
-        // The shortest lease needs time for another attempt if this connection is dead.
-        let budgets = batch.iter().map(|entry| entry.budget.restarted());
-        let Some(budget) = budgets.min_by_key(|budget| budget.io_timeout()) else {
+        let budgets = batch.iter().map(|entry| entry.budget);
+        let Some(budget) = shared_budget(budgets, self.min_shared_timeout()) else {
             return Vec::new();
         };
         let requests: Vec<_> = batch.iter().map(|e| e.invocation.evalsha()).collect();
         let mut results = connection.send_batch(&requests, budget);
 
-        let is_unknown = |index: &usize| matches!(&results[*index], Err(failure) if failure.cause == Cause::NoScript);
-        let unknown: Vec<usize> = (0..batch.len()).filter(is_unknown).collect();
+        let unknown: Vec<usize> = (0..batch.len())
+            .filter(|&index| is_unknown_script(&results[index]) && batch[index].is_wanted())
+            .collect();
         if !unknown.is_empty() {
             let eval = |&index: &usize| batch[index].invocation.eval();
             let requests: Vec<_> = unknown.iter().map(eval).collect();
@@ -196,6 +205,19 @@ impl Worker {
     }
 }
 
+/// Returns the budget of the most urgent entry, which needs time for another attempt if the
+/// connection is dead. A lease that is about to expire must not fail the others, so they get at
+/// least `floor`.
+fn shared_budget(budgets: impl Iterator<Item = Budget> + Clone, floor: Duration) -> Option<Budget> {
+    let longest = budgets.clone().map(Budget::round_trip).max()?;
+    let urgent = budgets.min_by_key(|budget| budget.round_trip())?;
+    Some(urgent.restarted_with_at_least(floor.min(longest)))
+}
+
+fn is_unknown_script(result: &Result<Value, Failure>) -> bool {
+    matches!(result, Err(failure) if failure.cause == Cause::NoScript)
+}
+
 impl Entry {
     fn is_wanted(&self) -> bool {
         let is_withdrawn = self
@@ -207,5 +229,28 @@ impl Entry {
 
     fn can_retry(&self, failure: &Failure) -> bool {
         failure.cause == Cause::Disconnected && self.is_retry_safe
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::Timeouts;
+
+    #[test]
+    fn batch_gets_the_shortest_timeout_that_does_not_fail_the_others() {
+        let ms = Duration::from_millis;
+        let timeouts = Timeouts {
+            connect: ms(1000),
+            io: ms(2000),
+        };
+        let shared = |entries: &[u64]| {
+            let budgets = entries.iter().map(|max| timeouts.budget_within(ms(*max)));
+            shared_budget(budgets, ms(300)).map(|budget| budget.round_trip().as_millis())
+        };
+        assert_eq!(shared(&[5000, 500]), Some(500));
+        assert_eq!(shared(&[5000, 5]), Some(300));
+        assert_eq!(shared(&[50, 5]), Some(50));
+        assert_eq!(shared(&[]), None);
     }
 }

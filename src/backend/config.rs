@@ -159,6 +159,20 @@ impl Budget {
         }
     }
 
+    /// Starts over with at least `min` for each step, unless the configured timeouts are shorter.
+    pub(super) fn restarted_with_at_least(self, min: Duration) -> Self {
+        let timeouts = Timeouts {
+            connect: self.timeouts.connect.max(min.min(self.configured.connect)),
+            io: self.timeouts.io.max(min.min(self.configured.io)),
+        };
+        Self { timeouts, ..self }.restarted()
+    }
+
+    /// Returns the timeout of one round trip, however much of the budget is left.
+    pub(super) fn round_trip(self) -> Duration {
+        self.timeouts.io
+    }
+
     /// Takes half of the remaining time, so that an unresponsive node leaves time for the next.
     pub(crate) fn half(self) -> Self {
         self.capped_at(Instant::now() + self.remaining() / 2)

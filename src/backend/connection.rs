@@ -17,7 +17,7 @@ use crate::timing::MAX_IDLE;
 
 /// Connections are replaced at this age, which bounds split brain behind an address that moves.
 const MAX_AGE: Duration = Duration::from_secs(300);
-/// A timeout at least this long suggests that the endpoint's other connections are dead too.
+/// A shorter timeout says more about the caller's deadline than about the server.
 const MIN_SUSPICIOUS_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// An r2d2 connection manager, for configuring the pool passed to
@@ -219,7 +219,9 @@ impl ManagedConnection {
             Ok(socket) => socket,
             Err(failure) => {
                 let failure = self.endpoint().explain(failure, Limit::Connect(timeout));
-                self.fallback().record_failure(&failure.error);
+                if is_suspicious(&failure, timeout) {
+                    self.fallback().record_failure(&failure.error);
+                }
                 return Err(failure.with_delivery(Delivery::NotApplied));
             }
         };
@@ -317,6 +319,16 @@ impl ManagedConnection {
         (0..pipeline.len()).map(|_| self.read_raw()).collect()
     }
 
+    /// Ends any pending `WATCH` or `MULTI`, or else closes the socket. It is worth keeping, because
+    /// it may be the last one that the server accepts.
+    pub(super) fn reset(&mut self, budget: Budget) {
+        let replies = self.send_pipeline(redis::pipe().cmd("DISCARD").cmd("UNWATCH"), budget);
+        // Inside a `MULTI`, the reply would be `QUEUED`.
+        if !matches!(replies.as_deref(), Ok([_, Value::Okay])) {
+            self.close();
+        }
+    }
+
     pub(super) fn close(&mut self) {
         self.open = None;
     }
@@ -408,13 +420,21 @@ impl ManagedConnection {
         }
         if is_replica {
             endpoint.record_topology_change();
-        } else if is_disconnected && open.working.is_none() {
-            fallback.record_failure(&failure.error);
-        } else if is_disconnected || open.socket.timeout() >= MIN_SUSPICIOUS_TIMEOUT {
-            endpoint.invalidate_connections(open.invalidations);
+        } else if is_suspicious(&failure, open.socket.timeout()) {
+            if open.working.is_some() {
+                endpoint.invalidate_connections(open.invalidations);
+            } else {
+                // The server accepts connections but does not serve them. Older ones may work.
+                fallback.record_failure(&failure.error);
+            }
         }
         failure
     }
+}
+
+/// Whether `failure` is likely to affect other connections too.
+fn is_suspicious(failure: &Failure, timeout: Duration) -> bool {
+    failure.cause != Cause::TimedOut || timeout >= MIN_SUSPICIOUS_TIMEOUT
 }
 
 #[cfg(test)]

@@ -347,7 +347,11 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
             let hint =
                 "put it in the URL, as in redis://:PASSWORD@host, or use credentials_provider";
             let error = Error::new(ErrorKind::AccessDenied, message);
-            Failure::not_applied(error.suggesting("credentials_provider", hint))
+            // Connections that were opened before the password was set may still work.
+            rejected(
+                Cause::Disconnected,
+                error.suggesting("credentials_provider", hint),
+            )
         }
         _ if mentions(&["without any password configured"]) => Failure::not_applied(
             error(ErrorKind::AccessDenied)

@@ -202,11 +202,10 @@ impl Backend {
         }
     }
 
-    pub(crate) fn inspect(&self, keys: &Arc<Keys>) -> Result<Snapshot, Failure> {
-        let inspect = Inspect { keys: keys.clone() };
+    pub(crate) fn inspect(&self, inspect: &Inspect) -> Result<Snapshot, Failure> {
         match &self.topology {
-            Topology::Redlock(redlock) => redlock.inspect(&inspect, self.budget()),
-            _ => self.execute(&inspect, self.budget()),
+            Topology::Redlock(redlock) => redlock.inspect(inspect, self.budget()),
+            _ => self.execute(inspect, self.budget()),
         }
     }
 
@@ -272,6 +271,25 @@ impl Backend {
             Topology::Sentinel(sentinel) => sentinel.primary.endpoint.health.is_unresponsive(now),
             Topology::Cluster(cluster) => cluster.is_unresponsive(Keys::slot_of(&keys.lock), now),
             Topology::Redlock(redlock) => redlock.is_unresponsive(now),
+        }
+    }
+
+    /// Records that a renewal has held up a release for a full I/O timeout.
+    pub(crate) fn record_timeout(&self, keys: &Keys) {
+        for node in self.cached_nodes(keys) {
+            node.endpoint.health.record_timeout();
+        }
+    }
+
+    /// Returns the nodes that last served `keys`, without any I/O.
+    fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>> {
+        match &self.topology {
+            Topology::Standalone(node) => vec![node.clone()],
+            Topology::Sentinel(sentinel) => vec![sentinel.primary.clone()],
+            Topology::Cluster(cluster) => {
+                Vec::from_iter(cluster.cached_primary(Keys::slot_of(&keys.lock)))
+            }
+            Topology::Redlock(redlock) => redlock.nodes(),
         }
     }
 

@@ -162,7 +162,7 @@ impl Node {
             connection.validate(budget)?;
         }
         let mut attempt = || {
-            if C::IS_FROM_HOLDER {
+            if command.is_from_holder() {
                 self.pools.connect_holder(&mut connection, budget)?;
             }
             self.run_script(command, |request| {

@@ -49,9 +49,9 @@ impl Pools {
         }
     }
 
-    /// Whether the last attempt to open a connection failed.
-    pub(super) fn cannot_connect(&self) -> bool {
-        self.fallback.is_in_outage()
+    /// Whether no connection is open, and the last attempt to open one failed.
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.fallback.is_in_outage() && !self.fallback.has_candidates()
     }
 
     /// Checks out a connection for a request that is not part of a batch.

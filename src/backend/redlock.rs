@@ -267,7 +267,7 @@ impl Redlock {
     pub(super) fn is_unresponsive(&self, now: Instant) -> bool {
         let nodes = || self.voters.iter().map(|voter| &voter.node);
         let is_failing =
-            |node: &&Arc<Node>| node.endpoint.health.has_timed_out() || node.pools.cannot_connect();
+            |node: &&Arc<Node>| node.endpoint.health.has_timed_out() || node.pools.is_unreachable();
         nodes().any(|node| node.endpoint.health.is_unresponsive(now))
             && nodes().filter(is_failing).count() > self.minority()
     }

@@ -173,7 +173,6 @@ impl Resuming<'_> {
     ) -> io::Result<T> {
         let Self(stream, timeout) = self;
         let deadline = Instant::now() + *timeout;
-        let is_interrupted = |result: &io::Result<T>| matches!(result, Err(error) if error.kind() == io::ErrorKind::Interrupted);
         let mut result = call(stream.as_mut());
         while is_interrupted(&result) {
             // Try again even if the deadline has passed. The process may have been stopped for
@@ -189,6 +188,10 @@ impl Resuming<'_> {
         }
         result
     }
+}
+
+fn is_interrupted<T>(result: &io::Result<T>) -> bool {
+    matches!(result, Err(error) if error.kind() == io::ErrorKind::Interrupted)
 }
 
 impl Read for Resuming<'_> {

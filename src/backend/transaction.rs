@@ -39,8 +39,12 @@ pub(super) fn attempt(
             }
         }
         Ok(Commit::Aborted) => {}
-        // A `WATCH` or `MULTI` may be pending.
-        _ => connection.close(),
+        // A late reply to `EXEC` may be pending.
+        Err(Failure {
+            delivery: Delivery::MaybeApplied,
+            ..
+        }) => connection.close(),
+        Ok(_) | Err(_) => connection.reset(budget),
     }
     result
 }

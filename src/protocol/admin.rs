@@ -12,15 +12,28 @@ use super::script::Invocation;
 #[derive(Clone, Debug)]
 pub(crate) struct Inspect {
     pub(crate) keys: Arc<Keys>,
+    /// Set when a holder verifies its own lease.
+    pub(crate) is_from_holder: bool,
+}
+
+impl Inspect {
+    pub(crate) fn new(keys: &Arc<Keys>) -> Self {
+        Self {
+            keys: keys.clone(),
+            is_from_holder: false,
+        }
+    }
 }
 
 impl Command for Inspect {
     type Reply = Snapshot;
 
-    const IS_FROM_HOLDER: bool = true;
-
     fn keys(&self) -> &Keys {
         &self.keys
+    }
+
+    fn is_from_holder(&self) -> bool {
+        self.is_from_holder
     }
 
     fn invocation(&self) -> Invocation {

@@ -16,7 +16,9 @@ pub(crate) trait Command: Clone + Send + 'static {
 
     /// Whether the command only checks, maintains or gives up a lease, and so may use an aged
     /// connection while new ones cannot be opened.
-    const IS_FROM_HOLDER: bool = false;
+    fn is_from_holder(&self) -> bool {
+        false
+    }
 
     /// Whether the command frees a lock. If it times out, the next ones are deferred for a moment.
     const IS_CLEANUP: bool = false;
@@ -98,11 +100,14 @@ pub(crate) struct SingleKey<C> {
 impl<C: Command> Command for SingleKey<C> {
     type Reply = C::Reply;
 
-    const IS_FROM_HOLDER: bool = C::IS_FROM_HOLDER;
     const IS_CLEANUP: bool = C::IS_CLEANUP;
 
     fn keys(&self) -> &Keys {
         self.whole.keys()
+    }
+
+    fn is_from_holder(&self) -> bool {
+        self.whole.is_from_holder()
     }
 
     fn invocation(&self) -> Invocation {

@@ -72,10 +72,12 @@ pub(crate) struct Downgrade {
 impl Command for Downgrade {
     type Reply = Ownership;
 
-    const IS_FROM_HOLDER: bool = true;
-
     fn keys(&self) -> &Keys {
         &self.keys
+    }
+
+    fn is_from_holder(&self) -> bool {
+        true
     }
 
     fn invocation(&self) -> Invocation {

@@ -140,11 +140,14 @@ impl Release {
 impl Command for Release {
     type Reply = Ownership;
 
-    const IS_FROM_HOLDER: bool = true;
     const IS_CLEANUP: bool = true;
 
     fn keys(&self) -> &Keys {
         &self.keys
+    }
+
+    fn is_from_holder(&self) -> bool {
+        true
     }
 
     fn invocation(&self) -> Invocation {
@@ -193,11 +196,14 @@ pub(crate) struct Rollback {
 impl Command for Rollback {
     type Reply = Ownership;
 
-    const IS_FROM_HOLDER: bool = true;
     const IS_CLEANUP: bool = true;
 
     fn keys(&self) -> &Keys {
         &self.keys
+    }
+
+    fn is_from_holder(&self) -> bool {
+        true
     }
 
     fn invocation(&self) -> Invocation {

@@ -40,10 +40,12 @@ impl Renew {
 impl Command for Renew {
     type Reply = Ownership;
 
-    const IS_FROM_HOLDER: bool = true;
-
     fn keys(&self) -> &Keys {
         &self.keys
+    }
+
+    fn is_from_holder(&self) -> bool {
+        true
     }
 
     fn invocation(&self) -> Invocation {

@@ -171,7 +171,11 @@ impl RawGuard {
             mem::forget((watchdog, self.lease.state.clone()));
             return None;
         }
-        watchdog.stop_and_join(timeout)
+        let (unjoined, backend) = (watchdog.stop_and_join(timeout), &self.client.backend);
+        if unjoined.is_some() && timeout >= backend.config.timeouts.io {
+            backend.record_timeout(&self.lease.state.request.keys);
+        }
+        unjoined
     }
 
     /// Returns how long to wait for a renewal that is in flight.

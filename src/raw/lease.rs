@@ -13,7 +13,7 @@ use crate::backend::Failure;
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::fencing::FencingToken;
 use crate::options::{LeasePolicy, check_duration, check_max_ttl};
-use crate::protocol::Ownership;
+use crate::protocol::{Inspect, Ownership};
 use crate::telemetry::EventKind;
 
 /// The lease on a held lock: its validity, its remaining time and its fencing token.
@@ -132,7 +132,11 @@ impl Lease {
     pub fn verify(&self) -> Result<()> {
         self.check()?;
         let state = &self.state;
-        let leases = match state.backend()?.inspect(&state.request.keys) {
+        let inspect = Inspect {
+            keys: state.request.keys.clone(),
+            is_from_holder: true,
+        };
+        let leases = match state.backend()?.inspect(&inspect) {
             Ok(snapshot) => snapshot.leases,
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => Vec::new(),
             Err(failure) => return Err(failure.error.for_lock(self.name())),

@@ -233,6 +233,28 @@ fn timeout_defers_the_next_release() -> TestResult {
     Ok(())
 }
 
+/// The renewal times out on its own only after the release has given up on joining it.
+#[test]
+fn join_that_times_out_defers_the_next_release() -> TestResult {
+    let redis = ProxiedServer::start();
+    let builder = redis.builder_as("default", "any").ttl(LONG_TTL);
+    let client = builder.connect_timeout(secs(60)).build()?;
+    let next = client
+        .mutex("next")
+        .with_options(fixed_lease(LONG_TTL))
+        .lock()?;
+    let connecting = redis.proxy.always(named("AUTH"), DropReply);
+    redis.suspend_during(runs_on("acquire", "job"), &client, LONG_TTL / 2);
+    let guard = client.mutex("job").lock()?;
+    assert!(connecting.wait_hit(TIMEOUT));
+    for guard in [guard, next] {
+        let error = assert_err(guard.unlock(), Unavailable);
+        assert!(error.to_string().contains("is unresponsive"), "{error}");
+    }
+    redis.proxy.disconnect_all();
+    Ok(())
+}
+
 #[rstest]
 #[case::standalone(Standalone::start())]
 #[case::sentinel(Sentinel::start())]

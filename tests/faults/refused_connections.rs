@@ -10,6 +10,8 @@ enum Refusal {
     MaxClients,
     /// Nothing listens on the port.
     Closed,
+    /// Connections that were opened earlier stay authenticated.
+    NewPassword,
 }
 
 #[rstest]
@@ -20,12 +22,13 @@ enum Refusal {
 #[case::redlock(Redlock::start())]
 fn lock_is_renewed_on_the_connection_that_acquired_it(
     #[case] servers: impl Topology,
-    #[values(Refusal::MaxClients, Refusal::Closed)] refusal: Refusal,
+    #[values(Refusal::MaxClients, Refusal::Closed, Refusal::NewPassword)] refusal: Refusal,
 ) -> TestResult {
     let client = servers.builder().ttl(secs(6)).build()?;
     let guard = client.mutex("job").lock()?;
     match refusal {
         Refusal::MaxClients => query(&mut servers.connection(), "CONFIG SET maxclients 1"),
+        Refusal::NewPassword => query(&mut servers.connection(), "CONFIG SET requirepass x"),
         Refusal::Closed => servers.proxy().refuse(true),
     }
     wait_for_renewals(&client, 3);
@@ -33,6 +36,42 @@ fn lock_is_renewed_on_the_connection_that_acquired_it(
     guard.unlock()?;
     // Falling back has not taken the connection from the main pool.
     Ok(client.mutex("other").try_lock()?.unlock()?)
+}
+
+/// A proxy at its connection limit accepts connections, but does not serve them.
+#[test]
+fn lock_is_renewed_although_new_connections_hang() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(secs(9));
+    // The proxy serves each connection on its own thread.
+    let first = std::sync::OnceLock::new();
+    let is_new =
+        move |_: &Request| *first.get_or_init(|| thread::current().id()) != thread::current().id();
+    let hung = redis.proxy.always(is_new, DropRequest);
+    let guard = client.mutex("job").lock()?;
+    wait_for_renewals(&client, 2);
+    assert!(hung.hits() > 0);
+    Ok(guard.unlock()?)
+}
+
+#[test]
+fn failed_transaction_keeps_the_last_connection() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client();
+    let (guard, revoked) = (client.mutex("job").lock()?, client.mutex("revoked").lock()?);
+    redis.query::<()>("DEL revoked");
+    redis.proxy.refuse(true);
+    assert_err(
+        guard.transaction::<()>(redis::pipe().cmd("SET")),
+        ErrorKind::Command,
+    );
+    assert_err(
+        revoked.transaction::<()>(redis::pipe().set("data", 1)),
+        ErrorKind::Lost,
+    );
+    guard.transaction::<()>(redis::pipe().incr("data", 5).ignore())?;
+    assert_eq!(redis.query::<u32>("GET data"), 5);
+    Ok(guard.unlock()?)
 }
 
 #[test]
@@ -55,6 +94,7 @@ fn every_operation_of_a_holder_falls_back() -> TestResult {
     // A failed acquire must not close a connection that it cannot replace.
     for _ in 0..3 {
         assert_err(client.mutex("other").try_lock(), ErrorKind::Unavailable);
+        assert_err(client.mutex("other").inspect(), ErrorKind::Unavailable);
     }
     renewed.lease().verify()?;
     renewed.transaction::<()>(redis::pipe().set("data", 1).ignore())?;
@@ -100,10 +140,10 @@ fn fallback_ends_when_connecting_works_again() -> TestResult {
     let guard = client.mutex("job").lock()?;
     redis.proxy.refuse(true);
     wait_for_renewals(&client, 1);
-    redis.proxy.reset_counts();
     redis.proxy.refuse(false);
-    eventually("a watchdog connects", || {
-        redis.proxy.connections_total() > 0
+    eventually("a second connection carries a renewal", || {
+        let clients = redis.query::<String>("CLIENT LIST");
+        clients.matches("cmd=eval").count() == 2
     });
     Ok(guard.unlock()?)
 }

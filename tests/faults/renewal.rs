@@ -103,6 +103,8 @@ fn hundreds_of_locks_survive_a_partition() -> TestResult {
             guard.lease().remaining() > LONG_TTL / 2
         });
     }
+    // A watchdog that has failed waits for 10 s, so none fails more than twice.
+    assert!(failures() <= 2 * 300, "{:?}", client.metrics());
     // Each timeout costs one connection, however many renewals it carried.
     assert!(redis.proxy.connections_total() < 50);
     Ok(())

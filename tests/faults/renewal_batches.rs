@@ -103,7 +103,8 @@ fn unsent_renewal_is_discarded_when_its_guard_is_dropped() -> TestResult {
     let redis = ProxiedServer::start();
     let client = client_with_long_timeouts(redis.builder());
     let stuck = redis.proxy.always(is_renewal, DropRequest);
-    // Occupies all three watchdog connections. Three thirds of a TTL would expire the first lock.
+    // Occupies all three watchdog connections. The TTLs shrink so that advancing the clock for
+    // one lock does not expire the others.
     let ttl = |n: u32| LONG_TTL / 4_u32.pow(n);
     let _guards = [0, 1, 2].map(|n| {
         redis.suspend_during(is_acquire, &client, ttl(n) / 3);

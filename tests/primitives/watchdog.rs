@@ -48,13 +48,15 @@ fn exits_before_the_release_is_sent() {
 fn background_release_waits_for_a_stuck_watchdog() {
     isolated(|| {
         let server = ProxiedServer::start();
-        let client = server.builder().io_timeout(secs(2)).build().unwrap();
+        let builder = server.builder_as("default", "any").io_timeout(secs(1));
+        let client = builder.connect_timeout(secs(5)).build().unwrap();
+        client.ping().unwrap();
         let counts = watchdogs_at_release(&server);
-        // A slow NOSCRIPT reply followed by an unanswered EVAL outlasts one I/O timeout.
-        server.query::<()>("SCRIPT FLUSH");
-        let is_eval = |request: &Request| is_renewal(request) && request.name() == "EVAL";
-        server.proxy.once(is_eval, Action::DropReply);
-        let guard = lock_and_stall_renewal(&server, &client, secs(1));
+        // Connecting for the first renewal outlasts the I/O timeout, which bounds the join.
+        let connecting = server.proxy.once(named("AUTH"), Action::DropReply);
+        server.suspend_during(runs_on("acquire", "job"), &client, HOUR / 2);
+        let guard = client.mutex("job").with_ttl(HOUR).lock().unwrap();
+        assert!(connecting.wait_hit(TIMEOUT));
         assert!(guard.unlock().unwrap_err().is_indeterminate());
         assert!(client.flush(TIMEOUT));
         assert_eq!(counts.try_recv(), Ok(0));

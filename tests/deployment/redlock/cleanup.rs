@@ -101,14 +101,19 @@ fn try_lock_both_and_exit() {
 fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
     let (redlock, client) = start(3);
     let _busy = client.mutex("z").lock()?;
-    for _ in 0..10 {
+    // The third node is awaited only briefly, so a busy machine may need more than ten runs.
+    let mut streak = 0;
+    eventually("ten runs in a row leave no key", || {
         let urls = redlock.nodes.iter().map(|node| node.server.url());
         let child = urls.fold(Child::builder(try_lock_both_and_exit), ChildBuilder::arg);
         child.spawn().assert_success(TIMEOUT);
-        assert!(redlock.count_with_key(0..3, "a") <= 1);
+        let left = redlock.count_with_key(0..3, "a");
+        assert!(left <= 1, "a quorum was not rolled back");
         for node in &redlock.nodes {
             node.query::<()>("DEL a");
         }
-    }
+        streak = if left == 0 { streak + 1 } else { 0 };
+        streak == 10
+    });
     Ok(())
 }

@@ -99,7 +99,7 @@ fn lease_expires_on_the_client_before_any_node() -> TestResult {
     for node in &redlock.nodes {
         delay_replies(node, ms(500));
     }
-    for lease in [20, 30, 10].map(secs) {
+    for lease in [20, 30, 40].map(secs) {
         guard.lease().extend(lease)?;
         for node in &redlock.nodes {
             let limit = node.ttl("job").min(lease - ms(500));
