@@ -109,6 +109,7 @@ pub mod telemetry;
 pub mod testing;
 mod timing;
 mod wait;
+mod worker;
 
 pub mod guide;
 

@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use parking_lot::Mutex;
-
 use super::config::{Budget, NodeConfig, Timeouts};
 use super::failure::Failure;
 use crate::protocol::{Keys, Owner, Release, Rollback};
+use crate::worker::{Inbox, Worker};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -63,9 +61,7 @@ pub(crate) struct BackgroundWorker<T> {
     target: Arc<T>,
     timeouts: Timeouts,
     lifetime: Duration,
-    sender: Sender<Pending>,
-    receiver: Receiver<Pending>,
-    is_running: Arc<Mutex<bool>>,
+    worker: Worker<Pending>,
     /// Cloned by every pending cleanup.
     pending: Arc<()>,
 }
@@ -82,14 +78,11 @@ struct Pending {
 
 impl<T: CleanupTarget> BackgroundWorker<T> {
     pub(crate) fn new(target: Arc<T>, config: &NodeConfig) -> Self {
-        let (sender, receiver) = unbounded();
         Self {
             target,
             timeouts: config.timeouts,
             lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
-            sender,
-            receiver,
-            is_running: Arc::default(),
+            worker: Worker::new("leasehold-clean"),
             pending: Arc::default(),
         }
     }
@@ -105,7 +98,7 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
         }
         if Arc::strong_count(&self.pending) <= MAX_PENDING {
             let now = Instant::now();
-            let _ = self.sender.send(Pending {
+            let _ = self.worker.sender().send(Pending {
                 cleanup,
                 watchdog,
                 due: now,
@@ -114,30 +107,19 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
                 _pending: self.pending.clone(),
             });
         }
-        let mut is_running = self.is_running.lock();
-        if !*is_running {
-            let (target, timeouts) = (self.target.clone(), self.timeouts);
-            let (receiver, flag) = (self.receiver.clone(), self.is_running.clone());
-            // Keeps the channel connected, so that pending cleanups finish after the client is dropped.
-            let sender = self.sender.clone();
-            // If the spawn fails, the next submission tries again.
-            *is_running = thread::Builder::new()
-                .name("leasehold-clean".into())
-                .spawn(move || {
-                    run(&*target, timeouts, &receiver, &flag);
-                    drop(sender);
-                })
-                .is_ok();
-        }
+        let (target, timeouts) = (self.target.clone(), self.timeouts);
+        // Keeps the queue connected, so that cleanups finish after the client is dropped.
+        let sender = self.worker.sender().clone();
+        // If the spawn fails, the next submission tries again.
+        let _ = self.worker.start(move |inbox| {
+            run(&*target, timeouts, &inbox);
+            drop(sender);
+        });
     }
 }
 
-fn run(
-    target: &impl CleanupTarget,
-    timeouts: Timeouts,
-    submitted: &Receiver<Pending>,
-    is_running: &Mutex<bool>,
-) {
+fn run(target: &impl CleanupTarget, timeouts: Timeouts, inbox: &Inbox<Pending>) {
+    let submitted = &inbox.messages;
     let mut cleanups: Vec<Pending> = Vec::new();
     loop {
         let next_due = cleanups.iter().map(|cleanup| cleanup.due).min();
@@ -145,12 +127,8 @@ fn run(
             submitted.recv_deadline(next_due.unwrap_or_else(|| Instant::now() + IDLE_TIMEOUT)),
         );
         cleanups.extend(submitted.try_iter());
-        if cleanups.is_empty() {
-            let mut is_running = is_running.lock();
-            *is_running = !submitted.is_empty();
-            if !*is_running {
-                return;
-            }
+        if cleanups.is_empty() && inbox.exit_if(|| submitted.is_empty()) {
+            return;
         }
 
         let now = Instant::now();

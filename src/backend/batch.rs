@@ -5,11 +5,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use parking_lot::Mutex;
+use crossbeam_channel::Receiver;
 use redis::Value;
 
 use super::config::Budget;
@@ -17,6 +15,7 @@ use super::failure::{Cause, Failure};
 use super::pools::{Pooled, Pools, WATCHDOG_POOL_SIZE};
 use crate::error::Delivery;
 use crate::protocol::Invocation;
+use crate::worker::Worker;
 
 /// The time that a batch gets in addition to two round trips, however urgent one of its entries is.
 const MIN_SHARED_TIMEOUT: Duration = Duration::from_millis(250);
@@ -43,75 +42,60 @@ pub(super) struct Reply {
     pub(super) replicated: Result<(), Failure>,
 }
 
-/// The queue of one kind of request to one node. It has a worker thread per connection.
+/// The queue of one kind of request to one node. It has a thread per connection.
 #[derive(Debug)]
 pub(super) struct Batcher {
-    sender: Sender<Entry>,
-    worker: Worker,
-    /// The number of threads. They are spawned on first use and exit with the client.
-    threads: Mutex<u32>,
+    worker: Worker<Entry>,
+    pipeliner: Pipeliner,
 }
 
+/// Sends batches over the connections of one kind.
 #[derive(Clone, Debug)]
-struct Worker {
+struct Pipeliner {
     kind: BatchKind,
     pools: Arc<Pools>,
-    queue: Receiver<Entry>,
 }
 
 impl Batcher {
     pub(super) fn new(kind: BatchKind, pools: Arc<Pools>) -> Self {
-        let (sender, queue) = unbounded();
-        Self {
-            sender,
-            worker: Worker { kind, pools, queue },
-            threads: Mutex::default(),
-        }
+        let worker = match kind {
+            BatchKind::Renewals => Worker::new("leasehold-renew").with_threads(WATCHDOG_POOL_SIZE),
+            BatchKind::Polls => Worker::new("leasehold-poll"),
+        };
+        let pipeliner = Pipeliner { kind, pools };
+        Self { worker, pipeliner }
     }
 
     /// Adds `entry` to the next batch.
     pub(super) fn submit(&self, entry: Entry) {
-        if self.spawn_workers() > 0 {
-            let _ = self.sender.send(entry);
+        let pipeliner = self.pipeliner.clone();
+        if self
+            .worker
+            .start(move |inbox| pipeliner.run(&inbox.messages))
+            .is_ok()
+        {
+            let _ = self.worker.sender().send(entry);
         } else {
             // A process that has run out of threads must still renew its leases.
-            self.worker.serve(entry);
+            self.pipeliner.serve(entry, &crossbeam_channel::never());
         }
-    }
-
-    /// Returns the number of running workers.
-    fn spawn_workers(&self) -> u32 {
-        let (name, wanted) = match self.worker.kind {
-            BatchKind::Renewals => ("leasehold-renew", WATCHDOG_POOL_SIZE),
-            BatchKind::Polls => ("leasehold-poll", 1),
-        };
-        let mut threads = self.threads.lock();
-        while *threads < wanted {
-            let worker = self.worker.clone();
-            let builder = thread::Builder::new().name(name.into());
-            if builder.spawn(move || worker.run()).is_err() {
-                break;
-            }
-            *threads += 1;
-        }
-        *threads
     }
 }
 
-impl Worker {
-    fn run(&self) {
-        while let Ok(first) = self.queue.recv() {
-            self.serve(first);
+impl Pipeliner {
+    fn run(&self, queue: &Receiver<Entry>) {
+        while let Ok(first) = queue.recv() {
+            self.serve(first, queue);
         }
     }
 
     /// Sends `first` and everything that is queued behind it.
-    fn serve(&self, first: Entry) {
+    fn serve(&self, first: Entry, queue: &Receiver<Entry>) {
         let mut batch = self.discard_unwanted(vec![first]);
         let Some(first) = batch.first() else { return };
         let connection = self.connect(first.budget);
         // Connecting can be slow, so the batch is collected afterward.
-        batch.extend(self.queue.try_iter());
+        batch.extend(queue.try_iter());
 
         // A connection may have been closed while it was idle, so a new one gets a second attempt.
         let mut retries = Vec::new();
@@ -165,9 +149,15 @@ impl Worker {
         let requests: Vec<_> = batch.iter().map(|e| e.invocation.evalsha()).collect();
         let mut results = connection.send_batch(&requests, budget);
 
-        let unknown: Vec<usize> = (0..batch.len())
-            .filter(|&index| is_unknown_script(&results[index]) && batch[index].is_wanted())
-            .collect();
+        let mut unknown = Vec::new();
+        for (index, entry) in batch.iter().enumerate() {
+            match &results[index] {
+                Err(failure) if failure.cause != Cause::NoScript => {}
+                Err(_) if entry.is_wanted() => unknown.push(index),
+                Err(_) => results[index] = Err(self.expired()),
+                Ok(_) => {}
+            }
+        }
         if !unknown.is_empty() {
             let eval = |&index: &usize| batch[index].invocation.eval();
             let requests: Vec<_> = unknown.iter().map(eval).collect();
@@ -198,10 +188,13 @@ impl Worker {
     fn discard_unwanted(&self, batch: Vec<Entry>) -> Vec<Entry> {
         let (wanted, unwanted) = batch.into_iter().partition::<Vec<_>, _>(Entry::is_wanted);
         for entry in unwanted {
-            let address = self.pools.endpoint.address();
-            (entry.report)(Err(Failure::timed_out(&address, Delivery::MaybeApplied)));
+            (entry.report)(Err(self.expired()));
         }
         wanted
+    }
+
+    fn expired(&self) -> Failure {
+        Failure::timed_out(&self.pools.endpoint.address(), Delivery::MaybeApplied)
     }
 }
 
@@ -212,10 +205,6 @@ fn shared_budget(budgets: impl Iterator<Item = Budget> + Clone, floor: Duration)
     let longest = budgets.clone().map(Budget::round_trip).max()?;
     let urgent = budgets.min_by_key(|budget| budget.round_trip())?;
     Some(urgent.restarted_with_at_least(floor.min(longest)))
-}
-
-fn is_unknown_script(result: &Result<Value, Failure>) -> bool {
-    matches!(result, Err(failure) if failure.cause == Cause::NoScript)
 }
 
 impl Entry {

@@ -16,6 +16,7 @@ use super::endpoint::Endpoint;
 use super::failure::Failure;
 use crate::protocol::Owner;
 use crate::telemetry::isolate;
+use crate::worker::{Inbox, Worker};
 
 /// How often the listener checks whether it is still needed.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
@@ -28,6 +29,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A client's subscription to its notification channel.
 #[derive(Debug)]
 pub(crate) struct Subscription {
+    /// Takes its work from `shared` instead of a queue.
+    listener: Worker<()>,
     shared: Arc<Shared>,
 }
 
@@ -41,8 +44,6 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whether the listener thread is running.
-    is_running: bool,
     is_subscribed: bool,
     waiters: HashMap<Owner, Sender<Wakeup>>,
     last_waiter: Option<Instant>,
@@ -68,6 +69,7 @@ pub(crate) struct Notifications {
 impl Subscription {
     pub(crate) fn new(endpoint: Arc<Endpoint>, timeouts: Timeouts) -> Subscription {
         Subscription {
+            listener: Worker::new("leasehold-listen"),
             shared: Arc::new(Shared {
                 endpoint,
                 timeouts,
@@ -106,14 +108,11 @@ impl Subscription {
 
     /// Spawns the listener if it is not running.
     pub(crate) fn listen(&self) {
-        let mut state = self.shared.state.lock();
-        if state.is_running {
-            return;
-        }
         let shared = Arc::downgrade(&self.shared);
-        let listener = thread::Builder::new().name("leasehold-listen".into());
         // If the spawn fails, waiters fall back to polling.
-        state.is_running = listener.spawn(move || run_listener(&shared)).is_ok();
+        let _ = self
+            .listener
+            .start(move |inbox| run_listener(&shared, &inbox));
     }
 }
 
@@ -126,13 +125,16 @@ impl Drop for Notifications {
 }
 
 /// Runs until the client is dropped or has had no waiters for [`IDLE_TIMEOUT`].
-fn run_listener(shared: &Weak<Shared>) {
-    while let Err(Failure { error, .. }) = listen(shared) {
+fn run_listener(shared: &Weak<Shared>, inbox: &Inbox<()>) {
+    while let Err(Failure { error, .. }) = listen(shared, inbox) {
         if let Some(client) = shared.upgrade() {
             client.state.lock().is_subscribed = false;
         }
         isolate(|| log::debug!(target: "leasehold", "subscription interrupted: {error}"));
-        if shared.upgrade().is_none_or(|client| client.stop_if_idle()) {
+        if shared
+            .upgrade()
+            .is_none_or(|client| inbox.exit_if(|| client.unsubscribe_if_idle()))
+        {
             return;
         }
         thread::sleep(RETRY_DELAY);
@@ -140,7 +142,7 @@ fn run_listener(shared: &Weak<Shared>) {
 }
 
 /// Returns `Ok` when the listener is no longer needed.
-fn listen(shared: &Weak<Shared>) -> Result<(), Failure> {
+fn listen(shared: &Weak<Shared>, inbox: &Inbox<()>) -> Result<(), Failure> {
     let Some(client) = shared.upgrade() else {
         return Ok(());
     };
@@ -164,7 +166,7 @@ fn listen(shared: &Weak<Shared>) -> Result<(), Failure> {
                 last_message = Instant::now();
                 client.notify(&message.get_payload::<String>().unwrap_or_default());
             }
-            None if client.stop_if_idle() => return Ok(()),
+            None if inbox.exit_if(|| client.unsubscribe_if_idle()) => return Ok(()),
             // Subscribe on a new connection before closing the old one.
             None if !connection.is_usable(Instant::now()) => {
                 connection = client.subscribe()?;
@@ -203,14 +205,12 @@ impl Shared {
         }
     }
 
-    /// Marks an idle listener as stopped, and returns whether it must exit.
-    fn stop_if_idle(&self) -> bool {
+    /// Marks an idle subscription as inactive, and returns whether it was idle.
+    fn unsubscribe_if_idle(&self) -> bool {
         let mut state = self.state.lock();
         let is_idle = state.waiters.is_empty()
             && state.last_waiter.is_none_or(|t| t.elapsed() > IDLE_TIMEOUT);
         if is_idle {
-            // A new listener may start as soon as the state is unlocked.
-            state.is_running = false;
             state.is_subscribed = false;
         }
         is_idle

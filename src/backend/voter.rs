@@ -5,18 +5,18 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::thread;
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Select, Sender, bounded};
+use crossbeam_channel::{Receiver, Select};
 use parking_lot::Mutex;
 
 use super::background::{BackgroundWorker, Cleanup, CleanupTarget, Progress};
 use super::config::{Budget, NodeConfig};
 use super::failure::{Failure, Limit};
 use super::node::Node;
-use crate::error::{Delivery, Error};
+use crate::error::Delivery;
 use crate::protocol::{Acquire, AcquireReply, Claim, Command, Keys, Owner, Ownership};
+use crate::worker::{Inbox, Worker};
 
 /// Requests beyond this backlog fail immediately.
 const MAX_BACKLOG: usize = 1024;
@@ -28,9 +28,6 @@ impl<R, F: FnOnce(Result<R, Failure>) + Send + 'static> Report<R> for F {}
 
 /// A request. It is called with an error if no worker accepted it.
 type Task = Box<dyn FnOnce(Result<(), Failure>) + Send>;
-
-/// A thread that is spawned on first use and exits with the client.
-type Worker = Mutex<Option<Sender<Task>>>;
 
 /// The state of an acquire that may have left a lease on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +46,7 @@ pub(super) struct Voter {
     pub(super) node: Arc<Node>,
     /// Cloned by every pending task.
     background: Arc<BackgroundWorker<Node>>,
-    workers: Vec<Worker>,
+    workers: Vec<Worker<Task>>,
     /// The owner IDs that still need a release or a rollback.
     votes: Arc<Mutex<HashMap<Owner, Vote>>>,
 }
@@ -60,7 +57,9 @@ impl Voter {
         Self {
             background: Arc::new(BackgroundWorker::new(node.clone(), config)),
             node,
-            workers: (0..config.pool_size).map(|_| Worker::default()).collect(),
+            workers: (0..config.pool_size)
+                .map(|_| Worker::new("leasehold-vote").with_capacity(MAX_BACKLOG))
+                .collect(),
             votes: Arc::default(),
         }
     }
@@ -76,9 +75,11 @@ impl Voter {
         budget: Budget,
         report: impl Report<AcquireReply<C::Reply>>,
     ) {
-        let vote = match &*self.worker(&acquire.keys).lock() {
-            Some(tasks) if !tasks.is_empty() => Vote::Backlogged,
-            _ => Vote::Expected,
+        let is_idle = self.worker(&acquire.keys).sender().is_empty();
+        let vote = if is_idle {
+            Vote::Expected
+        } else {
+            Vote::Backlogged
         };
         let (votes, owner) = (self.votes.clone(), acquire.owner);
         votes.lock().insert(owner, vote);
@@ -164,37 +165,23 @@ impl Voter {
             }));
             drop(pending);
         });
-        match ensure_running(worker) {
-            Ok(tasks) => {
-                if let Err(full) = tasks.try_send(task) {
-                    let failure = Failure::timed_out(&self.node.address(), Delivery::NotApplied);
-                    full.into_inner()(Err(failure));
-                }
-            }
-            Err(error) => task(Err(Failure::not_applied(error))),
+        if let Err(error) = worker.start(run_tasks) {
+            task(Err(Failure::not_applied(error)));
+        } else if let Err(full) = worker.sender().try_send(task) {
+            let failure = Failure::timed_out(&self.node.address(), Delivery::NotApplied);
+            full.into_inner()(Err(failure));
         }
     }
 
-    fn worker(&self, keys: &Keys) -> &Worker {
+    fn worker(&self, keys: &Keys) -> &Worker<Task> {
         &self.workers[usize::from(Keys::slot_of(&keys.lock)) % self.workers.len()]
     }
 }
 
-fn ensure_running(worker: &Worker) -> Result<Sender<Task>, Error> {
-    let mut worker = worker.lock();
-    if let Some(sender) = &*worker {
-        return Ok(sender.clone());
+fn run_tasks(inbox: Inbox<Task>) {
+    while let Some(task) = recv_parked(&inbox.messages, None) {
+        task(Ok(()));
     }
-    let (sender, tasks) = bounded::<Task>(MAX_BACKLOG);
-    thread::Builder::new()
-        .name("leasehold-vote".into())
-        .spawn(move || {
-            while let Some(task) = recv_parked(&tasks, None) {
-                task(Ok(()));
-            }
-        })
-        .map_err(Error::spawn_failed)?;
-    Ok(worker.insert(sender).clone())
 }
 
 /// Unlike `Receiver::recv`, parks without spinning first. The next message is a network round

@@ -55,7 +55,7 @@ impl ClientHandle {
             backend,
             local_queues: Arc::default(),
             settings,
-            starter: Starter::default(),
+            starter: Starter::new(),
             host: host_name().into(),
             #[cfg(all(feature = "testing", unix))]
             leases: Default::default(),

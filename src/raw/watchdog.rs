@@ -17,6 +17,7 @@ use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{Ownership, Renew};
 use crate::telemetry::{EventKind, Telemetry};
+use crate::worker::Worker;
 
 const SPAWN_DELAY: Duration = Duration::from_millis(5);
 /// Timers stop while the machine is suspended but leases do not, so sleeps are capped.
@@ -181,36 +182,31 @@ impl WatchdogSlot {
 }
 
 /// The thread that spawns a client's watchdogs. It never renews or calls application code.
-#[derive(Default)]
 pub(super) struct Starter {
-    slots: Mutex<Option<Sender<Weak<WatchdogSlot>>>>,
+    worker: Worker<Weak<WatchdogSlot>>,
     /// Set while a watchdog cannot be spawned.
     spawn_error: Arc<Mutex<Option<Error>>>,
 }
 
 impl Starter {
+    pub(super) fn new() -> Self {
+        Self {
+            worker: Worker::new("leasehold-start"),
+            spawn_error: Arc::default(),
+        }
+    }
+
     /// Fails if a lock acquired now could not be given a watchdog.
     pub(super) fn ensure_ready(&self) -> Result<()> {
-        let mut slots = self.slots.lock();
-        if slots.is_none() {
-            let (sender, receiver) = unbounded();
-            let spawn_error = self.spawn_error.clone();
-            thread::Builder::new()
-                .name("leasehold-start".into())
-                .spawn(move || start_watchdogs(&receiver, &spawn_error))
-                .map_err(Error::spawn_failed)?;
-            *slots = Some(sender);
-        }
+        let spawn_error = self.spawn_error.clone();
+        self.worker
+            .start(move |inbox| start_watchdogs(&inbox.messages, &spawn_error))?;
         self.spawn_error.lock().clone().map_or(Ok(()), Err)
     }
 
     pub(super) fn watch(&self, lease: Arc<LeaseState>) -> Arc<WatchdogSlot> {
         let slot = Arc::new(WatchdogSlot(Mutex::new(SlotState::Pending(lease))));
-        let slots = self.slots.lock();
-        let _ = slots
-            .as_ref()
-            .expect("every acquire starts the starter")
-            .send(Arc::downgrade(&slot));
+        let _ = self.worker.sender().send(Arc::downgrade(&slot));
         slot
     }
 }

@@ -9,16 +9,14 @@ mod metrics;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::thread;
 
-use crossbeam_channel::{Sender, bounded};
 use log::Level;
-use parking_lot::Mutex;
 
 pub use self::event::{Event, EventKind};
 pub use self::metrics::{AcquireFailures, Metrics};
 use self::metrics::{Counter, Counters};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
+use crate::worker::Worker;
 
 const MAX_BUFFERED_EVENTS: usize = 4096;
 
@@ -27,21 +25,24 @@ pub(crate) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
 #[derive(Debug)]
 pub(crate) struct Telemetry {
     counters: Arc<Counters>,
-    observer: Option<Sender<Event>>,
+    observer: Option<Worker<Event>>,
     /// The thread behind [`emit_deferred`](Self::emit_deferred), spawned on first use.
-    reporter: Mutex<Option<Sender<Event>>>,
+    reporter: Worker<Event>,
 }
 
 impl Telemetry {
     pub(crate) fn new(observer: Option<Observer>) -> Result<Self> {
         #[cfg(feature = "metrics")]
         isolate(Counters::register);
-        let observer =
-            observer.map(|observer| spawn("leasehold-event", move |event| observer(event)));
+        let mut observer_worker = None;
+        if let Some(observer) = observer {
+            let worker = observer_worker.insert(worker("leasehold-event"));
+            start(worker, move |event| observer(event))?;
+        }
         Ok(Self {
             counters: Arc::default(),
-            observer: observer.transpose()?,
-            reporter: Mutex::default(),
+            observer: observer_worker,
+            reporter: worker("leasehold-log"),
         })
     }
 
@@ -70,15 +71,9 @@ impl Telemetry {
         if level(&event).is_none() && !cfg!(feature = "metrics") {
             return;
         }
-        let mut reporter = self.reporter.lock();
-        if reporter.is_none() {
-            let counters = self.counters.clone();
-            *reporter = spawn("leasehold-log", move |event| report(event, &counters)).ok();
-        }
-        if reporter
-            .as_ref()
-            .is_none_or(|sender| sender.try_send(event).is_err())
-        {
+        let counters = self.counters.clone();
+        let started = start(&self.reporter, move |event| report(event, &counters));
+        if started.is_err() || self.reporter.sender().try_send(event).is_err() {
             self.counters.increment(Counter::EventsDropped);
         }
     }
@@ -87,7 +82,7 @@ impl Telemetry {
     pub(crate) fn record(&self, event: &Event) {
         self.counters.count(&event.kind);
         if let Some(observer) = &self.observer
-            && observer.try_send(event.clone()).is_err()
+            && observer.sender().try_send(event.clone()).is_err()
         {
             self.counters.increment(Counter::EventsDropped);
         }
@@ -126,18 +121,17 @@ fn report(event: &Event, _counters: &Counters) {
     }
 }
 
-/// Spawns a thread that handles events until the returned sender is dropped.
-fn spawn(name: &str, handle: impl Fn(&Event) + Send + 'static) -> Result<Sender<Event>> {
-    let (sender, events) = bounded(MAX_BUFFERED_EVENTS);
-    thread::Builder::new()
-        .name(name.into())
-        .spawn(move || {
-            for event in events {
-                isolate(|| handle(&event));
-            }
-        })
-        .map_err(Error::spawn_failed)?;
-    Ok(sender)
+fn worker(name: &'static str) -> Worker<Event> {
+    Worker::new(name).with_capacity(MAX_BUFFERED_EVENTS)
+}
+
+/// Makes `worker` handle events until it is dropped.
+fn start(worker: &Worker<Event>, handle: impl Fn(&Event) + Clone + Send + 'static) -> Result<()> {
+    worker.start(move |inbox| {
+        while let Ok(event) = inbox.messages.recv() {
+            isolate(|| handle(&event));
+        }
+    })
 }
 
 /// Runs application code. Its panic must not leak a lock, hide a loss or abort a drop.
