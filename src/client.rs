@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use crate::admin::{self, Finding, LockInfo};
+use crate::backend::TopologyKind;
 use crate::builder::ClientBuilder;
 use crate::error::Result;
 use crate::raw::ClientHandle;
@@ -160,20 +161,4 @@ impl Client {
     pub fn end_quarantine(&self) -> Result<()> {
         admin::end_quarantine(&self.inner)
     }
-}
-
-/// The kinds of deployment, as returned by [`Client::topology`].
-///
-/// The [guide](crate::guide::servers) compares their guarantees.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum TopologyKind {
-    /// One primary at a fixed address.
-    Standalone,
-    /// One primary, discovered through [Sentinel](ClientBuilder::sentinel).
-    Sentinel,
-    /// A [Redis Cluster](ClientBuilder::cluster).
-    Cluster,
-    /// Independent [Redlock](ClientBuilder::redlock) nodes, which support only mutexes.
-    Redlock,
 }

@@ -118,8 +118,8 @@ pub mod connection {
     //!
     //! Most programs need none of these types. Start with [`ClientBuilder`](crate::ClientBuilder).
 
+    pub use crate::backend::TopologyKind;
     pub use crate::backend::{ConnectionManager, Credentials, ManagedConnection};
-    pub use crate::client::TopologyKind;
     pub use crate::error::NodeError;
 }
 

@@ -40,12 +40,27 @@ pub(crate) use tls::Tls;
 pub(crate) use transaction::Commit;
 
 use self::background::{CleanupTarget, Progress};
-use crate::client::TopologyKind;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck,
     Renew, Route, Snapshot, Transaction,
 };
+
+/// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
+///
+/// The [guide](crate::guide::servers) compares their guarantees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum TopologyKind {
+    /// One primary at a fixed address.
+    Standalone,
+    /// One primary, discovered through [Sentinel](crate::ClientBuilder::sentinel).
+    Sentinel,
+    /// A [Redis Cluster](crate::ClientBuilder::cluster).
+    Cluster,
+    /// Independent [Redlock](crate::ClientBuilder::redlock) nodes, which support only mutexes.
+    Redlock,
+}
 
 #[derive(Debug)]
 pub(crate) enum Topology {
