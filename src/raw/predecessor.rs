@@ -35,8 +35,8 @@ pub enum Predecessor {
     /// The server does not see a [local handoff](crate::ClientBuilder::local_handoff), so it knows
     /// which process held the lock, but not which thread.
     ///
-    /// On Redlock, a node that missed a release can cause a false report once the lock has been
-    /// idle for an hour.
+    /// If several nodes vote on the lock, one that missed a release can cause a false report once
+    /// the lock has been idle for an hour.
     #[non_exhaustive]
     Abandoned {
         /// A lower bound for the holder's fencing token, which is higher after a local handoff.
