@@ -1,4 +1,4 @@
--- A shorter lease could expire before the head of the queue polls again.
+-- The longest time between two polls of a waiter.
 local POLL_INTERVAL_MS = 1000
 
 -- Enqueues a waiter or records its poll. Returns its place: 'head', 'behind', or 'unqueued' if it
@@ -15,6 +15,12 @@ local function enqueue(waiters, queue_key, owner, identity, channel)
   redis.call('HSET', waiters, owner, poll .. ' ' .. identity)
   redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
   redis.call('PEXPIRE', waiters, QUEUE_TTL_MS)
+
+  -- The common case under contention: if even the head has only just arrived, nobody is dead.
+  local head = redis.call('ZRANGE', queue_key, '0', '0', 'WITHSCORES')
+  if now_ms - tonumber(head[2]) < POLL_INTERVAL_MS then
+    return head[1] == owner and 'head' or 'behind'
+  end
 
   -- Every dead waiter is ahead of the head or behind a live waiter, so polls prune them all.
   local queue = open_queue(waiters, queue_key)

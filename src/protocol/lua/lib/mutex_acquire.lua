@@ -41,6 +41,7 @@ local function acquire(lock, record, waiters, queue_key, owner, ttl_ms, identity
   redis.call('HSET', record, 'fencing', token, 'holder', 'owner=' .. owner .. ' ' .. identity)
   redis.call('PEXPIRE', record, ttl_ms + CRASH_RETENTION_MS)
 
+  -- A short lease could expire before the head of the queue polls again.
   if value and ttl_ms < POLL_INTERVAL_MS then
     open_queue(waiters, queue_key).notify_head()
   end

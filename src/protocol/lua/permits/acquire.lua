@@ -54,6 +54,7 @@ if redis.call('ZSCORE', keys.leases, owner) then
   retain(state)
   redis.call('ZADD', keys.leases, now_ms + ttl_ms, owner)
   retain(state)
+  -- A lease could expire before the head of the queue polls again.
   if ms_until_next_expiry(now_ms) < POLL_INTERVAL_MS then
     open_queue(keys.waiters, keys.queue).notify_head()
   end
