@@ -185,7 +185,12 @@ fn only_the_doctor_and_schedules_read_the_wall_clock() -> TestResult {
         }
     }
     readers.sort();
-    let expected = "admin/doctor.rs bin/leasehold/run.rs bin/leasehold/schedule.rs schedule.rs";
-    assert_eq!(readers.join(" "), expected);
+    let expected = [
+        "admin/doctor.rs",
+        "bin/leasehold/commands/run/mod.rs",
+        "bin/leasehold/schedule/mod.rs",
+        "schedule.rs",
+    ];
+    assert_eq!(readers, expected);
     Ok(())
 }

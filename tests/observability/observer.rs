@@ -59,7 +59,10 @@ fn receives_each_event_in_order() -> TestResult {
 
     let _permits = [3, 3, 4].map(|limit| client.semaphore("e", limit).acquire());
     let mismatch = "e LimitMismatch { requested: 4, actual: 3 }";
-    assert_next(&events, ["e acquired", "e acquired", "e acquired", mismatch]);
+    assert_next(
+        &events,
+        ["e acquired", "e acquired", "e acquired", mismatch],
+    );
     Ok(())
 }
 
