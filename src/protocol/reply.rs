@@ -88,6 +88,12 @@ pub(crate) enum Occupant {
     Anonymous,
 }
 
+/// Whether `value` is one of the three forms in which a mutex is stored.
+#[cfg(feature = "serde")]
+pub(crate) fn is_mutex_value(value: &[u8]) -> bool {
+    parse_owner(value).is_some() || Occupant::new(value, None) != Occupant::Anonymous
+}
+
 impl Occupant {
     fn new(value: &[u8], recorded: Option<Holder>) -> Self {
         let has_prefix = |prefix: &[u8]| value.strip_prefix(prefix).and_then(parse_owner).is_some();

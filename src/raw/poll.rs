@@ -43,15 +43,12 @@ impl RawLock {
                 }
                 Err(error) => return Err(error),
             };
-            if deadline.is_immediate {
+            if deadline.is_immediate || give_up_at.is_some_and(|at| Instant::now() >= at) {
                 return Err(error);
             }
             let retry_at = Instant::now() + delay;
             let wake_at = give_up_at.map_or(retry_at, |at| at.min(retry_at));
             call.recv(&never::<()>(), Some(wake_at)).map_err(named)?;
-            if wake_at < retry_at {
-                return Err(error);
-            }
             delay = (delay * 2).min(MAX_DELAY);
         }
     }

@@ -13,7 +13,7 @@ use crate::backend::Budget;
 use crate::client::Client;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::{LockOptions, check_duration};
-use crate::protocol::{Keys, LockKind, MutexClaim};
+use crate::protocol::{Keys, LockKind, MutexClaim, is_mutex_value};
 use crate::raw::{Queueing, RawGuard, RawLock, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -37,7 +37,9 @@ use crate::{ClientBuilder, Mutex};
 /// value, collect them in a `#[serde(flatten)]` map.
 ///
 /// A [`Mutex`] is also stored at the key with its name, so **a mutex and a value must not share a
-/// name**. Like any data in Redis, a recent write can be lost in a restart or a failover; see
+/// name**: [`set`](Self::set) and [`remove`](Self::remove) would destroy the lock.
+///
+/// Like any data in Redis, a recent write can be lost in a restart or a failover; see
 /// [`ClientBuilder::min_replicas`]. Redlock is not supported.
 ///
 /// # Examples
@@ -106,7 +108,8 @@ impl<T> SharedValue<T> {
     /// Makes the value expire `expiry` after each write through this handle.
     ///
     /// A handle without this option preserves the expiry that the value already has. An expired
-    /// value is `T::default()` again.
+    /// value is `T::default()` again. An update that read the value before it expired still writes
+    /// its result, with the new expiry.
     ///
     /// Must be between 50 ms and 365 days.
     #[must_use]
@@ -155,11 +158,11 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// retried. To learn the outcome, record an operation ID in the value and look for it in the
     /// next update. After any other error, nothing was written.
     ///
-    /// - [`ErrorKind::Lost`] if the lock was lost before the write.
+    /// - [`ErrorKind::Lost`] if the lock was lost before the read or the write.
     /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or if the new value could not
     ///   be read back, as with a NaN. [`set`](Self::set) and [`remove`](Self::remove) repair the
-    ///   former.
-    /// - [`ErrorKind::KeyConflict`] if the key holds something other than a string.
+    ///   former. JSON stores a NaN as `null`, so an `Option<f64>` reads it back as `None` instead.
+    /// - [`ErrorKind::KeyConflict`] if the key holds a mutex, or something other than a string.
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any error of [`Mutex::lock`], including [`ErrorKind::Deadlock`] for a nested update.
     pub fn update<R>(&self, f: impl FnOnce(&mut T) -> R) -> Result<R> {
@@ -361,6 +364,10 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
             return Ok(T::default());
         };
         serde_json::from_slice(&json).map_err(|error| {
+            if is_mutex_value(&json) {
+                let message = format!("key {:?} holds a mutex of the same name", self.key);
+                return Error::new(ErrorKind::KeyConflict, message).for_lock(self.name());
+            }
             let (line, column) = (error.line(), error.column());
             self.invalid_data("the stored JSON does not parse as")
                 .with_suffix(&format!(" (line {line}, column {column})"))

@@ -344,8 +344,12 @@ fn wait_while_backs_off_until_it_times_out_or_is_cancelled(servers: impl Topolog
         true
     });
     assert_err(result, TimedOut);
-    // The delays double from 5 ms, so the ninth poll would be due after 1,135 ms.
-    assert!(start.elapsed() >= secs(1) && polls <= 8, "{polls} polls");
+    // The delays double from 5 ms, so eight polls precede the deadline, and one falls on it.
+    assert!(start.elapsed() >= secs(1) && polls <= 9, "{polls} polls");
+    let deadline = Instant::now() + secs(1);
+    value
+        .wait_while_with(deadline, |_| Instant::now() < deadline)
+        .unwrap();
 
     let stop = CancellationToken::new();
     let result = value.wait_while_with(Wait::forever().cancelled_by(&stop), |_| {
@@ -364,6 +368,18 @@ fn standalone_wait_while_gives_up_after_a_long_outage() {
     let (elapsed, result) = timed(|| value.wait_while(|_| true));
     assert_err(result, Unavailable);
     assert_in_time(elapsed, secs(5), "the wait");
+}
+
+#[test]
+fn standalone_mutex_of_the_same_name_is_a_key_conflict() -> TestResult {
+    let servers = Standalone::start();
+    let guard = servers.client().mutex(NAME).lock()?;
+    let value = value::<u32>(&servers);
+    for result in [value.get(), increment(&value)] {
+        let error = assert_err(result, ErrorKind::KeyConflict);
+        assert!(error.to_string().contains("mutex"), "{error}");
+    }
+    Ok(guard.unlock()?)
 }
 
 #[test]
