@@ -79,3 +79,14 @@ fn standalone_server_can_opt_in() -> TestResult {
     wait_until_ended(guard.lease());
     Ok(())
 }
+
+#[test]
+fn denied_attempt_to_end_the_quarantine_does_not_start_one() -> TestResult {
+    let redlock = RedlockFixture::start(1);
+    let node = &redlock.nodes[0];
+    node.query::<()>("ACL SETUSER app on >s3cret ~* &* +@all -info");
+    let url = with_credentials(&node.server.url(), "app:s3cret");
+    let restricted = Client::builder().redlock([url]).build()?;
+    restricted.end_quarantine().unwrap_err();
+    Ok(probe(&redlock.client(), "job")?)
+}
