@@ -348,10 +348,11 @@ impl CleanupTarget for Backend {
 
     fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure> {
         self.clean_up(cleanup, budget)?;
-        // A release follows a grant, so no acquire can still be in flight.
         Ok(match cleanup {
-            Cleanup::Release(_) => Progress::Done,
-            Cleanup::Rollback(_) => Progress::NeedsRepeat,
+            // Redlock repeats it only on the nodes that need that.
+            Cleanup::Rollback(_) if !self.is_redlock() => Progress::NeedsRepeat,
+            // A release follows a grant, so no acquire can still be in flight.
+            _ => Progress::Done,
         })
     }
 }
