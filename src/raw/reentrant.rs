@@ -30,7 +30,14 @@ struct Entry(Key);
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        HELD.lock().remove(&self.0);
+        let mut held = HELD.lock();
+        // A downgrade may have replaced the entry of a lost read guard.
+        if held
+            .get(&self.0)
+            .is_some_and(|guard| guard.strong_count() == 0)
+        {
+            held.remove(&self.0);
+        }
     }
 }
 

@@ -62,6 +62,19 @@ fn downgrade_admits_readers_and_keeps_deadlock_detection() -> TestResult {
 }
 
 #[test]
+fn dropping_a_lost_reader_keeps_a_later_one_reentrant() -> TestResult {
+    let (_server, client) = setup();
+    let lock = client.rw_lock("job");
+    let lost = lock.read()?;
+    assert!(lock.force_unlock()?);
+    lost.lease().verify().unwrap_err();
+    let reader = lock.write()?.downgrade()?;
+    drop(lost);
+    assert_eq!(lock.read()?.fencing_token(), reader.fencing_token());
+    Ok(())
+}
+
+#[test]
 fn downgrade_keeps_an_extended_deadline() -> TestResult {
     let (_server, client) = setup();
     let writer = client
