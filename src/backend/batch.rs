@@ -4,7 +4,6 @@
 //! or waiters need few round trips. Renewals and polls never share a batch or a connection.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
@@ -15,6 +14,7 @@ use super::failure::{Cause, Failure};
 use super::pools::{Pooled, Pools, WATCHDOG_POOL_SIZE};
 use crate::error::Delivery;
 use crate::protocol::Invocation;
+use crate::signal::Signal;
 use crate::worker::Worker;
 
 /// The time that a batch gets in addition to two round trips, however urgent one of its entries is.
@@ -31,8 +31,8 @@ pub(super) struct Entry {
     pub(super) invocation: Invocation,
     pub(super) budget: Budget,
     pub(super) is_retry_safe: bool,
-    /// Set once the caller no longer wants the request to be sent.
-    pub(super) withdrawn: Option<Arc<AtomicBool>>,
+    /// Sent once the caller no longer wants the request to be sent.
+    pub(super) withdrawn: Option<Arc<Signal>>,
     pub(super) report: Box<dyn FnOnce(Result<Reply, Failure>) + Send>,
 }
 
@@ -212,7 +212,7 @@ impl Entry {
         let is_withdrawn = self
             .withdrawn
             .as_ref()
-            .is_some_and(|flag| flag.load(Ordering::Acquire));
+            .is_some_and(|signal| signal.is_sent());
         !is_withdrawn && !self.budget.remaining().is_zero()
     }
 

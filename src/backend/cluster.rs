@@ -169,12 +169,7 @@ impl Cluster {
         };
         // Accepting a completion after the lease expired takes all keys at once, so make sure that
         // the lease outlasts the individual steps.
-        let renew = Renew {
-            keys: release.keys.clone(),
-            owner: release.owner,
-            ttl: budget.remaining(),
-            withdrawn: None,
-        };
+        let renew = Renew::new(release.keys.clone(), release.owner, budget.remaining());
         if release.is_completion()
             && self.execute(&renew.lock_key_only(), budget)? == Ownership::NotHeld
         {

@@ -148,12 +148,7 @@ impl Backend {
         let reply = self.execute(acquire, budget)?;
         // `WAIT` would block the connection that polls share, so a renewal replicates the grant.
         if acquire.is_poll && self.config.min_replicas > 0 && acquire.needs_replication(&reply) {
-            let renew = Renew {
-                keys: acquire.keys.clone(),
-                owner: acquire.owner,
-                ttl: acquire.ttl,
-                withdrawn: None,
-            };
+            let renew = Renew::new(acquire.keys.clone(), acquire.owner, acquire.ttl);
             let ownership = self
                 .renew(&renew, budget)
                 .map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))?;

@@ -1,7 +1,6 @@
 //! What all commands have in common. Each runs one script and states how to deliver it safely.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use redis::FromRedisValue;
@@ -9,6 +8,7 @@ use redis::FromRedisValue;
 use super::keys::Keys;
 use super::lua::Script;
 use super::script::Invocation;
+use crate::signal::Signal;
 
 /// One atomic operation on one lock.
 pub(crate) trait Command: Clone + Send + 'static {
@@ -61,8 +61,8 @@ pub(crate) trait Command: Clone + Send + 'static {
         PrimaryCheck::Recent
     }
 
-    /// Returns a flag that withdraws the command while it is waiting for a connection.
-    fn withdrawn(&self) -> Option<Arc<AtomicBool>> {
+    /// Returns a signal that withdraws the command while it is waiting for a connection.
+    fn withdrawn(&self) -> Option<Arc<Signal>> {
         None
     }
 }
@@ -87,64 +87,6 @@ pub(crate) enum PrimaryCheck {
     Recent,
     /// Fall back to the last known primary.
     BestEffort,
-}
-
-/// The part of a command that touches one key, which is all that a cluster accepts while it
-/// migrates the slot. The delivery rules of the whole command apply.
-#[derive(Clone, Debug)]
-pub(crate) struct SingleKey<C> {
-    pub(super) whole: C,
-    pub(super) invocation: fn(&C) -> Invocation,
-}
-
-impl<C: Command> Command for SingleKey<C> {
-    type Reply = C::Reply;
-
-    const IS_CLEANUP: bool = C::IS_CLEANUP;
-
-    fn keys(&self) -> &Keys {
-        self.whole.keys()
-    }
-
-    fn is_from_holder(&self) -> bool {
-        self.whole.is_from_holder()
-    }
-
-    fn invocation(&self) -> Invocation {
-        (self.invocation)(&self.whole)
-    }
-
-    fn route(&self) -> Route {
-        self.whole.route()
-    }
-
-    fn is_blind(&self) -> bool {
-        self.whole.is_blind()
-    }
-
-    fn is_retry_safe(&self) -> bool {
-        self.whole.is_retry_safe()
-    }
-
-    fn is_ambiguous_after_retry(&self, reply: &C::Reply) -> bool {
-        self.whole.is_ambiguous_after_retry(reply)
-    }
-
-    fn needs_replication(&self, reply: &C::Reply) -> bool {
-        self.whole.needs_replication(reply)
-    }
-
-    fn on_key_conflict(&self) -> Option<C::Reply> {
-        self.whole.on_key_conflict()
-    }
-
-    fn primary_check(&self) -> PrimaryCheck {
-        self.whole.primary_check()
-    }
-
-    fn withdrawn(&self) -> Option<Arc<AtomicBool>> {
-        self.whole.withdrawn()
-    }
 }
 
 pub(super) fn by_kind(

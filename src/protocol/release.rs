@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::command::{Command, PrimaryCheck, SingleKey, millis};
+use super::command::{Command, PrimaryCheck, millis};
 use super::job::{AttemptOutcome, NewCompletion};
 use super::keys::{Keys, LockKind};
 use super::lua::{self, Script};
@@ -26,6 +26,17 @@ pub(crate) struct Release {
     pub(crate) records_token: bool,
     /// Set once the background worker has taken over.
     pub(crate) is_deferred: bool,
+    part: Part,
+}
+
+/// The keys that a release touches. A cluster that is migrating the slot accepts one at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    All,
+    Completion,
+    History,
+    Record,
+    Lock,
 }
 
 /// How a critical section ended.
@@ -73,6 +84,7 @@ impl Release {
             fencing_token: holder.fencing_token,
             records_token: false,
             is_deferred: false,
+            part: Part::All,
         }
     }
 
@@ -107,32 +119,26 @@ impl Release {
     }
 
     /// Returns the steps that precede [`lock_key_only`](Self::lock_key_only), in order.
-    pub(crate) fn other_keys(&self) -> Vec<SingleKey<Self>> {
-        let step = |invocation| SingleKey {
-            whole: self.clone(),
-            invocation,
-        };
+    pub(crate) fn other_keys(&self) -> Vec<Self> {
         let mut steps = Vec::new();
         if self.is_completion() {
-            steps.push(step(|this: &Self| {
-                this.invoke(&lua::JOB_RELEASE_COMPLETION, &[this.keys.completion()])
-            }));
+            steps.push(self.only(Part::Completion));
         }
         if self.keys.kind == LockKind::Job {
-            steps.push(step(|this| {
-                this.invoke(&lua::JOB_RELEASE_HISTORY, &[this.keys.history()])
-            }));
+            steps.push(self.only(Part::History));
         }
-        steps.push(step(|this| {
-            this.invoke(&lua::MUTEX_RELEASE_RECORD, &[&this.keys.record])
-        }));
+        steps.push(self.only(Part::Record));
         steps
     }
 
-    pub(crate) fn lock_key_only(&self) -> SingleKey<Self> {
-        SingleKey {
-            whole: self.clone(),
-            invocation: |this| this.invoke(&lua::MUTEX_RELEASE_KEY, &[&this.keys.lock]),
+    pub(crate) fn lock_key_only(&self) -> Self {
+        self.only(Part::Lock)
+    }
+
+    fn only(&self, part: Part) -> Self {
+        Self {
+            part,
+            ..self.clone()
         }
     }
 }
@@ -151,12 +157,22 @@ impl Command for Release {
     }
 
     fn invocation(&self) -> Invocation {
-        let script = match self.keys.kind {
-            LockKind::Mutex | LockKind::SharedValue => &lua::MUTEX_RELEASE,
-            LockKind::Job => &lua::JOB_RELEASE,
-            LockKind::RwLock | LockKind::Semaphore => &lua::PERMITS_RELEASE,
-        };
-        self.invoke(script, &self.keys.all())
+        let keys = &self.keys;
+        match (self.part, keys.kind) {
+            (Part::All, LockKind::Mutex | LockKind::SharedValue) => {
+                self.invoke(&lua::MUTEX_RELEASE, &keys.all())
+            }
+            (Part::All, LockKind::Job) => self.invoke(&lua::JOB_RELEASE, &keys.all()),
+            (Part::All, LockKind::RwLock | LockKind::Semaphore) => {
+                self.invoke(&lua::PERMITS_RELEASE, &keys.all())
+            }
+            (Part::Completion, _) => {
+                self.invoke(&lua::JOB_RELEASE_COMPLETION, &[keys.completion()])
+            }
+            (Part::History, _) => self.invoke(&lua::JOB_RELEASE_HISTORY, &[keys.history()]),
+            (Part::Record, _) => self.invoke(&lua::MUTEX_RELEASE_RECORD, &[&keys.record]),
+            (Part::Lock, _) => self.invoke(&lua::MUTEX_RELEASE_KEY, &[&keys.lock]),
+        }
     }
 
     fn is_blind(&self) -> bool {

@@ -1,15 +1,15 @@
 //! The command that keeps a lease alive.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use super::command::{Command, PrimaryCheck, Route, SingleKey, by_kind, millis};
+use super::command::{Command, PrimaryCheck, Route, by_kind, millis};
 use super::keys::Keys;
 use super::lua;
 use super::record::Owner;
 use super::reply::Ownership;
 use super::script::Invocation;
+use crate::signal::Signal;
 
 /// Makes a lease last at least `ttl` from the arrival of the command. It never shortens a lease,
 /// so a late or repeated copy is harmless.
@@ -18,21 +18,26 @@ pub(crate) struct Renew {
     pub(crate) keys: Arc<Keys>,
     pub(crate) owner: Owner,
     pub(crate) ttl: Duration,
-    pub(crate) withdrawn: Option<Arc<AtomicBool>>,
+    pub(crate) withdrawn: Option<Arc<Signal>>,
+    /// Set while a cluster migrates the slot, when it accepts only one key at a time.
+    pub(crate) is_lock_key_only: bool,
 }
 
 impl Renew {
-    fn invoke(&self, keys: &[&str]) -> Invocation {
-        by_kind(&self.keys, &lua::MUTEX_RENEW, &lua::PERMITS_RENEW)
-            .with_keys(keys)
-            .arg(self.owner)
-            .arg(millis(self.ttl))
+    pub(crate) fn new(keys: Arc<Keys>, owner: Owner, ttl: Duration) -> Self {
+        Self {
+            keys,
+            owner,
+            ttl,
+            withdrawn: None,
+            is_lock_key_only: false,
+        }
     }
 
-    pub(crate) fn lock_key_only(&self) -> SingleKey<Self> {
-        SingleKey {
-            whole: self.clone(),
-            invocation: |this| this.invoke(&[&this.keys.lock]),
+    pub(crate) fn lock_key_only(&self) -> Self {
+        Self {
+            is_lock_key_only: true,
+            ..self.clone()
         }
     }
 }
@@ -49,7 +54,14 @@ impl Command for Renew {
     }
 
     fn invocation(&self) -> Invocation {
-        self.invoke(&[&self.keys.lock, &self.keys.record])
+        let mut keys = vec![&*self.keys.lock];
+        if !self.is_lock_key_only {
+            keys.push(&self.keys.record);
+        }
+        by_kind(&self.keys, &lua::MUTEX_RENEW, &lua::PERMITS_RENEW)
+            .with_keys(&keys)
+            .arg(self.owner)
+            .arg(millis(self.ttl))
     }
 
     fn route(&self) -> Route {
@@ -68,7 +80,7 @@ impl Command for Renew {
         PrimaryCheck::Always
     }
 
-    fn withdrawn(&self) -> Option<Arc<AtomicBool>> {
+    fn withdrawn(&self) -> Option<Arc<Signal>> {
         self.withdrawn.clone()
     }
 }
@@ -80,17 +92,14 @@ mod tests {
     use crate::protocol::{LockKind, Mode};
 
     #[test]
-    fn single_key_renewal_follows_the_rules_of_the_whole() {
-        let whole = Renew {
-            keys: Arc::new(Keys::new("", "a".into(), LockKind::Mutex).unwrap()),
-            owner: Owner::generate(Mode::Exclusive),
-            ttl: Duration::from_secs(1),
-            withdrawn: Some(Arc::default()),
-        };
-        let renew = whole.lock_key_only();
+    fn renewal_needs_replication_only_on_success() {
+        let keys = Arc::new(Keys::new("", "a".into(), LockKind::Mutex).unwrap());
+        let renew = Renew::new(
+            keys,
+            Owner::generate(Mode::Exclusive),
+            Duration::from_secs(1),
+        );
         assert!(renew.needs_replication(&Held) && !renew.needs_replication(&NotHeld));
         assert_eq!(renew.on_key_conflict(), Some(NotHeld));
-        assert_eq!(renew.route(), Route::Renewals);
-        assert!(renew.is_retry_safe() && renew.withdrawn().is_some());
     }
 }

@@ -13,7 +13,7 @@ use crate::backend::Failure;
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::fencing::FencingToken;
 use crate::options::{LeasePolicy, check_duration, check_max_ttl};
-use crate::protocol::{Inspect, Ownership};
+use crate::protocol::Inspect;
 use crate::telemetry::EventKind;
 
 /// The lease on a held lock: its validity, its remaining time and its fencing token.
@@ -195,13 +195,8 @@ impl Lease {
         self.check()?;
         let sent_at = state.context.clock.now();
         let reply = backend.renew(&state.renewal(lease), backend.budget());
-        if reply.map_err(Failure::into_write_error)? == Ownership::NotHeld {
-            return Err(state.lose(LossReason::Revoked));
-        }
-        // A reply that arrives after the deadline must not revive the lease.
-        self.check()?;
-        state.deadline.raise(deadline_after(sent_at, lease));
-        Ok(())
+        let ownership = reply.map_err(Failure::into_write_error)?;
+        state.accept_renewal(ownership, deadline_after(sent_at, lease))
     }
 
     /// Returns a channel that disconnects when the lock is lost or released.

@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
 use super::deadlock;
@@ -14,7 +13,7 @@ use crate::backend::Backend;
 use crate::clock::{AtomicBootTime, BootTime, Clock};
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::Renew;
+use crate::protocol::{Ownership, Renew};
 use crate::signal::Signal;
 use crate::telemetry::{Event, EventKind, Telemetry};
 
@@ -33,9 +32,6 @@ impl LeaseContext {
     }
 }
 
-/// Tells a watchdog to exit.
-pub(super) struct Stop;
-
 pub(crate) struct LeaseState {
     pub(super) context: Arc<LeaseContext>,
     pub(crate) request: AcquireRequest,
@@ -49,7 +45,8 @@ pub(crate) struct LeaseState {
     end_reason: OnceLock<LossReason>,
     pub(super) ended: Arc<Signal>,
     pub(super) registrations: Mutex<Registrations>,
-    pub(super) watchdog: Mutex<Option<Sender<Stop>>>,
+    /// Created along with the watchdog.
+    pub(super) stop_watchdog: OnceLock<Arc<Signal>>,
 }
 
 /// A lease's entries in process-local tables. They are dropped on loss, even if the guard lives on.
@@ -77,7 +74,7 @@ impl LeaseState {
             end_reason: OnceLock::new(),
             ended,
             registrations: Mutex::default(),
-            watchdog: Mutex::default(),
+            stop_watchdog: OnceLock::new(),
         }
     }
 
@@ -134,12 +131,22 @@ impl LeaseState {
     }
 
     pub(super) fn renewal(&self, ttl: Duration) -> Renew {
-        Renew {
-            keys: self.request.keys.clone(),
-            owner: self.acquisition.holder.owner,
+        Renew::new(
+            self.request.keys.clone(),
+            self.acquisition.holder.owner,
             ttl,
-            withdrawn: None,
+        )
+    }
+
+    /// Moves the deadline to `deadline` if the server has confirmed a renewal in time.
+    pub(super) fn accept_renewal(&self, reply: Ownership, deadline: BootTime) -> Result<()> {
+        if reply == Ownership::NotHeld {
+            return Err(self.lose(LossReason::Revoked));
         }
+        // A reply that arrives after the old deadline must not revive the lease.
+        self.check()?;
+        self.deadline.raise(deadline);
+        Ok(())
     }
 
     /// Fails once the lease has ended or passed its deadline, whatever the server replies later.
@@ -175,8 +182,8 @@ impl LeaseState {
         self.context.telemetry.record(&event);
         // A logger that blocks must not delay the signal.
         self.ended.send();
-        if let Some(watchdog) = &*self.watchdog.lock() {
-            let _ = watchdog.send(Stop);
+        if let Some(stop) = self.stop_watchdog.get() {
+            stop.send();
         }
         report(&self.context.telemetry, event);
         self.lost(reason)

@@ -4,18 +4,18 @@
 //! client's [`Starter`] spawns watchdogs only for locks that are still held a moment later.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 
-use super::lease_state::{LeaseState, Stop, deadline_after};
+use super::lease_state::{LeaseState, deadline_after};
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::{Ownership, Renew};
+use crate::protocol::Renew;
+use crate::signal::Signal;
 use crate::telemetry::{EventKind, Telemetry};
 use crate::worker::Worker;
 
@@ -24,9 +24,8 @@ const SPAWN_DELAY: Duration = Duration::from_millis(5);
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 struct Watchdog {
-    commands: Sender<Stop>,
-    /// Withdraws a renewal that is still waiting for a connection.
-    is_stopped: Arc<AtomicBool>,
+    /// Wakes the thread, and withdraws a renewal that is still waiting for a connection.
+    stop: Arc<Signal>,
     thread: JoinHandle<()>,
     /// Disconnects when the thread finishes, which allows a join with a timeout.
     finished: Receiver<Infallible>,
@@ -34,29 +33,25 @@ struct Watchdog {
 
 impl Watchdog {
     fn spawn(lease: Arc<LeaseState>) -> Result<Self> {
-        let (commands, receiver) = unbounded();
+        let stop = Arc::clone(lease.stop_watchdog.get_or_init(Arc::default));
         let (running, finished) = bounded(0);
-        let is_stopped = Arc::<AtomicBool>::default();
-        let (sender, flag) = (commands.clone(), is_stopped.clone());
+        let signal = stop.clone();
         let thread = thread::Builder::new()
             .name("leasehold-watchdog".into())
             .spawn(move || {
-                *lease.watchdog.lock() = Some(sender);
-                run(&lease, &receiver, &flag);
+                run(&lease, &signal);
                 drop(running);
             })
             .map_err(Error::spawn_failed)?;
         Ok(Self {
-            commands,
-            is_stopped,
+            stop,
             thread,
             finished,
         })
     }
 
     fn stop_and_join(self, timeout: Duration) -> Option<JoinHandle<()>> {
-        self.is_stopped.store(true, Ordering::Release);
-        let _ = self.commands.send(Stop);
+        self.stop.send();
         if self.finished.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
             return Some(self.thread);
         }
@@ -65,26 +60,26 @@ impl Watchdog {
     }
 }
 
-fn run(lease: &LeaseState, commands: &Receiver<Stop>, is_stopped: &Arc<AtomicBool>) {
+fn run(lease: &LeaseState, stop: &Arc<Signal>) {
     let mut failures = 0;
     while lease.check().is_ok() {
         let delay = match failures {
             0 => time_until_due(lease),
             _ => backoff(lease.policy().ttl(), failures, lease.remaining()),
         };
-        if commands.recv_timeout(delay.min(MAX_SLEEP)).is_ok() {
+        if stop.receiver.recv_timeout(delay.min(MAX_SLEEP)) != Err(RecvTimeoutError::Timeout) {
             return;
         }
         if lease.reason_at_deadline() != LossReason::Expired || !time_until_due(lease).is_zero() {
             continue;
         }
-        let event = match renew(lease, is_stopped) {
+        let event = match renew(lease, stop) {
             Ok(()) => {
                 failures = 0;
                 *lease.renewal_error.lock() = None;
                 EventKind::Renewed
             }
-            Err(error) if error.is_lost() || is_stopped.load(Ordering::Acquire) => return,
+            Err(error) if error.is_lost() || stop.is_sent() => return,
             Err(error) => {
                 failures += 1;
                 *lease.renewal_error.lock() = Some(error.clone());
@@ -105,7 +100,7 @@ fn time_until_due(lease: &LeaseState) -> Duration {
     }
 }
 
-pub(super) fn renew(lease: &LeaseState, is_stopped: &Arc<AtomicBool>) -> Result<()> {
+pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
     lease.check()?;
     let backend = lease.backend()?;
     let sent_at = lease.context.clock.now();
@@ -121,16 +116,10 @@ pub(super) fn renew(lease: &LeaseState, is_stopped: &Arc<AtomicBool>) -> Result<
     // The request may have to wait for a connection before its own timeout starts.
     let budget = budget.extended_to(lease.remaining() * 3 / 4);
     let renew = Renew {
-        withdrawn: Some(is_stopped.clone()),
+        withdrawn: Some(stop.clone()),
         ..lease.renewal(ttl)
     };
-    if backend.renew(&renew, budget)? == Ownership::NotHeld {
-        return Err(lease.lose(LossReason::Revoked));
-    }
-    // A reply that arrives after the deadline must not revive the lease.
-    lease.check()?;
-    lease.deadline.raise(deadline);
-    Ok(())
+    lease.accept_renewal(backend.renew(&renew, budget)?, deadline)
 }
 
 /// Returns a timeout that leaves room for several attempts before the lease expires.
@@ -218,13 +207,14 @@ fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Opt
             batch.extend(slots.try_iter());
             thread::sleep(SPAWN_DELAY);
             let mut last_error = None;
-            batch.retain(|slot| {
-                let Some(Err(error)) = slot.upgrade().map(|slot| slot.start()) else {
-                    return false;
-                };
-                last_error = Some(error);
-                true
-            });
+            for weak in std::mem::take(&mut batch) {
+                if let Some(slot) = weak.upgrade()
+                    && let Err(error) = slot.start()
+                {
+                    last_error = Some(error);
+                    batch.push(weak);
+                }
+            }
             *spawn_error.lock() = last_error;
         }
     }
