@@ -1,10 +1,10 @@
-//! The intervals that depend on each other, or on the scripts.
+//! The intervals and limits that depend on each other, or on the scripts.
 
 use std::time::Duration;
 
 /// How long the server reserves a lock for the next waiter, and keeps a waiter that has stopped
-/// polling. The scripts define the same value.
-const RESERVATION: Duration = Duration::from_secs(3);
+/// polling.
+pub(crate) const RESERVATION: Duration = Duration::from_secs(3);
 
 /// A server may close a connection after this much idle time, its shortest `timeout` setting.
 pub(crate) const MAX_IDLE: Duration = Duration::from_secs(1);
@@ -28,10 +28,14 @@ pub(crate) const MIN_GRACE: Duration = Duration::from_millis(10);
 /// may be about to exit, and the background worker with it.
 pub(crate) const ROLLBACK_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The number of local handoffs per grant. Each takes the next fencing token, so the acquire script
+/// leaves a gap of one more.
+pub(crate) const MAX_HANDOFFS: u32 = 31;
+
 const _: () = {
     // The connection for polls never needs an idle check.
     assert!(POLL_INTERVAL.as_millis() < MAX_IDLE.as_millis());
-    // A waiter keeps its position and its reservation although two polls in a row fail.
+    // A waiter keeps its position and its reservation although two polls in a row are rejected.
     assert!(3 * POLL_INTERVAL.as_millis() < RESERVATION.as_millis());
     // After an outage, a late outcome usually arrives before the next acquire.
     assert!(CONFIRM_RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());

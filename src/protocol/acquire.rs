@@ -147,3 +147,25 @@ impl Command for RaiseToken {
             .arg(self.fencing_token.get())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::timing::{MAX_HANDOFFS, MAX_IDLE, RESERVATION};
+
+    #[test]
+    fn scripts_agree_with_the_timing_constants() {
+        for definition in [
+            format!("RESERVATION_MS = {}\n", RESERVATION.as_millis()),
+            format!("WAITER_TIMEOUT_MS = {}\n", RESERVATION.as_millis()),
+            // An upper bound for the client's interval, which is just below this.
+            format!("POLL_INTERVAL_MS = {}\n", MAX_IDLE.as_millis()),
+            format!("TOKEN_GAP = {}\n", MAX_HANDOFFS + 1),
+        ] {
+            assert!(
+                lua::MUTEX_ACQUIRE.source.contains(&definition),
+                "{definition}"
+            );
+        }
+    }
+}

@@ -1,5 +1,8 @@
 //! The RAII guard behind every public guard. It joins the watchdog, then releases the lock.
 
+mod confirm;
+mod downgrade;
+
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -13,13 +16,10 @@ use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
 use super::watchdog::WatchdogSlot;
 use crate::backend::{Budget, Cleanup, Failure};
-use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
-use crate::protocol::{
-    Crash, Downgrade, Holder, Mode, Outcome, Owner, Ownership, Release, Rollback,
-};
+use crate::error::{Delivery, Error, LossReason, Result};
+use crate::protocol::{Crash, Outcome, Owner, Ownership, Release, Rollback};
 use crate::signal::Signal;
 use crate::telemetry::EventKind;
-use crate::timing::{CONFIRM_RETRY_DELAY, MAX_CONFIRM_TIME};
 
 pub(crate) struct RawGuard {
     lease: Lease,
@@ -106,12 +106,6 @@ impl RawGuard {
         self.report(ending)
     }
 
-    /// Releases the lock, and records `outcome`.
-    pub(crate) fn finish(mut self, outcome: Outcome) -> Result<()> {
-        let ending = self.release(self.release_command(outcome, Duration::ZERO), None);
-        self.report(ending)
-    }
-
     /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
     pub(crate) fn rollback(self) -> Result<()> {
         self.rollback_by(None)
@@ -141,23 +135,23 @@ impl RawGuard {
         // 2. End the lease, so that nobody in this process trusts it any longer.
         let mut queue_head = match self.lease.state.finish(LossReason::Released) {
             Ok(queue_head) => queue_head,
-            Err(lost) => return self.abandon(command, unjoined, lost),
+            Err(lost) => return self.free_lost(command, unjoined, lost),
         };
+        if unjoined.is_some() {
+            return self.defer(command, unjoined, self.unresponsive());
+        }
 
-        // 3. Send the script, unless the next local thread takes the lock over as it is. Without a
-        //    handoff, that thread waits until `queue_head` is dropped and finds the lock free.
-        if unjoined.is_none()
-            && let (Some(head), Cleanup::Release(release)) = (&mut queue_head, &command)
-            && head.try_hand_off(
-                &self.lease.state,
-                &release.outcome,
-                self.client.settings.local_handoff,
-            )
+        // 3. Send the script, unless the next local thread can take the lock over as it is.
+        //    Otherwise, that thread waits until this function drops `queue_head`.
+        let window = self.client.settings.local_handoff;
+        if let (Some(head), Cleanup::Release(release)) = (&mut queue_head, &command)
+            && head.try_hand_off(&self.lease.state, &release.outcome, window)
         {
             return Ending::HandedOff;
         }
-        let Some(budget) = self.budget(cutoff).filter(|_| unjoined.is_none()) else {
-            return self.defer(command, unjoined, self.unresponsive());
+        let Some(budget) = self.budget(cutoff) else {
+            // No time is left, or the server is known to be unresponsive.
+            return self.defer(command, None, self.unresponsive());
         };
         let reply = self.client.backend.clean_up(&command, budget);
         self.conclude(command, reply)
@@ -172,7 +166,8 @@ impl RawGuard {
             return None;
         }
         let (unjoined, backend) = (watchdog.stop_and_join(timeout), &self.client.backend);
-        if unjoined.is_some() && timeout >= backend.config.timeouts.io {
+        // The watchdog of a lost lease may be in the logger rather than in a renewal.
+        if unjoined.is_some() && timeout >= backend.config.timeouts.io && self.lease.is_held() {
             backend.record_timeout(&self.lease.state.request.keys);
         }
         unjoined
@@ -201,7 +196,7 @@ impl RawGuard {
 
     /// Frees a lost lock in the background. The server may still have the lease, for example if
     /// only its replies were lost.
-    fn abandon(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, lost: Error) -> Ending {
+    fn free_lost(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, lost: Error) -> Ending {
         let state = &self.lease.state;
         let crash = Outcome::Crashed(Crash::Expired(state.acquisition.holder.clone()));
         let command = match command {
@@ -254,121 +249,6 @@ impl RawGuard {
             Ending::Revoked => Err(self.lease.state.lost(LossReason::Revoked)),
             Ending::Deferred(error) | Ending::Failed(error) => {
                 Err(error.for_lock(self.lease.name()))
-            }
-        }
-    }
-
-    /// Like [`finish`](Self::finish), for an outcome that is costly to lose. It is retried on this
-    /// thread, because the program may be about to exit. It is sent even if the lease has ended, so
-    /// the server must recognize retries and decide whether it still counts.
-    pub(crate) fn finish_confirmed(mut self, outcome: Outcome) -> Result<()> {
-        if let Err(lost) = self.lease.check()
-            && let Some(
-                LossReason::Forked | LossReason::IndeterminateTransaction | LossReason::Abandoned,
-            ) = lost.loss_reason()
-        {
-            // Nothing may be done under this lease, which an ordinary release reports.
-            return self.finish(outcome);
-        }
-        let timeout = self.lease.state.policy().ttl().min(MAX_CONFIRM_TIME);
-        let give_up_at = Instant::now() + timeout;
-        let command = self.release_command(outcome, Duration::ZERO);
-
-        let unjoined = self.join_watchdog(timeout.max(self.client.backend.config.timeouts.io));
-        let ended = self.lease.state.finish(LossReason::Released).map(drop);
-        let ending = if unjoined.is_some() {
-            self.defer(command, unjoined, self.unresponsive())
-        } else {
-            let reply = self.send_until(&command, give_up_at);
-            self.conclude(command, reply)
-        };
-        match (ended, ending) {
-            (Ok(()), ending) => self.report(ending),
-            (Err(lost), Ending::Revoked) => Err(lost),
-            // The loss was this lease's last event.
-            (Err(_), ending) => self.result_of(ending),
-        }
-    }
-
-    /// Repeats `command` until the server gives a definite answer or `give_up_at` passes.
-    fn send_until(&self, command: &Cleanup, give_up_at: Instant) -> Result<Ownership, Failure> {
-        let backend = &self.client.backend;
-        let mut delivery = Delivery::NotApplied;
-        loop {
-            let failure = match backend.clean_up(command, backend.budget()) {
-                Ok(ownership) => return Ok(ownership),
-                Err(failure) => failure.after(delivery),
-            };
-            let may_succeed =
-                failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
-            let left = give_up_at.saturating_duration_since(Instant::now());
-            if !may_succeed || left.is_zero() {
-                return Err(failure);
-            }
-            delivery = failure.delivery;
-            thread::sleep(CONFIRM_RETRY_DELAY.min(left));
-        }
-    }
-
-    /// Turns a writer into a reader. After an error, neither lock is held.
-    pub(crate) fn downgrade(mut self) -> Result<Self> {
-        self.lease.check()?;
-        let state = self.lease.state.clone();
-        let reader = Holder {
-            owner: Owner::generate(Mode::Read),
-            ..state.acquisition.holder.clone()
-        };
-        let ending = self.release_to(&reader);
-        self.report(ending)?;
-
-        let request = AcquireRequest {
-            mode: Mode::Read,
-            ..state.request.clone()
-        };
-        let acquisition = Acquisition {
-            holder: reader,
-            previous_crash: None,
-            was_contended: false,
-            deadline: state.deadline.get(),
-            ..state.acquisition
-        };
-        let guard = Self::new(
-            &self.client,
-            request,
-            acquisition,
-            None,
-            Arc::default(),
-            Duration::ZERO,
-        );
-        guard.lease.check()?;
-        Ok(guard)
-    }
-
-    /// Like [`release`](Self::release), but passes the lease on to `reader`.
-    fn release_to(&mut self, reader: &Holder) -> Ending {
-        let release_writer = self.unlock_command();
-        let unjoined = self.join_watchdog(self.join_timeout(None));
-        let (state, backend) = (&self.lease.state, &self.client.backend);
-        if let Err(lost) = state.finish(LossReason::Downgraded) {
-            return self.abandon(release_writer, unjoined, lost);
-        }
-        if unjoined.is_some() {
-            return self.defer(release_writer, unjoined, self.unresponsive());
-        }
-        let command = Downgrade {
-            keys: state.request.keys.clone(),
-            writer: state.acquisition.holder.owner,
-            reader: reader.clone(),
-        };
-        match backend.execute(&command, backend.budget()) {
-            Ok(ownership) => self.conclude(release_writer, Ok(ownership)),
-            Err(failure) => {
-                // Either of the two may hold the lock now.
-                self.client.background.submit(release_writer, None);
-                self.client
-                    .background
-                    .submit(self.rollback_command(reader.owner), None);
-                Ending::Deferred(failure.into_write_error())
             }
         }
     }

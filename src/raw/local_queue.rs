@@ -16,9 +16,7 @@ use super::request::{AcquireRequest, Acquisition};
 use crate::error::{Error, Result};
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{Holder, Identity, Outcome};
-
-/// The acquire script leaves a gap of this many fencing tokens for local handoffs.
-const MAX_HANDOFFS: u32 = 31;
+use crate::timing::MAX_HANDOFFS;
 
 pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";
 
@@ -47,8 +45,7 @@ pub(super) struct Outage {
     pub(super) error: Error,
 }
 
-/// A thread's turn to acquire the lock. The default is that of a lock without a local queue.
-#[derive(Default)]
+/// A thread's turn to acquire the lock.
 pub(super) struct Turn {
     pub(super) head: Option<QueueHead>,
     /// The lock, if the previous thread handed it off.
@@ -73,7 +70,7 @@ impl LocalQueues {
         queues.insert(key.clone(), Queue::default());
         Some(Turn {
             head: Some(self.head(key)),
-            ..Turn::default()
+            ..Turn::unqueued()
         })
     }
 
@@ -115,6 +112,7 @@ impl LocalQueues {
         // The promotion may have raced with the timeout.
         match promoted.try_recv() {
             Ok(Some(handoff)) => return Ok(turn(Some(handoff))),
+            // Dropping the position promotes the next thread instead.
             Ok(None) => drop(self.head(key)),
             Err(_) => {}
         }
@@ -166,6 +164,15 @@ impl LocalQueues {
 }
 
 impl Turn {
+    /// Returns the turn of a thread that has no local queue to wait in.
+    pub(super) fn unqueued() -> Self {
+        Self {
+            head: None,
+            handoff: None,
+            has_waited: false,
+        }
+    }
+
     /// Returns the outage that the previous head ran into.
     pub(super) fn outage(&self) -> Option<Outage> {
         let head = self.head.as_ref()?;

@@ -80,7 +80,7 @@ impl RawLock {
     }
 
     /// Waits in this process and then on the server. An error leaves nothing held or queued.
-    /// `ended` is signaled when the lease ends.
+    /// `ended` is signaled when the lease ends; the leases of a `MultiMutex` share one.
     pub(super) fn acquire<C: Claim>(
         &self,
         request: AcquireRequest,
@@ -97,7 +97,7 @@ impl RawLock {
         // Wait behind this client's other threads. The previous one may hand the lock off.
         let mut turn = match queueing {
             Queueing::Local => self.wait_for_turn(&request, call)?,
-            Queueing::Server => Turn::default(),
+            Queueing::Server => Turn::unqueued(),
         };
         // Otherwise, repeat the acquire script until the server grants the lock.
         let acquisition = match turn.handoff.take() {

@@ -10,6 +10,7 @@
 //! 2. A `Waiter` repeats the acquire script. Between attempts it sleeps until it is notified or a
 //!    poll is due. It rolls back any request whose outcome is indeterminate, and never uses that
 //!    owner ID again.
+//!    The server may also reply that the claim is `Done` and needs no lock.
 //! 3. The grant becomes a [`RawGuard`]. If that is still alive a moment later, the client's
 //!    `Starter` spawns a `watchdog` thread, which renews the lease.
 //!
@@ -39,6 +40,9 @@
 //! | `Deferred` | The watchdog or the server did not respond; the background worker joins the one and retries the other | An indeterminate error |
 //! | `Failed` | The server rejected the script | That error |
 //!
+//! Two variants take the same steps with another script: `guard/downgrade.rs` passes the lease to a
+//! reader, and `guard/confirm.rs` retries on the caller's thread, even if the lease was lost.
+//!
 //! # Lock order
 //!
 //! A thread may take these mutexes only from top to bottom, and holds none of them during I/O or
@@ -47,6 +51,8 @@
 //! 1. A `WatchdogSlot`.
 //! 2. The `registrations` of a lease.
 //! 3. The local queues, the wait-for graph or the table of reentrant guards, one at a time.
+//! 4. Leaves, under which no other mutex of a lock is taken: `renewal_error`, `spawn_error`, a
+//!    `Signal` and the thread count of a `Worker`.
 
 mod call;
 mod client;

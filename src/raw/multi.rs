@@ -47,17 +47,12 @@ impl RawMultiGuard {
 
     /// Acquires one more lock. The loss of an earlier one takes precedence over other errors.
     fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
-        let result = lock
-            .acquire(
-                request,
-                MutexClaim,
-                Queueing::Server,
-                call,
-                self.ended.clone(),
-            )
-            .map(|Admission::Granted(guard)| self.guards.push(guard));
-        self.check()?;
-        result
+        let ended = self.ended.clone();
+        match lock.acquire(request, MutexClaim, Queueing::Server, call, ended) {
+            Ok(Admission::Granted(guard)) => self.guards.push(guard),
+            Err(error) => return self.check().and(Err(error)),
+        }
+        self.check()
     }
 
     pub(crate) fn leases(&self) -> impl Iterator<Item = &Lease> {

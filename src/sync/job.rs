@@ -418,7 +418,7 @@ impl JobRun {
     /// Same as [`MutexGuard::unlock`].
     pub fn fail(self, exit_code: i32) -> Result<()> {
         let outcome = failure(&self.raw, Some(exit_code));
-        self.raw.finish(outcome)
+        self.raw.with_default_outcome(outcome).unlock()
     }
 
     /// Leaves the job to the next caller and removes this attempt from the history.

@@ -1,0 +1,66 @@
+//! A release that is retried until the server confirms it.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{Ending, RawGuard};
+use crate::backend::{Cleanup, Failure};
+use crate::error::{Delivery, ErrorKind, LossReason, Result};
+use crate::protocol::{Outcome, Ownership};
+use crate::timing::{CONFIRM_RETRY_DELAY, MAX_CONFIRM_TIME};
+
+impl RawGuard {
+    /// Releases the lock with an outcome that is costly to lose. It is retried on this thread,
+    /// because the program may be about to exit. It is sent even if the lease has ended, so the
+    /// server must recognize retries and decide whether it still counts.
+    pub(crate) fn finish_confirmed(mut self, outcome: Outcome) -> Result<()> {
+        if let Err(lost) = self.lease.check()
+            && let Some(
+                LossReason::Forked | LossReason::IndeterminateTransaction | LossReason::Abandoned,
+            ) = lost.loss_reason()
+        {
+            // Nothing may be done under this lease, which an ordinary release reports.
+            return self.unlock();
+        }
+        let timeout = self.lease.state.policy().ttl().min(MAX_CONFIRM_TIME);
+        let give_up_at = Instant::now() + timeout;
+        let command = self.release_command(outcome, Duration::ZERO);
+
+        let unjoined = self.join_watchdog(timeout.max(self.client.backend.config.timeouts.io));
+        let ended = self.lease.state.finish(LossReason::Released).map(drop);
+        let ending = if unjoined.is_some() {
+            self.defer(command, unjoined, self.unresponsive())
+        } else {
+            let reply = self.send_until(&command, give_up_at);
+            self.conclude(command, reply)
+        };
+        let Err(lost) = ended else {
+            return self.report(ending);
+        };
+        // The loss was this lease's last event, so nothing more is reported.
+        if let Ending::Revoked = ending {
+            return Err(lost);
+        }
+        self.result_of(ending)
+    }
+
+    /// Repeats `command` until the server gives a definite answer or `give_up_at` passes.
+    fn send_until(&self, command: &Cleanup, give_up_at: Instant) -> Result<Ownership, Failure> {
+        let backend = &self.client.backend;
+        let mut delivery = Delivery::NotApplied;
+        loop {
+            let failure = match backend.clean_up(command, backend.budget()) {
+                Ok(ownership) => return Ok(ownership),
+                Err(failure) => failure.after(delivery),
+            };
+            let may_succeed =
+                failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
+            let left = give_up_at.saturating_duration_since(Instant::now());
+            if !may_succeed || left.is_zero() {
+                return Err(failure);
+            }
+            delivery = failure.delivery;
+            thread::sleep(CONFIRM_RETRY_DELAY.min(left));
+        }
+    }
+}

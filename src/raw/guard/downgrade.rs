@@ -1,0 +1,74 @@
+//! A release that passes a writer's lease on to a reader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Ending, RawGuard};
+use crate::error::{LossReason, Result};
+use crate::protocol::{Downgrade, Holder, Mode, Owner};
+use crate::raw::request::{AcquireRequest, Acquisition};
+
+impl RawGuard {
+    /// Turns a writer into a reader. After an error, neither lock is held.
+    pub(crate) fn downgrade(mut self) -> Result<Self> {
+        self.lease.check()?;
+        let state = self.lease.state.clone();
+        let reader = Holder {
+            owner: Owner::generate(Mode::Read),
+            ..state.acquisition.holder.clone()
+        };
+        let ending = self.release_to(&reader);
+        self.report(ending)?;
+
+        let request = AcquireRequest {
+            mode: Mode::Read,
+            ..state.request.clone()
+        };
+        let acquisition = Acquisition {
+            holder: reader,
+            previous_crash: None,
+            was_contended: false,
+            deadline: state.deadline.get(),
+            ..state.acquisition
+        };
+        let guard = Self::new(
+            &self.client,
+            request,
+            acquisition,
+            None,
+            Arc::default(),
+            Duration::ZERO,
+        );
+        guard.lease.check()?;
+        Ok(guard)
+    }
+
+    /// Like [`release`](Self::release), but passes the lease on to `reader`.
+    fn release_to(&mut self, reader: &Holder) -> Ending {
+        let release_writer = self.unlock_command();
+        let unjoined = self.join_watchdog(self.join_timeout(None));
+        let (state, backend) = (&self.lease.state, &self.client.backend);
+        if let Err(lost) = state.finish(LossReason::Downgraded) {
+            return self.free_lost(release_writer, unjoined, lost);
+        }
+        if unjoined.is_some() {
+            return self.defer(release_writer, unjoined, self.unresponsive());
+        }
+        let command = Downgrade {
+            keys: state.request.keys.clone(),
+            writer: state.acquisition.holder.owner,
+            reader: reader.clone(),
+        };
+        match backend.execute(&command, backend.budget()) {
+            Ok(ownership) => self.conclude(release_writer, Ok(ownership)),
+            Err(failure) => {
+                // Either of the two may hold the lock now.
+                self.client.background.submit(release_writer, None);
+                self.client
+                    .background
+                    .submit(self.rollback_command(reader.owner), None);
+                Ending::Deferred(failure.into_write_error())
+            }
+        }
+    }
+}
