@@ -140,7 +140,12 @@ impl RawLock {
 
     /// Names the lock in the `error` of an acquire, and emits it as an event.
     pub(super) fn report_failure(&self, error: Error, call: &Call) -> Error {
-        let error = error.for_lock(&self.name);
+        // The loss of another member of a `MultiMutex` names that member.
+        let error = if error.name().is_none() {
+            error.for_lock(&self.name)
+        } else {
+            error
+        };
         self.client.context.telemetry.emit(Event {
             name: self.name.clone(),
             fencing_token: None,

@@ -124,8 +124,8 @@ fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<(
 #[test]
 fn standalone_keys_have_a_ttl_at_all_times() {
     let server = ProxiedServer::start();
-    let scripts = "acquire renew release leave force_unlock permits_acquire permits_renew \
-        permits_release permits_downgrade permits_set_limit";
+    let scripts = "acquire renew release rollback force_unlock permits/acquire permits/renew \
+        permits/release permits/downgrade permits/set_limit";
     let watch = |script: &'static str| {
         let matches = move |request: &Request| request.runs(script);
         // Lost replies cause rollbacks and repeated releases.

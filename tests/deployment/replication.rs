@@ -73,7 +73,7 @@ fn grant_is_rolled_back_if_its_confirmation_finds_no_lock() -> TestResult {
     let (servers, client) = start();
     let _guard = servers.node.direct_client().mutex("job").lock()?;
     let waiter = spawn_waiter(LockType::Mutex.of(&client, "job"));
-    let not_held = inject_once(&servers.node, "renew", reply_with(":0"));
+    let not_held = inject_once(&servers.node, "renew", reply_with("+not_held"));
     servers.proxy().reset_counts();
     servers.node.query::<()>("DEL job");
     join_thread(waiter)?;

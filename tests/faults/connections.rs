@@ -171,9 +171,9 @@ fn rollback_on_an_idle_connection_sends_no_ping() {
     mutex.try_lock_for(ms(2500)).unwrap_err();
     eventually("the waiter leaves", || redis.proxy.count(is_rollback) > 0);
     let requests = redis.proxy.commands();
-    let leave = requests.iter().position(|r| is_rollback(r)).unwrap();
-    assert_eq!(requests[leave].name(), "EVAL");
-    assert_ne!(requests[leave - 1].name(), "PING");
+    let rollback = requests.iter().position(|r| is_rollback(r)).unwrap();
+    assert_eq!(requests[rollback].name(), "EVAL");
+    assert_ne!(requests[rollback - 1].name(), "PING");
 }
 
 /// The shorter timeout ends while the first request is in flight.
