@@ -1,7 +1,7 @@
 //! Shares an access token among clients, and refreshes it only once when the API rejects it.
 //!
 //! ```text
-//! cargo run --example access_token
+//! cargo run --features serde --example access_token
 //! ```
 
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};

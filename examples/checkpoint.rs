@@ -1,7 +1,7 @@
 //! Resumes a batch from a checkpoint, and waits for its workers with a latch.
 //!
 //! ```text
-//! cargo run --example checkpoint
+//! cargo run --features serde --example checkpoint
 //! ```
 
 use std::collections::BTreeSet;
