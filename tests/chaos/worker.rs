@@ -70,7 +70,7 @@ struct Process {
     journal: Journal,
     next_id: AtomicUsize,
     holding_thread: AtomicUsize,
-    resting: AtomicBool,
+    is_idle: AtomicBool,
     finishing: AtomicBool,
     has_handled_signal: Arc<AtomicBool>,
 }
@@ -79,8 +79,8 @@ impl Process {
     fn obey(&self, command: &str) {
         match command {
             "continue" => self.holding_thread.store(NO_THREAD, Ordering::SeqCst),
-            "rest" => self.resting.store(true, Ordering::SeqCst),
-            "work" => self.resting.store(false, Ordering::SeqCst),
+            "rest" => self.is_idle.store(true, Ordering::SeqCst),
+            "work" => self.is_idle.store(false, Ordering::SeqCst),
             "finish" => self.finishing.store(true, Ordering::SeqCst),
             _ => {
                 let index = command.strip_prefix("hold ").unwrap().parse().unwrap();
@@ -110,7 +110,7 @@ pub(crate) fn main() -> TestResult {
         config,
         next_id: AtomicUsize::new(0),
         holding_thread: AtomicUsize::new(NO_THREAD),
-        resting: AtomicBool::new(false),
+        is_idle: AtomicBool::new(false),
         finishing: AtomicBool::new(false),
         has_handled_signal: Arc::default(),
     };
@@ -170,7 +170,7 @@ impl<'a> Worker<'a> {
         });
         while self.final_successes < FINAL_SUCCESSES {
             thread::sleep(Duration::from_micros(tick - now() % tick));
-            if self.process.resting.load(Ordering::SeqCst) && !self.is_asked_to_hold() {
+            if self.process.is_idle.load(Ordering::SeqCst) && !self.is_asked_to_hold() {
                 continue;
             }
             self.invoked = now();

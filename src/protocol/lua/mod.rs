@@ -3,7 +3,7 @@
 //! - `lib` holds constants and functions. They take parameters and never read `KEYS` or `ARGV`.
 //! - `mutex`, `permits` and `job` hold the scripts. Each names its inputs at the top.
 //!
-//! Lua defines a script's functions anew on every call, so a script lists only the files of `lib`
+//! Lua defines a script's functions again on every call, so a script lists only the files of `lib`
 //! that it needs, each after those that it uses itself. `lib/prelude.lua` is always included.
 //! Tables are costly too, which is why the exclusive lock passes its keys one by one. Measure
 //! changes with `benches/server_cost.rs`.
