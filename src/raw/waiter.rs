@@ -135,13 +135,12 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Returns an error only if retrying cannot help.
     fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
         self.delivery = self.delivery.max(failure.delivery);
-        let is_transient = failure.is_transient();
+        if !failure.is_transient() {
+            return Err(failure.error);
+        }
         // The first failure of an outage is more informative than the timeouts that follow.
         if failure.cause != Cause::TimedOut || self.last_error.is_none() {
-            self.last_error = Some(failure.error.clone());
-        }
-        if !is_transient {
-            return Err(failure.error);
+            self.last_error = Some(failure.error);
         }
         Ok(match (failure.delivery, failure.cause) {
             (Delivery::NotApplied, _) => Setback::Rejected,
@@ -272,7 +271,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         MIN_GRACE + 2 * self.client.backend.latency(&self.request.keys)
     }
 
-    /// After a failed request, the rollback is unlikely to succeed in the foreground. A cancelled
+    /// During an outage, the rollback is unlikely to succeed in the foreground. A cancelled
     /// process is about to exit, so it waits all the same.
     fn rollback_timeout(&self, is_cancelled: bool) -> Duration {
         if is_cancelled || self.last_error.is_none() {

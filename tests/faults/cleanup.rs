@@ -309,7 +309,7 @@ fn rollback_is_repeated_in_case_the_acquire_arrives_late() -> TestResult {
 }
 
 #[test]
-fn only_a_cancelled_call_waits_for_a_slow_rollback() {
+fn cancelled_or_rejected_call_waits_for_a_slow_rollback() {
     let redis = ProxiedServer::start();
     let _holder = hold_job(&redis);
     let delay = redis.proxy.always(is_rollback, DelayRequest(ms(300)));
@@ -325,11 +325,9 @@ fn only_a_cancelled_call_waits_for_a_slow_rollback() {
     assert!(client.flush(TIMEOUT));
     assert!(timed_out || (is_dequeued && delay.hits() == 1));
 
-    delay.remove();
-    redis.proxy.once(is_rollback, DelayRequest(ms(300)));
-    redis.proxy.always(is_rollback, DropRequest);
+    // The server has replied, so it is likely to answer the rollback too.
     redis.proxy.always(is_acquire, reply_with("+malformed"));
-    let client = redis.client();
-    assert_err(client.mutex("job").try_lock(), Script);
-    assert!(!client.flush(ms(0)), "the call waited for its rollback");
+    let (elapsed, result) = timed(|| redis.client().mutex("other").try_lock());
+    assert_err(result, Script);
+    assert!(elapsed >= ms(500) || !redis.exists("other"));
 }
