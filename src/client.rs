@@ -127,7 +127,7 @@ impl Client {
     /// Checks the server configuration for settings that undermine locking.
     ///
     /// Findings are ordered from most to least severe, and each suggests a fix. The checks
-    /// include acquiring, renewing and releasing the mutex `leasehold-doctor`.
+    /// include acquiring, renewing and releasing a mutex whose name starts with `leasehold-doctor`.
     ///
     /// # Errors
     ///

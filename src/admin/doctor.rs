@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use redis::InfoDict;
+use uuid::Uuid;
 
 use super::query;
 use crate::backend::{Backend, Node};
@@ -11,6 +12,7 @@ use crate::protocol::{LockKind, MutexClaim};
 use crate::raw::{ClientHandle, Queueing, RawLock};
 use crate::wait::Wait;
 
+const PROBE_NAME: &str = "leasehold-doctor";
 const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(10);
 const MAX_CLOCK_SKEW_SECS: f64 = 1.0;
 
@@ -89,14 +91,17 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
             .into(),
         suggested_method: error.suggested_method(),
     };
-    // The name is fixed because each leaves a record for an hour.
-    let lock = RawLock::new(client, "leasehold-doctor".into(), LockKind::Mutex);
-    let guard = match lock.lock(MutexClaim, Queueing::Server, &Wait::immediate()) {
-        Ok(guard) => guard,
-        // Another doctor has proved that it can be acquired.
-        Err(error) if error.is_busy() => return Ok(()),
-        Err(error) => return Err(failed("acquired", error)),
+    let try_lock = |name: String| {
+        let lock = RawLock::new(client, name.into(), LockKind::Mutex);
+        lock.lock(MutexClaim, Queueing::Server, &Wait::immediate())
     };
+    // Each name leaves a record for an hour, so a fixed one is preferred. That it is held proves
+    // nothing: the holder may be another user, or an acquire that failed halfway.
+    let result = match try_lock(PROBE_NAME.into()) {
+        Err(error) if error.is_busy() => try_lock(format!("{PROBE_NAME}-{}", Uuid::new_v4())),
+        result => result,
+    };
+    let guard = result.map_err(|error| failed("acquired", error))?;
     guard
         .lease()
         .renew()

@@ -165,6 +165,16 @@ fn reports_missing_acl_permissions_without_the_password() {
 }
 
 #[test]
+fn tests_permissions_while_another_doctor_holds_the_lock() {
+    let (redis, healthy) = healthy_server();
+    set_foreign_lock(&mut redis.connection(), "leasehold-doctor", secs(600));
+    assert_eq!(findings(&healthy), []);
+    redis.query::<()>("ACL SETUSER app on >s3cret ~* &* +@all -pexpire");
+    let client = client_with_long_timeouts(redis.builder_as("app", "s3cret"));
+    assert_eq!(severity(&client, "no lock can be acquired"), Some(Unsafe));
+}
+
+#[test]
 fn reports_an_unassigned_cluster_slot() {
     let cluster = ClusterFixture::start(2, 0);
     let client = client_with_long_timeouts(cluster.builder());
