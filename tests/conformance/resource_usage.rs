@@ -87,7 +87,8 @@ fn assert_churn_leaves_only_records(env: &Env, names: usize) -> TestResult {
     let mut child = env.spawn(churn_and_drop_clients);
     child.send_line(names.to_string());
     child.wait_for("idle", secs(120));
-    assert!((1..=2 * (8 + 3)).contains(&env.proxy().connections()));
+    let limit = 2 * max_connections(DEFAULT_POOL_SIZE);
+    assert!((1..=limit).contains(&env.proxy().connections()));
     child.send_line("drop");
     child.wait_for("dropped", secs(40));
     eventually("connections close", || env.proxy().connections() == 0);
@@ -137,8 +138,7 @@ fn connections_are_bounded_with_many_holders_and_waiters(env: Env) -> TestResult
     }
     wait_for_renewals(&client, 20);
     guards.into_iter().try_for_each(|guard| guard.unlock())?;
-    // `Client` documents five connections in addition to the pool.
-    assert!(env.proxy().connections() <= 4 + 5);
+    assert!(env.proxy().connections() <= max_connections(4));
     token.cancel();
     for waiter in waiters {
         assert_err(waiter.join(), Cancelled);

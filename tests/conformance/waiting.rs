@@ -34,12 +34,12 @@ fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
     eventually("all threads wait", || entries(&client) >= 30);
     try_contend(&env.kind.of(&client, "free"))?;
     assert!(waiters.iter().all(Contender::is_waiting));
-    assert!(env.proxy().connections() <= 4);
+    assert!(env.proxy().connections() <= max_connections(1));
     holder.unlock()?;
     let token = |waiter: Contender| waiter.join().unwrap().fencing_token();
     let tokens = within(secs(10), || waiters.map(token));
     assert_eq!(BTreeSet::from(tokens).len(), 30);
-    assert!(env.proxy().connections() <= 4);
+    assert!(env.proxy().connections() <= max_connections(1));
     eventually("no entry remains", || entries(&client) == 0);
     assert!(env.rival.waiters() == 0 && env.is_free("job"));
     Ok(())

@@ -58,6 +58,17 @@ pub trait Topology: Sized + Sync {
     }
 }
 
+/// The default of [`ClientBuilder::pool_size`].
+pub const DEFAULT_POOL_SIZE: usize = 8;
+
+/// Returns the most connections that a client has to one node, as documented on [`Client`].
+///
+/// How many of them are open depends on scheduling, so a test cannot rely on a smaller limit.
+pub const fn max_connections(pool_size: usize) -> usize {
+    let (watchdogs, polls, pubsub) = (3, 1, 1);
+    pool_size + watchdogs + polls + pubsub
+}
+
 /// Returns a builder for a [`Topology::spec`], typically in a child process.
 pub fn builder_from_spec(spec: &str) -> ClientBuilder {
     match spec.split_once(' ') {
