@@ -174,7 +174,7 @@ impl ClientBuilder {
     /// [`connection`](Self::connection) instead. Locks cannot share connections with application
     /// commands, because a stray `SELECT` could give a lock two holders.
     ///
-    /// Watchdogs, polling and pub/sub use separate connections to the same server.
+    /// Watchdogs and waiting threads use separate connections to the same server.
     pub fn pool(mut self, pool: r2d2::Pool<ConnectionManager>) -> Self {
         self.servers = Some(Servers::Pool(pool));
         self
@@ -375,7 +375,7 @@ impl ClientBuilder {
 
     /// Sets the maximum number of connections per node for acquires and releases.
     ///
-    /// Waiting threads do not occupy a connection. Must be between 1 and 1,000. Defaults to 8.
+    /// Waiting threads do not occupy one of these. Must be between 1 and 1,000. Defaults to 8.
     pub fn pool_size(mut self, connections: u32) -> Self {
         self.pool_size = Some(connections);
         self

@@ -16,8 +16,8 @@ use crate::telemetry::Metrics;
 ///
 /// No matter how many threads are waiting, a client uses up to
 /// [`pool_size`](ClientBuilder::pool_size) connections per node for acquires and releases, three
-/// for watchdogs, one for polling and one for pub/sub. With Sentinel, it also connects to each
-/// sentinel.
+/// for watchdogs, two for fast handoffs, one for polling and one for pub/sub. With Sentinel, it
+/// also connects to each sentinel.
 ///
 /// # Examples
 ///

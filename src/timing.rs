@@ -15,6 +15,15 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(950);
 /// The poll interval without notifications, and the shortest one behind the head of the queue.
 pub(crate) const FAST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The timeout of the `BLPOP` that a blocked claim waits behind.
+pub(crate) const BLOCK_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// How long that `BLPOP` can really take. An idle server checks timeouts only `hz` times a second.
+pub(crate) const MAX_BLOCK: Duration = BLOCK_TIMEOUT.saturating_add(Duration::from_secs(1));
+
+/// An acquire may arrive after its rollback, so the rollback is repeated after this delay.
+pub(crate) const ROLLBACK_REPEAT_DELAY: Duration = Duration::from_millis(1250);
+
 /// The pause between attempts at a confirmed release.
 pub(crate) const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -37,6 +46,10 @@ const _: () = {
     assert!(POLL_INTERVAL.as_millis() < MAX_IDLE.as_millis());
     // A waiter keeps its position and its reservation although two polls in a row are rejected.
     assert!(3 * POLL_INTERVAL.as_millis() < RESERVATION.as_millis());
+    // A waiter keeps its position although it blocks just before its next poll is due.
+    assert!(POLL_INTERVAL.as_millis() + MAX_BLOCK.as_millis() < RESERVATION.as_millis());
+    // The second rollback follows a claim that was still blocked during the first.
+    assert!(MAX_BLOCK.as_millis() < ROLLBACK_REPEAT_DELAY.as_millis());
     // After an outage, a late outcome usually arrives before the next acquire.
     assert!(CONFIRM_RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
 };

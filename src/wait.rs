@@ -159,7 +159,9 @@ impl From<Instant> for Wait {
 /// held are unaffected.
 ///
 /// Blocked threads wake immediately, but a request in flight is not interrupted. An unresponsive
-/// server can therefore delay cancellation by the client's connect and I/O timeouts.
+/// server can therefore delay cancellation by the client's connect and I/O timeouts. A thread that
+/// has just reached the head of the queue may have a request in flight for 100 ms, plus the interval
+/// of the server's `hz` setting.
 ///
 /// # Examples
 ///

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::config::{Budget, NodeConfig, Timeouts};
 use super::failure::Failure;
 use crate::protocol::{Keys, Owner, Release, Rollback};
+use crate::timing::ROLLBACK_REPEAT_DELAY;
 use crate::worker::{Inbox, Worker};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -15,8 +16,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const JOIN_INTERVAL: Duration = Duration::from_millis(10);
 /// The thread exits after this long without work.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// An acquire may arrive after its rollback, so the rollback is repeated after this delay.
-const REPEAT_DELAY: Duration = Duration::from_secs(1);
 /// How long a cleanup is retried if the client has no `max_ttl`.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 /// Further cleanups are dropped, and their leases expire.
@@ -166,7 +165,7 @@ impl Pending {
                     self.due = Instant::now() + RETRY_DELAY;
                 }
                 _ => {
-                    self.due = Instant::now() + REPEAT_DELAY;
+                    self.due = Instant::now() + ROLLBACK_REPEAT_DELAY;
                     return !std::mem::replace(&mut self.is_repeat, true);
                 }
             }

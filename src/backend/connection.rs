@@ -293,20 +293,34 @@ impl ManagedConnection {
         budget: Budget,
     ) -> Vec<Result<Value, Failure>> {
         let mut fatal = self.write(&requests.concat(), budget).err();
-        let read = |_| {
-            if let Some(failure) = &fatal {
-                return Err(failure.clone());
-            }
-            let reply = self.read();
-            if self.open.is_none() {
-                fatal = reply
-                    .clone()
-                    .err()
-                    .map(|failure| failure.with_delivery(Delivery::MaybeApplied));
-            }
-            reply
-        };
+        let read = |_| self.read_pipelined(&mut fatal);
         requests.iter().map(read).collect()
+    }
+
+    /// Like [`send_batch`](Self::send_batch), for a blocking command and the one behind it.
+    pub(super) fn send_blocking(
+        &mut self,
+        requests: [Vec<u8>; 2],
+        budget: Budget,
+    ) -> [Result<Value, Failure>; 2] {
+        let mut fatal = self.write(&requests.concat(), budget).err();
+        if let Some(open) = &mut self.open {
+            // The time until the reply says nothing about the link.
+            open.sent_at = None;
+        }
+        requests.map(|_| self.read_pipelined(&mut fatal))
+    }
+
+    /// Reads one reply of a pipeline. A failure that closes the socket is `fatal` to the rest.
+    fn read_pipelined(&mut self, fatal: &mut Option<Failure>) -> Result<Value, Failure> {
+        if let Some(failure) = fatal {
+            return Err(failure.clone());
+        }
+        let reply = self.read();
+        if let (Err(failure), None) = (&reply, &self.open) {
+            *fatal = Some(failure.clone().with_delivery(Delivery::MaybeApplied));
+        }
+        reply
     }
 
     /// Sends a pipeline on the open socket. Error replies are returned as values.

@@ -2,6 +2,7 @@
 
 mod background;
 mod batch;
+mod blocking;
 mod cluster;
 mod config;
 mod connection;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use background::{BackgroundWorker, Cleanup};
+pub(crate) use blocking::BlockingConnection;
 pub(crate) use cluster::Cluster;
 pub(crate) use config::{AddressMapping, Budget, NodeConfig, Scheduler, Timeouts};
 pub use connection::{ConnectionManager, ManagedConnection};
@@ -161,6 +163,43 @@ impl Backend {
         Ok(reply)
     }
 
+    /// Whether a waiter for `keys` should send its claim in advance. See [`blocking`].
+    pub(crate) fn favors_blocking(&self, keys: &Keys) -> bool {
+        keys.wake.is_some()
+            && self.cached_primary(keys).is_some_and(|node| {
+                let latency = node.endpoint.health.latency();
+                node.blocking.is_worthwhile(latency, Instant::now())
+            })
+    }
+
+    /// Returns a connection for a blocked claim, if one is available.
+    pub(crate) fn connect_for_blocking(
+        &self,
+        keys: &Keys,
+        budget: Budget,
+    ) -> Option<BlockingConnection> {
+        if let Topology::Sentinel(sentinel) = &self.topology {
+            sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?;
+        }
+        BlockingConnection::open(self.cached_primary(keys)?, budget)
+    }
+
+    /// Like [`acquire`](Self::acquire), but the server first waits for the lock to be released.
+    pub(crate) fn acquire_blocking<C: Claim>(
+        &self,
+        connection: BlockingConnection,
+        acquire: &Acquire<C>,
+        budget: Budget,
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
+        match connection.claim(acquire, budget) {
+            // The ordinary path deals with a missing script or a redirect.
+            Err(failure) if failure.delivery == Delivery::NotApplied => {
+                self.acquire(acquire, budget)
+            }
+            result => result,
+        }
+    }
+
     pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
         match &self.topology {
             Topology::Cluster(cluster) => cluster.renew(renew, budget),
@@ -294,12 +333,18 @@ impl Backend {
     /// Returns the nodes that last served `keys`, without any I/O.
     fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>> {
         match &self.topology {
-            Topology::Standalone(node) => vec![node.clone()],
-            Topology::Sentinel(sentinel) => vec![sentinel.primary.clone()],
-            Topology::Cluster(cluster) => {
-                Vec::from_iter(cluster.cached_primary(Keys::slot_of(&keys.lock)))
-            }
             Topology::Redlock(redlock) => redlock.nodes(),
+            _ => Vec::from_iter(self.cached_primary(keys)),
+        }
+    }
+
+    /// Returns the primary that last served `keys`, without any I/O. Redlock has none.
+    fn cached_primary(&self, keys: &Keys) -> Option<Arc<Node>> {
+        match &self.topology {
+            Topology::Standalone(node) => Some(node.clone()),
+            Topology::Sentinel(sentinel) => Some(sentinel.primary.clone()),
+            Topology::Cluster(cluster) => cluster.cached_primary(Keys::slot_of(&keys.lock)),
+            Topology::Redlock(_) => None,
         }
     }
 

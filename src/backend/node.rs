@@ -8,6 +8,7 @@ use r2d2::Pool;
 use redis::Value;
 
 use super::batch::{BatchKind, Batcher, Entry, Reply};
+use super::blocking::BlockingPool;
 use super::config::{Budget, NodeConfig, Timeouts};
 use super::connection::ConnectionManager;
 use super::endpoint::Endpoint;
@@ -21,6 +22,7 @@ use crate::protocol::{Command, Ownership, Renew, Route};
 pub(crate) struct Node {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) pools: Arc<Pools>,
+    pub(super) blocking: BlockingPool,
     timeouts: Timeouts,
     renewals: Batcher,
     polls: Batcher,
@@ -51,6 +53,7 @@ impl Node {
         let pools = Arc::new(Pools::new(manager, main_pool, config));
         Self {
             endpoint: pools.endpoint.clone(),
+            blocking: BlockingPool::new(pools.endpoint.clone(), config),
             timeouts: config.timeouts,
             renewals: Batcher::new(BatchKind::Renewals, pools.clone()),
             polls: Batcher::new(BatchKind::Polls, pools.clone()),
@@ -285,7 +288,7 @@ fn parse_batched<C: Command>(
     Ok(reply)
 }
 
-fn parse_reply<C: Command>(
+pub(super) fn parse_reply<C: Command>(
     endpoint: &Endpoint,
     command: &C,
     reply: Result<Value, Failure>,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{iter, thread};
 
-use r2d2::{Pool, PooledConnection};
+use r2d2::{Builder, Pool, PooledConnection};
 
 use super::config::{Budget, NodeConfig};
 use super::connection::{ConnectionManager, ManagedConnection};
@@ -173,6 +173,10 @@ pub(super) fn new_pool(
     size: u32,
     config: &NodeConfig,
 ) -> Pool<ConnectionManager> {
+    pool_builder(size, config).build_unchecked(manager)
+}
+
+pub(super) fn pool_builder(size: u32, config: &NodeConfig) -> Builder<ConnectionManager> {
     Pool::builder()
         .max_size(size)
         .min_idle(Some(0))
@@ -181,5 +185,4 @@ pub(super) fn new_pool(
         .idle_timeout(None)
         .max_lifetime(None)
         .thread_pool(config.scheduler.0.clone())
-        .build_unchecked(manager)
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 
 use super::config::Timeouts;
@@ -49,13 +49,15 @@ struct State {
     last_waiter: Option<Instant>,
 }
 
-/// Why a waiter should try again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why a waiter was woken. Each reason supersedes the ones above it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wakeup {
-    /// The server has named this waiter.
-    Notified,
+    /// The waiter is now at the head of the queue, and may send its claim in advance.
+    Next,
     /// A notification may have been missed.
     Resubscribed,
+    /// The server asks this waiter to try again.
+    Notified,
 }
 
 /// Receives the notifications for one owner ID, and unregisters on drop.
@@ -86,7 +88,7 @@ impl Subscription {
 
     /// Registers a waiter. Call this before sending `owner` to the server, or a wakeup may be lost.
     pub(crate) fn register(&self, owner: Owner) -> Notifications {
-        let (sender, receiver) = bounded(1);
+        let (sender, receiver) = unbounded();
         self.shared.state.lock().waiters.insert(owner, sender);
         Notifications {
             receiver,
@@ -192,16 +194,20 @@ impl Shared {
     /// cannot exhaust the pool.
     fn wake_all(&self) {
         for waiter in self.state.lock().waiters.values() {
-            let _ = waiter.try_send(Wakeup::Resubscribed);
+            let _ = waiter.send(Wakeup::Resubscribed);
         }
     }
 
-    /// Wakes the waiter with the given owner ID.
-    fn notify(&self, owner: &str) {
+    /// Wakes the waiter whose owner ID is in `message`.
+    fn notify(&self, message: &str) {
+        let (wakeup, owner) = match message.strip_prefix("next ") {
+            Some(owner) => (Wakeup::Next, owner),
+            None => (Wakeup::Notified, message),
+        };
         if let Some(owner) = Owner::parse(owner)
             && let Some(waiter) = self.state.lock().waiters.get(&owner)
         {
-            let _ = waiter.try_send(Wakeup::Notified);
+            let _ = waiter.send(wakeup);
         }
     }
 

@@ -43,6 +43,8 @@ pub(crate) struct Acquire<C> {
     pub(crate) identity: Identity,
     pub(crate) ttl: Duration,
     pub(crate) channel: Option<Arc<str>>,
+    /// Whether the waiter may send this command in advance, behind a `BLPOP` on the wake key.
+    pub(crate) may_block: bool,
     /// How long a restarted node must refuse to grant locks.
     pub(crate) quarantine: Option<Duration>,
     /// Whether this is a routine repetition, which can wait for the next batch.
@@ -60,8 +62,15 @@ impl<C> Acquire<C> {
             .arg(self.owner)
             .arg(millis(self.ttl))
             .arg(self.identity.encode())
-            .optional_arg(self.channel.as_deref())
+            .optional_arg(self.contact())
             .optional_arg(self.quarantine.map(millis))
+    }
+
+    /// Encodes how to notify this waiter.
+    fn contact(&self) -> Option<String> {
+        let channel = self.channel.as_deref()?;
+        let blocks = if self.may_block { " blocks=yes" } else { "" };
+        Some(format!("channel={channel}{blocks}"))
     }
 }
 
@@ -151,7 +160,7 @@ impl Command for RaiseToken {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timing::{MAX_HANDOFFS, MAX_IDLE, RESERVATION};
+    use crate::timing::{MAX_BLOCK, MAX_HANDOFFS, MAX_IDLE, RESERVATION};
 
     #[test]
     fn scripts_agree_with_the_timing_constants() {
@@ -160,6 +169,7 @@ mod tests {
             format!("WAITER_TIMEOUT_MS = {}\n", RESERVATION.as_millis()),
             // An upper bound for the client's interval, which is just below this.
             format!("POLL_INTERVAL_MS = {}\n", MAX_IDLE.as_millis()),
+            format!("MAX_BLOCK_MS = {}\n", MAX_BLOCK.as_millis()),
             format!("TOKEN_GAP = {}\n", MAX_HANDOFFS + 1),
         ] {
             assert!(

@@ -53,6 +53,8 @@ pub(crate) struct Keys {
     pub(crate) record: String,
     pub(crate) waiters: String,
     pub(crate) queue: String,
+    /// The list on which the head of the queue may block. Only an exclusive lock has one.
+    pub(crate) wake: Option<String>,
     /// The completion and the history of a `Job`.
     job: Option<[String; 2]>,
 }
@@ -81,6 +83,7 @@ impl Keys {
             record,
             waiters: format!("{base}:waiters"),
             queue: format!("{base}:queue"),
+            wake: kind.is_exclusive().then(|| format!("{base}:wake")),
             job: (kind == LockKind::Job)
                 .then(|| [format!("{base}:completion"), format!("{base}:history")]),
         })
@@ -94,6 +97,7 @@ impl Keys {
     /// Returns the keys in the order in which the scripts expect them.
     pub(crate) fn all(&self) -> Vec<&str> {
         let mut keys = vec![&*self.lock, &self.record, &self.waiters, &self.queue];
+        keys.extend(self.wake.as_deref());
         keys.extend(self.job.iter().flatten().map(String::as_str));
         keys
     }

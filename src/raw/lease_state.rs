@@ -115,7 +115,7 @@ impl LeaseState {
 
     pub(super) fn max_hold_deadline(&self) -> Option<BootTime> {
         Some(deadline_after(
-            self.acquisition.granted_at,
+            self.acquisition.sent_at,
             self.policy().max_hold()?,
         ))
     }

@@ -244,7 +244,7 @@ fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
         return false;
     };
     options.hold_at_least.is_none()
-        && lease.context.clock.now().since(acquisition.granted_at) < window
+        && lease.context.clock.now().since(acquisition.received_at) < window
         && acquisition.handoffs < MAX_HANDOFFS
         && lease.remaining() > ttl / 2
 }

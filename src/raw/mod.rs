@@ -9,7 +9,8 @@
 //!    that only one of them talks to the server.
 //! 2. A `Waiter` repeats the acquire script. Between attempts it sleeps until it is notified or a
 //!    poll is due. It rolls back any request whose outcome is indeterminate, and never uses that
-//!    owner ID again.
+//!    owner ID again. At the head of the queue, it may send one attempt in advance, which the
+//!    server runs as soon as the lock is released.
 //!    The server may also reply that the claim is `Done` and needs no lock.
 //! 3. The grant becomes a [`RawGuard`]. If that is still alive a moment later, the client's
 //!    `Starter` spawns a `watchdog` thread, which renews the lease.

@@ -1,5 +1,6 @@
 //! The input and the result of an acquire.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,7 +62,9 @@ pub(crate) struct Acquisition {
     /// Whether the caller had to wait for another holder.
     pub(super) was_contended: bool,
     /// When the request that the server granted was sent.
-    pub(super) granted_at: BootTime,
+    pub(super) sent_at: BootTime,
+    /// When its reply arrived.
+    pub(super) received_at: BootTime,
     /// The deadline with which the lease starts.
     pub(super) deadline: BootTime,
     /// Number of local handoffs since the server granted the lock.
@@ -69,13 +72,13 @@ pub(crate) struct Acquisition {
 }
 
 impl Acquisition {
-    /// Accepts a grant. The lease counts from `sent_at`, because the server may have granted it
-    /// at any time between the request and the reply.
+    /// Accepts a grant. The lease counts from the start of `round_trip`, because the server may
+    /// have granted it at any time between the request and the reply.
     pub(super) fn new(
         request: &AcquireRequest,
         (owner, identity): (Owner, Identity),
         grant: Grant,
-        sent_at: BootTime,
+        round_trip: Range<BootTime>,
         was_contended: bool,
     ) -> Self {
         Self {
@@ -88,8 +91,9 @@ impl Acquisition {
             previous_crash: grant.past.crash.filter(|_| !request.mode.is_semaphore()),
             implicit_limit: grant.implicit_limit,
             was_contended,
-            granted_at: sent_at,
-            deadline: deadline_after(sent_at, request.options.lease.initial_ttl()),
+            sent_at: round_trip.start,
+            received_at: round_trip.end,
+            deadline: deadline_after(round_trip.start, request.options.lease.initial_ttl()),
             handoffs: 0,
         }
     }

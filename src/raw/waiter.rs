@@ -10,13 +10,16 @@ use super::deadlock;
 use super::local_queue::{CONTENDED_LOCALLY, Outage, Turn};
 use super::request::{AcquireRequest, Acquisition, Admission};
 use super::wait_state::{Action, Reason, Setback, WaitState};
-use crate::backend::{Budget, Cause, Cleanup, Failure, Notifications, Subscription, Wakeup};
+use crate::backend::{
+    BlockingConnection, Budget, Cause, Cleanup, Failure, Notifications, Subscription, Wakeup,
+};
 use crate::error::{Delivery, Error, ErrorKind, Result};
+use crate::options::LeasePolicy;
 use crate::protocol::{
     Acquire, AcquireReply, Busy, Claim, Holder, Mode, Occupant, Owner, Rollback,
 };
 use crate::telemetry::{Event, EventKind};
-use crate::timing::{FAST_POLL_INTERVAL, MIN_GRACE, ROLLBACK_TIMEOUT};
+use crate::timing::{FAST_POLL_INTERVAL, MAX_BLOCK, MIN_GRACE, ROLLBACK_TIMEOUT};
 
 pub(super) struct Waiter<'a, C> {
     client: &'a ClientInner,
@@ -30,6 +33,10 @@ pub(super) struct Waiter<'a, C> {
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
     attempts: u32,
+    /// Set if the next attempt is a blocked claim.
+    blocking: Option<BlockingConnection>,
+    /// A waiter blocks only once. After that, the wait is long enough not to miss a round trip.
+    has_blocked: bool,
     last_busy: Option<Busy>,
     /// Set during an outage.
     last_error: Option<Error>,
@@ -62,6 +69,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 identity: client.identity(&request.options),
                 ttl: request.server_ttl(config.timeouts.io),
                 channel: subscription.map(Subscription::channel),
+                may_block: false,
                 quarantine: config.quarantine(),
                 is_poll: false,
                 claim,
@@ -70,6 +78,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
             queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
             delivery: Delivery::NotApplied,
             attempts: 0,
+            blocking: None,
+            has_blocked: false,
             last_busy: None,
             last_error: None,
             deadlock_entry: None,
@@ -90,10 +100,20 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     fn poll(&mut self) -> Result<Admission<Acquisition, C::Done>> {
         let (clock, lease) = (&self.client.context.clock, self.request.options.lease);
+        let backend = &self.client.backend;
         loop {
             self.attempts = self.attempts.saturating_add(1);
+            self.command.may_block = self.may_block();
             let (budget, sent_at) = (self.budget(lease.max_round_trip()), clock.now());
-            let reply = self.client.backend.acquire(&self.command, budget);
+            let reply = match self.blocking.take() {
+                None => backend.acquire(&self.command, budget),
+                Some(connection) => {
+                    let reply = backend.acquire_blocking(connection, &self.command, budget);
+                    // A block cannot be interrupted, because its claim must precede the rollback.
+                    self.call.check_cancelled()?;
+                    reply
+                }
+            };
             let latency = clock.now().since(sent_at);
             let setback = match reply {
                 Ok(AcquireReply::Granted(_)) if latency >= lease.initial_ttl() * 9 / 10 => {
@@ -101,8 +121,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 }
                 Ok(AcquireReply::Granted(grant)) => {
                     let who = (self.command.owner, self.command.identity.clone());
-                    let acquisition =
-                        Acquisition::new(self.request, who, grant, sent_at, self.state.was_busy);
+                    let (when, was_busy) = (sent_at..clock.now(), self.state.was_busy);
+                    let acquisition = Acquisition::new(self.request, who, grant, when, was_busy);
                     return Ok(Admission::Granted(acquisition));
                 }
                 Ok(AcquireReply::Done(reply)) => {
@@ -179,8 +199,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
             Action::GiveUp(reason) => return Err(self.error_for(reason)),
         };
         self.report_outage();
+        let wakeup = self.sleep(delay, latency)?;
         // A notified waiter is likely to get the lock, so it does not wait for a batch.
-        self.command.is_poll = self.sleep(delay, latency)? != Some(Wakeup::Notified);
+        self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
         match self.state.expired(Instant::now()) {
             Some(reason) => Err(self.error_for(reason)),
             None => Ok(()),
@@ -201,20 +222,81 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
-    /// Sleeps for at most `delay`.
-    fn sleep(&self, mut delay: Duration, latency: Duration) -> Result<Option<Wakeup>> {
-        delay = delay.min(self.time_until_expiry().unwrap_or(delay));
-        let wakeups = if let Some((subscription, notifications)) = &self.queue {
-            subscription.listen();
-            if !subscription.is_subscribed() && self.last_error.is_none() {
-                delay = delay.min(FAST_POLL_INTERVAL);
-            }
-            &notifications.receiver
+    /// Sleeps for at most `delay`. Returns `Next` only if the next attempt is a blocked claim.
+    fn sleep(&mut self, delay: Duration, latency: Duration) -> Result<Option<Wakeup>> {
+        let until = Instant::now() + self.shorten(delay, latency);
+        let mut wakeup = if self.is_next() {
+            Some(Wakeup::Next)
         } else {
-            delay = delay.min(jittered_backoff(self.attempts, latency));
-            &crossbeam_channel::never()
+            self.recv(until)?
         };
-        self.call.recv(wakeups, Some(Instant::now() + delay))
+        while wakeup == Some(Wakeup::Next) && !self.prepare_to_block() {
+            wakeup = self.recv(until)?;
+        }
+        Ok(wakeup)
+    }
+
+    /// Returns how much of `delay` can pass without missing a chance to get the lock.
+    fn shorten(&self, mut delay: Duration, latency: Duration) -> Duration {
+        delay = delay.min(self.time_until_expiry().unwrap_or(delay));
+        let Some((subscription, _)) = &self.queue else {
+            return delay.min(jittered_backoff(self.attempts, latency));
+        };
+        if !subscription.is_subscribed() && self.last_error.is_none() {
+            delay = delay.min(FAST_POLL_INTERVAL);
+        }
+        delay
+    }
+
+    /// Waits for a wakeup, and returns the most important one that has arrived.
+    fn recv(&self, until: Instant) -> Result<Option<Wakeup>> {
+        let Some((subscription, notifications)) = &self.queue else {
+            return self.call.recv(&crossbeam_channel::never(), Some(until));
+        };
+        subscription.listen();
+        let first = self.call.recv(&notifications.receiver, Some(until))?;
+        Ok(first.max(notifications.receiver.try_iter().max()))
+    }
+
+    /// Whether the last reply says that only a release stands between this waiter and the lock.
+    fn is_next(&self) -> bool {
+        self.last_busy.as_ref().is_some_and(|busy| {
+            let is_held = matches!(busy.occupant, Some(Occupant::Holder(_)));
+            busy.is_head && is_held && busy.expires_in > MAX_BLOCK
+        })
+    }
+
+    /// Whether this waiter could send its claim in advance, once it is at the head of the queue.
+    fn may_block(&self) -> bool {
+        let lease = self.request.options.lease;
+        let timeout = self.budget(lease.max_round_trip()).io_timeout();
+        !self.has_blocked
+            && self.client.backend.favors_blocking(&self.request.keys)
+            && can_afford_block(lease, timeout.saturating_sub(self.grace()))
+    }
+
+    /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
+    fn prepare_to_block(&mut self) -> bool {
+        // The server pushes to the wake key only if the last request asked for it. A server that
+        // refuses subscriptions may be a proxy, which would hang up on `BLPOP`.
+        let is_ready = self.command.may_block
+            && self.last_error.is_none()
+            && self
+                .queue
+                .as_ref()
+                .is_some_and(|(subscription, _)| subscription.is_subscribed());
+        if !is_ready || !self.may_block() {
+            return false;
+        }
+        let budget = self.budget(self.request.options.lease.max_round_trip());
+        let connection = self
+            .client
+            .backend
+            .connect_for_blocking(&self.request.keys, budget);
+        // Connecting may have used up the time.
+        self.blocking = connection.filter(|_| self.may_block());
+        self.has_blocked = self.blocking.is_some();
+        self.has_blocked
     }
 
     /// Returns when to poll for the end of the current lease or cooldown, which the server does not
@@ -311,6 +393,12 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 }
 
+/// Whether the longest block fits into a request's `timeout`, which already reflects the TTL and
+/// the caller's deadline. A lease counts from before the block, so only renewals make up for it.
+fn can_afford_block(lease: LeasePolicy, timeout: Duration) -> bool {
+    matches!(lease, LeasePolicy::Renewed { max_hold: None, .. }) && timeout > MAX_BLOCK
+}
+
 fn late_grant(ttl: Duration) -> Failure {
     let message = format!("the lease of {ttl:?} had nearly expired when the reply arrived");
     Failure::maybe_applied(Error::new(ErrorKind::LeaseTooShort, message))
@@ -358,6 +446,16 @@ mod tests {
             assert_eq!(waiter.time_until_expiry(), expected);
         }
         Ok(())
+    }
+
+    #[test]
+    fn block_needs_a_renewed_lease_and_time_for_an_overshoot() {
+        let ttl = Duration::from_secs(30);
+        let renewed = |max_hold| LeasePolicy::Renewed { ttl, max_hold };
+        assert!(can_afford_block(renewed(None), 2 * MAX_BLOCK));
+        assert!(!can_afford_block(renewed(None), MAX_BLOCK));
+        assert!(!can_afford_block(renewed(Some(ttl)), 2 * MAX_BLOCK));
+        assert!(!can_afford_block(LeasePolicy::Fixed(ttl), 2 * MAX_BLOCK));
     }
 
     #[test]

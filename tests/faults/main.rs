@@ -3,6 +3,7 @@
 //! Each test injects a specific fault. Failovers belong in `deployment`, randomized faults in
 //! `chaos`, and the contract that all lock types share in `conformance`.
 
+mod blocked_claims;
 mod cleanup;
 mod connections;
 mod host_process;

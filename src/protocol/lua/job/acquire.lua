@@ -6,13 +6,13 @@
 --   {'premature', ms until the occurrence}
 --   {'missed', ms since the next occurrence}
 --   {'schedule_required'}
-local lock, record, waiters, queue_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
-local completion_key, history = KEYS[5], KEYS[6]
-local quarantine_marker = KEYS[7] -- only with a quarantine
+local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
+local completion_key, history = KEYS[6], KEYS[7]
+local quarantine_marker = KEYS[8] -- only with a quarantine
 local owner = ARGV[1]
 local ttl_ms = tonumber(ARGV[2])
 local identity = ARGV[3]
-local channel = optional(ARGV[4])
+local contact = optional(ARGV[4])
 local quarantine_ms = tonumber(optional(ARGV[5]))
 local occurrence_ms = tonumber(optional(ARGV[6]))
 local next_occurrence_ms = tonumber(optional(ARGV[7]))
@@ -39,11 +39,11 @@ end
 local completion = read_completion(completion_key, now_ms)
 -- Without an occurrence, the caller would mistake an earlier night's completion for tonight's.
 if completion and completion.occurrence_ms and not occurrence_ms then
-  roll_back(lock, record, waiters, queue_key, owner)
+  roll_back(lock, record, waiters, queue_key, wake, owner)
   return {'schedule_required'}
 end
 if completion and satisfies_caller(completion) then
-  roll_back(lock, record, waiters, queue_key, owner)
+  roll_back(lock, record, waiters, queue_key, wake, owner)
   return {'completed'}
 end
 if next_occurrence_ms and now_ms - next_occurrence_ms > MAX_SKEW_MS then
@@ -58,7 +58,7 @@ if quarantine_ms then
 end
 
 local reply =
-  acquire(lock, record, waiters, queue_key, owner, ttl_ms, identity, channel, EXACT_CLOCK_US)
+  acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact, EXACT_CLOCK_US)
 if reply[1] == 'busy' then
   reply[#reply + 1] = now_us
 elseif reply[1] == 'granted' then

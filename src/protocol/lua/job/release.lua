@@ -1,7 +1,7 @@
 -- Ends a run of a job: frees the lock, records the outcome and notifies the waiters.
 -- Replies with 'held' if the outcome is recorded, or with 'not_held'.
-local lock, record, waiters, queue_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
-local completion_key, history = KEYS[5], KEYS[6]
+local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
+local completion_key, history = KEYS[6], KEYS[7]
 local owner = ARGV[1]
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
@@ -17,7 +17,7 @@ local has_succeeded = completion.holder ~= nil
 local is_retry = has_ended(redis.call('HGET', history, owner))
 -- A completion counts after the lease has expired if nobody has acquired the lock since.
 local may_be_late = has_succeeded and is_last_holder(record, owner)
-local ownership = release(lock, record, waiters, queue_key, owner, crash, cooldown_ms, token)
+local ownership = release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms, token)
 if ownership == 'not_held' and not is_retry and not may_be_late then
   return 'not_held'
 end
@@ -28,7 +28,7 @@ if has_succeeded and not is_retry then
   if not old or old.holder ~= completion.holder then
     store_completion(completion_key, old, completion, now_us)
   end
-  local queue, entries = open_queue(waiters, queue_key), redis.call('HGETALL', waiters)
+  local queue, entries = open_queue(waiters, queue_key, wake), redis.call('HGETALL', waiters)
   for i = 1, #entries, 2 do
     queue.notify(entries[i], entries[i + 1])
   end

@@ -2,17 +2,17 @@
 local POLL_INTERVAL_MS = 1000
 
 -- Enqueues a waiter or records its poll. Returns its place: 'head', 'behind', or 'unqueued' if it
--- has no channel.
-local function enqueue(waiters, queue_key, owner, identity, channel)
+-- has no `contact`, which is the entry that says how to notify it.
+local function enqueue(waiters, queue_key, owner, identity, contact)
   local QUEUE_TTL_MS = 60000 -- every poll extends it
-  if not channel then
+  if not contact then
     return 'unqueued'
   end
   -- The fractional part orders arrivals within one millisecond.
   local now_ms = clock_us() / 1000
   local is_new = redis.call('ZADD', queue_key, 'NX', now_ms, owner) == 1
-  local poll = 'polled=' .. format_integer(now_ms) .. ' channel=' .. channel
-  redis.call('HSET', waiters, owner, poll .. ' ' .. identity)
+  local poll = 'polled=' .. format_integer(now_ms)
+  redis.call('HSET', waiters, owner, poll .. ' ' .. contact .. ' ' .. identity)
   redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
   redis.call('PEXPIRE', waiters, QUEUE_TTL_MS)
 

@@ -2,11 +2,15 @@
 -- issue the same token. It needs a quarantine, which keeps tokens increasing after data loss.
 local EXACT_CLOCK_US, COARSE_CLOCK_US = 1, 10000
 
--- Acquires an exclusive lock, or joins its queue if there is a `channel`. `step_us` is one of the
+-- Acquires an exclusive lock, or joins its queue if there is a `contact`. `step_us` is one of the
 -- clocks above. Returns the reply of mutex/acquire.lua.
-local function acquire(lock, record, waiters, queue_key, owner, ttl_ms, identity, channel, step_us)
+local function acquire(
+  lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact, step_us
+)
   -- The distance between fencing tokens. Each local handoff takes one of the tokens in between.
   local TOKEN_GAP = 32
+  -- How long a BLPOP can delay a claim. Nothing would end it if the lease expired meanwhile.
+  local MAX_BLOCK_MS = 1100
 
   local last_token, holder, crash, released = read_record(record)
   -- Always call GET: a user whose ACL denies it could neither renew nor release the lock.
@@ -17,7 +21,7 @@ local function acquire(lock, record, waiters, queue_key, owner, ttl_ms, identity
       holder = false
     end
     -- The first waiter may be the caller.
-    value = hand_off(lock, waiters, queue_key)
+    value = hand_off(lock, waiters, queue_key, wake)
   end
 
   if value and value ~= owner and value ~= RESERVED_PREFIX .. owner then
@@ -25,7 +29,7 @@ local function acquire(lock, record, waiters, queue_key, owner, ttl_ms, identity
     if left_ms == -1 then
       return {err = 'WRONGTYPE the key has no expiry'}
     end
-    return {'busy', left_ms, enqueue(waiters, queue_key, owner, identity, channel), value, holder}
+    return {'busy', left_ms, enqueue(waiters, queue_key, owner, identity, contact), value, holder}
   end
 
   -- The lock is free, reserved for the caller, or already granted to it by an earlier call.
@@ -41,9 +45,16 @@ local function acquire(lock, record, waiters, queue_key, owner, ttl_ms, identity
   redis.call('HSET', record, 'fencing', token, 'holder', 'owner=' .. owner .. ' ' .. identity)
   redis.call('PEXPIRE', record, ttl_ms + CRASH_RETENTION_MS)
 
-  -- A short lease could expire before the head of the queue polls again.
-  if value and ttl_ms < POLL_INTERVAL_MS then
-    open_queue(waiters, queue_key).notify_head()
+  if value then
+    -- The caller may not have consumed its wakeup.
+    redis.call('DEL', wake)
+    local queue = open_queue(waiters, queue_key, wake)
+    if ttl_ms < POLL_INTERVAL_MS then
+      -- The lease could expire before the head of the queue polls again.
+      queue.notify_head()
+    elseif ttl_ms > MAX_BLOCK_MS then
+      queue.invite_head(now_us / 1000)
+    end
   end
   if crash or released then
     return {'granted', token, crash, released}

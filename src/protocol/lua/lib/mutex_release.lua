@@ -1,6 +1,6 @@
 -- Releases an exclusive lock, and either starts its cooldown or hands it off to the first waiter.
 -- Takes the arguments of `record_ending`. Returns 'held' or 'not_held'.
-local function release(lock, record, waiters, queue_key, owner, crash, cooldown_ms, token)
+local function release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms, token)
   local value = redis.call('GET', lock)
   if value ~= owner then
     if value == COOLDOWN_PREFIX .. owner then
@@ -17,8 +17,8 @@ local function release(lock, record, waiters, queue_key, owner, crash, cooldown_
   record_ending(record, owner, crash, cooldown_ms, token)
   if cooldown_ms > 0 then
     redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', cooldown_ms)
-    open_queue(waiters, queue_key).notify_head()
-  elseif not hand_off(lock, waiters, queue_key) then
+    open_queue(waiters, queue_key, wake).notify_head()
+  elseif not hand_off(lock, waiters, queue_key, wake) then
     redis.call('DEL', lock)
   end
   return 'held'

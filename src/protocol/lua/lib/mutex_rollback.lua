@@ -1,7 +1,7 @@
 -- Dequeues `owner`, and hands off a lock that was granted to it or reserved for it. Preserves
 -- `crashed` for the next holder. Returns 'held' if there was such a lock, otherwise 'not_held'.
-local function roll_back(lock, record, waiters, queue_key, owner)
-  local queue = open_queue(waiters, queue_key)
+local function roll_back(lock, record, waiters, queue_key, wake, owner)
+  local queue = open_queue(waiters, queue_key, wake)
   queue.remove(owner)
   if is_last_holder(record, owner) then
     -- The lock was never used, so even an expired lease is not a crash.
@@ -13,7 +13,8 @@ local function roll_back(lock, record, waiters, queue_key, owner)
 
   local value = redis.call('GET', lock)
   if value == owner or value == RESERVED_PREFIX .. owner then
-    if not hand_off(lock, waiters, queue_key) then
+    redis.call('DEL', wake)
+    if not hand_off(lock, waiters, queue_key, wake) then
       redis.call('DEL', lock)
     end
     return 'held'

@@ -1,11 +1,13 @@
--- The FIFO wait queue, which consists of two keys:
+-- The FIFO wait queue, which consists of up to three keys:
 --
 -- queue_key  sorted set: owner IDs, scored by arrival time (ms)
--- waiters    hash: owner ID to an entry with `polled` (ms), `channel` and the identity
+-- waiters    hash: owner ID to an entry with `polled` (ms), `channel`, the identity, and `blocks`
+--            if the waiter may send its claim in advance, behind a BLPOP
+-- wake       list: at most one element, which ends that BLPOP. Only exclusive locks have it.
 
 -- Returns the operations on a queue. They are defined on demand, so that an uncontended lock does
 -- not pay for them.
-local function open_queue(waiters, queue_key)
+local function open_queue(waiters, queue_key, wake)
   local queue = {}
 
   -- How long a waiter has to claim a lock that was handed off to it.
@@ -48,7 +50,20 @@ local function open_queue(waiters, queue_key)
 
   -- Makes a waiter poll now. This is best effort, because waiters also poll on a timer.
   function queue.notify(owner, waiter)
+    if field(waiter, 'blocks') then
+      redis.call('DEL', wake)
+      redis.pcall('RPUSH', wake, owner)
+      redis.call('PEXPIRE', wake, queue.RESERVATION_MS)
+    end
     redis.pcall('PUBLISH', field(waiter, 'channel'), owner)
+  end
+
+  -- Tells the head that it is next, so that it sends its claim before the lock is released.
+  function queue.invite_head(now_ms)
+    local owner, waiter = queue.first(now_ms)
+    if field(waiter, 'blocks') then
+      redis.pcall('PUBLISH', field(waiter, 'channel'), 'next ' .. owner)
+    end
   end
 
   -- Makes the head poll now, so that it learns when the lock becomes available.

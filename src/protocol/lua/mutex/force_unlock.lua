@@ -1,6 +1,6 @@
 -- Revokes an exclusive lock and hands it off. The next holder sees an expired predecessor.
 -- Replies with 'held', or with 'not_held' if the lock's value has changed.
-local lock, record, waiters, queue_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
+local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local expected_value = ARGV[1]
 
 if redis.call('GET', lock) ~= expected_value then
@@ -11,5 +11,5 @@ local _, holder = read_record(record)
 if holder then
   record_expiry(record, holder)
 end
-hand_off(lock, waiters, queue_key)
+hand_off(lock, waiters, queue_key, wake)
 return 'held'

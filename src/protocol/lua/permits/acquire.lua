@@ -9,7 +9,7 @@ local quarantine_marker = KEYS[5] -- only with a quarantine
 local owner = ARGV[1]
 local ttl_ms = tonumber(ARGV[2])
 local identity = ARGV[3]
-local channel = optional(ARGV[4])
+local contact = optional(ARGV[4])
 local quarantine_ms = tonumber(optional(ARGV[5]))
 local requested_limit = tonumber(ARGV[6])
 
@@ -62,7 +62,7 @@ elseif redis.call('EXISTS', keys.queue) == 0 and fits(state, owner) then
   add_lease(state, owner, now_ms + ttl_ms)
 else
   local left_ms = ms_until_next_expiry(now_ms)
-  return {'busy', left_ms, enqueue(keys.waiters, keys.queue, owner, identity, channel)}
+  return {'busy', left_ms, enqueue(keys.waiters, keys.queue, owner, identity, contact)}
 end
 
 local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed', 'pinned')

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use crate::lua;
 use crate::server::Server;
 
-const LOCK: &str = "lock,record,waiters,queue";
-const QUARANTINED: &str = "lock,record,waiters,queue,marker";
-const JOB: &str = "lock,record,waiters,queue,completion,history";
+const LOCK: &str = "lock,record,waiters,queue,wake";
+const QUARANTINED: &str = "lock,record,waiters,queue,wake,marker";
+const JOB: &str = "lock,record,waiters,queue,wake,completion,history";
 const SCHEDULED: &str = "a,500,me,none,none,1800000000000,1800000060000,none,5000";
 const SUCCESS: &str = "a,none,none,none,outcome=succeeded,token=1 owner=a,1800000000000,5000";
 const LATER_SUCCESS: &str = "a,none,none,none,outcome=succeeded,token=2 owner=a,none,5000";
@@ -26,13 +26,15 @@ const SNAPSHOT: &str = "List([List([List([Text(";
 
 const MUTEX_CALLS: &[Call] = &[
     ("mutex/acquire", LOCK, "a,500,me", GRANTED),
-    ("mutex/acquire", LOCK, "b,500,me,channel", BUSY),
-    ("mutex/acquire", LOCK, "b,500,me,channel", BUSY),
+    ("mutex/acquire", LOCK, "b,500,me,channel=c blocks=yes", BUSY),
+    ("mutex/acquire", LOCK, "b,500,me,channel=c blocks=yes", BUSY),
+    ("mutex/acquire", LOCK, "e,500,me,channel=c blocks=yes", BUSY),
     ("mutex/renew", "lock,record", "a,500", HELD),
     ("mutex/renew", "lock", "a,100", HELD),
     ("mutex/inspect", LOCK, "", SNAPSHOT),
     ("mutex/release", LOCK, "a", HELD),
-    ("mutex/acquire", LOCK, "b,500,me,channel", GRANTED),
+    ("mutex/acquire", LOCK, "b,5000,me,channel=c", GRANTED),
+    ("mutex/rollback", LOCK, "e", r#"Text("not_held")"#),
     ("mutex/release", LOCK, "b,none,100", HELD),
     ("mutex/force_unlock", LOCK, "cooldown b", HELD),
     ("mutex/acquire", LOCK, "c,500,me", GRANTED),
@@ -51,12 +53,17 @@ const REDLOCK_CALLS: &[Call] = &[
 
 const PERMIT_CALLS: &[Call] = &[
     ("permits/acquire", LOCK, "3:a,500,me,none,none,3", GRANTED),
-    ("permits/acquire", LOCK, "1:b,500,me,chan,none,3", BUSY),
+    ("permits/acquire", LOCK, "1:b,500,me,channel=c,none,3", BUSY),
     ("permits/renew", "lock,record", "3:a,500", HELD),
     ("permits/renew", "lock,record", "3:a,100", HELD),
     ("permits/inspect", LOCK, "", SNAPSHOT),
     ("permits/downgrade", LOCK, "3:a,1:a,owner=1:a", HELD),
-    ("permits/acquire", LOCK, "1:b,500,me,chan,none,3", GRANTED),
+    (
+        "permits/acquire",
+        LOCK,
+        "1:b,500,me,channel=c,none,3",
+        GRANTED,
+    ),
     ("permits/release", LOCK, "1:b,none,100", HELD),
     ("permits/set_limit", LOCK, "5", OK),
     ("permits/force_unlock", LOCK, "1:a,1:b", HELD),

@@ -75,14 +75,20 @@ fn crash_is_reported_to_the_next_holder() {
 #[test]
 fn unresponsive_waiter_is_skipped() {
     let server = Server::new();
-    let acquire = |owner| eval(&server, "mutex/acquire", &[owner, "60000", "me", "channel"]);
+    let acquire = |owner| {
+        eval(
+            &server,
+            "mutex/acquire",
+            &[owner, "60000", "me", "channel=c"],
+        )
+    };
     acquire("holder");
     acquire("unresponsive");
     acquire("waiter");
     server.redis().elapsed_ms += 3500;
     acquire("waiter");
     eval(&server, "mutex/release", &["holder"]);
-    let notification = ("channel".to_owned(), "waiter".to_owned());
+    let notification = ("c".to_owned(), "waiter".to_owned());
     assert_eq!(server.redis().published, [notification]);
 }
 

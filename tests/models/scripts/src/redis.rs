@@ -33,6 +33,8 @@ pub(crate) enum Value {
     Text(String),
     Hash(BTreeMap<String, String>),
     SortedSet(BTreeMap<String, f64>),
+    /// A wake key, which must never have a second element.
+    SingletonList,
 }
 
 #[derive(Default)]
@@ -66,7 +68,7 @@ impl Redis {
     pub(crate) fn call(&mut self, name: &str, args: &[&str]) -> Result<Reply> {
         let now = self.now();
         self.keys.retain(|_, (_, at)| at.is_none_or(|at| at > now));
-        let allocates = matches!(name, "SET" | "HSET" | "ZADD" | "ZINCRBY");
+        let allocates = matches!(name, "SET" | "HSET" | "RPUSH" | "ZADD" | "ZINCRBY");
         if allocates && self.is_out_of_memory && !self.script_has_written {
             return Err("OOM command not allowed when used memory > 'maxmemory'.".into());
         }
@@ -87,6 +89,11 @@ impl Redis {
                 let entry = (Value::Text(value.into()), Some(now + parse::<i64>(ttl)?));
                 self.keys.insert(key.into(), entry);
                 text("OK")
+            }
+            ("RPUSH", &[key, _]) => {
+                let old = self.keys.insert(key.into(), (Value::SingletonList, None));
+                assert!(old.is_none(), "{key} is unbounded");
+                Reply::Int(1)
             }
             ("INFO", ["server"]) => text("# Server\r\nrun_id:0123abcd\r\n"),
             ("DEL", keys) => count(keys, |key| self.keys.remove(key).is_some()),

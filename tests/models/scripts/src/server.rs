@@ -60,7 +60,11 @@ impl Server {
 
     /// Runs a script on the keys of the simulation's only lock.
     pub(crate) fn eval(&self, script: &str, args: &[String]) -> Result<Reply> {
-        self.eval_on(script, &["lock", "record", "waiters", "queue"], args)
+        self.eval_on(
+            script,
+            &["lock", "record", "waiters", "queue", "wake"],
+            args,
+        )
     }
 
     pub(crate) fn eval_on(&self, script: &str, keys: &[&str], args: &[String]) -> Result<Reply> {

@@ -95,8 +95,15 @@ impl Simulation<'_> {
 
     fn poll(&mut self, id: usize) {
         let owner = self.clients[id].owner.clone();
-        let (ttl, channel, limit) = (self.ttl.to_string(), id.to_string(), self.limit.to_string());
-        let args = [&*owner, &ttl, "pid=1", &channel, "none", &limit];
+        let (ttl, limit) = (self.ttl.to_string(), self.limit.to_string());
+        // A blocked claim is an acquire that arrives late, so only the wake key is left to model.
+        let blocks = if self.kind == Kind::Mutex {
+            " blocks=yes"
+        } else {
+            ""
+        };
+        let contact = format!("channel={id}{blocks}");
+        let args = [&*owner, &ttl, "pid=1", &contact, "none", &limit];
         let request = self.send(id, "acquire", &args);
         self.clients[id].pending = Some(request);
         self.clients[id].is_notified = false;

@@ -1,0 +1,124 @@
+//! Blocked claims, which hand a lock off in one round trip instead of two.
+//!
+//! A notified waiter still has to claim the lock. To save that round trip, the head of the queue
+//! sends its acquire script in advance, pipelined behind a `BLPOP` on the lock's wake key. A script
+//! that notifies the waiter also pushes to that key, so the server runs the claim right afterward.
+//!
+//! To the protocol, this is an ordinary acquire that arrived late. It is only an optimization, and
+//! is skipped whenever it would have to wait for something or might not work.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use r2d2::Pool;
+use redis::Value;
+
+use super::config::{Budget, NodeConfig};
+use super::connection::ConnectionManager;
+use super::endpoint::Endpoint;
+use super::failure::Failure;
+use super::node::{Node, parse_reply};
+use super::pools::{Pooled, pool_builder};
+use crate::protocol::{Acquire, AcquireReply, Claim, Command};
+use crate::timing::BLOCK_TIMEOUT;
+
+/// How many claims of one client can be blocked on a node at once.
+const POOL_SIZE: u32 = 2;
+/// Below this round-trip time, the additional commands cost more than the round trip that they save.
+const MIN_LATENCY: Duration = Duration::from_micros(400);
+/// How long to do without blocked claims after one has not worked.
+const SUSPENSION: Duration = Duration::from_secs(30);
+
+/// The connections that may block. Nothing else uses them, so nothing else is delayed.
+#[derive(Debug)]
+pub(super) struct BlockingPool {
+    pool: Pool<ConnectionManager>,
+    suspended_at: Mutex<Option<Instant>>,
+}
+
+impl BlockingPool {
+    pub(super) fn new(endpoint: Arc<Endpoint>, config: &NodeConfig) -> Self {
+        // `try_get` never grows a pool, so it starts out full. Connections open on first use.
+        let builder = pool_builder(POOL_SIZE, config).min_idle(Some(POOL_SIZE));
+        Self {
+            pool: builder.build_unchecked(ConnectionManager::new(endpoint)),
+            suspended_at: Mutex::default(),
+        }
+    }
+
+    /// Whether a blocked claim is likely to save time on a link with this `latency`.
+    pub(super) fn is_worthwhile(&self, latency: Duration, now: Instant) -> bool {
+        let suspended_at = *self.suspended_at.lock();
+        latency >= MIN_LATENCY && suspended_at.is_none_or(|at| now >= at + SUSPENSION)
+    }
+
+    fn suspend(&self) {
+        *self.suspended_at.lock() = Some(Instant::now());
+    }
+}
+
+/// An open connection for one blocked claim.
+pub(crate) struct BlockingConnection {
+    node: Arc<Node>,
+    connection: Pooled,
+}
+
+impl BlockingConnection {
+    /// Returns `None` if all connections are in use or a new one cannot be opened.
+    pub(super) fn open(node: Arc<Node>, budget: Budget) -> Option<Self> {
+        let mut connection = node.blocking.pool.try_get()?;
+        if connection.validate(budget).is_err() || connection.ensure_connected(budget).is_err() {
+            node.blocking.suspend();
+            return None;
+        }
+        Some(Self { node, connection })
+    }
+
+    /// Sends `acquire`, to be run when the waiter is notified or the block times out.
+    pub(super) fn claim<C: Claim>(
+        mut self,
+        acquire: &Acquire<C>,
+        budget: Budget,
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
+        let blpop = redis::cmd("BLPOP")
+            .arg(&acquire.keys.wake)
+            .arg(BLOCK_TIMEOUT.as_secs_f64())
+            .get_packed_command();
+        let requests = [blpop, acquire.invocation().evalsha()];
+        let [wakeup, reply] = self.connection.send_blocking(requests, budget);
+        let reply = parse_reply(&self.node.endpoint, acquire, reply);
+
+        // If the lock was granted without a wakeup, its last holder was not allowed to push.
+        if let (Err(_), _) | (Ok(Value::Nil), Ok(AcquireReply::Granted(_))) = (&wakeup, &reply) {
+            self.node.blocking.suspend();
+        }
+        let reply = reply?;
+        if acquire.needs_replication(&reply) {
+            let pools = &self.node.pools;
+            pools.wait_for_replicas(&mut self.connection, budget)?;
+        }
+        Ok(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Client;
+
+    #[test]
+    fn blocking_needs_a_slow_link_and_resumes_after_a_suspension() -> crate::Result<()> {
+        let nodes = Client::open("redis://127.0.0.1:1/")?
+            .inner
+            .backend
+            .primaries()?;
+        let (pool, start) = (&nodes[0].blocking, Instant::now());
+        assert!(pool.is_worthwhile(MIN_LATENCY, start));
+        assert!(!pool.is_worthwhile(MIN_LATENCY / 2, start));
+        pool.suspend();
+        assert!(!pool.is_worthwhile(MIN_LATENCY, start + SUSPENSION / 2));
+        assert!(pool.is_worthwhile(MIN_LATENCY, Instant::now() + SUSPENSION));
+        Ok(())
+    }
+}
