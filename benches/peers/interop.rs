@@ -30,7 +30,7 @@ pub(crate) fn check() -> Result<()> {
     let mut launcher = Launcher::new(TIMEOUT);
     let mut workers = Vec::new();
     for (toolchain, id) in LIBRARIES.repeat(2) {
-        workers.push(launcher.spawn(toolchain, id, &[server.url()])?);
+        workers.extend(launcher.spawn(toolchain, id, &[server.url()], 1)?);
     }
     let (start, mut totals) = (Instant::now(), BTreeMap::new());
     while start.elapsed() < TIMEOUT {

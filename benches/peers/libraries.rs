@@ -1,5 +1,6 @@
 //! The libraries under test and their configurations.
 
+use crate::scenarios::Scenario::{self, *};
 use crate::toolchain::Toolchain;
 
 /// How the server shows that a client is waiting for a lock.
@@ -11,85 +12,166 @@ pub(crate) enum WaitSignal {
     Command(&'static str),
 }
 
-pub(crate) struct Library {
-    pub(crate) name: &'static str,
-    pub(crate) toolchain: Toolchain,
-    pub(crate) wait_signal: WaitSignal,
-    pub(crate) redlock: bool,
-    /// The ID that the worker receives and a description, for each configuration.
-    pub(crate) configs: &'static [(&'static str, &'static str)],
+/// A configuration's part in the comparison.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Leasehold,
+    /// Another build of leasehold, to compare with the configuration that has this ID.
+    Baseline(&'static str),
+    /// Not a usable lock, but the fastest possible handoff through the server.
+    Limit,
+    DefaultPeer,
+    TunedPeer,
 }
 
-pub(crate) const LIBRARIES: &[Library] = &[
-    Library {
-        name: "leasehold `Mutex`",
+pub(crate) struct Config {
+    /// Selects the configuration on the command line and in the worker.
+    pub(crate) id: &'static str,
+    /// The name in the report, in Markdown.
+    pub(crate) label: &'static str,
+    pub(crate) role: Role,
+    pub(crate) toolchain: Toolchain,
+    pub(crate) wait_signal: WaitSignal,
+    scenarios: &'static [&'static [Scenario]],
+}
+
+impl Config {
+    pub(crate) fn runs(&self, scenario: Scenario) -> bool {
+        self.scenarios.iter().any(|group| group.contains(&scenario))
+    }
+}
+
+const STANDALONE: &[Scenario] = &[Uncontended, Handoff, Contended, Saturated, Idle];
+const REDLOCK: &[Scenario] = &[RedlockUncontended, RedlockContended];
+
+pub(crate) const CONFIGS: &[Config] = &[
+    Config {
+        id: "leasehold",
+        label: "leasehold `Mutex`",
+        role: Role::Leasehold,
         toolchain: Toolchain::Leasehold,
         wait_signal: WaitSignal::Queue,
-        redlock: true,
-        configs: &[("leasehold", "")],
+        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads]],
     },
-    Library {
-        name: "leasehold `FairMutex`",
+    Config {
+        id: "leasehold-fair",
+        label: "leasehold `FairMutex`",
+        role: Role::Leasehold,
         toolchain: Toolchain::Leasehold,
         wait_signal: WaitSignal::Queue,
-        redlock: false,
-        configs: &[("leasehold-fair", "")],
+        scenarios: &[STANDALONE, REDLOCK, &[Threads]],
     },
-    Library {
-        name: "rslock",
+    Config {
+        id: "baseline",
+        label: "baseline `Mutex`",
+        role: Role::Baseline("leasehold"),
+        toolchain: Toolchain::Baseline,
+        wait_signal: WaitSignal::Queue,
+        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads]],
+    },
+    Config {
+        id: "baseline-fair",
+        label: "baseline `FairMutex`",
+        role: Role::Baseline("leasehold-fair"),
+        toolchain: Toolchain::Baseline,
+        wait_signal: WaitSignal::Queue,
+        scenarios: &[STANDALONE, &[Threads]],
+    },
+    Config {
+        id: "blpop",
+        label: "bare `BLPOP` (the limit)",
+        role: Role::Limit,
+        toolchain: Toolchain::Leasehold,
+        wait_signal: WaitSignal::Command("blpop"),
+        scenarios: &[STANDALONE, &[LongHold]],
+    },
+    Config {
+        id: "rslock-default",
+        label: "rslock",
+        role: Role::DefaultPeer,
         toolchain: Toolchain::Rust,
         wait_signal: WaitSignal::Command("set"),
-        redlock: true,
-        configs: &[
-            ("rslock-default", "default retry"),
-            ("rslock-1ms", "1 ms retry"),
-            ("rslock-spin", "busy retry"),
-        ],
+        scenarios: &[STANDALONE, REDLOCK],
     },
-    Library {
-        name: "redsync",
+    Config {
+        id: "rslock-1ms",
+        label: "rslock, 1 ms retry",
+        role: Role::TunedPeer,
+        toolchain: Toolchain::Rust,
+        wait_signal: WaitSignal::Command("set"),
+        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads]],
+    },
+    Config {
+        id: "rslock-spin",
+        label: "rslock, busy retry",
+        role: Role::TunedPeer,
+        toolchain: Toolchain::Rust,
+        wait_signal: WaitSignal::Command("set"),
+        scenarios: &[STANDALONE, REDLOCK],
+    },
+    Config {
+        id: "redsync-default",
+        label: "redsync",
+        role: Role::DefaultPeer,
         toolchain: Toolchain::Go,
         wait_signal: WaitSignal::Command("set"),
-        redlock: true,
-        configs: &[
-            ("redsync-default", "default retry"),
-            ("redsync-1ms", "1 ms retry"),
-            ("redsync-1ms-1p", "1 ms retry, GOMAXPROCS=1"),
-            (
-                "redsync-1ms-failfast-1p",
-                "1 ms retry, fail fast, GOMAXPROCS=1",
-            ),
-        ],
+        scenarios: &[STANDALONE, REDLOCK],
     },
-    Library {
-        name: "rueidislock",
+    Config {
+        id: "redsync-1ms-1p",
+        label: "redsync, 1 ms retry",
+        role: Role::TunedPeer,
+        toolchain: Toolchain::Go,
+        wait_signal: WaitSignal::Command("set"),
+        scenarios: &[STANDALONE, REDLOCK, &[LongHold]],
+    },
+    Config {
+        id: "redsync-1ms-failfast-1p",
+        label: "redsync, 1 ms retry, fail fast",
+        role: Role::TunedPeer,
+        toolchain: Toolchain::Go,
+        wait_signal: WaitSignal::Command("set"),
+        // Failing fast makes no difference with one node.
+        scenarios: &[REDLOCK],
+    },
+    Config {
+        id: "rueidislock",
+        label: "rueidislock",
+        role: Role::DefaultPeer,
         toolchain: Toolchain::Go,
         wait_signal: WaitSignal::Command("eval"),
-        redlock: false,
-        configs: &[("rueidislock", ""), ("rueidislock-1p", "GOMAXPROCS=1")],
+        scenarios: &[STANDALONE],
     },
-    Library {
-        name: "Redisson `RLock`",
+    Config {
+        id: "rueidislock-1p",
+        label: "rueidislock, one thread",
+        role: Role::TunedPeer,
+        toolchain: Toolchain::Go,
+        wait_signal: WaitSignal::Command("eval"),
+        scenarios: &[STANDALONE, &[LongHold]],
+    },
+    Config {
+        id: "redisson",
+        label: "Redisson",
+        role: Role::DefaultPeer,
         toolchain: Toolchain::Java,
         wait_signal: WaitSignal::Command("subscribe"),
-        redlock: true,
-        configs: &[("redisson", "")],
+        scenarios: &[STANDALONE, REDLOCK, &[Threads]],
     },
-    Library {
-        name: "Redisson fair lock",
+    Config {
+        id: "redisson-fair",
+        label: "Redisson, fair lock",
+        role: Role::TunedPeer,
         toolchain: Toolchain::Java,
         wait_signal: WaitSignal::Command("subscribe"),
-        redlock: false,
-        configs: &[("redisson-fair", "")],
+        scenarios: &[STANDALONE, &[LongHold]],
     },
-    Library {
-        name: "python-redis-lock",
+    Config {
+        id: "python-redis-lock",
+        label: "python-redis-lock",
+        role: Role::DefaultPeer,
         toolchain: Toolchain::Python,
         wait_signal: WaitSignal::Command("blpop"),
-        redlock: false,
-        configs: &[
-            ("python-redis-lock", "renewal"),
-            ("python-redis-lock-fixed", "no renewal"),
-        ],
+        scenarios: &[STANDALONE, &[LongHold]],
     },
 ];

@@ -1,78 +1,119 @@
 //! Compares leasehold with five other lock libraries. See `method.md` for the methodology.
 
+mod builtin;
+mod chart;
 mod interop;
 mod libraries;
+mod link;
 mod protocol;
 mod report;
+mod results;
 mod scenarios;
 mod toolchain;
 mod warmup;
 mod worker;
 mod workload;
 
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
 use leasehold::Client;
 use leasehold::testing::Server;
 
-use libraries::LIBRARIES;
+use libraries::{CONFIGS, Role};
+use link::{Link, Relay};
 use protocol::Result;
+use results::Results;
 use scenarios::{Scenario, Subject};
+use toolchain::{BASELINE_VARIABLE, Toolchain};
 use worker::Launcher;
 
 const USAGE: &str = "\
 Usage: cargo bench -p leasehold-benches --bench peers -- [OPTIONS]
 
-Without options, runs the full benchmark and writes benches/peers/results.md.
+Without options, runs the full benchmark with `--save results`.
 
-  --quick             Run one short round without the JVM warm-up
-  --libraries A,B     Select configurations by prefix, such as leasehold,redsync-1ms
+  --delay MS          Add this to every round trip; 0 connects over plain loopback [default: 1]
+  --libraries A,B     Select configurations by prefix, such as leasehold,blpop,rslock-1ms
   --scenarios A,B     Select scenarios by prefix, such as handoff,redlock
-  --warmup SECONDS    Limit the JVM warm-up [default: 230]
-  --interop           Check mutual exclusion across libraries instead of benchmarking";
+  --rounds N          Repeat each measurement this many times [default: 3]
+  --seconds S         Set the length of a contended round [default: 5]
+  --warmup SECONDS    Set the length of the JVM warm-up [default: 45]
+  --quick             Run one short round without the JVM warm-up
+  --save NAME         Write NAME.md and NAME.svg, relative to benches/peers
+  --render NAME       Rewrite those files from the saved raw results instead of benchmarking
+  --interop           Check mutual exclusion across libraries instead of benchmarking
 
-const ROUNDS: usize = 5;
-/// Idle load takes the longest to measure and varies the least.
-const IDLE_ROUNDS: usize = 3;
-/// Rounds that would not finish within this time are skipped. Excludes building the workers.
-const TIME_LIMIT: Duration = Duration::from_secs(640);
+To compare two versions of leasehold, set LEASEHOLD_BASELINE to the absolute path of this
+executable as built from the other version, and pass `--libraries leasehold,baseline`.";
+
 /// Exceeds rueidislock's 5-second TTL, so that a waiter can recover from a missed notification.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(7);
 /// The number of failures after which a configuration skips a scenario.
 const MAX_FAILURES: usize = 2;
 
 struct Options {
-    quick: bool,
+    delay: Duration,
     libraries: Vec<&'static str>,
     scenarios: Vec<&'static str>,
+    rounds: usize,
+    contended: Duration,
     warmup: Duration,
-    save: bool,
+    save: Option<String>,
 }
 
 impl Options {
     fn parse(args: &[&str]) -> Result<Self> {
-        let quick = args.contains(&"--quick");
-        let configs = LIBRARIES.iter().flat_map(|library| library.configs);
+        let has_baseline = env::var_os(BASELINE_VARIABLE).is_some();
+        let configs = CONFIGS
+            .iter()
+            .filter(|config| has_baseline || config.toolchain != Toolchain::Baseline);
         let mut options = Self {
-            quick,
-            libraries: configs.map(|(id, _)| *id).collect(),
+            delay: Duration::from_millis(1),
+            libraries: configs.map(|config| config.id).collect(),
             scenarios: Scenario::ALL.map(Scenario::id).into(),
-            warmup: Duration::from_secs(if quick { 0 } else { 230 }),
-            save: args.is_empty(),
+            rounds: 3,
+            contended: Duration::from_secs(5),
+            warmup: Duration::from_secs(45),
+            save: args.is_empty().then(|| "results".into()),
         };
-        let mut args = args.iter().filter(|&&arg| arg != "--quick");
-        while let Some(&flag) = args.next() {
-            let value = args.next().ok_or(USAGE)?;
+        let mut words = args.iter().copied();
+        while let Some(flag) = words.next() {
+            let mut value = || words.next().ok_or(USAGE);
             match flag {
-                "--libraries" => select(&mut options.libraries, value)?,
-                "--scenarios" => select(&mut options.scenarios, value)?,
-                "--warmup" => options.warmup = Duration::from_secs(value.parse()?),
+                "--delay" => options.delay = seconds(value()?)? / 1000,
+                "--libraries" => select(&mut options.libraries, value()?)?,
+                "--scenarios" => select(&mut options.scenarios, value()?)?,
+                "--rounds" => options.rounds = value()?.parse::<NonZeroUsize>()?.get(),
+                "--seconds" => options.contended = seconds(value()?)?,
+                "--warmup" => options.warmup = seconds(value()?)?,
+                "--save" => options.save = Some(value()?.into()),
+                "--quick" => {
+                    options.rounds = 1;
+                    options.contended = Duration::from_millis(300);
+                    options.warmup = Duration::ZERO;
+                }
                 _ => return Err(USAGE.into()),
             }
         }
+        if options.contended.is_zero() {
+            return Err("--seconds must be positive".into());
+        }
+        // This scenario exposes CPU cost, which a delay hides.
+        if !options.delay.is_zero() && !args.contains(&"--scenarios") {
+            options
+                .scenarios
+                .retain(|&id| id != Scenario::Saturated.id());
+        }
         Ok(options)
     }
+}
+
+fn seconds(text: &str) -> Result<Duration> {
+    Ok(Duration::try_from_secs_f64(text.parse()?)?)
 }
 
 fn select(ids: &mut Vec<&str>, prefixes: &str) -> Result<()> {
@@ -87,16 +128,17 @@ fn select(ids: &mut Vec<&str>, prefixes: &str) -> Result<()> {
 
 fn main() -> ExitCode {
     // Cargo appends `--bench`.
-    let args: Vec<_> = std::env::args().filter(|arg| arg != "--bench").collect();
+    let args: Vec<_> = env::args().filter(|arg| arg != "--bench").collect();
     let args: Vec<_> = args.iter().map(String::as_str).collect();
     let result = match &args[1..] {
         ["--help" | "-h"] => {
             println!("{USAGE}");
             Ok(())
         }
-        ["--worker", port, id, urls @ ..] => leasehold_worker(port, id, urls),
+        ["--worker", ports, id, urls @ ..] => builtin::serve(ports, id, urls),
         ["--interop"] => interop::check(),
-        args => Options::parse(args).and_then(|options| benchmark(&options)),
+        ["--render", name] => render(name),
+        args => Options::parse(args).and_then(|options| run(&options)),
     };
     if let Err(error) = result {
         eprintln!("{error}");
@@ -105,97 +147,120 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn leasehold_worker(port: &str, id: &str, urls: &[&str]) -> Result<()> {
-    let client = match urls {
-        [url] => Client::open(url)?,
-        _ => Client::builder().redlock(urls.iter().copied()).build()?,
-    };
-    if id == "leasehold-fair" {
-        let lock = |name: &str| Ok(client.fair_mutex(name).lock()?);
-        protocol::serve(port, lock, |guard| Ok(guard.unlock()?))
-    } else {
-        let lock = |name: &str| Ok(client.mutex(name).lock()?);
-        protocol::serve(port, lock, |guard| Ok(guard.unlock()?))
+fn run(options: &Options) -> Result<()> {
+    let results = benchmark(options)?;
+    print!("{}", report::render(&results));
+    if let Some(name) = &options.save {
+        fs::write(raw_path(name), serde_json::to_string(&results)?)?;
+        render(name)?;
     }
+    // A peer's failure is a result like any other.
+    for config in CONFIGS.iter().filter(|c| c.role == Role::Leasehold) {
+        if Scenario::ALL
+            .iter()
+            .any(|&s| results.failures(config, s) > 0)
+        {
+            return Err(format!("{} failed; see the report", config.id).into());
+        }
+    }
+    Ok(())
 }
 
-fn benchmark(options: &Options) -> Result<()> {
+fn raw_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.json"))
+}
+
+fn render(name: &str) -> Result<()> {
+    let path = raw_path(name);
+    let json = fs::read_to_string(&path)
+        .map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+    let results = serde_json::from_str(&json)?;
+    let dir = toolchain::source_dir();
+    let markdown = report::render(&results) + "\n" + include_str!("method.md");
+    fs::write(dir.join(format!("{name}.md")), markdown)?;
+    fs::write(dir.join(format!("{name}.svg")), chart::render(&results)?)?;
+    Ok(())
+}
+
+fn benchmark(options: &Options) -> Result<Results> {
     let nodes = [Server::start()?, Server::start()?, Server::start()?];
     let urls = nodes.each_ref().map(Server::url);
     Client::builder().redlock(&urls).build()?.end_quarantine()?;
-    let machine = report::machine(&urls[0])?;
+    let relay = if options.delay.is_zero() {
+        None
+    } else {
+        Some(Relay::start()?)
+    };
+    let probe = Link::new(relay.as_ref(), &nodes[..1])?;
+    let mut results = Results::default();
+    results.setup.push(report::machine(&urls[0])?);
 
     let mut launcher = Launcher::new(REPLY_TIMEOUT);
     let (mut subjects, mut cells) = (Vec::new(), Vec::new());
-    for library in LIBRARIES {
-        for &config in library.configs {
-            if options.libraries.contains(&config.0) {
-                launcher.build(library.toolchain)?;
-                subjects.push(Subject::new(library, config, &urls)?);
-            }
-        }
-    }
-
-    let start = Instant::now();
-    for (index, subject) in subjects.iter_mut().enumerate() {
-        eprintln!("starting {}", subject.id);
+    for config in CONFIGS.iter().filter(|c| options.libraries.contains(&c.id)) {
+        launcher.build(config.toolchain)?;
         for scenario in Scenario::ALL {
-            if options.scenarios.contains(&scenario.id()) && subject.supports(scenario) {
-                cells.push((index, scenario));
-                // Spawn the workers, open their connections and load their scripts.
-                subject.measure(&mut launcher, scenario, Duration::from_millis(50));
+            if options.scenarios.contains(&scenario.id()) && config.runs(scenario) {
+                cells.push((subjects.len(), scenario));
             }
         }
+        subjects.push(Subject::new(config, relay.as_ref(), &nodes)?);
     }
-    let warmup = warmup::warm_jvm(&mut launcher, &mut subjects, options.warmup);
-    eprintln!("JVM warm-up: {warmup}");
+    if cells.is_empty() {
+        return Err("none of these libraries runs any of these scenarios".into());
+    }
 
-    let (max_rounds, divisor) = if options.quick { (1, 4) } else { (ROUNDS, 1) };
-    let (mut rounds, mut round_time) = (0, Duration::ZERO);
-    while rounds == 0 || rounds < max_rounds && start.elapsed() + round_time < TIME_LIMIT {
-        rounds += 1;
-        eprintln!("round {rounds} of {max_rounds}, {:.0?}", start.elapsed());
-        let round_start = Instant::now();
+    // The relay has no delay yet, so that warming up takes less time.
+    let start = Instant::now();
+    eprintln!("starting the workers");
+    for &(index, scenario) in &cells {
+        // Spawn the workers, open their connections and load their scripts.
+        let (subject, duration) = (&mut subjects[index], Duration::from_millis(50));
+        let record = subject.measure(&mut launcher, scenario.warmup(), duration);
+        if record.error.is_some() {
+            results.records.push(record);
+        }
+    }
+    eprintln!("warming up, {:.0?}", start.elapsed());
+    let warmup = warmup::warm_jvm(&mut launcher, &mut subjects, options.warmup, &mut results);
+    if let Some(relay) = &relay {
+        relay.set_delay(options.delay);
+    }
+
+    for round in 1..=options.rounds {
+        eprintln!(
+            "round {round} of {}, {:.0?}",
+            options.rounds,
+            start.elapsed()
+        );
         cells.retain(|&(index, scenario)| {
-            subjects[index].failures(scenario) < MAX_FAILURES
-                && (scenario != Scenario::Idle || rounds <= IDLE_ROUNDS)
+            // Idle load varies the least, so one round is enough.
+            results.failures(subjects[index].config, scenario) < MAX_FAILURES
+                && (scenario != Scenario::Idle || round == 1)
         });
         // Grouping by scenario keeps the measurements that are compared close together in time.
         fastrand::shuffle(&mut cells);
         cells.sort_by_key(|&(_, scenario)| scenario);
-        for &(index, scenario) in &cells {
-            let (subject, duration) = (&mut subjects[index], scenario.duration() / divisor);
-            for (metric, value) in subject.measure(&mut launcher, scenario, duration) {
-                subject
-                    .results
-                    .entry((scenario, metric))
-                    .or_default()
-                    .push(value);
+        for group in cells.chunk_by(|a, b| a.1 == b.1) {
+            results.round_trips.extend(probe.ping()?);
+            for &(index, scenario) in group {
+                let duration = scenario.duration(options.contended);
+                let mut record = subjects[index].measure(&mut launcher, scenario, duration);
+                record.round = Some(round);
+                results.records.push(record);
             }
         }
-        round_time = round_start.elapsed();
     }
 
-    let mut setup = vec![
-        machine,
+    results.setup.extend([
+        format!("Added delay: {:?} per round trip", options.delay),
         format!(
-            "Rounds: {rounds} ({} for idle load)",
-            rounds.min(IDLE_ROUNDS)
+            "Rounds: {}, of {:?} under contention",
+            options.rounds, options.contended
         ),
         format!("JVM warm-up: {warmup}"),
         format!("Total time: {} s", start.elapsed().as_secs()),
-    ];
-    setup.extend(launcher.versions.values().cloned());
-    if options.quick {
-        setup.push("**This was a smoke run. Do not quote its results.**".into());
-    }
-    let report = report::render(&subjects, &setup);
-    print!("{report}");
-    if options.save {
-        std::fs::write(toolchain::source_dir().join("results.md"), report)?;
-    }
-    if subjects.iter().any(|subject| !subject.errors.is_empty()) {
-        return Err("some measurements failed; see the report".into());
-    }
-    Ok(())
+    ]);
+    results.setup.extend(launcher.versions.values().cloned());
+    Ok(results)
 }

@@ -2,6 +2,8 @@
 //!
 //! A worker receives the arguments `PORT LIBRARY URL...`, creates one client, connects to the
 //! harness on `PORT`, and serves commands until the connection closes. Several URLs select Redlock.
+//! The Rust and Java workers also accept a comma-separated list of ports, and serve each on its own
+//! thread with the same client.
 //!
 //! | Command | Action | Reply |
 //! |---|---|---|
@@ -16,12 +18,12 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Returns a timestamp that is comparable across processes.
 pub(crate) fn now() -> u64 {
@@ -35,6 +37,22 @@ pub(crate) fn join(numbers: impl IntoIterator<Item = u64>) -> String {
 }
 
 pub(crate) fn serve<G>(
+    ports: &str,
+    lock: impl Fn(&str) -> Result<G> + Sync,
+    unlock: impl Fn(G) -> Result<()> + Sync,
+) -> Result<()> {
+    let (lock, unlock) = (&lock, &unlock);
+    thread::scope(|scope| {
+        let spawn = |port| scope.spawn(move || serve_thread(port, lock, unlock));
+        let threads: Vec<_> = ports.split(',').map(spawn).collect();
+        for thread in threads {
+            thread.join().map_err(|_| "a worker thread panicked")??;
+        }
+        Ok(())
+    })
+}
+
+fn serve_thread<G>(
     port: &str,
     lock: impl Fn(&str) -> Result<G>,
     unlock: impl Fn(G) -> Result<()>,

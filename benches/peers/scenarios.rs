@@ -3,24 +3,31 @@
 use std::collections::{BTreeMap, HashSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::slice;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use leasehold::testing::Server;
+use serde::{Deserialize, Serialize};
 
-use crate::libraries::{Library, WaitSignal};
+use crate::libraries::{Config, WaitSignal};
+use crate::link::{Link, Relay};
 use crate::protocol::Result;
+use crate::results::{Record, quantile};
 use crate::worker::{Launcher, Worker, is_timeout};
-use crate::workload::{self, unique_name};
+use crate::workload::{self, History, unique_name};
 
 const CLIENTS: usize = 8;
 const MIN_HANDOFFS: usize = 5;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Scenario {
     Uncontended,
     Handoff,
     Contended,
+    LongHold,
+    Threads,
     Saturated,
     Idle,
     RedlockUncontended,
@@ -28,10 +35,12 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Uncontended,
         Self::Handoff,
         Self::Contended,
+        Self::LongHold,
+        Self::Threads,
         Self::Saturated,
         Self::Idle,
         Self::RedlockUncontended,
@@ -43,6 +52,8 @@ impl Scenario {
             Self::Uncontended => "uncontended",
             Self::Handoff => "handoff",
             Self::Contended => "contended",
+            Self::LongHold => "long-hold",
+            Self::Threads => "threads",
             Self::Saturated => "saturated",
             Self::Idle => "idle",
             Self::RedlockUncontended => "redlock-uncontended",
@@ -50,98 +61,118 @@ impl Scenario {
         }
     }
 
-    pub(crate) fn duration(self) -> Duration {
-        Duration::from_millis(match self {
-            Self::Uncontended | Self::RedlockUncontended => 300,
-            Self::Handoff => 500,
-            Self::Saturated | Self::RedlockContended => 700,
-            Self::Contended => 1000,
-            Self::Idle => 2000,
-        })
+    /// Returns the length of a round, given that of a contended one.
+    pub(crate) fn duration(self, contended: Duration) -> Duration {
+        match self {
+            Self::Uncontended | Self::RedlockUncontended => Duration::from_millis(300),
+            Self::Handoff => Duration::from_millis(700),
+            Self::Idle => Duration::from_secs(2),
+            _ => contended,
+        }
     }
 
-    fn is_redlock(self) -> bool {
-        matches!(self, Self::RedlockUncontended | Self::RedlockContended)
+    /// Returns a scenario that finishes quickly and prepares the workers for this one.
+    pub(crate) fn warmup(self) -> Self {
+        match self {
+            Self::Handoff | Self::Idle => Self::Contended,
+            _ => self,
+        }
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Metric {
     Latency,
     TailLatency,
     Throughput,
     Fairness,
     LongestWait,
-    Hold,
+    HandoffLatency,
+    RequestsPerLock,
     Requests,
     Commands,
     ServerCpu,
 }
 
-type Measurement = BTreeMap<Metric, f64>;
+/// All times are in milliseconds.
+pub(crate) type Measurement = BTreeMap<Metric, f64>;
 
-/// One configuration of a library, with its workers and results.
+/// One configuration of a library, with its workers.
 pub(crate) struct Subject {
-    pub(crate) library: &'static Library,
-    pub(crate) id: &'static str,
-    pub(crate) description: &'static str,
-    /// One value per round.
-    pub(crate) results: BTreeMap<(Scenario, Metric), Vec<f64>>,
-    pub(crate) errors: Vec<(Scenario, String)>,
-    workers: Vec<Worker>,
-    redlock_workers: Vec<Worker>,
-    redlock_urls: Vec<String>,
+    pub(crate) config: &'static Config,
+    standalone: Group,
+    threads: Group,
+    redlock: Group,
     /// A dedicated server keeps other libraries' keys and keepalives out of the results.
     server: Server,
 }
 
+/// Workers that contend with each other. They are spawned on first use.
+struct Group {
+    workers: Vec<Worker>,
+    threads_per_client: usize,
+    link: Link,
+}
+
 impl Subject {
     pub(crate) fn new(
-        library: &'static Library,
-        (id, description): (&'static str, &'static str),
-        redlock_urls: &[String],
+        config: &'static Config,
+        relay: Option<&Arc<Relay>>,
+        redlock_nodes: &[Server],
     ) -> Result<Self> {
+        let server = Server::start()?;
+        let group = |servers, threads_per_client| -> Result<Group> {
+            Ok(Group {
+                workers: Vec::new(),
+                threads_per_client,
+                link: Link::new(relay, servers)?,
+            })
+        };
         Ok(Self {
-            library,
-            id,
-            description,
-            results: BTreeMap::new(),
-            errors: Vec::new(),
-            workers: Vec::new(),
-            redlock_workers: Vec::new(),
-            redlock_urls: redlock_urls.to_vec(),
-            server: Server::start()?,
+            config,
+            standalone: group(slice::from_ref(&server), 1)?,
+            threads: group(slice::from_ref(&server), CLIENTS)?,
+            redlock: group(redlock_nodes, 1)?,
+            server,
         })
     }
 
-    pub(crate) fn supports(&self, scenario: Scenario) -> bool {
-        self.library.redlock || !scenario.is_redlock()
-    }
-
-    pub(crate) fn failures(&self, scenario: Scenario) -> usize {
-        self.errors.iter().filter(|(s, _)| *s == scenario).count()
-    }
-
-    /// Runs one round of a scenario. A failure is recorded, and the workers are replaced.
+    /// Runs one round of a scenario. After a failure, the workers are replaced.
     pub(crate) fn measure(
         &mut self,
         launcher: &mut Launcher,
         scenario: Scenario,
         duration: Duration,
-    ) -> Measurement {
-        self.try_measure(launcher, scenario, duration)
-            .unwrap_or_else(|error| {
-                eprintln!("{} failed in {}: {error}", self.id, scenario.id());
-                self.errors.push((scenario, error.to_string()));
-                self.workers.clear();
-                self.redlock_workers.clear();
-                // The timeout is a lower bound for a wait that never finished.
-                let wait = (
-                    Metric::LongestWait,
-                    launcher.reply_timeout.as_secs_f64() * 1e3,
-                );
-                is_timeout(&*error).then_some(wait).into_iter().collect()
-            })
+    ) -> Record {
+        let mut record = Record {
+            config: self.config.id.into(),
+            scenario,
+            round: None,
+            values: Measurement::new(),
+            error: None,
+        };
+        match self.try_measure(launcher, scenario, duration) {
+            Ok(values) => record.values = values,
+            Err(error) => {
+                eprintln!("{} failed in {}: {error}", self.config.id, scenario.id());
+                self.group(scenario).workers.clear();
+                if is_timeout(&*error) {
+                    // The timeout is a lower bound for a wait that never finished.
+                    let wait = launcher.reply_timeout.as_secs_f64() * 1e3;
+                    record.values.insert(Metric::LongestWait, wait);
+                }
+                record.error = Some(error.to_string());
+            }
+        }
+        record
+    }
+
+    fn group(&mut self, scenario: Scenario) -> &mut Group {
+        match scenario {
+            Scenario::Threads => &mut self.threads,
+            Scenario::RedlockUncontended | Scenario::RedlockContended => &mut self.redlock,
+            _ => &mut self.standalone,
+        }
     }
 
     fn try_measure(
@@ -150,24 +181,24 @@ impl Subject {
         scenario: Scenario,
         duration: Duration,
     ) -> Result<Measurement> {
-        let (workers, urls) = if scenario.is_redlock() {
-            (&mut self.redlock_workers, self.redlock_urls.clone())
-        } else {
-            (&mut self.workers, vec![self.server.url()])
-        };
-        while workers.len() < CLIENTS {
-            workers.push(launcher.spawn(self.library.toolchain, self.id, &urls)?);
+        let Config { toolchain, id, .. } = *self.config;
+        let group = self.group(scenario);
+        while group.workers.len() < CLIENTS {
+            let workers = launcher.spawn(toolchain, id, &group.link.urls, group.threads_per_client);
+            group.workers.extend(workers?);
         }
         // Exercise the connections, which have been idle since the previous round.
-        for worker in &mut *workers {
+        for worker in &mut group.workers {
             worker.call(&format!("run {} 0 0 0", unique_name()))?;
         }
+        let millis = Duration::from_millis;
         match scenario {
-            Scenario::Uncontended | Scenario::RedlockUncontended => uncontended(workers, duration),
-            Scenario::Contended | Scenario::RedlockContended => {
-                contended(workers, duration, Duration::from_millis(1))
+            Scenario::Uncontended | Scenario::RedlockUncontended => group.uncontended(duration),
+            Scenario::Contended | Scenario::Threads | Scenario::RedlockContended => {
+                group.contended(duration, millis(1))
             }
-            Scenario::Saturated => contended(workers, duration, Duration::ZERO),
+            Scenario::LongHold => group.contended(duration, millis(20)),
+            Scenario::Saturated => group.contended(duration, Duration::ZERO),
             Scenario::Handoff => self.handoff(duration),
             Scenario::Idle => self.idle(duration),
         }
@@ -176,7 +207,7 @@ impl Subject {
     fn handoff(&mut self, duration: Duration) -> Result<Measurement> {
         // The random part of the hold spans at least one retry interval, so that a release falls
         // anywhere between two polls. The fixed part lets leasehold's watchdog start.
-        let jitter_us = if self.id.ends_with("-default") {
+        let jitter_us = if self.config.id.ends_with("-default") {
             250_000
         } else {
             5_000
@@ -186,13 +217,13 @@ impl Subject {
             let name = unique_name();
             self.block_waiters(1, &name, &format!("lock {name}"))?;
             sleep(Duration::from_micros(10_000 + fastrand::u64(..jitter_us)));
-            self.workers[0].send("unlock")?;
+            self.standalone.workers[0].send("unlock")?;
             // Read the waiter's reply first, so that the harness sleeps during the handoff.
-            let acquired = self.workers[1].receive_timestamp();
-            let releasing = self.workers[0].receive_timestamp()?;
+            let acquired = self.standalone.workers[1].receive_timestamp();
+            let releasing = self.standalone.workers[0].receive_timestamp()?;
             let latency = acquired?.checked_sub(releasing);
-            latencies.push(latency.ok_or("mutual exclusion violated")? as f64 / 1e3);
-            self.workers[1].call("unlock")?;
+            latencies.push(latency.ok_or("mutual exclusion violated")? as f64 / 1e6);
+            self.standalone.workers[1].call("unlock")?;
         }
         Ok(summarize(&latencies))
     }
@@ -203,32 +234,35 @@ impl Subject {
         self.block_waiters(CLIENTS - 1, &name, &format!("run {name} 0 0 0"))?;
         sleep(Duration::from_millis(100));
         let before: redis::InfoDict = redis::cmd("INFO").query(&mut connection)?;
-        let start = Instant::now();
+        let (start, sent) = (Instant::now(), self.standalone.link.requests());
         sleep(duration);
+        let requests = self.standalone.link.requests_since(sent);
         let after: redis::InfoDict = redis::cmd("INFO").query(&mut connection)?;
         let seconds = start.elapsed().as_secs_f64();
-        self.workers[0].call("unlock")?;
-        workload::finish(&mut self.workers[1..])?;
+        self.standalone.workers[0].call("unlock")?;
+        workload::finish(&mut self.standalone.workers[1..])?;
 
         let increase = |field| match (before.get::<f64>(field), after.get::<f64>(field)) {
             (Some(before), Some(after)) => Ok(after - before),
             _ => Err(format!("INFO does not report {field}")),
         };
-        // Each counter includes one of the INFO commands.
-        let requests = increase("total_reads_processed")? - 1.0;
+        // The counter includes one of the INFO commands.
         let commands = increase("total_commands_processed")? - 1.0;
         let cpu = increase("used_cpu_user")? + increase("used_cpu_sys")?;
-        Ok(Measurement::from([
-            (Metric::Requests, requests / seconds),
+        let mut measurement = Measurement::from([
             (Metric::Commands, commands / seconds),
             (Metric::ServerCpu, cpu * 100.0 / seconds),
-        ]))
+        ]);
+        if let Some(requests) = requests {
+            measurement.insert(Metric::Requests, requests / seconds);
+        }
+        Ok(measurement)
     }
 
     /// Has the first worker acquire `name`, sends `command` to the next `count` workers, and
     /// returns once the server confirms that they are all waiting.
     fn block_waiters(&mut self, count: usize, name: &str, command: &str) -> Result<()> {
-        let (start, timeout) = (Instant::now(), self.workers[0].timeout);
+        let (start, timeout) = (Instant::now(), self.standalone.workers[0].timeout);
         let mut monitor = TcpStream::connect(("127.0.0.1", self.server.port()))?;
         monitor.set_read_timeout(Some(timeout))?;
         monitor.write_all(b"MONITOR\r\n")?;
@@ -240,8 +274,8 @@ impl Subject {
             .filter(|line| line == "+OK")
             .ok_or("MONITOR failed")?;
 
-        self.workers[0].call(&format!("lock {name}"))?;
-        for worker in &mut self.workers[1..=count] {
+        self.standalone.workers[0].call(&format!("lock {name}"))?;
+        for worker in &mut self.standalone.workers[1..=count] {
             worker.send(command)?;
         }
         let (mut holder, mut waiters) = (None, HashSet::new());
@@ -253,7 +287,7 @@ impl Subject {
                 continue;
             };
             let is_holder = holder.get_or_insert_with(|| source.to_owned()) == source;
-            let waiter = match self.library.wait_signal {
+            let waiter = match self.config.wait_signal {
                 WaitSignal::Queue if command == "zadd" && line.contains(":lh:queue") => last,
                 WaitSignal::Command(prefix) if !is_holder && command.starts_with(prefix) => source,
                 _ => continue,
@@ -263,38 +297,63 @@ impl Subject {
                 return Ok(());
             }
         }
-        self.workers
+        self.standalone
+            .workers
             .iter_mut()
             .try_for_each(Worker::check_failure)?;
         Err(format!("the server saw only {} of {count} waiters", waiters.len()).into())
     }
 }
 
-fn uncontended(workers: &mut [Worker], duration: Duration) -> Result<Measurement> {
-    let history = workload::run(&mut workers[..1], duration, Duration::ZERO, Duration::ZERO)?;
-    let samples = history.samples.iter();
-    let latencies: Vec<_> = samples
-        .map(|s| (s.released - s.started) as f64 / 1e3)
-        .collect();
-    let mut measurement = summarize(&latencies);
-    let throughput = f64::from(history.counts[0]) / duration.as_secs_f64();
-    measurement.insert(Metric::Throughput, throughput);
-    Ok(measurement)
+impl Group {
+    fn uncontended(&mut self, duration: Duration) -> Result<Measurement> {
+        let (history, mut measurement) = self.run(1, duration, Duration::ZERO)?;
+        let samples = history.samples.iter();
+        let latencies: Vec<_> = samples.map(|s| elapsed(s.started, s.released)).collect();
+        measurement.extend(summarize(&latencies));
+        Ok(measurement)
+    }
+
+    fn contended(&mut self, duration: Duration, work: Duration) -> Result<Measurement> {
+        let (History { samples, counts }, mut measurement) = self.run(CLIENTS, duration, work)?;
+        let mean = f64::from(counts.iter().sum::<u32>().max(1)) / CLIENTS as f64;
+        let fewest = f64::from(counts.into_iter().min().unwrap_or(0));
+        measurement.insert(Metric::Fairness, fewest / mean);
+        let waits = samples.iter().map(|s| elapsed(s.started, s.acquired));
+        measurement.insert(Metric::LongestWait, waits.fold(0.0, f64::max));
+        // Every worker acquires at least once, so the lock has changed hands.
+        let handoffs: Vec<_> = samples
+            .windows(2)
+            .filter(|pair| pair[0].worker != pair[1].worker)
+            .map(|pair| elapsed(pair[0].releasing, pair[1].acquired))
+            .collect();
+        measurement.insert(Metric::HandoffLatency, quantile(&handoffs, 0.5));
+        Ok(measurement)
+    }
+
+    /// Runs `count` workers that spend `work` inside the critical section and as long outside it,
+    /// and measures their throughput and requests.
+    fn run(
+        &mut self,
+        count: usize,
+        duration: Duration,
+        work: Duration,
+    ) -> Result<(History, Measurement)> {
+        let sent = self.link.requests();
+        let history = workload::run(&mut self.workers[..count], duration, work, work)?;
+        let throughput = f64::from(history.counts.iter().sum::<u32>()) / duration.as_secs_f64();
+        let mut measurement = Measurement::from([(Metric::Throughput, throughput)]);
+        if let Some(requests) = self.link.requests_since(sent) {
+            let locks = history.samples.len() as f64;
+            measurement.insert(Metric::RequestsPerLock, requests / locks);
+        }
+        Ok((history, measurement))
+    }
 }
 
-/// Measures workers that spend `work` inside the critical section and as long outside it.
-fn contended(workers: &mut [Worker], duration: Duration, work: Duration) -> Result<Measurement> {
-    let workload::History { samples, counts } = workload::run(workers, duration, work, work)?;
-    let total = f64::from(counts.iter().sum::<u32>());
-    let fewest = f64::from(counts.into_iter().min().unwrap_or(0));
-    let longest_wait = samples.iter().map(|s| s.acquired - s.started).max();
-    let held: u64 = samples.iter().map(|s| s.releasing - s.acquired).sum();
-    Ok(Measurement::from([
-        (Metric::Throughput, total / duration.as_secs_f64()),
-        (Metric::Fairness, fewest * CLIENTS as f64 / total.max(1.0)),
-        (Metric::LongestWait, longest_wait.unwrap_or(0) as f64 / 1e6),
-        (Metric::Hold, held as f64 / samples.len() as f64 / 1e6),
-    ]))
+/// Returns the milliseconds between two timestamps.
+fn elapsed(from: u64, to: u64) -> f64 {
+    (to - from) as f64 / 1e6
 }
 
 fn summarize(latencies: &[f64]) -> Measurement {
@@ -302,13 +361,4 @@ fn summarize(latencies: &[f64]) -> Measurement {
         (Metric::Latency, quantile(latencies, 0.5)),
         (Metric::TailLatency, quantile(latencies, 0.9)),
     ])
-}
-
-/// Returns the interpolated quantile of a non-empty slice.
-pub(crate) fn quantile(values: &[f64], q: f64) -> f64 {
-    let mut values = values.to_vec();
-    values.sort_by(f64::total_cmp);
-    let rank = (values.len() - 1) as f64 * q;
-    let (low, high) = (values[rank as usize], values[rank.ceil() as usize]);
-    low + (high - low) * rank.fract()
 }

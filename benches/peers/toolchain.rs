@@ -6,10 +6,14 @@ use std::{env, fs};
 
 use crate::protocol::Result;
 
+pub(crate) const BASELINE_VARIABLE: &str = "LEASEHOLD_BASELINE";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Toolchain {
     /// This executable.
     Leasehold,
+    /// Another build of this executable, named by [`BASELINE_VARIABLE`].
+    Baseline,
     Rust,
     Go,
     Java,
@@ -30,6 +34,9 @@ impl Toolchain {
                 env!("CARGO_PKG_VERSION"),
                 " $(git describe --always --dirty); rustc --version"
             ),
+            Self::Baseline => {
+                r##"test -x "$LEASEHOLD_BASELINE"; echo Baseline: "${LEASEHOLD_BASELINE##*/}""##
+            }
             Self::Rust => {
                 r#"cd rust
                 cargo build --quiet --release --locked --target-dir "$OUT"
@@ -77,6 +84,7 @@ impl Toolchain {
         let out = self.out_dir();
         let (program, args): (PathBuf, &[&str]) = match self {
             Self::Leasehold => (env::current_exe()?, &["--worker"]),
+            Self::Baseline => (env::var(BASELINE_VARIABLE)?.into(), &["--worker"]),
             Self::Rust => (out.join("release/rslock-worker"), &[]),
             Self::Go => (out.join("worker"), &[]),
             Self::Java => ("java".into(), &["-cp", "classes:dependency/*", "Worker"]),

@@ -1,69 +1,58 @@
-//! Warms up the JVM until its throughput is stable.
+//! Warms up the JVM.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::scenarios::{Metric, Scenario, Subject, quantile};
+use crate::results::{Results, quantile};
+use crate::scenarios::{Metric, Scenario, Subject};
 use crate::toolchain::Toolchain;
 use crate::worker::Launcher;
 
-/// Throughput can plateau while the JIT compiler still has a backlog, so never stop before this.
-const MIN_DURATION: Duration = Duration::from_secs(150);
 /// The number of cycles in each of the two windows that are compared.
-const WINDOW: usize = 5;
-const MAX_GAIN: f64 = 0.05;
+const WINDOW: usize = 3;
 /// One cycle, with durations in milliseconds. `Saturated` exercises the wakeup path the most.
-const CYCLE: [(Scenario, u64); 6] = [
-    (Scenario::Uncontended, 700),
-    (Scenario::Saturated, 1200),
-    (Scenario::Contended, 300),
-    (Scenario::Handoff, 100),
-    (Scenario::RedlockUncontended, 700),
-    (Scenario::RedlockContended, 500),
+const CYCLE: [(Scenario, u64); 5] = [
+    (Scenario::Uncontended, 400),
+    (Scenario::Saturated, 700),
+    (Scenario::Contended, 150),
+    (Scenario::RedlockUncontended, 400),
+    (Scenario::RedlockContended, 300),
 ];
 
 /// Returns a description of the outcome for the report.
 pub(crate) fn warm_jvm(
     launcher: &mut Launcher,
     subjects: &mut [Subject],
-    limit: Duration,
+    duration: Duration,
+    results: &mut Results,
 ) -> String {
-    let is_java = |subject: &Subject| subject.library.toolchain == Toolchain::Java;
-    if limit.is_zero() || !subjects.iter().any(is_java) {
+    let is_java = |subject: &Subject| subject.config.toolchain == Toolchain::Java;
+    if duration.is_zero() || !subjects.iter().any(is_java) {
         return "skipped".into();
     }
     let start = Instant::now();
     let mut throughput = BTreeMap::<_, Vec<f64>>::new();
-    loop {
+    while start.elapsed() < duration {
         for subject in subjects.iter_mut().filter(|subject| is_java(subject)) {
             for (scenario, millis) in CYCLE {
-                if subject.supports(scenario) {
-                    let result = subject.measure(launcher, scenario, Duration::from_millis(millis));
-                    if let Some(&value) = result.get(&Metric::Throughput) {
-                        throughput
-                            .entry((subject.id, scenario))
-                            .or_default()
-                            .push(value);
-                    }
+                if !subject.config.runs(scenario) {
+                    continue;
+                }
+                let record = subject.measure(launcher, scenario, Duration::from_millis(millis));
+                if record.error.is_some() {
+                    results.records.push(record);
+                } else {
+                    let series = throughput.entry((subject.config.id, scenario));
+                    series.or_default().push(record.values[&Metric::Throughput]);
                 }
             }
         }
-        let elapsed = start.elapsed();
-        let latest: Vec<_> = throughput.values().filter_map(|v| v.last()).collect();
-        eprintln!("JVM warm-up, {elapsed:.0?}: {latest:.0?} locks/s");
-        let gain = throughput.values().filter_map(|v| gain(v)).reduce(f64::max);
-        let stable = elapsed >= MIN_DURATION && gain.is_some_and(|gain| gain <= MAX_GAIN);
-        if stable || elapsed >= limit {
-            let outcome = if stable {
-                "stabilized"
-            } else {
-                "**did not stabilize**"
-            };
-            let detail = gain.map_or("too few cycles".into(), |gain| {
-                format!("largest remaining gain: {:.1}%", gain * 100.0)
-            });
-            return format!("{outcome} after {} s ({detail})", elapsed.as_secs());
-        }
+    }
+    let seconds = start.elapsed().as_secs();
+    let gain = throughput.values().filter_map(|v| gain(v)).reduce(f64::max);
+    match gain {
+        Some(gain) => format!("{seconds} s (largest remaining gain: {:.0}%)", gain * 100.0),
+        None => format!("{seconds} s"),
     }
 }
 

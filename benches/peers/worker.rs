@@ -45,38 +45,46 @@ impl Launcher {
         Ok(())
     }
 
-    /// Spawns a worker. It inherits stderr, so that a crash is visible.
+    /// Starts one client with a worker for each of its `threads`. The process inherits stderr, so
+    /// that a crash is visible.
     pub(crate) fn spawn(
         &mut self,
         toolchain: Toolchain,
         id: &'static str,
         urls: &[String],
-    ) -> Result<Worker> {
+        threads: usize,
+    ) -> Result<Vec<Worker>> {
         self.build(toolchain)?;
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let port = listener.local_addr()?.port().to_string();
+        let ports = vec![listener.local_addr()?.port().to_string(); threads].join(",");
         let mut command = toolchain.command()?;
         command.stdin(Stdio::piped()).stdout(io::stderr());
-        let (stream, process) = if toolchain == Toolchain::Java {
+        let mut owned = None;
+        let process = if toolchain == Toolchain::Java {
             let jvm = match &mut self.jvm {
                 Some(jvm) => jvm,
                 none => none.insert(Process(command.spawn()?)),
             };
             let stdin = jvm.0.stdin.as_mut().expect("stdin is piped");
-            writeln!(stdin, "{port} {id} {}", urls.join(" "))?;
-            (accept(&listener, jvm, id)?, None)
+            writeln!(stdin, "{ports} {id} {}", urls.join(" "))?;
+            jvm
         } else {
-            let mut process = Process(command.args([&port, id]).args(urls).spawn()?);
-            (accept(&listener, &mut process, id)?, Some(process))
+            owned.insert(Process(command.args([&ports, id]).args(urls).spawn()?))
         };
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(self.reply_timeout))?;
-        Ok(Worker {
-            id,
-            timeout: self.reply_timeout,
-            process,
-            stream: BufReader::new(stream),
-        })
+        let mut workers = Vec::new();
+        for _ in 0..threads {
+            let stream = accept(&listener, process, id)?;
+            stream.set_nodelay(true)?;
+            stream.set_read_timeout(Some(self.reply_timeout))?;
+            workers.push(Worker {
+                id,
+                timeout: self.reply_timeout,
+                process: None,
+                stream: BufReader::new(stream),
+            });
+        }
+        workers[0].process = owned;
+        Ok(workers)
     }
 }
 
@@ -95,10 +103,11 @@ fn accept(listener: &TcpListener, process: &mut Process, id: &str) -> Result<Tcp
     Err(format!("{id} did not start within {STARTUP_TIMEOUT:?}").into())
 }
 
-/// One independent client of a lock library.
+/// One thread that uses a lock library.
 pub(crate) struct Worker {
     pub(crate) id: &'static str,
     pub(crate) timeout: Duration,
+    /// Owned by the first worker of each process, except for the shared JVM.
     process: Option<Process>,
     stream: BufReader<TcpStream>,
 }
@@ -122,7 +131,11 @@ impl Worker {
             }
             Ok(0) | Err(_) => {
                 return Err(match &mut self.process {
-                    Some(process) => format!("{id} crashed ({})", process.0.wait()?).into(),
+                    Some(Process(child)) => {
+                        // Its other threads may still be running.
+                        child.kill()?;
+                        format!("{id} crashed ({})", child.wait()?).into()
+                    }
                     None => format!("{id} disconnected").into(),
                 });
             }

@@ -11,14 +11,13 @@ TTL = 30
 
 port, library, url = sys.argv[1:]
 client = redis.Redis.from_url(url, socket_timeout=None)
-renew = library == "python-redis-lock"
 
 
 def acquire(name):
     if library == "redis-py":
         lock = client.lock(name, timeout=TTL)
     else:
-        lock = redis_lock.Lock(client, name, expire=TTL, auto_renewal=renew)
+        lock = redis_lock.Lock(client, name, expire=TTL)
     if not lock.acquire():
         raise RuntimeError(f"failed to acquire {name}")
     return lock

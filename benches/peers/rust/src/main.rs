@@ -9,7 +9,7 @@ const TTL: Duration = Duration::from_secs(30);
 
 fn main() -> protocol::Result<()> {
     let args: Vec<String> = std::env::args().collect();
-    let [_, port, library, urls @ ..] = &args[..] else {
+    let [_, ports, library, urls @ ..] = &args[..] else {
         return Err("usage: rslock-worker PORT LIBRARY URL...".into());
     };
     // This flavor drives the connection on the calling thread, which avoids cross-thread wakeups.
@@ -24,7 +24,7 @@ fn main() -> protocol::Result<()> {
         _ => {}
     }
     protocol::serve(
-        port,
+        ports,
         |name| Ok(runtime.block_on(manager.acquire(name, TTL))?),
         |guard| {
             runtime.block_on(guard.release());

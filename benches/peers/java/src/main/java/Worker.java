@@ -17,7 +17,7 @@ import org.redisson.config.Config;
  * The Redisson worker. See protocol.rs for the protocol.
  *
  * <p>All workers share one JVM so that it only has to warm up once. Each line on standard input
- * holds the arguments of a new worker, which gets its own thread, client and connections.
+ * holds the arguments of a new client, which gets its own connections and one thread per port.
  */
 public final class Worker {
     private final int port;
@@ -26,21 +26,29 @@ public final class Worker {
     private RLock held;
     private LongStream.Builder samples;
 
-    private Worker(String[] args) {
-        port = Integer.parseInt(args[0]);
-        fair = args[1].equals("redisson-fair");
-        nodes = Arrays.stream(args).skip(2).map(Worker::connect).toList();
+    private Worker(int port, boolean fair, List<RedissonClient> nodes) {
+        this.port = port;
+        this.fair = fair;
+        this.nodes = nodes;
     }
 
     public static void main(String[] args) {
         new BufferedReader(new InputStreamReader(System.in))
                 .lines()
-                .forEach(line -> new Thread(() -> new Worker(line.split(" ")).serve()).start());
+                .forEach(line -> start(line.split(" ")));
         System.exit(0);
     }
 
+    private static void start(String[] args) {
+        boolean fair = args[1].equals("redisson-fair");
+        var nodes = Arrays.stream(args).skip(2).map(Worker::connect).toList();
+        for (String port : args[0].split(",")) {
+            new Thread(new Worker(Integer.parseInt(port), fair, nodes)::serve).start();
+        }
+    }
+
     private static RedissonClient connect(String url) {
-        // The default pools (32 event loops, 24 connections) are oversized for a single caller.
+        // The default pools (32 event loops, 24 connections) are oversized for these workloads.
         Config config = new Config().setNettyThreads(1).setThreads(1);
         config.setCheckLockSyncedSlaves(false);
         config.useSingleServer()

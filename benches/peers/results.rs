@@ -1,0 +1,132 @@
+//! The raw results of a run, and their statistics.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::libraries::Config;
+use crate::scenarios::{Measurement, Metric, Scenario};
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Results {
+    /// Describes the machine, the versions and the options.
+    pub(crate) setup: Vec<String>,
+    /// The times of `PING`s throughout the run, in milliseconds.
+    pub(crate) round_trips: Vec<f64>,
+    pub(crate) records: Vec<Record>,
+}
+
+/// One round of one scenario for one configuration.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) config: String,
+    pub(crate) scenario: Scenario,
+    /// `None` for a warm-up, which is recorded only if it fails.
+    pub(crate) round: Option<usize>,
+    pub(crate) values: Measurement,
+    pub(crate) error: Option<String>,
+}
+
+/// The values of one metric, by round.
+pub(crate) struct Series(BTreeMap<usize, f64>);
+
+impl Results {
+    pub(crate) fn records(&self, id: &str, scenario: Scenario) -> impl Iterator<Item = &Record> {
+        let records = self.records.iter();
+        records.filter(move |record| record.config == id && record.scenario == scenario)
+    }
+
+    pub(crate) fn failures(&self, config: &Config, scenario: Scenario) -> usize {
+        let records = self.records(config.id, scenario);
+        records.filter(|record| record.error.is_some()).count()
+    }
+
+    pub(crate) fn series(&self, id: &str, scenario: Scenario, metric: Metric) -> Series {
+        let records = self.records(id, scenario);
+        let values = records.filter_map(|r| Some((r.round?, *r.values.get(&metric)?)));
+        Series(values.collect())
+    }
+}
+
+impl Series {
+    /// Divides by the value of `other` in the same round, which cancels the machine's drift.
+    pub(crate) fn relative_to(&self, other: &Self) -> Self {
+        let ratios = self.0.iter().filter_map(|(&round, value)| {
+            let divisor = other.0.get(&round).filter(|&&divisor| divisor > 0.0)?;
+            Some((round, value / divisor))
+        });
+        Self(ratios.collect())
+    }
+
+    pub(crate) fn spread(&self) -> Option<Spread> {
+        let values: Vec<_> = self.0.values().copied().collect();
+        if values.is_empty() {
+            return None;
+        }
+        Some(Spread {
+            median: quantile(&values, 0.5),
+            min: quantile(&values, 0.0),
+            max: quantile(&values, 1.0),
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Spread {
+    pub(crate) median: f64,
+    pub(crate) min: f64,
+    pub(crate) max: f64,
+}
+
+impl Spread {
+    /// Formats `value` with two significant digits, or with three if the rounds agree on the
+    /// second. A single round has no spread to support a third.
+    pub(crate) fn round(self, value: f64) -> String {
+        if value == 0.0 {
+            return "0".into();
+        }
+        let second_digit = value.log10().floor() as i32 - 1;
+        let width = self.max - self.min;
+        let last_digit = if width > 0.0 && width < 10f64.powi(second_digit) {
+            second_digit - 1
+        } else {
+            second_digit
+        };
+        let step = 10f64.powi(last_digit);
+        let rounded = (value / step).round() * step;
+        match rounded as u64 {
+            0..1000 => format!("{rounded:.*}", (-last_digit).max(0) as usize),
+            whole => format!("{},{:03}", whole / 1000, whole % 1000),
+        }
+    }
+
+    /// Formats a ratio, which always has two decimals.
+    pub(crate) fn ratio(self) -> String {
+        self.format(|value| format!("{value:.2}"))
+    }
+
+    fn format(self, number: impl Fn(f64) -> String) -> String {
+        let [median, min, max] = [self.median, self.min, self.max].map(number);
+        if min == max {
+            median
+        } else {
+            format!("{median} ({min}–{max})")
+        }
+    }
+}
+
+impl fmt::Display for Spread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.format(|value| self.round(value)))
+    }
+}
+
+/// Returns the interpolated quantile of a non-empty slice.
+pub(crate) fn quantile(values: &[f64], q: f64) -> f64 {
+    let mut values = values.to_vec();
+    values.sort_by(f64::total_cmp);
+    let rank = (values.len() - 1) as f64 * q;
+    let (low, high) = (values[rank as usize], values[rank.ceil() as usize]);
+    low + (high - low) * rank.fract()
+}
