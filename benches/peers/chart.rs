@@ -59,6 +59,14 @@ pub(crate) fn render(results: &Results) -> Result<String> {
         }
         let areas = panels.split_evenly((1, PANELS.len()));
         for (area, (metric, title, direction)) in areas.iter().zip(PANELS) {
+            // Requests are not counted on loopback.
+            if !results
+                .records
+                .iter()
+                .any(|r| r.values.contains_key(&metric))
+            {
+                continue;
+            }
             area.draw_text(title, &font(true, HPos::Left), (0, 12))?;
             area.draw_text(direction, &font(false, HPos::Left), (0, 30))?;
             draw_bars(area, results, &rows, metric)?;
@@ -103,7 +111,7 @@ fn draw_footer(area: &Area, results: &Results) -> Result<()> {
         area.draw_text(label, &style, (x + 18, 22))?;
     }
     let caption = format!(
-        "Eight clients, one lock, 1 ms holds, {:.1} ms round trip. Bars are medians; lines span all rounds.",
+        "Eight clients, one lock, 1 ms holds, {:.2} ms round trip. Bars are medians; lines span all rounds.",
         quantile(&results.round_trips, 0.5)
     );
     area.draw_text(&caption, &style, (LABEL_WIDTH, 47))?;

@@ -253,7 +253,10 @@ fn benchmark(options: &Options) -> Result<Results> {
     }
 
     results.setup.extend([
-        format!("Added delay: {:?} per round trip", options.delay),
+        format!(
+            "Added delay: {} ms per round trip",
+            options.delay.as_secs_f64() * 1e3
+        ),
         format!(
             "Rounds: {}, of {:?} under contention",
             options.rounds, options.contended
