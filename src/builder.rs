@@ -205,8 +205,12 @@ impl ClientBuilder {
     /// Uses the Redlock algorithm, in which a majority of independent nodes must grant each lock.
     ///
     /// Use three or five primaries without replicas, and call [`Client::end_quarantine`] once after
-    /// provisioning them. Only [`Mutex`](crate::Mutex), [`ReentrantMutex`](crate::ReentrantMutex)
-    /// and [`MultiMutex`](crate::MultiMutex) are supported.
+    /// provisioning them. Only [`Mutex`](crate::Mutex), [`FairMutex`](crate::FairMutex),
+    /// [`ReentrantMutex`](crate::ReentrantMutex) and [`MultiMutex`](crate::MultiMutex) are
+    /// supported.
+    ///
+    /// The node whose address sorts first keeps the wait queue. For FIFO order, all clients must
+    /// use the same addresses, in any order.
     ///
     /// If concurrent clients split the vote, `try_lock` retries for up to 5 seconds so that one of
     /// them can win.

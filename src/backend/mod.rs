@@ -36,7 +36,7 @@ pub(crate) use endpoint::Endpoint;
 pub(crate) use failure::{Cause, Failure};
 pub(crate) use node::Node;
 pub(crate) use pubsub::{Notifications, Subscription, Wakeup};
-pub(crate) use redlock::Redlock;
+pub(crate) use redlock::{Redlock, Ticket};
 pub(crate) use sentinel::Sentinel;
 pub(crate) use tls::Tls;
 pub(crate) use transaction::Commit;
@@ -79,25 +79,22 @@ pub(crate) struct Backend {
     pub(crate) config: NodeConfig,
     /// Identifies the deployment. Contains no credentials.
     pub(crate) description: Arc<str>,
-    /// `None` on Redlock, which has no wait queue.
-    pub(crate) subscription: Option<Subscription>,
+    pub(crate) subscription: Subscription,
 }
 
 impl Backend {
     pub(crate) fn new(topology: Topology, config: NodeConfig) -> Self {
         let (description, pubsub) = match &topology {
-            Topology::Standalone(node) => (node.address(), Some(&node.endpoint)),
-            Topology::Sentinel(sentinel) => (
-                sentinel.description.clone(),
-                Some(&sentinel.primary.endpoint),
-            ),
-            Topology::Cluster(cluster) => {
-                (cluster.description.clone(), Some(&cluster.pubsub_endpoint))
+            Topology::Standalone(node) => (node.address(), &node.endpoint),
+            Topology::Sentinel(sentinel) => {
+                (sentinel.description.clone(), &sentinel.primary.endpoint)
             }
-            Topology::Redlock(redlock) => (redlock.description.clone(), None),
+            Topology::Cluster(cluster) => (cluster.description.clone(), &cluster.pubsub_endpoint),
+            Topology::Redlock(redlock) => {
+                (redlock.description.clone(), &redlock.queue_node().endpoint)
+            }
         };
-        let subscription =
-            pubsub.map(|endpoint| Subscription::new(endpoint.clone(), config.timeouts));
+        let subscription = Subscription::new(pubsub.clone(), config.timeouts);
         Self {
             topology,
             config,
@@ -142,10 +139,11 @@ impl Backend {
     pub(crate) fn acquire<C: Claim>(
         &self,
         acquire: &Acquire<C>,
+        ticket: &mut Ticket,
         budget: Budget,
     ) -> Result<AcquireReply<C::Reply>, Failure> {
         if let Topology::Redlock(redlock) = &self.topology {
-            return redlock.acquire(acquire, budget);
+            return redlock.acquire(acquire, ticket, budget);
         }
         let reply = self.execute(acquire, budget)?;
         // `WAIT` would block the connection that polls share, so a renewal replicates the grant.
@@ -189,12 +187,13 @@ impl Backend {
         &self,
         connection: BlockingConnection,
         acquire: &Acquire<C>,
+        ticket: &mut Ticket,
         budget: Budget,
     ) -> Result<AcquireReply<C::Reply>, Failure> {
         match connection.claim(acquire, budget) {
             // The ordinary path deals with a missing script or a redirect.
             Err(failure) if failure.delivery == Delivery::NotApplied => {
-                self.acquire(acquire, budget)
+                self.acquire(acquire, ticket, budget)
             }
             result => result,
         }

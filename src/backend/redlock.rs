@@ -9,16 +9,22 @@
 //! - No node is rolled back until the whole attempt or acquisition has ended.
 //! - An owner ID that has been rolled back on any node is never used again.
 //!
+//! The `queue` module decides which client asks for votes, and when.
+//!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
+
+mod queue;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 
+pub(crate) use self::queue::Ticket;
+use self::queue::{QUEUE_NODE, Queue};
 use super::background::Cleanup;
 use super::config::{Budget, NodeConfig, Timeouts};
-use super::endpoint::{join_addresses, parse_voters};
+use super::endpoint::{Endpoint, join_addresses, parse_voters};
 use super::failure::{Cause, Failure};
 use super::node::Node;
 use super::tls::Tls;
@@ -36,27 +42,62 @@ const CLEANUP_GRACE: Duration = Duration::from_millis(100);
 /// The time after a deadline in which workers can still report why they failed.
 const REPORT_GRACE: Duration = Duration::from_millis(10);
 
-/// The replies to one request, each with the index of its node.
-type Votes<R> = Receiver<(usize, Result<R, Failure>)>;
+/// The index of a node, and its reply.
+type Vote<R> = (usize, Result<R, Failure>);
+
+/// The replies to one request.
+type Votes<R> = Receiver<Vote<R>>;
 
 /// Casts one node's vote.
 type Ballot<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
 
+/// The votes on one attempt to acquire a lock.
+#[derive(Default)]
+struct Election {
+    /// The nodes that have voted or failed.
+    voters: Vec<usize>,
+    grants: Vec<(usize, Grant)>,
+    refusals: Vec<(usize, Busy)>,
+    failures: Vec<Failure>,
+}
+
+impl Election {
+    fn record<R>(&mut self, node: usize, vote: Result<AcquireReply<R>, Failure>) {
+        self.voters.push(node);
+        match vote {
+            Ok(AcquireReply::Granted(grant)) => self.grants.push((node, grant)),
+            Ok(AcquireReply::Busy(busy)) => self.refusals.push((node, busy)),
+            Ok(AcquireReply::Done(_)) => {}
+            Err(failure) => self.failures.push(failure),
+        }
+    }
+
+    fn refusal_of(&self, node: usize) -> Option<&Busy> {
+        let (_, busy) = self.refusals.iter().find(|(voter, _)| *voter == node)?;
+        Some(busy)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Redlock {
     pub(super) description: Arc<str>,
+    /// Sorted by address.
     voters: Vec<Voter>,
+    queue: Queue,
     timeouts: Timeouts,
 }
 
 impl Redlock {
     pub(crate) fn new(urls: &[String], tls: &Tls, config: &NodeConfig) -> Result<Self> {
-        let endpoints = parse_voters(urls, tls)?;
+        let mut endpoints = parse_voters(urls, tls)?;
         if endpoints.is_empty() {
             return Err(Error::invalid("no Redlock node was specified"));
         }
+        let description = format!("Redlock {}", join_addresses(&endpoints)).into();
+        endpoints.sort_by_key(Endpoint::address);
         Ok(Self {
-            description: format!("Redlock {}", join_addresses(&endpoints)).into(),
+            description,
+            queue: Queue::default(),
             voters: endpoints
                 .into_iter()
                 .map(|endpoint| Voter::new(Node::new(endpoint, config), config))
@@ -65,49 +106,51 @@ impl Redlock {
         })
     }
 
-    /// Acquires the lock on a quorum. After any other result the caller must roll back.
-    pub(super) fn acquire<C: Claim>(
-        &self,
-        acquire: &Acquire<C>,
-        budget: Budget,
-    ) -> Result<AcquireReply<C::Reply>, Failure> {
+    /// Adds `votes` to `election` until they decide it.
+    fn collect<R>(&self, election: &mut Election, votes: &Votes<AcquireReply<R>>, budget: Budget) {
         let start = Instant::now();
-        check_supported(&acquire.keys)?;
-        let votes = self.ask_all(|voter, ballot| voter.acquire(acquire, budget, ballot));
-        let (mut grants, mut refusals, mut failures) = (Vec::new(), Vec::new(), Vec::new());
         let mut deadline = budget.deadline() + REPORT_GRACE;
-        while let Some((node, vote)) = recv_parked(&votes, Some(deadline)) {
-            match vote {
-                Ok(AcquireReply::Granted(grant)) => grants.push((node, grant)),
-                Ok(AcquireReply::Busy(busy)) => refusals.push(busy),
-                Ok(_) => {}
-                Err(failure) => failures.push(failure),
+        loop {
+            let (grants, refusals) = (election.grants.len(), election.refusals.len());
+            let failures = election.failures.len();
+            if grants >= self.quorum() || failures > self.minority() {
+                return;
             }
-            if grants.len() >= self.quorum() {
-                return self.agree_on_token(acquire, &grants, budget);
-            }
-            if failures.len() > self.minority() {
-                break;
-            }
-            if grants.len() + refusals.len() >= self.quorum() {
-                if refusals.len() + failures.len() > self.minority() {
-                    break;
+            if grants + refusals >= self.quorum() {
+                if refusals + failures > self.minority() {
+                    return;
                 }
                 // Only an acquire may give up on the deciding vote, because it can retry.
                 deadline = deadline.min(Instant::now() + start.elapsed() + STRAGGLER_GRACE);
             }
+            let Some((node, vote)) = recv_parked(votes, Some(deadline)) else {
+                return;
+            };
+            election.record(node, vote);
         }
-        if grants.len() + refusals.len() < self.quorum() {
-            return Err(self.no_quorum(failures));
+    }
+
+    /// Returns the result of `election`. Anything but a grant may leave votes to roll back.
+    fn conclude<C: Claim>(
+        &self,
+        acquire: &Acquire<C>,
+        election: &Election,
+        budget: Budget,
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
+        if election.grants.len() >= self.quorum() {
+            return self.agree_on_token(acquire, &election.grants, budget);
+        }
+        if election.grants.len() + election.refusals.len() < self.quorum() {
+            return Err(self.no_quorum(election.failures.clone()));
         }
 
-        let occupants = || refusals.iter().filter_map(|busy| busy.occupant.as_ref());
+        let refusals = || election.refusals.iter().map(|(_, busy)| busy);
+        let occupants = || refusals().filter_map(|busy| busy.occupant.as_ref());
         let occupant =
             occupants().find(|a| occupants().filter(|b| a.is_same(b)).count() >= self.quorum());
         Ok(AcquireReply::Busy(Busy {
             occupant: occupant.cloned(),
-            expires_in: refusals
-                .iter()
+            expires_in: refusals()
                 .map(|busy| busy.expires_in)
                 .max()
                 .unwrap_or_default(),
@@ -202,16 +245,22 @@ impl Redlock {
         self.tally(0, &self.broadcast(command, budget)?, budget)
     }
 
-    /// Returns the state that a quorum agrees on. If all nodes reply and there is none, the lock
-    /// is free.
+    /// Returns the state that a quorum agrees on, with the waiters of the queue's node. If all
+    /// nodes reply and there is no such state, the lock is free.
     pub(super) fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
         fn value(snapshot: &Snapshot) -> Option<&[u8]> {
             Some(&snapshot.leases.first()?.value)
         }
 
+        let start = Instant::now();
         let votes = self.broadcast(inspect, budget)?;
+        let mut queue = None;
         let (mut snapshots, mut failures) = (Vec::new(), Vec::new());
-        while let Some((_, vote)) = recv_parked(&votes, Some(budget.deadline() + REPORT_GRACE)) {
+        let deadline = budget.deadline() + REPORT_GRACE;
+        while let Some((node, vote)) = recv_parked(&votes, Some(deadline)) {
+            if node == QUEUE_NODE {
+                queue = Some(vote.clone());
+            }
             let mut snapshot = match vote {
                 Ok(snapshot) => snapshot,
                 Err(failure) => {
@@ -220,21 +269,23 @@ impl Redlock {
                 }
             };
             snapshots.push(snapshot.clone());
-            snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
-            if snapshots
+            let agreeing = snapshots
                 .iter()
-                .filter(|other| value(other) == value(&snapshot))
-                .count()
-                >= self.quorum()
-            {
-                return Ok(snapshot);
+                .filter(|other| value(other) == value(&snapshot));
+            if agreeing.count() < self.quorum() {
+                if snapshots.len() < self.voters.len() {
+                    continue;
+                }
+                snapshot.leases.clear();
             }
-            if snapshots.len() == self.voters.len() {
-                return Ok(Snapshot {
-                    leases: Vec::new(),
-                    ..snapshot
-                });
+            snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
+            if queue.is_none() && !inspect.is_from_holder {
+                queue = self.wait_for_queue_node(&votes, start, budget);
             }
+            if let Some(Ok(queue)) = queue {
+                (snapshot.waiters, snapshot.waiter_count) = (queue.waiters, queue.waiter_count);
+            }
+            return Ok(snapshot);
         }
         Err(self.no_quorum(failures))
     }
@@ -253,6 +304,11 @@ impl Redlock {
             .get(self.quorum() - 1)
             .copied()
             .ok_or_else(|| self.no_quorum(failures))
+    }
+
+    /// Returns the node that notifies waiters.
+    pub(super) fn queue_node(&self) -> &Node {
+        &self.voters[QUEUE_NODE].node
     }
 
     pub(super) fn nodes(&self) -> Vec<Arc<Node>> {
@@ -317,11 +373,7 @@ impl Redlock {
     ) -> Votes<R> {
         let (sender, votes) = bounded(self.voters.len());
         for node in nodes {
-            let sender = sender.clone();
-            send(
-                &self.voters[node],
-                Box::new(move |vote| drop(sender.send((node, vote)))),
-            );
+            send(&self.voters[node], ballot(&sender, node));
         }
         votes
     }
@@ -394,6 +446,11 @@ impl Redlock {
         }
         combined
     }
+}
+
+fn ballot<R: Send + 'static>(sender: &Sender<Vote<R>>, node: usize) -> Ballot<R> {
+    let sender = sender.clone();
+    Box::new(move |vote| drop(sender.send((node, vote))))
 }
 
 fn check_supported(keys: &Keys) -> Result<(), Failure> {

@@ -15,7 +15,7 @@ use super::config::{Budget, NodeConfig};
 use super::failure::{Failure, Limit};
 use super::node::Node;
 use crate::error::Delivery;
-use crate::protocol::{Acquire, AcquireReply, Claim, Command, Keys, Owner, Ownership};
+use crate::protocol::{Acquire, AcquireReply, Claim, Command, Keys, Owner, Ownership, Rollback};
 use crate::worker::{Inbox, Worker};
 
 /// Requests beyond this backlog fail immediately.
@@ -29,16 +29,41 @@ impl<R, F: FnOnce(Result<R, Failure>) + Send + 'static> Report<R> for F {}
 /// A request. It is called with an error if no worker accepted it.
 type Task = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
-/// The state of an acquire that may have left a lease on this node.
+/// What the acquires of one owner ID may have left on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Vote {
     /// The reply is outstanding.
     Expected,
     /// The request is queued behind others, so the node may be slow.
     Backlogged,
+    /// The node has nothing to clean up.
+    Refused,
+    /// The owner ID is in the node's queue, or the lock is reserved for it.
+    Queued,
     Granted,
-    /// The request failed, but the node may have applied it or may still do so.
-    Indeterminate,
+    /// A request failed, but the node may have applied it or may still do so.
+    Indeterminate {
+        /// Whether no earlier request can have left a lease or a reservation.
+        is_first: bool,
+    },
+}
+
+impl Vote {
+    /// Returns the state after a reply. A waiter may ask many times with one owner ID.
+    fn after<R>(self, result: &Result<AcquireReply<R>, Failure>, may_queue: bool) -> Self {
+        match (self, result) {
+            (Self::Indeterminate { .. }, _) => self,
+            (_, Err(failure)) if failure.delivery == Delivery::MaybeApplied => {
+                Self::Indeterminate {
+                    is_first: !matches!(self, Self::Queued | Self::Granted),
+                }
+            }
+            (_, Ok(AcquireReply::Granted(_))) => Self::Granted,
+            (_, Ok(_)) if may_queue => Self::Queued,
+            (Self::Queued | Self::Granted, _) => self,
+            _ => Self::Refused,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -75,43 +100,41 @@ impl Voter {
         budget: Budget,
         report: impl Report<AcquireReply<C::Reply>>,
     ) {
-        let is_idle = self.worker(&acquire.keys).sender().is_empty();
-        let vote = if is_idle {
+        let worker = self.worker(&acquire.keys);
+        let pending = if worker.sender().is_empty() {
             Vote::Expected
         } else {
             Vote::Backlogged
         };
         let (votes, owner) = (self.votes.clone(), acquire.owner);
-        votes.lock().insert(owner, vote);
+        let may_queue = acquire.channel.is_some();
+        votes.lock().entry(owner).or_insert(pending);
         // A poll would overtake the requests of this lock's worker.
         let acquire = Acquire {
             is_poll: false,
             ..acquire.clone()
         };
-        self.submit(acquire, budget, move |result| {
-            let vote = match &result {
-                Ok(AcquireReply::Granted(_)) => Some(Vote::Granted),
-                Err(failure) if failure.delivery == Delivery::MaybeApplied => {
-                    Some(Vote::Indeterminate)
-                }
-                _ => None,
-            };
-            let mut votes = votes.lock();
-            if votes.remove(&owner).is_some()
-                && let Some(vote) = vote
-            {
-                votes.insert(owner, vote);
+        let earlier = votes.clone();
+        let request = move |node: &Node| {
+            // Cleanup can account for only one request that may still arrive.
+            if matches!(earlier.lock().get(&owner), Some(Vote::Indeterminate { .. })) {
+                return Err(Failure::timed_out(&node.address(), Delivery::NotApplied));
             }
-            drop(votes);
+            node.execute(&acquire, budget)
+        };
+        self.run(worker, budget, request, move |result| {
+            if let Some(vote) = votes.lock().get_mut(&owner) {
+                *vote = vote.after(&result, may_queue);
+            }
             report(result);
         });
     }
 
-    /// Whether this node has granted the lock to `owner`, or is likely to do so in a moment.
+    /// Whether this node has granted the lock to `owner` or queued it, or is about to.
     pub(super) fn is_granting(&self, owner: Owner) -> bool {
         matches!(
             self.votes.lock().get(&owner),
-            Some(Vote::Granted | Vote::Expected)
+            Some(Vote::Granted | Vote::Expected | Vote::Queued)
         )
     }
 
@@ -127,13 +150,19 @@ impl Voter {
         let report = move |result: Result<Ownership, Failure>| {
             let vote = votes.lock().remove(&retry.owner());
             let is_done = match (vote, &result) {
-                (None, _) => true,
+                (None | Some(Vote::Refused), _) => true,
                 (Some(_), Err(_)) => false,
                 // The acquire may still be on its way.
-                (Some(Vote::Indeterminate), Ok(ownership)) => *ownership == Ownership::Held,
+                (Some(Vote::Indeterminate { is_first }), Ok(ownership)) => {
+                    is_first && *ownership == Ownership::Held
+                }
                 (Some(_), Ok(_)) => true,
             };
-            if !is_done {
+            if let (Some(Vote::Queued), Cleanup::Release(release)) = (vote, &retry) {
+                // The holder bypassed this node's queue, and only a rollback leaves it.
+                let (keys, owner) = (release.keys.clone(), release.owner);
+                background.submit(Cleanup::Rollback(Rollback { keys, owner }), None);
+            } else if !is_done {
                 background.submit(retry, None);
             }
             report(result);
@@ -152,6 +181,17 @@ impl Voter {
         report: impl Report<C::Reply>,
     ) {
         let worker = self.worker(command.keys());
+        let request = move |node: &Node| node.execute(&command, budget);
+        self.run(worker, budget, request, report);
+    }
+
+    fn run<R>(
+        &self,
+        worker: &Worker<Task>,
+        budget: Budget,
+        request: impl FnOnce(&Node) -> Result<R, Failure> + Send + 'static,
+        report: impl Report<R>,
+    ) {
         let (node, pending) = (self.node.clone(), self.background.clone());
         let timeout = budget.io_timeout();
         let start_by = Instant::now() + timeout;
@@ -161,7 +201,7 @@ impl Voter {
                     let failure = Failure::timed_out(&node.address(), Delivery::NotApplied);
                     return Err(failure.with_limit(Limit::Io(timeout)));
                 }
-                node.execute(&command, budget)
+                request(&node)
             }));
             drop(pending);
         });

@@ -52,7 +52,14 @@ pub(crate) struct Acquire<C> {
     pub(crate) claim: C,
 }
 
-impl<C> Acquire<C> {
+impl<C: Clone> Acquire<C> {
+    pub(crate) fn without_queueing(&self) -> Self {
+        Self {
+            channel: None,
+            ..self.clone()
+        }
+    }
+
     /// Calls `script` with the arguments that all claims share. A claim may append more.
     pub(super) fn invoke(&self, script: &'static Script) -> Invocation {
         let mut keys = self.keys.all();

@@ -11,7 +11,8 @@ use super::local_queue::{CONTENDED_LOCALLY, Outage, Turn};
 use super::request::{AcquireRequest, Acquisition, Admission};
 use super::wait_state::{Action, Reason, Setback, WaitState};
 use crate::backend::{
-    BlockingConnection, Budget, Cause, Cleanup, Failure, Notifications, Subscription, Wakeup,
+    BlockingConnection, Budget, Cause, Cleanup, Failure, Notifications, Subscription, Ticket,
+    Wakeup,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
@@ -28,7 +29,8 @@ pub(super) struct Waiter<'a, C> {
     turn: &'a Turn,
     command: Acquire<C>,
     state: WaitState,
-    /// `None` if the caller does not wait or the backend has no queue.
+    ticket: Ticket,
+    /// `None` if the caller does not wait.
     queue: Option<(&'a Subscription, Notifications)>,
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
@@ -52,8 +54,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         turn: &'a Turn,
     ) -> Self {
         let config = &client.backend.config;
-        let subscription = client.backend.subscription.as_ref();
-        let subscription = subscription.filter(|_| !call.deadline.is_immediate);
+        let subscription = (!call.deadline.is_immediate).then_some(&client.backend.subscription);
         let owner = Owner::generate(request.mode);
         let mut state = WaitState::new(call.deadline);
         state.was_busy = turn.has_waited;
@@ -75,6 +76,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 claim,
             },
             state,
+            ticket: Ticket::new(turn.head.is_none(), call.deadline.at),
             queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
             delivery: Delivery::NotApplied,
             attempts: 0,
@@ -106,9 +108,14 @@ impl<'a, C: Claim> Waiter<'a, C> {
             self.command.may_block = self.may_block();
             let (budget, sent_at) = (self.budget(lease.max_round_trip()), clock.now());
             let reply = match self.blocking.take() {
-                None => backend.acquire(&self.command, budget),
+                None => backend.acquire(&self.command, &mut self.ticket, budget),
                 Some(connection) => {
-                    let reply = backend.acquire_blocking(connection, &self.command, budget);
+                    let reply = backend.acquire_blocking(
+                        connection,
+                        &self.command,
+                        &mut self.ticket,
+                        budget,
+                    );
                     // A block cannot be interrupted, because its claim must precede the rollback.
                     self.call.check_cancelled()?;
                     reply
@@ -239,10 +246,12 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
     fn shorten(&self, mut delay: Duration, latency: Duration) -> Duration {
         delay = delay.min(self.time_until_expiry().unwrap_or(delay));
-        let Some((subscription, _)) = &self.queue else {
+        if let Some(retry_in) = self.ticket.retry_in {
+            delay = delay.min(retry_in);
+        } else if !self.is_queued() {
             return delay.min(jittered_backoff(self.attempts, latency));
-        };
-        if !subscription.is_subscribed() && self.last_error.is_none() {
+        }
+        if !self.client.backend.subscription.is_subscribed() && self.last_error.is_none() {
             delay = delay.min(FAST_POLL_INTERVAL);
         }
         delay
@@ -299,6 +308,11 @@ impl<'a, C: Claim> Waiter<'a, C> {
         self.has_blocked
     }
 
+    /// Whether the waiter can expect a notification. A partial grant is rolled back instead.
+    fn is_queued(&self) -> bool {
+        self.queue.is_some() && !self.last_busy.as_ref().is_some_and(|busy| busy.is_partial)
+    }
+
     /// Returns when to poll for the end of the current lease or cooldown, which the server does not
     /// announce. That time is unknown after a failure or a split vote.
     fn time_until_expiry(&self) -> Option<Duration> {
@@ -307,7 +321,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             .as_ref()
             .filter(|busy| busy.occupant.is_some() && self.last_error.is_none())?;
         let expiry = busy.expires_in + Duration::from_millis(1);
-        Some(if busy.is_head || self.queue.is_none() {
+        Some(if busy.is_head || !self.is_queued() {
             expiry
         } else {
             expiry.max(FAST_POLL_INTERVAL)

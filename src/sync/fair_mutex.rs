@@ -7,7 +7,9 @@ use super::MutexGuard;
 use crate::Mutex;
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
-use crate::error::{Error, ErrorKind, Result};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::Result;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, MutexClaim};
 use crate::raw::{Queueing, RawLock};
@@ -24,7 +26,8 @@ use crate::wait::Wait;
 /// which costs throughput when threads of one process contend. A crashed or paused waiter stalls
 /// the queue for up to four seconds before it is skipped.
 ///
-/// Redlock has no shared queue and does not support this type.
+/// On [Redlock](crate::guide::servers#redlock), one node keeps the queue. While that node is
+/// unavailable, the mutex still works but is not fair.
 ///
 /// # Examples
 ///
@@ -79,7 +82,7 @@ impl FairMutex {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Unsupported`] on Redlock. Other errors are the same as for [`Mutex::lock`].
+    /// Same as [`Mutex::lock`].
     pub fn lock(&self) -> Result<MutexGuard> {
         self.lock_with(Wait::forever())
     }
@@ -122,15 +125,6 @@ impl FairMutex {
     /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
-        if self.raw.client.backend.is_redlock() {
-            let error = Error::new(
-                ErrorKind::Unsupported,
-                "Redlock does not support fair locks",
-            );
-            return Err(error
-                .with_hint("use a Mutex, or a standalone, Sentinel or Cluster deployment")
-                .for_lock(self.name()));
-        }
         let raw = self.raw.lock(MutexClaim, Queueing::Server, &wait.into())?;
         Ok(MutexGuard::new(raw))
     }

@@ -34,7 +34,7 @@ const MAX_LOCKS: usize = 64;
 ///
 /// # Fairness
 ///
-/// Each mutex has a FIFO queue, so a caller cannot starve, except on Redlock, which has no queues.
+/// Each mutex has a FIFO queue, so a caller cannot starve.
 ///
 /// # Examples
 ///

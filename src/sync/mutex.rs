@@ -29,10 +29,9 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 ///
 /// # Fairness
 ///
-/// Clients acquire the mutex in FIFO order, except on Redlock, which has no wait queue. To improve
-/// throughput, threads that share a [`Client`] may hand the lock to each other for [up to 10
-/// ms](ClientBuilder::local_handoff) before yielding to other clients. Use [`FairMutex`] for FIFO
-/// order among all threads.
+/// Clients acquire the mutex in FIFO order. To improve throughput, threads that share a [`Client`]
+/// may hand the lock to each other for [up to 10 ms](ClientBuilder::local_handoff) before yielding
+/// to other clients. Use [`FairMutex`] for FIFO order among all threads.
 ///
 /// # Differences from [`std::sync::Mutex`]
 ///

@@ -37,7 +37,6 @@ pub use server::Server;
 
 use std::time::Duration;
 
-use crate::backend::Subscription;
 use crate::raw::deadlock;
 use crate::{Client, Error};
 
@@ -58,10 +57,7 @@ pub fn entries(client: &Client) -> usize {
     let backend = &client.inner.backend;
     client.inner.local_queues.len()
         + deadlock::entries(&backend.description)
-        + backend
-            .subscription
-            .as_ref()
-            .map_or(0, Subscription::waiting)
+        + backend.subscription.waiting()
 }
 
 /// Returns the number of threads that are queued behind another thread of `client`.

@@ -221,11 +221,10 @@ impl<'a> Worker<'a> {
     fn mixed(&mut self) -> Result<()> {
         let mut names = ["mutex:a", "mutex:b", "mutex:c"];
         fastrand::shuffle(&mut names);
-        let has_queue = self.process.config.endpoints.has_queue();
         match fastrand::u8(..4) {
             0 => self.multi_mutex([names[0], names[1]]),
             1 => self.lock(LockType::Reentrant, names[0]),
-            2 if has_queue => self.lock(LockType::Fair, names[0]),
+            2 => self.lock(LockType::Fair, names[0]),
             _ => self.lock(LockType::Mutex, names[0]),
         }
     }

@@ -95,7 +95,7 @@ fn cancellation_ends_current_and_future_waits(env: Env) -> TestResult {
     ] {
         let lock = env.kind.of(client, "job");
         let waiter = Contender::with(&lock, method.clone());
-        env.wait_until_blocked(client);
+        env.wait_until_blocked();
         token.cancel();
         assert_err(within(secs(10), || waiter.join()), Cancelled);
         eventually("the queue is empty", || env.rival.waiters() == 0);

@@ -9,7 +9,7 @@ pub(crate) use rstest::rstest;
 pub(crate) use rstest_reuse::{apply, template};
 pub(crate) use test_support::prelude::*;
 
-// Redlock supports only the lock types that need no server-side queue.
+// Redlock supports only mutexes.
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
@@ -46,6 +46,7 @@ pub(crate) use test_support::prelude::*;
 #[case::cluster_semaphore_many(Env::start::<Cluster>(LockType::Permits))]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
 #[case::redlock_reentrant_mutex(Env::start::<Redlock>(LockType::Reentrant))]
+#[case::redlock_fair_mutex(Env::start::<Redlock>(LockType::Fair))]
 fn all_combinations(#[case] env: Env) {}
 
 #[template]
@@ -89,7 +90,7 @@ pub(crate) struct Env {
     pub rival: AnyLock,
     /// Authenticates as `restricted:secret`, an ACL user that the test must create.
     pub restricted: ClientBuilder,
-    pub has_queue: bool,
+    pub is_redlock: bool,
     pub outage: ErrorKind,
     pub commands_per_acquire: usize,
     spec: String,
@@ -109,7 +110,7 @@ impl Env {
             rival: kind.conflicting().of(&direct, "job"),
             direct,
             restricted: servers.builder_as("restricted", "secret"),
-            has_queue: T::HAS_QUEUE,
+            is_redlock: T::IS_REDLOCK,
             outage: T::OUTAGE_ERROR,
             commands_per_acquire: T::COMMANDS,
             spec: servers.spec(),
@@ -159,17 +160,10 @@ impl Env {
         (!self.kind.is_shared()).then(|| holder.fencing_token().get())
     }
 
-    /// Waits until `client` is blocked on `job`.
+    /// Waits until a client is queued for `job`.
     #[track_caller]
-    pub(crate) fn wait_until_blocked(&self, client: &Client) {
-        eventually("a client waits", || {
-            if self.has_queue {
-                self.rival.waiters() >= 1
-            } else {
-                // The second entry appears once a node has reported contention.
-                entries(client) > 1
-            }
-        });
+    pub(crate) fn wait_until_blocked(&self) {
+        eventually("a client waits", || self.rival.waiters() >= 1);
     }
 
     /// Spawns a process whose entry point calls [`child_env`].

@@ -18,7 +18,7 @@ fn inspect_reports_the_holder_and_waiters(env: Env) -> TestResult {
 
     let labeled = env.builder().label("settle").build()?;
     // The server shares this machine's clock, which Redlock nodes round down to 10 ms.
-    let before = SystemTime::now() - ms(if env.has_queue { 2 } else { 10 });
+    let before = SystemTime::now() - ms(if env.is_redlock { 10 } else { 2 });
     let guard = env.kind.of(&labeled, "job").lock()?;
     let token = Some(guard.fencing_token());
     let (held, permits) = match env.kind {
@@ -44,7 +44,6 @@ fn inspect_reports_the_holder_and_waiters(env: Env) -> TestResult {
 
     let waiters = [&env.rival; 2].map(Contender::spawn);
     let queued = match env.kind {
-        _ if !env.has_queue => 0,
         // The threads of one client share a place in the queue.
         LockType::Mutex | LockType::Reentrant => 1,
         _ => 2,
@@ -77,7 +76,7 @@ fn metrics_are_counted_per_client(env: Env) -> TestResult {
     let holder = env.rival.lock()?;
     assert_err(try_contend(&env.lock), WouldBlock);
     let waiter = Contender::spawn(&env.lock);
-    env.wait_until_blocked(&env.client);
+    env.wait_until_blocked();
     holder.unlock()?;
     waiter.join()?;
     assert_eq!(counts(&env.client), (4, 1, 0));

@@ -82,7 +82,7 @@ fn foreign_data_in_the_record_or_queue_is_a_key_conflict(env: Env) {
 fn wait_fails_when_the_key_becomes_persistent(env: Env) {
     assert_preserved(&env, "job", "SET KEY foreign PX 60000", || {
         let waiter = Contender::spawn(&env.lock);
-        env.wait_until_blocked(&env.client);
+        env.wait_until_blocked();
         env.query::<()>("PERSIST job");
         assert_err(within(secs(10), || waiter.join()), KeyConflict);
     });

@@ -166,7 +166,7 @@ fn force_unlock_revokes_the_holder_and_admits_a_waiter(env: Env) -> TestResult {
     assert!(!env.lock.force_unlock()?);
     let guard = env.named("job").with_ttl(secs(3)).lock()?;
     let waiter = Contender::spawn(&env.rival);
-    env.wait_until_blocked(&env.direct);
+    env.wait_until_blocked();
     assert!(env.rival.force_unlock()?);
     assert_eq!(abandoned_token(&waiter.join()?), env.crash_token(&guard));
     wait_until_ended(&guard);

@@ -191,7 +191,7 @@ fn deadline_holds_when_the_server_is_unresponsive(env: Env) -> TestResult {
     let holder = env.rival.lock()?;
     let start = Instant::now();
     let waiter = Contender::with(&env.lock, AcquireMethod::For(ms(2400)));
-    env.wait_until_blocked(&env.client);
+    env.wait_until_blocked();
     env.proxy().black_hole(true);
     assert_err_in(waiter.join(), &[env.outage, TimedOut]);
     assert_in_time(start.elapsed(), ms(2400), "while queued");

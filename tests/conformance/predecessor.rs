@@ -67,7 +67,7 @@ fn killed_holder_is_replaced_after_its_ttl(env: Env) -> TestResult {
     let info = env.lock.inspect()?;
     assert_eq!(info.holders[0].label.as_deref(), Some("victim"));
     let waiter = Contender::spawn(&env.rival);
-    env.wait_until_blocked(&env.direct);
+    env.wait_until_blocked();
     child.kill();
     let next = within(CHILD_TTL + secs(2), || waiter.join())?;
     if env.kind.is_shared() {
@@ -114,7 +114,7 @@ fn killed_waiter_does_not_hide_a_panic(env: Env) -> TestResult {
     let token = (!env.rival.kind.is_shared()).then(|| guard.fencing_token().get());
     let mut child = env.spawn(hold_lock);
     eventually("the child waits", || {
-        env.calls("acquire", "job") > 0 && env.rival.waiters() == u64::from(env.has_queue)
+        env.calls("acquire", "job") > 0 && env.rival.waiters() == 1
     });
     child.kill();
     eventually("it disconnects", || env.proxy().connections() == 0);
@@ -207,7 +207,7 @@ fn waiting_multi_mutex_rolls_back_when_it_loses_a_lock(env: Env) -> TestResult {
     let _blocker = env.rival.lock()?;
     let multi = env.client.multi_mutex(["a", "b", "job"]).with_ttl(secs(3));
     let waiter = thread::spawn(move || multi.lock().map(drop));
-    env.wait_until_blocked(&env.client);
+    env.wait_until_blocked();
     assert!(env.direct.mutex("a").force_unlock()?);
     let result = within(TIMEOUT, || join_thread(waiter));
     assert_eq!(assert_lost(result, LossReason::Revoked).name(), Some("a"));

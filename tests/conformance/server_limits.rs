@@ -50,7 +50,7 @@ fn waiters_poll_when_channels_are_denied(env: Env) -> TestResult {
     for client in [&env.restricted.clone().build()?, &env.direct] {
         let guard = env.rival.kind.of(&holder, "job").lock()?;
         let waiter = Contender::spawn(&env.kind.of(client, "job"));
-        env.wait_until_blocked(client);
+        env.wait_until_blocked();
         guard.unlock()?;
         within(secs(4), || waiter.join())?;
         assert_eq!((entries(client), holder.metrics().release_errors), (0, 0));

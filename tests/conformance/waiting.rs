@@ -7,15 +7,14 @@ use std::collections::BTreeSet;
 
 use crate::fixture::*;
 
-/// redisson#1763, #763. Missed notifications would cost at least 750 ms per round. Redlock has no
-/// notifications, and must be as fast by retrying.
+/// redisson#1763, #763. Missed notifications would cost at least 750 ms per round.
 #[apply(all_combinations)]
 fn release_wakes_a_waiter_promptly(env: Env) -> TestResult {
     let mut latency = Duration::ZERO;
     for _ in 0..30 {
         let holder = env.rival.lock()?;
         let waiter = Contender::with(&env.lock, AcquireMethod::Blocking);
-        env.wait_until_blocked(&env.client);
+        env.wait_until_blocked();
         holder.unlock()?;
         latency += timed(|| waiter.join().unwrap()).0;
     }
@@ -52,7 +51,7 @@ fn wait_can_outlast_the_ttl(env: Env) -> TestResult {
     let holder = env.rival.clone().with_ttl(ms(1500)).lock()?;
     let waiter = Contender::with(&env.kind.of(&client, "job"), AcquireMethod::Blocking);
     wait_for_renewals(&env.direct, 6);
-    assert_eq!(env.rival.waiters(), u64::from(env.has_queue));
+    assert_eq!(env.rival.waiters(), 1);
     assert!(waiter.is_waiting());
     let token = holder.fencing_token();
     holder.unlock()?;

@@ -1,6 +1,7 @@
 //! Redlock over several nodes: quorums, contention, fencing tokens, and cleanup.
 
 mod cleanup;
+mod queue;
 mod slow_nodes;
 
 use std::collections::HashSet;
@@ -35,7 +36,7 @@ fn lock_is_stored_on_all_nodes_and_needs_a_strict_majority() -> TestResult {
     try_each(1..=4, |nodes| {
         let (redlock, other) = start(nodes);
         let client = redlock.builder().ttl(secs(6)).build()?;
-        for kind in [LockType::Mutex, LockType::Reentrant] {
+        for kind in [LockType::Mutex, LockType::Reentrant, LockType::Fair] {
             let guard = kind.of(&client, "job").lock()?;
             wait_for_copies(&redlock, nodes);
             assert!(other.mutex("job").inspect()?.is_locked());
@@ -109,11 +110,10 @@ fn replica_does_not_vote() -> TestResult {
 }
 
 #[test]
-fn queued_and_counted_locks_are_unsupported() {
+fn jobs_and_counted_locks_are_unsupported() {
     let redlock = RedlockFixture::quarantined(1);
     let semaphore = redlock.client().semaphore("job", 2);
     for result in [
-        redlock.client().fair_mutex("job").try_lock().map(drop),
         redlock.client().job("job").begin(Wait::forever()).map(drop),
         semaphore.try_acquire().map(drop),
         semaphore.set_permits(3),

@@ -7,7 +7,7 @@ fn acquire_requires_a_quorum() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let mutex = redlock.client().mutex("job");
     redlock.nodes[0].query::<()>("SET job foreign PX 60000");
-    mutex.lock()?.unlock()?;
+    mutex.try_lock()?.unlock()?;
     redlock.nodes[1].query::<()>("SET job foreign PX 60000");
     assert_err(mutex.try_lock(), WouldBlock);
     Ok(())

@@ -68,10 +68,6 @@ impl Endpoints {
             Topology::Redlock => builder.redlock(urls),
         }
     }
-
-    pub(crate) fn has_queue(&self) -> bool {
-        self.topology != Topology::Redlock
-    }
 }
 
 pub(crate) struct Deployment {

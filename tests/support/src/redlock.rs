@@ -6,6 +6,7 @@ use crate::prelude::*;
 
 /// Independent Redlock nodes, each behind its own proxy.
 pub struct RedlockFixture {
+    /// Sorted by the address of the proxy, so the first node keeps the queue.
     pub nodes: Vec<ProxiedServer>,
 }
 
@@ -19,9 +20,9 @@ impl RedlockFixture {
 
     /// Starts nodes that are still in restart quarantine.
     pub fn quarantined(count: usize) -> RedlockFixture {
-        RedlockFixture {
-            nodes: (0..count).map(|_| ProxiedServer::start()).collect(),
-        }
+        let mut nodes: Vec<_> = (0..count).map(|_| ProxiedServer::start()).collect();
+        nodes.sort_by_key(|node| node.proxy.url());
+        RedlockFixture { nodes }
     }
 
     pub fn builder(&self) -> ClientBuilder {

@@ -13,8 +13,8 @@ pub trait Topology: Sized + Sync {
     /// Number of commands that an uncontended acquire sends.
     const COMMANDS: usize = 1;
 
-    /// Whether waiters are queued on the server.
-    const HAS_QUEUE: bool = true;
+    /// Whether this is Redlock, which supports only mutexes and has a coarse clock.
+    const IS_REDLOCK: bool = false;
 
     /// The error reported when no server is reachable.
     const OUTAGE_ERROR: ErrorKind = ErrorKind::Unavailable;
@@ -216,7 +216,7 @@ impl Topology for Cluster {
 pub struct Redlock(ProxiedServer);
 
 impl Topology for Redlock {
-    const HAS_QUEUE: bool = false;
+    const IS_REDLOCK: bool = true;
     const OUTAGE_ERROR: ErrorKind = ErrorKind::Quorum;
 
     fn with_args<const N: usize>(args: [&str; N]) -> Redlock {

@@ -33,6 +33,10 @@ local function acquire(
   end
 
   -- The lock is free, reserved for the caller, or already granted to it by an earlier call.
+  if value == owner then
+    -- A repeated call may arrive late, and must not shorten a lease that has been extended.
+    ttl_ms = math.max(ttl_ms, redis.call('PTTL', lock))
+  end
   if value then
     -- Redis allows this write when out of memory, and then the ones that follow.
     redis.call('PEXPIRE', lock, ttl_ms)

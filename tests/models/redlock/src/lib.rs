@@ -15,6 +15,8 @@
 //! rolls back a lost grant, and whether it reuses an owner ID. Breaking either in the library makes
 //! a search fail.
 //!
+//! The wait queue needs no model: it only delays, refuses or repeats requests, as the network does.
+//!
 //! The model does not cover clock jumps or drift, keys deleted by an operator, or an acquire that
 //! arrives after its final rollback and is left to expire.
 #![cfg(test)]
