@@ -92,7 +92,7 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
         suggested_method: error.suggested_method(),
     };
     let try_lock = |name: String| {
-        let lock = RawLock::new(client, name.into(), LockKind::Mutex);
+        let lock = RawLock::new(client, name, LockKind::Mutex);
         lock.lock(MutexClaim, Queueing::Server, &Wait::immediate())
     };
     // Each name leaves a record for an hour, so a fixed one is preferred. That it is held proves
