@@ -30,7 +30,20 @@ const TIMER: u64 = 0;
 /// One group of clients' path to its servers.
 pub(crate) struct Link {
     pub(crate) urls: Vec<String>,
-    requests: Option<Arc<AtomicU64>>,
+    counters: Option<Arc<Counters>>,
+}
+
+#[derive(Default)]
+struct Counters {
+    requests: AtomicU64,
+    commands: AtomicU64,
+}
+
+/// What the clients have sent. A pipeline is one request with several commands.
+#[derive(Clone, Copy)]
+pub(crate) struct Traffic {
+    pub(crate) requests: f64,
+    pub(crate) commands: f64,
 }
 
 impl Link {
@@ -39,35 +52,34 @@ impl Link {
         let Some(relay) = relay else {
             return Ok(Self {
                 urls: servers.iter().map(Server::url).collect(),
-                requests: None,
+                counters: None,
             });
         };
-        let (mut urls, requests) = (Vec::new(), Arc::new(AtomicU64::new(0)));
+        let (mut urls, counters) = (Vec::new(), Arc::<Counters>::default());
         for server in servers {
             let listener = TcpListener::bind("127.0.0.1:0")?;
             urls.push(format!("redis://{}/", listener.local_addr()?));
-            let (relay, requests, port) = (relay.clone(), requests.clone(), server.port());
+            let (relay, counters, port) = (relay.clone(), counters.clone(), server.port());
             thread::spawn(move || {
                 for client in listener.incoming().flatten() {
                     // On failure, the client sees its connection close, as if the server were down.
-                    let _ = relay.add(client, port, requests.clone());
+                    let _ = relay.add(client, port, counters.clone());
                 }
             });
         }
         Ok(Self {
             urls,
-            requests: Some(requests),
+            counters: Some(counters),
         })
     }
 
-    /// Returns the number of commands that the clients have sent, if a relay counts them.
-    pub(crate) fn requests(&self) -> Option<u64> {
-        Some(self.requests.as_ref()?.load(Ordering::Relaxed))
-    }
-
-    /// Returns the increase over an earlier result of [`Self::requests`].
-    pub(crate) fn requests_since(&self, earlier: Option<u64>) -> Option<f64> {
-        Some((self.requests()? - earlier?) as f64)
+    /// Returns the traffic since the last call, if a relay counts it.
+    pub(crate) fn take_traffic(&self) -> Option<Traffic> {
+        let counters = self.counters.as_ref()?;
+        Some(Traffic {
+            requests: counters.requests.swap(0, Ordering::Relaxed) as f64,
+            commands: counters.commands.swap(0, Ordering::Relaxed) as f64,
+        })
     }
 
     /// Returns the round-trip times of a series of `PING`s, in milliseconds.
@@ -102,7 +114,7 @@ struct Connection {
     client: TcpStream,
     server: TcpStream,
     parser: RequestParser,
-    requests: Arc<AtomicU64>,
+    counters: Arc<Counters>,
 }
 
 struct Chunk {
@@ -131,7 +143,7 @@ impl Relay {
         self.state.lock().delay = delay;
     }
 
-    fn add(&self, client: TcpStream, port: u16, requests: Arc<AtomicU64>) -> io::Result<()> {
+    fn add(&self, client: TcpStream, port: u16, counters: Arc<Counters>) -> io::Result<()> {
         let server = TcpStream::connect(("127.0.0.1", port))?;
         let mut state = self.state.lock();
         state.last_id += 1;
@@ -145,7 +157,7 @@ impl Relay {
             client,
             server,
             parser: RequestParser::default(),
-            requests,
+            counters,
         };
         state.connections.insert(id, connection);
         Ok(())
@@ -191,7 +203,9 @@ impl Relay {
             epoll::delete(&self.epoll, &connection.client)?;
         }
         let count = connection.parser.count(&buffer[..length]);
-        connection.requests.fetch_add(count, Ordering::Relaxed);
+        let Counters { requests, commands } = &*connection.counters;
+        requests.fetch_add(u64::from(count > 0), Ordering::Relaxed);
+        commands.fetch_add(count, Ordering::Relaxed);
         state.in_flight.push_back(Chunk {
             due,
             connection: id,

@@ -89,6 +89,7 @@ pub(crate) enum Metric {
     LongestWait,
     HandoffLatency,
     RequestsPerLock,
+    CommandsPerLock,
     Requests,
     Commands,
     ServerCpu,
@@ -234,9 +235,10 @@ impl Subject {
         self.block_waiters(CLIENTS - 1, &name, &format!("run {name} 0 0 0"))?;
         sleep(Duration::from_millis(100));
         let before: redis::InfoDict = redis::cmd("INFO").query(&mut connection)?;
-        let (start, sent) = (Instant::now(), self.standalone.link.requests());
+        self.standalone.link.take_traffic();
+        let start = Instant::now();
         sleep(duration);
-        let requests = self.standalone.link.requests_since(sent);
+        let traffic = self.standalone.link.take_traffic();
         let after: redis::InfoDict = redis::cmd("INFO").query(&mut connection)?;
         let seconds = start.elapsed().as_secs_f64();
         self.standalone.workers[0].call("unlock")?;
@@ -253,8 +255,8 @@ impl Subject {
             (Metric::Commands, commands / seconds),
             (Metric::ServerCpu, cpu * 100.0 / seconds),
         ]);
-        if let Some(requests) = requests {
-            measurement.insert(Metric::Requests, requests / seconds);
+        if let Some(traffic) = traffic {
+            measurement.insert(Metric::Requests, traffic.requests / seconds);
         }
         Ok(measurement)
     }
@@ -339,13 +341,14 @@ impl Group {
         duration: Duration,
         work: Duration,
     ) -> Result<(History, Measurement)> {
-        let sent = self.link.requests();
+        self.link.take_traffic();
         let history = workload::run(&mut self.workers[..count], duration, work, work)?;
         let throughput = f64::from(history.counts.iter().sum::<u32>()) / duration.as_secs_f64();
         let mut measurement = Measurement::from([(Metric::Throughput, throughput)]);
-        if let Some(requests) = self.link.requests_since(sent) {
+        if let Some(traffic) = self.link.take_traffic() {
             let locks = history.samples.len() as f64;
-            measurement.insert(Metric::RequestsPerLock, requests / locks);
+            measurement.insert(Metric::RequestsPerLock, traffic.requests / locks);
+            measurement.insert(Metric::CommandsPerLock, traffic.commands / locks);
         }
         Ok((history, measurement))
     }
