@@ -79,7 +79,8 @@ fn enqueue_future_waiter(server: &ProxiedServer) {
 fn mutex_format_is_stable() -> TestResult {
     let server = ProxiedServer::start();
     let client = server.builder().label("50% off").build()?;
-    let mutex = client.fair_mutex("a").with_ttl(HOUR);
+    // With a fixed lease, the waiter's entry does not depend on the latency.
+    let mutex = client.fair_mutex("a").with_options(fixed_lease(HOUR));
     let guard = mutex.lock()?;
     let waiter = enqueue(&server, &mutex, |mutex| {
         let _guard = mutex.lock();
