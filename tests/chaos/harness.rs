@@ -22,7 +22,8 @@ const WORKERS: usize = 3;
 const WORKER_WITHOUT_HANDLERS: usize = 1;
 /// Keeps requests in flight for long enough that signals interrupt them.
 const LATENCY_UNDER_SIGNALS: Duration = ms(10);
-const LONGER_THAN_TTL: Duration = TTL.saturating_add(ms(250));
+/// A lease has certainly expired this long after its TTL.
+const EXPIRY_MARGIN: Duration = ms(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
@@ -73,6 +74,11 @@ pub(crate) struct Harness {
     workloads: Vec<Workload>,
     tick: Duration,
     message_faults: Vec<RuleHandle>,
+    block_faults: Vec<RuleHandle>,
+    /// Counts the `BLPOP`s that no fault hits.
+    blocks: Vec<RuleHandle>,
+    /// The lowest latency of the proxies.
+    base_latency: Duration,
     /// The latency of the proxies between faults.
     latency: Duration,
     deployment: Deployment,
@@ -91,13 +97,18 @@ impl Harness {
     pub(crate) fn start(topology: Topology, workloads: &[Workload], tick: Duration) -> Self {
         let dir = TempDir::with_prefix("chaos-").unwrap();
         let deployment = Deployment::start(topology, dir.path());
+        let proxies = || deployment.proxies.values();
         let mut this = Self {
             rng: Rng::with_seed(seed()),
             workers: Vec::new(),
             spawned: 0,
             workloads: workloads.to_vec(),
             tick,
-            message_faults: deployment.proxies.values().flat_map(degrade).collect(),
+            message_faults: proxies().flat_map(degrade).collect(),
+            block_faults: proxies().flat_map(degrade_blocks).collect(),
+            // The oldest rule wins, so these come last.
+            blocks: proxies().map(watch_blocks).collect(),
+            base_latency: Duration::ZERO,
             latency: Duration::ZERO,
             deployment,
             faults: BTreeMap::new(),
@@ -128,6 +139,12 @@ impl Harness {
         let child = Child::builder(worker::main).arg(config).spawn();
         child.wait_for("ready", RECOVERY_TIMEOUT);
         child
+    }
+
+    /// Slows down the proxies for the rest of the run.
+    pub(crate) fn set_base_latency(&mut self, latency: Duration) {
+        (self.base_latency, self.latency) = (latency, latency);
+        self.deployment.set_latency(latency);
     }
 
     /// Lets the workers run with no faults other than those of individual messages. Returns whether
@@ -161,8 +178,9 @@ impl Harness {
         let duration = ms(self.rng.u64(100..1000));
         let needs_holder = matches!(fault, KillHolder | PauseHolder) || fault >= Failover;
         let thread = self.rng.usize(..self.workloads.len());
+        let ttl = self.workloads[thread].ttl();
         let has_holder =
-            needs_holder && wait_for_holder(&mut self.workers[index], thread).is_some();
+            needs_holder && wait_for_holder(&mut self.workers[index], thread, ttl).is_some();
         let fault = match (fault, has_holder) {
             (KillHolder, false) => KillWorker,
             (PauseHolder, false) => PauseWorker,
@@ -178,14 +196,14 @@ impl Harness {
                 self.errors.extend(stderr.lines().map(String::from));
             }
             PauseWorker => pause_worker(&self.workers[index], 2 * duration),
-            PauseHolder => pause_worker(&self.workers[index], LONGER_THAN_TTL),
+            PauseHolder => pause_worker(&self.workers[index], ttl + EXPIRY_MARGIN),
             Signals => took_effect = self.send_signals(duration, signals::notify),
             StopAndContinue => {
                 took_effect = self.send_signals(duration, signals::stop_and_continue)
             }
             MovingPartition => took_effect = self.move_partition(index, thread),
             Latency => took_effect = self.add_latency(duration),
-            _ => took_effect = self.inject_into_server(fault, duration),
+            _ => took_effect = self.inject_into_server(fault, duration, ttl),
         }
         if took_effect {
             *self.faults.entry(fault).or_default() += 1;
@@ -204,7 +222,7 @@ impl Harness {
         }
         self.deployment.wait_for_free_mutexes();
         self.deployment.move_partition([nodes[0], nodes[1]], || {
-            let lock = wait_for_holder(&mut self.workers[index], thread);
+            let lock = wait_for_holder(&mut self.workers[index], thread, TTL);
             for worker in &mut self.workers {
                 worker.send_line("work");
             }
@@ -224,20 +242,23 @@ impl Harness {
 
     /// Returns whether the workers sent requests over the slow links.
     fn add_latency(&mut self, duration: Duration) -> bool {
-        let (deployment, latency) = (&self.deployment, ms(self.rng.u64(2..=50)));
+        let (deployment, latency) = (
+            &self.deployment,
+            self.base_latency + ms(self.rng.u64(2..=50)),
+        );
         deployment.set_latency(latency);
         let took_effect = deployment.has_traffic_during(|| thread::sleep(duration));
         self.latency = if self.rng.bool() {
             latency
         } else {
-            Duration::ZERO
+            self.base_latency
         };
         deployment.set_latency(self.latency);
         took_effect
     }
 
-    /// Returns whether the fault took effect.
-    fn inject_into_server(&mut self, fault: Fault, duration: Duration) -> bool {
+    /// Returns whether the fault took effect. `ttl` is that of the lock held across a data loss.
+    fn inject_into_server(&mut self, fault: Fault, duration: Duration, ttl: Duration) -> bool {
         use Fault::*;
         let deployment = &mut self.deployment;
         let topology = deployment.topology;
@@ -312,11 +333,11 @@ impl Harness {
         }
         if topology == Topology::Redlock && (fault == Restart || loss.is_some()) {
             // Once the forgotten leases have expired, the node can vote and another one can fail.
-            thread::sleep(LONGER_THAN_TTL);
+            thread::sleep(TTL + EXPIRY_MARGIN);
             deployment.end_quarantine();
         } else if loss.is_some() {
             // The holder keeps its guard across a renewal, while others may acquire the lock.
-            thread::sleep(TTL / 2);
+            thread::sleep(ttl / 2);
         }
         // A quorum, or the only replica, has everything that was acknowledged.
         if !matches!(topology, Topology::Redlock | Topology::MinReplicas)
@@ -339,7 +360,16 @@ impl Harness {
     }
 
     pub(crate) fn message_faults(&self) -> usize {
-        self.message_faults.iter().map(RuleHandle::hits).sum()
+        hits(&self.message_faults)
+    }
+
+    pub(crate) fn runs(&self, workload: Workload) -> bool {
+        self.workloads.contains(&workload)
+    }
+
+    /// Returns how many blocked claims were ended by a wakeup, and not hit by a fault.
+    pub(crate) fn wakeups(&self) -> usize {
+        self.blocks.iter().map(RuleHandle::array_replies).sum()
     }
 
     /// Makes `finish` fail after it has checked the history.
@@ -349,7 +379,8 @@ impl Harness {
 
     fn stop_workers(&mut self) {
         self.message_faults.iter().for_each(RuleHandle::remove);
-        self.deployment.set_latency(Duration::ZERO);
+        self.block_faults.iter().for_each(RuleHandle::remove);
+        self.deployment.set_latency(self.base_latency);
         self.history.faults_ended = now();
         let start = Instant::now();
         for worker in &mut self.workers {
@@ -383,7 +414,8 @@ impl Harness {
         }
         println!(
             "\n{:?}: {} violations in {elapsed:.0?} (seed {}, overloaded {:.0?}, check {:.1?})\n  \
-             faults: {} {:?}, and {} on single messages\n{report}",
+             faults: {} {:?}, and {} on single messages\n  \
+             blocked claims: {} sent, {} ended by a wakeup, {} hit by a fault\n{report}",
             self.deployment.topology,
             violations.len(),
             seed(),
@@ -392,6 +424,9 @@ impl Harness {
             self.faults.values().sum::<usize>(),
             self.faults,
             self.message_faults(),
+            hits(&self.blocks) + hits(&self.block_faults),
+            self.wakeups(),
+            hits(&self.block_faults),
         );
         fs::write(self.dir.path().join("violations"), violations.join("\n")).unwrap();
         violations.truncate(10);
@@ -422,10 +457,10 @@ fn seed() -> u64 {
 }
 
 /// Asks a thread of `worker` to keep a lock. Returns its name if it has been renewed in time.
-fn wait_for_holder(worker: &mut Child, thread: usize) -> Option<String> {
+fn wait_for_holder(worker: &mut Child, thread: usize, ttl: Duration) -> Option<String> {
     while worker.try_recv_line(Duration::ZERO).is_some() {}
     worker.send_line(format!("hold {thread}"));
-    worker.try_recv_line(2 * TTL)
+    worker.try_recv_line(2 * ttl)
 }
 
 fn pause_worker(worker: &Child, duration: Duration) {
@@ -479,4 +514,32 @@ fn degrade(proxy: &Proxy) -> [RuleHandle; 5] {
         };
         proxy.rule(is_due, action, Times::Always)
     })
+}
+
+/// Drops or delays some of the `BLPOP`s of blocked claims. They have their own periods, because a
+/// client sends none for 30 s after one has failed.
+fn degrade_blocks(proxy: &Proxy) -> [RuleHandle; 5] {
+    let rules = [
+        (7, Action::DelayRequest(ms(300))),
+        (17, Action::DropReply),
+        (23, Action::DisconnectBeforeReply),
+        // The claim times out, and reaches the server after its first rollback.
+        (29, Action::DelayRequest(ms(1500))),
+        (37, Action::DisconnectBeforeRequest),
+    ];
+    rules.map(|(period, action)| {
+        let seen = AtomicUsize::new(1);
+        let is_due = move |request: &Request| {
+            request.name() == "BLPOP" && seen.fetch_add(1, Ordering::Relaxed).is_multiple_of(period)
+        };
+        proxy.always(is_due, action)
+    })
+}
+
+fn watch_blocks(proxy: &Proxy) -> RuleHandle {
+    proxy.always(named("BLPOP"), Action::DelayReply(Duration::ZERO))
+}
+
+fn hits(rules: &[RuleHandle]) -> usize {
+    rules.iter().map(RuleHandle::hits).sum()
 }

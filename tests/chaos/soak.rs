@@ -1,6 +1,7 @@
 //! Every supported workload under random faults. Pass `--nocapture` to see the summaries.
 //!
-//! - `LEASEHOLD_CHAOS_DURATION`, such as `30m`, extends a run beyond one round of faults.
+//! - `LEASEHOLD_CHAOS_DURATION`, such as `30m`, extends a run beyond one round of faults, and adds
+//!   the workload for blocked claims.
 //! - `LEASEHOLD_SEED` seeds the choice of faults and operations.
 //! - `LEASEHOLD_CLOCK` names a scratch file and adds clock steps to `standalone`, which must then
 //!   run alone and with `LEASEHOLD_SERVER_BIN` set to `faketime-server`.
@@ -13,9 +14,11 @@ use crate::deployment::Topology;
 use crate::harness::Fault::{self, *};
 use crate::harness::{Harness, clock_file, set_clock_offset};
 use crate::history::SignalHandling;
-use crate::worker::Workload::{Job, Mixed, RwLock, Semaphore, Transaction};
+use crate::worker::Workload::{Blocking, Job, Mixed, RwLock, Semaphore, Transaction};
 
 const TICK: Duration = ms(500);
+/// The round-trip time of the proxies without a fault. Claims are not blocked on a faster link.
+const BASE_LATENCY: Duration = ms(2);
 /// The time from the recovery from one data loss to the next loss.
 const LOSS_INTERVAL: Duration = secs(9);
 /// A run must have more accepted fenced writes than this.
@@ -51,7 +54,13 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
         Topology::Redlock => &[Mixed, Mixed],
         _ => &[Mixed, Mixed, RwLock, Semaphore, Job, Transaction],
     };
-    let mut harness = Harness::start(topology, workloads, TICK);
+    let mut workloads = workloads.to_vec();
+    // One abandoned lease of this workload would take up much of a short run.
+    if !duration.is_zero() && topology != Topology::Redlock {
+        workloads.extend([Blocking; 2]);
+    }
+    let mut harness = Harness::start(topology, &workloads, TICK);
+    harness.set_base_latency(BASE_LATENCY);
     let mut faults = [COMMON_FAULTS, extra_faults].concat();
     let required = [&faults, losses].concat();
     let mut upcoming_losses = losses.iter().cycle();
@@ -109,6 +118,9 @@ fn coverage_gap(
                 ));
             }
         }
+    }
+    if harness.runs(Blocking) && harness.wakeups() == 0 {
+        return Some("no blocked claim was ended by a wakeup".to_owned());
     }
     let accepted = operations.iter().filter(|op| op.version.is_some()).count();
     (accepted <= WRITE_FLOOR).then(|| format!("{accepted} fenced writes were accepted"))

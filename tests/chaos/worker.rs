@@ -22,9 +22,13 @@ use crate::history::{Commit, Journal, Mode, Operation, SignalHandling, micros, n
 use crate::resource::ResourceClient;
 
 pub(crate) const TTL: Duration = secs(1);
+/// The lock with a TTL that is long enough for blocked claims.
+pub(crate) const BLOCKING_LOCK: &str = "blocking";
+/// A request times out after a sixth of the TTL, which must exceed the longest block of 1.1 s.
+const BLOCKING_TTL: Duration = secs(8);
 pub(crate) const PERMITS: u32 = 4;
 pub(crate) const COUNTER: &str = "{transaction}:counter";
-pub(crate) const LOCKS: [(&str, LockType); 7] = [
+pub(crate) const LOCKS: [(&str, LockType); 8] = [
     ("mutex:a", LockType::Mutex),
     ("mutex:b", LockType::Mutex),
     ("mutex:c", LockType::Mutex),
@@ -32,6 +36,7 @@ pub(crate) const LOCKS: [(&str, LockType); 7] = [
     ("semaphore", LockType::Permits),
     ("job", LockType::Job),
     ("transaction", LockType::Mutex),
+    (BLOCKING_LOCK, LockType::Mutex),
 ];
 
 const JOB_PERIOD: Duration = ms(250);
@@ -50,6 +55,24 @@ pub(crate) enum Workload {
     Semaphore,
     Job,
     Transaction,
+    /// The single mutex types on `BLOCKING_LOCK`.
+    Blocking,
+}
+
+impl Workload {
+    pub(crate) fn ttl(self) -> Duration {
+        match self {
+            Workload::Blocking => BLOCKING_TTL,
+            _ => TTL,
+        }
+    }
+}
+
+pub(crate) fn ttl_of(lock: &str) -> Duration {
+    match lock {
+        BLOCKING_LOCK => BLOCKING_TTL,
+        _ => TTL,
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -187,6 +210,10 @@ impl<'a> Worker<'a> {
                 Workload::Semaphore => self.semaphore(),
                 Workload::Job => self.job(),
                 Workload::Transaction => self.transaction(),
+                Workload::Blocking => {
+                    let kinds = [LockType::Mutex, LockType::Reentrant, LockType::Fair];
+                    self.lock(fastrand::choice(kinds).unwrap(), BLOCKING_LOCK)
+                }
             };
             self.ok(result);
         }
@@ -194,7 +221,7 @@ impl<'a> Worker<'a> {
 
     /// Acquires a lock, sometimes twice if it is reentrant, and releases the guards in any order.
     fn lock(&mut self, kind: LockType, name: &str) -> Result<()> {
-        let lock = kind.of(&self.process.client, name);
+        let lock = kind.of(&self.process.client, name).with_ttl(ttl_of(name));
         let mode = match kind {
             LockType::Read => Mode::Shared,
             _ => Mode::Exclusive,

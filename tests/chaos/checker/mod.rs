@@ -12,11 +12,11 @@ use std::ops::Range;
 use test_support::secs;
 
 use crate::history::{Commit, Damage, History, Loss, Mode, Operation, Time, micros};
-use crate::worker::{PERMITS, TTL};
+use crate::worker::{PERMITS, TTL, ttl_of};
 
 const MAX_UNCHECKED_PERCENT: usize = 10;
 /// How much time between faults may pass without a success. An abandoned lease, a reservation and
-/// a poll take 5 s, and the rest allows for a loaded machine.
+/// a poll take 5 s, and the rest allows for a loaded machine. A longer TTL adds the difference.
 const MAX_STALL: Time = micros(secs(20));
 /// The gap between the server's fencing tokens, which local handoffs use.
 const HANDOFF_TOKENS: u64 = 32;
@@ -94,7 +94,7 @@ pub(crate) fn check(history: &History) -> Report {
 fn losses_after<'a>(op: &Operation, ops: &[&Operation], losses: &'a [&'a Loss]) -> &'a [&'a Loss] {
     // Only a local handoff can be invoked after the loss, and only while the lease lasts.
     let is_handoff = |loss: &Loss| {
-        op.invoked <= loss.window.end + micros(TTL)
+        op.invoked <= loss.window.end + micros(ttl_of(&op.lock))
             && ops.iter().any(|first| {
                 first.owner.0 == op.owner.0
                     && first.invoked <= loss.window.end
@@ -216,7 +216,7 @@ impl Checker<'_> {
             if let Some(loss) = losses_after(op, self.ops, self.losses).first()
                 && loss.damage == Damage::Everything
                 && op.acquired < loss.window.start
-                && op.deadline > loss.window.end + micros(TTL)
+                && op.deadline > loss.window.end + micros(ttl_of(&op.lock))
             {
                 self.report.add(Violation::UndetectedLoss, (loss, op));
             }
@@ -225,6 +225,8 @@ impl Checker<'_> {
 
     /// Successes are never far apart. The workers ensure that some follow the last fault.
     fn progress(&mut self, calm: &[Range<Time>], faults_ended: Time) {
+        let lock = &self.ops[0].lock;
+        let max_stall = MAX_STALL + micros(ttl_of(lock) - TTL);
         let successes = self.ops.iter().filter(|op| op.succeeded());
         let mut times: Vec<_> = successes.map(|op| op.updated).collect();
         times.extend([0, faults_ended]);
@@ -236,8 +238,7 @@ impl Checker<'_> {
                 .map(|period| period.end.min(end) - period.start.max(start))
                 .sum();
             self.report.longest_stall = self.report.longest_stall.max(stall);
-            if stall > MAX_STALL {
-                let lock = &self.ops[0].lock;
+            if stall > max_stall {
                 self.report.add(Violation::Stall, (lock, start..end));
             }
         }

@@ -1,6 +1,7 @@
 //! Controls on synthetic histories: every check can fail, and no exemption is wider than intended.
 
 use rstest::rstest;
+use test_support::secs;
 
 use super::Violation::{self, *};
 use super::{MAX_STALL, check};
@@ -8,7 +9,7 @@ use crate::history::Commit::{self, *};
 use crate::history::Damage::{self, *};
 use crate::history::Mode::{self, *};
 use crate::history::{History, Loss, Operation, Time, micros};
-use crate::worker::TTL;
+use crate::worker::{BLOCKING_LOCK, TTL};
 
 /// A guard that is granted at `start` and released at `end`.
 fn op(lock: &str, start: Time, end: Time) -> Operation {
@@ -157,6 +158,25 @@ fn loss_excuses_neither_a_stale_write_nor_a_renewal() {
     history.operations[0].version = Some(2);
     history.operations[0].deadline = 16 + micros(TTL);
     assert_eq!(violations(&history)[..2], [StaleWrite, UndetectedLoss]);
+}
+
+#[rstest]
+#[case("a", 1, 20)]
+#[case(BLOCKING_LOCK, 8, 27)]
+fn limits_follow_the_ttl_of_the_lock(
+    #[case] lock: &'static str,
+    #[case] ttl: u64,
+    #[case] max_stall: u64,
+) {
+    for excess in [0, 1] {
+        let mut history = history(&[op(lock, 10, 20)], loss(lock, 15, Everything));
+        history.operations[0].deadline = 15 + micros(secs(ttl)) + excess;
+        history.faults_ended = 20 + micros(secs(max_stall)) + excess;
+        history.calm.push(0..history.faults_ended);
+        let found = violations(&history);
+        assert_eq!(found.contains(&UndetectedLoss), excess > 0);
+        assert_eq!(found.contains(&Stall), excess > 0);
+    }
 }
 
 #[test]

@@ -331,6 +331,7 @@ impl ReplyForwarder<'_> {
             self.conn.suppress_replies.store(true, Ordering::SeqCst);
         }
         if let Some(rule) = reply.rule {
+            rule.record_reply(frame);
             rule.record_hit(self.shared);
         }
         if let ReplyAction::Delay(delay) = reply.action {

@@ -105,6 +105,7 @@ pub(super) struct Rule {
     pub(super) action: Action,
     remaining: AtomicUsize,
     hits: AtomicUsize,
+    array_replies: AtomicUsize,
 }
 
 impl fmt::Debug for Rule {
@@ -128,6 +129,7 @@ impl Rule {
             action,
             remaining: AtomicUsize::new(remaining),
             hits: AtomicUsize::new(0),
+            array_replies: AtomicUsize::new(0),
         }
     }
 
@@ -139,6 +141,12 @@ impl Rule {
                 .remaining
                 .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
                 .is_ok()
+    }
+
+    pub(super) fn record_reply(&self, frame: &[u8]) {
+        if !resp::bulk_strings(frame).is_empty() {
+            self.array_replies.fetch_add(1, Ordering::SeqCst);
+        }
     }
 
     pub(super) fn record_hit(&self, shared: &Shared) {
@@ -158,6 +166,12 @@ impl RuleHandle {
     /// observe it and, for reply faults, after the server has executed the request.
     pub fn hits(&self) -> usize {
         self.rule.hits.load(Ordering::SeqCst)
+    }
+
+    /// Returns how many hits of a reply fault were on an array of strings, such as the reply to a
+    /// `BLPOP` that did not time out.
+    pub fn array_replies(&self) -> usize {
+        self.rule.array_replies.load(Ordering::SeqCst)
     }
 
     /// Waits for the first hit. Returns `false` on timeout.
