@@ -51,7 +51,7 @@ fn holders_and_waiters_survive_a_shard_failover() -> TestResult {
     let waiter = spawn_waiter(LockType::Mutex.of(&other, &name));
     let mut primary = cluster.nodes[1].connection();
     query::<()>(&mut primary, &format!("SET {{{name}}}probe 1"));
-    assert_eq!(query::<u8>(&mut primary, "WAIT 1 0"), 1);
+    assert_eq!(query::<u8>(&mut primary, "WAIT 1 20000"), 1);
     cluster.nodes[1].server.kill()?;
     drop(other.mutex(cluster.name_on("other", 0)).lock()?);
     wait_for_promotion(&cluster.nodes[4].server);

@@ -47,8 +47,7 @@ fn late_propagation_does_not_lower_the_fencing_token() -> TestResult {
     for (sent, stored) in [(9, 9), (10, 10), (9, 10)] {
         let mut call = script.key(&["job", "{job}:lh"]);
         call.arg("owner").arg(sent);
-        // No read timeout, so that a signal cannot interrupt the call.
-        call.invoke::<()>(&mut redis::Client::open(server.url())?)?;
+        call.invoke::<()>(&mut server.connection())?;
         assert_eq!(server.query::<u32>("HGET {job}:lh fencing"), stored);
     }
     Ok(())

@@ -4,19 +4,14 @@ use redis::{Connection, FromRedisValue, RedisResult};
 
 use crate::prelude::*;
 
-/// Opens a raw connection whose operations time out after [`TIMEOUT`].
+/// Opens a raw connection without timeouts.
+///
+/// Another test's exiting child can interrupt any read that has a timeout. The command would then
+/// fail although the server has executed it.
 #[track_caller]
 pub fn connect(url: &str) -> Connection {
-    let client = redis::Client::open(url).unwrap();
-    let connection = loop {
-        match client.get_connection_with_timeout(TIMEOUT) {
-            Ok(connection) => break connection,
-            Err(error) if was_interrupted(&error) => {}
-            Err(error) => panic!("failed to connect to {url}: {error}"),
-        }
-    };
-    set_timeout(&connection, Some(TIMEOUT));
-    connection
+    let connection = redis::Client::open(url).unwrap().get_connection();
+    connection.unwrap_or_else(|error| panic!("failed to connect to {url}: {error}"))
 }
 
 /// Sets the read and write timeouts.
@@ -35,6 +30,8 @@ pub fn query<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
 }
 
 /// Like [`query`], but returns the error instead of panicking.
+///
+/// If the connection has a timeout, the command may be executed twice.
 pub fn try_query<T: FromRedisValue>(connection: &mut Connection, line: &str) -> RedisResult<T> {
     let mut command = redis::Cmd::new();
     command.arg(line.split_whitespace().collect::<Vec<_>>());

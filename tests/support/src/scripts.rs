@@ -80,10 +80,7 @@ pub(crate) fn load_scripts(connection: &mut Connection) {
     for script in lua::ALL {
         load.cmd("SCRIPT").arg("LOAD").arg(script.source).ignore();
     }
-    // Avoid `EINTR`, which only affects reads with a timeout.
-    set_timeout(connection, None);
     load.exec(connection).expect("failed to load the scripts");
-    set_timeout(connection, Some(TIMEOUT));
 }
 
 pub fn is_acquire(request: &Request) -> bool {
