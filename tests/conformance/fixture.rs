@@ -9,6 +9,10 @@ pub(crate) use rstest::rstest;
 pub(crate) use rstest_reuse::{apply, template};
 pub(crate) use test_support::prelude::*;
 
+/// For tests that wait for a renewal or an expiry. Renewals are due after a third of it, so a lease
+/// survives a stall of 1.5 s.
+pub(crate) const SHORT_TTL: Duration = ms(2400);
+
 // Redlock supports only mutexes.
 #[template]
 #[rstest]

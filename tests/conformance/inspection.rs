@@ -81,7 +81,7 @@ fn metrics_are_counted_per_client(env: Env) -> TestResult {
     waiter.join()?;
     assert_eq!(counts(&env.client), (4, 1, 0));
 
-    let guard = env.named("job").with_ttl(ms(1500)).lock()?;
+    let guard = env.named("job").with_ttl(SHORT_TTL).lock()?;
     wait_for_renewals(&env.client, 1);
     guard.stale_write_rejected();
     guard.unlock()?;

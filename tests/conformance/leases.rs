@@ -4,8 +4,6 @@ use leasehold::LossReason::{FixedLeaseExpired, Revoked};
 
 use crate::fixture::*;
 
-const TTL: Duration = ms(1500);
-
 #[track_caller]
 fn assert_loss_is_final(guard: AnyGuard) {
     for lease in [&*guard, &guard.lease()] {
@@ -27,13 +25,13 @@ fn losses(env: &Env) -> (u64, u64, u64) {
 /// redisson#7272, #7251
 #[apply(all_combinations)]
 fn watchdog_renews_until_release(env: Env) -> TestResult {
-    let guard = env.named("job").with_ttl(TTL).lock()?;
+    let guard = env.named("job").with_ttl(SHORT_TTL).lock()?;
     let start = Instant::now();
-    while start.elapsed() < TTL * 2 {
+    while start.elapsed() < SHORT_TTL * 2 {
         guard.check()?;
-        assert!(guard.remaining() <= TTL);
+        assert!(guard.remaining() <= SHORT_TTL);
         assert_err(try_contend(&env.rival), WouldBlock);
-        thread::sleep(TTL / 10);
+        thread::sleep(SHORT_TTL / 10);
     }
     guard.verify()?;
     assert!(env.client.metrics().renewals >= 3);
@@ -41,7 +39,7 @@ fn watchdog_renews_until_release(env: Env) -> TestResult {
     let renewals = env.calls("renew", "job");
     assert!(env.is_free("job"));
 
-    let _witness = env.named("witness").with_ttl(TTL).lock()?;
+    let _witness = env.named("witness").with_ttl(SHORT_TTL).lock()?;
     wait_for_renewals(&env.client, 2);
     assert_eq!(env.calls("renew", "job"), renewals);
     assert_eq!(losses(&env), (0, 0, 0));
@@ -50,7 +48,10 @@ fn watchdog_renews_until_release(env: Env) -> TestResult {
 
 #[apply(all_combinations)]
 fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
-    let guard = env.named("job").with_options(fixed_lease(secs(1))).lock()?;
+    let guard = env
+        .named("job")
+        .with_options(fixed_lease(SHORT_TTL))
+        .lock()?;
     // A retried acquire replicates its grant with a renewal.
     env.proxy().reset_counts();
     assert!(guard.is_held() && !has_ended(&guard));
@@ -99,15 +100,16 @@ fn extend_moves_the_deadline_of_a_fixed_lease_only(env: Env) -> TestResult {
 
 #[apply(all_combinations)]
 fn renewal_stops_at_max_hold(env: Env) -> TestResult {
+    let limit = SHORT_TTL * 4 / 3;
     let lock = env
         .named("job")
-        .with_ttl(TTL)
-        .with_options(max_hold(secs(2)));
+        .with_ttl(SHORT_TTL)
+        .with_options(max_hold(limit));
     let start = Instant::now();
     let guard = lock.lock()?;
-    within(secs(4), || {
+    within(limit + secs(2), || {
         wait_until_ended(&guard);
-        assert!(start.elapsed() > TTL && env.client.metrics().renewals >= 1);
+        assert!(start.elapsed() > SHORT_TTL && env.client.metrics().renewals >= 1);
         contend_for(&env.rival, TIMEOUT)
     })?;
     assert_loss_is_final(guard);
@@ -118,7 +120,7 @@ fn renewal_stops_at_max_hold(env: Env) -> TestResult {
 /// redisson#3712, redis-semaphore#175
 #[apply(all_combinations)]
 fn watchdog_detects_a_deleted_key(env: Env) -> TestResult {
-    let lock = env.named("job").with_ttl(TTL);
+    let lock = env.named("job").with_ttl(SHORT_TTL);
     let guard = lock.lock()?;
     env.delete_key();
     wait_until_ended(&guard);

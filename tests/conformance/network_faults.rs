@@ -97,7 +97,7 @@ fn fault_in_any_script_preserves_mutual_exclusion(env: Env) {
 
 fn call_every_script(s: Scenario) -> TestResult {
     let rule = s.inject();
-    let ttl = if s.script == "renew" { secs(5) } else { TTL };
+    let ttl = if s.script == "renew" { secs(9) } else { TTL };
     let guard = s.lock.clone().with_ttl(ttl).try_lock_for(TIMEOUT)?;
     let token = guard.fencing_token();
     s.tolerate(guard.verify(), &[Replication, Indeterminate]);

@@ -7,13 +7,11 @@ use leasehold::testing::queued;
 
 use crate::fixture::*;
 
-const CHILD_TTL: Duration = ms(1500);
-
 #[test]
 #[ignore = "child process entry point"]
 fn hold_lock() -> TestResult {
     let (builder, kind) = child_env();
-    let client = builder.ttl(CHILD_TTL).label("victim").build()?;
+    let client = builder.ttl(SHORT_TTL).label("victim").build()?;
     let guard = kind.of(&client, "job").lock()?;
     send_line(guard.fencing_token().to_string());
     recv_line();
@@ -69,7 +67,7 @@ fn killed_holder_is_replaced_after_its_ttl(env: Env) -> TestResult {
     let waiter = Contender::spawn(&env.rival);
     env.wait_until_blocked();
     child.kill();
-    let next = within(CHILD_TTL + secs(2), || waiter.join())?;
+    let next = within(SHORT_TTL + secs(2), || waiter.join())?;
     if env.kind.is_shared() {
         assert_eq!(*next.predecessor(), Clean);
     } else {

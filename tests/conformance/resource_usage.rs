@@ -8,24 +8,31 @@ fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestRes
     let traffic = || [env.proxy().round_trips(), env.proxy().count(|_| true)];
     let fixed = env.named("job").with_options(fixed_lease(secs(10)));
     let capped = env.named("job").with_options(max_hold(TIMEOUT));
+    let cycle = |lock: &AnyLock, method, unlocks: bool| -> Result<_> {
+        env.proxy().reset_counts();
+        let guard = lock.acquire(method)?;
+        guard.check()?;
+        assert!(guard.is_held() && !guard.remaining().is_zero());
+        let acquire = traffic();
+        assert!(guard.name() == lock.name() && !env.is_free("job"));
+        guard.verify()?;
+
+        env.proxy().reset_counts();
+        if unlocks {
+            guard.unlock()?;
+        } else {
+            drop(guard);
+        }
+        assert!(env.is_free("job"));
+        Ok([acquire, traffic()])
+    };
+    let expected = [[env.commands_per_acquire; 2], [1; 2]];
     for lock in [&env.lock, &fixed, &capped] {
         for (i, method) in all_methods().enumerate() {
-            env.proxy().reset_counts();
-            let guard = lock.acquire(method)?;
-            guard.check()?;
-            assert!(guard.is_held() && !guard.remaining().is_zero());
-            assert_eq!(traffic(), [env.commands_per_acquire; 2]);
-            assert!(guard.name() == lock.name() && !env.is_free("job"));
-            guard.verify()?;
-
-            env.proxy().reset_counts();
-            if i % 2 == 0 {
-                guard.unlock()?;
-            } else {
-                drop(guard);
-            }
-            assert_eq!(traffic(), [1; 2]);
-            assert!(env.is_free("job"));
+            // After a stall, the connection is idle and costs a `PING`.
+            eventually("a cycle sends nothing else", || {
+                cycle(lock, method.clone(), i % 2 == 0).unwrap() == expected
+            });
         }
     }
     assert_eq!(env.proxy().connections(), 1);

@@ -2,8 +2,6 @@
 
 use crate::fixture::*;
 
-const TTL: Duration = ms(1500);
-
 #[apply(all_combinations)]
 fn out_of_memory_server_rejects_acquisitions(env: Env) -> TestResult {
     env.named("known").lock()?.unlock()?;
@@ -23,8 +21,8 @@ fn out_of_memory_server_rejects_acquisitions(env: Env) -> TestResult {
 
 #[apply(all_combinations)]
 fn out_of_memory_server_renews_and_releases(env: Env) -> TestResult {
-    let guard = env.named("job").with_ttl(TTL).lock()?;
-    let dropped = env.named("dropped").with_ttl(TTL).lock()?;
+    let guard = env.named("job").with_ttl(SHORT_TTL).lock()?;
+    let dropped = env.named("dropped").with_ttl(SHORT_TTL).lock()?;
     env.query::<()>("CONFIG SET maxmemory 1");
     wait_for_renewals(&env.client, 8);
     guard.verify()?;
@@ -64,7 +62,7 @@ fn waiters_poll_when_channels_are_denied(env: Env) -> TestResult {
 fn scripts_are_reloaded_after_a_flush(env: Env) -> TestResult {
     let flush = || env.query::<()>("SCRIPT FLUSH");
     flush();
-    let guard = env.named("job").with_ttl(TTL).lock()?;
+    let guard = env.named("job").with_ttl(SHORT_TTL).lock()?;
     flush();
     guard.verify()?;
     flush();

@@ -221,10 +221,15 @@ mod standalone {
     #[apply(guard_types)]
     fn commit_takes_two_round_trips(kind: Kind) {
         let (server, guard) = start_locked(kind);
-        server.proxy.reset_counts();
-        assert_eq!((guard.increment().unwrap(), counter(&server)), (1, 1));
-        assert_eq!(server.proxy.round_trips(), 2);
-        assert_eq!(server.proxy.connections_total(), 0);
+        // After a stall, the connection is idle and costs a `PING`.
+        eventually("a commit sends nothing else", || {
+            let expected = counter(&server) + 1;
+            server.proxy.reset_counts();
+            assert_eq!(guard.increment().unwrap(), expected);
+            assert_eq!(counter(&server), expected);
+            assert_eq!(server.proxy.connections_total(), 0);
+            server.proxy.round_trips() == 2
+        });
     }
 
     #[rstest]

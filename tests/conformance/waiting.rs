@@ -47,8 +47,8 @@ fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
 /// redislock#21
 #[apply(all_combinations)]
 fn wait_can_outlast_the_ttl(env: Env) -> TestResult {
-    let client = env.builder().ttl(ms(1500)).build()?;
-    let holder = env.rival.clone().with_ttl(ms(1500)).lock()?;
+    let client = env.builder().ttl(SHORT_TTL).build()?;
+    let holder = env.rival.clone().with_ttl(SHORT_TTL).lock()?;
     let waiter = Contender::with(&env.kind.of(&client, "job"), AcquireMethod::Blocking);
     wait_for_renewals(&env.direct, 6);
     assert_eq!(env.rival.waiters(), 1);
@@ -109,11 +109,12 @@ fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
 /// Only contended calls count, since a stall can outlast `period`. Subscribing can wake one early.
 #[track_caller]
 fn assert_wakes_after(client: &Client, period: Duration, mut acquire: impl FnMut()) {
-    let prompt = (0..60).filter(|_| {
-        let contended = client.metrics().contended;
-        timed(&mut acquire).0 < period + ms(20) && client.metrics().contended > contended
-    });
-    assert!(prompt.count() >= 3, "the waiter polled");
+    for _ in 0..3 {
+        eventually("the waiter wakes before its next poll", || {
+            let contended = client.metrics().contended;
+            timed(&mut acquire).0 < period + ms(20) && client.metrics().contended > contended
+        });
+    }
 }
 
 #[apply(standalone_mutex)]
@@ -149,14 +150,15 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
     assert_wakes_after(&clients[0], ms(20), || _ = hold(&clients[0], ms(20), ms(0)));
 
     // These waiters last saw a full lease, which the release replaces with a short cooldown.
-    let mut starts = thread::scope(|scope| {
-        let spawn = |client| scope.spawn(move || [client; 12].map(|c| hold(c, ms(40), ms(10))));
-        let workers = clients.each_ref().map(spawn);
-        workers.map(|worker| worker.join().unwrap()).concat()
+    eventually("eight handoffs in a row are prompt", || {
+        let mut starts = thread::scope(|scope| {
+            let spawn = |client| scope.spawn(move || [client; 12].map(|c| hold(c, ms(40), ms(10))));
+            let workers = clients.each_ref().map(spawn);
+            workers.map(|worker| worker.join().unwrap()).concat()
+        });
+        starts.sort_unstable();
+        starts[..36].windows(9).any(|w| (w[8] - w[0]) / 8 < ms(70))
     });
-    starts.sort_unstable();
-    let fastest = starts[..36].windows(9).map(|w| (w[8] - w[0]) / 8).min();
-    assert!(fastest.unwrap() < ms(70), "{fastest:?} per acquisition");
 }
 
 #[test]

@@ -90,7 +90,8 @@ fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
     node.query::<()>("ACL SETUSER job on >s3cret ~* &* +@all");
     delay_replies(&node, ms(200));
     let child = Child::builder(connect_slowly).env("LD_PRELOAD", library);
-    child.arg(node.proxy.port()).spawn().assert_success(TIMEOUT);
+    let mut child = child.arg(node.proxy.port()).spawn();
+    child.assert_success(2 * TIMEOUT);
     Ok(())
 }
 
@@ -99,7 +100,9 @@ fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
 fn connect_slowly() {
     let port = &child_args()[0];
     let ping = |host| Client::open(&format!("redis://job:s3cret@{host}:{port}"))?.ping();
-    assert!(ping("six.test").unwrap() >= ms(200));
+    // A stall can use up the connect timeout. Dialing every address would do so each time.
+    let connects = || ping("six.test").is_ok_and(|latency| latency >= ms(200));
+    eventually("the default timeout suffices", connects);
     let (elapsed, error) = timed(|| ping("hung.test").unwrap_err());
     assert_contains(error, "timed out");
     assert!(elapsed < secs(10), "{elapsed:?}");

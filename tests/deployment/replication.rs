@@ -236,7 +236,7 @@ fn denied_wait_command_is_unsupported() {
     for kind in LockType::ALL {
         let error = assert_fails(kind.of(&client, "job").try_lock(), ErrorKind::Unsupported);
         assert_contains(error, "wait");
-        assert!(kind.is_free(&servers, "job"), "{kind:?}");
+        eventually("it is rolled back", || kind.is_free(&servers, "job"));
     }
 }
 

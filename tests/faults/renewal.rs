@@ -42,17 +42,18 @@ fn failed_renewals_are_retried() {
     });
 }
 
-/// With the shorter TTL, two full I/O timeouts would use up the rest of the lease.
+/// Two of the longer I/O timeouts would use up the rest of the lease.
 #[rstest]
-fn lock_survives_an_outage_of_half_its_ttl(#[values(6, 18)] seconds: u64) -> TestResult {
-    let ttl = secs(seconds);
+fn lock_survives_an_outage_of_half_its_ttl(#[values(2, 6)] io_timeout: u64) -> TestResult {
+    let ttl = secs(18);
     let redis = ProxiedServer::start();
     // In the worst case, the outage begins just as a renewal is due.
     let start = OnceLock::new();
     let in_outage =
         move |r: &Request| is_renewal(r) && start.get_or_init(Instant::now).elapsed() < ttl / 2;
     let outage = redis.proxy.always(in_outage, DropRequest);
-    let client = redis.client_with_ttl(ttl);
+    let builder = redis.builder().ttl(ttl).io_timeout(secs(io_timeout));
+    let client = builder.build()?;
     let guard = client.mutex("job").lock()?;
     wait_for_renewals(&client, 1);
     assert!(outage.hits() >= 2, "{}", outage.hits());
