@@ -53,14 +53,10 @@ fn assert_survives_an_outage(flags: &str, duration: Duration) {
     });
 }
 
-fn assert_survives_a_failover(flags: &str, down_after: Duration) {
+fn assert_survives_a_failover(flags: &str, down_after_ms: u64) {
     let (mut cli, fixture) = (cli(), SentinelFixture::start());
     let mut addresses = SERVICE_NAME.to_owned();
     for sentinel in &fixture.sentinels {
-        let millis = down_after.as_millis();
-        sentinel.query::<()>(&format!(
-            "SENTINEL SET {SERVICE_NAME} down-after-milliseconds {millis}"
-        ));
         addresses += &format!(",127.0.0.1:{}", sentinel.port());
     }
     cli.env.remove("LEASEHOLD_URL");
@@ -69,7 +65,7 @@ fn assert_survives_a_failover(flags: &str, down_after: Duration) {
     assert_standby_finishes(&mut cli, &client, flags, || {
         wait_for_sync(&fixture.servers[0]);
         fixture.servers[0].kill().unwrap();
-        fixture.wait_for_failover();
+        fixture.wait_for_failover_after(down_after_ms);
     });
 }
 
@@ -86,13 +82,13 @@ fn standby_finishes_the_job_after_a_40_second_outage_with_default_settings() {
 
 #[test]
 fn standby_finishes_the_job_after_a_sentinel_failover() {
-    assert_survives_a_failover(SHORT_TTL, secs(8));
+    assert_survives_a_failover(SHORT_TTL, 8000);
 }
 
 #[test]
 #[ignore = "takes 40 s; a scaled-down version runs by default"]
 fn standby_finishes_the_job_after_a_sentinel_failover_with_default_settings() {
-    assert_survives_a_failover("", secs(30));
+    assert_survives_a_failover("", 30_000);
 }
 
 #[rstest]

@@ -160,11 +160,6 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
     for server in &fixture.servers {
         server.query::<()>(&format!("CONFIG SET min-replicas-to-write {min_replicas}"));
     }
-    // The procedure must finish within this time, so restore Sentinel's default.
-    let down_after = format!("SENTINEL SET {SERVICE_NAME} down-after-milliseconds 30000");
-    for sentinel in &fixture.sentinels {
-        sentinel.query::<()>(&down_after);
-    }
     // A lock that reappears must not expire during the test.
     let client = || fixture.builder().ttl(secs(600)).build().unwrap();
     let [holder, releaser, runner, acquirer, other] = [(); 5].map(|()| client());

@@ -9,6 +9,9 @@ type Fields = HashMap<String, String>;
 
 pub const SERVICE_NAME: &str = "mymaster";
 
+/// A `down-after-milliseconds` that no stall reaches.
+const NEVER_DOWN_MS: u64 = 60_000;
+
 /// Makes a primary start the initial sync immediately instead of waiting for more replicas.
 pub(crate) const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
 
@@ -87,6 +90,9 @@ pub fn wait_for_agreement(sentinels: &[Server], primary: &Server) {
 }
 
 /// A primary (`servers[0]`), a replica, and three sentinels behind proxies.
+///
+/// The sentinels detect a failure only while a test waits for it, so that a stalled server cannot
+/// cause a failover of its own.
 pub struct SentinelFixture {
     pub proxies: Vec<Proxy>,
     pub sentinels: Vec<Server>,
@@ -98,7 +104,7 @@ impl SentinelFixture {
         let primary = Server::start_with(NO_SYNC_DELAY).unwrap();
         let replica = start_replica(&primary);
         let sentinels: Vec<_> = (0..3)
-            .map(|_| start_sentinel(primary.port(), 2, 1000))
+            .map(|_| start_sentinel(primary.port(), 2, NEVER_DOWN_MS))
             .collect();
         wait_for_discovery(&sentinels);
         wait_for_sync(&primary);
@@ -132,7 +138,21 @@ impl SentinelFixture {
 
     /// Waits until the second server is promoted and a majority of the sentinels agree.
     pub fn wait_for_failover(&self) {
+        self.wait_for_failover_after(1000);
+    }
+
+    /// Like [`wait_for_failover`](Self::wait_for_failover), with a custom detection time.
+    pub fn wait_for_failover_after(&self, down_after_ms: u64) {
+        self.set_down_after(down_after_ms);
         wait_for_promotion(&self.servers[1]);
         wait_for_agreement(&self.sentinels, &self.servers[1]);
+        self.set_down_after(NEVER_DOWN_MS);
+    }
+
+    fn set_down_after(&self, millis: u64) {
+        let command = format!("SENTINEL SET {SERVICE_NAME} down-after-milliseconds {millis}");
+        for sentinel in &self.sentinels {
+            sentinel.query::<()>(&command);
+        }
     }
 }
