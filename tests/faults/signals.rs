@@ -62,7 +62,8 @@ fn cycle_under_signals() -> TestResult {
         panic!("expected three arguments");
     };
     let cycles: usize = cycles.parse()?;
-    let mut builder = Client::builder().url(url);
+    let builder = Client::builder().url(url).io_timeout(TIMEOUT);
+    let mut builder = builder.connect_timeout(TIMEOUT);
     if url.starts_with("rediss:") {
         builder = builder.tls_roots(root.clone());
     }
