@@ -17,7 +17,7 @@ use redis::Value;
 use super::config::{Budget, NodeConfig};
 use super::connection::ConnectionManager;
 use super::endpoint::Endpoint;
-use super::failure::Failure;
+use super::failure::{Cause, Failure};
 use super::node::{Node, parse_reply};
 use super::pools::{Pooled, pool_builder};
 use crate::protocol::{Acquire, AcquireReply, Claim, Command};
@@ -89,8 +89,13 @@ impl BlockingConnection {
         let [wakeup, reply] = self.connection.send_blocking(requests, budget);
         let reply = parse_reply(&self.node.endpoint, acquire, reply);
 
-        // If the lock was granted without a wakeup, its last holder was not allowed to push.
-        if let (Err(_), _) | (Ok(Value::Nil), Ok(AcquireReply::Granted(_))) = (&wakeup, &reply) {
+        let is_broken = match &wakeup {
+            // If the lock was granted without a wakeup, its last holder was not allowed to push.
+            Ok(Value::Nil) => matches!(reply, Ok(AcquireReply::Granted(_))),
+            Ok(_) => false,
+            Err(failure) => !matches!(failure.cause, Cause::Moved(_) | Cause::Ask(_)),
+        };
+        if is_broken {
             self.node.blocking.suspend();
         }
         let reply = reply?;

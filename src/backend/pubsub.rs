@@ -222,3 +222,28 @@ impl Shared {
         is_idle
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Client;
+    use crate::protocol::Mode;
+
+    #[test]
+    fn message_wakes_only_the_waiter_that_it_names() -> crate::Result<()> {
+        let client = Client::open("redis://127.0.0.1:1/")?;
+        let subscription = &client.inner.backend.subscription;
+        let [owner, other] = [Mode::Exclusive; 2].map(Owner::generate);
+        let notifications = subscription.register(owner);
+        for message in [
+            format!("next {owner}"),
+            format!("next {other}"),
+            owner.to_string(),
+        ] {
+            subscription.shared.notify(&message);
+        }
+        let wakeups = Vec::from_iter(notifications.receiver.try_iter());
+        assert_eq!(wakeups, [Wakeup::Next, Wakeup::Notified]);
+        Ok(())
+    }
+}

@@ -1,5 +1,6 @@
 //! Repeats the acquire script until the server grants the lock or the caller gives up.
 
+use std::mem;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -35,14 +36,19 @@ pub(super) struct Waiter<'a, C> {
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
     attempts: u32,
-    /// Set if the next attempt is a blocked claim.
-    blocking: Option<BlockingConnection>,
-    /// A waiter blocks only once. After that, the wait is long enough not to miss a round trip.
-    has_blocked: bool,
+    block: Block,
     last_busy: Option<Busy>,
     /// Set during an outage.
     last_error: Option<Error>,
     deadlock_entry: Option<deadlock::Entry>,
+}
+
+/// A waiter makes at most one blocked claim. A longer wait gains little from saving a round trip.
+enum Block {
+    Unused,
+    /// The next attempt is the blocked claim.
+    Ready(BlockingConnection),
+    Spent,
 }
 
 impl<'a, C: Claim> Waiter<'a, C> {
@@ -80,8 +86,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
             delivery: Delivery::NotApplied,
             attempts: 0,
-            blocking: None,
-            has_blocked: false,
+            block: Block::Unused,
             last_busy: None,
             last_error: None,
             deadlock_entry: None,
@@ -102,25 +107,10 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     fn poll(&mut self) -> Result<Admission<Acquisition, C::Done>> {
         let (clock, lease) = (&self.client.context.clock, self.request.options.lease);
-        let backend = &self.client.backend;
         loop {
             self.attempts = self.attempts.saturating_add(1);
-            self.command.may_block = self.may_block();
             let (budget, sent_at) = (self.budget(lease.max_round_trip()), clock.now());
-            let reply = match self.blocking.take() {
-                None => backend.acquire(&self.command, &mut self.ticket, budget),
-                Some(connection) => {
-                    let reply = backend.acquire_blocking(
-                        connection,
-                        &self.command,
-                        &mut self.ticket,
-                        budget,
-                    );
-                    // A block cannot be interrupted, because its claim must precede the rollback.
-                    self.call.check_cancelled()?;
-                    reply
-                }
-            };
+            let reply = self.send(budget)?;
             let latency = clock.now().since(sent_at);
             let setback = match reply {
                 Ok(AcquireReply::Granted(_)) if latency >= lease.initial_ttl() * 9 / 10 => {
@@ -140,6 +130,29 @@ impl<'a, C: Claim> Waiter<'a, C> {
             };
             self.prepare_retry(setback, latency)?;
         }
+    }
+
+    /// Makes one attempt. The outer error means that the wait was cancelled during a block.
+    fn send(&mut self, budget: Budget) -> Result<Result<AcquireReply<C::Reply>, Failure>> {
+        let backend = &self.client.backend;
+        self.command.may_block = self.may_block();
+        let connection = match mem::replace(&mut self.block, Block::Spent) {
+            Block::Ready(connection) => connection,
+            block => {
+                self.block = block;
+                return Ok(backend.acquire(&self.command, &mut self.ticket, budget));
+            }
+        };
+        // A block is never interrupted, because its claim must precede the rollback.
+        let reply = backend.acquire_blocking(connection, &self.command, &mut self.ticket, budget);
+        if let Err(cancelled) = self.call.check_cancelled() {
+            if let Err(failure) = reply {
+                // The claim may still arrive, which the rollback has to know.
+                self.on_failure(failure)?;
+            }
+            return Err(cancelled);
+        }
+        Ok(reply)
     }
 
     fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
@@ -206,7 +219,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             Action::GiveUp(reason) => return Err(self.error_for(reason)),
         };
         self.report_outage();
-        let wakeup = self.sleep(delay, latency)?;
+        let wakeup = self.wait_for_next_attempt(delay, latency)?;
         // A notified waiter is likely to get the lock, so it does not wait for a batch.
         self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
         match self.state.expired(Instant::now()) {
@@ -229,10 +242,14 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
-    /// Sleeps for at most `delay`. Returns `Next` only if the next attempt is a blocked claim.
-    fn sleep(&mut self, delay: Duration, latency: Duration) -> Result<Option<Wakeup>> {
+    /// Sleeps for at most `delay`. Returns `Next` only after preparing a blocked claim.
+    fn wait_for_next_attempt(
+        &mut self,
+        delay: Duration,
+        latency: Duration,
+    ) -> Result<Option<Wakeup>> {
         let until = Instant::now() + self.shorten(delay, latency);
-        let mut wakeup = if self.is_next() {
+        let mut wakeup = if self.awaits_only_a_release() {
             Some(Wakeup::Next)
         } else {
             self.recv(until)?
@@ -268,7 +285,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Whether the last reply says that only a release stands between this waiter and the lock.
-    fn is_next(&self) -> bool {
+    fn awaits_only_a_release(&self) -> bool {
         self.last_busy.as_ref().is_some_and(|busy| {
             let is_held = matches!(busy.occupant, Some(Occupant::Holder(_)));
             busy.is_head && is_held && busy.expires_in > MAX_BLOCK
@@ -279,33 +296,29 @@ impl<'a, C: Claim> Waiter<'a, C> {
     fn may_block(&self) -> bool {
         let lease = self.request.options.lease;
         let timeout = self.budget(lease.max_round_trip()).io_timeout();
-        !self.has_blocked
+        matches!(self.block, Block::Unused)
             && self.client.backend.favors_blocking(&self.request.keys)
             && can_afford_block(lease, timeout.saturating_sub(self.grace()))
     }
 
     /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
     fn prepare_to_block(&mut self) -> bool {
+        let backend = &self.client.backend;
         // The server pushes to the wake key only if the last request asked for it. A server that
         // refuses subscriptions may be a proxy, which would hang up on `BLPOP`.
         let is_ready = self.command.may_block
             && self.last_error.is_none()
-            && self
-                .queue
-                .as_ref()
-                .is_some_and(|(subscription, _)| subscription.is_subscribed());
+            && backend.subscription.is_subscribed();
         if !is_ready || !self.may_block() {
             return false;
         }
         let budget = self.budget(self.request.options.lease.max_round_trip());
-        let connection = self
-            .client
-            .backend
-            .connect_for_blocking(&self.request.keys, budget);
-        // Connecting may have used up the time.
-        self.blocking = connection.filter(|_| self.may_block());
-        self.has_blocked = self.blocking.is_some();
-        self.has_blocked
+        match backend.connect_for_blocking(&self.request.keys, budget) {
+            // Connecting may have used up the time.
+            Some(connection) if self.may_block() => self.block = Block::Ready(connection),
+            _ => return false,
+        }
+        true
     }
 
     /// Whether the waiter can expect a notification. A partial grant is rolled back instead.

@@ -231,25 +231,27 @@ fn waiter_does_not_block_on_a_lock_that_may_end_silently() -> TestResult {
 
 /// With `hz 1`, an idle server ends the block up to a second late.
 #[test]
-fn overshoot_is_not_an_outage_and_keeps_the_queue_position() -> TestResult {
+fn overshoot_is_not_an_outage_and_keeps_the_queue_position() {
     let redis = ProxiedServer::with_args(["--hz", "1", "--dynamic-hz", "no"]);
-    let (holder, client) = (hold_job(&redis), remote_client(&redis));
-    let block = redis.watch(named("BLPOP"));
-    let waiter = spawn_waiter(&client);
+    redis.proxy.set_latency(ms(2));
     let queue = || redis.query::<Vec<String>>("ZRANGE {job}:lh:queue 0 -1 WITHSCORES");
-    eventually("the waiter is queued", || !queue().is_empty());
-    let position = queue();
-    // Any request would make the server check the timeout, so only the proxy is asked meanwhile.
-    assert!(block.wait_hit(TIMEOUT));
-    assert!(redis.watch(is_acquire).wait_hits(2, TIMEOUT));
-    assert_eq!(queue(), position);
-    holder.unlock()?;
-    join_thread(waiter)?;
-    assert_eq!(
-        (blocks(&redis.proxy), redis.proxy.count(is_rollback)),
-        (1, 0)
-    );
-    Ok(())
+    // The server's timer may happen to be due, and a stall may exceed the default I/O timeout.
+    eventually_within(secs(60), "a waiter rides out an overshoot", || {
+        redis.proxy.reset_counts();
+        let holder = hold_job(&redis);
+        let (waiter, resume) = stop_at_block(&redis.proxy, || spawn_waiter(&redis.client()));
+        let (position, claims) = (queue(), redis.watch(is_acquire));
+        drop(resume);
+        // Any request would make the server check the timeout, so only the proxy is asked.
+        let (block, _) = timed(|| assert!(claims.wait_hit(TIMEOUT)));
+        assert!(claims.wait_hits(2, TIMEOUT));
+        let has_kept_position = queue() == position;
+        claims.remove();
+        holder.unlock().unwrap();
+        join_thread(waiter).unwrap();
+        block > ms(250) && has_kept_position && redis.proxy.count(is_rollback) == 0
+    });
+    assert_eq!(blocks(&redis.proxy), 1);
 }
 
 #[test]
@@ -292,6 +294,21 @@ fn cancellation_rolls_back_the_grant_of_a_blocked_claim() -> TestResult {
     let next = redis.direct_client().mutex("job").try_lock()?;
     assert_eq!(abandoned_token(next.lease()), None);
     Ok(())
+}
+
+#[test]
+fn cancellation_repeats_the_rollback_of_a_claim_without_a_reply() {
+    let redis = ProxiedServer::start();
+    let (_holder, token) = (hold_job(&redis), CancellationToken::new());
+    let (client, wait) = (remote_client(&redis), Wait::forever().cancelled_by(&token));
+    let mutex = client.mutex("job");
+    let lock = move || mutex.lock_with(wait).map(drop);
+    let (waiter, resume) = stop_at_block(&redis.proxy, || thread::spawn(lock));
+    token.cancel();
+    redis.proxy.once(is_acquire, DisconnectBeforeReply);
+    drop(resume);
+    assert_err(join_thread(waiter), Cancelled);
+    eventually("it is repeated", || redis.proxy.count(is_rollback) >= 3);
 }
 
 #[rstest]

@@ -57,7 +57,7 @@ local function acquire(
       -- The lease could expire before the head of the queue polls again.
       queue.notify_head()
     elseif ttl_ms > MAX_BLOCK_MS then
-      queue.invite_head(now_us / 1000)
+      queue.announce_next(now_us / 1000)
     end
   end
   if crash or released then

@@ -59,7 +59,7 @@ local function open_queue(waiters, queue_key, wake)
   end
 
   -- Tells the head that it is next, so that it sends its claim before the lock is released.
-  function queue.invite_head(now_ms)
+  function queue.announce_next(now_ms)
     local owner, waiter = queue.first(now_ms)
     if field(waiter, 'blocks') then
       redis.pcall('PUBLISH', field(waiter, 'channel'), 'next ' .. owner)
