@@ -108,7 +108,10 @@ impl Voter {
         };
         let (votes, owner) = (self.votes.clone(), acquire.owner);
         let may_queue = acquire.channel.is_some();
-        votes.lock().entry(owner).or_insert(pending);
+        // An earlier refusal says nothing about this request.
+        if let vote @ Vote::Refused = votes.lock().entry(owner).or_insert(pending) {
+            *vote = pending;
+        }
         // A poll would overtake the requests of this lock's worker.
         let acquire = Acquire {
             is_poll: false,

@@ -2,8 +2,8 @@
 //!
 //! A waiter joins the queue on [`QUEUE_NODE`] and leaves the other nodes alone. That node's grant
 //! is the first vote, and the waiter then collects the rest of a quorum. This takes an extra round
-//! trip, so a lock that seems uncontended is first tried on all nodes at once. That attempt gives
-//! way if the queue's node refuses it.
+//! trip, so a lock is first tried on all nodes at once if it seems uncontended or the caller has
+//! little time. That attempt gives way if the queue's node refuses it.
 //!
 //! The queue provides order, not safety. Every vote that an attempt counts was requested during
 //! that attempt, and nothing here rolls a node back. Whenever the queue cannot be used, clients
@@ -43,7 +43,7 @@ const MAX_CONTENDED: usize = 1024;
 pub(crate) struct Ticket {
     /// When to make the next attempt, if the backend knows better than the waiter.
     pub(crate) retry_in: Option<Duration>,
-    /// Whether even the first attempt must go through the queue.
+    /// Whether even the first attempt goes through the queue, if there is time.
     is_fair: bool,
     is_first_attempt: bool,
     /// How long the queue's node may be unresponsive or stuck before it is bypassed.
@@ -156,7 +156,10 @@ impl Redlock {
             None => (false, None),
         };
         let is_bypassed = Some(Instant::now()) < bypass_until.max(ticket.bypass_until);
-        let is_optimistic = ticket.is_first_attempt && !ticket.is_fair && !is_contended;
+        // Going through the queue takes up to three round trips, and its node may not reply at all.
+        let is_hurried = budget.remaining() < MIN_PATIENCE + 3 * self.latency();
+        let prefers_queue = ticket.is_fair || is_contended;
+        let is_optimistic = ticket.is_first_attempt && (is_hurried || !prefers_queue);
         let can_queue = acquire.channel.is_some() && !is_bypassed && !self.queue.is_failing();
 
         ticket.retry_in = None;

@@ -157,6 +157,57 @@ fn head_keeps_its_position_if_it_outruns_the_release() -> TestResult {
     Ok(())
 }
 
+/// A program may exit right after the release, which would leave a late vote behind.
+#[test]
+fn release_waits_for_a_node_that_refused_an_earlier_attempt() {
+    let redlock = RedlockFixture::start(3);
+    let client = client_with_long_timeouts(redlock.builder());
+    let (others, slow) = (&redlock.nodes[1..], &redlock.nodes[2]);
+    slow.proxy.set_latency(ms(15));
+    // The release does not wait long, so a busy machine may need several rounds.
+    eventually("a release waits for the slow node", || {
+        for node in others {
+            set_foreign_lock(&mut node.connection(), "job", secs(600));
+        }
+        let (mutex, attempts) = (client.fair_mutex("job"), slow.watch(is_acquire));
+        let is_released = thread::scope(|scope| {
+            let waiter = scope.spawn(|| {
+                mutex.lock().unwrap().unlock().unwrap();
+                client.flush(Duration::ZERO)
+            });
+            eventually("the head retries slowly", || attempts.hits() >= 12);
+            others.iter().for_each(|node| node.query::<()>("DEL job"));
+            waiter.join().unwrap()
+        });
+        attempts.remove();
+        assert!(client.flush(TIMEOUT));
+        is_released
+    });
+}
+
+/// Going through the queue takes more round trips than a request may run past the deadline.
+#[test]
+fn short_wait_gets_a_free_lock_on_a_slow_link() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let mutex = client_with_long_timeouts(redlock.builder()).fair_mutex("job");
+    for node in &redlock.nodes {
+        node.proxy.set_latency(ms(40));
+    }
+    mutex.lock()?.unlock()?;
+    eventually("the lock is granted", || mutex.try_lock_for(ms(1)).is_ok());
+    Ok(())
+}
+
+#[test]
+fn short_wait_gets_a_free_lock_while_the_queue_node_is_frozen() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let mutex = client_with_long_timeouts(redlock.builder()).fair_mutex("job");
+    mutex.lock()?.unlock()?;
+    redlock.nodes[0].server.pause()?;
+    eventually("the lock is granted", || mutex.try_lock_for(ms(50)).is_ok());
+    Ok(())
+}
+
 /// The head asks a node several times with one owner ID, and any of those requests may be late.
 #[test]
 fn late_acquire_does_not_shorten_an_extended_lease() -> TestResult {
