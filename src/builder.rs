@@ -355,7 +355,8 @@ impl ClientBuilder {
 
     /// Sets the default lease TTL, which bounds how long a crashed holder blocks others.
     ///
-    /// Must be between 50 ms and 365 days. Defaults to 30 seconds.
+    /// Must be between 50 ms and 365 days. Defaults to 30 seconds. A TTL below 7 seconds rules out
+    /// the [fast handoff](crate::guide::performance#fast-handoff).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -387,7 +388,8 @@ impl ClientBuilder {
 
     /// Sets the timeout for one round trip. Acquires and renewals cap it at a sixth of the TTL.
     ///
-    /// Must be between 1 ms and 60 seconds. Defaults to 2 seconds.
+    /// Must be between 1 ms and 60 seconds. Defaults to 2 seconds. The
+    /// [fast handoff](crate::guide::performance#fast-handoff) needs more than 1.1 seconds.
     pub fn io_timeout(mut self, timeout: Duration) -> Self {
         self.io_timeout = Some(timeout);
         self

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::query;
 use crate::backend::{Backend, Node};
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{LockKind, MutexClaim};
+use crate::protocol::{self, LockKind, MutexClaim};
 use crate::raw::{ClientHandle, Queueing, RawLock};
 use crate::wait::Wait;
 
@@ -119,6 +119,7 @@ impl NodeChecks<'_> {
     fn run(&mut self) -> Result<()> {
         self.check_latency()?;
         self.check_clock()?;
+        self.check_vote();
         match query(self.backend, self.node, &["INFO"]) {
             Ok(info) => {
                 self.check_version(&info);
@@ -170,6 +171,22 @@ impl NodeChecks<'_> {
             );
         }
         Ok(())
+    }
+
+    /// The probe needs only a quorum, so it does not notice a Redlock node that cannot vote.
+    fn check_vote(&mut self) {
+        let backend = self.backend;
+        let Some(quarantine) = backend.config.quarantine().filter(|_| backend.is_redlock()) else {
+            return;
+        };
+        let request = protocol::check_quarantine(quarantine).eval();
+        if let Err(failure) = self.node.query(&request, backend.budget()) {
+            self.report(
+                Severity::Advisory,
+                &format!("cannot vote: {}", failure.error.message()),
+                "do not restart another node until this one votes again",
+            );
+        }
     }
 
     fn check_version(&mut self, info: &InfoDict) {

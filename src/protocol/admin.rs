@@ -1,9 +1,10 @@
 //! The commands with which an operator inspects and repairs locks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::acquire::QUARANTINE_KEY;
-use super::command::{Command, by_kind};
+use super::command::{Command, by_kind, millis};
 use super::keys::Keys;
 use super::lua;
 use super::reply::{Ownership, Snapshot};
@@ -68,6 +69,13 @@ impl Command for ForceUnlock {
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
         *reply == Ownership::NotHeld
     }
+}
+
+/// Returns a request that fails while a node is in a restart `quarantine` of this length.
+pub(crate) fn check_quarantine(quarantine: Duration) -> Invocation {
+    lua::MUTEX_CHECK_QUARANTINE
+        .with_keys(&[QUARANTINE_KEY])
+        .arg(millis(quarantine))
 }
 
 /// Returns the request that ends a node's restart quarantine.

@@ -191,6 +191,9 @@ fn reports_quarantined_and_unreachable_redlock_nodes() {
     assert_eq!(severity(&client, "no lock can be acquired"), Some(Unsafe));
     client.end_quarantine().unwrap();
     assert!(findings(&client).is_empty());
+    redlock.nodes[2].query::<()>("FLUSHALL");
+    assert_eq!(severity(&client, "restart quarantine"), Some(Advisory));
+    assert_eq!(findings(&client).len(), 1);
     redlock.set_partitioned(1, true);
     assert_eq!(severity(&client, "cannot be examined"), Some(Unsafe));
     redlock.set_partitioned(0, true);

@@ -55,6 +55,7 @@ scripts! {
     MUTEX_INSPECT = "mutex/inspect" uses [queue, list_waiters, mutex_record];
     MUTEX_FORCE_UNLOCK = "mutex/force_unlock" uses [queue, mutex, mutex_record, mutex_handoff];
     MUTEX_RAISE_TOKEN = "mutex/raise_token" uses [];
+    MUTEX_CHECK_QUARANTINE = "mutex/check_quarantine" uses [format, quarantine];
     MUTEX_END_QUARANTINE = "mutex/end_quarantine" uses [format, quarantine];
 
     PERMITS_ACQUIRE = "permits/acquire"

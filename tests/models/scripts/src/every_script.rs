@@ -46,6 +46,7 @@ const MUTEX_CALLS: &[Call] = &[
 
 const REDLOCK_CALLS: &[Call] = &[
     ("mutex/end_quarantine", "marker", "", OK),
+    ("mutex/check_quarantine", "marker", "9000", OK),
     ("mutex/acquire", QUARANTINED, "a,500,me,none,9000", GRANTED),
     ("mutex/raise_token", LOCK, "a,1900000000000000", HELD),
     ("mutex/release", LOCK, "a,none,none,1900000000000000", HELD),
