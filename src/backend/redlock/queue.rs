@@ -22,8 +22,9 @@ use super::{
     Election, REPORT_GRACE, Redlock, STRAGGLER_GRACE, Vote, Votes, ballot, check_supported,
 };
 use crate::backend::config::Budget;
-use crate::backend::failure::Failure;
+use crate::backend::failure::{Cause, Failure};
 use crate::backend::voter::recv_parked;
+use crate::error::ErrorKind;
 use crate::protocol::{Acquire, AcquireReply, Busy, Claim, Inspect, Keys, Occupant};
 use crate::timing::{FAST_POLL_INTERVAL, RESERVATION};
 
@@ -256,12 +257,18 @@ impl Redlock {
         Ok(reply)
     }
 
-    /// Bypasses the queue if its node has long refused the lock for a holder that has no quorum.
+    /// Bypasses the queue if its node has long refused the lock for a holder or a cooldown that
+    /// has no quorum.
     fn watch_holder(&self, keys: &Arc<Keys>, refusal: &Busy, ticket: &mut Ticket, budget: Budget) {
-        // A reservation ends soon, and a cooldown is binding wherever it is found.
-        let Some(holder @ (Occupant::Holder(_) | Occupant::Anonymous)) = &refusal.occupant else {
-            self.queue.update(keys, |lock| lock.holder = None);
-            return;
+        let holder = match &refusal.occupant {
+            Some(holder @ (Occupant::Holder(_) | Occupant::Anonymous)) => holder,
+            // All cooldowns look alike, so a series of short ones must not count as a long one.
+            Some(cooldown @ Occupant::Cooldown) if refusal.expires_in > ticket.patience => cooldown,
+            // Anything else ends soon.
+            _ => {
+                self.queue.update(keys, |lock| lock.holder = None);
+                return;
+            }
         };
         let now = Instant::now();
         let age = self.queue.update(keys, |lock| lock.observe(holder, now));
@@ -269,8 +276,13 @@ impl Redlock {
             ticket.retry_in = Some(ticket.patience - age);
         } else if self.is_stale(keys, holder, ticket, budget) {
             let until = Instant::now() + BYPASS_PERIOD;
-            self.queue
-                .update(keys, |lock| lock.bypass_until = Some(until));
+            if ticket.patience < RESERVATION {
+                // A hasty verdict may be wrong, so it must not cost other waiters their positions.
+                ticket.bypass_until = Some(until);
+            } else {
+                self.queue
+                    .update(keys, |lock| lock.bypass_until = Some(until));
+            }
             ticket.retry_in = Some(Duration::ZERO);
         } else {
             self.queue.update(keys, |lock| lock.holder = None);
@@ -337,7 +349,8 @@ impl Redlock {
                 Ok(_) if Instant::now() <= due => *status.lock() = Status::Prompt,
                 Ok(_) => *status.lock() = Status::Lagging,
                 Err(_) if is_cut_short(budget) => {}
-                Err(_) => *status.lock() = Status::Failing,
+                Err(failure) if is_outage(failure) => *status.lock() = Status::Failing,
+                Err(_) => {}
             }
             ballot(vote);
         });
@@ -356,6 +369,12 @@ impl Redlock {
             }
         }
     }
+}
+
+/// Whether the node timed out, is unreachable or serves nobody, as in quarantine. An error that
+/// concerns one key or one connection must not take the client's other waiters out of the queue.
+fn is_outage(failure: &Failure) -> bool {
+    failure.error.kind() == ErrorKind::Unavailable && failure.cause != Cause::Disconnected
 }
 
 /// Whether the caller has run out of time, which says nothing about the node.

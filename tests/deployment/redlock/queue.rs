@@ -222,6 +222,83 @@ fn late_acquire_does_not_shorten_an_extended_lease() -> TestResult {
 }
 
 #[rstest]
+fn error_of_another_lock_does_not_cost_a_waiter_its_position(
+    #[values(false, true)] is_disconnect: bool,
+) -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let (node, client) = (&redlock.nodes[0], rotated_client(&redlock, 0));
+    let guard = rotated_client(&redlock, 0).mutex("job").lock()?;
+    wait_for_copies(&redlock, 3);
+    let mutex = client.fair_mutex("job");
+    let waiter = thread::spawn(move || mutex.lock().map(drop));
+    wait_for_queue(&redlock, 1);
+
+    let is_for = |r: &Request, name: &str| r.args.iter().any(|arg| arg == name.as_bytes());
+    if is_disconnect {
+        let is_other = move |r: &Request| is_acquire(r) && is_for(r, "other");
+        node.proxy.always(is_other, Action::DisconnectBeforeRequest);
+    } else {
+        node.query::<()>("HSET other field value");
+    }
+    client.fair_mutex("other").lock()?.unlock()?;
+    let polls = node.watch(move |r: &Request| is_acquire(r) && is_for(r, "job"));
+    eventually("the waiter polls", || polls.hits() >= 2);
+    let leaves_queue = move |r: &Request| is_rollback(r) && is_for(r, "job");
+    assert_eq!(node.proxy.count(leaves_queue), 0);
+    guard.unlock()?;
+    Ok(join_thread(waiter)?)
+}
+
+#[test]
+fn impatient_caller_bypasses_the_queue_only_for_itself() {
+    let redlock = RedlockFixture::start(3);
+    let node = &redlock.nodes[0];
+    set_foreign_lock(&mut node.connection(), "job", secs(600));
+    let queued = node.watch(|r: &Request| is_acquire(r) && mentions_channel(r));
+    // On a busy machine, the impatient caller may time out or give up on the queue's node.
+    eventually("the next caller joins the queue", || {
+        let client = rotated_client(&redlock, 0);
+        let mutex = client.fair_mutex("job");
+        let has_bypassed = mutex.try_lock_for(secs(1)).is_ok();
+        assert!(client.flush(TIMEOUT));
+        let before = queued.hits();
+        mutex.try_lock_for(TIMEOUT).unwrap().unlock().unwrap();
+        assert!(client.flush(TIMEOUT));
+        has_bypassed && queued.hits() > before
+    });
+}
+
+fn set_cooldown(node: &ProxiedServer) {
+    let value = "cooldown 0123456789abcdef0123456789abcdef";
+    let command = redis::Cmd::pset_ex("job", value, 600_000);
+    command.exec(&mut node.connection()).unwrap();
+}
+
+#[test]
+fn cooldown_on_the_queue_node_alone_is_bypassed() -> TestResult {
+    let (redlock, client) = start(3);
+    set_cooldown(&redlock.nodes[0]);
+    Ok(client.fair_mutex("job").try_lock_for(TIMEOUT)?.unlock()?)
+}
+
+#[test]
+fn cooldown_on_a_quorum_is_not_bypassed() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    redlock.nodes.iter().for_each(set_cooldown);
+    let checks = redlock.nodes[1].watch(|r: &Request| r.runs("inspect"));
+    let waiters = enqueue(&redlock, LockType::Fair, 1);
+    eventually("the waiter checks the cooldown", || checks.hits() >= 1);
+    let polls = redlock.nodes[0].watch(is_acquire);
+    eventually("it keeps polling", || polls.hits() >= 2);
+    assert_eq!(redlock.nodes[1].proxy.count(is_acquire), 0);
+    for node in redlock.nodes.iter().rev() {
+        node.query::<()>("DEL job");
+    }
+    assert_served_in_order(waiters);
+    Ok(())
+}
+
+#[rstest]
 fn stale_owner_on_the_queue_node_is_bypassed(
     #[values(LockType::Fair, LockType::Mutex)] kind: LockType,
     #[values(false, true)] is_foreign: bool,
@@ -270,19 +347,25 @@ fn waiter_that_gives_up_leaves_nothing_behind(
     for node in &redlock.nodes[usize::from(is_head)..] {
         set_foreign_lock(&mut node.connection(), "job", secs(600));
     }
-    let (node, token) = (&redlock.nodes[0], CancellationToken::new());
+    let node = &redlock.nodes[0];
     let is_waiting = || queue_length(node) == 1 || (is_head && node.exists("job"));
     let timeout = if is_cancelled { TIMEOUT } else { secs(3) };
-    let wait = Wait::for_duration(timeout).cancelled_by(&token);
-    let mutex = client.fair_mutex("job");
-    let waiter = thread::spawn(move || mutex.lock_with(wait).map(drop));
-    if is_cancelled {
-        eventually("the thread waits", is_waiting);
-        token.cancel();
-        assert_fails(join_thread(waiter), ErrorKind::Cancelled);
-    } else {
-        assert_fails(join_thread(waiter), ErrorKind::TimedOut);
-    }
+    // On a busy machine, a waiter may time out before it is seen.
+    eventually("a thread waits and gives up", || {
+        let token = CancellationToken::new();
+        let wait = Wait::for_duration(timeout).cancelled_by(&token);
+        let mutex = client.fair_mutex("job");
+        let waiter = thread::spawn(move || mutex.lock_with(wait).map(drop));
+        eventually("it waits or ends", || is_waiting() || waiter.is_finished());
+        let has_waited = is_waiting();
+        if is_cancelled {
+            token.cancel();
+            assert_fails(join_thread(waiter), ErrorKind::Cancelled);
+        } else {
+            assert_fails(join_thread(waiter), ErrorKind::TimedOut);
+        }
+        has_waited
+    });
     assert!(client.flush(TIMEOUT));
     assert!(!is_waiting() && !node.exists("{job}:lh:waiters"));
     assert_eq!(leasehold::testing::entries(&client), 0);
