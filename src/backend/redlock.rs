@@ -219,7 +219,7 @@ impl Redlock {
         let (outstanding, finished) = bounded::<()>(0);
         let votes = self.ask_all(move |voter, ballot| {
             let awaited = voter
-                .is_granting(cleanup.owner())
+                .needs_cleanup(cleanup.owner())
                 .then(|| outstanding.clone());
             // The request continues if the caller has less time.
             voter.clean_up(&cleanup, self.timeouts.budget(), move |vote| {

@@ -31,7 +31,7 @@ type Task = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
 /// What the acquires of one owner ID may have left on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Vote {
+enum OwnerState {
     /// The reply is outstanding.
     Expected,
     /// The request is queued behind others, so the node may be slow.
@@ -48,7 +48,7 @@ enum Vote {
     },
 }
 
-impl Vote {
+impl OwnerState {
     /// Returns the state after a reply. A waiter may ask many times with one owner ID.
     fn after<R>(self, result: &Result<AcquireReply<R>, Failure>, may_queue: bool) -> Self {
         match (self, result) {
@@ -73,7 +73,7 @@ pub(super) struct Voter {
     background: Arc<BackgroundWorker<Node>>,
     workers: Vec<Worker<Task>>,
     /// The owner IDs that still need a release or a rollback.
-    votes: Arc<Mutex<HashMap<Owner, Vote>>>,
+    owners: Arc<Mutex<HashMap<Owner, OwnerState>>>,
 }
 
 impl Voter {
@@ -85,7 +85,7 @@ impl Voter {
             workers: (0..config.pool_size)
                 .map(|_| Worker::new("leasehold-vote").with_capacity(MAX_BACKLOG))
                 .collect(),
-            votes: Arc::default(),
+            owners: Arc::default(),
         }
     }
 
@@ -102,42 +102,47 @@ impl Voter {
     ) {
         let worker = self.worker(&acquire.keys);
         let pending = if worker.sender().is_empty() {
-            Vote::Expected
+            OwnerState::Expected
         } else {
-            Vote::Backlogged
+            OwnerState::Backlogged
         };
-        let (votes, owner) = (self.votes.clone(), acquire.owner);
+        let (owners, owner) = (self.owners.clone(), acquire.owner);
         let may_queue = acquire.channel.is_some();
         // An earlier refusal says nothing about this request.
-        if let vote @ Vote::Refused = votes.lock().entry(owner).or_insert(pending) {
-            *vote = pending;
+        if let state @ OwnerState::Refused = owners.lock().entry(owner).or_insert(pending) {
+            *state = pending;
         }
         // A poll would overtake the requests of this lock's worker.
         let acquire = Acquire {
             is_poll: false,
             ..acquire.clone()
         };
-        let earlier = votes.clone();
+        let earlier = owners.clone();
         let request = move |node: &Node| {
             // Cleanup can account for only one request that may still arrive.
-            if matches!(earlier.lock().get(&owner), Some(Vote::Indeterminate { .. })) {
+            if matches!(
+                earlier.lock().get(&owner),
+                Some(OwnerState::Indeterminate { .. })
+            ) {
                 return Err(Failure::timed_out(&node.address(), Delivery::NotApplied));
             }
             node.execute(&acquire, budget)
         };
         self.run(worker, budget, request, move |result| {
-            if let Some(vote) = votes.lock().get_mut(&owner) {
-                *vote = vote.after(&result, may_queue);
+            if let Some(state) = owners.lock().get_mut(&owner) {
+                *state = state.after(&result, may_queue);
             }
             report(result);
         });
     }
 
     /// Whether this node has granted the lock to `owner` or queued it, or is about to.
-    pub(super) fn is_granting(&self, owner: Owner) -> bool {
+    ///
+    /// A slow or failed node does not count, because its cleanup is left to the background.
+    pub(super) fn needs_cleanup(&self, owner: Owner) -> bool {
         matches!(
-            self.votes.lock().get(&owner),
-            Some(Vote::Granted | Vote::Expected | Vote::Queued)
+            self.owners.lock().get(&owner),
+            Some(OwnerState::Granted | OwnerState::Expected | OwnerState::Queued)
         )
     }
 
@@ -148,20 +153,23 @@ impl Voter {
         budget: Budget,
         report: impl Report<Ownership>,
     ) {
-        let (votes, background, retry) =
-            (self.votes.clone(), self.background.clone(), cleanup.clone());
+        let (owners, background, retry) = (
+            self.owners.clone(),
+            self.background.clone(),
+            cleanup.clone(),
+        );
         let report = move |result: Result<Ownership, Failure>| {
-            let vote = votes.lock().remove(&retry.owner());
-            let is_done = match (vote, &result) {
-                (None | Some(Vote::Refused), _) => true,
+            let state = owners.lock().remove(&retry.owner());
+            let is_done = match (state, &result) {
+                (None | Some(OwnerState::Refused), _) => true,
                 (Some(_), Err(_)) => false,
                 // The acquire may still be on its way.
-                (Some(Vote::Indeterminate { is_first }), Ok(ownership)) => {
+                (Some(OwnerState::Indeterminate { is_first }), Ok(ownership)) => {
                     is_first && *ownership == Ownership::Held
                 }
                 (Some(_), Ok(_)) => true,
             };
-            if let (Some(Vote::Queued), Cleanup::Release(release)) = (vote, &retry) {
+            if let (Some(OwnerState::Queued), Cleanup::Release(release)) = (state, &retry) {
                 // The holder bypassed this node's queue, and only a rollback leaves it.
                 let (keys, owner) = (release.keys.clone(), release.owner);
                 background.submit(Cleanup::Rollback(Rollback { keys, owner }), None);

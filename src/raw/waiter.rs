@@ -9,7 +9,7 @@ use super::call::Call;
 use super::client::ClientInner;
 use super::deadlock;
 use super::local_queue::{CONTENDED_LOCALLY, Outage, Turn};
-use super::request::{AcquireRequest, Acquisition, Admission};
+use super::request::{AcquireRequest, Acquisition, Admission, Queueing};
 use super::wait_state::{Action, Reason, Setback, WaitState};
 use crate::backend::{
     BlockingConnection, Budget, Cause, Cleanup, Failure, Notifications, Subscription, Ticket,
@@ -56,6 +56,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         client: &'a ClientInner,
         request: &'a AcquireRequest,
         claim: C,
+        queueing: Queueing,
         call: &'a Call,
         turn: &'a Turn,
     ) -> Self {
@@ -82,7 +83,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 claim,
             },
             state,
-            ticket: Ticket::new(turn.head.is_none(), call.deadline.at),
+            ticket: Ticket::new(queueing == Queueing::Server, call.deadline.at),
             queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
             delivery: Delivery::NotApplied,
             attempts: 0,
@@ -461,7 +462,14 @@ mod tests {
             (cooldown(), true, Some(failure), None),
             (None, true, None, None),
         ] {
-            let mut waiter = Waiter::new(&client.inner, &request, MutexClaim, &call, &turn);
+            let mut waiter = Waiter::new(
+                &client.inner,
+                &request,
+                MutexClaim,
+                Queueing::Server,
+                &call,
+                &turn,
+            );
             waiter.last_error = last_error;
             waiter.last_busy = Some(Busy {
                 occupant,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::{
     Election, REPORT_GRACE, Redlock, STRAGGLER_GRACE, Vote, Votes, ballot, check_supported,
@@ -44,16 +44,25 @@ const MAX_CONTENDED: usize = 1024;
 pub(crate) struct Ticket {
     /// When to make the next attempt, if the backend knows better than the waiter.
     pub(crate) retry_in: Option<Duration>,
-    /// Whether even the first attempt goes through the queue, if there is time.
-    is_fair: bool,
-    is_first_attempt: bool,
     /// How long the queue's node may be unresponsive or stuck before it is bypassed.
     patience: Duration,
-    /// Since when this waiter has had the vote of the queue's node, but no quorum.
-    head_since: Option<Instant>,
-    /// Since when no other client has had a quorum either.
-    split_since: Option<Instant>,
-    bypass_until: Option<Instant>,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The first attempt, which uses the queue only for a fair or contended lock, if there is time.
+    First { is_fair: bool },
+    /// Attempts go through the queue whenever it is usable.
+    Waiting,
+    /// The waiter has the vote of the queue's node, but no quorum.
+    Head {
+        since: Instant,
+        /// Since when no other client has had a quorum either.
+        split_since: Option<Instant>,
+    },
+    /// This waiter ignores the queue, even if the client's other waiters use it.
+    Bypassing { until: Instant },
 }
 
 impl Ticket {
@@ -62,13 +71,9 @@ impl Ticket {
         let timeout = deadline.map(|at| at.saturating_duration_since(Instant::now()));
         Self {
             retry_in: None,
-            is_fair,
-            is_first_attempt: true,
             // Leaves half of the caller's time for the other nodes.
             patience: (timeout.unwrap_or(Duration::MAX) / 2).clamp(MIN_PATIENCE, RESERVATION),
-            head_since: None,
-            split_since: None,
-            bypass_until: None,
+            phase: Phase::First { is_fair },
         }
     }
 
@@ -78,14 +83,19 @@ impl Ticket {
     /// would help nobody. But a lasting split may be a deadlock with a client that queues on
     /// another node, which only backoff resolves.
     fn keeps_votes(&mut self, is_split: bool, now: Instant) -> bool {
+        let (since, mut split_since) = match self.phase {
+            Phase::Head { since, split_since } => (since, split_since),
+            _ => (now, None),
+        };
         if !is_split {
-            self.split_since = None;
-        } else if now - *self.split_since.get_or_insert(now) >= MAX_SPLIT {
-            self.bypass_until = Some(now + BYPASS_PERIOD);
+            split_since = None;
+        } else if now - *split_since.get_or_insert(now) >= MAX_SPLIT {
+            let until = now + BYPASS_PERIOD;
+            self.phase = Phase::Bypassing { until };
             return false;
         }
-        let waited = now - *self.head_since.get_or_insert(now);
-        self.retry_in = Some((waited / 2).min(FAST_POLL_INTERVAL));
+        self.phase = Phase::Head { since, split_since };
+        self.retry_in = Some(((now - since) / 2).min(FAST_POLL_INTERVAL));
         true
     }
 }
@@ -117,12 +127,30 @@ struct Contention {
 }
 
 impl Queue {
-    fn update<T>(&self, keys: &Keys, update: impl FnOnce(&mut Contention) -> T) -> T {
+    /// Makes the next wait for this lock start in the queue, and returns what is known about it.
+    fn mark_contended(&self, keys: &Keys) -> MappedMutexGuard<'_, Contention> {
         let mut contended = self.contended.lock();
         if contended.len() >= MAX_CONTENDED && !contended.contains_key(&keys.lock) {
             contended.clear();
         }
-        update(contended.entry(keys.lock.clone()).or_default())
+        MutexGuard::map(contended, |locks| {
+            locks.entry(keys.lock.clone()).or_default()
+        })
+    }
+
+    fn mark_uncontended(&self, keys: &Keys) {
+        self.contended.lock().remove(&keys.lock);
+    }
+
+    fn is_contended(&self, keys: &Keys) -> bool {
+        self.contended.lock().contains_key(&keys.lock)
+    }
+
+    /// Whether all of this client's waiters for the lock bypass the queue.
+    fn is_bypassed(&self, keys: &Keys, now: Instant) -> bool {
+        let contended = self.contended.lock();
+        let until = contended.get(&keys.lock).and_then(|lock| lock.bypass_until);
+        until.is_some_and(|until| now < until)
     }
 
     fn is_failing(&self) -> bool {
@@ -134,9 +162,13 @@ impl Contention {
     /// Returns how long `holder` has been on the queue's node. A waiting head takes a new fencing
     /// token with every attempt, so it always counts as new.
     fn observe(&mut self, holder: &Occupant, now: Instant) -> Duration {
-        self.holder.take_if(|(known, _)| known != holder);
-        let (_, since) = self.holder.get_or_insert_with(|| (holder.clone(), now));
-        now.saturating_duration_since(*since)
+        if let Some((known, since)) = &self.holder
+            && known == holder
+        {
+            return now.saturating_duration_since(*since);
+        }
+        self.holder = Some((holder.clone(), now));
+        Duration::ZERO
     }
 }
 
@@ -151,33 +183,38 @@ impl Redlock {
         budget: Budget,
     ) -> Result<AcquireReply<C::Reply>, Failure> {
         check_supported(&acquire.keys)?;
-        let (is_contended, bypass_until) = match self.queue.contended.lock().get(&acquire.keys.lock)
-        {
-            Some(contention) => (true, contention.bypass_until),
-            None => (false, None),
-        };
-        let is_bypassed = Some(Instant::now()) < bypass_until.max(ticket.bypass_until);
-        // Going through the queue takes up to three round trips, and its node may not reply at all.
-        let is_hurried = budget.remaining() < MIN_PATIENCE + 3 * self.latency();
-        let prefers_queue = ticket.is_fair || is_contended;
-        let is_optimistic = ticket.is_first_attempt && (is_hurried || !prefers_queue);
+        let now = Instant::now();
+        let mut is_bypassed = self.queue.is_bypassed(&acquire.keys, now);
+        let mut is_optimistic = false;
+        match ticket.phase {
+            Phase::First { is_fair } => {
+                // The queue takes up to three round trips, and its node may not reply at all.
+                let is_hurried = budget.remaining() < MIN_PATIENCE + 3 * self.latency();
+                let prefers_queue = is_fair || self.queue.is_contended(&acquire.keys);
+                is_optimistic = is_hurried || !prefers_queue;
+            }
+            Phase::Bypassing { until } if now < until => is_bypassed = true,
+            Phase::Waiting | Phase::Head { .. } | Phase::Bypassing { .. } => {}
+        }
         let can_queue = acquire.channel.is_some() && !is_bypassed && !self.queue.is_failing();
 
         ticket.retry_in = None;
         let reply = if can_queue && !is_optimistic {
             self.acquire_in_turn(acquire, ticket, budget)
         } else {
-            self.acquire_at_once(acquire, ticket, is_bypassed, budget)
+            self.acquire_in_parallel(acquire, ticket, is_bypassed, budget)
         };
-        ticket.is_first_attempt = false;
-        if !matches!(&reply, Ok(AcquireReply::Busy(busy)) if !busy.is_partial) {
-            (ticket.head_since, ticket.split_since) = (None, None);
+        let is_queued = matches!(&reply, Ok(AcquireReply::Busy(busy)) if !busy.is_partial);
+        match ticket.phase {
+            Phase::First { .. } => ticket.phase = Phase::Waiting,
+            Phase::Head { .. } if !is_queued => ticket.phase = Phase::Waiting,
+            _ => {}
         }
         reply
     }
 
     /// Asks all nodes in parallel, without joining the queue.
-    fn acquire_at_once<C: Claim>(
+    fn acquire_in_parallel<C: Claim>(
         &self,
         acquire: &Acquire<C>,
         ticket: &mut Ticket,
@@ -249,10 +286,10 @@ impl Redlock {
                     (busy.is_head, busy.is_partial) = (true, false);
                 }
             }
-            _ if ticket.is_first_attempt => {
-                self.queue.contended.lock().remove(&acquire.keys.lock);
+            _ if matches!(ticket.phase, Phase::First { .. }) => {
+                self.queue.mark_uncontended(&acquire.keys);
             }
-            _ => self.queue.update(&acquire.keys, |lock| lock.holder = None),
+            _ => self.queue.mark_contended(&acquire.keys).holder = None,
         }
         Ok(reply)
     }
@@ -266,26 +303,25 @@ impl Redlock {
             Some(cooldown @ Occupant::Cooldown) if refusal.expires_in > ticket.patience => cooldown,
             // Anything else ends soon.
             _ => {
-                self.queue.update(keys, |lock| lock.holder = None);
+                self.queue.mark_contended(keys).holder = None;
                 return;
             }
         };
         let now = Instant::now();
-        let age = self.queue.update(keys, |lock| lock.observe(holder, now));
+        let age = self.queue.mark_contended(keys).observe(holder, now);
         if age < ticket.patience {
             ticket.retry_in = Some(ticket.patience - age);
         } else if self.is_stale(keys, holder, ticket, budget) {
             let until = Instant::now() + BYPASS_PERIOD;
             if ticket.patience < RESERVATION {
                 // A hasty verdict may be wrong, so it must not cost other waiters their positions.
-                ticket.bypass_until = Some(until);
+                ticket.phase = Phase::Bypassing { until };
             } else {
-                self.queue
-                    .update(keys, |lock| lock.bypass_until = Some(until));
+                self.queue.mark_contended(keys).bypass_until = Some(until);
             }
             ticket.retry_in = Some(Duration::ZERO);
         } else {
-            self.queue.update(keys, |lock| lock.holder = None);
+            self.queue.mark_contended(keys).holder = None;
         }
     }
 
@@ -410,7 +446,8 @@ mod tests {
         }
         let now = start + 60_100 * MS + MAX_SPLIT;
         assert!(!ticket.keeps_votes(true, now));
-        assert_eq!(ticket.bypass_until, Some(now + BYPASS_PERIOD));
+        let until = now + BYPASS_PERIOD;
+        assert_eq!(ticket.phase, Phase::Bypassing { until });
     }
 
     #[test]
