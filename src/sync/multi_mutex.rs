@@ -34,7 +34,8 @@ const MAX_LOCKS: usize = 64;
 ///
 /// # Fairness
 ///
-/// Each mutex has a FIFO queue, so a caller cannot starve.
+/// Each mutex has a FIFO queue, so later callers do not overtake a waiting one. There are
+/// [exceptions](crate::guide::limits#fairness), such as while Redlock's queue is bypassed.
 ///
 /// # Examples
 ///

@@ -33,6 +33,9 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 /// may hand the lock to each other for [up to 10 ms](ClientBuilder::local_handoff) before yielding
 /// to other clients. Use [`FairMutex`] for FIFO order among all threads.
 ///
+/// There are other [exceptions](crate::guide::limits#fairness). In particular, Redlock provides no
+/// order while its queue is bypassed.
+///
 /// # Differences from [`std::sync::Mutex`]
 ///
 /// - There is no `T`. The protected resource is external, so the guard only describes the
