@@ -212,8 +212,8 @@ impl ClientBuilder {
     /// The node whose address sorts first keeps the wait queue. For FIFO order, all clients must
     /// use the same addresses, in any order.
     ///
-    /// If concurrent clients split the vote, `try_lock` retries for up to 5 seconds so that one of
-    /// them can win.
+    /// If concurrent clients split the vote, `try_lock` retries for 5 seconds, or 16 times if that
+    /// takes longer, so that one of them can win.
     pub fn redlock<S: Into<String>>(mut self, urls: impl IntoIterator<Item = S>) -> Self {
         self.servers = Some(Servers::Redlock(urls.into_iter().map(Into::into).collect()));
         self

@@ -9,6 +9,8 @@ use crate::timing::POLL_INTERVAL;
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 /// How long `try_lock` keeps retrying after a split vote.
 const MAX_SPLIT_DURATION: Duration = Duration::from_secs(5);
+/// It retries at least this often, because on a slow link every other retry splits the vote again.
+const MIN_SPLIT_RETRIES: u32 = 16;
 
 /// The outcome of an unsuccessful attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +59,8 @@ pub(super) struct WaitState {
     backoff: Duration,
     /// The first disconnect may just be a stale connection, so it does not count as an outage.
     has_reconnected: bool,
-    split_since: Option<Instant>,
+    /// When the first vote was split, and how many have been since.
+    splits: Option<(Instant, u32)>,
 }
 
 impl WaitState {
@@ -68,7 +71,7 @@ impl WaitState {
             was_busy: false,
             backoff: MIN_BACKOFF,
             has_reconnected: false,
-            split_since: None,
+            splits: None,
         }
     }
 
@@ -107,8 +110,7 @@ impl WaitState {
         self.backoff = MIN_BACKOFF;
         self.has_reconnected = false;
         // Nobody has won a split vote, so even a caller that does not wait tries again.
-        let may_win = setback == Setback::Split
-            && now - *self.split_since.get_or_insert(now) < MAX_SPLIT_DURATION;
+        let may_win = setback == Setback::Split && self.record_split(now);
         if self.deadline.has_passed(now) || self.deadline.is_immediate && !may_win {
             return Action::GiveUp(Reason::Busy);
         }
@@ -118,6 +120,13 @@ impl WaitState {
         } else {
             Action::Pause(pause)
         }
+    }
+
+    /// Returns whether a caller that does not wait should try again.
+    fn record_split(&mut self, now: Instant) -> bool {
+        let (since, count) = self.splits.get_or_insert((now, 0));
+        *count = count.saturating_add(1);
+        now - *since < MAX_SPLIT_DURATION || *count <= MIN_SPLIT_RETRIES
     }
 
     fn on_outage(&mut self, setback: Setback, now: Instant) -> Action {
@@ -209,12 +218,12 @@ mod tests {
 
     #[test]
     fn one_attempt_retries_a_split_vote() {
-        let steps = [
-            (0, Split, Restart(POLL_INTERVAL)),
-            (4900, Split, Restart(POLL_INTERVAL)),
-            (5000, Split, GiveUp(Reason::Busy)),
-        ];
-        check(None, true, &steps);
+        for (interval, retries) in [(100, 50), (1000, MIN_SPLIT_RETRIES)] {
+            let retry = |i| (i * interval, Split, Restart(POLL_INTERVAL));
+            let mut steps = Vec::from_iter((0..retries).map(retry));
+            steps.push((retries * interval, Split, GiveUp(Reason::Busy)));
+            check(None, true, &steps);
+        }
     }
 
     #[test]
