@@ -47,7 +47,7 @@ pub(super) struct Waiter<'a, C> {
 enum Block {
     Unused,
     /// The next attempt is the blocked claim.
-    Ready(BlockingConnection),
+    Ready(Box<BlockingConnection>),
     Spent,
 }
 
@@ -138,7 +138,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let backend = &self.client.backend;
         self.command.may_block = self.may_block();
         let connection = match mem::replace(&mut self.block, Block::Spent) {
-            Block::Ready(connection) => connection,
+            Block::Ready(connection) => *connection,
             block => {
                 self.block = block;
                 return Ok(backend.acquire(&self.command, &mut self.ticket, budget));
@@ -316,7 +316,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let budget = self.budget(self.request.options.lease.max_round_trip());
         match backend.connect_for_blocking(&self.request.keys, budget) {
             // Connecting may have used up the time.
-            Some(connection) if self.may_block() => self.block = Block::Ready(connection),
+            Some(connection) if self.may_block() => self.block = Block::Ready(connection.into()),
             _ => return false,
         }
         true
