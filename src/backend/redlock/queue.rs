@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded};
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{
     Election, REPORT_GRACE, Redlock, STRAGGLER_GRACE, Vote, Votes, ballot, check_supported,
@@ -127,15 +127,13 @@ struct Contention {
 }
 
 impl Queue {
-    /// Makes the next wait for this lock start in the queue, and returns what is known about it.
-    fn mark_contended(&self, keys: &Keys) -> MappedMutexGuard<'_, Contention> {
+    /// Makes the next wait for this lock start in the queue, and updates what is known about it.
+    fn mark_contended<T>(&self, keys: &Keys, update: impl FnOnce(&mut Contention) -> T) -> T {
         let mut contended = self.contended.lock();
         if contended.len() >= MAX_CONTENDED && !contended.contains_key(&keys.lock) {
             contended.clear();
         }
-        MutexGuard::map(contended, |locks| {
-            locks.entry(keys.lock.clone()).or_default()
-        })
+        update(contended.entry(keys.lock.clone()).or_default())
     }
 
     fn mark_uncontended(&self, keys: &Keys) {
@@ -289,7 +287,9 @@ impl Redlock {
             _ if matches!(ticket.phase, Phase::First { .. }) => {
                 self.queue.mark_uncontended(&acquire.keys);
             }
-            _ => self.queue.mark_contended(&acquire.keys).holder = None,
+            _ => self
+                .queue
+                .mark_contended(&acquire.keys, |lock| lock.holder = None),
         }
         Ok(reply)
     }
@@ -303,12 +303,14 @@ impl Redlock {
             Some(cooldown @ Occupant::Cooldown) if refusal.expires_in > ticket.patience => cooldown,
             // Anything else ends soon.
             _ => {
-                self.queue.mark_contended(keys).holder = None;
+                self.queue.mark_contended(keys, |lock| lock.holder = None);
                 return;
             }
         };
         let now = Instant::now();
-        let age = self.queue.mark_contended(keys).observe(holder, now);
+        let age = self
+            .queue
+            .mark_contended(keys, |lock| lock.observe(holder, now));
         if age < ticket.patience {
             ticket.retry_in = Some(ticket.patience - age);
         } else if self.is_stale(keys, holder, ticket, budget) {
@@ -317,11 +319,12 @@ impl Redlock {
                 // A hasty verdict may be wrong, so it must not cost other waiters their positions.
                 ticket.phase = Phase::Bypassing { until };
             } else {
-                self.queue.mark_contended(keys).bypass_until = Some(until);
+                self.queue
+                    .mark_contended(keys, |lock| lock.bypass_until = Some(until));
             }
             ticket.retry_in = Some(Duration::ZERO);
         } else {
-            self.queue.mark_contended(keys).holder = None;
+            self.queue.mark_contended(keys, |lock| lock.holder = None);
         }
     }
 
