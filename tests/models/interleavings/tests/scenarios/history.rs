@@ -48,10 +48,10 @@ impl History {
                     self.last_owner = owner.into();
                 }
                 ["DEL", key] if key == lock => _ = self.outstanding.remove(&self.last_owner),
-                [_, script, "4", _, _, _, _, owner] if is(script, &lua::MUTEX_ROLLBACK) => {
+                [_, script, "5", _, _, _, _, _, owner] if is(script, &lua::MUTEX_ROLLBACK) => {
                     self.outstanding.remove(owner);
                 }
-                [_, script, "4", _, _, _, _, owner, ..] if is(script, &lua::MUTEX_RELEASE) => {
+                [_, script, "5", _, _, _, _, _, owner, ..] if is(script, &lua::MUTEX_RELEASE) => {
                     self.outstanding.remove(owner);
                     self.released.insert(owner.into());
                 }
