@@ -72,7 +72,9 @@ fn unacknowledged_handoff_is_rolled_back() -> TestResult {
 fn grant_is_rolled_back_if_its_confirmation_finds_no_lock() -> TestResult {
     let (servers, client) = start();
     let _guard = servers.node.direct_client().mutex("job").lock()?;
-    let waiter = spawn_waiter(LockType::Mutex.of(&client, "job"));
+    // A hold limit rules out a blocked claim, so the grant comes from a poll.
+    let lock = LockType::Mutex.of(&client, "job");
+    let waiter = spawn_waiter(lock.with_options(max_hold(secs(3600))));
     let not_held = inject_once(&servers.node, "renew", reply_with("+not_held"));
     servers.proxy().reset_counts();
     servers.node.query::<()>("DEL job");
