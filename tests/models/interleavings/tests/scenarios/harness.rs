@@ -5,7 +5,7 @@
 use std::env;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use leasehold::connection::ConnectionManager;
 use leasehold::testing::entries;
@@ -18,7 +18,8 @@ use crate::history::{History, SERVER_ARGS};
 
 pub(crate) const TTL: Duration = Duration::from_millis(300);
 const DEFAULT_INTERLEAVINGS: usize = 300;
-const MAX_CLEANUP_POLLS: u32 = 20_000;
+/// Cleanup is retried and repeated on the real clock, so a number of polls cannot bound it.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs `scenario` in random interleavings, each with a new client and lock name. Returns the total
 /// number of renewals.
@@ -61,11 +62,13 @@ pub(crate) fn explore(scenario: fn(Client, &str)) -> usize {
         scenario(builder.build().unwrap(), &name);
 
         let mut history = History::default();
-        let is_clean = (0..MAX_CLEANUP_POLLS).any(|_| {
+        let start = Instant::now();
+        let mut is_clean = false;
+        while !is_clean && start.elapsed() < CLEANUP_TIMEOUT {
             thread::yield_now();
             history.update(&mut admin.lock().unwrap(), &name);
-            history.outstanding.is_empty()
-        });
+            is_clean = history.outstanding.is_empty();
+        }
         assert!(is_clean, "never released: {:?}", history.outstanding);
         assert!(history.grants > 0, "no grant was recorded");
         assert!(!history.released.is_empty(), "no release was recorded");
