@@ -28,7 +28,8 @@ fn lock_and_stall_renewal(server: &ProxiedServer, client: &Client, delay: Durati
     server.suspend_during(runs_on("acquire", "job"), client, HOUR / 2);
     let guard = client.mutex("job").with_ttl(HOUR).lock().unwrap();
     assert!(renewal.wait_hit(TIMEOUT));
-    assert_eq!(watchdogs(), 1);
+    // A thread that the watchdog has just spawned has its name until it first runs.
+    eventually("there is one watchdog", || watchdogs() == 1);
     guard
 }
 
