@@ -87,7 +87,7 @@ fn help_names_variables_without_their_values(cli: Cli) {
     let names = "URL USER PASSWORD_FILE CACERT CERT KEY INSECURE MAP_ADDRESS CONNECT_TIMEOUT \
                  IO_TIMEOUT LABEL NAMESPACE MIN_REPLICAS RESTART_QUARANTINE MAX_TTL";
     for variable in names.split(' ').map(|name| format!("LEASEHOLD_{name}")) {
-        let mut help = cli.sh(&format!("{variable}=secret leasehold run --help >&2"));
+        let mut help = cli.sh(&format!("{variable}=secret leasehold --help >&2"));
         assert_contains(&stderr(help.finish()), &[&variable]);
     }
 }

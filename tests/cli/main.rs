@@ -12,6 +12,7 @@ mod connection;
 mod descendants;
 mod errors;
 mod exclusive;
+mod help;
 mod loss;
 mod nested;
 mod once;

@@ -12,18 +12,16 @@ use leasehold::{Client, ClientBuilder, Error};
 use crate::failure::{Failure, Result, USAGE, describe_as, flag};
 
 #[derive(Debug, clap::Args)]
-#[command(
-    next_help_heading = "Connection (default: $LEASEHOLD_URL, _SENTINEL, _CLUSTER or _REDLOCK, then $REDIS_URL)"
-)]
+#[command(next_help_heading = "Connection")]
 pub(crate) struct Connection {
-    /// Standalone server: redis://[user:password@]host[:port][/db], rediss:// for TLS, or
-    /// redis+unix:///path
+    /// Server, such as redis://host:6379 [env: LEASEHOLD_URL, then REDIS_URL]
     ///
-    /// Arguments are visible to other local users, so prefer $LEASEHOLD_URL if the URL contains a
+    /// Use redis://[user:password@]host[:port][/db], rediss:// for TLS, or redis+unix:///path.
+    /// Arguments are visible to other local users, so prefer the variable if the URL contains a
     /// password.
     #[arg(long, global = true)]
     pub(crate) url: Option<String>,
-    /// Sentinel service name, followed by the sentinel addresses
+    /// Sentinel service name, followed by the sentinel addresses [env: LEASEHOLD_SENTINEL]
     #[arg(
         long,
         global = true,
@@ -31,10 +29,11 @@ pub(crate) struct Connection {
         value_name = "SERVICE,ADDRESS,…"
     )]
     pub(crate) sentinel: Vec<String>,
-    /// Redis Cluster seed nodes
+    /// Redis Cluster seed nodes [env: LEASEHOLD_CLUSTER]
     #[arg(long, global = true, value_delimiter = ',', value_name = "URL,…")]
     pub(crate) cluster: Vec<String>,
     /// Independent Redlock nodes, a majority of which must grant each lock
+    /// [env: LEASEHOLD_REDLOCK]
     #[arg(long, global = true, value_delimiter = ',', value_name = "URL,…")]
     pub(crate) redlock: Vec<String>,
     /// ACL user for --password-file [env: LEASEHOLD_USER]

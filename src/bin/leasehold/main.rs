@@ -15,8 +15,8 @@ mod thread;
 
 use std::process::ExitCode;
 
-use args::{Args, usage};
-use clap::Parser;
+use args::{Args, help, usage};
+use clap::FromArgMatches;
 use output::term;
 use supervision::reaper;
 
@@ -28,7 +28,8 @@ fn main() -> ExitCode {
         reaper::main();
         return ExitCode::SUCCESS;
     }
-    let result = match Args::try_parse() {
+    let matches = help::parser().try_get_matches();
+    let result = match matches.and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => commands::dispatch(args),
         Err(error) => usage::explain(&error),
     };

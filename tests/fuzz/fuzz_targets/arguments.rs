@@ -13,12 +13,14 @@ mod locks;
 #[path = "../../../src/bin/leasehold/schedule/mod.rs"]
 mod schedule;
 
-use clap::Parser;
+use clap::FromArgMatches;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|arguments: Vec<&str>| {
     let argv = ["leasehold"].into_iter().chain(arguments);
-    let Ok(args::Args { connection, .. }) = args::Args::try_parse_from(argv) else {
+    let matches = args::help::parser().try_get_matches_from(argv);
+    let parsed = matches.and_then(|matches| args::Args::from_arg_matches(&matches));
+    let Ok(args::Args { connection, .. }) = parsed else {
         return;
     };
     // Reading an arbitrary file could block.

@@ -40,7 +40,7 @@ pub use topology::*;
 
 /// The dependencies of tests/cli.
 #[cfg(feature = "cli")]
-pub use {assert_cmd, predicates, rstest, tempfile};
+pub use {assert_cmd, predicates, rstest, shlex, tempfile};
 
 /// Everything in this crate, plus the `std`, `leasehold` and `redis` items that most tests need.
 pub mod prelude {

@@ -1,5 +1,9 @@
 //! Argument definitions. Doc comments in this file become `--help` text and man pages.
+//!
+//! Each subcommand also needs two entries in [`examples`].
 
+pub(crate) mod examples;
+pub(crate) mod help;
 pub(crate) mod usage;
 
 use std::ffi::OsString;
@@ -16,7 +20,7 @@ use crate::schedule;
 
 /// Distributed locks for shell scripts and cron jobs, backed by Redis or Valkey
 #[derive(Debug, Parser)]
-#[command(name = "leasehold", version, max_term_width = 100)]
+#[command(name = "leasehold", version, max_term_width = 80)]
 pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) connection: Connection,

@@ -1,13 +1,14 @@
 //! `leasehold install-docs`: installs man pages and shell completions.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
 
-use clap::CommandFactory;
+use clap::{Command, CommandFactory};
 use clap_complete::Shell;
+use clap_mangen::Man;
 
-use crate::args::Args;
+use crate::args::{Args, examples, help};
 use crate::failure::{Failure, IO_ERROR, Result};
 use crate::output::term;
 
@@ -40,19 +41,45 @@ fn write_all(directory: &Path) -> io::Result<String> {
         let file = clap_complete::generate_to(shell, &mut program, "leasehold", target)?;
         written.push(file);
     }
+    let mut program = help::outline().disable_help_subcommand(true);
     program.build();
     let target = directory.join("man/man1");
     fs::create_dir_all(&target)?;
-    let commands = program.get_subcommands().filter(|c| !c.is_hide_set());
-    for page in [&program].into_iter().chain(commands) {
-        let name = page.get_display_name().unwrap_or("leasehold").to_owned();
-        let mut text = Vec::new();
-        clap_mangen::Man::new(page.clone()).render(&mut text)?;
-        text.extend_from_slice(SECTIONS.as_bytes());
+    for page in [&program].into_iter().chain(program.get_subcommands()) {
+        let name = page.get_display_name().unwrap_or("leasehold");
+        let text = man_page(page)?;
         let file = target.join(format!("{name}.1"));
         fs::write(&file, text)?;
         written.push(file);
     }
     let lines = written.iter().map(|file| format!("{}\n", file.display()));
     Ok(lines.collect())
+}
+
+/// Returns the roff source of a command's man page.
+fn man_page(command: &Command) -> io::Result<Vec<u8>> {
+    let source = concat!("leasehold ", env!("CARGO_PKG_VERSION"));
+    let man = Man::new(command.clone()).source(source);
+    let mut page = Vec::new();
+    man.render(&mut page)?;
+    page.extend_from_slice(SECTIONS.as_bytes());
+
+    writeln!(page, ".SH EXAMPLES")?;
+    for (task, script) in examples::of(command) {
+        writeln!(page, ".PP\n{}:\n.PP\n.RS 4\n.nf", escape(task))?;
+        writeln!(page, "{}\n.fi\n.RE", escape(script))?;
+    }
+    if !command.has_subcommands() {
+        writeln!(page, ".SH \"SEE ALSO\"")?;
+        writeln!(page, r"\fBleasehold\fR(1) lists all connection options.")?;
+    }
+    Ok(page)
+}
+
+/// Escapes `text` so that roff prints the ASCII characters that a shell expects.
+fn escape(text: &str) -> String {
+    let text = text.replace('\\', r"\e").replace('-', r"\-");
+    let text = text.replace('\'', r"\(aq").replace('~', r"\(ti");
+    // A line that starts with a period would be a request.
+    format!(r"\&{}", text.replace('\n', "\n\\&"))
 }

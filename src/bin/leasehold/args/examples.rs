@@ -1,0 +1,177 @@
+//! The examples in `--help` and the man pages.
+
+/// A task, and the shell command that performs it.
+pub(crate) type Example = (&'static str, &'static str);
+
+/// Returns the examples of the program or of a subcommand.
+///
+/// Tests require at least two for each, which must parse and fit in 80 columns. Continue a long
+/// command on the next line with a backslash.
+pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
+    match command.get_name() {
+        "leasehold" => &[
+            (
+                "Select the server for the following commands",
+                "export LEASEHOLD_URL=redis://redis.example.com:6379/",
+            ),
+            (
+                "Deploy from one host at a time",
+                "leasehold run deploy -- ./deploy.sh",
+            ),
+            (
+                "Run a nightly job on one of several hosts (from each crontab)",
+                "leasehold once --schedule '0 3 * * *' report -- report.sh",
+            ),
+        ],
+        "run" => &[
+            (
+                "Deploy from one host at a time, waiting up to 10 minutes for a turn",
+                "leasehold run --wait 10m deploy -- ./deploy.sh",
+            ),
+            (
+                "Allow three concurrent conversions across all hosts",
+                "leasehold run --permits 3 convert -- ffmpeg -i talk.mov talk.mp4",
+            ),
+        ],
+        "once" => &[
+            (
+                "Run a nightly job on one of several hosts (from each crontab)",
+                "leasehold once --schedule '0 3 * * *' report -- report.sh",
+            ),
+            (
+                "Migrate the database once per release, while the other hosts wait",
+                "leasehold once migrate:v42 -- ./migrate.sh",
+            ),
+        ],
+        "history" => &[
+            (
+                "See where and when a job ran, and how each attempt ended",
+                "leasehold history report",
+            ),
+            (
+                "Pass the latest attempt to a script",
+                "leasehold history report --json | jq '.[0]'",
+            ),
+        ],
+        "forget" => &[
+            (
+                "Allow last night's report to run again",
+                "leasehold forget report",
+            ),
+            (
+                "Repeat a migration that has already succeeded",
+                "leasehold forget migrate:v42 && leasehold once migrate:v42 -- ./migrate.sh",
+            ),
+        ],
+        "list" => &[
+            ("See which locks are in use", "leasehold list"),
+            (
+                "Print the locks of all orders as JSON",
+                "leasehold list 'order:*' --json",
+            ),
+        ],
+        "show" => &[
+            (
+                "Find out who holds a lock and who is waiting for it",
+                "leasehold show deploy",
+            ),
+            (
+                "Save the details for an incident report",
+                "leasehold show deploy --json > deploy-lock.json",
+            ),
+        ],
+        "unlock" => &[
+            (
+                "Revoke the lock of a hung deployment, after a confirmation prompt",
+                "leasehold unlock --force deploy",
+            ),
+            (
+                "Revoke all permits of a semaphore from a script",
+                "leasehold unlock --force --yes --kind semaphore convert",
+            ),
+        ],
+        "set-permits" => &[
+            (
+                "Allow eight concurrent conversions, regardless of --permits",
+                "leasehold set-permits convert 8",
+            ),
+            (
+                "Let --permits apply again",
+                "leasehold set-permits convert --reset",
+            ),
+        ],
+        "watch" => &[
+            ("Monitor all locks until you press q", "leasehold watch"),
+            ("Monitor only the GPU locks", "leasehold watch 'gpu:*'"),
+        ],
+        "doctor" => &[
+            (
+                "Check a server before you rely on it",
+                "leasehold doctor --url redis://redis.example.com:6379/",
+            ),
+            (
+                "Fail a CI job if a finding is unsafe, and keep the findings",
+                "leasehold doctor --json > findings.json",
+            ),
+        ],
+        "end-quarantine" => &[
+            (
+                "Start using three new Redlock nodes right away",
+                "leasehold end-quarantine --redlock redis://r1,redis://r2,redis://r3",
+            ),
+            (
+                "Start using a new standalone server, from a provisioning script",
+                "leasehold end-quarantine --restart-quarantine --yes",
+            ),
+        ],
+        "install-docs" => &[
+            (
+                "Install for the current user",
+                "leasehold install-docs ~/.local/share",
+            ),
+            (
+                "Install for all users",
+                "sudo leasehold install-docs /usr/local/share",
+            ),
+        ],
+        _ => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_support::shlex;
+
+    use super::*;
+    use crate::args::help;
+
+    /// Returns the arguments of each call of `leasehold` in a shell command.
+    fn invocations(script: &str) -> Vec<Vec<String>> {
+        let words = shlex::split(&script.replace("\\\n", "")).expect(script);
+        let commands = words.split(|word| ["|", "||", "&&", ">"].contains(&word.as_str()));
+        let calls = commands.filter_map(|words| {
+            let start = words.iter().position(|word| word == "leasehold")?;
+            Some(words[start..].to_vec())
+        });
+        calls.collect()
+    }
+
+    #[test]
+    fn every_command_has_two_examples_that_the_parser_accepts() {
+        let program = help::parser();
+        for command in [&program].into_iter().chain(program.get_subcommands()) {
+            let name = command.get_name();
+            let mut count = 0;
+            for (_, script) in of(command) {
+                let mut is_relevant = false;
+                for arguments in invocations(script) {
+                    let matches = help::parser().try_get_matches_from(arguments);
+                    let matches = matches.unwrap_or_else(|e| panic!("{script}: {e}"));
+                    is_relevant |= name == "leasehold" || matches.subcommand_name() == Some(name);
+                }
+                count += usize::from(is_relevant);
+            }
+            assert!(count >= 2, "{name} has {count} examples that call it");
+        }
+    }
+}
