@@ -124,3 +124,13 @@ fn each_man_page_has_the_examples_of_its_command(cli: Cli) {
         assert_eq!(actual, expected, "{name}");
     }
 }
+
+#[rstest]
+fn main_man_page_describes_every_connection_option(cli: Cli) {
+    cli.ok("install-docs .");
+    let page = fs::read_to_string(cli.path("man/man1/leasehold.1")).unwrap();
+    let page = page.replace(r"\-", "-");
+    let help = cli.ok("--help");
+    assert_contains(&page, &connection_options(&help));
+    assert_contains(&page, &["Cluster seed nodes", "LEASEHOLD_NAMESPACE"]);
+}

@@ -14,6 +14,10 @@ pub(crate) fn parser() -> Command {
         let footer = footer(&command, connects(&command));
         command.after_help(footer)
     });
+    let program = program.mut_args(|option| {
+        let is_hidden = is_advanced(&option);
+        option.hide_short_help(is_hidden)
+    });
     let (short, long) = (footer(&program, true), footer(&program, false));
     program.after_help(short).after_long_help(long)
 }
@@ -26,20 +30,18 @@ pub(crate) fn outline() -> Command {
     let program = Args::command();
     let options = program.get_arguments().filter(|arg| arg.is_global_set());
     let options: Vec<Arg> = options.cloned().collect();
-    let is_advanced = |arg: &Arg| arg.is_global_set() && arg.get_id() != "url";
-    program
-        .mut_subcommands(|mut command| {
-            // A subcommand's own copy of a global option takes the place of the inherited one.
-            for option in &options {
-                let is_hidden = is_advanced(option) || !connects(&command);
-                command = command.arg(option.clone().hide(is_hidden));
-            }
-            command
-        })
-        .mut_args(|arg| {
-            let is_hidden = is_advanced(&arg);
-            arg.hide_short_help(is_hidden)
-        })
+    program.mut_subcommands(|mut command| {
+        // A subcommand's own copy of a global option takes the place of the inherited one.
+        for option in &options {
+            let is_hidden = is_advanced(option) || !connects(&command);
+            command = command.arg(option.clone().hide(is_hidden));
+        }
+        command
+    })
+}
+
+fn is_advanced(option: &Arg) -> bool {
+    option.is_global_set() && option.get_id() != "url"
 }
 
 fn connects(command: &Command) -> bool {

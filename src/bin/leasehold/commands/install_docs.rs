@@ -19,7 +19,7 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Fish, "fish/vendor_completions.d"),
 ];
 
-/// Roff source appended to every man page.
+/// Roff source that describes how a command runs under a lock.
 const SECTIONS: &str = include_str!("sections.man");
 
 pub(super) fn install_docs(directory: &Path) -> Result<u8> {
@@ -59,10 +59,13 @@ fn write_all(directory: &Path) -> io::Result<String> {
 /// Returns the roff source of a command's man page.
 fn man_page(command: &Command) -> io::Result<Vec<u8>> {
     let source = concat!("leasehold ", env!("CARGO_PKG_VERSION"));
-    let man = Man::new(command.clone()).source(source);
-    let mut page = Vec::new();
+    let man = Man::new(with_notes_in_description(command)).source(source);
+    // Hyphenation would split flags and variables. `HY` keeps the man macros from restoring it.
+    let mut page = b".nr HY 0\n.nh\n".to_vec();
     man.render(&mut page)?;
-    page.extend_from_slice(SECTIONS.as_bytes());
+    if ["leasehold", "run", "once"].contains(&command.get_name()) {
+        page.extend_from_slice(SECTIONS.as_bytes());
+    }
 
     writeln!(page, ".SH EXAMPLES")?;
     for (task, script) in examples::of(command) {
@@ -71,9 +74,22 @@ fn man_page(command: &Command) -> io::Result<Vec<u8>> {
     }
     if !command.has_subcommands() {
         writeln!(page, ".SH \"SEE ALSO\"")?;
-        writeln!(page, r"\fBleasehold\fR(1) lists all connection options.")?;
+        writeln!(
+            page,
+            r"\fBleasehold\fR(1) lists all connection options and exit codes."
+        )?;
     }
     Ok(page)
+}
+
+/// Moves the text that follows the options, which would otherwise get a section named EXTRA.
+fn with_notes_in_description(command: &Command) -> Command {
+    let about = command.get_long_about().or(command.get_about());
+    let (Some(about), Some(notes)) = (about, command.get_after_help()) else {
+        return command.clone();
+    };
+    let description = format!("{about}\n\n{notes}");
+    command.clone().long_about(description).after_help(None)
 }
 
 /// Escapes `text` so that roff prints the ASCII characters that a shell expects.
