@@ -5,6 +5,7 @@ use std::env;
 use anstream::adapter::strip_str;
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use jiff::civil::Time;
 
 use super::Args;
 use crate::failure::{Failure, Result, USAGE};
@@ -79,7 +80,13 @@ fn render_redacted(error: &clap::Error) -> String {
     }
 }
 
-/// Matches URLs, `user:password`, `password@host` and `KEY=value`, but not a lone separator.
+/// Matches URLs, `user:password`, `password@host` and `KEY=value`, but not a lone separator or a
+/// time of day.
 fn may_contain_credentials(argument: &str) -> bool {
-    argument.len() > 1 && argument.contains([':', '@', '='])
+    let mut words = argument.split_whitespace();
+    argument.len() > 1 && words.any(|word| word.contains([':', '@', '=']) && !is_time_of_day(word))
+}
+
+fn is_time_of_day(word: &str) -> bool {
+    Time::strptime("%H:%M", word).is_ok() || Time::strptime("%H:%M:%S", word).is_ok()
 }
