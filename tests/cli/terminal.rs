@@ -98,6 +98,23 @@ fn holder_is_shown_on_conflict_and_while_waiting(cli: Cli) {
     run.finish().code(7);
 }
 
+#[rstest]
+fn restart_quarantine_is_explained_while_waiting(mut cli: Cli) {
+    let nodes = [(); 3].map(|()| Server::start().unwrap());
+    let urls = nodes.each_ref().map(Server::url);
+    cli.env.remove("LEASEHOLD_URL");
+    cli.set("LEASEHOLD_REDLOCK", urls.join(","));
+    // A stalled node must not turn the refusal into a timeout, which would be explained instead.
+    let patience = "--connect-timeout 10s --io-timeout 10s --ttl 60s --wait 10m";
+    let script = format!("stty cols 80; leasehold run {patience} job -c 'exit 7'");
+    let mut run = cli.terminal(&script);
+    run.stdout.expect("is in restart quarantine");
+    run.stdout.expect("leasehold end-quarantine");
+    run.stdout.expect("cannot grant it yet");
+    cli.ok("end-quarantine --yes");
+    run.finish().code(7);
+}
+
 /// As under `ssh -t` or `docker run -it`, where no shell could resume a stopped job.
 #[rstest]
 fn ctrl_z_is_ignored_without_job_control(cli: Cli) {

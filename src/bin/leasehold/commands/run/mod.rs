@@ -28,7 +28,7 @@ use crate::supervision::descendants::Group;
 use crate::supervision::signals::{Origin, Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, Supervisor};
 use lock::{Guard, Mode};
-use progress::{Progress, warn_of_outage};
+use progress::{Outage, Progress};
 use release::{ROLLBACK_TIMEOUT, abandon, release, rollback};
 
 /// Returns the exit status of the command, unless the lock was lost.
@@ -49,14 +49,15 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     if !connection.has_label() {
         builder = builder.label(&command.label());
     }
-    let client = connection.build(warn_of_outage(builder))?;
+    let outage = Outage::default();
+    let client = connection.build(outage.observe(builder))?;
     warn_of_overridden_permits(&client, job, mode);
     if let Some(occurrence) = mode.occurrence()
         && let Ok(early) = occurrence.time.duration_since(SystemTime::now())
     {
         signals.sleep(early);
     }
-    let acquired = acquire(connection, &client, job, mode, &signals);
+    let acquired = acquire(connection, &client, job, mode, &signals, outage);
     if acquired.is_err() {
         // Let the library roll back an acquire whose reply was lost.
         client.flush(ROLLBACK_TIMEOUT);
@@ -199,8 +200,9 @@ fn acquire(
     job: &Job,
     mode: Mode,
     signals: &Signals,
+    outage: Outage,
 ) -> Result<Option<Guard>> {
-    let progress = Progress::show(client, job, mode.kind());
+    let progress = Progress::show(client, job, mode.kind(), outage);
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
     let would_deadlock = nested::wait_would_deadlock(client, job, mode)?;
     let policy = if would_deadlock {

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Write, stderr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Mutex, MutexGuard, Once};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -23,21 +23,40 @@ const DISPLAY_DELAY: Duration = Duration::from_millis(300);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Avoids warning about a brief restart or failover.
 const WARNING_DELAY: Duration = Duration::from_secs(3);
+/// Longer than the backoff between two attempts, so an older failure means that the outage ended.
+const MAX_FAILURE_AGE: Duration = Duration::from_secs(3);
 
-/// Makes the client print a single warning if an outage delays the acquire. A terminal has the
-/// status line instead.
-pub(super) fn warn_of_outage(builder: ClientBuilder) -> ClientBuilder {
-    if stderr().is_terminal() {
-        return builder;
+/// The latest attempt to acquire that failed, and when. Inspecting the lock cannot reveal this,
+/// because a server in restart quarantine answers queries while it refuses locks.
+#[derive(Clone, Default)]
+pub(super) struct Outage(Arc<Mutex<Option<(Instant, String)>>>);
+
+impl Outage {
+    /// Makes the client report its failed attempts. Without a terminal for the status line, it
+    /// prints a single warning instead.
+    pub(super) fn observe(&self, builder: ClientBuilder) -> ClientBuilder {
+        let latest = self.0.clone();
+        let is_terminal = stderr().is_terminal();
+        let warning = Once::new();
+        builder.observer(move |event: &Event| {
+            let EventKind::AcquireRetrying { outage, error, .. } = event.kind() else {
+                return;
+            };
+            let message = format!("{}; retrying", describe(error));
+            if !is_terminal && *outage >= WARNING_DELAY {
+                warning.call_once(|| report(&message));
+            }
+            if let Ok(mut latest) = latest.lock() {
+                *latest = Some((Instant::now(), message));
+            }
+        })
     }
-    let warning = Once::new();
-    builder.observer(move |event: &Event| {
-        if let EventKind::AcquireRetrying { outage, error, .. } = event.kind()
-            && *outage >= WARNING_DELAY
-        {
-            warning.call_once(|| report(&format!("{}; retrying", describe(error))));
-        }
-    })
+
+    /// Returns when and why the latest attempt failed, if attempts are still failing.
+    fn current(&self) -> Option<(Instant, String)> {
+        let (time, message) = self.0.lock().ok()?.clone()?;
+        (time.elapsed() < MAX_FAILURE_AGE).then_some((time, message))
+    }
 }
 
 /// Clears the status line when dropped.
@@ -51,13 +70,14 @@ struct StatusLine {
 }
 
 impl Progress {
-    pub(super) fn show(client: &Client, job: &Job, kind: Kind) -> Progress {
+    pub(super) fn show(client: &Client, job: &Job, kind: Kind, outage: Outage) -> Progress {
         let line = Arc::new(StatusLine::default());
         let reporter = Reporter {
             client: client.clone(),
             kind,
             name: job.name.clone(),
             line: line.clone(),
+            outage,
         };
         if stderr().is_terminal() && job.wait_policy() != WaitPolicy::NonBlocking {
             // Progress reporting is best effort.
@@ -84,6 +104,7 @@ struct Reporter {
     kind: Kind,
     name: String,
     line: Arc<StatusLine>,
+    outage: Outage,
 }
 
 impl Reporter {
@@ -94,27 +115,54 @@ impl Reporter {
     /// Refreshes the terminal's status line until the wait finishes.
     fn update_status_line(&self) {
         let start = Instant::now();
+        let explanation = Once::new();
+        let mut last_answer = None;
         thread::sleep(DISPLAY_DELAY);
         while !self.is_finished() {
-            let holder = match self.kind.inspect_blocker(&self.client, &self.name) {
-                Ok(info) if info.is_locked() => summary(&info),
-                Ok(_) => "free, but other waiters are queued".into(),
-                Err(e) => describe(&e),
+            let inspection = self.kind.inspect_blocker(&self.client, &self.name);
+            let holder = match &inspection {
+                Ok(info) if info.is_locked() => summary(info),
+                Ok(_) => match self.outage.current() {
+                    Some((time, message)) => {
+                        // An earlier failure may only say that the restarting server was down.
+                        if last_answer.is_some_and(|answer| answer < time) {
+                            explanation.call_once(|| self.write_above(&message));
+                        }
+                        "free, but the server cannot grant it yet".into()
+                    }
+                    None => "free, but other waiters are queued".into(),
+                },
+                Err(e) => describe(e),
             };
+            last_answer = inspection.is_ok().then(Instant::now);
             let waited = rounded(Duration::from_secs(start.elapsed().as_secs()));
             self.write(&format!("waited {waited} for {:?}, {holder}", self.name));
             thread::sleep(REFRESH_INTERVAL);
         }
     }
 
-    fn write(&self, text: &str) {
-        let Ok(mut is_shown) = self.line.is_shown.lock() else {
-            return;
-        };
+    /// Locks the status line, unless nothing should be written.
+    fn lock_line(&self) -> Option<MutexGuard<'_, bool>> {
+        let is_shown = self.line.is_shown.lock().ok()?;
         // A background job would overwrite the shell prompt.
         if self.is_finished() || tcgetpgrp(stderr()) != Ok(getpgrp()) {
-            return;
+            return None;
         }
+        Some(is_shown)
+    }
+
+    /// Prints a message that is too long for the status line, and that stays on the screen.
+    fn write_above(&self, message: &str) {
+        if let Some(_line) = self.lock_line() {
+            let _ = write!(stderr(), "\r\x1b[K");
+            report(message);
+        }
+    }
+
+    fn write(&self, text: &str) {
+        let Some(mut is_shown) = self.lock_line() else {
+            return;
+        };
         *is_shown = true;
         // Truncate, because a wrapped line cannot be overwritten. A width of 0 means unknown.
         let width = tcgetwinsize(stderr()).map_or(0, |size| usize::from(size.ws_col));
