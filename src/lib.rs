@@ -139,10 +139,12 @@ pub mod inspect {
     //! Snapshots of locks, jobs and servers.
     //!
     //! They are returned by [`Mutex::inspect`](crate::Mutex::inspect) and its counterparts,
-    //! [`Client::list`](crate::Client::list), [`Job::history`](crate::Job::history) and
-    //! [`Client::doctor`](crate::Client::doctor).
+    //! [`Client::list`](crate::Client::list), [`Job::history`](crate::Job::history),
+    //! [`Job::status`](crate::Job::status) and [`Client::doctor`](crate::Client::doctor).
 
-    pub use crate::admin::{Attempt, Finding, LockInfo, LockState, Participant, Permits, Severity};
+    pub use crate::admin::{
+        Attempt, Finding, JobState, JobStatus, LockInfo, LockState, Participant, Permits, Severity,
+    };
     pub use crate::protocol::{AttemptOutcome, LockKind};
 }
 

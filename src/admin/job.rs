@@ -1,12 +1,12 @@
 //! The completion and the history of a `Job`, as seen by applications.
 
-use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
 
 use super::participant::Participant;
 use crate::error::Result;
 use crate::protocol::{
-    AttemptOutcome, Command, Discard, GetCompletion, GetHistory, LockKind, StoredCompletion,
+    AttemptOutcome, Command, Discard, GetCompletion, GetHistory, HistoryEntry, LockKind,
+    StoredCompletion, StoredHistory,
 };
 use crate::raw::RawLock;
 use crate::schedule::from_unix_millis;
@@ -31,34 +31,54 @@ pub struct Attempt {
     pub outcome: AttemptOutcome,
 }
 
+impl Attempt {
+    pub(super) fn new(entry: &HistoryEntry) -> Self {
+        Self {
+            occurrence: entry.occurrence.map(from_unix_millis),
+            runner: Participant::holder(&entry.holder, LockKind::Job),
+            duration: entry
+                .ended_at
+                .map(|end| end.saturating_sub(entry.holder.acquired_at())),
+            outcome: entry.outcome,
+        }
+    }
+}
+
 /// Returns the completion that currently keeps the job from running again, if any.
 pub(super) fn completion(lock: &RawLock) -> Result<Option<StoredCompletion>> {
     let stored = read(lock, &GetCompletion { keys: lock.keys()? })?;
     Ok(stored.filter(|stored| stored.occurrence.is_some() || !stored.expires_in.is_zero()))
 }
 
+pub(super) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
+    read(lock, &GetHistory { keys: lock.keys()? })
+}
+
 pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
-    let mut entries = read(lock, &GetHistory { keys: lock.keys()? })?;
-    entries.sort_by_key(|entry| Reverse(entry.holder.fencing_token));
-    let attempts = entries.iter().take(MAX_HISTORY).map(|entry| Attempt {
-        occurrence: entry.occurrence.map(from_unix_millis),
-        runner: Participant::holder(&entry.holder, LockKind::Job),
-        duration: entry
-            .ended_at
-            .map(|end| end.saturating_sub(entry.holder.acquired_at())),
-        outcome: entry.outcome,
-    });
-    Ok(attempts.collect())
+    let entries = stored_history(lock)?.entries;
+    Ok(entries.iter().take(MAX_HISTORY).map(Attempt::new).collect())
 }
 
 pub(crate) fn forget(lock: &RawLock) -> Result<bool> {
-    let Some(completion) = completion(lock)? else {
+    let completed = completion(lock)?.map(|completion| completion.holder.fencing_token);
+    let last_attempt = stored_history(lock)?
+        .entries
+        .iter()
+        .find(|entry| entry.outcome != AttemptOutcome::Running && !entry.is_forgotten)
+        .map(|entry| entry.holder.fencing_token);
+    if completed.is_none() && last_attempt.is_none() {
         return Ok(false);
-    };
-    let run = completion.holder.fencing_token;
+    }
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
     backend
-        .execute(&Discard { keys, run }, backend.budget())
+        .execute(
+            &Discard {
+                keys,
+                completed,
+                last_attempt,
+            },
+            backend.budget(),
+        )
         .map_err(|failure| failure.into_write_error().for_lock(lock.name()))
 }
 

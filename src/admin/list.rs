@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::inspect::{LockInfo, LockState, inspect};
+use super::inspect::{LockInfo, inspect};
 use super::query;
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Keys, LockKind};
 use crate::raw::{ClientHandle, RawLock};
 
@@ -16,11 +16,24 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
             continue;
         }
         let info = inspect(&RawLock::new(client, name, kind))?;
-        if info.state != LockState::Free || info.waiter_count > 0 {
+        if info.is_locked() || info.waiter_count > 0 {
             locks.push(info);
         }
     }
     Ok(locks)
+}
+
+pub(crate) fn job_names(client: &ClientHandle, pattern: &str) -> Result<Vec<String>> {
+    client.check_not_forked()?;
+    if client.backend.is_redlock() {
+        return Err(Error::new(
+            ErrorKind::Unsupported,
+            "Redlock does not support jobs",
+        ));
+    }
+    let locks = scan(client, pattern)?.into_iter();
+    let jobs = locks.filter(|(_, kind)| *kind == LockKind::Job);
+    Ok(jobs.map(|(name, _)| name).collect())
 }
 
 fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<(String, LockKind)>> {

@@ -7,6 +7,7 @@ mod list;
 mod participant;
 #[cfg(feature = "serde")]
 mod seconds;
+mod status;
 
 use std::num::NonZeroU32;
 
@@ -15,9 +16,11 @@ pub use doctor::{Finding, Severity};
 pub(crate) use inspect::inspect;
 pub use inspect::{LockInfo, LockState, Permits};
 pub use job::Attempt;
-pub(crate) use list::list;
+pub(crate) use list::{job_names, list};
 pub use participant::Participant;
 use redis::FromRedisValue;
+pub(crate) use status::status;
+pub use status::{JobState, JobStatus};
 
 use crate::backend::{Backend, Cause, Node};
 use crate::error::{Error, ErrorKind, Result};

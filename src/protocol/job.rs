@@ -1,5 +1,6 @@
 //! The completion and the history of a `Job`.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,15 +109,18 @@ pub(crate) struct StoredCompletion {
     pub(crate) occurrence: Option<u64>,
     /// Zero once the retention has ended. The key lives longer, for callers that were waiting.
     pub(crate) expires_in: Duration,
+    /// Since the Unix epoch.
+    pub(crate) completed_at: Duration,
 }
 
 impl FromRedisValue for StoredCompletion {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
-        let (holder, occurrence, left) = from_redis_value(reply)?;
+        let (holder, occurrence, left, completed) = from_redis_value(reply)?;
         Ok(Self {
             holder,
             occurrence,
             expires_in: Duration::from_millis(left),
+            completed_at: Duration::from_micros(completed),
         })
     }
 }
@@ -134,11 +138,13 @@ pub enum AttemptOutcome {
     Running,
     /// The run completed the job.
     Succeeded,
-    /// The run returned an error, panicked, or ended without completing the job.
+    /// The run returned an error, or ended without completing the job.
     Failed {
         /// The code passed to [`JobRun::fail`](crate::guard::JobRun::fail), if that was called.
         exit_code: Option<i32>,
     },
+    /// The run panicked.
+    Panicked,
     /// The process died or lost the lock.
     Abandoned,
 }
@@ -152,6 +158,7 @@ impl AttemptOutcome {
             Self::Failed {
                 exit_code: Some(code),
             } => format!("outcome=failed exit_code={code}"),
+            Self::Panicked => "outcome=failed panicked=1".into(),
             Self::Abandoned => "outcome=abandoned".into(),
         }
     }
@@ -160,6 +167,7 @@ impl AttemptOutcome {
         match entry.get("outcome") {
             Some("running") => Self::Running,
             Some("succeeded") => Self::Succeeded,
+            Some("failed") if entry.get("panicked").is_some() => Self::Panicked,
             Some("failed") => Self::Failed {
                 exit_code: entry.number("exit_code"),
             },
@@ -175,6 +183,9 @@ pub(crate) struct HistoryEntry {
     /// Since the Unix epoch.
     pub(crate) ended_at: Option<Duration>,
     pub(crate) occurrence: Option<u64>,
+    pub(crate) next_occurrence: Option<u64>,
+    /// Whether the attempt no longer counts toward the job's status.
+    pub(crate) is_forgotten: bool,
     pub(crate) holder: Holder,
 }
 
@@ -185,8 +196,27 @@ impl FromRedisValue for HistoryEntry {
             outcome: AttemptOutcome::decode(&entry),
             ended_at: entry.number("ended").map(Duration::from_micros),
             occurrence: entry.number("occurrence"),
+            next_occurrence: entry.number("next"),
+            is_forgotten: entry.get("forgotten").is_some(),
             holder: Holder::decode(&entry),
         })
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct StoredHistory {
+    /// The server's time, since the Unix epoch.
+    pub(crate) now: Duration,
+    /// Newest first.
+    pub(crate) entries: Vec<HistoryEntry>,
+}
+
+impl FromRedisValue for StoredHistory {
+    fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
+        let (now, mut entries): (u64, Vec<HistoryEntry>) = from_redis_value(reply)?;
+        entries.sort_by_key(|entry| Reverse(entry.holder.fencing_token));
+        let now = Duration::from_micros(now);
+        Ok(Self { now, entries })
     }
 }
 
@@ -213,7 +243,7 @@ pub(crate) struct GetHistory {
 }
 
 impl Command for GetHistory {
-    type Reply = Vec<HistoryEntry>;
+    type Reply = StoredHistory;
 
     fn keys(&self) -> &Keys {
         &self.keys
@@ -224,11 +254,14 @@ impl Command for GetHistory {
     }
 }
 
-/// Deletes the completion of one run, so that a late copy cannot affect a later one.
+/// Forgets a job. It names the runs, so that a late copy cannot affect a later one.
 #[derive(Clone, Debug)]
 pub(crate) struct Discard {
     pub(crate) keys: Arc<Keys>,
-    pub(crate) run: FencingToken,
+    /// The run whose completion is deleted.
+    pub(crate) completed: Option<FencingToken>,
+    /// This attempt and all earlier ones are marked as forgotten.
+    pub(crate) last_attempt: Option<FencingToken>,
 }
 
 impl Command for Discard {
@@ -240,8 +273,9 @@ impl Command for Discard {
 
     fn invocation(&self) -> Invocation {
         lua::JOB_DISCARD
-            .with_keys(&[self.keys.completion()])
-            .arg(self.run.get())
+            .with_keys(&[self.keys.completion(), self.keys.history()])
+            .optional_arg(self.completed.map(FencingToken::get))
+            .arg(self.last_attempt.map_or(0, FencingToken::get))
     }
 
     fn is_ambiguous_after_retry(&self, discarded: &bool) -> bool {
@@ -262,7 +296,8 @@ mod tests {
     fn only_a_successful_discard_is_unambiguous_and_needs_replication() {
         let discard = Discard {
             keys: Arc::new(Keys::new("", "a".into(), LockKind::Job).unwrap()),
-            run: 1_u64.into(),
+            completed: Some(1_u64.into()),
+            last_attempt: None,
         };
         for discarded in [false, true] {
             assert_eq!(discard.is_ambiguous_after_retry(&discarded), !discarded);

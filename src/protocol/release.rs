@@ -61,9 +61,8 @@ impl Outcome {
         match self {
             Self::Completed(_) => AttemptOutcome::Succeeded,
             Self::Failed(code, _) => AttemptOutcome::Failed { exit_code: *code },
-            Self::Clean | Self::Crashed(Crash::Panicked(_)) => {
-                AttemptOutcome::Failed { exit_code: None }
-            }
+            Self::Clean => AttemptOutcome::Failed { exit_code: None },
+            Self::Crashed(Crash::Panicked(_)) => AttemptOutcome::Panicked,
             Self::Crashed(Crash::Expired(_)) => AttemptOutcome::Abandoned,
         }
     }

@@ -10,7 +10,7 @@ use redis::{FromRedisValue, Pipeline};
 use super::{Sendable, ThreadBound};
 #[cfg(doc)]
 use crate::Mutex;
-use crate::admin::{self, Attempt, LockInfo};
+use crate::admin::{self, Attempt, JobStatus, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
@@ -23,6 +23,9 @@ use crate::schedule::{Occurrence, Schedule, from_unix_millis};
 use crate::wait::Wait;
 
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long a scheduled job stays visible after it stops being called.
+const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10 * 60);
 /// How long a scheduled job tries to reach the server. Nobody will start it again before its next
 /// occurrence, so this outlasts a failover or a reboot.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -60,6 +63,7 @@ pub struct Job {
     raw: RawLock,
     schedule: Option<Schedule>,
     retention: Duration,
+    grace_period: Duration,
 }
 
 impl Client {
@@ -72,7 +76,35 @@ impl Client {
             raw: RawLock::new(&self.inner, name.into(), LockKind::Job),
             schedule: None,
             retention: WEEK,
+            grace_period: DEFAULT_GRACE_PERIOD,
         }
+    }
+
+    /// Finds the jobs whose names match a glob `pattern` such as `backup:*`, sorted by name.
+    ///
+    /// Like [`list`](Self::list), this scans the keys of every primary. The handles have no
+    /// schedule, and are meant for [`Job::status`], [`Job::history`] and [`Job::forget`]. They may
+    /// include jobs that were forgotten, and so have no status.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Unsupported`] on Redlock. Other errors are the same as for
+    /// [`list`](Self::list).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
+    /// for job in client.jobs("backup:*")? {
+    ///     if let Some(status) = job.status()? {
+    ///         println!("{}: {}", status.name, status.state);
+    ///     }
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn jobs(&self, pattern: &str) -> Result<Vec<Job>> {
+        let names = admin::job_names(&self.inner, pattern)?;
+        Ok(names.into_iter().map(|name| self.job(name)).collect())
     }
 }
 
@@ -134,12 +166,22 @@ impl Job {
     ///
     /// This is not a schedule; use [`every`](Self::every) for that. Callers that were already
     /// waiting accept a completion however short the retention. With a schedule, it lasts at least
-    /// a week past both the completion and the next occurrence.
+    /// a year past both the completion and the next occurrence.
     ///
     /// Must be between 50 ms and 365 days. Defaults to one week.
     #[must_use]
     pub fn with_retention(mut self, retention: Duration) -> Self {
         self.retention = retention;
+        self
+    }
+
+    /// Sets how late an occurrence may start before [`status`](Self::status) reports the job as
+    /// overdue.
+    ///
+    /// This does not affect when the job runs. Any duration is valid. Defaults to 10 minutes.
+    #[must_use]
+    pub fn with_grace_period(mut self, grace_period: Duration) -> Self {
+        self.grace_period = grace_period;
         self
     }
 
@@ -229,7 +271,7 @@ impl Job {
     pub fn begin(&self, wait: impl Into<Wait>) -> Result<Option<JobRun>> {
         check_duration("retention", self.retention).map_err(|error| error.for_lock(self.name()))?;
         let occurrence = self.occurrence()?;
-        let min = occurrence.map(|occurrence| occurrence.until_next() + WEEK);
+        let min = occurrence.map(|occurrence| occurrence.until_next() + YEAR);
         let retention = self.retention.max(min.unwrap_or_default());
         let claim = RunClaim {
             occurrence,
@@ -251,7 +293,7 @@ impl Job {
             Ok(Admission::Done(())) => return Ok(None),
             Err(error) if error.kind() == ErrorKind::TimedOut && is_next_due() => {
                 let message = format!(
-                    "occurrence missed because the next is due; {}",
+                    "occurrence missed because the job is still running and the next is due; {}",
                     error.message()
                 );
                 return Err(Error::new(ErrorKind::Missed, message).for_lock(self.name()));
@@ -274,10 +316,36 @@ impl Job {
             .map_err(|error| error.for_lock(self.name()))
     }
 
+    /// Fetches the job's health, or `None` if it has no attempt on record.
+    ///
+    /// Each run stores its next occurrence, so this handle needs no schedule. Lateness is measured
+    /// on the server's clock. A scheduled job has a status for a year after it was last due, or
+    /// until it is [forgotten](Self::forget). Any other job has one for as long as its
+    /// [history](Self::history).
+    ///
+    /// # Errors
+    ///
+    /// Same as [`inspect`](Self::inspect).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
+    /// match client.job("report").status()? {
+    ///     Some(status) if status.state.is_healthy() => {}
+    ///     Some(status) => eprintln!("the report is {}", status.state),
+    ///     None => eprintln!("the report has never run"),
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn status(&self) -> Result<Option<JobStatus>> {
+        admin::status(&self.raw, self.grace_period)
+    }
+
     /// Fetches the last 20 attempts, newest first.
     ///
     /// After the last attempt, the history is kept for the retention period or a week, whichever
-    /// is longer.
+    /// is longer. With a schedule, it is kept for a year past the next occurrence.
     ///
     /// # Errors
     ///
@@ -286,9 +354,10 @@ impl Job {
         admin::job::history(&self.raw)
     }
 
-    /// Deletes the completion so that the job runs again, and returns whether there was one.
+    /// Deletes the completion so that the job runs again, and clears its [status](Self::status).
     ///
-    /// The history and any run in progress are not affected.
+    /// Returns `false` if there was nothing to forget. Use this also to retire a scheduled job,
+    /// which would otherwise be overdue. The history and any run in progress are not affected.
     ///
     /// # Errors
     ///

@@ -21,6 +21,7 @@ mod reaper;
 mod run;
 mod schedule_chaos;
 mod signals;
+mod status;
 mod terminal;
 
 mod prelude {

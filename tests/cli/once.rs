@@ -50,7 +50,7 @@ fn job_is_busy_while_running_and_then_skipped_until_forgotten(cli: Cli) {
     cli.run(second).code(1);
     first.send("\n").finish().success();
     cli.ok(second);
-    assert_contains(&cli.ok("show job"), &["completed"]);
+    assert_contains(&cli.ok("show job"), &["state         ok"]);
     cli.ok("forget job");
     cli.run(second).code(9);
 }
@@ -102,7 +102,7 @@ fn history_and_show_report_attempts(cli: Cli) {
     cli.run("once job -- /no/such/program").code(127);
     cli.run("once job -c 'exit 3'").code(3);
     assert_contains(&cli.ok("show job"), &["last attempt  failed (exit code 3)"]);
-    assert_eq!(cli.json("show job")[0]["state"], "free");
+    assert_eq!(cli.json("show job")[0]["state"], "failed");
 
     cli.ok("once job -- sleep 0.1");
     let history = cli.json("history job");

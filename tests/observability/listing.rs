@@ -42,6 +42,30 @@ fn lists_held_locks_that_match_the_pattern(#[case] builder: ClientBuilder) -> Te
 }
 
 #[test]
+fn finds_jobs_on_every_shard_and_behind_a_sentinel() -> TestResult {
+    let (cluster, sentinel) = (ClusterFixture::start(3, 0), Sentinel::start());
+    for client in [cluster.builder().build()?, sentinel.direct_client()] {
+        for name in ["a", "b", "c"] {
+            client.job(name).begin(TIMEOUT)?.unwrap().complete()?;
+        }
+        client.job("d").begin(TIMEOUT)?.unwrap().fail(1)?;
+        let _guard = client.mutex("e").lock()?;
+        assert_eq!(names(&client, "*"), ["e"]);
+        assert!(client.job("c").forget()?);
+
+        let mut found = Vec::new();
+        for job in client.jobs("*")? {
+            found.extend(
+                job.status()?
+                    .map(|job| format!("{} {}", job.name, job.state)),
+            );
+        }
+        assert_eq!(found, ["a ok", "b ok", "d failed"]);
+    }
+    Ok(())
+}
+
+#[test]
 fn counts_waiters_and_omits_foreign_locks() -> TestResult {
     let server = Server::start()?;
     set_foreign_lock(&mut server.connection(), "foreign", secs(600));
@@ -88,5 +112,7 @@ fn redlock_omits_locks_without_a_quorum() -> TestResult {
     let _quorum = redlock.client().mutex("quorum").lock()?;
     let _minority = redlock.nodes[1].client().mutex("minority").lock()?;
     assert_eq!(names(&redlock.client(), "*"), ["quorum"]);
+    let jobs = redlock.client().jobs("*");
+    assert_eq!(error_kind(jobs), Some(ErrorKind::Unsupported));
     Ok(())
 }

@@ -2,10 +2,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use leasehold::guard::JobRun;
-use leasehold::inspect::AttemptOutcome::{self, Abandoned, Failed, Running, Succeeded};
+use leasehold::inspect::AttemptOutcome::{self, Abandoned, Failed, Panicked, Running, Succeeded};
+use leasehold::inspect::JobState;
 use leasehold::{Error, Job, Result};
 
 use crate::helpers::*;
+
+const YEAR: Duration = secs(365 * 24 * 3600);
 
 fn setup_job() -> (ProxiedServer, Job) {
     let (server, client) = setup();
@@ -104,6 +107,25 @@ fn runs_again_after_forget() -> TestResult {
     assert!(is_stored());
     assert!(job.forget()? && !is_stored());
     assert!(call(&job)?);
+    Ok(())
+}
+
+#[test]
+fn forget_clears_the_status_but_spares_later_runs() -> TestResult {
+    let (server, job) = setup_job();
+    let state = || job.status().unwrap().map(|status| status.state);
+    begin(&job).fail(1)?;
+    assert!(job.forget()? && !job.forget()?);
+    assert_eq!(state(), None);
+
+    begin(&job).fail(1)?;
+    server.replay(&server.last_request("discard"));
+    assert_eq!(state(), Some(JobState::Failed));
+
+    let run = begin(&job);
+    assert!(job.forget()?);
+    run.complete()?;
+    assert_eq!(state(), Some(JobState::Ok));
     Ok(())
 }
 
@@ -416,7 +438,10 @@ mod schedule {
         begin(&monthly).complete()?;
         assert!(!call(&monthly)?);
         for key in ["{job}:lh:job:completion", "{job}:lh:job:history"] {
-            assert!(server.ttl(key).abs_diff(5 * WEEK) < secs(120), "{key}");
+            assert!(
+                server.ttl(key).abs_diff(4 * WEEK + YEAR) < secs(120),
+                "{key}"
+            );
         }
         Ok(())
     }
@@ -501,7 +526,7 @@ mod history {
             expected.insert(0, outcome);
             assert_eq!(outcomes(&job), expected);
             assert_eq!(keys_without_ttl(&mut server.connection()), [""; 0]);
-            assert!(server.ttl(KEY).abs_diff(WEEK + HOUR) < secs(120));
+            assert!(server.ttl(KEY).abs_diff(YEAR + HOUR) < secs(120));
         };
         let revoked = begin(&job);
         assert!(job.force_unlock()?);
@@ -517,7 +542,7 @@ mod history {
 
         let panics = || job.run::<(), Error>(|_| resume_unwind(Box::new(())));
         catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
-        assert_recorded(failed(None));
+        assert_recorded(Panicked);
 
         let run = begin(&job);
         let runner = job.inspect()?.holders.remove(0);

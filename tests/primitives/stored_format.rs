@@ -164,10 +164,13 @@ fn job_format_is_stable() -> TestResult {
     let (server, client) = setup();
     let now = SystemTime::now();
     let job = client.job("a").for_occurrence(now, now + HOUR);
+    let panics = || job.run::<(), leasehold::Error>(|_| std::panic::resume_unwind(Box::new(())));
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics)).unwrap_err();
+    job.forget()?;
     job.begin(TIMEOUT)?.unwrap().fail(3)?;
     job.begin(TIMEOUT)?.unwrap().complete()?;
     let run = "token=MICROS owner=ID host=* pid=* thread=*";
-    let attempt = format!("hash {{a}}:lh:job:history[ID] {run} occurrence=MILLIS");
+    let attempt = format!("hash {{a}}:lh:job:history[ID] {run} occurrence=MILLIS next=MILLIS");
     assert_stored(
         &server,
         &[
@@ -177,6 +180,7 @@ fn job_format_is_stable() -> TestResult {
             "hash {a}:lh:job:completion[completed] MICROS",
             "hash {a}:lh:job:completion[expires] MILLIS",
             &format!("{attempt} outcome=failed exit_code=3 ended=MICROS"),
+            &format!("{attempt} outcome=failed panicked=1 ended=MICROS forgotten=1"),
             &format!("{attempt} outcome=succeeded ended=MICROS"),
         ],
     );
@@ -221,7 +225,7 @@ fn unknown_fields_of_an_attempt_are_ignored_and_kept() -> TestResult {
     let job = client.job("a");
     let run = job.begin(TIMEOUT)?.unwrap();
     let (owner, attempt): (String, String) = server.query(&format!("HGETALL {HISTORY}"));
-    let extended = format!("last_outcome=succeeded {attempt} next=5");
+    let extended = format!("last_outcome=succeeded {attempt} priority=5");
     store(&server, HISTORY, &owner, &extended);
     assert_eq!(job.history()?[0].outcome, AttemptOutcome::Running);
 

@@ -2,6 +2,10 @@
 
 use leasehold::{Error, ErrorKind, LossReason};
 
+/// `status` found a failed or overdue job (CRITICAL in Nagios).
+pub(crate) const CRITICAL: u8 = 2;
+/// `status` found no job, or could not check (UNKNOWN in Nagios).
+pub(crate) const UNKNOWN: u8 = 3;
 /// Invalid arguments (`EX_USAGE` in sysexits.h).
 pub(crate) const USAGE: u8 = 64;
 /// The server or a system resource is unavailable (`EX_UNAVAILABLE`).

@@ -43,6 +43,16 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "leasehold once migrate:v42 -- ./migrate.sh",
             ),
         ],
+        "status" => &[
+            (
+                "Find out which jobs failed or did not run last night",
+                "leasehold status",
+            ),
+            (
+                "Check only the backups, which may start up to an hour late",
+                "leasehold status 'backup:*' --grace 1h",
+            ),
+        ],
         "history" => &[
             (
                 "See where and when a job ran, and how each attempt ended",

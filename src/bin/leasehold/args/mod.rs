@@ -49,16 +49,22 @@ pub(crate) enum Command {
         override_usage = "leasehold once [OPTIONS] <NAME> -- <COMMAND>…\n       leasehold once [OPTIONS] <NAME> -c <STRING>"
     )]
     Once(Once),
+    /// Check whether jobs have run, and which have failed or are overdue
+    ///
+    /// Prints one line for each job of `leasehold once`. A job is overdue if its next occurrence
+    /// has not started within the grace period. Otherwise it is running, failed or ok, according
+    /// to its last attempt. A scheduled job is listed for a year, or until `leasehold forget`.
+    Status(Status),
     /// Show the last 20 attempts of a job, newest first
     History(Show),
-    /// Delete a job's completion, so that the next caller runs it again
+    /// Clear a job's completion and status, so that it can run again
     Forget {
         /// Job name
         name: String,
     },
-    /// List locks that have holders or waiters, and completed jobs
+    /// List locks that have holders or waiters
     List(List),
-    /// Show a lock's holders and waiters, and a job's last attempt
+    /// Show a lock's holders and waiters, and a job's status
     Show(Show),
     /// Revoke a lock from its holders
     Unlock(Unlock),
@@ -118,7 +124,7 @@ pub(crate) struct Once {
     /// How long to retain a success, measured from its completion [default: 7d]
     ///
     /// This is not a schedule. With --schedule or --every, a success is retained for at least a
-    /// week past the next occurrence.
+    /// year past the next occurrence.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) keep: Option<Duration>,
 }
@@ -254,6 +260,25 @@ pub(crate) struct List {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Exit status, as for a Nagios check: 0 all jobs are ok or running; 2 a job is \
+    failed or overdue; 3 no matching job, server unavailable, or usage error."
+)]
+pub(crate) struct Status {
+    /// Job name, or a glob pattern such as backup:* [default: all jobs]
+    pub(crate) pattern: Option<String>,
+    /// How late an occurrence may start before the job is overdue [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) grace: Option<Duration>,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Print metrics in the Prometheus text format
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) prometheus: bool,
 }
 
 #[derive(Debug, clap::Args)]

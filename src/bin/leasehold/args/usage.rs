@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use jiff::civil::Time;
 
 use super::Args;
-use crate::failure::{Failure, Result, USAGE};
+use crate::failure::{Failure, Result, UNKNOWN, USAGE};
 
 /// Prints the output of `--help` or `--version`, or returns a usage error.
 pub(crate) fn explain(error: &clap::Error) -> Result<u8> {
@@ -50,7 +50,11 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8> {
         (_, Some(command)) => format!("see 'leasehold {command} --help'"),
         (_, None) => "see 'leasehold --help'".into(),
     };
-    Err(Failure::new(USAGE, format!("{message}; {hint}")))
+    let code = match command.as_deref() {
+        Some("status") => UNKNOWN,
+        _ => USAGE,
+    };
+    Err(Failure::new(code, format!("{message}; {hint}")))
 }
 
 /// Returns the subcommand named in the arguments.

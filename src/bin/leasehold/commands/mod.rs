@@ -9,6 +9,7 @@ mod list;
 mod run;
 mod set_permits;
 mod show;
+mod status;
 mod unlock;
 mod watch;
 
@@ -37,6 +38,7 @@ pub(crate) fn dispatch(args: Args) -> Result<u8> {
             };
             run::run(&connection, &options.job, mode)
         }
+        Command::Status(options) => status::status(&connection, options),
         Command::History(options) => history::history(&connection, options),
         Command::Forget { name } => forget::forget(&connection, name),
         Command::Show(options) => show::show(&connection, options),

@@ -1,6 +1,6 @@
 //! `leasehold show`: describes every lock with a given name.
 
-use leasehold::inspect::{Attempt, LockInfo, LockKind, LockState};
+use leasehold::inspect::{JobStatus, LockInfo, LockKind, LockState};
 use serde::Serialize;
 
 use crate::args::Show;
@@ -15,15 +15,14 @@ use crate::output::text::to_json;
 struct Entry {
     #[serde(flatten)]
     info: LockInfo,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_attempt: Option<Attempt>,
+    /// Comes last, so that the job's `state` replaces the lock's in JSON.
+    #[serde(flatten)]
+    job: Option<JobStatus>,
 }
 
 impl Entry {
     fn is_in_use(&self) -> bool {
-        self.info.state != LockState::Free
-            || self.info.waiter_count > 0
-            || self.last_attempt.is_some()
+        self.info.state != LockState::Free || self.info.waiter_count > 0 || self.job.is_some()
     }
 }
 
@@ -33,11 +32,11 @@ pub(super) fn show(connection: &Connection, options: &Show) -> Result<u8> {
     let mut entries = Vec::new();
     let locks = inspect_all(&client, &options.name)?;
     for info in pair::merge(locks.into_iter().map(|(_, info)| info).collect()) {
-        let last_attempt = match info.kind {
-            LockKind::Job => client.job(&options.name).history()?.into_iter().next(),
+        let job = match info.kind {
+            LockKind::Job => client.job(&options.name).status()?,
             _ => None,
         };
-        entries.push(Entry { info, last_attempt });
+        entries.push(Entry { info, job });
     }
     if entries.iter().any(Entry::is_in_use) {
         entries.retain(Entry::is_in_use);
@@ -50,7 +49,7 @@ pub(super) fn show(connection: &Connection, options: &Show) -> Result<u8> {
     } else {
         let sections = entries
             .iter()
-            .map(|entry| describe(&entry.info, entry.last_attempt.as_ref()));
+            .map(|entry| describe(&entry.info, entry.job.as_ref()));
         sections.collect::<Vec<_>>().join("\n")
     };
     term::print(&text)?;

@@ -32,7 +32,7 @@ pub(crate) fn summary(attempt: &Attempt) -> String {
     text
 }
 
-fn outcome(outcome: AttemptOutcome) -> String {
+pub(super) fn outcome(outcome: AttemptOutcome) -> String {
     match outcome {
         AttemptOutcome::Running => "running".into(),
         AttemptOutcome::Succeeded => "succeeded".into(),
@@ -40,6 +40,7 @@ fn outcome(outcome: AttemptOutcome) -> String {
             exit_code: Some(code),
         } => format!("failed (exit code {code})"),
         AttemptOutcome::Failed { exit_code: None } => "failed".into(),
+        AttemptOutcome::Panicked => "panicked".into(),
         AttemptOutcome::Abandoned => "abandoned".into(),
         _ => "unknown".into(),
     }

@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use leasehold::Predecessor;
-use leasehold::inspect::{Attempt, LockInfo, LockKind, LockState, Participant};
+use leasehold::inspect::{JobStatus, LockInfo, LockKind, LockState, Participant};
 
-use super::attempt;
 use super::duration::rounded;
 use super::text::escape;
+use super::{attempt, status};
 
 pub(crate) const HEADERS: [&str; 7] = [
     "NAME",
@@ -95,7 +95,7 @@ pub(crate) fn row(info: &LockInfo) -> [String; 7] {
 }
 
 /// Formats a lock with one line per known property, holder and waiter.
-pub(crate) fn describe(info: &LockInfo, last_attempt: Option<&Attempt>) -> String {
+pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
     let state = match (info.state, info.expires_in) {
         (LockState::Foreign, None) => "foreign (unrelated data, or a lock that never expires)",
         (state, _) => state_name(state),
@@ -106,7 +106,7 @@ pub(crate) fn describe(info: &LockInfo, last_attempt: Option<&Attempt>) -> Strin
     let mut rows = vec![
         ("name", Some(info.name.clone())),
         ("kind", Some(kind_name(info.kind).into())),
-        ("state", Some(state.into())),
+        ("state", Some(job.map_or(state.into(), status::state))),
         ("value", info.foreign_value.clone()),
         ("expires in", info.expires_in.map(rounded)),
         (
@@ -114,7 +114,15 @@ pub(crate) fn describe(info: &LockInfo, last_attempt: Option<&Attempt>) -> Strin
             info.fencing_token.map(|token| token.to_string()),
         ),
         ("permits", permits),
-        ("last attempt", last_attempt.map(attempt::summary)),
+        ("last success", job.map(status::last_success)),
+        (
+            "last attempt",
+            job.map(|job| attempt::summary(&job.last_attempt)),
+        ),
+        (
+            "next due",
+            job.and_then(|job| job.next_occurrence).map(status::time),
+        ),
         ("last crash", describe_crash(&info.predecessor)),
     ];
     for (role, listed, count) in [

@@ -3,5 +3,6 @@
 pub(crate) mod attempt;
 pub(crate) mod duration;
 pub(crate) mod info;
+pub(crate) mod status;
 pub(crate) mod term;
 pub(crate) mod text;

@@ -66,6 +66,7 @@ elseif reply[1] == 'granted' then
   local attempt = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity
   if occurrence_ms then
     attempt = attempt .. ' occurrence=' .. format_integer(occurrence_ms)
+      .. ' next=' .. format_integer(next_occurrence_ms)
   end
   begin_attempt(history, owner, attempt, ttl_ms + history_retention_ms)
 end

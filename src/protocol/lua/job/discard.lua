@@ -1,9 +1,24 @@
--- Deletes the completion of one run. Replies with the number of completions deleted, which is 0 if
--- it has already been deleted or replaced.
-local key = KEYS[1]
-local token = ARGV[1]
+-- Forgets the runs of a job that the caller has seen: deletes their completion, and marks their
+-- attempts as forgotten. Replies with 1 if that changed anything, and otherwise with 0.
+local completion_key, history = KEYS[1], KEYS[2]
+local completed_token = optional(ARGV[1])
+local last_token = tonumber(ARGV[2])
 
-if field(redis.call('HGET', key, 'holder'), 'token') ~= token then
-  return 0
+-- A server that is out of memory accepts the writes below only after a first one.
+redis.call('HDEL', history, '')
+
+local changed = 0
+local holder = redis.call('HGET', completion_key, 'holder')
+if holder and field(holder, 'token') == completed_token then
+  changed = redis.call('DEL', completion_key)
 end
-return redis.call('DEL', key)
+local attempts = redis.call('HGETALL', history)
+for i = 1, #attempts, 2 do
+  local owner, attempt = attempts[i], attempts[i + 1]
+  local token = tonumber(field(attempt, 'token')) or 0
+  if token <= last_token and not field(attempt, 'forgotten') then
+    redis.call('HSET', history, owner, attempt .. ' forgotten=1')
+    changed = 1
+  end
+end
+return changed

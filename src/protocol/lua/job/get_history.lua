@@ -1,4 +1,5 @@
--- Replies with the attempts of a job in no particular order, each with an `outcome`.
+-- Replies with {the server's time (Unix microseconds), the attempts of a job}. The attempts are in
+-- no particular order, and each has an `outcome`.
 local lock, history = KEYS[1], KEYS[2]
 
 local current_owner = redis.call('GET', lock)
@@ -13,4 +14,4 @@ for i = 1, #attempts, 2 do
     reply[#reply + 1] = attempt .. ' outcome=abandoned'
   end
 end
-return reply
+return {clock_us(), reply}

@@ -83,8 +83,8 @@ const JOB_CALLS: &[Call] = &[
     ("job/release_history", "history", SUCCESS, HELD),
     ("job/acquire", JOB, SCHEDULED, r#"List([Text("completed")"#),
     ("job/get_completion", "completion", "", "List([Text("),
-    ("job/get_history", "lock,history", "", "List([Text("),
-    ("job/discard", "completion", "2", "Int(1)"),
+    ("job/get_history", "lock,history", "", "List([Int("),
+    ("job/discard", "completion,history", "2,2", "Int(1)"),
 ];
 
 const SEQUENCES: [&[Call]; 4] = [MUTEX_CALLS, REDLOCK_CALLS, PERMIT_CALLS, JOB_CALLS];

@@ -239,6 +239,9 @@ fn conflict(connection: &Connection, client: &Client, job: &Job, kind: Kind) -> 
     let hint = "increase --wait or retry later";
     let state = match kind.inspect_blocker(client, name) {
         Ok(info) if info.state == LockState::Cooldown => summary(&info),
+        Ok(info) if info.is_locked() && kind == Kind::Job => {
+            format!("{}; the job is still running; {hint}", summary(&info))
+        }
         Ok(info) if info.is_locked() => format!("{}; {hint}", summary(&info)),
         _ => format!("busy; {hint}"),
     };

@@ -1,0 +1,134 @@
+//! The health of a `Job`, derived from its history and the server's clock.
+
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::job::{self, Attempt};
+use crate::error::Result;
+use crate::protocol::AttemptOutcome;
+use crate::raw::RawLock;
+use crate::schedule::from_unix_millis;
+
+/// The health of a job, as returned by [`Job::status`](crate::Job::status).
+///
+/// With the `serde` feature, timestamps are serialized as Unix time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct JobStatus {
+    /// The name of the job, without the namespace.
+    pub name: String,
+    /// The state of the job.
+    pub state: JobState,
+    /// When the job last completed, by the server's clock.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "super::seconds::timestamp"))]
+    pub last_success: Option<SystemTime>,
+    /// The most recent attempt, which may still be running.
+    pub last_attempt: Attempt,
+    /// The occurrence after that of the last attempt, if the job has a schedule. It is in the past
+    /// if the job is late.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "super::seconds::timestamp"))]
+    pub next_occurrence: Option<SystemTime>,
+}
+
+/// The state in a [`JobStatus`]. The first variant that describes the job applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize),
+    serde(rename_all = "snake_case")
+)]
+#[non_exhaustive]
+pub enum JobState {
+    /// The next occurrence has not started within the
+    /// [grace period](crate::Job::with_grace_period), because nobody called the job or because the
+    /// last attempt is still running. A job without a schedule is never overdue.
+    Overdue,
+    /// An attempt holds the lock.
+    Running,
+    /// The last attempt failed, panicked or was abandoned.
+    Failed,
+    /// The last attempt succeeded.
+    Ok,
+}
+
+impl JobState {
+    /// Returns `true` unless the job is failed or overdue.
+    pub fn is_healthy(self) -> bool {
+        matches!(self, Self::Ok | Self::Running)
+    }
+
+    /// `lateness` is the time since the next occurrence, if there is one and it is due.
+    fn derive(last: AttemptOutcome, lateness: Option<Duration>, grace_period: Duration) -> Self {
+        if lateness.is_some_and(|lateness| lateness > grace_period) {
+            return Self::Overdue;
+        }
+        match last {
+            AttemptOutcome::Running => Self::Running,
+            AttemptOutcome::Succeeded => Self::Ok,
+            AttemptOutcome::Failed { .. }
+            | AttemptOutcome::Panicked
+            | AttemptOutcome::Abandoned => Self::Failed,
+        }
+    }
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Overdue => "overdue",
+            Self::Running => "running",
+            Self::Failed => "failed",
+            Self::Ok => "ok",
+        })
+    }
+}
+
+pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<JobStatus>> {
+    let mut history = job::stored_history(lock)?;
+    history.entries.retain(|entry| !entry.is_forgotten);
+    let Some(last) = history.entries.first() else {
+        return Ok(None);
+    };
+    // Failures can push the last success out of the history, and a short retention can expire the
+    // completion first, so either may be the only evidence.
+    let mut entries = history.entries.iter();
+    let success = entries.find(|entry| entry.outcome == AttemptOutcome::Succeeded);
+    let last_success = match success {
+        Some(success) => success.ended_at,
+        None => job::completion(lock)?.map(|completion| completion.completed_at),
+    };
+    let next = last.next_occurrence;
+    let lateness = next.and_then(|next| history.now.checked_sub(Duration::from_millis(next)));
+    Ok(Some(JobStatus {
+        name: lock.name().to_owned(),
+        state: JobState::derive(last.outcome, lateness, grace_period),
+        last_success: last_success.map(|time| UNIX_EPOCH + time),
+        last_attempt: Attempt::new(last),
+        next_occurrence: next.map(from_unix_millis),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_follows_the_last_attempt_until_the_grace_period_ends() {
+        let grace_period = Duration::from_secs(600);
+        let too_late = Some(grace_period + Duration::from_micros(1));
+        for (last, state) in [
+            (AttemptOutcome::Running, JobState::Running),
+            (AttemptOutcome::Succeeded, JobState::Ok),
+            (AttemptOutcome::Failed { exit_code: None }, JobState::Failed),
+            (AttemptOutcome::Panicked, JobState::Failed),
+            (AttemptOutcome::Abandoned, JobState::Failed),
+        ] {
+            let derive = |lateness| JobState::derive(last, lateness, grace_period);
+            for lateness in [None, Some(Duration::ZERO), Some(grace_period)] {
+                assert_eq!(derive(lateness), state, "{last:?} {lateness:?}");
+            }
+            assert_eq!(derive(too_late), JobState::Overdue, "{last:?}");
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! `leasehold status`: whether jobs have run.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::once::zone_at_hour;
+use crate::prelude::*;
+
+const NIGHTLY: &str = "once --schedule '0 3 * * *'";
+
+fn output(cli: &Cli, args: &str, code: i32) -> String {
+    let run = cli.run(&format!("status {args}")).code(code).stderr("");
+    String::from_utf8_lossy(&run.get_output().stdout).into()
+}
+
+fn jobs(cli: &Cli, args: &str, code: i32) -> Value {
+    serde_json::from_str(&output(cli, &format!("--json {args}"), code)).unwrap()
+}
+
+/// Asserts the state of `job` in `status` and in `show`, and returns its status.
+#[track_caller]
+fn assert_state(cli: &Cli, state: &str, code: i32) -> Value {
+    let status = jobs(cli, "job", code)[0].take();
+    assert_eq!(status["state"], state);
+    assert_contains(&output(cli, "job", code), &[&format!("job   {state} ")]);
+    assert_contains(&cli.ok("show job"), &[&format!("state         {state}")]);
+    let shown = cli.json("show job");
+    for (key, value) in status.as_object().unwrap() {
+        assert_eq!(&shown[0][key], value, "{key}");
+    }
+    status
+}
+
+/// Moves the next occurrence of each attempt of `job` to the given time ago.
+fn backdate(cli: &Cli, lateness: Duration) {
+    let key = "{job}:lh:job:history";
+    let next = (UNIX_EPOCH.elapsed().unwrap() - lateness).as_millis();
+    let attempts: Vec<(String, String)> = cli.server.query(&format!("HGETALL {key}"));
+    for (owner, attempt) in attempts {
+        let mut fields = attempt.split(' ');
+        let old = fields.find(|field| field.starts_with("next=")).unwrap();
+        let attempt = attempt.replace(old, &format!("next={next}"));
+        let mut store = leasehold::redis::cmd("HSET");
+        store.arg(key).arg(owner).arg(attempt);
+        store.exec(&mut cli.server.connection()).unwrap();
+    }
+}
+
+#[rstest]
+fn follows_a_job_from_its_first_failure_until_it_is_forgotten(mut cli: Cli) {
+    cli.set("TZ", zone_at_hour(9));
+    cli.fails("status job", 3, "no job matches");
+    cli.run(&format!("{NIGHTLY} job -c 'exit 9'")).code(9);
+    let failed = assert_state(&cli, "failed", 2);
+    assert_eq!(failed["last_success"], Value::Null);
+    let occurrence = failed["last_attempt"]["occurrence"].as_f64().unwrap();
+    assert_eq!(failed["next_occurrence"], occurrence + 86_400.0);
+    assert_contains(&output(&cli, "", 2), &["never", "failed (exit code 9)"]);
+    let ttl: u64 = cli.server.query("TTL {job}:lh:job:history");
+    assert!(ttl > 365 * 86_400);
+    cli.ok("forget job");
+    cli.fails("status", 3, "no jobs");
+
+    let mut run = cli.hold(NIGHTLY);
+    assert_state(&cli, "running", 0);
+    assert_eq!(cli.json("list")[0]["name"], "job");
+    run.send("\n").finish().success();
+    let success = assert_state(&cli, "ok", 0)["last_success"].take();
+    assert!(success.as_f64().unwrap() > occurrence);
+    assert_eq!(cli.json("list"), json!([]));
+
+    // The next night fails often enough to push the success out of the history.
+    let now = SystemTime::now();
+    let job = cli.client.job("job").for_occurrence(now, now + secs(3600));
+    for _ in 0..25 {
+        job.begin(TIMEOUT).unwrap().unwrap().fail(1).unwrap();
+    }
+    let stored = assert_state(&cli, "failed", 2)["last_success"].take();
+    assert!((stored.as_f64().unwrap() - success.as_f64().unwrap()).abs() < 60.0);
+    cli.ok("forget job");
+    cli.fails("status job", 3, "no job matches");
+}
+
+#[rstest]
+fn job_that_is_no_longer_called_becomes_overdue(cli: Cli) {
+    cli.ok("once --every 1s job -- true");
+    let is_overdue = || cli.spawn("status --grace 0").wait().code() == Some(2);
+    eventually("the next occurrence is due", is_overdue);
+    assert_eq!(jobs(&cli, "--grace 0", 2)[0]["state"], "overdue");
+    backdate(&cli, secs(8 * 60));
+    assert_state(&cli, "ok", 0);
+    backdate(&cli, secs(11 * 60));
+    assert_state(&cli, "overdue", 2);
+    assert_eq!(jobs(&cli, "--grace 1h", 0)[0]["state"], "ok");
+}
+
+#[rstest]
+fn job_that_hangs_is_overdue_and_still_running(cli: Cli) {
+    let _hung = cli.hold("once --every 1s");
+    cli.fails("once --every 1s job -- true", 75, "still running");
+    let table = output(&cli, "--grace 0", 2);
+    assert_contains(&table, &["overdue (still running)"]);
+}
+
+#[rstest]
+fn killed_job_has_failed_once_its_lease_expires(cli: Cli) {
+    let mut run = cli.hold("once --ttl 1h");
+    run.signal(Signal::KILL);
+    run.wait();
+    assert_eq!(jobs(&cli, "--grace 0", 0)[0]["state"], "running");
+    cli.redis("PEXPIRE {job}:lh:job 0");
+    let status = assert_state(&cli, "failed", 2);
+    assert_eq!(status["last_attempt"]["outcome"], "abandoned");
+    assert_eq!(status["next_occurrence"], Value::Null);
+}
+
+#[rstest]
+fn any_unhealthy_match_fails_the_check(cli: Cli) {
+    cli.ok("run db:mutex -- true");
+    for name in ["db:a", "db:b", "'web[1]'", "'{tag}x'"] {
+        cli.ok(&format!("once {name} -- true"));
+    }
+    cli.run("once web1 -- false").code(1);
+    for (pattern, code, names) in [
+        ("", 2, &["db:a", "db:b", "web1", "web[1]", "{tag}x"][..]),
+        ("'db:*'", 0, &["db:a", "db:b"]),
+        ("'web?'", 2, &["web1"]),
+        ("'web[1]'", 0, &["web[1]"]),
+        ("'*}x'", 0, &["{tag}x"]),
+    ] {
+        let jobs = jobs(&cli, pattern, code);
+        let found = jobs.as_array().unwrap().iter().map(|job| &job["name"]);
+        assert_eq!(Vec::from_iter(found), names);
+        assert_eq!(output(&cli, pattern, code).lines().count(), names.len() + 1);
+    }
+    cli.fails("status 'mail:*'", 3, "no job matches");
+}
+
+#[rstest]
+fn usage_error_and_unreachable_server_are_unknown(cli: Cli) {
+    cli.ok("once job -- true");
+    cli.fails("status --grace soon", 3, "--grace");
+    cli.fails("status --json --prometheus", 3, "cannot be used");
+    cli.fails("status --no-such-flag", 3, "--no-such-flag");
+    cli.fails("status ''", 3, "empty");
+    cli.server.kill().unwrap();
+    cli.fails("status job", 3, "127.0.0.1");
+    cli.fails("status --prometheus", 3, "127.0.0.1");
+}
+
+/// Runs jobs whose names need escaping, and returns their metrics.
+fn metrics(cli: &Cli) -> String {
+    cli.run("once --every 365d --ttl 1h job -- false").code(1);
+    for name in ["a\"b\\c\nd", "\x1b[1m\té"] {
+        let run = cli.client.job(name).begin(TIMEOUT).unwrap();
+        run.unwrap().complete().unwrap();
+    }
+    output(cli, "--prometheus", 2)
+}
+
+#[rstest]
+fn prometheus_output_has_every_state_and_escapes_names(cli: Cli) {
+    let text = metrics(&cli);
+    let status = cli.client.job("a\"b\\c\nd").status().unwrap().unwrap();
+    let success = status.last_success.unwrap().duration_since(UNIX_EPOCH);
+    let (metric, success) = (
+        "leasehold_job_last_success_timestamp_seconds",
+        success.unwrap().as_secs(),
+    );
+    for line in [
+        r#"leasehold_job_state{name="job",state="failed"} 1"#,
+        r#"leasehold_job_state{name="job",state="ok"} 0"#,
+        r#"leasehold_job_state{name="\\u{1b}[1m\\té",state="ok"} 1"#,
+        &format!(r#"{metric}{{name="job"}} 0"#),
+        &format!(r#"{metric}{{name="a\"b\\c\nd"}} {success}"#),
+    ] {
+        assert_contains(&text, &[&format!("\n{line}\n")]);
+    }
+}
+
+const GUIDE: &str = include_str!("../../src/guide/jobs.md");
+
+#[rstest]
+#[ignore = "requires promtool"]
+fn promtool_accepts_the_metrics_and_the_alerts_of_the_guide(cli: Cli) {
+    cli.write("metrics", metrics(&cli));
+    let (_, rules) = GUIDE.split_once("```yaml\n").unwrap();
+    cli.write("rules.yml", rules.split_once("```").unwrap().0);
+    let check = "promtool check metrics < metrics && promtool check rules rules.yml";
+    cli.sh(check).finish().success().stdout(contains("2 rules"));
+}
+
+#[rstest]
+fn crontab_entry_of_the_guide_prints_only_if_a_job_is_unhealthy(cli: Cli) {
+    let mut lines = GUIDE.lines();
+    let entry = lines.find_map(|line| line.strip_prefix("0 8 * * * "));
+    cli.ok("once a -- true");
+    cli.sh(entry.unwrap()).finish().stdout("").stderr("");
+    cli.run("once b -- false").code(1);
+    cli.sh(entry.unwrap()).finish().stdout(contains("failed"));
+}
