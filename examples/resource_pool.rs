@@ -1,5 +1,5 @@
-//! Shares three devices among five workers. A semaphore admits three workers in FIFO order, and a
-//! mutex per device assigns one to each.
+//! Shares three devices among five workers. Each worker locks whichever device is available, and
+//! the others wait in FIFO order.
 //!
 //! ```text
 //! cargo run --example resource_pool
@@ -8,31 +8,15 @@
 use std::thread;
 use std::time::Duration;
 
-use leasehold::guard::{MutexGuard, SemaphorePermit};
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{BusyAsNone, Client, Result};
-
-const DEVICES: u32 = 3;
-
-/// Blocks until a device is available.
-fn acquire_device(client: &Client) -> Result<(u32, SemaphorePermit, MutexGuard)> {
-    let permit = client.semaphore("devices", DEVICES).acquire()?;
-    loop {
-        for device in 0..DEVICES {
-            let mutex = client.mutex(format!("device:{device}"));
-            if let Some(guard) = mutex.try_lock().busy_as_none()? {
-                return Ok((device, permit, guard));
-            }
-        }
-        thread::sleep(Duration::from_millis(100)); // A crashed worker's lease has yet to expire.
-    }
-}
+use leasehold::{Client, Result};
 
 fn work(worker: u32, client: &Client) -> Result<()> {
+    let devices = client.multi_mutex(["device:0", "device:1", "device:2"]);
     for _ in 0..4 {
-        let (device, _permit, guard) = acquire_device(client)?;
+        let guard = devices.lock_any()?; // Blocks until a device is available.
         guard.check()?; // Check before each step: a device cannot verify fencing tokens.
-        println!("worker {worker} is using device {device}");
+        println!("worker {worker} is using {}", guard.name());
         thread::sleep(Duration::from_millis(20));
         guard.unlock()?; // Fails if the lock was lost while the device was in use.
     }

@@ -29,7 +29,7 @@
 //! - [`FairMutex`] serves all threads in FIFO order.
 //! - [`RwLock`] admits many readers or one writer.
 //! - [`Semaphore`] limits concurrency or rate.
-//! - [`MultiMutex`] acquires several mutexes in a consistent order.
+//! - [`MultiMutex`] acquires several mutexes in a consistent order, or any one of them.
 //! - [`Job`] runs a [scheduled job](guide::jobs) on one of several hosts.
 //! - `SharedValue<T>` stores a value and updates it under a lock. It requires the `serde` feature.
 //!

@@ -41,6 +41,15 @@ pub(crate) const ROLLBACK_TIMEOUT: Duration = Duration::from_millis(500);
 /// leaves a gap of one more.
 pub(crate) const MAX_HANDOFFS: u32 = 31;
 
+/// The TTL of the gate of `lock_any`. A killed holder delays the others as a killed waiter does.
+pub(crate) const GATE_TTL: Duration = RESERVATION;
+
+/// Returns the pause between the rounds in which the holder of a gate tries `members` mutexes. It
+/// grows with the set, so that the holder sends at most 100 requests per second.
+pub(crate) fn member_poll_interval(members: usize) -> Duration {
+    FAST_POLL_INTERVAL.max(Duration::from_millis(10 * members as u64))
+}
+
 const _: () = {
     // The connection for polls never needs an idle check.
     assert!(POLL_INTERVAL.as_millis() < MAX_IDLE.as_millis());
@@ -53,3 +62,20 @@ const _: () = {
     // After an outage, a late outcome usually arrives before the next acquire.
     assert!(CONFIRM_RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gate_with_100_waiters_is_prompt_and_stays_below_250_requests_per_second() {
+        for members in 1..=64 {
+            let interval = member_poll_interval(members);
+            let polls = members as f64 / interval.as_secs_f64();
+            let queue = 100.0 / POLL_INTERVAL.as_secs_f64();
+            assert!(polls + queue < 250.0, "{members}");
+            assert!(interval < POLL_INTERVAL, "{members}");
+        }
+        assert_eq!(member_poll_interval(10), Duration::from_millis(100));
+    }
+}

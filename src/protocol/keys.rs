@@ -89,6 +89,31 @@ impl Keys {
         })
     }
 
+    /// Derives the keys of the gate for a sorted, nonempty set of mutexes.
+    ///
+    /// They are auxiliary keys of the first member. No name can collide with them, an ACL that
+    /// covers the member covers them too, and a scan does not take them for a lock of their own.
+    pub(crate) fn gate(members: &[&Keys]) -> Keys {
+        let mut set = String::new();
+        for member in members {
+            set += &format!("{}:{}", member.lock.len(), member.lock);
+        }
+        // This is SHA-1, so all versions and platforms agree on it.
+        let digest = redis::Script::new(&set);
+        let suffix = format!("any:{}", &digest.get_hash()[..16]);
+        let (lock, base, record) = suffixed(&members[0].record, &suffix);
+        Keys {
+            name: members[0].name.clone(),
+            kind: LockKind::Mutex,
+            lock: lock.into(),
+            record,
+            waiters: format!("{base}:waiters"),
+            queue: format!("{base}:queue"),
+            wake: Some(format!("{base}:wake")),
+            job: None,
+        }
+    }
+
     /// Returns `name` in its namespace, which is the key of a mutex or of a shared value's data.
     pub(crate) fn qualified(namespace: &str, name: &str) -> String {
         format!("{}{name}", prefix(namespace))
@@ -218,6 +243,18 @@ mod tests {
         assert_eq!(&*keys.lock, "order:1");
         assert_eq!(keys.record, "{order:1}:lh");
         assert_eq!(keys.queue, "{order:1}:lh:queue");
+    }
+
+    #[test]
+    fn gate_is_stored_under_its_first_member_and_a_stable_hash() {
+        let [a, b, c] = ["a", "b", "c"].map(|name| keys("n", name, LockKind::Mutex));
+        let gate = Keys::gate(&[&a, &b]);
+        assert_eq!(&*gate.lock, "{n:a}:lh:any:b5428e44889ebabb");
+        assert_ne!(gate.lock, Keys::gate(&[&a, &c]).lock);
+        for key in gate.all() {
+            assert_eq!(hash_tag(key), Some("n:a"));
+            assert_eq!(Keys::name_of("n", key), Some(("a".into(), LockKind::Mutex)));
+        }
     }
 
     #[test]

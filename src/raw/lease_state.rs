@@ -179,13 +179,17 @@ impl LeaseState {
             return earlier;
         }
         let event = self.event(EventKind::Lost(self.lost(reason)));
-        self.context.telemetry.record(&event);
+        if let Some(event) = &event {
+            self.context.telemetry.record(event);
+        }
         // A logger that blocks must not delay the signal.
         self.ended.send();
         if let Some(stop) = self.stop_watchdog.get() {
             stop.send();
         }
-        report(&self.context.telemetry, event);
+        if let Some(event) = event {
+            report(&self.context.telemetry, event);
+        }
         self.lost(reason)
     }
 
@@ -220,16 +224,22 @@ impl LeaseState {
             .for_lock(&self.request.keys.name)
     }
 
-    pub(super) fn event(&self, kind: EventKind) -> Event {
-        Event {
+    /// Returns `None` if the lease is silent.
+    pub(super) fn event(&self, kind: EventKind) -> Option<Event> {
+        if self.request.is_silent {
+            return None;
+        }
+        Some(Event {
             name: self.request.keys.name.clone(),
             fencing_token: Some(self.acquisition.holder.fencing_token),
             kind,
-        }
+        })
     }
 
     pub(crate) fn emit(&self, kind: EventKind) {
-        self.context.telemetry.emit(self.event(kind));
+        if let Some(event) = self.event(kind) {
+            self.context.telemetry.emit(event);
+        }
     }
 }
 

@@ -171,6 +171,7 @@ impl RawLock {
             keys,
             mode,
             options,
+            is_silent: false,
         })
     }
 

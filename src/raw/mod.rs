@@ -55,6 +55,7 @@
 //! 4. Leaves, under which no other mutex of a lock is taken: `renewal_error`, `spawn_error`, a
 //!    `Signal` and the thread count of a `Worker`.
 
+mod any;
 mod call;
 mod client;
 mod deadline;
@@ -75,6 +76,7 @@ mod wait_state;
 mod waiter;
 mod watchdog;
 
+pub(crate) use any::lock_any;
 pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
 pub use lease::Lease;

@@ -15,6 +15,8 @@ pub(crate) struct AcquireRequest {
     pub(crate) keys: Arc<Keys>,
     pub(super) mode: Mode,
     pub(super) options: LeaseOptions,
+    /// Whether the lease emits no events, because the application does not know of it.
+    pub(super) is_silent: bool,
 }
 
 impl AcquireRequest {

@@ -86,7 +86,9 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
                 EventKind::RenewalFailed(error)
             }
         };
-        lease.context.telemetry.emit_deferred(lease.event(event));
+        if let Some(event) = lease.event(event) {
+            lease.context.telemetry.emit_deferred(event);
+        }
     }
 }
 

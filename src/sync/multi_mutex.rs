@@ -1,4 +1,4 @@
-//! Ordered locking of several mutexes.
+//! Locking all of several mutexes, or any one of them.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -9,14 +9,12 @@ use crossbeam_channel::Receiver;
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{Sendable, ThreadBound};
+use super::{MutexGuard, Sendable, ThreadBound};
 use crate::client::Client;
 use crate::error::{Error, Result};
-#[cfg(doc)]
-use crate::guard::MutexGuard;
 use crate::options::LockOptions;
 use crate::protocol::LockKind;
-use crate::raw::{Lease, RawLock, RawMultiGuard, transaction};
+use crate::raw::{Lease, RawLock, RawMultiGuard, lock_any, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ErrorKind, Mutex};
@@ -24,6 +22,8 @@ use crate::{ErrorKind, Mutex};
 const MAX_LOCKS: usize = 64;
 
 /// A set of up to 64 [`Mutex`]es that are acquired and released together.
+///
+/// To acquire just one of them, whichever is available, use [`lock_any`](Self::lock_any).
 ///
 /// The mutexes are acquired in the byte order of their names, and each is held while waiting for
 /// the next, so overlapping sets cannot deadlock with each other. Code that locks the same mutexes
@@ -144,17 +144,90 @@ impl MultiMutex {
     /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MultiMutexGuard> {
+        self.check_count()?;
+        let raw = RawMultiGuard::acquire(&self.locks, &wait.into())?;
+        Ok(MultiMutexGuard {
+            raw,
+            marker: PhantomData,
+        })
+    }
+
+    /// Acquires any one of the mutexes, blocking the current thread until one is available.
+    ///
+    /// Use this for a pool of interchangeable resources, such as GPUs or test accounts.
+    /// [`MutexGuard::name`] tells which one you got. It is the first available one by name, skipping
+    /// those that the current thread already holds.
+    ///
+    /// # Fairness
+    ///
+    /// Callers that wait for the same set of names are served in FIFO order. The first in line
+    /// polls the mutexes every 100 ms, plus 10 ms for each one beyond ten. A waiter that crashes
+    /// delays the others by up to four seconds.
+    ///
+    /// There is no order among different sets, and callers that wait for one specific mutex go
+    /// first.
+    ///
+    /// # Errors
+    ///
+    /// - [`ErrorKind::InvalidOptions`] unless there are 1 to 64 distinct names.
+    /// - [`ErrorKind::Deadlock`] if the current thread already holds all of the mutexes. Cycles
+    ///   among threads are not detected.
+    ///
+    /// Other errors are the same as for [`Mutex::lock`]. One that concerns the whole set names its
+    /// first mutex.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # fn train(_: &str) {}
+    /// # let _other = server.client().mutex("gpu:0").lock()?.into_sendable();
+    /// // Another host is using the first GPU.
+    /// let gpu = client.multi_mutex(["gpu:0", "gpu:1"]).lock_any()?;
+    /// assert_eq!(gpu.name(), "gpu:1");
+    /// train(gpu.name());
+    /// gpu.unlock()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn lock_any(&self) -> Result<MutexGuard> {
+        self.lock_any_with(Wait::forever())
+    }
+
+    /// Attempts to acquire any one of the mutexes without waiting for other holders.
+    ///
+    /// This tries each mutex once, and can overtake callers of [`lock_any`](Self::lock_any).
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::WouldBlock`] if none is available. Other errors are the same as for
+    /// [`lock_any`](Self::lock_any).
+    pub fn try_lock_any(&self) -> Result<MutexGuard> {
+        self.lock_any_with(Wait::immediate())
+    }
+
+    /// Attempts to acquire any one of the mutexes with the timeout and cancellation token of a
+    /// [`Wait`].
+    ///
+    /// Leaving the queue can exceed a timeout by up to 500 ms.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::TimedOut`] if the timeout expires, or [`ErrorKind::Cancelled`] if the wait is
+    /// canceled. Other errors are the same as for [`lock_any`](Self::lock_any).
+    pub fn lock_any_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
+        self.check_count()?;
+        lock_any(&self.locks, &wait.into()).map(MutexGuard::new)
+    }
+
+    fn check_count(&self) -> Result<()> {
         let count = self.locks.len();
         if !(1..=MAX_LOCKS).contains(&count) {
             return Err(Error::invalid(format!(
                 "a MultiMutex requires 1 to {MAX_LOCKS} names, got {count}"
             )));
         }
-        let raw = RawMultiGuard::acquire(&self.locks, &wait.into())?;
-        Ok(MultiMutexGuard {
-            raw,
-            marker: PhantomData,
-        })
+        Ok(())
     }
 }
 

@@ -7,6 +7,7 @@ mod fixture;
 mod process;
 
 mod admin;
+mod any;
 mod connection;
 #[cfg(target_os = "linux")]
 mod descendants;

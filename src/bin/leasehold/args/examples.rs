@@ -32,6 +32,10 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "Allow three concurrent conversions across all hosts",
                 "leasehold run --permits 3 convert -- ffmpeg -i talk.mov talk.mp4",
             ),
+            (
+                "Run ten commands on three GPUs; each finds its GPU in $LEASEHOLD_NAME",
+                "seq 10 | xargs -P10 -n1 leasehold run --any gpu:0,gpu:1,gpu:2 -- ./train.sh",
+            ),
         ],
         "once" => &[
             (

@@ -234,6 +234,12 @@ pub(crate) struct Lock {
     /// Acquire a semaphore permit, allowing at most NUMBER concurrent commands
     #[arg(long, value_name = "NUMBER", group = "kind", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
+    /// Treat NAME as a comma-separated list, and acquire whichever lock is available
+    ///
+    /// The command runs once, and finds the chosen name in LEASEHOLD_NAME. Runs that wait for the
+    /// same list are served in FIFO order.
+    #[arg(long, group = "kind")]
+    pub(crate) any: bool,
     /// Keep the lock or permit in cooldown until this long after it was acquired
     ///
     /// Time spent waiting for --shared holders counts toward this duration, so a long wait can use

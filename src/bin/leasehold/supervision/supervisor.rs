@@ -157,7 +157,7 @@ impl Supervisor<'_> {
     }
 
     fn report_survivors(&self) {
-        let (name, survivors) = (&self.job.name, self.process.descendants.describe());
+        let (name, survivors) = (self.lease().name(), self.process.descendants.describe());
         report(&format!(
             "failed to kill {survivors}, which may belong to another user; \
              lock {name:?} is left to expire"
@@ -256,7 +256,7 @@ impl Supervisor<'_> {
             (_, Some(_)) => "--max-hold is running out or it could not be renewed",
             (None, None) => "it could not be renewed",
         };
-        let (name, remaining) = (&self.job.name, rounded(self.lease().remaining()));
+        let (name, remaining) = (self.lease().name(), rounded(self.lease().remaining()));
         let message = format!("lock {name:?} expires in {remaining} because {reason}");
         let error = self.lease().check_for(self.margin).err();
         match error.as_ref().and_then(std::error::Error::source) {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use leasehold::connection::TopologyKind;
 use leasehold::guard::{JobRun, MutexGuard, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit};
-use leasehold::{Client, ErrorKind, Lease, LockOptions, Mutex, Result, RwLock, Wait};
+use leasehold::{Client, ErrorKind, Lease, LockOptions, Result, Wait};
 
 use crate::args::{Job, Lock, WaitPolicy};
 use crate::locks::Kind;
@@ -15,6 +15,10 @@ use crate::schedule::Occurrence;
 pub(crate) enum Mode {
     /// The mutex, which excludes Rust programs, and then the write lock, which excludes readers.
     Exclusive {
+        hold_at_least: Option<Duration>,
+    },
+    /// An exclusive lock on whichever name of a comma-separated list is available.
+    Any {
         hold_at_least: Option<Duration>,
     },
     Read,
@@ -36,9 +40,17 @@ impl Mode {
         }
     }
 
+    /// Returns the names of the locks that would satisfy the run. There is at least one.
+    pub(super) fn names(self, job: &Job) -> Vec<&str> {
+        match self {
+            Self::Any { .. } => job.name.split(',').map(str::trim).collect(),
+            _ => vec![&job.name],
+        }
+    }
+
     pub(super) fn kind(self) -> Kind {
         match self {
-            Self::Exclusive { .. } => Kind::Mutex,
+            Self::Exclusive { .. } | Self::Any { .. } => Kind::Mutex,
             Self::Read => Kind::RwLock,
             Self::Semaphore { .. } => Kind::Semaphore,
             Self::Once { .. } => Kind::Job,
@@ -55,6 +67,7 @@ impl From<&Lock> for Mode {
                 hold_at_least,
             },
             None if flags.shared => Self::Read,
+            None if flags.any => Self::Any { hold_at_least },
             None => Self::Exclusive { hold_at_least },
         }
     }
@@ -130,12 +143,16 @@ pub(super) fn acquire(
     let guard = match mode {
         Mode::Exclusive { hold_at_least } => {
             let mutex = client.mutex(name).with_options(cooldown(hold_at_least));
-            if client.topology() == TopologyKind::Redlock {
-                Guard::Mutex(mutex.with_options(limits).lock_with(policy)?)
-            } else {
-                let rw_lock = client.rw_lock(name).with_options(limits);
-                acquire_pair(mutex, &rw_lock, job, policy)?
-            }
+            acquire_exclusive(client, job, policy, |options, policy| {
+                mutex.clone().with_options(options).lock_with(policy)
+            })?
+        }
+        Mode::Any { hold_at_least } => {
+            let set = client.multi_mutex(mode.names(job));
+            let set = set.with_options(cooldown(hold_at_least));
+            acquire_exclusive(client, job, policy, |options, policy| {
+                set.clone().with_options(options).lock_any_with(policy)
+            })?
         }
         Mode::Read => {
             let rw_lock = client.rw_lock(name).with_options(limits);
@@ -171,31 +188,35 @@ pub(super) fn acquire(
     Ok(Some(guard))
 }
 
-/// Acquires the mutex and then the write lock, under one deadline.
-fn acquire_pair(
-    mut mutex: Mutex,
-    rw_lock: &RwLock,
+/// Acquires a mutex with `lock_mutex`, and then the write lock of that name, under one deadline.
+fn acquire_exclusive(
+    client: &Client,
     job: &Job,
     policy: WaitPolicy,
+    lock_mutex: impl Fn(LockOptions, WaitPolicy) -> Result<MutexGuard>,
 ) -> Result<Guard> {
+    if client.topology() == TopologyKind::Redlock {
+        return lock_mutex(limits(job), policy).map(Guard::Mutex);
+    }
+    let mut options = LockOptions::new();
     let start = Instant::now();
     let remaining = || policy.after(start.elapsed());
 
     // Waiting for readers would use up a limited hold time, so such a mutex does not wait for them.
     if job.lease.is_some() || job.max_hold.is_some() {
-        let guard = mutex.clone().with_options(limits(job)).lock_with(policy)?;
-        match add_write_lock(guard, rw_lock, Wait::immediate()) {
+        let guard = lock_mutex(limits(job), policy)?;
+        match add_write_lock(client, job, guard, Wait::immediate()) {
             Err(error) if error.is_retryable() && policy != WaitPolicy::NonBlocking => {}
             result => return result,
         }
         // Start over with a renewed mutex, and let the write lock enforce the limit.
         if let Some(lease) = job.lease {
-            mutex = mutex.with_ttl(lease);
+            options = options.ttl(lease);
         }
     }
     loop {
-        let guard = mutex.lock_with(remaining())?;
-        match add_write_lock(guard, rw_lock, remaining().into()) {
+        let guard = lock_mutex(options.clone(), remaining())?;
+        match add_write_lock(client, job, guard, remaining().into()) {
             Err(error) if error.is_lost() && remaining().has_time_left() => {}
             result => return result,
         }
@@ -204,7 +225,8 @@ fn acquire_pair(
 
 /// Releases the mutex if the write lock cannot be acquired. Fails with [`ErrorKind::Lost`], holding
 /// neither lock, if the mutex was lost during the wait.
-fn add_write_lock(mutex: MutexGuard, rw_lock: &RwLock, wait: Wait) -> Result<Guard> {
+fn add_write_lock(client: &Client, job: &Job, mutex: MutexGuard, wait: Wait) -> Result<Guard> {
+    let rw_lock = client.rw_lock(mutex.name()).with_options(limits(job));
     let write = match rw_lock.write_with(wait) {
         Ok(write) => write,
         Err(error) => {

@@ -202,7 +202,7 @@ fn acquire(
     signals: &Signals,
     outage: Outage,
 ) -> Result<Option<Guard>> {
-    let progress = Progress::show(client, job, mode.kind(), outage);
+    let progress = Progress::show(client, job, mode, outage);
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
     let would_deadlock = nested::wait_would_deadlock(client, job, mode)?;
     let policy = if would_deadlock {
@@ -223,20 +223,24 @@ fn acquire(
     }
     match acquired {
         Err(e) if e.is_busy() && would_deadlock => Err(nested::deadlock(&job.name)),
-        Err(e) if e.is_busy() => Err(conflict(connection, client, job, mode.kind())),
+        Err(e) if e.is_busy() => Err(conflict(connection, client, job, mode)),
         acquired => Ok(acquired?),
     }
 }
 
 /// Reports a busy lock at a terminal or with `--verbose`. Otherwise prints nothing, like flock(1),
 /// so that cron sends no mail.
-fn conflict(connection: &Connection, client: &Client, job: &Job, kind: Kind) -> Failure {
+fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> Failure {
     let code = job.conflict_exit_code;
     if !connection.verbose && !stderr().is_terminal() {
         return Failure::silent(code);
     }
     let name = &job.name;
     let hint = "increase --wait or retry later";
+    if let Mode::Any { .. } = mode {
+        return Failure::new(code, format!("all of the locks {name:?} are busy; {hint}"));
+    }
+    let kind = mode.kind();
     let state = match kind.inspect_blocker(client, name) {
         Ok(info) if info.state == LockState::Cooldown => summary(&info),
         Ok(info) if info.is_locked() && kind == Kind::Job => {

@@ -46,15 +46,24 @@ pub(super) fn variable(lock: &str) -> (&'static str, String) {
     (RUNS, serde_json::to_string(&runs).unwrap_or_default())
 }
 
-/// Returns whether a wait for the lock could end only after an enclosing run has released it.
+/// Returns whether the wait could end only after an enclosing run has released its lock.
 pub(super) fn wait_would_deadlock(client: &Client, job: &Job, mode: Mode) -> Result<bool> {
+    for name in mode.names(job) {
+        if !is_blocked_by_enclosing_run(client, job, mode, name)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn is_blocked_by_enclosing_run(client: &Client, job: &Job, mode: Mode, name: &str) -> Result<bool> {
     let mut runs = enclosing_runs();
     // Either name may include the namespace.
-    runs.retain(|run| run.lock.ends_with(&job.name) || job.name.ends_with(&run.lock));
+    runs.retain(|run| run.lock.ends_with(name) || name.ends_with(&run.lock));
     if runs.is_empty() || job.wait_policy() == WaitPolicy::NonBlocking {
         return Ok(false);
     }
-    let info = match mode.kind().inspect_blocker(client, &job.name) {
+    let info = match mode.kind().inspect_blocker(client, name) {
         Ok(info) => info,
         Err(error) if job.wait_policy() == WaitPolicy::Forever => return Err(error.into()),
         // The timeout bounds an undetected deadlock.

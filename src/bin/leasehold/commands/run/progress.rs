@@ -11,6 +11,7 @@ use leasehold::{Client, ClientBuilder};
 use rustix::process::getpgrp;
 use rustix::termios::{tcgetpgrp, tcgetwinsize};
 
+use super::lock::Mode;
 use crate::args::{Job, WaitPolicy};
 use crate::failure::describe;
 use crate::locks::Kind;
@@ -70,12 +71,12 @@ struct StatusLine {
 }
 
 impl Progress {
-    pub(super) fn show(client: &Client, job: &Job, kind: Kind, outage: Outage) -> Progress {
+    pub(super) fn show(client: &Client, job: &Job, mode: Mode, outage: Outage) -> Progress {
         let line = Arc::new(StatusLine::default());
         let reporter = Reporter {
             client: client.clone(),
-            kind,
-            name: job.name.clone(),
+            kind: mode.kind(),
+            names: mode.names(job).into_iter().map(str::to_owned).collect(),
             line: line.clone(),
             outage,
         };
@@ -102,7 +103,7 @@ impl Drop for Progress {
 struct Reporter {
     client: Client,
     kind: Kind,
-    name: String,
+    names: Vec<String>,
     line: Arc<StatusLine>,
     outage: Outage,
 }
@@ -118,9 +119,13 @@ impl Reporter {
         let explanation = Once::new();
         let mut last_answer = None;
         thread::sleep(DISPLAY_DELAY);
+        let name = self.names.join(",");
         while !self.is_finished() {
-            let inspection = self.kind.inspect_blocker(&self.client, &self.name);
+            let inspection = self.kind.inspect_blocker(&self.client, &self.names[0]);
             let holder = match &inspection {
+                Ok(_) if self.names.len() > 1 && self.outage.current().is_none() => {
+                    "all held or awaited by others".into()
+                }
                 Ok(info) if info.is_locked() => summary(info),
                 Ok(_) => match self.outage.current() {
                     Some((time, message)) => {
@@ -136,7 +141,7 @@ impl Reporter {
             };
             last_answer = inspection.is_ok().then(Instant::now);
             let waited = rounded(Duration::from_secs(start.elapsed().as_secs()));
-            self.write(&format!("waited {waited} for {:?}, {holder}", self.name));
+            self.write(&format!("waited {waited} for {name:?}, {holder}"));
             thread::sleep(REFRESH_INTERVAL);
         }
     }

@@ -43,9 +43,10 @@ pub(super) fn abandon(guard: Guard, client: &Client) {
 /// Releases the lock after the command has exited with `code`, and returns the CLI's exit code.
 pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signals, code: u8) -> u8 {
     let (start, remaining) = (Instant::now(), guard.lease().remaining());
+    let name = guard.lease().name().to_owned();
     let is_completion = code == 0 && matches!(guard, Guard::Job(_));
     let result = if is_completion {
-        complete(guard, &job.name, signals)
+        complete(guard, &name, signals)
     } else {
         guard.finish(code)
     };
@@ -61,7 +62,7 @@ pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signal
         return LOST;
     }
     if is_completion {
-        report(&format!("{error}; {}", unconfirmed(&job.name)));
+        report(&format!("{error}; {}", unconfirmed(&name)));
         return code;
     }
     // Background retries stop when this process exits, so wait for them.
@@ -71,7 +72,6 @@ pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signal
         && start.elapsed() < timeout
         && !signals.received.try_iter().any(Received::is_termination)
     {}
-    let name = &job.name;
     if !client.flush(Duration::ZERO) {
         let remaining = rounded(remaining.saturating_sub(start.elapsed()));
         report(&format!(

@@ -1,0 +1,185 @@
+//! Locks whichever of several mutexes is available.
+//!
+//! Callers that wait for the same set queue for a *gate*, which is a fair mutex of its own, and
+//! only its holder polls the members. The gate provides order, not safety: every member is granted
+//! by its own acquire script, so a caller that loses the gate simply keeps polling.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crossbeam_channel::never;
+
+use super::call::Call;
+use super::deadline::Deadline;
+use super::deadlock::{self, Deadlock};
+use super::guard::RawGuard;
+use super::local_queue::Turn;
+use super::lock::RawLock;
+use super::request::{AcquireRequest, Admission, Queueing};
+use super::wait_state::{Action, Setback, WaitState};
+use super::waiter::Waiter;
+use crate::error::{Error, Result};
+use crate::options::{LeaseOptions, LeasePolicy};
+use crate::protocol::{Keys, Mode, MutexClaim};
+use crate::telemetry::{Event, EventKind};
+use crate::timing::{GATE_TTL, ROLLBACK_TIMEOUT, member_poll_interval};
+use crate::wait::Wait;
+
+/// Acquires one of `locks`, which are sorted by name. There must be at least one.
+pub(crate) fn lock_any(locks: &[RawLock], wait: &Wait) -> Result<RawGuard> {
+    let members = locks
+        .iter()
+        .map(|lock| lock.request(Mode::Exclusive))
+        .collect::<Result<Vec<_>>>()?;
+    let first = &locks[0];
+    let call = first.start(&members[0], wait);
+    let search = Search {
+        first,
+        members,
+        call,
+    };
+    search
+        .run()
+        .map_err(|error| first.report_failure(error, &search.call))
+}
+
+/// One call of [`lock_any`].
+struct Search<'a> {
+    /// Stands for the whole set in errors and events.
+    first: &'a RawLock,
+    members: Vec<AcquireRequest>,
+    call: Call,
+}
+
+impl Search<'_> {
+    fn run(&self) -> Result<RawGuard> {
+        let (client, call) = (&self.first.client, &self.call);
+        client.starter.ensure_ready()?;
+        call.check_cancelled()?;
+        if self.candidates().next().is_none() {
+            return Err(call.deadlock_error(Deadlock::AlreadyHeld));
+        }
+        if call.deadline.is_immediate {
+            return self.poll(false);
+        }
+        let gate = self.enter_gate()?;
+        let result = self.poll(gate.lease().state.acquisition.was_contended);
+        // If this fails, the gate is released in the background or expires.
+        let _ = gate.rollback_by(Some(Instant::now() + ROLLBACK_TIMEOUT));
+        result
+    }
+
+    /// Returns the members that the current thread does not hold.
+    fn candidates(&self) -> impl Iterator<Item = &AcquireRequest> {
+        let client = &self.first.client;
+        self.members.iter().filter(|member| {
+            let (lock, now) = (client.lock_id(&member.keys), client.context.clock.now());
+            !deadlock::is_held_by_current_thread(&lock, now)
+        })
+    }
+
+    fn enter_gate(&self) -> Result<RawGuard> {
+        let max_ttl = self.first.client.backend.config.max_ttl;
+        let keys: Vec<&Keys> = self.members.iter().map(|member| &*member.keys).collect();
+        let request = AcquireRequest {
+            keys: Arc::new(Keys::gate(&keys)),
+            mode: Mode::Exclusive,
+            options: LeaseOptions {
+                lease: LeasePolicy::Renewed {
+                    ttl: GATE_TTL.min(max_ttl.unwrap_or(GATE_TTL)),
+                    max_hold: None,
+                },
+                hold_at_least: None,
+                label: None,
+            },
+            is_silent: true,
+        };
+        let (call, ended) = (&self.call, Arc::default());
+        match self
+            .first
+            .acquire(request, MutexClaim, Queueing::Server, call, ended)
+        {
+            Ok(Admission::Granted(gate)) => Ok(gate),
+            Err(error) if error.is_busy() => Err(self.busy_error()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Tries the members in rounds, until one is granted or the caller gives up.
+    fn poll(&self, mut has_waited: bool) -> Result<RawGuard> {
+        let mut state = WaitState::new(self.call.deadline);
+        loop {
+            let (setback, outage) = match self.try_each(has_waited) {
+                Ok(Some(guard)) => return Ok(guard),
+                Ok(None) => (Setback::Busy, None),
+                // The attempt has already rolled itself back.
+                Err(error) if error.is_retryable() => (Setback::Rejected, Some(error)),
+                Err(error) => return Err(error),
+            };
+            has_waited |= setback == Setback::Busy;
+            let give_up = || outage.clone().unwrap_or_else(|| self.busy_error());
+            let Action::Pause(mut pause) = state.on(setback, Instant::now()) else {
+                return Err(give_up());
+            };
+            match (state.unavailable_since, &outage) {
+                (Some(since), Some(error)) => self.report_outage(since, error),
+                _ => pause = pause.min(member_poll_interval(self.members.len())),
+            }
+            let wake_at = Instant::now() + pause;
+            self.call.recv(&never::<()>(), Some(wake_at))?;
+            if state.expired(Instant::now()).is_some() {
+                return Err(give_up());
+            }
+        }
+    }
+
+    /// Makes one attempt per member without joining its queue. Returns `None` if all are busy.
+    fn try_each(&self, has_waited: bool) -> Result<Option<RawGuard>> {
+        let (client, deadline) = (&self.first.client, self.call.deadline);
+        let attempt = Call {
+            deadline: Deadline {
+                is_immediate: true,
+                ..deadline
+            },
+            cancellations: self.call.cancellations.clone(),
+        };
+        let turn = Turn {
+            has_waited,
+            ..Turn::unqueued()
+        };
+        for member in self.candidates() {
+            attempt.check_cancelled()?;
+            let queueing = Queueing::Server;
+            match Waiter::new(client, member, MutexClaim, queueing, &attempt, &turn).run() {
+                Ok(Admission::Granted(acquisition)) => {
+                    let (request, ended) = (member.clone(), Arc::default());
+                    let waited = deadline.started_at.elapsed();
+                    let guard = RawGuard::new(client, request, acquisition, None, ended, waited);
+                    return Ok(Some(guard));
+                }
+                Err(error) if error.is_busy() => {}
+                Err(error) => return Err(error.for_lock(&member.keys.name)),
+            }
+            if deadline.cutoff.is_some_and(|at| Instant::now() >= at) {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    fn report_outage(&self, since: Instant, error: &Error) {
+        self.first.client.context.telemetry.emit(Event {
+            name: self.members[0].keys.name.clone(),
+            fencing_token: None,
+            kind: EventKind::AcquireRetrying {
+                outage: since.elapsed(),
+                error: error.clone(),
+            },
+        });
+    }
+
+    fn busy_error(&self) -> Error {
+        self.call
+            .busy_error("every mutex of its set is held or has earlier waiters")
+    }
+}

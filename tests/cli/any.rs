@@ -1,0 +1,91 @@
+//! `run --any` acquires whichever of several locks is available.
+
+use std::net::TcpListener;
+
+use crate::prelude::*;
+
+#[rstest]
+fn ten_commands_share_three_gpus_and_each_runs_once(cli: Cli) {
+    // `mkdir` fails if another command is using the GPU.
+    let script = "mkdir $LEASEHOLD_NAME || exit 9; echo $LEASEHOLD_NAME; sleep 0.2; \
+                  rmdir $LEASEHOLD_NAME; exit 3";
+    let args = format!("run --any gpu:0,gpu:1,gpu:2 -c '{script}'");
+    let runs: Vec<_> = (0..10).map(|_| cli.spawn(&args)).collect();
+    for mut run in runs {
+        let output = run.finish().code(3).get_output().stdout.clone();
+        let output = String::from_utf8(output).unwrap();
+        assert!(
+            ["gpu:0\n", "gpu:1\n", "gpu:2\n"].contains(&&*output),
+            "{output}"
+        );
+    }
+}
+
+#[rstest]
+fn busy_locks_are_skipped_and_the_usual_waiting_rules_apply(cli: Cli) -> TestResult {
+    let _a = cli.client.mutex("a").lock()?;
+    assert_eq!(
+        cli.ok("run -n --any 'b, a,b' -c 'echo $LEASEHOLD_NAME'"),
+        "b\n"
+    );
+    let b = cli.client.mutex("b").lock()?;
+    cli.run("run -n -E 7 --any a,b -- echo ran")
+        .code(7)
+        .stdout("");
+    let timed_out = cli.run("run --verbose -w 3 --any a,b -- echo ran").code(1);
+    timed_out
+        .stdout("")
+        .stderr(contains("all of the locks \"a,b\" are busy"));
+
+    let mut run = cli.spawn("run --any a,b -c 'echo got $LEASEHOLD_NAME'");
+    b.unlock()?;
+    run.finish().success().stdout("got b\n");
+    Ok(())
+}
+
+#[rstest]
+fn chosen_lock_excludes_readers_and_its_loss_stops_the_command(cli: Cli) -> TestResult {
+    let _a = cli.client.mutex("a").lock()?;
+    let mut run = cli.spawn("run --ttl 3 --any a,job -c 'echo up; read line'");
+    run.stdout.expect("up\n");
+    cli.run("run -n -s job -- true").code(1);
+    assert!(cli.mutex().force_unlock()?);
+    run.finish().code(75).stderr(contains("\"job\""));
+    Ok(())
+}
+
+#[rstest]
+fn nested_run_takes_another_lock_or_reports_a_deadlock(cli: Cli) {
+    let nested = "run --any a,b -- leasehold run --any a,b";
+    assert_eq!(
+        cli.ok(&format!("{nested} -c 'echo $LEASEHOLD_NAME'")),
+        "b\n"
+    );
+    cli.fails(
+        &format!("{nested} -- leasehold run --any a,b -- true"),
+        64,
+        "deadlock",
+    );
+}
+
+#[rstest]
+fn invalid_sets_and_flags_are_rejected_before_connecting(mut cli: Cli) -> TestResult {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    listener.set_nonblocking(true)?;
+    cli.set(
+        "LEASEHOLD_URL",
+        format!("redis://{}/", listener.local_addr()?),
+    );
+    for (flags, text) in [
+        ("--any", "<NAME>"),
+        ("--any ''", "the name is empty"),
+        ("--any a,,b", "the name is empty"),
+        ("--any $(seq 65 | paste -s -d , -)", "1 to 64 names"),
+        ("--any a,b --shared", "cannot be used with"),
+        ("--any a,b --permits 2", "cannot be used with"),
+    ] {
+        cli.fails(&format!("run {flags} -- echo ran"), 64, text);
+    }
+    assert!(listener.accept().is_err());
+    Ok(())
+}

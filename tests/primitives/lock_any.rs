@@ -1,0 +1,424 @@
+//! `MultiMutex::lock_any`. Waiters queue for a gate, whose holder polls the members.
+
+use std::collections::VecDeque;
+
+use leasehold::guard::MutexGuard;
+use leasehold::telemetry::{Event, EventKind};
+use leasehold::{MultiMutex, Result};
+
+use crate::helpers::*;
+
+const GPUS: [&str; 4] = ["gpu:0", "gpu:1", "gpu:2", "gpu:3"];
+
+fn gpus(client: &Client) -> MultiMutex {
+    client.multi_mutex(GPUS)
+}
+
+/// Locks every GPU on behalf of no particular thread.
+fn occupy(client: &Client) -> Result<Vec<leasehold::guard::Sendable<MutexGuard>>> {
+    let lock = |name| Ok(client.mutex(name).try_lock_for(TIMEOUT)?.into_sendable());
+    GPUS.into_iter().map(lock).collect()
+}
+
+fn take(gpus: &MultiMutex) -> Result<String> {
+    Ok(gpus.lock_any_with(TIMEOUT)?.name().to_owned())
+}
+
+/// Returns the key of the gate, if it is held.
+fn gate(server: &ProxiedServer) -> Option<String> {
+    let keys: Vec<String> = server.query("KEYS *:lh:any:????????????????");
+    keys.into_iter().next()
+}
+
+/// Waits until the holder of the gate has tried every GPU three more times.
+fn wait_for_polls(server: &ProxiedServer) {
+    let polls = || server.proxy.count(runs_on("acquire", "gpu:3"));
+    let target = polls() + 3;
+    eventually("the GPUs are polled", || polls() >= target);
+}
+
+#[test]
+fn skips_busy_members_and_those_that_the_thread_holds() -> TestResult {
+    let (server, client) = setup();
+    set_foreign_lock(&mut server.connection(), "gpu:0", HOUR);
+    let (first, second) = (gpus(&client).lock_any()?, gpus(&client).lock_any()?);
+    let third = gpus(&client).try_lock_any()?;
+    assert_eq!([first.name(), second.name(), third.name()], GPUS[1..]);
+    assert_err(gpus(&client).try_lock_any(), WouldBlock);
+
+    server.query::<()>("DEL gpu:0");
+    let _fourth = gpus(&client).lock_any()?;
+    server.proxy.reset_counts();
+    assert_err(gpus(&client).lock_any(), Deadlock);
+    assert_err(gpus(&client).try_lock_any(), WouldBlock);
+    assert_eq!(server.proxy.count(is_acquire), 0);
+    Ok(())
+}
+
+#[test]
+fn invalid_sets_are_rejected_before_connecting_and_duplicates_are_ignored() -> TestResult {
+    let (server, client) = setup();
+    let set = |count: u32| client.multi_mutex((0..count).map(|n| n.to_string()));
+    assert_err(set(0).lock_any(), InvalidOptions);
+    assert_err(set(0).try_lock_any(), InvalidOptions);
+    assert_err(set(65).lock_any(), InvalidOptions);
+    assert_err(set(2).with_ttl(ms(1)).lock_any(), InvalidOptions);
+    assert_err(client.multi_mutex(["a", "x}y"]).lock_any(), InvalidName);
+    assert_eq!(server.proxy.connections_total(), 0);
+
+    let twice = client.multi_mutex(["a", "a"]);
+    let _guard = twice.lock_any()?;
+    assert_err(twice.lock_any(), Deadlock);
+    Ok(())
+}
+
+#[test]
+fn timeout_max_wait_and_cancellation_end_the_wait_at_and_behind_the_gate() -> TestResult {
+    let (server, client) = setup();
+    let _guards = occupy(&server.direct_client())?;
+    let give_up = || {
+        assert_times_out(|timeout| gpus(&client).lock_any_with(timeout));
+        let impatient = |limit| server.builder().max_wait(limit).build().unwrap();
+        assert_times_out(|limit| gpus(&impatient(limit)).lock_any());
+    };
+    give_up();
+
+    let stop = CancellationToken::new();
+    let wait = |gpus: &MultiMutex, stop| {
+        let wait = Wait::forever().cancelled_by(&stop);
+        error_kind(gpus.lock_any_with(wait))
+    };
+    let (set, token) = (gpus(&client), stop.clone());
+    let first = thread::spawn(move || wait(&set, token));
+    wait_for_polls(&server);
+    give_up();
+    eventually("the queue is empty", || waiters(&server) == 0);
+    let token = stop.clone();
+    let second = enqueue(&server, &gpus(&client), move |set| wait(set, token));
+    stop.cancel();
+    assert_eq!([first, second].map(join_thread), [Some(Cancelled); 2]);
+    eventually("the gate is free", || gate(&server).is_none());
+    assert_eq!(entries(&client), 0);
+    Ok(())
+}
+
+#[test]
+fn waits_through_a_short_outage_but_not_a_long_one() -> TestResult {
+    let (server, client) = setup();
+    let _guards = occupy(&server.direct_client())?;
+    let member = runs_on("acquire", "gpu:0");
+    let outage = server.proxy.rule(member, loading_error(), Times::N(3));
+    assert_eq!(take(&client.multi_mutex(["gpu:0", "spare"]))?, "spare");
+    assert_eq!(outage.hits(), 3);
+
+    let set = gpus(&client).with_ttl(secs(5));
+    let waiter = thread::spawn(move || error_kind(set.lock_any()));
+    wait_for_polls(&server);
+    let (elapsed, kind) = timed(|| {
+        server.proxy.partition();
+        join_thread(waiter)
+    });
+    assert_eq!(kind, Some(Unavailable));
+    assert!(elapsed >= secs(4), "{elapsed:?}");
+    Ok(())
+}
+
+#[test]
+fn gate_is_invisible_and_losing_it_is_not_an_error() -> TestResult {
+    let server = ProxiedServer::start();
+    let (sender, events) = leasehold::crossbeam_channel::unbounded();
+    let observer = move |event: &Event| drop(sender.send(event.clone()));
+    let client = server.builder().observer(observer).build()?;
+    let other = server.direct_client();
+    let mut guards = occupy(&other)?;
+    let set = gpus(&client).with_ttl(HOUR);
+    let waiter = thread::spawn(move || set.lock_any()?.unlock());
+    wait_for_polls(&server);
+    let listed = other.list("*")?;
+    assert!(listed.iter().map(|lock| &*lock.name).eq(GPUS), "{listed:?}");
+
+    server.query::<()>(&format!("DEL {}", gate(&server).unwrap()));
+    eventually("the waiter has noticed the loss", || entries(&client) == 0);
+    wait_for_polls(&server);
+    guards.remove(2).unlock()?;
+    join_thread(waiter)?;
+
+    // A stall can look like an outage.
+    let events = std::iter::from_fn(|| events.recv_timeout(TIMEOUT).ok());
+    let mut events = events.filter(|e| !matches!(e.kind(), EventKind::AcquireRetrying { .. }));
+    let (acquired, released) = (events.next().unwrap(), events.next().unwrap());
+    assert_eq!([acquired.name(), released.name()], ["gpu:2"; 2]);
+    let (acquired, released) = (acquired.kind(), released.kind());
+    assert!(matches!(
+        acquired,
+        EventKind::Acquired {
+            contended: true,
+            ..
+        }
+    ));
+    assert!(matches!(released, EventKind::Released { .. }));
+    Ok(())
+}
+
+#[test]
+fn gate_respects_an_acl_a_namespace_and_a_small_max_ttl() -> TestResult {
+    let server = ProxiedServer::start();
+    let guide = include_str!("../../src/guide/servers.md");
+    let acl = guide.lines().find(|line| line.starts_with("ACL SETUSER"));
+    server.query::<()>(acl.unwrap());
+    let builder = || server.builder_as("locks", "PASSWORD");
+    take(&gpus(&builder().namespace("billing").build()?))?;
+    for names in [["billing:a", "billing:b"], ["billing:{a}", "billing:{b}"]] {
+        take(&builder().build()?.multi_mutex(names))?;
+    }
+
+    let redlock = RedlockFixture::start(1);
+    let client = redlock.builder().ttl(secs(2)).max_ttl(secs(2)).build()?;
+    take(&gpus(&client))?;
+    let is_gate = |request: &Request| is_acquire(request) && !request.runs_on("acquire", "gpu:0");
+    let requests = redlock.nodes[0].proxy.commands();
+    let request = requests.iter().find(|request| is_gate(request)).unwrap();
+    assert!(request.args.contains(&b"2000".to_vec()), "{request:?}");
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Layout {
+    Standalone,
+    Cluster,
+    Redlock,
+}
+
+const LAYOUTS: [Layout; 3] = [Layout::Standalone, Layout::Cluster, Layout::Redlock];
+
+struct Servers {
+    nodes: Vec<ProxiedServer>,
+    spec: String,
+}
+
+impl Servers {
+    fn start(layout: Layout) -> Self {
+        let (prefix, nodes) = match layout {
+            Layout::Standalone => ("", vec![ProxiedServer::start()]),
+            Layout::Cluster => ("cluster ", ClusterFixture::start(2, 0).nodes),
+            Layout::Redlock => ("redlock ", RedlockFixture::start(3).nodes),
+        };
+        let mut urls: Vec<_> = nodes.iter().map(|node| node.proxy.url()).collect();
+        if let Layout::Cluster = layout {
+            urls.truncate(1);
+        }
+        let spec = format!("{prefix}{}", urls.join(","));
+        Self { nodes, spec }
+    }
+
+    fn client(&self) -> Client {
+        builder_from_spec(&self.spec).build().unwrap()
+    }
+
+    fn spawn_workers(&self, count: usize) -> Vec<Child> {
+        let spawn = |_| Child::builder(worker).arg(&self.spec).spawn();
+        (0..count).map(spawn).collect()
+    }
+
+    /// Counts the callers that hold the gate or are queued for it.
+    fn waiters(&self) -> usize {
+        let is_held = self.nodes.iter().any(|node| gate(node).is_some());
+        usize::from(is_held) + self.nodes.iter().map(waiters).sum::<usize>()
+    }
+
+    /// Makes the workers wait in order, while all GPUs are busy.
+    fn line_up(&self, workers: &mut [Child]) {
+        eventually("nobody is waiting", || self.waiters() == 0);
+        for (index, worker) in workers.iter_mut().enumerate() {
+            worker.send_line("lock");
+            eventually("the worker is waiting", || self.waiters() > index);
+        }
+    }
+}
+
+/// Alternately locks a GPU and unlocks it, each time that it reads a line. Prints the GPU's name.
+#[test]
+#[ignore = "child process entry point"]
+fn worker() -> TestResult {
+    let client = builder_from_spec(&child_args()[0]).ttl(secs(5)).build()?;
+    loop {
+        recv_line();
+        let guard = gpus(&client).lock_any_with(Wait::forever().through_outages())?;
+        send_line(guard.name());
+        recv_line();
+    }
+}
+
+/// Returns the next worker that reports a GPU, and the name of that GPU.
+fn next_grant(workers: &[Child]) -> (usize, String) {
+    let mut grant = None;
+    eventually_within(3 * TIMEOUT, "a worker gets a GPU", || {
+        let mut workers = workers.iter().enumerate();
+        grant = workers.find_map(|(index, worker)| Some((index, worker.try_recv_line(ms(0))?)));
+        grant.is_some()
+    });
+    grant.unwrap()
+}
+
+fn share_four_gpus_among_twenty_processes(layout: Layout) {
+    let _serial = serialize_cpu_heavy();
+    let servers = Servers::start(layout);
+    let mut workers = servers.spawn_workers(20);
+    let mut waiting = VecDeque::from_iter(0..workers.len());
+    for worker in &mut workers {
+        worker.send_line("lock");
+    }
+    // A holder is removed before it is told to unlock or is killed, and never afterward.
+    let mut holders: VecDeque<(usize, String)> = VecDeque::new();
+    let (mut grants, mut unserved) = (0, Vec::new());
+    while grants < 20 || !unserved.is_empty() {
+        let (worker, gpu) = next_grant(&workers);
+        assert!(
+            holders.iter().all(|(_, held)| *held != gpu),
+            "{gpu} has two holders"
+        );
+        holders.push_back((worker, gpu));
+        waiting.retain(|other| *other != worker);
+        unserved.retain(|other| *other != worker);
+        grants += 1;
+        assert!(grants < 200, "workers {unserved:?} are starving");
+        if holders.len() < GPUS.len() {
+            continue;
+        }
+        let (oldest, _) = holders.pop_front().unwrap();
+        if grants == 20 {
+            // By now, `waiting` is in the order of the queue. Its first worker holds the gate.
+            for victim in waiting.drain(..2).chain([oldest]) {
+                workers[victim].kill();
+            }
+            unserved = waiting.iter().copied().collect();
+        } else {
+            workers[oldest].send_line("unlock");
+            workers[oldest].send_line("lock");
+            waiting.push_back(oldest);
+        }
+    }
+    // The killed holder's GPU returns to the pool.
+    while holders.len() < GPUS.len() {
+        let (worker, gpu) = next_grant(&workers);
+        assert!(
+            holders.iter().all(|(_, held)| *held != gpu),
+            "{gpu} has two holders"
+        );
+        holders.push_back((worker, gpu));
+    }
+}
+
+#[test]
+fn twenty_processes_share_four_gpus_while_some_are_killed() {
+    share_four_gpus_among_twenty_processes(Layout::Standalone);
+}
+
+#[test]
+fn twenty_processes_share_four_gpus_on_cluster() {
+    share_four_gpus_among_twenty_processes(Layout::Cluster);
+}
+
+#[test]
+fn twenty_processes_share_four_gpus_on_redlock() {
+    share_four_gpus_among_twenty_processes(Layout::Redlock);
+}
+
+/// Passes one GPU through all `workers`. Returns their order, and how long each handoff took.
+fn pass_one_gpu(servers: &Servers, workers: &mut [Child]) -> (Vec<usize>, Vec<Duration>) {
+    let mut guards = occupy(&servers.client()).unwrap();
+    servers.line_up(workers);
+    let (mut order, mut handoffs, mut released_at) = (Vec::new(), Vec::new(), Instant::now());
+    drop(guards.pop());
+    for _ in 0..workers.len() {
+        let (worker, _) = next_grant(workers);
+        handoffs.push(released_at.elapsed());
+        order.push(worker);
+        released_at = Instant::now();
+        workers[worker].send_line("unlock");
+    }
+    (order, handoffs)
+}
+
+/// A stalled waiter rejoins at the back of the queue, so a round may be repeated. An unfair lock
+/// would get one round in 5040 right.
+#[test]
+fn waiters_are_served_in_order_and_promptly() {
+    for layout in LAYOUTS {
+        let _serial = serialize_cpu_heavy();
+        let servers = Servers::start(layout);
+        let mut workers = servers.spawn_workers(7);
+        let is_good_round = |_| {
+            let (order, handoffs) = pass_one_gpu(&servers, &mut workers);
+            println!("{layout:?}: {order:?} {handoffs:?}");
+            order.is_sorted() && handoffs.iter().any(|handoff| *handoff < ms(250))
+        };
+        assert!((0..10).any(is_good_round), "{layout:?}");
+    }
+}
+
+#[test]
+#[ignore = "a measurement that needs a quiet machine"]
+fn measure_handoffs() -> TestResult {
+    for layout in LAYOUTS {
+        let servers = Servers::start(layout);
+        let mut workers = servers.spawn_workers(20);
+        let (order, handoffs) = pass_one_gpu(&servers, &mut workers);
+        let slowest = handoffs.into_iter().max().unwrap();
+
+        let mut guards = occupy(&servers.client())?;
+        servers.line_up(&mut workers[..3]);
+        workers[0].kill();
+        workers[1].kill();
+        let (after_kills, _) = timed(|| {
+            drop(guards.pop());
+            next_grant(&workers)
+        });
+        println!("{layout:?}: slowest handoff {slowest:.0?}, after two kills {after_kills:.2?}");
+        assert!(order.is_sorted(), "{order:?}");
+        assert!(slowest < ms(250) && after_kills < ms(8250));
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "a measurement that needs a quiet machine"]
+fn measure_requests_of_100_waiters() -> TestResult {
+    for (layout, clients) in LAYOUTS
+        .into_iter()
+        .flat_map(|layout| [(layout, 1), (layout, 100)])
+    {
+        let (servers, stop) = (Servers::start(layout), CancellationToken::new());
+        let _guards = occupy(&servers.client())?;
+        let clients: Vec<_> = (0..clients).map(|_| servers.client()).collect();
+        let threads = clients.iter().cycle().take(100).map(|client| {
+            let (set, wait) = (gpus(client), Wait::forever().cancelled_by(&stop));
+            thread::spawn(move || error_kind(set.lock_any_with(wait)))
+        });
+        let threads: Vec<_> = threads.collect();
+        eventually("all are waiting", || servers.waiters() == 100);
+        thread::sleep(secs(1));
+        servers
+            .nodes
+            .iter()
+            .for_each(|node| node.proxy.reset_counts());
+        thread::sleep(secs(6));
+        let rates = servers
+            .nodes
+            .iter()
+            .map(|node| node.proxy.count(|_| true) / 6);
+        let rates: Vec<_> = rates.collect();
+        stop.cancel();
+        println!(
+            "{layout:?}, {} clients: {rates:?} requests/s per node",
+            clients.len()
+        );
+        assert!(
+            threads
+                .into_iter()
+                .all(|thread| join_thread(thread) == Some(Cancelled))
+        );
+        assert!(rates.iter().all(|rate| *rate < 250));
+    }
+    Ok(())
+}
