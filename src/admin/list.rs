@@ -44,13 +44,14 @@ fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<(String, LockKi
         for glob in Keys::globs(namespace, pattern) {
             let mut cursor = "0".to_owned();
             loop {
-                let keys: Vec<String>;
+                let keys: Vec<Vec<u8>>;
                 (cursor, keys) = query(
                     backend,
                     &node,
                     &["SCAN", &cursor, "MATCH", &glob, "COUNT", "500"],
                 )?;
-                names.extend(keys.iter().filter_map(|key| Keys::name_of(namespace, key)));
+                let keys = keys.iter().filter_map(|key| str::from_utf8(key).ok());
+                names.extend(keys.filter_map(|key| Keys::name_of(namespace, key)));
                 if cursor == "0" {
                     break;
                 }

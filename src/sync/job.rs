@@ -200,8 +200,8 @@ impl Job {
     /// - [`ErrorKind::Unavailable`] if that happens during an outage, or if the server cannot be
     ///   reached in the first place. A scheduled job tries for five minutes, and any other job for
     ///   as long as [`Mutex::lock`].
-    /// - [`ErrorKind::InvalidOptions`] if this handle has no schedule, but the job has completed a
-    ///   scheduled occurrence. [`forget`](Self::forget) removes the schedule.
+    /// - [`ErrorKind::InvalidOptions`] if this handle has no schedule, but the job has run with
+    ///   one. [`forget`](Self::forget) removes the schedule.
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any other error of [`Mutex::lock`] or [`JobRun::complete`].
     pub fn run<T, E: From<Error>>(

@@ -155,8 +155,8 @@ impl MultiMutex {
     /// Acquires any one of the mutexes, blocking the current thread until one is available.
     ///
     /// Use this for a pool of interchangeable resources, such as GPUs or test accounts.
-    /// [`MutexGuard::name`] tells which one you got. It is the first available one by name, skipping
-    /// those that the current thread already holds.
+    /// [`MutexGuard::name`] tells which one you got. It is the first available one in the byte
+    /// order of the names, skipping those that the current thread already holds.
     ///
     /// # Fairness
     ///
@@ -172,6 +172,9 @@ impl MultiMutex {
     /// - [`ErrorKind::InvalidOptions`] unless there are 1 to 64 distinct names.
     /// - [`ErrorKind::Deadlock`] if the current thread already holds all of the mutexes. Cycles
     ///   among threads are not detected.
+    /// - [`ErrorKind::Unavailable`] if an outage lasts as long as for [`Mutex::lock`]. It is an
+    ///   outage if any Cluster shard that the call needs is unreachable, or if the server takes
+    ///   more than 500 ms to reply, because the queue has a short TTL of its own.
     ///
     /// Other errors are the same as for [`Mutex::lock`]. One that concerns the whole set names its
     /// first mutex.

@@ -37,7 +37,13 @@ fn busy_locks_are_skipped_and_the_usual_waiting_rules_apply(cli: Cli) -> TestRes
         .stdout("")
         .stderr(contains("all of the locks \"a,b\" are busy"));
 
+    let gate = || {
+        cli.server
+            .query::<Vec<String>>("KEYS *:lh:any:????????????????")
+    };
+    eventually("the gate is free", || gate().is_empty());
     let mut run = cli.spawn("run --any a,b -c 'echo got $LEASEHOLD_NAME'");
+    eventually("the run is waiting", || !gate().is_empty());
     b.unlock()?;
     run.finish().success().stdout("got b\n");
     Ok(())
@@ -46,11 +52,35 @@ fn busy_locks_are_skipped_and_the_usual_waiting_rules_apply(cli: Cli) -> TestRes
 #[rstest]
 fn chosen_lock_excludes_readers_and_its_loss_stops_the_command(cli: Cli) -> TestResult {
     let _a = cli.client.mutex("a").lock()?;
-    let mut run = cli.spawn("run --ttl 3 --any a,job -c 'echo up; read line'");
+    let mut run = cli.spawn("run --ttl 15 --any a,job -c 'echo up; read line'");
     run.stdout.expect("up\n");
     cli.run("run -n -s job -- true").code(1);
     assert!(cli.mutex().force_unlock()?);
     run.finish().code(75).stderr(contains("\"job\""));
+    Ok(())
+}
+
+#[rstest]
+fn name_with_readers_counts_as_busy(cli: Cli) -> TestResult {
+    let print = "-c 'echo $LEASEHOLD_NAME'";
+    assert_eq!(
+        cli.ok(&format!("run -s a -- leasehold run --any a,b {print}")),
+        "b\n"
+    );
+
+    let _reader = cli.client.rw_lock("a").read()?;
+    assert_eq!(cli.ok(&format!("run -n --any a,b {print}")), "b\n");
+    let b = cli.client.mutex("b").lock()?;
+    cli.run(&format!("run -n --any a,b {print}"))
+        .code(1)
+        .stdout("");
+
+    let token = || cli.server.query::<String>("HGET {a}:lh fencing");
+    let before = token();
+    let mut run = cli.spawn(&format!("run --any a,b {print}"));
+    eventually("the run has tried the first name", || token() != before);
+    b.unlock()?;
+    run.finish().success().stdout("b\n");
     Ok(())
 }
 

@@ -68,7 +68,7 @@ fn usage_error_redacts_credentials(mut cli: Cli, #[case] argument: &str) {
 
 #[rstest]
 fn time_of_day_as_a_schedule_is_shown_with_a_valid_example(cli: Cli) {
-    for value in ["03:00", "3:00", "03:00:00", "daily 03:00"] {
+    for value in ["03:00", "3:00", "03:00:00", "daily 03:00", "@dayly"] {
         let once = format!("once --schedule '{value}' job -- true");
         let error = cli.fails(&once, 64, &format!("invalid value '{value}'"));
         assert_contains(&error, &["such as '0 3 * * *'"]);

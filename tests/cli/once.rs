@@ -102,7 +102,7 @@ fn history_and_show_report_attempts(cli: Cli) {
     cli.run("once job -- /no/such/program").code(127);
     cli.run("once job -c 'exit 3'").code(3);
     assert_contains(&cli.ok("show job"), &["last attempt  failed (exit code 3)"]);
-    assert_eq!(cli.json("show job")[0]["state"], "failed");
+    assert_eq!(cli.json("show job")[0]["job"]["state"], "failed");
 
     cli.ok("once job -- sleep 0.1");
     let history = cli.json("history job");
@@ -111,7 +111,7 @@ fn history_and_show_report_attempts(cli: Cli) {
     assert_eq!(column("outcome"), json!(["succeeded", "failed", "failed"]));
     assert_eq!(column("exit_code"), json!([null, 3, 127]));
     assert!(history[0]["duration"].as_f64().unwrap() >= 0.1);
-    assert_eq!(cli.json("show job")[0]["last_attempt"], history[0]);
+    assert_eq!(cli.json("show job")[0]["job"]["last_attempt"], history[0]);
 
     let uname = rustix::system::uname();
     let host = uname.nodename().to_string_lossy();

@@ -24,11 +24,10 @@ fn assert_state(cli: &Cli, state: &str, code: i32) -> Value {
     let status = jobs(cli, "job", code)[0].take();
     assert_eq!(status["state"], state);
     assert_contains(&output(cli, "job", code), &[&format!("job   {state} ")]);
-    assert_contains(&cli.ok("show job"), &[&format!("state         {state}")]);
-    let shown = cli.json("show job");
-    for (key, value) in status.as_object().unwrap() {
-        assert_eq!(&shown[0][key], value, "{key}");
-    }
+    let shown = cli.ok("show job");
+    let line = shown.lines().find(|line| line.starts_with("state"));
+    assert_contains(line.unwrap(), &[state]);
+    assert_eq!(cli.json("show job")[0]["job"], status);
     status
 }
 
@@ -54,6 +53,7 @@ fn follows_a_job_from_its_first_failure_until_it_is_forgotten(mut cli: Cli) {
     cli.run(&format!("{NIGHTLY} job -c 'exit 9'")).code(9);
     let failed = assert_state(&cli, "failed", 2);
     assert_eq!(failed["last_success"], Value::Null);
+    cli.fails("once job -- true", 64, "has a schedule");
     let occurrence = failed["last_attempt"]["occurrence"].as_f64().unwrap();
     assert_eq!(failed["next_occurrence"], occurrence + 86_400.0);
     assert_contains(&output(&cli, "", 2), &["never", "failed (exit code 9)"]);
@@ -116,12 +116,26 @@ fn killed_job_has_failed_once_its_lease_expires(cli: Cli) {
 }
 
 #[rstest]
+fn late_success_of_a_forgotten_job_has_a_status(cli: Cli) -> TestResult {
+    let job = cli.client.job("job").with_ttl(secs(3600));
+    let run = job.begin(TIMEOUT)?.unwrap();
+    cli.redis("PEXPIRE {job}:lh:job 0");
+    cli.ok("forget job");
+    run.complete()?;
+    assert_state(&cli, "ok", 0);
+    Ok(())
+}
+
+#[rstest]
 fn any_unhealthy_match_fails_the_check(cli: Cli) {
     cli.ok("run db:mutex -- true");
     for name in ["db:a", "db:b", "'web[1]'", "'{tag}x'"] {
         cli.ok(&format!("once {name} -- true"));
     }
     cli.run("once web1 -- false").code(1);
+    let mut foreign = leasehold::redis::cmd("SET");
+    foreign.arg(b"{\xff}:lh:job").arg(1);
+    foreign.exec(&mut cli.server.connection()).unwrap();
     for (pattern, code, names) in [
         ("", 2, &["db:a", "db:b", "web1", "web[1]", "{tag}x"][..]),
         ("'db:*'", 0, &["db:a", "db:b"]),
@@ -144,6 +158,10 @@ fn usage_error_and_unreachable_server_are_unknown(cli: Cli) {
     cli.fails("status --json --prometheus", 3, "cannot be used");
     cli.fails("status --no-such-flag", 3, "--no-such-flag");
     cli.fails("status ''", 3, "empty");
+    cli.fails("--namespace run status --bad", 3, "--bad");
+    cli.fails("--namespace status run --bad", 64, "--bad");
+    let error = cli.fails("status redis://user:secret@host", 3, "--url");
+    assert!(!error.contains("secret"), "{error}");
     cli.server.kill().unwrap();
     cli.fails("status job", 3, "127.0.0.1");
     cli.fails("status --prometheus", 3, "127.0.0.1");
@@ -195,8 +213,11 @@ fn promtool_accepts_the_metrics_and_the_alerts_of_the_guide(cli: Cli) {
 fn crontab_entry_of_the_guide_prints_only_if_a_job_is_unhealthy(cli: Cli) {
     let mut lines = GUIDE.lines();
     let entry = lines.find_map(|line| line.strip_prefix("0 8 * * * "));
-    cli.ok("once a -- true");
+    cli.ok("once backup -- true");
     cli.sh(entry.unwrap()).finish().stdout("").stderr("");
-    cli.run("once b -- false").code(1);
-    cli.sh(entry.unwrap()).finish().stdout(contains("failed"));
+    cli.run("once report -- false").code(1);
+    let mail = cli.sh(entry.unwrap()).finish().code(2);
+    let mail = String::from_utf8_lossy(&mail.get_output().stdout);
+    assert_contains(&mail, &["report  failed"]);
+    assert!(!mail.contains("backup"), "{mail}");
 }

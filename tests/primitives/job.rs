@@ -450,9 +450,13 @@ mod schedule {
     fn omitting_the_schedule_is_an_error_until_the_job_is_forgotten() -> TestResult {
         let ((server, job), now) = (setup_job(), now());
         let run = begin(&between(&job, now - 24 * HOUR, now));
-        let waiter = enqueue(&server, &job, call);
+        let other = job.clone();
+        assert_err(
+            join_thread(thread::spawn(move || call(&other))),
+            InvalidOptions,
+        );
         run.complete()?;
-        assert_err(join_thread(waiter), InvalidOptions);
+        assert_err(call(&job), InvalidOptions);
         assert_eq!(waiters(&server), 0);
 
         begin(&between(&job, now, now + 24 * HOUR)).fail(1)?;

@@ -53,8 +53,8 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "leasehold status",
             ),
             (
-                "Check only the backups, which may start up to an hour late",
-                "leasehold status 'backup:*' --grace 1h",
+                "From cron, send mail if a backup failed or is an hour late",
+                "leasehold status --quiet 'backup:*' --grace 1h",
             ),
         ],
         "history" => &[

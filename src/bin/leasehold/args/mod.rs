@@ -30,7 +30,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a command while holding a lock
+    /// Run a command while holding a lock, or any one lock of a pool
     ///
     /// A watchdog renews the lease until the command exits. The command's environment includes
     /// LEASEHOLD_NAME, LEASEHOLD_FENCING_TOKEN and LEASEHOLD_HELD=true. Durations are given in
@@ -56,7 +56,10 @@ pub(crate) enum Command {
     /// to its last attempt. A scheduled job is listed for a year, or until `leasehold forget`.
     Status(Status),
     /// Show the last 20 attempts of a job, newest first
-    History(Show),
+    ///
+    /// Each attempt names its program, host, PID and thread, and how it ended. The command's output
+    /// is not stored; look for it in that host's logs or cron mail.
+    History(History),
     /// Clear a job's completion and status, so that it can run again
     Forget {
         /// Job name
@@ -132,7 +135,7 @@ pub(crate) struct Once {
 /// Options shared by `run` and `once`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Job {
-    /// Lock name
+    /// Name of the lock or job
     pub(crate) name: String,
     /// Command to run, with its arguments
     #[arg(
@@ -237,7 +240,7 @@ pub(crate) struct Lock {
     /// Treat NAME as a comma-separated list, and acquire whichever lock is available
     ///
     /// The command runs once, and finds the chosen name in LEASEHOLD_NAME. Runs that wait for the
-    /// same list are served in FIFO order.
+    /// same list are served in FIFO order. A name that is held with --shared counts as busy.
     #[arg(long, group = "kind")]
     pub(crate) any: bool,
     /// Keep the lock or permit in cooldown until this long after it was acquired
@@ -285,6 +288,9 @@ pub(crate) struct Status {
     /// Print metrics in the Prometheus text format
     #[arg(long, conflicts_with = "json")]
     pub(crate) prometheus: bool,
+    /// Print only jobs that are failed or overdue, so that cron sends mail only then
+    #[arg(long, short, conflicts_with_all = ["json", "prometheus"])]
+    pub(crate) quiet: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -302,8 +308,17 @@ pub(crate) struct Doctor {
 }
 
 #[derive(Debug, clap::Args)]
+pub(crate) struct History {
+    /// Job name
+    pub(crate) name: String,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, clap::Args)]
 pub(crate) struct Show {
-    /// Lock name
+    /// Name of a lock or job
     pub(crate) name: String,
     /// Print JSON
     #[arg(long)]

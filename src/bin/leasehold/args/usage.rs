@@ -3,8 +3,8 @@
 use std::env;
 
 use anstream::adapter::strip_str;
-use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Arg, CommandFactory};
 use jiff::civil::Time;
 
 use super::Args;
@@ -64,7 +64,21 @@ fn command() -> Option<String> {
         .skip(1)
         .take_while(|argument| argument != "--");
     let mut arguments = arguments.filter_map(|argument| argument.into_string().ok());
-    arguments.find(|argument| commands.find_subcommand(argument).is_some())
+    while let Some(argument) = arguments.next() {
+        if commands.find_subcommand(&argument).is_some() {
+            return Some(argument);
+        }
+        let takes_value = |option: &Arg| {
+            option
+                .get_long()
+                .is_some_and(|long| argument == format!("--{long}"))
+                && option.get_action().takes_values()
+        };
+        if commands.get_arguments().any(takes_value) {
+            arguments.next();
+        }
+    }
+    None
 }
 
 /// Renders `error`, omitting the rejected argument if it may contain credentials.
@@ -84,11 +98,12 @@ fn render_redacted(error: &clap::Error) -> String {
     }
 }
 
-/// Matches URLs, `user:password`, `password@host` and `KEY=value`, but not a lone separator or a
-/// time of day.
+/// Matches URLs, `user:password`, `password@host` and `KEY=value`, but not a lone separator, a time
+/// of day or a nickname such as `@daily`.
 fn may_contain_credentials(argument: &str) -> bool {
-    let mut words = argument.split_whitespace();
-    argument.len() > 1 && words.any(|word| word.contains([':', '@', '=']) && !is_time_of_day(word))
+    let is_suspect = |word: &str| word.contains([':', '@', '=']) && !is_time_of_day(word);
+    let argument = argument.strip_prefix('@').unwrap_or(argument);
+    argument.len() > 1 && argument.split_whitespace().any(is_suspect)
 }
 
 fn is_time_of_day(word: &str) -> bool {

@@ -15,8 +15,7 @@ use crate::output::text::to_json;
 struct Entry {
     #[serde(flatten)]
     info: LockInfo,
-    /// Comes last, so that the job's `state` replaces the lock's in JSON.
-    #[serde(flatten)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<JobStatus>,
 }
 

@@ -21,21 +21,26 @@ fn check(connection: &Connection, options: &Status) -> Result<u8> {
     let jobs = find(&connection.client()?, options)?;
     if jobs.is_empty() {
         let problem = match &options.pattern {
+            Some(url) if url.contains("://") => {
+                "no job has this URL as its name (try --url)".into()
+            }
             Some(pattern) => format!("no job matches {pattern:?}"),
             None => "no jobs found".into(),
         };
         let message = format!("{problem}; a job is listed after its first attempt");
         return Err(Failure::new(UNKNOWN, message));
     }
-    let text = if options.json {
-        to_json(&jobs)
+    let unhealthy = Vec::from_iter(jobs.iter().filter(|job| !job.state.is_healthy()));
+    if options.json {
+        term::print(&to_json(&jobs))?;
     } else if options.prometheus {
-        prometheus(&jobs)
-    } else {
-        table(HEADERS, jobs.iter().map(row))
-    };
-    term::print(&text)?;
-    if jobs.iter().all(|job| job.state.is_healthy()) {
+        term::print(&prometheus(&jobs))?;
+    } else if !options.quiet {
+        term::print(&table(HEADERS, jobs.iter().map(row)))?;
+    } else if !unhealthy.is_empty() {
+        term::print(&table(HEADERS, unhealthy.iter().copied().map(row)))?;
+    }
+    if unhealthy.is_empty() {
         Ok(0)
     } else {
         Ok(CRITICAL)

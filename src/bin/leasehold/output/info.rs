@@ -120,7 +120,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
             job.map(|job| attempt::summary(&job.last_attempt)),
         ),
         (
-            "next due",
+            "next occurrence",
             job.and_then(|job| job.next_occurrence).map(status::time),
         ),
         ("last crash", describe_crash(&info.predecessor)),

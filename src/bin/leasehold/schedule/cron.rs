@@ -53,11 +53,16 @@ impl Dialect {
 }
 
 pub(super) fn parse(fields: &[&str], dialect: Dialect) -> Result<Cron, String> {
+    const EXPECTED: &str = "expected five fields in quotes, such as '0 3 * * *', or @daily";
     // The parser's errors repeat an invalid field, which must not reveal credentials.
     let may_be_secret = fields.iter().any(|field| field.contains([':', '@', '=']));
     let parsed = match *fields {
         ["@every", _] => return Err("use --every for a fixed period".into()),
-        [nickname] if nickname.starts_with('@') => CronParser::new().parse(nickname),
+        [nickname] if nickname.starts_with('@') => {
+            return CronParser::new()
+                .parse(nickname)
+                .map_err(|_| EXPECTED.into());
+        }
         [_, _, _, _, _] if !may_be_secret => {
             let translated = array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
             check_fields(&translated)?;
@@ -75,7 +80,7 @@ pub(super) fn parse(fields: &[&str], dialect: Dialect) -> Result<Cron, String> {
                 .build()
                 .parse(&format!("{second} {minute} {hour} {day} {month} {weekday}"))
         }
-        _ => return Err("expected five fields in quotes, such as '0 3 * * *', or @daily".into()),
+        _ => return Err(EXPECTED.into()),
     };
     parsed.map_err(|e| e.to_string().trim_end_matches('.').into())
 }

@@ -37,10 +37,13 @@ if occurrence_ms and occurrence_ms - now_ms > MAX_SKEW_MS then
 end
 
 local completion = read_completion(completion_key, now_ms)
--- Without an occurrence, the caller would mistake an earlier night's completion for tonight's.
-if completion and completion.occurrence_ms and not occurrence_ms then
-  roll_back(lock, record, waiters, queue_key, wake, owner)
-  return {'schedule_required'}
+-- Without an occurrence, the caller would mistake an earlier night's completion for tonight's, and
+-- its attempt would hide that the job is overdue.
+if not occurrence_ms then
+  if (completion and completion.occurrence_ms) or has_scheduled_attempt(history) then
+    roll_back(lock, record, waiters, queue_key, wake, owner)
+    return {'schedule_required'}
+  end
 end
 if completion and satisfies_caller(completion) then
   roll_back(lock, record, waiters, queue_key, wake, owner)

@@ -12,6 +12,17 @@ local function has_ended(attempt)
   return field(attempt, 'outcome') ~= nil
 end
 
+-- Returns whether an attempt that has not been forgotten had a schedule.
+local function has_scheduled_attempt(history)
+  local attempts = redis.call('HGETALL', history)
+  for i = 2, #attempts, 2 do
+    if field(attempts[i], 'occurrence') and not field(attempts[i], 'forgotten') then
+      return true
+    end
+  end
+  return false
+end
+
 -- Adds an attempt, evicts the oldest if necessary, and retains the history for at least `ttl_ms`.
 local function begin_attempt(history, owner, attempt, ttl_ms)
   -- A retry must not evict a second attempt.
@@ -39,6 +50,10 @@ local function end_attempt(history, owner, outcome, retention_ms)
     math.max(retention_ms or 0, MIN_HISTORY_RETENTION_MS, redis.call('PTTL', history)))
   local attempt = redis.call('HGET', history, owner)
   if attempt and not has_ended(attempt) then
+    -- A success completes the job again, so its status must show it.
+    if field(outcome, 'outcome') == 'succeeded' then
+      attempt = string.gsub(attempt, ' forgotten=1', '')
+    end
     redis.call('HSET', history, owner,
       attempt .. ' ' .. outcome .. ' ended=' .. format_integer(clock_us()))
   end

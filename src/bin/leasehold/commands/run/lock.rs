@@ -1,14 +1,18 @@
 //! A uniform interface to the library's primitives.
 
+use std::thread;
 use std::time::{Duration, Instant};
 
 use leasehold::connection::TopologyKind;
 use leasehold::guard::{JobRun, MutexGuard, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit};
-use leasehold::{Client, ErrorKind, Lease, LockOptions, Result, Wait};
+use leasehold::{Client, ErrorKind, Lease, LockOptions, MultiMutex, Mutex, Result, Wait};
 
 use crate::args::{Job, Lock, WaitPolicy};
 use crate::locks::Kind;
 use crate::schedule::Occurrence;
+
+/// How long `--any` pauses when every lock that it could get has readers.
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The primitive to acquire, with the options specific to it.
 #[derive(Clone, Copy)]
@@ -143,16 +147,14 @@ pub(super) fn acquire(
     let guard = match mode {
         Mode::Exclusive { hold_at_least } => {
             let mutex = client.mutex(name).with_options(cooldown(hold_at_least));
-            acquire_exclusive(client, job, policy, |options, policy| {
-                mutex.clone().with_options(options).lock_with(policy)
-            })?
+            acquire_exclusive(client, job, &mutex, policy)?
         }
         Mode::Any { hold_at_least } => {
-            let set = client.multi_mutex(mode.names(job));
-            let set = set.with_options(cooldown(hold_at_least));
-            acquire_exclusive(client, job, policy, |options, policy| {
-                set.clone().with_options(options).lock_any_with(policy)
-            })?
+            let set = client
+                .multi_mutex(mode.names(job))
+                .with_options(limits)
+                .with_options(cooldown(hold_at_least));
+            acquire_any(client, job, &set, policy)?
         }
         Mode::Read => {
             let rw_lock = client.rw_lock(name).with_options(limits);
@@ -188,13 +190,14 @@ pub(super) fn acquire(
     Ok(Some(guard))
 }
 
-/// Acquires a mutex with `lock_mutex`, and then the write lock of that name, under one deadline.
+/// Acquires the mutex and then the write lock of that name, under one deadline.
 fn acquire_exclusive(
     client: &Client,
     job: &Job,
+    mutex: &Mutex,
     policy: WaitPolicy,
-    lock_mutex: impl Fn(LockOptions, WaitPolicy) -> Result<MutexGuard>,
 ) -> Result<Guard> {
+    let lock_mutex = |options, policy| mutex.clone().with_options(options).lock_with(policy);
     if client.topology() == TopologyKind::Redlock {
         return lock_mutex(limits(job), policy).map(Guard::Mutex);
     }
@@ -223,17 +226,59 @@ fn acquire_exclusive(
     }
 }
 
-/// Releases the mutex if the write lock cannot be acquired. Fails with [`ErrorKind::Lost`], holding
-/// neither lock, if the mutex was lost during the wait.
+/// Acquires any mutex of `set` whose name has no readers, and the write lock of that name.
+///
+/// It never waits for the readers of one name, because another name may become available first.
+fn acquire_any(client: &Client, job: &Job, set: &MultiMutex, policy: WaitPolicy) -> Result<Guard> {
+    if client.topology() == TopologyKind::Redlock {
+        return set.lock_any_with(policy).map(Guard::Mutex);
+    }
+    let start = Instant::now();
+    let remaining = || policy.after(start.elapsed());
+    loop {
+        let first = set.lock_any_with(remaining())?;
+        match pair_with_any_write_lock(client, job, set, first) {
+            Err(error) if error.is_retryable() && remaining().has_time_left() => {}
+            result => return result,
+        }
+        thread::sleep(READER_POLL_INTERVAL);
+    }
+}
+
+/// Tries the write lock of `mutex`, and then those of the other available mutexes of `set`.
+fn pair_with_any_write_lock(
+    client: &Client,
+    job: &Job,
+    set: &MultiMutex,
+    mutex: MutexGuard,
+) -> Result<Guard> {
+    let rw_lock = client.rw_lock(mutex.name()).with_options(limits(job));
+    let result = match rw_lock.try_write() {
+        Ok(write) => return pair(write, mutex),
+        // The set skips this mutex, because the thread still holds it.
+        Err(error) if error.is_busy() => set
+            .try_lock_any()
+            .and_then(|next| pair_with_any_write_lock(client, job, set, next)),
+        Err(error) => Err(error),
+    };
+    let _ = mutex.release_unused();
+    result
+}
+
+/// Releases the mutex if the write lock cannot be acquired.
 fn add_write_lock(client: &Client, job: &Job, mutex: MutexGuard, wait: Wait) -> Result<Guard> {
     let rw_lock = client.rw_lock(mutex.name()).with_options(limits(job));
-    let write = match rw_lock.write_with(wait) {
-        Ok(write) => write,
+    match rw_lock.write_with(wait) {
+        Ok(write) => pair(write, mutex),
         Err(error) => {
             let _ = mutex.release_unused();
-            return Err(error);
+            Err(error)
         }
-    };
+    }
+}
+
+/// Fails with [`ErrorKind::Lost`], holding neither lock, if the mutex was lost in the meantime.
+fn pair(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<Guard> {
     let pair = Guard::Pair { write, mutex };
     if let Err(loss) = pair.lease().check() {
         let _ = pair.rollback();

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Once};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use leasehold::inspect::LockInfo;
 use leasehold::telemetry::{Event, EventKind};
 use leasehold::{Client, ClientBuilder};
 use rustix::process::getpgrp;
@@ -122,27 +123,34 @@ impl Reporter {
         let name = self.names.join(",");
         while !self.is_finished() {
             let inspection = self.kind.inspect_blocker(&self.client, &self.names[0]);
-            let holder = match &inspection {
-                Ok(_) if self.names.len() > 1 && self.outage.current().is_none() => {
-                    "all held or awaited by others".into()
+            let outage = self.outage.current();
+            if let (Ok(_), Some((failed_at, message))) = (&inspection, &outage) {
+                // An earlier failure may only say that the restarting server was down.
+                if last_answer.is_some_and(|answer| answer < *failed_at) {
+                    explanation.call_once(|| self.write_above(message));
                 }
-                Ok(info) if info.is_locked() => summary(info),
-                Ok(_) => match self.outage.current() {
-                    Some((time, message)) => {
-                        // An earlier failure may only say that the restarting server was down.
-                        if last_answer.is_some_and(|answer| answer < time) {
-                            explanation.call_once(|| self.write_above(&message));
-                        }
-                        "free, but the server cannot grant it yet".into()
-                    }
-                    None => "free, but other waiters are queued".into(),
-                },
-                Err(e) => describe(e),
+            }
+            let holder = match &inspection {
+                Ok(info) => self.describe_blocker(info, outage.is_some()),
+                Err(error) => describe(error),
             };
             last_answer = inspection.is_ok().then(Instant::now);
             let waited = rounded(Duration::from_secs(start.elapsed().as_secs()));
             self.write(&format!("waited {waited} for {name:?}, {holder}"));
             thread::sleep(REFRESH_INTERVAL);
+        }
+    }
+
+    /// Says why the wait continues. `info` describes the first of the names.
+    fn describe_blocker(&self, info: &LockInfo, is_failing: bool) -> String {
+        if self.names.len() == 1 && info.is_locked() {
+            summary(info)
+        } else if is_failing && !info.is_locked() {
+            "free, but the server cannot grant it yet".into()
+        } else if self.names.len() > 1 {
+            "all held or awaited by others".into()
+        } else {
+            "free, but other waiters are queued".into()
         }
     }
 
