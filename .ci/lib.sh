@@ -66,13 +66,26 @@ use_scratch_target() {
     export CARGO_TARGET_DIR=$target/ci/$1 CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false
 }
 
-# Installs system packages that cannot be used from a private prefix.
-apt_install() {
+# Runs apt-get as root, with up-to-date package lists.
+apt_get() {
     local apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qq)
-    have apt-get || fail "install $* to run this step"
+    have apt-get || fail "this step needs: apt-get $*"
     [ "$EUID" -eq 0 ] || apt=(sudo -n "${apt[@]}")
     "${apt[@]}" update
-    "${apt[@]}" install -y --no-install-recommends "$@"
+    "${apt[@]}" "$@"
+}
+
+# Installs system packages that cannot be used from a private prefix.
+apt_install() { apt_get install -y --no-install-recommends "$@"; }
+
+# Unpacks a Debian package under target/ without starting its service, and adds it to PATH.
+use_deb() {
+    local prefix=$target/ci/tools/$1.deb
+    if [ ! -d "$prefix/usr" ]; then
+        mkdir -p "$prefix"
+        (cd "$prefix" && apt_get download "$1" && dpkg --extract ./*.deb .)
+    fi
+    export PATH=$prefix/usr/bin:$prefix/usr/sbin:$PATH
 }
 
 # Usage: run_tests SUITE [FILTER...]
