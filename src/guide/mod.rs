@@ -12,8 +12,7 @@
 //! - [deployment]: cron, systemd, Kubernetes and managed Redis.
 //! - [migration]: equivalents for redis-py, Redisson, redsync, flock, Consul and etcd.
 //! - [performance]: costs, scaling limits and benchmarks.
-//! - [testing]: how leasehold is tested.
-//! - [design]: the protocol, the internals and their rationale.
+//! - [design]: the guarantees, the stored data and the protocol.
 
 // Each page ends with relative link definitions for Markdown viewers. The first definition of a
 // label wins, so `rustdoc_links.txt` overrides them here. `.ci/links` checks both sets.
@@ -65,10 +64,6 @@ pub mod migration {}
 #[doc = include_str!("rustdoc_links.txt")]
 #[doc = include_str!("performance.md")]
 pub mod performance {}
-
-#[doc = include_str!("rustdoc_links.txt")]
-#[doc = include_str!("testing.md")]
-pub mod testing {}
 
 #[doc = include_str!("rustdoc_links.txt")]
 #[doc = include_str!("design.md")]
