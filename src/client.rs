@@ -115,7 +115,7 @@ impl Client {
     ///
     /// Only this client's [namespace](ClientBuilder::namespace) is searched. The search uses
     /// `SCAN`, which requires the `+scan` ACL permission, and inspects every recently used lock
-    /// that matches.
+    /// that matches. It finds another library's lock only if leasehold has used that name recently.
     ///
     /// # Errors
     ///

@@ -1,16 +1,16 @@
 //! The user guide. Read [limits] before relying on a lock in production.
 //!
-//! - [choosing]: primitives, timeouts and lease options.
+//! - [choosing]: how the primitives compare, and which TTL to use.
 //! - [limits]: how locks can be lost, and how fencing protects your data.
 //! - [transactions]: fenced reads and writes of data in the same Redis.
 //! - [jobs]: scheduled jobs and their history.
-//! - [patterns]: common mistakes, failure scenarios and drills.
+//! - [patterns]: common mistakes, worker threads and drills.
 //! - [servers]: standalone, Sentinel, Cluster and Redlock deployments, TLS and ACLs.
 //! - [errors]: error kinds, outages and troubleshooting.
-//! - [operations]: inspection, metrics, alerts and logging.
+//! - [operations]: inspection, a runbook for overlapping holders, metrics and logging.
 //! - [cli]: locks for shell scripts and cron jobs.
 //! - [deployment]: cron, systemd, Kubernetes and managed Redis.
-//! - [migration]: equivalents for redis-py, Redisson, redsync, flock, Consul and etcd.
+//! - [migration]: coming from `std::sync`, rslock, Redisson or flock, and use beside tokio.
 //! - [performance]: costs, scaling limits and benchmarks.
 //! - [design]: the guarantees, the stored data and the protocol.
 

@@ -160,6 +160,9 @@ impl Mutex {
     /// If Redis is unreachable, this retries until the timeout expires. A nonzero timeout also caps
     /// each request, so it must exceed one round trip. A zero timeout makes one full attempt.
     ///
+    /// A request may finish up to 10 ms and two measured round trips after the deadline. Leaving
+    /// the queue can take as long again.
+    ///
     /// # Errors
     ///
     /// [`ErrorKind::TimedOut`] if the timeout expires. Other errors are the same as for
@@ -237,6 +240,8 @@ impl Mutex {
     /// Use this only when the holder is known to be dead. A live holder keeps running alongside its
     /// successor until its next renewal, up to a third of the TTL later. With a fixed lease, only
     /// [`Lease::verify`], [`Lease::extend`] and the release detect the revocation.
+    ///
+    /// This does not wait for [replicas](ClientBuilder::min_replicas), so a failover can undo it.
     ///
     /// # Errors
     ///
@@ -321,6 +326,9 @@ impl MutexGuard {
     /// Redis does not roll back when one command fails, and a failover can lose a commit that was
     /// not replicated; [`min_replicas`](crate::ClientBuilder::min_replicas) applies. In a cluster,
     /// all keys must share the lock's hash slot.
+    ///
+    /// The client's namespace is not applied to your keys. The checks on keys see only those that
+    /// a script declares, and the first argument of a module's command.
     ///
     /// # Errors
     ///
