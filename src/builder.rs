@@ -107,12 +107,16 @@ impl ClientBuilder {
     /// | `LEASEHOLD_MAX_TTL` | [`max_ttl`](Self::max_ttl) | Seconds (`0.5`) or units (`1m 30s`) |
     /// | `LEASEHOLD_CONNECT_TIMEOUT` | [`connect_timeout`](Self::connect_timeout) | Seconds or units |
     /// | `LEASEHOLD_IO_TIMEOUT` | [`io_timeout`](Self::io_timeout) | Seconds or units |
-    /// | `LEASEHOLD_MAP_ADDRESS` | [`address_mapping`](Self::address_mapping) | [`FROM=TO` rules](crate::guide::cli#connecting) |
+    /// | `LEASEHOLD_MAP_ADDRESS` | [`address_mapping`](Self::address_mapping) | Comma-separated `FROM=TO` rules |
     /// | `LEASEHOLD_PASSWORD_FILE` | [`credentials_provider`](Self::credentials_provider) | A file, read for each new connection |
     /// | `LEASEHOLD_USER` | The user for that password | Text |
     /// | `LEASEHOLD_CACERT` | `tls_roots` | A PEM file |
     /// | `LEASEHOLD_CERT`, `LEASEHOLD_KEY` | `tls_identity` | PEM files |
     /// | `LEASEHOLD_INSECURE` | `tls_insecure` | `true` or `false` |
+    ///
+    /// Each side of an address rule is `HOST` or `HOST:PORT`, with IPv6 addresses in brackets. In
+    /// `FROM`, `*` matches any host. If `TO` has no port, the announced one is kept. The first
+    /// matching rule applies.
     ///
     /// # Errors
     ///
@@ -214,6 +218,9 @@ impl ClientBuilder {
     ///
     /// If concurrent clients split the vote, `try_lock` retries for 5 seconds, or 16 times if that
     /// takes longer, so that one of them can win.
+    ///
+    /// Renewal does not restore a lock on a node that has lost it, so the lock is lost once fewer
+    /// than a majority hold it.
     pub fn redlock<S: Into<String>>(mut self, urls: impl IntoIterator<Item = S>) -> Self {
         self.servers = Some(Servers::Redlock(urls.into_iter().map(Into::into).collect()));
         self
@@ -222,6 +229,10 @@ impl ClientBuilder {
     /// Sets the number of replicas that must acknowledge a lease, using `WAIT`. Defaults to 0.
     ///
     /// This reduces the risk of losing a lock in a failover, but does not eliminate it.
+    ///
+    /// An unacknowledged acquire is rolled back and retried as in any outage, and eventually fails
+    /// with [`Replication`](crate::ErrorKind::Replication). A failover can still undo
+    /// [`force_unlock`](crate::Mutex::force_unlock), which does not send `WAIT`.
     pub fn min_replicas(mut self, replicas: u32) -> Self {
         self.min_replicas = replicas;
         self
@@ -238,8 +249,9 @@ impl ClientBuilder {
     /// Sets whether a restarted server refuses to grant locks until any leases it may have lost
     /// have expired.
     ///
-    /// The quarantine lasts for [`max_ttl`](Self::max_ttl) plus one minute, and is effective only
-    /// if all clients enable it. It is disabled by default, but always applies to Redlock.
+    /// The quarantine lasts for [`max_ttl`](Self::max_ttl) plus one minute from the first acquire
+    /// attempt, and is effective only if all clients enable it. It is disabled by default, always
+    /// applies to Redlock, and is not supported on a cluster.
     pub fn restart_quarantine(mut self, enabled: bool) -> Self {
         self.restart_quarantine = enabled;
         self

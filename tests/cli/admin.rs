@@ -186,4 +186,5 @@ fn install_docs_writes_completions_and_man_pages(cli: Cli) {
         let text = read(&format!("man/man1/{page}.1"));
         assert_contains(&text, &["EXIT STATUS", "ENVIRONMENT", "EXAMPLES"]);
     }
+    assert_contains(&read("man/man1/leasehold-once.1"), &[".SH SCHEDULES"]);
 }

@@ -18,7 +18,7 @@ pub(crate) struct Connection {
     ///
     /// Use redis://[user:password@]host[:port][/db], rediss:// for TLS, or redis+unix:///path.
     /// Arguments are visible to other local users, so prefer the variable if the URL contains a
-    /// password.
+    /// password. Percent-encode any of %/?#@, in a password.
     #[arg(long, global = true)]
     pub(crate) url: Option<String>,
     /// Sentinel service name, followed by the sentinel addresses [env: LEASEHOLD_SENTINEL]
@@ -41,6 +41,8 @@ pub(crate) struct Connection {
     pub(crate) user: Option<String>,
     /// File containing the password or token, read for each new connection
     /// [env: LEASEHOLD_PASSWORD_FILE]
+    ///
+    /// This overrides the URL's password, except for sentinels. Trailing newlines are ignored.
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
     /// Root certificates (PEM) to trust instead of the system's [env: LEASEHOLD_CACERT]
@@ -49,7 +51,7 @@ pub(crate) struct Connection {
     /// Client certificate chain (PEM) for mutual TLS [env: LEASEHOLD_CERT]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) cert: Option<PathBuf>,
-    /// Private key (PEM) for --cert [env: LEASEHOLD_KEY]
+    /// Unencrypted private key (PEM) for --cert [env: LEASEHOLD_KEY]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
     /// Skip verification of the server's certificate, which allows impersonation
@@ -60,7 +62,8 @@ pub(crate) struct Connection {
     /// [env: LEASEHOLD_MAP_ADDRESS]
     ///
     /// Each side is HOST or HOST:PORT. In FROM, * matches any host. If TO has no port, the
-    /// announced one is kept. The first matching rule applies.
+    /// announced one is kept. The first matching rule applies. Put IPv6 addresses in brackets, and
+    /// separate rules with commas.
     #[arg(long, global = true, value_name = "FROM=TO", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) map_address: Vec<String>,
     /// Timeout for establishing a connection [default: 1s] [env: LEASEHOLD_CONNECT_TIMEOUT]

@@ -1,6 +1,6 @@
 //! Distributed locks for shell scripts and cron jobs.
 //!
-//! See the CLI chapter of the library's guide for flags and exit codes.
+//! Flags and exit codes are documented in `args` and in the `.man` files of `commands`.
 #![deny(unsafe_code)]
 
 mod args;

@@ -54,6 +54,8 @@ pub(crate) enum Command {
     /// Prints one line for each job of `leasehold once`. A job is overdue if its next occurrence
     /// has not started within the grace period. Otherwise it is running, failed or ok, according
     /// to its last attempt. A scheduled job is listed for a year, or until `leasehold forget`.
+    ///
+    /// After a change of schedule, the old next occurrence applies until the job runs again.
     Status(Status),
     /// Show the last 20 attempts of a job, newest first
     ///
@@ -66,16 +68,26 @@ pub(crate) enum Command {
         name: String,
     },
     /// List locks that have holders or waiters
+    ///
+    /// A lock's state is free, held, reserved (being handed off to a waiter), cooldown (released
+    /// before --hold-at-least elapsed) or foreign (another library's lock, or unrelated data).
     List(List),
     /// Show a lock's holders and waiters, and a job's status
+    ///
+    /// Covers every kind of lock with that name, and up to 1,000 holders and 1,000 waiters of each.
     Show(Show),
     /// Revoke a lock from its holders
+    ///
+    /// A holder keeps running until its next renewal. A foreign key, which is another library's
+    /// lock or unrelated data, is deleted only with --kind mutex.
     Unlock(Unlock),
     /// Change a semaphore's permit limit
     SetPermits(SetPermits),
     /// Monitor locks in a live table
     Watch(Watch),
     /// Check the server for unsafe configuration
+    ///
+    /// Suggests a remedy for each finding, and exits with 1 if one is unsafe.
     Doctor(Doctor),
     /// End the restart quarantine of new servers
     ///
@@ -153,6 +165,9 @@ pub(crate) struct Job {
     #[arg(short, long, visible_aliases = ["nb", "nonblocking"])]
     nonblock: bool,
     /// Wait at most this long, retrying through outages (0 means --nonblock)
+    ///
+    /// By default, the wait is unlimited, but `run` fails after an outage of one TTL (at least 5s
+    /// and at most 60s).
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "nonblock")]
     wait: Option<Duration>,
     /// Exit status if the lock is busy
@@ -235,18 +250,23 @@ pub(crate) struct Lock {
     #[arg(short = 'o', long)]
     close: bool,
     /// Acquire a semaphore permit, allowing at most NUMBER concurrent commands
+    ///
+    /// While the semaphore is in use, the limit stored on the server overrides NUMBER. Change it
+    /// with `leasehold set-permits`.
     #[arg(long, value_name = "NUMBER", group = "kind", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
     /// Treat NAME as a comma-separated list, and acquire whichever lock is available
     ///
     /// The command runs once, and finds the chosen name in LEASEHOLD_NAME. Runs that wait for the
     /// same list are served in FIFO order. A name that is held with --shared counts as busy.
+    /// The list takes up to 64 names, in any order.
     #[arg(long, group = "kind")]
     pub(crate) any: bool,
     /// Keep the lock or permit in cooldown until this long after it was acquired
     ///
     /// Time spent waiting for --shared holders counts toward this duration, so a long wait can use
-    /// up the cooldown before the command starts.
+    /// up the cooldown before the command starts. With --permits 10, a cooldown of 1m is a rate
+    /// limit of ten starts per minute.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "shared")]
     pub(crate) hold_at_least: Option<Duration>,
 }
@@ -266,7 +286,7 @@ pub(crate) struct List {
     /// Glob pattern, such as order:* or job-?
     #[arg(default_value = "*", hide_default_value = true)]
     pub(crate) pattern: String,
-    /// Print JSON
+    /// Print JSON, with durations in seconds and timestamps in Unix time
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -282,10 +302,15 @@ pub(crate) struct Status {
     /// How late an occurrence may start before the job is overdue [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) grace: Option<Duration>,
-    /// Print JSON
+    /// Print JSON, with durations in seconds and timestamps in Unix time
     #[arg(long)]
     pub(crate) json: bool,
     /// Print metrics in the Prometheus text format
+    ///
+    /// Each gauge has the job in its `name` label. leasehold_job_state is 1 for the current `state`
+    /// label and 0 for the others. The rest are leasehold_job_last_success_timestamp_seconds (0 if
+    /// it never succeeded), leasehold_job_last_attempt_timestamp_seconds and, with a schedule,
+    /// leasehold_job_next_occurrence_timestamp_seconds.
     #[arg(long, conflicts_with = "json")]
     pub(crate) prometheus: bool,
     /// Print only jobs that are failed or overdue, so that cron sends mail only then
@@ -311,7 +336,7 @@ pub(crate) struct Doctor {
 pub(crate) struct History {
     /// Job name
     pub(crate) name: String,
-    /// Print JSON
+    /// Print JSON, with durations in seconds and timestamps in Unix time
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -320,7 +345,7 @@ pub(crate) struct History {
 pub(crate) struct Show {
     /// Name of a lock or job
     pub(crate) name: String,
-    /// Print JSON
+    /// Print JSON, with durations in seconds and timestamps in Unix time
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -22,6 +22,9 @@ const COMPLETIONS: [(Shell, &str); 3] = [
 /// Roff source that describes how a command runs under a lock.
 const SECTIONS: &str = include_str!("sections.man");
 
+/// Roff source that describes the schedules and retries of `once`.
+const JOB_SECTIONS: &str = include_str!("jobs.man");
+
 pub(super) fn install_docs(directory: &Path) -> Result<u8> {
     let written = write_all(directory).map_err(|e| {
         let message = format!("failed to write to {}: {e}", directory.display());
@@ -63,6 +66,9 @@ fn man_page(command: &Command) -> io::Result<Vec<u8>> {
     // Hyphenation would split flags and variables. `HY` keeps the man macros from restoring it.
     let mut page = b".nr HY 0\n.nh\n".to_vec();
     man.render(&mut page)?;
+    if ["leasehold", "once"].contains(&command.get_name()) {
+        page.extend_from_slice(JOB_SECTIONS.as_bytes());
+    }
     if ["leasehold", "run", "once"].contains(&command.get_name()) {
         page.extend_from_slice(SECTIONS.as_bytes());
     }
