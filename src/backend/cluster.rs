@@ -1,4 +1,7 @@
 //! Redis Cluster: routes each lock to the primary of its hash slot and follows redirects.
+//!
+//! The cluster client of redis-rs 1.8 has no pub/sub, and resends commands after a timeout, which
+//! hides the indeterminate outcome that calls for a rollback.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //! A server at its connection limit, a rotated password or an exhausted file descriptor table stops
 //! new connections, but not those that are open. Holders then use any open connection, even one
 //! that is due for replacement.
+//!
+//! This suspends the bound that replacing connections puts on split brain behind a proxy that
+//! moves, so the client logs a warning when it begins.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

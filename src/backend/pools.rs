@@ -1,4 +1,7 @@
 //! The r2d2 pools of one node.
+//!
+//! Watchdogs have a pool of their own, so that renewals never queue behind acquires. Applications
+//! reach a connection only through transactions, because a stray `SELECT` could create two holders.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

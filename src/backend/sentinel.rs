@@ -1,4 +1,7 @@
 //! A primary that is discovered through a majority of its sentinels.
+//!
+//! The Sentinel client of redis-rs 1.8 has no timeouts or majority check. An unresponsive sentinel
+//! could stall a renewal past its deadline, and a partitioned one could keep naming an old primary.
 
 use std::sync::Arc;
 use std::time::Duration;

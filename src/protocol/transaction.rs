@@ -3,6 +3,10 @@
 //! The first watches the lock keys, reads their owners and sends `MULTI`. The application's
 //! commands follow only once the server has confirmed all of that, so they can never run outside
 //! the transaction. Any later change to a lock key aborts the `EXEC`.
+//!
+//! If Redis rejects `MULTI`, for example because of an ACL, commands pipelined behind it run
+//! unfenced. Probing with `MULTI` and `DISCARD` would not prevent that, because the real `MULTI`
+//! could still fail a round trip later.
 
 use std::sync::Arc;
 

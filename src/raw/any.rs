@@ -3,6 +3,9 @@
 //! Callers that wait for the same set queue for a *gate*, which is a fair mutex of its own, and
 //! only its holder polls the members. The gate provides order, not safety: every member is granted
 //! by its own acquire script, so a caller that loses the gate simply keeps polling.
+//!
+//! The gate is at `{FIRST}:lh:any:HASH`, where `FIRST` is the first of the sorted names and `HASH`
+//! identifies the set.
 
 use std::sync::Arc;
 use std::time::Instant;

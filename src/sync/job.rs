@@ -113,8 +113,8 @@ impl Job {
     ///
     /// A call belongs to one *occurrence*: the latest scheduled time at or before its start, by the
     /// caller's wall clock. It is done if that occurrence or a later one has completed, and
-    /// otherwise runs the job as soon as the lock is free. Runs of different occurrences never
-    /// overlap. This does not start a timer: call it from cron or from a loop.
+    /// otherwise runs the job as soon as the lock is free. Runs of different occurrences overlap
+    /// only if the lock is lost. This does not start a timer: call it from cron or from a loop.
     ///
     /// A waiter fails with [`ErrorKind::Missed`] when the next occurrence is due. To contain a bad
     /// clock, an occurrence more than a minute ahead of the server's clock is invalid, and one
