@@ -87,7 +87,7 @@ pub(crate) fn render(results: &Results) -> String {
 fn description(scenario: Scenario) -> &'static str {
     match scenario {
         Uncontended => "One client acquires and releases a lock.",
-        Handoff => "From the start of a release until the only waiter has the lock.",
+        Handoff => "From the start of a release until the only waiter holds the lock.",
         Contended => "Eight clients, 1 ms holds.",
         LongHold => "Eight clients, 20 ms holds. To save time, each peer runs one configuration.",
         Threads => "Eight threads that share one client, 1 ms holds. Only two peers run this.",

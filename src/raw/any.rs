@@ -95,7 +95,7 @@ impl Search<'_> {
                 hold_at_least: None,
                 label: None,
             },
-            is_silent: true,
+            is_internal: true,
         };
         let (call, ended) = (&self.call, Arc::default());
         match self

@@ -224,9 +224,9 @@ impl LeaseState {
             .for_lock(&self.request.keys.name)
     }
 
-    /// Returns `None` if the lease is silent.
+    /// Returns `None` if the lease is internal, and therefore not reported.
     pub(super) fn event(&self, kind: EventKind) -> Option<Event> {
-        if self.request.is_silent {
+        if self.request.is_internal {
             return None;
         }
         Some(Event {

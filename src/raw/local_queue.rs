@@ -282,7 +282,7 @@ mod tests {
                 hold_at_least: None,
                 label: None,
             },
-            is_silent: false,
+            is_internal: false,
         };
         let call = Call {
             deadline: Deadline::unlimited(Instant::now(), Duration::from_secs(3600)),

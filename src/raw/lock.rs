@@ -171,7 +171,7 @@ impl RawLock {
             keys,
             mode,
             options,
-            is_silent: false,
+            is_internal: false,
         })
     }
 

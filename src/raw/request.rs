@@ -16,7 +16,7 @@ pub(crate) struct AcquireRequest {
     pub(super) mode: Mode,
     pub(super) options: LeaseOptions,
     /// Whether the lease emits no events, because the application does not know of it.
-    pub(super) is_silent: bool,
+    pub(super) is_internal: bool,
 }
 
 impl AcquireRequest {

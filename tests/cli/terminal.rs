@@ -105,8 +105,8 @@ fn restart_quarantine_is_explained_while_waiting(mut cli: Cli) {
     cli.env.remove("LEASEHOLD_URL");
     cli.set("LEASEHOLD_REDLOCK", urls.join(","));
     // A stalled node must not turn the refusal into a timeout, which would be explained instead.
-    let patience = "--connect-timeout 10s --io-timeout 10s --ttl 60s --wait 10m";
-    let script = format!("stty cols 80; leasehold run {patience} job -c 'exit 7'");
+    let timeouts = "--connect-timeout 10s --io-timeout 10s --ttl 60s --wait 10m";
+    let script = format!("stty cols 80; leasehold run {timeouts} job -c 'exit 7'");
     let mut run = cli.terminal(&script);
     run.stdout.expect("is in restart quarantine");
     run.stdout.expect("leasehold end-quarantine");

@@ -35,7 +35,7 @@ const BYPASS_PERIOD: Duration = Duration::from_secs(3);
 /// How long the head of the queue keeps its vote while no quorum holds the lock.
 const MAX_SPLIT: Duration = Duration::from_secs(2);
 /// The queue's node gets at least this long, however little time the caller has.
-const MIN_PATIENCE: Duration = Duration::from_millis(100);
+const MIN_QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of contended locks that a client remembers. Forgetting one only costs time.
 const MAX_CONTENDED: usize = 1024;
 
@@ -45,7 +45,7 @@ pub(crate) struct Ticket {
     /// When to make the next attempt, if the backend knows better than the waiter.
     pub(crate) retry_in: Option<Duration>,
     /// How long the queue's node may be unresponsive or stuck before it is bypassed.
-    patience: Duration,
+    queue_timeout: Duration,
     phase: Phase,
 }
 
@@ -72,7 +72,8 @@ impl Ticket {
         Self {
             retry_in: None,
             // Leaves half of the caller's time for the other nodes.
-            patience: (timeout.unwrap_or(Duration::MAX) / 2).clamp(MIN_PATIENCE, RESERVATION),
+            queue_timeout: (timeout.unwrap_or(Duration::MAX) / 2)
+                .clamp(MIN_QUEUE_TIMEOUT, RESERVATION),
             phase: Phase::First { is_fair },
         }
     }
@@ -187,7 +188,7 @@ impl Redlock {
         match ticket.phase {
             Phase::First { is_fair } => {
                 // The queue takes up to three round trips, and its node may not reply at all.
-                let is_hurried = budget.remaining() < MIN_PATIENCE + 3 * self.latency();
+                let is_hurried = budget.remaining() < MIN_QUEUE_TIMEOUT + 3 * self.latency();
                 let prefers_queue = is_fair || self.queue.is_contended(&acquire.keys);
                 is_optimistic = is_hurried || !prefers_queue;
             }
@@ -300,7 +301,9 @@ impl Redlock {
         let holder = match &refusal.occupant {
             Some(holder @ (Occupant::Holder(_) | Occupant::Anonymous)) => holder,
             // All cooldowns look alike, so a series of short ones must not count as a long one.
-            Some(cooldown @ Occupant::Cooldown) if refusal.expires_in > ticket.patience => cooldown,
+            Some(cooldown @ Occupant::Cooldown) if refusal.expires_in > ticket.queue_timeout => {
+                cooldown
+            }
             // Anything else ends soon.
             _ => {
                 self.queue.mark_contended(keys, |lock| lock.holder = None);
@@ -311,11 +314,11 @@ impl Redlock {
         let age = self
             .queue
             .mark_contended(keys, |lock| lock.observe(holder, now));
-        if age < ticket.patience {
-            ticket.retry_in = Some(ticket.patience - age);
+        if age < ticket.queue_timeout {
+            ticket.retry_in = Some(ticket.queue_timeout - age);
         } else if self.is_stale(keys, holder, ticket, budget) {
             let until = Instant::now() + BYPASS_PERIOD;
-            if ticket.patience < RESERVATION {
+            if ticket.queue_timeout < RESERVATION {
                 // A hasty verdict may be wrong, so it must not cost other waiters their positions.
                 ticket.phase = Phase::Bypassing { until };
             } else {
@@ -423,7 +426,7 @@ fn is_cut_short(budget: Budget) -> bool {
 
 /// Returns when to stop waiting for one round of replies, so that there is time for another.
 fn reply_deadline(ticket: &Ticket, budget: Budget) -> Instant {
-    let timeout = (budget.remaining() / 2).clamp(MIN_PATIENCE, ticket.patience);
+    let timeout = (budget.remaining() / 2).clamp(MIN_QUEUE_TIMEOUT, ticket.queue_timeout);
     (Instant::now() + timeout).min(budget.deadline() + REPORT_GRACE)
 }
 
