@@ -22,6 +22,7 @@
 pub mod choosing {}
 
 #[doc = include_str!("rustdoc_links.txt")]
+#[doc = include_str!("diagrams/rustdoc_links.txt")]
 #[doc = include_str!("limits.md")]
 pub mod limits {}
 
@@ -30,6 +31,7 @@ pub mod limits {}
 pub mod transactions {}
 
 #[doc = include_str!("rustdoc_links.txt")]
+#[doc = include_str!("diagrams/rustdoc_links.txt")]
 #[doc = include_str!("jobs.md")]
 pub mod jobs {}
 
