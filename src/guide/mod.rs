@@ -1,5 +1,6 @@
 //! The user guide. Read [limits] before relying on a lock in production.
 //!
+//! - [tutorial]: a tour of every primitive, in complete programs.
 //! - [choosing]: how the primitives compare, and which TTL to use.
 //! - [limits]: how locks can be lost, and how fencing protects your data.
 //! - [transactions]: fenced reads and writes of data in the same Redis.
@@ -16,6 +17,12 @@
 
 // Each page ends with relative link definitions for Markdown viewers. The first definition of a
 // label wins, so `rustdoc_links.txt` overrides them here. `.ci/links` checks both sets.
+
+// Not a doctest, because its programs need other crates and a shell. `.ci/snippets` runs them.
+#[cfg(not(doctest))]
+#[doc = include_str!("rustdoc_links.txt")]
+#[doc = include_str!("tutorial.md")]
+pub mod tutorial {}
 
 #[doc = include_str!("rustdoc_links.txt")]
 #[doc = include_str!("choosing.md")]
