@@ -1,12 +1,9 @@
 //! Entry points for the targets in `tests/fuzz`. Compiled only with `--cfg fuzzing`.
 
-use std::time::Duration;
-
 use redis::FromRedisValue;
 
 use crate::backend::{Endpoint, Tls};
 use crate::inspect::LockKind;
-use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{AcquireReply, Crash, ExceedsLimit, Keys, Ownership, RunReply, Snapshot};
 use crate::{Error, Predecessor};
 
@@ -47,20 +44,4 @@ pub fn reply(bytes: &[u8]) {
 /// Returns the error if `url` is invalid.
 pub fn url(url: &str) -> Option<Error> {
     Endpoint::parse(url, &Tls::default()).err()
-}
-
-/// Returns `true` if these durations are valid lock options.
-pub fn options(ttl: Duration, max_hold: Option<Duration>, hold_at_least: Option<Duration>) -> bool {
-    let lease = LeasePolicy::Renewed { ttl, max_hold };
-    let _ = (
-        lease.initial_ttl(),
-        lease.max_outage(),
-        lease.max_round_trip(),
-    );
-    let options = LeaseOptions {
-        lease,
-        hold_at_least,
-        label: None,
-    };
-    options.validate(max_hold).is_ok()
 }

@@ -5,8 +5,7 @@
 //!
 //! Lua defines a script's functions again on every call, so a script lists only the files of `lib`
 //! that it needs, each after those that it uses itself. `lib/prelude.lua` is always included.
-//! Tables are costly too, which is why the exclusive lock passes its keys one by one. Measure
-//! changes with `benches/server_cost.rs`.
+//! Tables are costly too, which is why the exclusive lock passes its keys one by one.
 //!
 //! The scripts must run on Lua 5.1 and 5.4, so they convert numbers explicitly. They must also
 //! renew and release on a server that is out of memory, which accepts any write once the script
