@@ -4,9 +4,14 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
+
+env:
+  RUST_VERSION: 1.95.0
 
 jobs:
   list:
@@ -32,10 +37,58 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
-          rustup default 1.95.0
+          rustup toolchain install "$RUST_VERSION" --profile minimal --component clippy,rustfmt
+          rustup default "$RUST_VERSION"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.step }}
       - if: matrix.step != 'test'
         run: .ci/run ${{ matrix.step }}
       # Two CLI tests need root, to switch users and to create a PID namespace.
       - if: matrix.step == 'test'
-        run: sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run test
+        run: |
+          sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run test
+          sudo chown -R "$USER" target ~/.cargo # Lets the cache action prune and save them.
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - name: Install Rust
+        run: |
+          rustup toolchain install "$RUST_VERSION" --profile minimal
+          rustup default "$RUST_VERSION"
+      - uses: Swatinem/rust-cache@v2
+      - run: brew install redis
+      - run: cargo test --locked
+
+  # Not a step of .ci/run, because it downloads the RustSec database.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny@0.19.0
+      - run: cargo deny --locked --workspace check --config .ci/deny.toml advisories
+
+  nightly-chaos:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75
+    env:
+      LEASEHOLD_CI: 1
+      LEASEHOLD_CHAOS_DURATION: 30m
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Install Rust
+        run: |
+          rustup toolchain install "$RUST_VERSION" --profile minimal
+          rustup default "$RUST_VERSION"
+      - uses: Swatinem/rust-cache@v2
+      - name: Choose a seed
+        run: echo "LEASEHOLD_SEED=$SRANDOM" | tee -a "$GITHUB_ENV" "$GITHUB_STEP_SUMMARY"
+      - run: "cargo test --locked --workspace --test chaos -- soak:: --nocapture"
