@@ -7,6 +7,8 @@ unset REDIS_URL LEASEHOLD_SERVER_BIN LEASEHOLD_PYTHON
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR=$target
 mkdir -p "$target/ci"
+# Each crate is compiled once and never debugged.
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false
 
 default_server=$(sed -n 's/^pinned=//p' .ci/server)
 
@@ -61,10 +63,8 @@ use_redis_py() {
     fi
 }
 
-# Selects a separate target directory for builds whose output is never debugged.
-use_scratch_target() {
-    export CARGO_TARGET_DIR=$target/ci/$1 CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false
-}
+# Selects a separate target directory, so that the build does not wait for Cargo's lock.
+use_scratch_target() { export CARGO_TARGET_DIR=$target/ci/$1; }
 
 # Runs apt-get as root, with up-to-date package lists.
 apt_get() {
