@@ -20,6 +20,7 @@
 
 // Not a doctest, because its programs need other crates and a shell. `.ci/snippets` runs them.
 #[cfg(not(doctest))]
+#[allow(clippy::test_attr_in_doctest)]
 #[doc = include_str!("rustdoc_links.txt")]
 #[doc = include_str!("tutorial.md")]
 pub mod tutorial {}
