@@ -69,6 +69,10 @@ pub(crate) enum Command {
     },
     /// List locks that have holders or waiters
     ///
+    /// A lock without a holder is reserved for the next waiter, who has 3 seconds to claim it, or
+    /// is in the cooldown of --hold-at-least. Reserved permits and shared locks also appear as a
+    /// cooldown.
+    ///
     /// A lock's state is free, held, reserved (being handed off to a waiter), cooldown (released
     /// before --hold-at-least elapsed) or foreign (another library's lock, or unrelated data).
     List(List),
