@@ -92,3 +92,18 @@ jobs:
       - name: Choose a seed
         run: echo "LEASEHOLD_SEED=$SRANDOM" | tee -a "$GITHUB_ENV" "$GITHUB_STEP_SUMMARY"
       - run: "cargo test --locked --workspace --test chaos -- soak:: --nocapture"
+
+  nightly-release:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Install Rust
+        run: |
+          rustup toolchain install "$RUST_VERSION" --profile minimal
+          rustup default "$RUST_VERSION"
+      - run: .ci/release
+      - run: sudo env "PATH=$PATH" tests/release/empty-root target/dist/*/bin/leasehold
+      - run: sudo env "PATH=$PATH" tests/release/cron target/dist/*/bin/leasehold
