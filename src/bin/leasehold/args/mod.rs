@@ -69,12 +69,9 @@ pub(crate) enum Command {
     },
     /// List locks that have holders or waiters
     ///
-    /// A lock without a holder is reserved for the next waiter, who has 3 seconds to claim it, or
-    /// is in the cooldown of --hold-at-least. Reserved permits and shared locks also appear as a
-    /// cooldown.
-    ///
     /// A lock's state is free, held, reserved (being handed off to a waiter), cooldown (released
-    /// before --hold-at-least elapsed) or foreign (another library's lock, or unrelated data).
+    /// before --hold-at-least elapsed) or foreign (another library's lock, or unrelated data). A
+    /// permit or a shared lock that is being handed off, for up to 3 seconds, shows as a cooldown.
     List(List),
     /// Show a lock's holders and waiters, and a job's status
     ///
