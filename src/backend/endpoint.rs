@@ -274,7 +274,11 @@ impl Endpoint {
         };
         let peers: Vec<_> = (host.as_str(), *port)
             .to_socket_addrs()
-            .map_err(|error| self.classify(error.into()))?
+            .map_err(|error| {
+                let error = Error::unavailable(format!("cannot resolve {host}: {error}"));
+                let error = error.with_hint("check the host name");
+                Failure::not_applied(error.on_node(&self.address()))
+            })?
             .collect();
         self.resolved.lock().clone_from(&peers);
         Ok(peers)

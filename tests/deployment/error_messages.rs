@@ -30,6 +30,16 @@ fn missing_password_is_named_for_every_operation() {
 }
 
 #[test]
+fn unknown_host_is_not_blamed_on_the_scheme() {
+    // The label is too long for DNS, so the lookup fails without a name server.
+    let host = format!("{}.invalid", "a".repeat(64));
+    let url = format!("redis://:s3cret@{host}/");
+    let message = message(client_with_long_timeouts(Client::builder().url(&url)).ping());
+    assert_contains(&message, &format!("cannot resolve {host}"));
+    assert!(!message.contains("rediss://"), "{message}");
+}
+
+#[test]
 fn wrong_scheme_suggests_the_other_one() -> TestResult {
     let ca = CertificateAuthority::generate();
     let tls = TlsServer::start(&ca, &ca.sign(&["localhost"], false), false);
