@@ -92,6 +92,7 @@ jobs:
       - name: Choose a seed
         run: echo "LEASEHOLD_SEED=$SRANDOM" | tee -a "$GITHUB_ENV" "$GITHUB_STEP_SUMMARY"
       - run: "cargo test --locked --workspace --test chaos -- soak:: --nocapture"
+      - run: tests/fuzz/run 120
 
   nightly-release:
     if: github.event_name == 'schedule'
