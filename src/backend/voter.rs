@@ -107,6 +107,7 @@ impl Voter {
             OwnerState::Backlogged
         };
         let (owners, owner) = (self.owners.clone(), acquire.owner);
+        let (background, keys) = (self.background.clone(), acquire.keys.clone());
         let may_queue = acquire.channel.is_some();
         // An earlier refusal says nothing about this request.
         if let state @ OwnerState::Refused = owners.lock().entry(owner).or_insert(pending) {
@@ -131,6 +132,9 @@ impl Voter {
         self.run(worker, budget, request, move |result| {
             if let Some(state) = owners.lock().get_mut(&owner) {
                 *state = state.after(&result, may_queue);
+            } else if pending.after(&result, may_queue) != OwnerState::Refused {
+                // The cleanup did not fit into the backlog, so it may have overtaken this request.
+                background.submit(Cleanup::Rollback(Rollback { keys, owner }), None);
             }
             report(result);
         });

@@ -39,10 +39,37 @@ fn unresponsive_node_neither_blocks_contenders_nor_keeps_a_key() {
         }
     });
     black_hole(&redlock, 2..3, false);
-    for node in &redlock.nodes {
+    for (i, node) in redlock.nodes.iter().enumerate() {
         eventually("the backlog drains", || node.proxy.connections() == 0);
-        assert!(!node.exists("job"));
+        assert_eq!(node.query::<Option<String>>("GET job"), None, "node {i}");
     }
+}
+
+/// A release that does not fit into a node's backlog is sent by the background worker instead.
+#[test]
+fn acquire_that_its_release_overtakes_is_rolled_back() -> TestResult {
+    const MAX_BACKLOG: usize = 1024;
+    let redlock = RedlockFixture::start(3);
+    let client = client_with_long_timeouts(redlock.builder());
+    let (mutex, slow) = (client.mutex("job"), &redlock.nodes[2]);
+    let stuck = inject_once(slow, "inspect", Action::DropRequest);
+    mutex.is_locked()?;
+    assert!(stuck.wait_hit(TIMEOUT));
+
+    let guard = mutex.lock()?;
+    for _ in 0..MAX_BACKLOG {
+        mutex.is_locked()?;
+    }
+    let releases = slow.watch(|request: &Request| request.runs("release"));
+    guard.unlock()?;
+    assert!(releases.wait_hits(2, TIMEOUT), "the release is repeated");
+
+    let acquires = slow.watch(|request: &Request| request.runs("acquire"));
+    slow.proxy.disconnect_all();
+    assert!(acquires.wait_hit(TIMEOUT));
+    assert!(client.flush(TIMEOUT));
+    assert!(!slow.exists("job"));
+    Ok(())
 }
 
 #[test]
