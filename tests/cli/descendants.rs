@@ -3,6 +3,8 @@
 
 use std::fs;
 
+use rustix::process::{Pid, getsid};
+
 use crate::prelude::*;
 
 /// Records its PID and runs until it is killed. With an argument, it ignores SIGTERM.
@@ -118,8 +120,7 @@ fn killed_cli_leaves_no_descendants(#[from(scripts)] cli: Cli, #[values(false, t
     run.stdout.expect("pid");
     let pid = run.stdout.expect("up");
     cli.sh(&format!("kill -9 {pid}")).finish().success();
-    let is_gone = || !pids(&cli).iter().any(|pid| is_alive(pid));
-    eventually("the work is killed", is_gone);
+    wait_until_killed(&cli);
     assert!(cli.is_locked());
 }
 
@@ -151,6 +152,106 @@ fn daemons_live_on(#[from(scripts)] cli: Cli, #[case] subcommand: &str, #[case] 
     let mut run = cli.spawn(&format!("{subcommand} job -- ./escape"));
     run.stdout.expect("up");
     assert_eq!(run.send(&format!("{code}\n")).wait().code(), Some(code));
+    assert!(pids(&cli).iter().all(|pid| is_alive(pid)));
+    cli.sh("kill $(cat pids)").finish().success();
+}
+
+/// Suspends the CLI, and waits until it cannot react to anything.
+fn suspend(cli: &Cli, run: &mut Process) {
+    run.signal(Signal::STOP);
+    let threads = format!("ps -L -o stat= -p {}", run.id());
+    let is_stopped = || !cli.sh(&format!("{threads} | grep -v ^T")).wait().success();
+    eventually("the CLI is suspended", is_stopped);
+}
+
+#[track_caller]
+fn wait_until_killed(cli: &Cli) {
+    let is_gone = || !pids(cli).iter().any(|pid| is_alive(pid));
+    eventually("the work is killed", is_gone);
+}
+
+#[rstest]
+#[case::renewed("run --ttl 6", "was not renewed")]
+#[case::fixed("run --lease 9 --kill-after 1", "--lease")]
+#[case::job("once --ttl 6", "was not renewed")]
+fn suspended_cli_leaves_no_descendants(
+    #[from(scripts)] cli: Cli,
+    #[case] args: &str,
+    #[case] reason: &str,
+) {
+    let mut run = cli.spawn(&format!("{args} job -- ./escape stubborn"));
+    run.stdout.expect("up");
+    suspend(&cli, &mut run);
+    wait_until_killed(&cli);
+    run.signal(Signal::CONT).stderr.expect(reason);
+    let log = stderr(run.finish().code(75));
+    assert_contains(&log, &["\"job\" expired", "suspended", "killed"]);
+    assert_eq!(log.lines().count(), 1, "{log}");
+    assert_eq!(cli.ok("once job -- echo ran"), "ran\n");
+}
+
+#[rstest]
+fn ctrl_z_past_the_lease_ends_all_descendants(#[from(scripts)] cli: Cli) {
+    let run = "leasehold run --ttl 6 job -c 'echo pid $PPID; exec ./escape stubborn'";
+    let mut shell = cli.terminal(&format!("set -m; {run}; echo paused; read line; fg"));
+    shell.stdout.expect("pid");
+    let reaper = Pid::from_raw(shell.stdout.expect("up").parse().unwrap());
+    eventually("the reaper leaves the session", || {
+        getsid(reaper).ok() == reaper
+    });
+    shell.send("\x1a").stdout.expect("paused");
+    wait_until_killed(&cli);
+    shell.send("\n").finish().code(75);
+}
+
+#[rstest]
+fn suspension_does_not_spare_the_steps_of_a_failed_job(#[from(scripts)] cli: Cli) {
+    let mut run = cli.spawn("once --ttl 6 job -- ./escape stubborn");
+    run.stdout.expect("up");
+    suspend(&cli, &mut run);
+    run.send("3\n");
+    wait_until_killed(&cli);
+    run.signal(Signal::CONT).finish().code(75);
+}
+
+/// The command exits with 0 in response to SIGTERM, which must not turn its work into a daemon.
+#[rstest]
+#[case::signal("--kill-after 1h", |_: &Cli, run: &mut Process| _ = run.signal(Signal::TERM))]
+#[case::loss("--kill-after 8", |cli: &Cli, _: &mut Process| assert!(cli.mutex().force_unlock().unwrap()))]
+fn suspension_does_not_interrupt_a_termination(
+    #[from(scripts)] cli: Cli,
+    #[case] flags: &str,
+    #[case] terminate: fn(&Cli, &mut Process),
+) {
+    let work = "./escape stubborn < /dev/null > /dev/null";
+    let script = format!("trap 'echo signaled; exit 0' TERM; {work}; {IDLE}");
+    let mut run = cli.start(&format!("run --ttl 6 {flags}"), &script);
+    terminate(&cli, &mut run);
+    run.stdout.expect("signaled");
+    suspend(&cli, &mut run);
+    wait_until_killed(&cli);
+    run.signal(Signal::CONT).finish().code(75);
+}
+
+#[rstest]
+#[case::daemon("run", "3\n", "", 75)]
+#[case::daemon_of_a_job("once", "0\n", "", 0)]
+#[case::on_lost_ignore("run --on-lost ignore", "", "3\n", 3)]
+fn suspension_spares_work_that_needs_no_lock(
+    #[from(scripts)] cli: Cli,
+    #[case] args: &str,
+    #[case] input_before_expiry: &str,
+    #[case] input_after_expiry: &str,
+    #[case] code: i32,
+) {
+    let mut run = cli.spawn(&format!("{args} --ttl 9 job -- ./escape"));
+    run.stdout.expect("up");
+    suspend(&cli, &mut run);
+    run.send(input_before_expiry);
+    let is_held = || cli.is_locked() || cli.client.job("job").inspect().unwrap().is_locked();
+    eventually("the lease expires", || !is_held());
+    run.signal(Signal::CONT).send(input_after_expiry);
+    assert_eq!(run.wait().code(), Some(code));
     assert!(pids(&cli).iter().all(|pid| is_alive(pid)));
     cli.sh("kill $(cat pids)").finish().success();
 }

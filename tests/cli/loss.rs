@@ -87,12 +87,13 @@ fn command_that_is_cut_short_abandons_its_lock(cli: Cli) -> TestResult {
 }
 
 #[rstest]
-fn pause_longer_than_the_ttl_terminates_the_command(cli: Cli) -> TestResult {
-    let mut run = cli.start("run --ttl 3", &exit_on_sigterm());
+fn pause_longer_than_the_ttl_kills_the_command(cli: Cli) -> TestResult {
+    let mut run = cli.start("run --ttl 6", "echo up; echo $$; read line");
+    let command = run.stdout.expect("\n");
     run.signal(Signal::STOP);
     let guard = cli.mutex().try_lock_for(TIMEOUT)?;
-    run.signal(Signal::CONT);
-    run.finish().code(75).stdout("up\nsignaled\n");
+    eventually("the command is killed", || !is_alive(&command));
+    run.signal(Signal::CONT).finish().code(75);
     Ok(guard.unlock()?)
 }
 

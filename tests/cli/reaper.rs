@@ -103,6 +103,38 @@ fn reaper_killed_during_the_wait_is_replaced(cli: Cli) {
 }
 
 #[rstest]
+fn command_does_not_start_after_its_lease_has_expired(cli: Cli) {
+    let guard = cli.mutex().lock().unwrap();
+    let mut run = cli.spawn("run --lease 5 job -- echo ran");
+    wait_for_queue(1, || cli.mutex().inspect());
+    let pid = cli.mutex().inspect().unwrap().waiters[0].pid;
+    let reaper = cli.sh(&format!("pgrep -P {pid}")).stdout.expect("\n");
+    cli.sh(&format!("kill -STOP {reaper}")).finish().success();
+    drop(guard);
+    let is_locked = || cli.rw_lock().is_locked().unwrap();
+    eventually("the lock is acquired", is_locked);
+    eventually("the lease expires", || !is_locked());
+    cli.sh(&format!("kill -CONT {reaper}")).finish().success();
+    let log = stderr(run.finish().code(75).stdout(""));
+    assert_contains(&log, &["expired before the command"]);
+}
+
+/// The reaper resumes after its last known deadline, and finds the renewals in its socket.
+#[rstest]
+fn renewals_keep_the_command_alive(cli: Cli, #[values("CONT", "STOP")] signal: &str) {
+    let mut run = cli.start("run --ttl 6", "echo up; echo $PPID; read line; exit 3");
+    let reaper = run.stdout.expect("\n");
+    cli.sh(&format!("kill -{signal} {reaper}"))
+        .finish()
+        .success();
+    thread::sleep(secs(7));
+    cli.sh(&format!("kill -CONT {reaper}")).finish().success();
+    // Leaves time for a wrongful kill.
+    thread::sleep(ms(300));
+    run.send("\n").finish().code(3).stderr("");
+}
+
+#[rstest]
 fn children_that_ignore_a_forwarded_signal_are_killed(cli: Cli) {
     for signal in [Signal::TERM, Signal::ALARM, Signal::USR1, Signal::USR2] {
         let mut run = cli.start("run --kill-after 0.1", &format!("({STUBBORN}) & wait"));

@@ -5,9 +5,10 @@ use std::ffi::OsString;
 use std::io::{Error, ErrorKind};
 use std::path::Path;
 
+use super::backstop::Backstop;
 use super::process::{Process, Reaper};
 use crate::args::Job;
-use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, Result, UNAVAILABLE};
+use crate::failure::{Failure, LOST, NOT_EXECUTABLE, NOT_FOUND, Result, UNAVAILABLE};
 
 /// The library's limit on labels, in bytes.
 const MAX_LABEL_LEN: usize = 128;
@@ -50,11 +51,17 @@ impl Command {
         label
     }
 
-    /// Spawns the command with additional environment variables.
-    pub(crate) fn spawn(self, variables: &[(&str, String)]) -> Result<Process> {
+    /// Spawns the command with additional environment variables. Fails with [`LOST`] if the
+    /// backstop is already due.
+    pub(crate) fn spawn(
+        self,
+        variables: &[(&str, String)],
+        backstop: impl Fn() -> Option<Backstop>,
+    ) -> Result<Process> {
         let reaper = self.reaper.ensure_running().map_err(reaper_failure)?;
-        Process::spawn(&self.program, &self.arguments, variables, reaper)
-            .map_err(|e| Self::explain(self.program.as_ref(), &e))
+        Process::spawn(&self.program, &self.arguments, variables, backstop, reaper)
+            .map_err(|e| Self::explain(self.program.as_ref(), &e))?
+            .ok_or_else(|| Failure::new(LOST, "the lease expired before the command could start"))
     }
 
     fn explain(path: &Path, error: &Error) -> Failure {

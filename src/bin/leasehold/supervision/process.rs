@@ -11,11 +11,14 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 
-use leasehold::crossbeam_channel::{Receiver, TryRecvError, never, unbounded};
+use leasehold::crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError, never, unbounded};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, WaitOptions, wait};
 
-use super::descendants::{Descendants, Group, become_subreaper, is_childless};
+use super::backstop::{Backstop, MIN_TIMEOUT};
+use super::descendants::{
+    Descendants, Group, KILL_INTERVAL, KILL_TIMEOUT, become_subreaper, is_childless,
+};
 use super::reaper::{Event, NAME, Request, receive, send};
 use super::signals::has_nohup;
 use crate::output::term::report_in_background;
@@ -29,6 +32,8 @@ pub(super) struct Reaper {
     group: Group,
     /// This process, if it would inherit the reaper's children and has no others.
     heir: Option<Pid>,
+    /// The latest backstop, unless the command may outlive the lease.
+    backstop: Option<Backstop>,
 }
 
 impl Reaper {
@@ -67,6 +72,7 @@ impl Reaper {
             events,
             group,
             heir,
+            backstop: None,
         })
     }
 
@@ -78,6 +84,39 @@ impl Reaper {
             return Self::spawn();
         }
         Ok(self)
+    }
+
+    /// Sends the request, and returns the reply unless the reaper dies first.
+    fn request(
+        &mut self,
+        request: &Request,
+        backstop: impl Fn() -> Option<Backstop>,
+    ) -> Option<Event> {
+        // This fails only if the reaper is gone, which the channel reports too.
+        let _ = send(&self.socket, request);
+        self.backstop = request.backstop;
+        // From now on, a stopped reaper with a full socket must not block this process.
+        let _ = self.socket.set_write_timeout(Some(MIN_TIMEOUT));
+        loop {
+            match self.events.recv_timeout(KILL_INTERVAL) {
+                Err(RecvTimeoutError::Timeout) => self.extend_backstop(backstop()),
+                reply => return reply.ok(),
+            }
+        }
+    }
+
+    fn extend_backstop(&mut self, newer: Option<Backstop>) {
+        if let (Some(current), Some(newer)) = (self.backstop, newer) {
+            self.replace_backstop(current.extended_to(newer));
+        }
+    }
+
+    fn replace_backstop(&mut self, backstop: Backstop) {
+        if self.backstop.is_some_and(|current| current != backstop) {
+            self.backstop = Some(backstop);
+            // A message this short is sent whole or not at all.
+            let _ = send(&self.socket, &backstop);
+        }
     }
 }
 
@@ -104,6 +143,8 @@ pub(crate) struct Process {
     pub(super) descendants: Descendants,
     /// Set once the command has exited.
     pub(super) status: Option<ExitStatus>,
+    /// Whether the reaper has enforced the backstop.
+    pub(super) has_expired: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,12 +155,14 @@ enum ReaperState {
 }
 
 impl Process {
+    /// Returns `None` if the backstop is due before the command can start.
     pub(super) fn spawn(
         program: &OsStr,
         arguments: &[OsString],
         variables: &[(&str, String)],
-        reaper: Reaper,
-    ) -> io::Result<Process> {
+        backstop: impl Fn() -> Option<Backstop>,
+        mut reaper: Reaper,
+    ) -> io::Result<Option<Process>> {
         let variables = variables.iter().cloned();
         let request = Request {
             program: program.into(),
@@ -128,12 +171,13 @@ impl Process {
                 .map(|(name, value)| (name.into(), value))
                 .collect(),
             group: reaper.group,
+            backstop: backstop(),
         };
-        // This fails only if the reaper is gone, which the channel reports too.
-        let _ = send(&reaper.socket, &request);
-        let reply = reaper.events.recv().ok();
-        if let Some(Event::Failed { errno }) = reply {
-            return Err(io::Error::from_raw_os_error(errno));
+        let reply = reaper.request(&request, backstop);
+        match reply {
+            Some(Event::Failed { errno }) => return Err(io::Error::from_raw_os_error(errno)),
+            Some(Event::Expired) => return Ok(None),
+            _ => {}
         }
         // A reaper that died without replying may have spawned the command.
         let mut process = Process {
@@ -145,9 +189,10 @@ impl Process {
                 command: None,
             },
             status: None,
+            has_expired: false,
         };
         process.update(reply);
-        Ok(process)
+        Ok(Some(process))
     }
 
     pub(crate) fn group(&self) -> Group {
@@ -157,6 +202,30 @@ impl Process {
     /// Returns a channel whose messages, and whose disconnection, must be passed to `update`.
     pub(super) fn events(&self) -> Receiver<Event> {
         self.reaper.events.clone()
+    }
+
+    pub(super) fn extend_backstop(&mut self, newer: Option<Backstop>) {
+        self.reaper.extend_backstop(newer);
+    }
+
+    /// Has no effect if the command was spawned without a backstop.
+    pub(super) fn replace_backstop(&mut self, backstop: Backstop) {
+        self.reaper.replace_backstop(backstop);
+    }
+
+    /// If the backstop is due, waits briefly for the reaper's next event. Returns whether one came.
+    pub(super) fn catch_up(&mut self) -> bool {
+        let is_due = self.reaper.backstop.is_some_and(Backstop::is_due);
+        if !is_due || self.reaper_state != ReaperState::HasChildren {
+            return false;
+        }
+        match self.reaper.events.recv_timeout(KILL_TIMEOUT) {
+            Err(RecvTimeoutError::Timeout) => false,
+            event => {
+                self.update(event.ok());
+                true
+            }
+        }
     }
 
     pub(super) fn update(&mut self, event: Option<Event>) {
@@ -173,6 +242,7 @@ impl Process {
                 self.descendants.command = None;
                 self.status = Some(ExitStatus::from_raw(wait_status));
             }
+            Some(Event::Expired) => self.has_expired = true,
             Some(Event::Childless) => self.reaper_state = ReaperState::Childless,
             Some(Event::Failed { .. }) | None => self.take_over(),
         }

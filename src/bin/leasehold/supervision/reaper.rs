@@ -3,7 +3,8 @@
 //! `leasehold` and the reaper share a socket. Once it holds the lock, `leasehold` sends a
 //! [`Request`]. The reaper spawns the command, adopts its orphans, and sends back [`Event`]s. If
 //! the socket reaches EOF, which the kernel delivers however `leasehold` exits, the reaper kills
-//! all its descendants. To spare them, `leasehold` kills the reaper first.
+//! all its descendants. To spare them, `leasehold` kills the reaper first. The reaper also kills
+//! them if the request's [`Backstop`] falls due before `leasehold` sends a later one.
 //!
 //! This file runs in the reaper. The other end of the socket is in `process.rs`.
 
@@ -12,17 +13,19 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 use std::time::Instant;
 use std::{env, fs, iter, thread};
 
+use leasehold::crossbeam_channel::{Receiver, bounded};
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
-use rustix::process::{Pid, Signal, WaitOptions, getppid, kill_process, setsid, wait};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, getppid, kill_process, setsid, wait};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGCHLD;
 
+use super::backstop::{Backstop, Spare};
 use super::descendants::{
     Descendants, Group, KILL_INTERVAL, KILL_TIMEOUT, become_subreaper, is_childless,
 };
@@ -40,9 +43,10 @@ pub(super) struct Request {
     /// Additional environment variables.
     pub(super) variables: Vec<(String, String)>,
     pub(super) group: Group,
+    pub(super) backstop: Option<Backstop>,
 }
 
-/// The reaper sends either `Failed`, or each of the others in order.
+/// The reaper sends either `Failed`, or `Spawned`, `Exited` and `Childless` in order.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Event {
     Failed {
@@ -57,6 +61,9 @@ pub(super) enum Event {
     },
     /// The reaper has no children left.
     Childless,
+    /// The backstop is due. The reaper is about to kill the remaining descendants or, if this is
+    /// the first event, will not spawn the command.
+    Expired,
 }
 
 /// Sends a message as one line of JSON.
@@ -103,10 +110,19 @@ fn run(socket: &UnixStream) -> io::Result<()> {
     let Some(request) = receive::<Request>(&mut reader) else {
         return Ok(());
     };
+    if request.backstop.is_some_and(Backstop::is_due) {
+        return send(socket, &Event::Expired);
+    }
     // Discard the signals that arrived during the wait for the lock.
     handlers.pending().for_each(drop);
     let handle = handlers.handle();
+    let (expire, expiry) = bounded(1);
     thread::Builder::new().spawn(move || {
+        if let Some(due) = request.backstop.and_then(|first| first.wait(&mut reader)) {
+            let _ = expire.send(due.spare);
+            // Wake the main thread, which waits for signals.
+            let _ = kill_process(getpid(), Signal::CHILD);
+        }
         let _ = io::copy(&mut reader, &mut io::sink());
         handle.close();
     })?;
@@ -126,19 +142,24 @@ fn run(socket: &UnixStream) -> io::Result<()> {
             group: (request.group == Group::Dedicated).then_some(command),
             command: Some(command),
         },
+        status: None,
     };
     reaper.notify(Event::Spawned {
         pid: command.as_raw_nonzero().get(),
         is_subreaper: root.is_some(),
     });
-    reaper.serve(&mut handlers, parent);
-    reaper.kill_descendants();
+    reaper.serve(&mut handlers, parent, &expiry);
+    if !reaper.kill_descendants() {
+        report(&format!("failed to kill {}", reaper.descendants.describe()));
+    }
     Ok(())
 }
 
 struct Reaper<'a> {
     socket: &'a UnixStream,
     descendants: Descendants,
+    /// Set once the command has exited.
+    status: Option<ExitStatus>,
 }
 
 impl Reaper<'_> {
@@ -148,10 +169,13 @@ impl Reaper<'_> {
     }
 
     /// Reaps children until `leasehold` is gone.
-    fn serve(&mut self, handlers: &mut Handlers, parent: Option<Pid>) {
+    fn serve(&mut self, handlers: &mut Handlers, parent: Option<Pid>, expiry: &Receiver<Spare>) {
         for origin in handlers.forever() {
             if origin.signal == SIGCHLD {
                 self.reap();
+                if let Ok(spare) = expiry.try_recv() {
+                    self.enforce_backstop(spare);
+                }
                 continue;
             }
             // A command that runs `kill $PPID` means `leasehold`. A signal from the terminal, which
@@ -170,6 +194,7 @@ impl Reaper<'_> {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             if self.descendants.command == Some(pid) {
                 self.descendants.command = None;
+                self.status = Some(ExitStatus::from_raw(status.as_raw()));
                 self.notify(Event::Exited {
                     wait_status: status.as_raw(),
                 });
@@ -180,18 +205,29 @@ impl Reaper<'_> {
         }
     }
 
-    fn kill_descendants(&mut self) {
+    fn enforce_backstop(&mut self, spare: Spare) {
+        let is_spared = self.status.is_some_and(|status| spare.applies_to(status));
+        if is_spared || self.descendants.are_gone(is_childless()) {
+            return;
+        }
+        // This precedes `Exited`, so that `leasehold` cannot mistake the kill for a normal exit.
+        self.notify(Event::Expired);
+        // `leasehold` reports any survivors when it resumes.
+        self.kill_descendants();
+    }
+
+    /// Returns whether all descendants are gone.
+    fn kill_descendants(&mut self) -> bool {
         let deadline = Instant::now() + KILL_TIMEOUT;
         while !self.descendants.are_gone(is_childless()) {
             if Instant::now() >= deadline {
-                let survivors = self.descendants.describe();
-                report(&format!("failed to kill {survivors}"));
-                return;
+                return false;
             }
             self.descendants.signal_all(Signal::KILL);
             thread::sleep(KILL_INTERVAL);
             self.reap();
         }
+        true
     }
 }
 

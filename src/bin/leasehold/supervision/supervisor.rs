@@ -1,6 +1,5 @@
 //! Supervises the running command and terminates it before its lease expires.
 
-use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
@@ -8,6 +7,7 @@ use leasehold::Lease;
 use leasehold::crossbeam_channel::{never, select};
 use rustix::process::Signal;
 
+use super::backstop::{Backstop, CHECK_INTERVAL, Spare};
 use super::descendants::{Descendants, Group, KILL_INTERVAL, KILL_TIMEOUT};
 use super::process::Process;
 use super::signals::{Origin, Received, Signals};
@@ -18,8 +18,6 @@ use crate::output::duration::rounded;
 use crate::output::term::{report, report_in_background};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
-/// Upper bound between lease checks. Timers pause during system suspend, but leases do not.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) enum Outcome {
     Exited(ExitStatus),
@@ -84,18 +82,27 @@ impl Supervisor<'_> {
         let nothing = never();
         let mut lost = self.leases.map(Lease::lost);
         loop {
+            if self.process.has_expired && !self.is_lost {
+                self.is_lost = true;
+                self.handle_expiry();
+            }
             if let Some(status) = self.process.status {
                 let termination = signals.termination.get().copied();
-                let is_spared = termination.is_none() && self.spares_descendants(status);
+                let is_spared = termination.is_none() && self.spare().applies_to(status);
                 if is_spared || !self.process.has_survivors() {
                     return self.outcome(status, termination);
                 }
                 self.terminate_survivors();
             }
             if !self.is_lost && self.lease().check_for(self.margin).is_err() {
+                // After a suspension, only the reaper knows whether the command exited in time.
+                if self.process.catch_up() {
+                    continue;
+                }
                 self.is_lost = true;
                 self.handle_loss();
             }
+            self.extend_backstop();
             let now = Instant::now();
             if matches!(self.state, State::KillAt(at) if at <= now) {
                 self.state = State::KillingUntil(now + KILL_TIMEOUT);
@@ -121,11 +128,21 @@ impl Supervisor<'_> {
         }
     }
 
-    /// A command that exits by itself may leave a daemon behind. A failed job may not, because its
-    /// retry would run beside it.
-    fn spares_descendants(&self, status: ExitStatus) -> bool {
-        let is_failed_job = self.kind == Kind::Job && !status.success();
-        self.state == State::Running && status.signal().is_none() && !is_failed_job
+    fn spare(&self) -> Spare {
+        if self.state == State::Running {
+            Spare::for_kind(self.kind)
+        } else {
+            Spare::Never
+        }
+    }
+
+    /// Tells the reaper about any renewal, and about a termination that has started.
+    fn extend_backstop(&mut self) {
+        let mut backstop = Backstop::at_expiry(self.leases, self.job, self.kind);
+        if let Some(backstop) = &mut backstop {
+            backstop.spare = self.spare();
+        }
+        self.process.extend_backstop(backstop);
     }
 
     fn outcome(&self, status: ExitStatus, termination: Option<i32>) -> Outcome {
@@ -179,7 +196,10 @@ impl Supervisor<'_> {
         let lease = if self.is_lost {
             CHECK_INTERVAL
         } else {
-            self.lease().remaining().saturating_sub(self.margin)
+            // A renewal sends no notification, and must reach the reaper well before the deadline.
+            let poll_interval = lease_duration(self.job) / 10;
+            let until_margin = self.lease().remaining().saturating_sub(self.margin);
+            until_margin.min(poll_interval)
         };
         let kill = match self.state {
             State::KillAt(at) => at.saturating_duration_since(Instant::now()),
@@ -202,6 +222,7 @@ impl Supervisor<'_> {
     fn forward(&mut self, signal: Received) {
         if signal.is_termination() && self.state == State::Running {
             self.state = State::Terminating;
+            self.extend_backstop();
         }
         // The terminal has already delivered this signal to the command.
         if signal.origin == Origin::Keyboard && self.process.group() == Group::Inherited {
@@ -223,6 +244,7 @@ impl Supervisor<'_> {
             // The command must exit before another client can acquire the lock.
             None => (self.lease().remaining() * 3 / 4).min(self.job.kill_after),
         };
+        self.process.replace_backstop(Backstop::after(grace));
         let action = match self.job.on_lost {
             OnLost::Term => {
                 self.terminate(Descendants::signal_all, Signal::TERM);
@@ -250,6 +272,22 @@ impl Supervisor<'_> {
         report_in_background(format!("{message}; {action}{others}"));
     }
 
+    /// Handles a lease that expired before this process could react.
+    fn handle_expiry(&mut self) {
+        self.kill_within(Duration::ZERO);
+        let reason = match (self.job.lease, self.job.max_hold) {
+            (Some(_), _) => "--lease ran out",
+            (_, Some(_)) => "--max-hold ran out or it was not renewed",
+            (None, None) => "it was not renewed",
+        };
+        let name = self.lease().name();
+        // Blocking is safe, because the reaper does the killing.
+        report(&format!(
+            "lock {name:?} expired because {reason} while leasehold was suspended or stalled; \
+             the command's processes were killed"
+        ));
+    }
+
     fn expiry_message(&self) -> String {
         let reason = match (self.job.lease, self.job.max_hold) {
             (Some(_), _) => "--lease is running out",
@@ -272,9 +310,13 @@ fn margin(job: &Job) -> Duration {
     if job.on_lost == OnLost::Ignore {
         return Duration::ZERO;
     }
-    let ttl = job.ttl.unwrap_or(DEFAULT_TTL);
-    let renewed = job.max_hold.map_or(ttl, |max| max.min(ttl));
-    let lease = job.lease.unwrap_or(renewed);
+    let lease = lease_duration(job);
     let min = (lease / 10).min(Duration::from_secs(3));
     job.kill_after.clamp(min, lease / 3)
+}
+
+fn lease_duration(job: &Job) -> Duration {
+    let ttl = job.ttl.unwrap_or(DEFAULT_TTL);
+    let renewed = job.max_hold.map_or(ttl, |max| max.min(ttl));
+    job.lease.unwrap_or(renewed)
 }

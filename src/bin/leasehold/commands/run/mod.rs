@@ -23,6 +23,7 @@ use crate::output::info::{age, summary};
 use crate::output::term::{in_background, report, report_in_background};
 use crate::output::text::escape;
 use crate::schedule;
+use crate::supervision::backstop::Backstop;
 use crate::supervision::command::Command;
 use crate::supervision::descendants::Group;
 use crate::supervision::signals::{Origin, Signals, reraise_keyboard_signal};
@@ -69,10 +70,11 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     };
     let lease = guard.lease().clone();
     let is_once = mode.kind() == Kind::Job;
-    let process = match command.spawn(&variables(&lease, mode)) {
+    let backstop = || Backstop::at_expiry(guard.leases(), job, mode.kind());
+    let process = match command.spawn(&variables(&lease, mode), backstop) {
         Ok(process) => process,
         // A command that is missing from cron's PATH must appear in the history.
-        Err(failure) if is_once => {
+        Err(failure) if is_once && failure.code != LOST => {
             release(guard, &client, job, &signals, failure.code);
             return Err(failure);
         }
