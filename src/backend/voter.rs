@@ -134,6 +134,7 @@ impl Voter {
                 *state = state.after(&result, may_queue);
             } else if pending.after(&result, may_queue) != OwnerState::Refused {
                 // The cleanup did not fit into the backlog, so it may have overtaken this request.
+                // No holder counts on this vote, because an owner ID ends with its cleanup.
                 background.submit(Cleanup::Rollback(Rollback { keys, owner }), None);
             }
             report(result);
