@@ -191,7 +191,7 @@ pub(crate) struct Job {
     /// Grace period between SIGTERM and SIGKILL when the lock is lost
     ///
     /// After a forwarded signal or a failed job, this applies to processes that outlive the
-    /// command.
+    /// command. There is no grace period if the lease expires while leasehold is suspended.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5s")]
     pub(crate) kill_after: Duration,
 }

@@ -31,7 +31,7 @@ pub(crate) struct Backstop {
 
 /// When the descendants of a command that has exited may keep running without the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Spare {
+pub(crate) enum Spare {
     AfterExit,
     AfterSuccess,
     Never,
@@ -40,7 +40,7 @@ pub(super) enum Spare {
 impl Spare {
     /// A command that exits by itself may leave a daemon behind. A failed job may not, because its
     /// retry would run beside it.
-    pub(super) fn for_kind(kind: Kind) -> Self {
+    pub(crate) fn for_kind(kind: Kind) -> Self {
         if kind == Kind::Job {
             Self::AfterSuccess
         } else {
@@ -59,7 +59,7 @@ impl Spare {
 
 impl Backstop {
     /// Returns `None` if the command may outlive the leases.
-    pub(crate) fn at_expiry(leases: [&Lease; 2], job: &Job, kind: Kind) -> Option<Self> {
+    pub(crate) fn at_expiry(leases: [&Lease; 2], job: &Job, spare: Spare) -> Option<Self> {
         if job.on_lost == OnLost::Ignore {
             return None;
         }
@@ -67,7 +67,7 @@ impl Backstop {
         let now = boot_time();
         Some(Self {
             deadline: now + leases[0].remaining().min(leases[1].remaining()),
-            spare: Spare::for_kind(kind),
+            spare,
         })
     }
 

@@ -10,6 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
+use std::time::Duration;
 
 use leasehold::crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError, never, unbounded};
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -32,7 +33,7 @@ pub(super) struct Reaper {
     group: Group,
     /// This process, if it would inherit the reaper's children and has no others.
     heir: Option<Pid>,
-    /// The latest backstop, unless the command may outlive the lease.
+    /// The backstop that was sent last, unless the command may outlive the lease.
     backstop: Option<Backstop>,
 }
 
@@ -112,10 +113,12 @@ impl Reaper {
     }
 
     fn replace_backstop(&mut self, backstop: Backstop) {
-        if self.backstop.is_some_and(|current| current != backstop) {
+        // A message this short is sent whole or not at all. Only a reaper that has been stopped for
+        // hundreds of renewals has a full socket, and it may then act on an old deadline.
+        if self.backstop.is_some_and(|current| current != backstop)
+            && send(&self.socket, &backstop).is_ok()
+        {
             self.backstop = Some(backstop);
-            // A message this short is sent whole or not at all.
-            let _ = send(&self.socket, &backstop);
         }
     }
 }
@@ -213,19 +216,21 @@ impl Process {
         self.reaper.replace_backstop(backstop);
     }
 
-    /// If the backstop is due, waits briefly for the reaper's next event. Returns whether one came.
-    pub(super) fn catch_up(&mut self) -> bool {
-        let is_due = self.reaper.backstop.is_some_and(Backstop::is_due);
-        if !is_due || self.reaper_state != ReaperState::HasChildren {
+    /// Waits for an event that is still on its way after a suspension, and returns whether the
+    /// state has changed. Waits for longer than `timeout` if the backstop is due.
+    pub(super) fn catch_up(&mut self, timeout: Duration) -> bool {
+        if self.reaper_state != ReaperState::HasChildren {
             return false;
         }
-        match self.reaper.events.recv_timeout(KILL_TIMEOUT) {
-            Err(RecvTimeoutError::Timeout) => false,
-            event => {
-                self.update(event.ok());
-                true
-            }
+        let is_due = self.reaper.backstop.is_some_and(Backstop::is_due);
+        let timeout = if is_due { KILL_TIMEOUT } else { timeout };
+        match self.reaper.events.recv_timeout(timeout) {
+            // The reaper is suspended too.
+            Err(RecvTimeoutError::Timeout) if is_due => self.has_expired = true,
+            Err(RecvTimeoutError::Timeout) => return false,
+            event => self.update(event.ok()),
         }
+        true
     }
 
     pub(super) fn update(&mut self, event: Option<Event>) {

@@ -46,7 +46,8 @@ pub(super) struct Request {
     pub(super) backstop: Option<Backstop>,
 }
 
-/// The reaper sends either `Failed`, or `Spawned`, `Exited` and `Childless` in order.
+/// The reaper sends `Spawned`, `Exited` and `Childless` in order, and may add `Expired` at any
+/// point after `Spawned`. If it does not spawn the command, it sends only `Failed` or `Expired`.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Event {
     Failed {

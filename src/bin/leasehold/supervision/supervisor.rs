@@ -18,6 +18,8 @@ use crate::output::duration::rounded;
 use crate::output::term::{report, report_in_background};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
+/// How long the other threads get to catch up before an expiring lease terminates the command.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(crate) enum Outcome {
     Exited(ExitStatus),
@@ -94,9 +96,10 @@ impl Supervisor<'_> {
                 }
                 self.terminate_survivors();
             }
-            if !self.is_lost && self.lease().check_for(self.margin).is_err() {
-                // After a suspension, only the reaper knows whether the command exited in time.
-                if self.process.catch_up() {
+            if !self.is_lost && self.is_expiring() {
+                // After a suspension, the command's exit or a renewal may be about to arrive.
+                let timeout = CATCH_UP_TIMEOUT.min(self.lease().remaining() / 10);
+                if self.process.catch_up(timeout) || !self.is_expiring() {
                     continue;
                 }
                 self.is_lost = true;
@@ -128,6 +131,10 @@ impl Supervisor<'_> {
         }
     }
 
+    fn is_expiring(&self) -> bool {
+        self.lease().check_for(self.margin).is_err()
+    }
+
     fn spare(&self) -> Spare {
         if self.state == State::Running {
             Spare::for_kind(self.kind)
@@ -138,10 +145,7 @@ impl Supervisor<'_> {
 
     /// Tells the reaper about any renewal, and about a termination that has started.
     fn extend_backstop(&mut self) {
-        let mut backstop = Backstop::at_expiry(self.leases, self.job, self.kind);
-        if let Some(backstop) = &mut backstop {
-            backstop.spare = self.spare();
-        }
+        let backstop = Backstop::at_expiry(self.leases, self.job, self.spare());
         self.process.extend_backstop(backstop);
     }
 
@@ -258,13 +262,7 @@ impl Supervisor<'_> {
             }
             OnLost::Ignore => "the command continues without the lock",
         };
-        let descendants = &self.process.descendants;
-        let is_command_only = descendants.root.is_none() && descendants.group.is_none();
-        let others = if is_command_only && self.state != State::Running {
-            ", but its child processes may keep running"
-        } else {
-            ""
-        };
+        let others = self.warning_about_children();
         let message = match loss {
             Some(loss) => describe(&loss),
             None => self.expiry_message(),
@@ -272,19 +270,30 @@ impl Supervisor<'_> {
         report_in_background(format!("{message}; {action}{others}"));
     }
 
+    fn warning_about_children(&self) -> &'static str {
+        let descendants = &self.process.descendants;
+        let is_command_only = descendants.root.is_none() && descendants.group.is_none();
+        if is_command_only && self.state != State::Running {
+            ", but its child processes may keep running"
+        } else {
+            ""
+        }
+    }
+
     /// Handles a lease that expired before this process could react.
     fn handle_expiry(&mut self) {
+        self.process.descendants.signal_all(Signal::KILL);
         self.kill_within(Duration::ZERO);
         let reason = match (self.job.lease, self.job.max_hold) {
             (Some(_), _) => "--lease ran out",
             (_, Some(_)) => "--max-hold ran out or it was not renewed",
             (None, None) => "it was not renewed",
         };
-        let name = self.lease().name();
-        // Blocking is safe, because the reaper does the killing.
+        let (name, others) = (self.lease().name(), self.warning_about_children());
+        // Blocking is safe, because SIGKILL has been sent.
         report(&format!(
             "lock {name:?} expired because {reason} while leasehold was suspended or stalled; \
-             the command's processes were killed"
+             sent SIGKILL to the command{others}"
         ));
     }
 

@@ -23,7 +23,7 @@ use crate::output::info::{age, summary};
 use crate::output::term::{in_background, report, report_in_background};
 use crate::output::text::escape;
 use crate::schedule;
-use crate::supervision::backstop::Backstop;
+use crate::supervision::backstop::{Backstop, Spare};
 use crate::supervision::command::Command;
 use crate::supervision::descendants::Group;
 use crate::supervision::signals::{Origin, Signals, reraise_keyboard_signal};
@@ -70,7 +70,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     };
     let lease = guard.lease().clone();
     let is_once = mode.kind() == Kind::Job;
-    let backstop = || Backstop::at_expiry(guard.leases(), job, mode.kind());
+    let backstop = || Backstop::at_expiry(guard.leases(), job, Spare::for_kind(mode.kind()));
     let process = match command.spawn(&variables(&lease, mode), backstop) {
         Ok(process) => process,
         // A command that is missing from cron's PATH must appear in the history.
