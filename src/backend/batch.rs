@@ -198,9 +198,10 @@ impl Pipeliner {
     }
 }
 
-/// Returns the budget of the most urgent entry, which needs time for another attempt if the
-/// connection is dead. A lease that is about to expire must not fail the others, so they get at
-/// least `floor`.
+/// Returns the time limit for sending a batch.
+///
+/// The most urgent entry sets the limit, so that it can still retry if the connection is dead. The
+/// limit is raised toward `floor`, so that one nearly expired lease does not fail the whole batch.
 fn shared_budget(budgets: impl Iterator<Item = Budget> + Clone, floor: Duration) -> Option<Budget> {
     let longest = budgets.clone().map(Budget::round_trip).max()?;
     let urgent = budgets.min_by_key(|budget| budget.round_trip())?;

@@ -22,7 +22,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Starts `wait`, within the limits of the client and the lock.
+    /// Starts a call, deriving its deadline from `wait`, the client's settings and the lease.
     pub(super) fn start(wait: &Wait, settings: &Settings, lease: LeasePolicy) -> Self {
         let now = Instant::now();
         let mut deadline = Deadline::unlimited(now, lease.max_outage());

@@ -164,7 +164,7 @@ impl LocalQueues {
 }
 
 impl Turn {
-    /// Returns the turn of a thread that has no local queue to wait in.
+    /// Creates a turn for a thread that bypasses the local queue.
     pub(super) fn unqueued() -> Self {
         Self {
             head: None,

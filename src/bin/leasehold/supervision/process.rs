@@ -146,7 +146,7 @@ pub(crate) struct Process {
     pub(super) descendants: Descendants,
     /// Set once the command has exited.
     pub(super) status: Option<ExitStatus>,
-    /// Whether the reaper has enforced the backstop.
+    /// Whether the backstop fell due while processes that needed the lock were still running.
     pub(super) has_expired: bool,
 }
 
