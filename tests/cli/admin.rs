@@ -9,7 +9,7 @@ fn show_describes_every_lock_with_the_name(cli: Cli) -> TestResult {
     assert_eq!(cli.json("show job")[0]["state"], "free");
     let mut holder = cli.spawn("run job -- sh -c 'echo $LEASEHOLD_FENCING_TOKEN; read line'");
     let token = holder.stdout.expect("\n");
-    assert_contains(&cli.ok("show job"), &["sh@", &token, "mutex"]);
+    assert_contains_all(&cli.ok("show job"), &["sh@", &token, "mutex"]);
 
     let _permit = cli.client.semaphore("job", 2).acquire()?;
     let locks = cli.json("show job");
@@ -45,7 +45,7 @@ fn show_lists_holders_and_waiters_in_order(cli: Cli) {
 #[rstest]
 fn foreign_lock_is_described_before_it_is_revoked(cli: Cli) {
     cli.redis("SET session logged-in PX 60000");
-    assert_contains(&cli.ok("show session"), &["foreign", "expires in"]);
+    assert_contains_all(&cli.ok("show session"), &["foreign", "expires in"]);
     cli.fails("unlock --force --kind mutex session", 64, "logged-in");
     assert_eq!(cli.server.query::<String>("GET session"), "logged-in");
 }
@@ -63,7 +63,7 @@ fn shared_value_is_unlocked_without_deleting_or_showing_its_data(cli: Cli) -> Te
         token.clear();
         assert_eq!(cli.json("list")[0]["kind"], "shared_value");
         assert!(!cli.ok("show token").contains("s3cret"));
-        assert_contains(
+        assert_contains_all(
             &cli.ok("unlock --force --yes token"),
             &["shared-value revoked"],
         );
@@ -100,9 +100,9 @@ fn unlock_requires_confirmation_and_names_the_holder(cli: Cli) {
     cli.fails("unlock --force job", 64, "--yes");
     assert!(cli.is_locked());
     let pid = format!("/{}/", process::id());
-    assert_contains(&cli.ok("unlock --force --yes job"), &["revoked", &pid]);
+    assert_contains_all(&cli.ok("unlock --force --yes job"), &["revoked", &pid]);
     assert!(guard.unlock().unwrap_err().is_lost());
-    assert_contains(&cli.ok("unlock --force --yes job"), &["not locked"]);
+    assert_contains_all(&cli.ok("unlock --force --yes job"), &["not locked"]);
 }
 
 #[rstest]
@@ -152,7 +152,7 @@ fn doctor_fails_on_unsafe_configuration(cli: Cli) -> TestResult {
 #[rstest]
 fn end_quarantine_lets_a_new_server_grant_locks(cli: Cli) {
     let run = "run -n --restart-quarantine --max-ttl 30s job -- true";
-    assert_contains(
+    assert_contains_all(
         &cli.fails(run, 69, "restart quarantine"),
         &["end-quarantine"],
     );
@@ -184,7 +184,7 @@ fn install_docs_writes_completions_and_man_pages(cli: Cli) {
     assert!(read("bash-completion/completions/leasehold.bash").contains("hold-at-least"));
     for page in ["leasehold", "leasehold-run", "leasehold-once"] {
         let text = read(&format!("man/man1/{page}.1"));
-        assert_contains(&text, &["EXIT STATUS", "ENVIRONMENT", "EXAMPLES"]);
+        assert_contains_all(&text, &["EXIT STATUS", "ENVIRONMENT", "EXAMPLES"]);
     }
-    assert_contains(&read("man/man1/leasehold-once.1"), &[".SH SCHEDULES"]);
+    assert_contains_all(&read("man/man1/leasehold-once.1"), &[".SH SCHEDULES"]);
 }

@@ -25,7 +25,7 @@ fn timeout_flag_outlasts_a_stall(mut cli: Cli, #[case] flag: &str, #[case] prefi
 fn label_flag_overrides_its_variable(mut cli: Cli, #[case] args: &str, #[case] label: &str) {
     cli.set("LEASEHOLD_LABEL", "nightly");
     let _holder = cli.hold(args);
-    assert_contains(&cli.ok("show job"), &[label]);
+    assert_contains_all(&cli.ok("show job"), &[label]);
 }
 
 #[rstest]
@@ -88,7 +88,7 @@ fn help_names_variables_without_their_values(cli: Cli) {
                  IO_TIMEOUT LABEL NAMESPACE MIN_REPLICAS RESTART_QUARANTINE MAX_TTL";
     for variable in names.split(' ').map(|name| format!("LEASEHOLD_{name}")) {
         let mut help = cli.sh(&format!("{variable}=secret leasehold --help >&2"));
-        assert_contains(&stderr(help.finish()), &[&variable]);
+        assert_contains_all(&stderr(help.finish()), &[&variable]);
     }
 }
 
@@ -98,7 +98,7 @@ fn password_in_the_url_is_never_logged(mut cli: Cli) {
     let url = cli.server.url();
     cli.set("LEASEHOLD_URL", url.replace("//", "//:secret@"));
     let log = stderr(cli.run("run --verbose job -- true").success());
-    assert_contains(&log, &["token"]);
+    assert_contains_all(&log, &["token"]);
     cli.set("LEASEHOLD_URL", url.replace("//", "//:wrong-secret@"));
     cli.fails("run -n job -- true", 69, "password");
     cli.fails("show job", 69, "password");
@@ -135,7 +135,7 @@ fn job_survives_password_rotation(#[case] rotations: u32, #[case] reconnect: boo
             ttl > mem::replace(&mut previous, ttl)
         });
     }
-    assert_contains(&stderr(run.send("\n").finish().success()), &["job"]);
+    assert_contains_all(&stderr(run.send("\n").finish().success()), &["job"]);
     assert!(!exists(&mut admin, "job"));
 }
 
@@ -145,9 +145,9 @@ fn rejected_password_is_reported_on_renewal_and_on_acquire() {
     let mut run = cli.hold("run --ttl 6");
     cli.redis("ACL SETUSER job resetpass >other");
     cli.redis("CLIENT KILL USER job");
-    assert_contains(&stderr(run.finish().code(75)), &["WRONGPASS"]);
+    assert_contains_all(&stderr(run.finish().code(75)), &["WRONGPASS"]);
     let run = cli.run("run --verbose job -- echo ran");
-    assert_contains(&stderr(run.code(69).stdout("")), &["WRONGPASS"]);
+    assert_contains_all(&stderr(run.code(69).stdout("")), &["WRONGPASS"]);
 }
 
 /// Writes `ca.crt`, `ca.key`, `client.crt` and `client.key`.

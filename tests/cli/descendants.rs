@@ -185,7 +185,7 @@ fn suspended_cli_leaves_no_descendants(
     wait_until_killed(&cli);
     run.signal(Signal::CONT).stderr.expect(reason);
     let log = stderr(run.finish().code(75));
-    assert_contains(&log, &["\"job\" expired", "suspended", "SIGKILL"]);
+    assert_contains_all(&log, &["\"job\" expired", "suspended", "SIGKILL"]);
     assert_eq!(log.lines().count(), 1, "{log}");
     assert_eq!(cli.ok("once job -- echo ran"), "ran\n");
 }

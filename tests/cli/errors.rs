@@ -71,7 +71,7 @@ fn time_of_day_as_a_schedule_is_shown_with_a_valid_example(cli: Cli) {
     for value in ["03:00", "3:00", "03:00:00", "daily 03:00", "@dayly"] {
         let once = format!("once --schedule '{value}' job -- true");
         let error = cli.fails(&once, 64, &format!("invalid value '{value}'"));
-        assert_contains(&error, &["such as '0 3 * * *'"]);
+        assert_contains_all(&error, &["such as '0 3 * * *'"]);
     }
     for value in ["1000:123456", "03:00secret", "03:00 user:secret"] {
         let once = format!("once --schedule '{value}' job -- true");
@@ -238,7 +238,7 @@ fn thread_limit_is_reported_without_a_panic(mut cli: Cli) {
         let (error, succeeded) = (stderr(run.finish()), run.wait().success());
         assert!(!error.contains("panicked"), "{error}");
         if !succeeded {
-            assert_contains(&stderr(run.finish().code(69)), &["thread", "os error"]);
+            assert_contains_all(&stderr(run.finish().code(69)), &["thread", "os error"]);
         }
         succeeded
     });

@@ -51,7 +51,7 @@ fn hold_at_least_includes_the_wait_for_readers_as_documented(cli: Cli) {
     drop(reader);
     run.send("\n").finish().success();
     assert!(!cli.is_locked());
-    assert_contains(&cli.ok("run --help"), &["waiting for --shared holders"]);
+    assert_contains_all(&cli.ok("run --help"), &["waiting for --shared holders"]);
 }
 
 #[rstest]

@@ -147,7 +147,7 @@ pub(crate) fn stderr(run: Assert) -> String {
 }
 
 #[track_caller]
-pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
+pub(crate) fn assert_contains_all(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "no {part:?} in: {text}");
     }

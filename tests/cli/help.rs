@@ -57,7 +57,7 @@ fn help_wraps_to_a_narrow_terminal(cli: Cli) {
     let mut shell = cli.terminal("stty cols 60 rows 24; NO_COLOR=1 leasehold run --help");
     let output = shell.finish().success();
     let help = String::from_utf8_lossy(&output.get_output().stdout);
-    assert_contains(&help, &["--hold-at-least"]);
+    assert_contains_all(&help, &["--hold-at-least"]);
     for line in help.lines() {
         assert!(line.chars().count() <= 60, "{line}");
     }
@@ -86,7 +86,7 @@ fn connection_options_are_listed_once_and_accepted_everywhere(cli: Cli) {
                 assert!(!help.contains("--url"), "{help}");
             } else {
                 assert_eq!(connection_options(&help), ["--url"], "{help}");
-                assert_contains(&help, &["'leasehold --help'"]);
+                assert_contains_all(&help, &["'leasehold --help'"]);
             }
         }
     }
@@ -131,6 +131,6 @@ fn main_man_page_describes_every_connection_option(cli: Cli) {
     let page = fs::read_to_string(cli.path("man/man1/leasehold.1")).unwrap();
     let page = page.replace(r"\-", "-");
     let help = cli.ok("--help");
-    assert_contains(&page, &connection_options(&help));
-    assert_contains(&page, &["Cluster seed nodes", "LEASEHOLD_NAMESPACE"]);
+    assert_contains_all(&page, &connection_options(&help));
+    assert_contains_all(&page, &["Cluster seed nodes", "LEASEHOLD_NAMESPACE"]);
 }

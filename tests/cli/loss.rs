@@ -28,7 +28,7 @@ fn partition_causes_sigterm_and_sigkill_before_the_lease_expires() {
     eventually("the command is killed", is_dead);
     assert!(cli.is_locked());
     let log = stderr(run.finish().code(75));
-    assert_contains(&log, &["could not be renewed", "SIGTERM"]);
+    assert_contains_all(&log, &["could not be renewed", "SIGTERM"]);
 }
 
 #[rstest]
@@ -36,7 +36,7 @@ fn revocation_terminates_the_command(cli: Cli) {
     let mut run = cli.start("run --ttl 6", &exit_on_sigterm());
     assert!(cli.mutex().force_unlock().unwrap());
     let log = stderr(run.finish().code(75).stdout("up\nsignaled\n"));
-    assert_contains(&log, &["\"job\"", "no longer has its lease"]);
+    assert_contains_all(&log, &["\"job\"", "no longer has its lease"]);
 }
 
 #[rstest]
@@ -108,7 +108,7 @@ fn eviction_is_diagnosed(cli: Cli, #[case] args: &str, #[case] input: &str) {
     eventually("the lock is evicted", is_evicted);
     cli.redis("CONFIG SET maxmemory 0");
     let log = stderr(run.send(input).finish().code(75));
-    assert_contains(&log, &["evict", "'leasehold doctor'"]);
+    assert_contains_all(&log, &["evict", "'leasehold doctor'"]);
 }
 
 #[rstest]

@@ -50,7 +50,7 @@ fn job_is_busy_while_running_and_then_skipped_until_forgotten(cli: Cli) {
     cli.run(second).code(1);
     first.send("\n").finish().success();
     cli.ok(second);
-    assert_contains(&cli.ok("show job"), &["state         ok"]);
+    assert_contains_all(&cli.ok("show job"), &["state         ok"]);
     cli.ok("forget job");
     cli.run(second).code(9);
 }
@@ -67,7 +67,7 @@ fn old_completion_is_reported_without_keep(cli: Cli) {
     backdate.arg(key).arg("owner").arg(attempt);
     backdate.exec(&mut cli.server.connection()).unwrap();
     let warning = stderr(cli.run("once job -- false").success());
-    assert_contains(&warning, &["1day", "--schedule"]);
+    assert_contains_all(&warning, &["1day", "--schedule"]);
     cli.run("once --keep 7d job -- false").success().stderr("");
 }
 
@@ -101,7 +101,7 @@ fn history_and_show_report_attempts(cli: Cli) {
     assert_eq!(cli.json("history job"), json!([]));
     cli.run("once job -- /no/such/program").code(127);
     cli.run("once job -c 'exit 3'").code(3);
-    assert_contains(&cli.ok("show job"), &["last attempt  failed (exit code 3)"]);
+    assert_contains_all(&cli.ok("show job"), &["last attempt  failed (exit code 3)"]);
     assert_eq!(cli.json("show job")[0]["job"]["state"], "failed");
 
     cli.ok("once job -- sleep 0.1");
@@ -147,7 +147,7 @@ fn skipped_call_warns_if_it_started_long_after_its_occurrence(mut cli: Cli) {
     cli.set("TZ", zone_at_hour(4));
     cli.run(once).success().stdout("ran\n").stderr("");
     let warning = cli.fails(once, 0, "skipped");
-    assert_contains(&warning, &["started 1h", "--schedule", "time zone"]);
+    assert_contains_all(&warning, &["started 1h", "--schedule", "time zone"]);
 
     // A standby that starts on time stays silent, so that cron sends no mail.
     cli.set("TZ", zone_at_hour(3));
@@ -163,7 +163,7 @@ fn omitting_the_schedule_after_a_failed_night_is_an_error(mut cli: Cli) {
     cli.run("once --schedule '0 3 * * *' job -- false").code(1);
     for flags in ["", "--keep 1h", "-n"] {
         let error = cli.fails(&format!("once {flags} job -- echo ran"), 64, "--schedule");
-        assert_contains(&error, &["'leasehold forget'"]);
+        assert_contains_all(&error, &["'leasehold forget'"]);
     }
     cli.ok("forget job");
     assert_eq!(cli.ok("once job -- echo ran"), "ran\n");
@@ -173,7 +173,7 @@ fn omitting_the_schedule_after_a_failed_night_is_an_error(mut cli: Cli) {
 fn timezone_flag_overrides_local_time(mut cli: Cli) {
     cli.set("TZ", "EST5");
     let once = "once --schedule @daily --timezone Asia/Kolkata job -c 'echo $LEASEHOLD_OCCURRENCE'";
-    assert_contains(&cli.ok(once), &["T18:30:00Z\n"]);
+    assert_contains_all(&cli.ok(once), &["T18:30:00Z\n"]);
 }
 
 /// See woodpecker#6688.
@@ -203,7 +203,7 @@ fn time_zone_missing_from_tzdata_is_found(mut cli: Cli) {
     cli.set("TZ", "Asia/Calcutta");
     for args in ["--timezone Asia/Calcutta a", "b"] {
         let once = format!("once --schedule @daily {args} -c 'echo $LEASEHOLD_OCCURRENCE'");
-        assert_contains(&cli.ok(&once), &["T18:30:00Z"]);
+        assert_contains_all(&cli.ok(&once), &["T18:30:00Z"]);
     }
 }
 

@@ -171,7 +171,7 @@ fn unconfirmed_completion_is_reported(
         run.signal(signal);
     }
     let log = stderr(run.finish().success());
-    assert_contains(&log, &["another host may run it again"]);
+    assert_contains_all(&log, &["another host may run it again"]);
 }
 
 #[rstest]
@@ -188,7 +188,7 @@ fn restart_quarantine_is_reported_without_repetition(mut cli: Cli) {
     }
 
     let mut waiter = cli.spawn("run job -- true");
-    assert_contains(&waiter.stderr.expect("; retrying\n"), &["end-quarantine"]);
+    assert_contains_all(&waiter.stderr.expect("; retrying\n"), &["end-quarantine"]);
     cli.ok("end-quarantine --yes");
     waiter.finish().success();
 }

@@ -23,10 +23,10 @@ fn jobs(cli: &Cli, args: &str, code: i32) -> Value {
 fn assert_state(cli: &Cli, state: &str, code: i32) -> Value {
     let status = jobs(cli, "job", code)[0].take();
     assert_eq!(status["state"], state);
-    assert_contains(&output(cli, "job", code), &[&format!("job   {state} ")]);
+    assert_contains_all(&output(cli, "job", code), &[&format!("job   {state} ")]);
     let shown = cli.ok("show job");
     let line = shown.lines().find(|line| line.starts_with("state"));
-    assert_contains(line.unwrap(), &[state]);
+    assert_contains_all(line.unwrap(), &[state]);
     assert_eq!(cli.json("show job")[0]["job"], status);
     status
 }
@@ -56,7 +56,7 @@ fn follows_a_job_from_its_first_failure_until_it_is_forgotten(mut cli: Cli) {
     cli.fails("once job -- true", 64, "has a schedule");
     let occurrence = failed["last_attempt"]["occurrence"].as_f64().unwrap();
     assert_eq!(failed["next_occurrence"], occurrence + 86_400.0);
-    assert_contains(&output(&cli, "", 2), &["never", "failed (exit code 9)"]);
+    assert_contains_all(&output(&cli, "", 2), &["never", "failed (exit code 9)"]);
     let ttl: u64 = cli.server.query("TTL {job}:lh:job:history");
     assert!(ttl > 365 * 86_400);
     cli.ok("forget job");
@@ -100,7 +100,7 @@ fn job_that_hangs_is_overdue_and_still_running(cli: Cli) {
     let _hung = cli.hold("once --every 1s");
     cli.fails("once --every 1s job -- true", 75, "still running");
     let table = output(&cli, "--grace 0", 2);
-    assert_contains(&table, &["overdue (still running)"]);
+    assert_contains_all(&table, &["overdue (still running)"]);
 }
 
 #[rstest]
@@ -193,15 +193,17 @@ fn prometheus_output_has_every_state_and_escapes_names(cli: Cli) {
         &format!(r#"{metric}{{name="job"}} 0"#),
         &format!(r#"{metric}{{name="a\"b\\c\nd"}} {success}"#),
     ] {
-        assert_contains(&text, &[&format!("\n{line}\n")]);
+        assert_contains_all(&text, &[&format!("\n{line}\n")]);
     }
 }
 
 const GUIDE: &str = include_str!("../../src/guide/jobs.md");
 
 #[rstest]
-#[ignore = "requires promtool"]
 fn promtool_accepts_the_metrics_and_the_alerts_of_the_guide(cli: Cli) {
+    if !cli.sh("command -v promtool").wait().success() {
+        return skip("requires promtool");
+    }
     cli.write("metrics", metrics(&cli));
     let (_, rules) = GUIDE.split_once("```yaml\n").unwrap();
     cli.write("rules.yml", rules.split_once("```").unwrap().0);
@@ -218,6 +220,6 @@ fn crontab_entry_of_the_guide_prints_only_if_a_job_is_unhealthy(cli: Cli) {
     cli.run("once report -- false").code(1);
     let mail = cli.sh(entry.unwrap()).finish().code(2);
     let mail = String::from_utf8_lossy(&mail.get_output().stdout);
-    assert_contains(&mail, &["report  failed"]);
+    assert_contains_all(&mail, &["report  failed"]);
     assert!(!mail.contains("backup"), "{mail}");
 }

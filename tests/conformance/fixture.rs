@@ -13,7 +13,14 @@ pub(crate) use test_support::prelude::*;
 /// survives a stall of 1.5 s.
 pub(crate) const SHORT_TTL: Duration = ms(2400);
 
-// Redlock supports only mutexes.
+// Every lock type runs on a standalone server. A topology never sees the type, only its scripts and
+// keys, so the others run just the types that differ in a way that matters to them:
+//
+// - With replicas, `WAIT` follows a script. There are three sets: mutex, permits and job.
+// - Sentinel only finds the primary, which is the same for every type.
+// - On Cluster, all keys of a lock must share a slot. There are four layouts of keys.
+// - Redlock supports only mutexes. A `FairMutex` queues each thread on the nodes, whereas a `Mutex`
+//   queues one per client. Reentrancy never reaches a node.
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
@@ -25,31 +32,14 @@ pub(crate) const SHORT_TTL: Duration = ms(2400);
 #[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
 #[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
 #[case::replicated_mutex(Env::start::<Replicated>(LockType::Mutex))]
-#[case::replicated_reentrant_mutex(Env::start::<Replicated>(LockType::Reentrant))]
-#[case::replicated_fair_mutex(Env::start::<Replicated>(LockType::Fair))]
-#[case::replicated_rw_lock_write(Env::start::<Replicated>(LockType::Write))]
-#[case::replicated_rw_lock_read(Env::start::<Replicated>(LockType::Read))]
 #[case::replicated_job(Env::start::<Replicated>(LockType::Job))]
 #[case::replicated_semaphore(Env::start::<Replicated>(LockType::Permit))]
-#[case::replicated_semaphore_many(Env::start::<Replicated>(LockType::Permits))]
 #[case::sentinel_mutex(Env::start::<Sentinel>(LockType::Mutex))]
-#[case::sentinel_reentrant_mutex(Env::start::<Sentinel>(LockType::Reentrant))]
-#[case::sentinel_fair_mutex(Env::start::<Sentinel>(LockType::Fair))]
-#[case::sentinel_rw_lock_write(Env::start::<Sentinel>(LockType::Write))]
-#[case::sentinel_rw_lock_read(Env::start::<Sentinel>(LockType::Read))]
-#[case::sentinel_job(Env::start::<Sentinel>(LockType::Job))]
-#[case::sentinel_semaphore(Env::start::<Sentinel>(LockType::Permit))]
-#[case::sentinel_semaphore_many(Env::start::<Sentinel>(LockType::Permits))]
 #[case::cluster_mutex(Env::start::<Cluster>(LockType::Mutex))]
-#[case::cluster_reentrant_mutex(Env::start::<Cluster>(LockType::Reentrant))]
-#[case::cluster_fair_mutex(Env::start::<Cluster>(LockType::Fair))]
 #[case::cluster_rw_lock_write(Env::start::<Cluster>(LockType::Write))]
-#[case::cluster_rw_lock_read(Env::start::<Cluster>(LockType::Read))]
 #[case::cluster_job(Env::start::<Cluster>(LockType::Job))]
-#[case::cluster_semaphore(Env::start::<Cluster>(LockType::Permit))]
 #[case::cluster_semaphore_many(Env::start::<Cluster>(LockType::Permits))]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
-#[case::redlock_reentrant_mutex(Env::start::<Redlock>(LockType::Reentrant))]
 #[case::redlock_fair_mutex(Env::start::<Redlock>(LockType::Fair))]
 fn all_combinations(#[case] env: Env) {}
 
@@ -229,11 +219,4 @@ pub(crate) fn try_contend(lock: &AnyLock) -> Result<Lease> {
 
 pub(crate) fn contend_for(lock: &AnyLock, timeout: Duration) -> Result<Lease> {
     Contender::with(lock, AcquireMethod::For(timeout)).join()
-}
-
-#[track_caller]
-pub(crate) fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
-    let (elapsed, result) = timed(f);
-    assert!(elapsed < limit, "took {elapsed:?}");
-    result
 }

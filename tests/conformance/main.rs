@@ -1,7 +1,7 @@
 //! Behavior that every lock type must have on every topology.
 //!
 //! A test applies a template from [`fixture`], which runs it once per combination on fresh servers.
-//! Filter by topology, lock type or both: `cluster`, `fair_mutex`, `cluster_fair_mutex`. Each
+//! Filter by topology, lock type or both: `cluster`, `fair_mutex`, `cluster_job`. Each
 //! topology is minimal: one shard, one sentinel or one Redlock node. Failovers and other multi-node
 //! behavior belong in the `deployment` suite.
 

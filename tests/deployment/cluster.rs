@@ -29,7 +29,7 @@ fn locks_and_notifications_are_routed_by_slot() -> TestResult {
             let name = cluster.name_on(&format!("{kind:?}"), shard);
             let guard = kind.conflicting().of(&client, &name).lock().unwrap();
             assert_eq!(nodes_with(&cluster, &kind.key(&name)), [shard]);
-            let waiter = spawn_waiter(kind.of(&other, &name));
+            let waiter = enqueue_waiter(kind.of(&other, &name));
             eventually("it subscribes", || cluster.nodes.iter().any(has_channel));
             let attempt = move |r: &_| kind.matches_script("acquire", &name, r);
             let release = || drop(assert_handoff(guard, waiter).unwrap());
@@ -48,7 +48,7 @@ fn holders_and_waiters_survive_a_shard_failover() -> TestResult {
     let name = cluster.name_on("job", 1);
     let guard = LockType::Mutex.of(&holder, &name).lock()?;
     let writer = holder.rw_lock(&name).write()?;
-    let waiter = spawn_waiter(LockType::Mutex.of(&other, &name));
+    let waiter = enqueue_waiter(LockType::Mutex.of(&other, &name));
     let mut primary = cluster.nodes[1].connection();
     query::<()>(&mut primary, &format!("SET {{{name}}}probe 1"));
     assert_eq!(query::<u8>(&mut primary, "WAIT 1 20000"), 1);

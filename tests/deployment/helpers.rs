@@ -60,7 +60,7 @@ pub(crate) fn probe(client: &Client, name: &str) -> Result<()> {
 
 /// Returns once a thread is queued for `lock`. It will acquire, verify and release the lock.
 #[track_caller]
-pub(crate) fn spawn_waiter(lock: AnyLock) -> JoinHandle<Result<Lease>> {
+pub(crate) fn enqueue_waiter(lock: AnyLock) -> JoinHandle<Result<Lease>> {
     let observer = lock.clone();
     let waiter = thread::spawn(move || {
         let guard = lock.lock()?;
@@ -87,7 +87,7 @@ pub(crate) fn assert_handoff(guard: AnyGuard, waiter: JoinHandle<Result<Lease>>)
 pub(crate) fn renew_and_hand_off(builder: ClientBuilder) -> TestResult {
     let holder = builder.clone().ttl(secs(6)).build()?;
     let guard = LockType::Mutex.of(&holder, "job").lock()?;
-    let waiter = spawn_waiter(LockType::Mutex.of(&builder.build()?, "job"));
+    let waiter = enqueue_waiter(LockType::Mutex.of(&builder.build()?, "job"));
     wait_for_renewals(&holder, 1);
     assert_handoff(guard, waiter)?;
     Ok(())

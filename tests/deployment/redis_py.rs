@@ -56,7 +56,7 @@ fn redis_py_excludes_leasehold() {
         assert_fails(mutex.try_lock(), ErrorKind::WouldBlock);
         let info = mutex.inspect()?;
         assert_eq!((info.state, info.is_locked()), (LockState::Foreign, true));
-        let waiter = spawn_waiter(mutex);
+        let waiter = enqueue_waiter(mutex);
         assert_eq!(peer.call("release"), "released");
         eventually_within(secs(10), "the waiter polls", || waiter.is_finished());
         Ok(join_thread(waiter).map(drop)?)

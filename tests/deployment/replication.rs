@@ -74,7 +74,7 @@ fn grant_is_rolled_back_if_its_confirmation_finds_no_lock() -> TestResult {
     let _guard = servers.node.direct_client().mutex("job").lock()?;
     // A hold limit rules out a blocked claim, so the grant comes from a poll.
     let lock = LockType::Mutex.of(&client, "job");
-    let waiter = spawn_waiter(lock.with_options(max_hold(secs(3600))));
+    let waiter = enqueue_waiter(lock.with_options(max_hold(secs(3600))));
     let not_held = inject_once(&servers.node, "renew", reply_with("+not_held"));
     servers.proxy().reset_counts();
     servers.node.query::<()>("DEL job");

@@ -46,7 +46,7 @@ fn holders_and_waiters_survive_a_failover(#[case] trigger: fn(&SentinelFixture))
     let (holder, other) = (fixture.builder().build()?, fixture.builder().build()?);
     let guard = LockType::Mutex.of(&holder, "job").lock()?;
     let reader = holder.rw_lock("table").read()?;
-    let waiter = spawn_waiter(LockType::Mutex.of(&other, "job"));
+    let waiter = enqueue_waiter(LockType::Mutex.of(&other, "job"));
     wait_for_sync(&fixture.servers[0]);
     trigger(&fixture);
     fixture.wait_for_failover();

@@ -74,7 +74,7 @@ fn holders_and_waiters_follow_the_slot() -> TestResult {
             let holder = slot.cluster.builder().ttl(secs(6)).build()?;
             let name = &slot.cluster.name_on(&format!("{kind:?}"), 0);
             let guard = kind.conflicting().of(&holder, name).lock()?;
-            let waiter = spawn_waiter(kind.of(&other, name));
+            let waiter = enqueue_waiter(kind.of(&other, name));
             Slot { name, ..slot }.migrate(kind, || ());
             wait_for_renewals(&holder, 2);
             let (elapsed, _) = timed(|| assert_handoff(guard, waiter).unwrap());

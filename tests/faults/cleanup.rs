@@ -77,7 +77,7 @@ fn flush_waits_for_background_releases() -> TestResult {
     let (redis, client) = setup();
     let outage = redis.proxy.always(is_release, DropRequest);
     assert_err(client.mutex("job").lock()?.unlock(), Unavailable);
-    assert!(!within(ms(100), || client.flush(ms(100))));
+    assert!(!roughly_within(ms(100), || client.flush(ms(100))));
     outage.remove();
     assert!(client.flush(TIMEOUT));
     assert!(!redis.exists("job"));
@@ -203,7 +203,7 @@ fn dropping_many_guards_costs_one_timeout(#[values(false, true)] renewing: bool)
         eventually("renewals fail", || client.metrics().renewal_failures > 2);
     }
     // One timeout for the renewal in flight, and one for the release.
-    within(2 * IO_TIMEOUT, || drop(guards));
+    roughly_within(2 * IO_TIMEOUT, || drop(guards));
     redis.proxy.black_hole(false);
     (0..50).for_each(|i| wait_until_free(&redis, &format!("job-{i}")));
     assert_eq!(client.metrics().lost, 0);
@@ -217,7 +217,7 @@ fn drop_during_an_unanswered_renewal_releases_the_lock() -> TestResult {
     let guard = client.mutex("job").lock()?;
     suspend(&client, LONG_TTL / 2);
     assert!(renewal.wait_hit(TIMEOUT));
-    within(IO_TIMEOUT, || drop(guard));
+    roughly_within(IO_TIMEOUT, || drop(guard));
     wait_until_free(&redis, "job");
     assert_eq!(client.metrics().lost, 0);
     Ok(())

@@ -83,7 +83,7 @@ fn waiter_that_cannot_subscribe_polls_faster() -> TestResult {
     let waiter = spawn_waiter(&redis.builder_as("app", "pw").build()?);
     assert!(polls.wait_hits(3, TIMEOUT));
     // A subscribed waiter polls about once per second.
-    assert!(within(secs(2), || polls.wait_hits(13, TIMEOUT)));
+    assert!(roughly_within(secs(2), || polls.wait_hits(13, TIMEOUT)));
     holder.unlock()?;
     Ok(join_thread(waiter)?)
 }

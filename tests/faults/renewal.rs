@@ -140,7 +140,7 @@ fn watchdog_waits_for_a_connection_but_not_past_the_deadline() -> TestResult {
     });
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
     let has_failed = || client.metrics().renewal_failures > 0;
-    within(secs(6), || eventually("a renewal fails", has_failed));
+    roughly_within(secs(6), || eventually("a renewal fails", has_failed));
     assert!(guard.lease().remaining() < ms(2500));
     stuck.remove();
     redis.proxy.disconnect_all();

@@ -29,13 +29,13 @@ fn assert_reported<T>(result: leasehold::Result<T>, kind: ErrorKind, port: u16) 
 fn assert_every_call_fails(client: &Client, kind: ErrorKind, port: u16) {
     let (mutex, limit) = (client.mutex("job"), ms(600));
     for result in [
-        within(limit, || mutex.try_lock().map(drop)),
-        within(limit, || mutex.inspect().map(drop)),
-        within(limit, || mutex.force_unlock().map(drop)),
+        roughly_within(limit, || mutex.try_lock().map(drop)),
+        roughly_within(limit, || mutex.inspect().map(drop)),
+        roughly_within(limit, || mutex.force_unlock().map(drop)),
     ] {
         assert_eq!(assert_reported(result, kind, port).name(), Some("job"));
     }
-    assert_reported(within(limit, || client.ping()), kind, port);
+    assert_reported(roughly_within(limit, || client.ping()), kind, port);
 }
 
 #[track_caller]
@@ -44,7 +44,7 @@ fn assert_unavailable(port: u16) {
     let builder = Client::builder().url(&url).connect_timeout(ms(300));
     let client = builder.io_timeout(ms(300)).build().unwrap();
     assert_every_call_fails(&client, Unavailable, port);
-    let result = within(ms(400), || client.mutex("job").try_lock_for(ms(400)));
+    let result = roughly_within(ms(400), || client.mutex("job").try_lock_for(ms(400)));
     assert_reported(result, Unavailable, port);
 }
 
@@ -86,7 +86,7 @@ fn bad_credentials_fail_immediately() -> TestResult {
         let url = format!("redis://{userinfo}127.0.0.1:{port}/");
         let client = client_with_long_timeouts(Client::builder().url(&url));
         assert_every_call_fails(&client, AccessDenied, port);
-        let result = within(ms(600), || client.mutex("job").lock());
+        let result = roughly_within(ms(600), || client.mutex("job").lock());
         assert_reported(result, AccessDenied, port);
         assert!(!format!("{client:?}").contains(PASSWORD), "{client:?}");
     }
@@ -259,6 +259,6 @@ fn waiter_is_dequeued_when_out_of_memory(#[case] kind: LockType) -> TestResult {
     token.cancel();
     assert_err(join_thread(waiter), Cancelled);
     // Sooner than the server would prune a dead waiter.
-    within(secs(1), || eventually("it leaves", || lock.waiters() == 0));
+    roughly_within(secs(1), || eventually("it leaves", || lock.waiters() == 0));
     Ok(())
 }

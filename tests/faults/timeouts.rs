@@ -43,7 +43,7 @@ impl Fault {
 
 /// Asserts that `try_lock_for` fails neither before nor long after its timeout.
 #[track_caller]
-fn assert_times_out(client: &Client, name: &str, timeout: Duration) -> Error {
+fn assert_fails_at_deadline(client: &Client, name: &str, timeout: Duration) -> Error {
     let (elapsed, result) = timed(|| client.mutex(name).try_lock_for(timeout));
     assert_in_time(elapsed, timeout, "try_lock_for");
     let error = result.unwrap_err();
@@ -53,7 +53,7 @@ fn assert_times_out(client: &Client, name: &str, timeout: Duration) -> Error {
 
 /// Injects `fault` once the client is queued, and returns the error that ends its wait.
 fn time_out_after(fault: Fault, redis: &ProxiedServer, client: Client) -> Error {
-    let waiter = thread::spawn(move || assert_times_out(&client, "job", LONG_WAIT));
+    let waiter = thread::spawn(move || assert_fails_at_deadline(&client, "job", LONG_WAIT));
     eventually("the waiter is queued", || queue_len(redis) > 0);
     fault.inject(redis);
     join_thread(waiter)
@@ -61,7 +61,7 @@ fn time_out_after(fault: Fault, redis: &ProxiedServer, client: Client) -> Error 
 
 #[track_caller]
 fn assert_single_deadline(builder: ClientBuilder) {
-    let error = assert_times_out(&client_with_long_timeouts(builder), "job", LONG_WAIT);
+    let error = assert_fails_at_deadline(&client_with_long_timeouts(builder), "job", LONG_WAIT);
     assert_eq!(error.kind(), Unavailable, "{error}");
 }
 
@@ -88,7 +88,7 @@ fn timeout_holds_despite_a_fault(#[case] fault: Fault, #[values(false, true)] mi
         time_out_after(fault, &redis, client);
     } else {
         fault.inject(&redis);
-        assert_times_out(&client, "job", SHORT_WAIT);
+        assert_fails_at_deadline(&client, "job", SHORT_WAIT);
     }
 }
 
@@ -101,7 +101,7 @@ fn timeout_holds_for_threads_that_share_a_connection(
     client.ping()?;
     fault.inject(&redis);
     for_each(["a", "a", "b"], |name| {
-        assert_times_out(&client, name, SHORT_WAIT);
+        assert_fails_at_deadline(&client, name, SHORT_WAIT);
     });
     redis.server.resume()?;
     redis.proxy.black_hole(false);
@@ -131,7 +131,7 @@ fn timeout_does_not_hide_the_first_error_of_an_outage() {
     redis.proxy.once(is_acquire, loading_error());
     redis.proxy.always(is_acquire, DropRequest);
     let client = client_with_long_timeouts(redis.builder());
-    let error = assert_times_out(&client, "job", LONG_WAIT);
+    let error = assert_fails_at_deadline(&client, "job", LONG_WAIT);
     assert!(error.to_string().contains("LOADING"), "{error}");
 }
 
@@ -141,7 +141,10 @@ fn unanswered_dequeue_is_not_an_outage() {
     set_foreign_lock(&mut redis.connection(), "job", LONG_TTL);
     let client = client_with_long_timeouts(redis.builder());
     let dequeue = redis.proxy.always(is_rollback, DropReply);
-    assert_eq!(assert_times_out(&client, "job", LONG_WAIT).kind(), TimedOut);
+    assert_eq!(
+        assert_fails_at_deadline(&client, "job", LONG_WAIT).kind(),
+        TimedOut
+    );
     assert!(dequeue.wait_hit(TIMEOUT));
 }
 
@@ -156,7 +159,7 @@ fn request_cut_short_after_a_local_wait_is_not_an_outage() -> TestResult {
         .lock()?;
     let acquire = redis.proxy.always(is_acquire, DropRequest);
     let clone = client.clone();
-    let waiter = thread::spawn(move || assert_times_out(&clone, "job", LONG_WAIT));
+    let waiter = thread::spawn(move || assert_fails_at_deadline(&clone, "job", LONG_WAIT));
     eventually("the waiter is queued", || queued(&client) == 1);
     guard.unlock()?;
     assert!(acquire.wait_hit(TIMEOUT));
@@ -262,7 +265,7 @@ fn only_an_explicit_timeout_outlasts_the_outage_limit() -> TestResult {
     let multi = thread::spawn(move || multi.try_lock_for(secs(60)).map(drop));
     // The limit is checked at each retry, and retries are up to a second apart.
     let lock = || timed(|| client.mutex("job").lock());
-    let (elapsed, result) = within(OUTAGE_LIMIT + secs(1), lock);
+    let (elapsed, result) = roughly_within(OUTAGE_LIMIT + secs(1), lock);
     assert!(elapsed >= OUTAGE_LIMIT, "{elapsed:?}");
     assert_err(result, Unavailable);
 
@@ -286,7 +289,7 @@ fn locally_queued_threads_reach_the_outage_limit_together() -> TestResult {
     eventually("all threads are queued", || queued(&client) == 10);
     redis.server.kill()?;
     assert_err(guard.unlock(), Unavailable);
-    for result in within(OUTAGE_LIMIT + secs(2), || waiters.map(join_thread)) {
+    for result in roughly_within(OUTAGE_LIMIT + secs(2), || waiters.map(join_thread)) {
         assert_err(result, Unavailable);
     }
     Ok(())
@@ -300,7 +303,7 @@ fn promotion_does_not_restart_the_outage_limit() {
     let mutex = client.mutex("job");
     let head = thread::spawn(move || mutex.try_lock_for(secs(4)).map(drop));
     assert!(outage.wait_hit(TIMEOUT));
-    let result = within(OUTAGE_LIMIT + secs(1), || client.mutex("job").lock());
+    let result = roughly_within(OUTAGE_LIMIT + secs(1), || client.mutex("job").lock());
     assert_err(result, Unavailable);
     assert_err(join_thread(head), Unavailable);
 }
@@ -319,7 +322,10 @@ fn locally_queued_thread_keeps_its_own_limit(#[case] wait: Wait, #[case] limit: 
     };
     let head = spawn(Wait::forever().through_outages());
     assert!(outage.wait_hits(4, TIMEOUT));
-    assert_err(within(limit, || join_thread(spawn(wait))), Unavailable);
+    assert_err(
+        roughly_within(limit, || join_thread(spawn(wait))),
+        Unavailable,
+    );
     token.cancel();
     assert_err(join_thread(head), Cancelled);
 }
@@ -334,7 +340,7 @@ fn cancellation_ends_a_wait_on_an_unresponsive_server() -> TestResult {
     redis.proxy.black_hole(true);
     token.cancel();
     // A request in flight may use its I/O timeout, and the dequeue another half second.
-    assert_err(within(ms(2500), || join_thread(waiter)), Cancelled);
+    assert_err(roughly_within(ms(2500), || join_thread(waiter)), Cancelled);
     redis.proxy.black_hole(false);
     eventually("the waiter is dequeued", || queue_len(&redis) == 0);
     Ok(())
@@ -353,7 +359,7 @@ fn downgrade_keeps_the_hold_limit(#[case] limit: LockOptions) -> TestResult {
     thread::sleep(secs(4));
     let reader = writer.downgrade()?;
     reader.check()?;
-    within(secs(4), || {
+    roughly_within(secs(4), || {
         wait_until_ended(reader.lease());
         eventually("the lease expires", || !lock.is_locked().unwrap());
     });

@@ -15,14 +15,6 @@ pub(crate) fn any_request(_: &Request) -> bool {
     true
 }
 
-/// Asserts that `f` returns within `limit`, with the tolerance of [`assert_in_time`].
-#[track_caller]
-pub(crate) fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
-    let (elapsed, result) = timed(f);
-    assert_in_time(elapsed.max(limit), limit, "upper bound");
-    result
-}
-
 /// Holds the mutex `job` on another thread, bypassing the proxy.
 pub(crate) fn hold_job(redis: &ProxiedServer) -> BackgroundHolder {
     let client = redis.direct_client_with_ttl(LONG_TTL);

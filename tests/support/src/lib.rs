@@ -20,6 +20,8 @@ mod time;
 mod tls;
 mod topology;
 
+use std::io::Write;
+
 pub use child::*;
 pub use cluster::*;
 pub use commands::*;
@@ -74,5 +76,8 @@ pub fn skip(reason: &str) {
         std::env::var_os("LEASEHOLD_CI").is_none(),
         "cannot skip in CI: {reason}"
     );
-    eprintln!("skipped: {reason}");
+    let thread = std::thread::current();
+    let line = format!("SKIPPED {}: {reason}\n", thread.name().unwrap_or("a test"));
+    // The test harness captures `eprintln!`, and discards the output of a test that passes.
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
 }

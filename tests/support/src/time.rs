@@ -56,6 +56,23 @@ pub fn timed<T>(f: impl FnOnce() -> T) -> (Duration, T) {
     (start.elapsed(), result)
 }
 
+/// Asserts that `f` returns in less than `limit`, which must leave room for a loaded machine.
+#[track_caller]
+pub fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
+    let (elapsed, result) = timed(f);
+    assert!(elapsed < limit, "took {elapsed:?}");
+    result
+}
+
+/// Asserts that `f` overruns `limit` by no more than [`assert_in_time`] tolerates. Use it for a
+/// limit that the library itself enforces.
+#[track_caller]
+pub fn roughly_within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
+    let (elapsed, result) = timed(f);
+    assert_in_time(elapsed.max(limit), limit, "upper bound");
+    result
+}
+
 /// Asserts that an operation took at least `limit`, and at most one second more plus any scheduler
 /// stalls. Call it right after measuring the operation with [`timed`].
 #[track_caller]
