@@ -14,8 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, thread};
 
-use leasehold::guard::MutexGuard;
-use leasehold::{Client, ErrorKind, Predecessor, redis};
+use leasehold::{Client, ErrorKind, MutexGuard, Predecessor, redis};
 use support::Setup;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

@@ -33,6 +33,7 @@
 //! - [`Job`] runs a [scheduled job](guide::jobs) on one of several hosts.
 //! - `SharedValue<T>` stores a value and updates it under a lock. It requires the `serde` feature.
 //!
+//! Each lock returns an RAII guard. [`MutexGuard`] documents the behavior that all guards share.
 //! [`Wait`] configures timeouts and cancellation, and [`LockOptions`] configures the lease. The
 //! [`guide`] covers deployment, error handling, monitoring and the design.
 //!
@@ -74,10 +75,6 @@
 //! [`LockInfo`]: inspect::LockInfo
 //! [`Finding`]: inspect::Finding
 //! [`Metrics`]: telemetry::Metrics
-//! [`MutexGuard::check`]: guard::MutexGuard::check
-//! [`MutexGuard::fencing_token`]: guard::MutexGuard::fencing_token
-//! [`MutexGuard::predecessor`]: guard::MutexGuard::predecessor
-//! [`MutexGuard::transaction`]: guard::MutexGuard::transaction
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -123,18 +120,6 @@ pub mod connection {
     pub use crate::error::NodeError;
 }
 
-pub mod guard {
-    //! The RAII guards that the locks return.
-    //!
-    //! Dropping a guard releases its lock. While it is alive, it provides the fencing token and
-    //! reports a lost lock. [`MutexGuard`] documents the behavior that all guards share.
-
-    pub use crate::sync::{
-        JobRun, MultiMutexGuard, MutexGuard, ReentrantMutexGuard, RwLockReadGuard,
-        RwLockWriteGuard, SemaphorePermit, Sendable,
-    };
-}
-
 pub mod inspect {
     //! Snapshots of locks, jobs and servers.
     //!
@@ -157,7 +142,11 @@ pub use options::LockOptions;
 pub use raw::{Lease, Predecessor};
 #[cfg(feature = "serde")]
 pub use sync::SharedValue;
-pub use sync::{FairMutex, Job, MultiMutex, Mutex, ReentrantMutex, RwLock, Semaphore};
+pub use sync::{
+    FairMutex, Job, JobRun, MultiMutex, MultiMutexGuard, Mutex, MutexGuard, ReentrantMutex,
+    ReentrantMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
+    Sendable,
+};
 pub use wait::{CancellationToken, Wait};
 
 pub use {crossbeam_channel, r2d2, redis};

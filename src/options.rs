@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use crate::error::{Error, Result};
 #[cfg(doc)]
-use crate::guard::MutexGuard;
-#[cfg(doc)]
 use crate::inspect::LockInfo;
 use crate::protocol::LockKind;
 #[cfg(doc)]
-use crate::{ClientBuilder, ErrorKind, Lease, Mutex, Semaphore};
+use crate::{ClientBuilder, ErrorKind, Lease, Mutex, MutexGuard, Semaphore};
 
 const MIN_DURATION: Duration = Duration::from_millis(50);
 pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -8,9 +8,8 @@ use std::env;
 use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
-use leasehold::guard::JobRun;
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{BusyAsNone, Client, Result, Wait, redis};
+use leasehold::{BusyAsNone, Client, JobRun, Result, Wait, redis};
 use rayon::prelude::*;
 
 const PARTITIONS: u64 = 32;

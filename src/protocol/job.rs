@@ -140,7 +140,7 @@ pub enum AttemptOutcome {
     Succeeded,
     /// The run returned an error, or ended without completing the job.
     Failed {
-        /// The code passed to [`JobRun::fail`](crate::guard::JobRun::fail), if that was called.
+        /// The code passed to [`JobRun::fail`](crate::JobRun::fail), if that was called.
         exit_code: Option<i32>,
     },
     /// The run panicked.

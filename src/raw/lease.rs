@@ -18,7 +18,7 @@ use crate::telemetry::EventKind;
 
 /// The lease on a held lock: its validity, its remaining time and its fencing token.
 ///
-/// Each guard returns its lease from a [`lease`](crate::guard::MutexGuard::lease) method. A clone
+/// Each guard returns its lease from a [`lease`](crate::MutexGuard::lease) method. A clone
 /// can be sent to a worker thread, but does not keep the lock held.
 ///
 /// A process can be paused between a check and the write that follows it, so checks only limit the

@@ -8,19 +8,17 @@ use std::time::{Duration, Instant, SystemTime};
 use redis::{FromRedisValue, Pipeline};
 
 use super::{Sendable, ThreadBound};
-#[cfg(doc)]
-use crate::Mutex;
 use crate::admin::{self, Attempt, JobStatus, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
-#[cfg(doc)]
-use crate::guard::MutexGuard;
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{LockKind, NewCompletion, Outcome, RunClaim};
 use crate::raw::{Admission, Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
 use crate::schedule::{Occurrence, Schedule, from_unix_millis};
 use crate::wait::Wait;
+#[cfg(doc)]
+use crate::{Mutex, MutexGuard};
 
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a scheduled job stays visible after it stops being called.

@@ -11,14 +11,12 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
 use crate::fencing::FencingToken;
-#[cfg(doc)]
-use crate::guard::MutexGuard;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, MutexClaim};
 use crate::raw::{Lease, Predecessor, Queueing, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
-use crate::{ErrorKind, Mutex};
+use crate::{ErrorKind, Mutex, MutexGuard};
 
 /// A distributed mutex that can be locked recursively by the thread that holds it.
 ///

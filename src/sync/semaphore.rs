@@ -8,15 +8,13 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
-#[cfg(doc)]
-use crate::guard::MutexGuard;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, PermitsClaim};
 use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock};
 use crate::telemetry::EventKind;
 use crate::wait::Wait;
 #[cfg(doc)]
-use crate::{ErrorKind, Mutex};
+use crate::{ErrorKind, Mutex, MutexGuard};
 
 /// A distributed counting semaphore, for limiting concurrency or rate across processes.
 ///

@@ -4,8 +4,7 @@
 
 use std::env;
 
-use leasehold::guard::MutexGuard;
-use leasehold::{Error, Mutex};
+use leasehold::{Error, Mutex, MutexGuard};
 use parking_lot::RwLock;
 use redis::{FromRedisValue, Pipeline, pipe};
 use test_support::prelude::*;

@@ -1,7 +1,7 @@
 //! What a holder learns about the previous one after a release, panic, crash or rollback.
 
+use leasehold::MutexGuard;
 use leasehold::Predecessor::{Clean, Panicked};
-use leasehold::guard::MutexGuard;
 use leasehold::inspect::LockInfo;
 use leasehold::testing::queued;
 

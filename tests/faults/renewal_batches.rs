@@ -79,7 +79,7 @@ fn five_thousand_locks_outlast_three_default_ttls(
 }
 
 /// Acquires a lock whose first renewal is due at once, without making any other lock due.
-fn lock_due(redis: &ProxiedServer, client: &Client, name: &str) -> leasehold::guard::MutexGuard {
+fn lock_due(redis: &ProxiedServer, client: &Client, name: &str) -> leasehold::MutexGuard {
     redis.suspend_during(runs_on("acquire", name), client, LONG_TTL / 3);
     client.mutex(name).with_ttl(LONG_TTL).lock().unwrap()
 }

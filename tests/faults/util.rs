@@ -32,10 +32,7 @@ pub(crate) fn queue_len(redis: &ProxiedServer) -> usize {
     redis.query("ZCARD {job}:lh:queue")
 }
 
-pub(crate) fn lock_many(
-    client: &Client,
-    count: usize,
-) -> Result<Vec<leasehold::guard::MutexGuard>> {
+pub(crate) fn lock_many(client: &Client, count: usize) -> Result<Vec<leasehold::MutexGuard>> {
     let lock = |i| client.mutex(format!("job-{i}")).lock();
     (0..count).map(lock).collect()
 }

@@ -73,19 +73,19 @@ fn auto_traits() {
     error::<leasehold::Error>();
 
     fn guard<T: NotSend<A> + NotClone<B> + Sync + Debug + 'static, A, B>() {}
-    guard::<leasehold::guard::MutexGuard, _, _>();
-    guard::<leasehold::guard::ReentrantMutexGuard, _, _>();
-    guard::<leasehold::guard::RwLockReadGuard, _, _>();
-    guard::<leasehold::guard::RwLockWriteGuard, _, _>();
-    guard::<leasehold::guard::MultiMutexGuard, _, _>();
-    guard::<leasehold::guard::JobRun, _, _>();
+    guard::<leasehold::MutexGuard, _, _>();
+    guard::<leasehold::ReentrantMutexGuard, _, _>();
+    guard::<leasehold::RwLockReadGuard, _, _>();
+    guard::<leasehold::RwLockWriteGuard, _, _>();
+    guard::<leasehold::MultiMutexGuard, _, _>();
+    guard::<leasehold::JobRun, _, _>();
 
     fn sendable_guard<T: NotClone<A> + Send + Sync + Debug + 'static, A>() {}
-    sendable_guard::<leasehold::guard::Sendable<leasehold::guard::MutexGuard>, _>();
-    sendable_guard::<leasehold::guard::Sendable<leasehold::guard::RwLockWriteGuard>, _>();
-    sendable_guard::<leasehold::guard::Sendable<leasehold::guard::MultiMutexGuard>, _>();
-    sendable_guard::<leasehold::guard::Sendable<leasehold::guard::JobRun>, _>();
-    sendable_guard::<leasehold::guard::SemaphorePermit, _>();
+    sendable_guard::<leasehold::Sendable<leasehold::MutexGuard>, _>();
+    sendable_guard::<leasehold::Sendable<leasehold::RwLockWriteGuard>, _>();
+    sendable_guard::<leasehold::Sendable<leasehold::MultiMutexGuard>, _>();
+    sendable_guard::<leasehold::Sendable<leasehold::JobRun>, _>();
+    sendable_guard::<leasehold::SemaphorePermit, _>();
 }
 
 #[test]

@@ -1,5 +1,4 @@
-use leasehold::Result;
-use leasehold::guard::{MutexGuard, Sendable};
+use leasehold::{MutexGuard, Result, Sendable};
 
 use crate::helpers::*;
 

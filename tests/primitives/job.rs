@@ -1,10 +1,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use leasehold::guard::JobRun;
 use leasehold::inspect::AttemptOutcome::{self, Abandoned, Failed, Panicked, Running, Succeeded};
 use leasehold::inspect::JobState;
-use leasehold::{Error, Job, Result};
+use leasehold::{Error, Job, JobRun, Result};
 
 use crate::helpers::*;
 

@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 
-use leasehold::guard::MutexGuard;
 use leasehold::telemetry::{Event, EventKind};
-use leasehold::{MultiMutex, Result};
+use leasehold::{MultiMutex, MutexGuard, Result};
 
 use crate::helpers::*;
 
@@ -15,7 +14,7 @@ fn gpus(client: &Client) -> MultiMutex {
 }
 
 /// Locks every GPU on behalf of no particular thread.
-fn occupy(client: &Client) -> Result<Vec<leasehold::guard::Sendable<MutexGuard>>> {
+fn occupy(client: &Client) -> Result<Vec<leasehold::Sendable<MutexGuard>>> {
     let lock = |name| Ok(client.mutex(name).try_lock_for(TIMEOUT)?.into_sendable());
     GPUS.into_iter().map(lock).collect()
 }

@@ -1,5 +1,4 @@
-use leasehold::guard::{MutexGuard, Sendable};
-use leasehold::{BusyAsNone, Mutex, Result};
+use leasehold::{BusyAsNone, Mutex, MutexGuard, Result, Sendable};
 
 use crate::helpers::*;
 

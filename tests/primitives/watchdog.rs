@@ -5,8 +5,7 @@
 use std::process;
 
 use crossbeam_channel::{Receiver, unbounded};
-use leasehold::Error;
-use leasehold::guard::MutexGuard;
+use leasehold::{Error, MutexGuard};
 
 use crate::helpers::*;
 

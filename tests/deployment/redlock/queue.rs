@@ -2,7 +2,7 @@
 
 use std::thread::JoinHandle;
 
-use leasehold::guard::MutexGuard;
+use leasehold::MutexGuard;
 use rstest::rstest;
 use test_support::prelude::*;
 

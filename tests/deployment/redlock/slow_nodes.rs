@@ -2,8 +2,7 @@
 
 use std::ops::Range;
 
-use leasehold::guard::MutexGuard;
-use leasehold::{Mutex, Result};
+use leasehold::{Mutex, MutexGuard, Result};
 use rstest::rstest;
 use test_support::prelude::*;
 

@@ -17,20 +17,20 @@ pub(super) trait Guard: Debug {
 macro_rules! guards {
     ($($guard:ident)*) => {
         $(
-            impl Guard for leasehold::guard::$guard {
+            impl Guard for leasehold::$guard {
                 fn lease(&self) -> &Lease {
                     self.lease()
                 }
 
                 fn unlock(self: Box<Self>) -> Result<()> {
-                    leasehold::guard::$guard::unlock(*self)
+                    leasehold::$guard::unlock(*self)
                 }
             }
         )*
     };
 }
 
-impl Guard for leasehold::guard::SemaphorePermit {
+impl Guard for leasehold::SemaphorePermit {
     fn lease(&self) -> &Lease {
         self.lease()
     }
@@ -40,7 +40,7 @@ impl Guard for leasehold::guard::SemaphorePermit {
     }
 }
 
-impl Guard for leasehold::guard::JobRun {
+impl Guard for leasehold::JobRun {
     fn lease(&self) -> &Lease {
         self.lease()
     }

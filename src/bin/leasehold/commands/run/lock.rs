@@ -4,8 +4,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use leasehold::connection::TopologyKind;
-use leasehold::guard::{JobRun, MutexGuard, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit};
-use leasehold::{Client, ErrorKind, Lease, LockOptions, MultiMutex, Mutex, Result, Wait};
+use leasehold::{
+    Client, ErrorKind, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard, Result,
+    RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
+};
 
 use crate::args::{Job, Lock, WaitPolicy};
 use crate::locks::Kind;
