@@ -11,7 +11,7 @@ use leasehold::testing::Server; // Requires the `testing` feature.
 use leasehold::{CancellationToken, Client, ErrorKind, Result, Wait};
 
 fn process_order(client: &Client, shutdown: &CancellationToken) -> Result<()> {
-    let wait = Wait::forever().cancelled_by(shutdown);
+    let wait = Wait::default().cancelled_by(shutdown);
     let guard = client.mutex("order:12345").lock_with(wait)?;
     println!("processing the order");
     guard.unlock()

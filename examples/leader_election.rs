@@ -18,7 +18,7 @@ fn run_node(client: &Client, address: &str, stop: &CancellationToken) -> Result<
     let options = LockOptions::new().label(address);
     let election = client.mutex("leader").with_options(options);
     while !stop.is_cancelled() {
-        let wait = Wait::forever().through_outages().cancelled_by(stop);
+        let wait = Wait::forever().cancelled_by(stop);
         let leadership = match election.lock_with(wait) {
             Err(error) if error.kind() == ErrorKind::Cancelled => break,
             result => result?,

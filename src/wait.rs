@@ -8,6 +8,13 @@ use crate::signal::Signal;
 
 /// Specifies how long an acquire may block and how it can be cancelled.
 ///
+/// | Constructor | While the lock is held | While Redis is unreachable |
+/// |---|---|---|
+/// | [`immediate`](Self::immediate) | Fails | Fails |
+/// | [`for_duration`](Self::for_duration), [`until`](Self::until) | Waits until the deadline | Retries until the deadline |
+/// | [`default`](Self::default) | Waits | Retries for about one TTL |
+/// | [`forever`](Self::forever) | Waits | Retries |
+///
 /// # Examples
 ///
 /// ```no_run
@@ -54,45 +61,14 @@ pub(crate) enum Until {
 }
 
 impl Wait {
-    /// Waits indefinitely, subject to the client's [`max_wait`](crate::ClientBuilder::max_wait).
-    pub fn forever() -> Wait {
-        Wait::new(Until::Forever)
-    }
-
-    /// Waits for at most `timeout`, measured from the start of the acquire.
-    pub fn for_duration(timeout: Duration) -> Wait {
-        Wait::new(Until::For(timeout)).through_outages()
-    }
-
-    /// Waits until `deadline` is reached.
-    pub fn until(deadline: Instant) -> Wait {
-        Wait::new(Until::At(deadline)).through_outages()
-    }
-
-    /// Makes one attempt, as [`try_lock`](crate::Mutex::try_lock) does.
+    /// Waits until the lock is available, and keeps retrying during an outage of any length.
     ///
-    /// A contended acquire fails with [`WouldBlock`](crate::ErrorKind::WouldBlock). It still blocks
-    /// for the round trip to the server.
-    pub fn immediate() -> Wait {
-        Wait::new(Until::Now)
-    }
-
-    fn new(until: Until) -> Wait {
-        Wait {
-            until,
-            cancellation: None,
-            outages: Outages::Limited,
-            obsolete_at: None,
-        }
-    }
-
-    /// Keeps retrying during a server outage, however long it lasts.
+    /// Use this for a standby in a leader election, which must still be waiting when the server
+    /// returns. It also retries an address that is simply wrong, whereas [`Wait::default`] reports
+    /// that as an error.
     ///
-    /// By default, [`Wait::forever`] fails with [`Unavailable`](crate::ErrorKind::Unavailable)
-    /// after an outage of one TTL, clamped to between 5 and 60 seconds. A wait with a timeout or
-    /// deadline always retries until it expires. A [job](crate::Job::run) has longer limits.
-    ///
-    /// This is useful for a standby in a leader election.
+    /// The client's [`max_wait`](crate::ClientBuilder::max_wait) still applies. Permanent errors,
+    /// such as [`AccessDenied`](crate::ErrorKind::AccessDenied), are returned immediately.
     ///
     /// # Examples
     ///
@@ -100,12 +76,38 @@ impl Wait {
     /// # fn main() -> leasehold::Result<()> {
     /// use leasehold::Wait;
     /// let client = leasehold::Client::open("redis://127.0.0.1/")?;
-    /// let leader = client.mutex("importer").lock_with(Wait::forever().through_outages())?;
+    /// let leader = client.mutex("importer").lock_with(Wait::forever())?;
     /// # drop(leader); Ok(()) }
     /// ```
-    pub fn through_outages(mut self) -> Self {
-        self.outages = Outages::Unlimited;
-        self
+    pub fn forever() -> Wait {
+        Wait::new(Until::Forever, Outages::Unlimited)
+    }
+
+    /// Waits for at most `timeout`, measured from the start of the acquire, even during an outage.
+    pub fn for_duration(timeout: Duration) -> Wait {
+        Wait::new(Until::For(timeout), Outages::Unlimited)
+    }
+
+    /// Waits until `deadline` is reached, even during an outage.
+    pub fn until(deadline: Instant) -> Wait {
+        Wait::new(Until::At(deadline), Outages::Unlimited)
+    }
+
+    /// Makes one attempt, as [`try_lock`](crate::Mutex::try_lock) does.
+    ///
+    /// A contended acquire fails with [`WouldBlock`](crate::ErrorKind::WouldBlock). It still blocks
+    /// for the round trip to the server.
+    pub fn immediate() -> Wait {
+        Wait::new(Until::Now, Outages::Limited)
+    }
+
+    fn new(until: Until, outages: Outages) -> Wait {
+        Wait {
+            until,
+            cancellation: None,
+            outages,
+            obsolete_at: None,
+        }
     }
 
     /// Keeps retrying during an outage once the server has replied, and for `at_least` before that.
@@ -137,6 +139,17 @@ impl Wait {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         }
+    }
+}
+
+impl Default for Wait {
+    /// Waits until the lock is available, as [`lock`](crate::Mutex::lock) does.
+    ///
+    /// The acquire fails with [`Unavailable`](crate::ErrorKind::Unavailable) after an outage of one
+    /// TTL, clamped to between 5 and 60 seconds. A [job](crate::Job::run) has longer limits. The
+    /// client's [`max_wait`](crate::ClientBuilder::max_wait) applies too.
+    fn default() -> Self {
+        Wait::new(Until::Forever, Outages::Limited)
     }
 }
 

@@ -69,7 +69,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let server = Server::start()?;
     let slow = server.client().job("{batch}:partition:0");
-    let slow_run = slow.begin(Wait::forever())?;
+    let slow_run = slow.begin(Wait::default())?;
     let mut worker = Command::new(env::current_exe()?);
     worker.arg(server.url()).env("SIMULATE_CRASH", "1");
     assert_eq!(worker.status()?.code(), Some(9));

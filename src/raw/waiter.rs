@@ -454,7 +454,7 @@ mod tests {
         let client = Client::open("redis://127.0.0.1/")?;
         let lock = RawLock::new(&client.inner, "a".into(), LockKind::Mutex);
         let request = lock.request(Mode::Exclusive)?;
-        let (call, turn) = (lock.start(&request, &Wait::forever()), Turn::unqueued());
+        let (call, turn) = (lock.start(&request, &Wait::default()), Turn::unqueued());
         let (cooldown, failure) = (|| Some(Occupant::Cooldown), Error::unavailable("outage"));
         for (occupant, is_head, last_error, expected) in [
             (cooldown(), true, None, Some(Duration::from_millis(8))),

@@ -84,7 +84,7 @@ impl FairMutex {
     ///
     /// Same as [`Mutex::lock`].
     pub fn lock(&self) -> Result<MutexGuard> {
-        self.lock_with(Wait::forever())
+        self.lock_with(Wait::default())
     }
 
     /// Attempts to acquire the mutex without waiting for other holders.

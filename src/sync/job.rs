@@ -206,7 +206,7 @@ impl Job {
         &self,
         work: impl FnOnce(&JobRun) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        self.run_with(Wait::forever(), work)
+        self.run_with(Wait::default(), work)
     }
 
     /// Like [`run`](Self::run), but does not wait for another caller's run.
@@ -224,7 +224,8 @@ impl Job {
 
     /// Like [`run`](Self::run), but with the timeout and cancellation token of a [`Wait`].
     ///
-    /// These limit the wait for another caller's run, and never interrupt `work`.
+    /// These limit the wait for another caller's run, and never interrupt `work`. [`Wait::default`]
+    /// waits as [`run`](Self::run) does.
     ///
     /// # Errors
     ///
@@ -256,7 +257,7 @@ impl Job {
     ///
     /// ```no_run
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
-    /// if let Some(run) = client.job("migrate").begin(leasehold::Wait::forever())? {
+    /// if let Some(run) = client.job("migrate").begin(leasehold::Wait::default())? {
     ///     let status = std::process::Command::new("./migrate.sh").status()?;
     ///     if status.success() {
     ///         run.complete()?;

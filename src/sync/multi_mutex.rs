@@ -103,7 +103,7 @@ impl MultiMutex {
     ///
     /// Other errors are the same as for [`Mutex::lock`].
     pub fn lock(&self) -> Result<MultiMutexGuard> {
-        self.lock_with(Wait::forever())
+        self.lock_with(Wait::default())
     }
 
     /// Attempts to acquire all mutexes without waiting for other holders.
@@ -194,7 +194,7 @@ impl MultiMutex {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn lock_any(&self) -> Result<MutexGuard> {
-        self.lock_any_with(Wait::forever())
+        self.lock_any_with(Wait::default())
     }
 
     /// Attempts to acquire any one of the mutexes without waiting for other holders.

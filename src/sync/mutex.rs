@@ -115,7 +115,8 @@ impl Mutex {
     ///   complete a cycle of this process's threads, none of which has a timeout. Deadlocks between
     ///   processes are not detected.
     /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for one TTL, clamped to between 5
-    ///   and 60 seconds.
+    ///   and 60 seconds. To outlast any outage, pass [`Wait::forever`] to
+    ///   [`lock_with`](Self::lock_with).
     /// - [`ErrorKind::InvalidName`] or [`ErrorKind::InvalidOptions`] if the handle is
     ///   misconfigured.
     /// - [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if [`ClientBuilder::max_wait`] or
@@ -124,7 +125,7 @@ impl Mutex {
     /// See [`ErrorKind`] for server-side failures. A failed acquire is rolled back, but a delayed
     /// request that arrives after its rollback can block the lock for one TTL.
     pub fn lock(&self) -> Result<MutexGuard> {
-        self.lock_with(Wait::forever())
+        self.lock_with(Wait::default())
     }
 
     /// Attempts to acquire the mutex without waiting for other holders.

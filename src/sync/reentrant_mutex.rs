@@ -93,7 +93,7 @@ impl ReentrantMutex {
     /// [`ErrorKind::Lost`] if the current thread has lost the lock and has not yet dropped all of
     /// its guards. The outermost acquisition fails in the same ways as [`Mutex::lock`].
     pub fn lock(&self) -> Result<ReentrantMutexGuard> {
-        self.lock_with(Wait::forever())
+        self.lock_with(Wait::default())
     }
 
     /// Attempts to acquire the mutex without waiting for other holders.

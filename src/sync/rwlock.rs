@@ -105,7 +105,7 @@ impl RwLock {
     /// if it still has a guard for a lost read lock. Other errors are the same as for
     /// [`Mutex::lock`].
     pub fn read(&self) -> Result<RwLockReadGuard> {
-        self.read_with(Wait::forever())
+        self.read_with(Wait::default())
     }
 
     /// Attempts to acquire shared read access without waiting for other holders.
@@ -163,7 +163,7 @@ impl RwLock {
     /// [`ErrorKind::Deadlock`] if the current thread holds the lock in either mode, since a read
     /// lock cannot be upgraded. Other errors are the same as for [`Mutex::lock`].
     pub fn write(&self) -> Result<RwLockWriteGuard> {
-        self.write_with(Wait::forever())
+        self.write_with(Wait::default())
     }
 
     /// Attempts to acquire exclusive write access without waiting for other holders.

@@ -117,7 +117,7 @@ impl Semaphore {
     /// [`ErrorKind::InvalidOptions`] if the handle was created with zero permits. Other errors are
     /// the same as for [`Mutex::lock`].
     pub fn acquire(&self) -> Result<SemaphorePermit> {
-        self.acquire_with(Wait::forever())
+        self.acquire_with(Wait::default())
     }
 
     /// Attempts to acquire one permit without waiting for other holders.
@@ -168,7 +168,7 @@ impl Semaphore {
     /// [`ErrorKind::InvalidOptions`] if `n` is zero or exceeds the total number of permits. Other
     /// errors are the same as for [`acquire`](Self::acquire).
     pub fn acquire_many(&self, n: u32) -> Result<SemaphorePermit> {
-        self.acquire_many_with(n, Wait::forever())
+        self.acquire_many_with(n, Wait::default())
     }
 
     /// Attempts to acquire `n` permits without waiting for other holders.

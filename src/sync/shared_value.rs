@@ -192,7 +192,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         &self,
         f: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        self.try_update_with(Wait::forever(), f)
+        self.try_update_with(Wait::default(), f)
     }
 
     /// Like [`try_update`](Self::try_update), but waits for the lock with the timeout and
@@ -230,7 +230,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     pub fn set(&self, value: &T) -> Result<()> {
         let json = self.serialize(value)?;
         self.check_readable(&json)?;
-        let guard = self.lock(&Wait::forever())?;
+        let guard = self.lock(&Wait::default())?;
         self.write_fenced(&guard, &json, false)
     }
 
@@ -240,7 +240,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// Same as [`set`](Self::set).
     pub fn remove(&self) -> Result<bool> {
-        let guard = self.lock(&Wait::forever())?;
+        let guard = self.lock(&Wait::default())?;
         let (existed,) = transaction(&[guard.lease()], redis::pipe().del(&self.key))?;
         Ok(existed)
     }
@@ -284,7 +284,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn wait_while(&self, condition: impl FnMut(&T) -> bool) -> Result<T> {
-        self.wait_while_with(Wait::forever(), condition)
+        self.wait_while_with(Wait::default(), condition)
     }
 
     /// Like [`wait_while`](Self::wait_while), with the timeout and cancellation token of a [`Wait`].

@@ -459,13 +459,13 @@ fn random_wait() -> Wait {
         2 => Wait::until(Instant::now() + timeout),
         3 => {
             let token = CancellationToken::new();
-            let wait = Wait::forever().cancelled_by(&token);
+            let wait = Wait::default().cancelled_by(&token);
             thread::spawn(move || {
                 thread::sleep(timeout);
                 token.cancel();
             });
             wait
         }
-        _ => Wait::forever(),
+        _ => Wait::default(),
     }
 }

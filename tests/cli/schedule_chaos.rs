@@ -76,7 +76,7 @@ fn caller() {
     let job = client.job("job");
     match job
         .for_occurrence(time, time + PERIOD)
-        .begin(Wait::forever())
+        .begin(Wait::default())
     {
         Ok(Some(run)) => {
             record(Started);

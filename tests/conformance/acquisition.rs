@@ -88,7 +88,7 @@ fn cancellation_ends_current_and_future_waits(env: Env) -> TestResult {
     let holder = env.rival.lock()?;
     let (per_client, per_wait) = (CancellationToken::new(), CancellationToken::new());
     let cancellable = env.builder().cancelled_by(&per_client).build()?;
-    let wait = Wait::forever().cancelled_by(&per_wait);
+    let wait = Wait::default().cancelled_by(&per_wait);
     for (token, client, method) in [
         (per_client, &cancellable, AcquireMethod::Blocking),
         (per_wait, &env.client, AcquireMethod::With(wait)),

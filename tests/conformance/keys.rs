@@ -171,7 +171,7 @@ fn record_is_retained_for_an_hour_after_a_release_and_a_week_after_a_crash(env: 
 #[test]
 fn standalone_job_and_rw_lock_recreate_records_with_a_ttl() -> TestResult {
     let server = Server::start()?;
-    let run = server.client().job("job").begin(Wait::forever())?.unwrap();
+    let run = server.client().job("job").begin(Wait::default())?.unwrap();
     let writer = server.client().rw_lock("job").write()?;
     assert!(server.query::<bool>("DEL {job}:lh:job:record"));
     assert!(server.query::<bool>("DEL {job}:lh:rw:record"));
@@ -218,7 +218,7 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     drop(guard);
     drop(mutex.try_lock_for(TIMEOUT)?);
     let job = client.job(name);
-    job.begin(Wait::forever())?.unwrap().release_unused()?;
+    job.begin(Wait::default())?.unwrap().release_unused()?;
     job.history()?;
     job.begin(Wait::immediate())?.unwrap().complete()?;
     assert!(job.forget()?);

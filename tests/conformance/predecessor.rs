@@ -132,7 +132,7 @@ fn standalone_rollback_preserves_the_predecessor() -> TestResult {
     let server = Server::start()?;
     let client = server.client();
     let (mutex, rw_lock, job) = (client.mutex("a"), client.rw_lock("a"), client.job("a"));
-    drop_while_panicking((mutex.lock()?, rw_lock.write()?, job.begin(Wait::forever())?));
+    drop_while_panicking((mutex.lock()?, rw_lock.write()?, job.begin(Wait::default())?));
     mutex.try_lock()?.release_unused()?;
     client.fair_mutex("a").try_lock()?.release_unused()?;
     client.reentrant_mutex("a").try_lock()?.release_unused()?;

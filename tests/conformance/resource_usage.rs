@@ -165,7 +165,7 @@ fn local_entries_are_removed_when_a_wait_or_lease_ends(env: Env) -> TestResult {
     assert_err(env.lock.try_lock_for(secs(2)), TimedOut);
     assert_empty("a timeout");
     let token = CancellationToken::new();
-    let wait = || AcquireMethod::With(Wait::forever().cancelled_by(&token));
+    let wait = || AcquireMethod::With(Wait::default().cancelled_by(&token));
     let waiters = [wait(), wait()].map(|wait| Contender::with(&env.lock, wait));
     eventually("both threads wait", || entries(&env.client) >= 4);
     token.cancel();

@@ -352,7 +352,7 @@ fn wait_while_backs_off_until_it_times_out_or_is_cancelled(servers: impl Topolog
         .unwrap();
 
     let stop = CancellationToken::new();
-    let result = value.wait_while_with(Wait::forever().cancelled_by(&stop), |_| {
+    let result = value.wait_while_with(Wait::default().cancelled_by(&stop), |_| {
         stop.cancel();
         true
     });

@@ -453,7 +453,7 @@ mod standalone {
         let (server, client) = start(TTL);
         let (job, proxy) = (client.job(LOCK), &server.proxy);
         proxy.once(is_exec, DisconnectBeforeRequest);
-        let run = job.begin(Wait::forever()).unwrap().unwrap();
+        let run = job.begin(Wait::default()).unwrap().unwrap();
         assert_err(run.transaction::<()>(pipe().incr(DATA, 1)), Indeterminate);
         assert_err(run.complete(), Lost);
         assert!(client.flush(TIMEOUT));

@@ -167,12 +167,12 @@ fn standalone_job_completion_wakes_all_waiters() {
     let run = server
         .direct_client()
         .job("job")
-        .begin(Wait::forever())
+        .begin(Wait::default())
         .unwrap()
         .unwrap();
     let jobs = [(); 3].map(|()| server.client().job("job"));
     let waiters =
-        jobs.map(|job| thread::spawn(move || job.begin(Wait::forever()).unwrap().is_none()));
+        jobs.map(|job| thread::spawn(move || job.begin(Wait::default()).unwrap().is_none()));
     let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
     eventually("the waiters subscribe", || channels().len() == 3);
     // Put a waiter that never responds, and is never pruned, at the head of the queue.

@@ -27,7 +27,7 @@ fn held_locks_share_one_connection_after_a_password_change() -> TestResult {
     let client = authenticated(&node).build()?;
     let lock = |i| client.mutex(format!("job:{i}")).lock().unwrap();
     let guards: Vec<_> = (0..8).map(lock).collect();
-    let run = client.job("once").begin(Wait::forever())?.unwrap();
+    let run = client.job("once").begin(Wait::default())?.unwrap();
     set_password(&node, 1);
     wait_for_renewals(&client, 9 * 4);
     run.transaction::<()>(redis::pipe().set("data", 1))?;

@@ -114,7 +114,7 @@ fn jobs_and_counted_locks_are_unsupported() {
     let redlock = RedlockFixture::quarantined(1);
     let semaphore = redlock.client().semaphore("job", 2);
     for result in [
-        redlock.client().job("job").begin(Wait::forever()).map(drop),
+        redlock.client().job("job").begin(Wait::default()).map(drop),
         semaphore.try_acquire().map(drop),
         semaphore.set_permits(3),
         semaphore.inspect().map(drop),

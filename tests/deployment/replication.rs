@@ -115,7 +115,7 @@ fn acquire_continues_after_a_demotion_during_wait() -> TestResult {
         let servers = Replicated::start();
         let lock = kind.of(&client_with_long_timeouts(servers.builder()), "job");
         servers.replica.pause()?;
-        let wait = AcquireMethod::With(Wait::for_duration(secs(30)).through_outages());
+        let wait = AcquireMethod::With(Wait::for_duration(secs(30)));
         let waiter = thread::spawn(move || lock.acquire(wait).map(drop));
         let clients = || servers.node.query::<String>("INFO clients");
         eventually("WAIT blocks", || clients().contains("blocked_clients:1"));
@@ -187,13 +187,13 @@ fn completion_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestRe
     let run = client
         .job("job")
         .with_ttl(secs(3))
-        .begin(Wait::forever())?
+        .begin(Wait::default())?
         .unwrap();
     let fault = stall_replica(&servers, "release", retry);
     assert_fails(run.complete(), ErrorKind::Replication);
     assert!(fault.is_none_or(|fault| fault.hits() == 1));
     servers.replica.resume()?;
-    assert!(client.job("job").begin(Wait::forever())?.is_none());
+    assert!(client.job("job").begin(Wait::default())?.is_none());
     Ok(())
 }
 

@@ -167,7 +167,7 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
     let released = releaser.mutex("released").lock()?.into_sendable();
     let (job, (complete, completion_due)) = (runner.job("job"), crossbeam_channel::bounded(1));
     let completion = thread::spawn(move || {
-        let run = job.begin(Wait::forever())?.unwrap();
+        let run = job.begin(Wait::default())?.unwrap();
         completion_due.recv().unwrap();
         run.complete()
     });
@@ -227,7 +227,7 @@ fn only_a_release_works_without_a_majority() -> TestResult {
     let run = client()?
         .job("job")
         .with_ttl(secs(3))
-        .begin(Wait::forever())?
+        .begin(Wait::default())?
         .unwrap();
     fixture.sentinels[1].kill()?;
     fixture.sentinels[2].kill()?;

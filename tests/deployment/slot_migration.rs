@@ -221,7 +221,7 @@ fn interrupted_release_is_indeterminate_after_a_redirect() -> TestResult {
 fn completion_is_stored() -> TestResult {
     at_stages(&STAGES, |client, slot| {
         let job = client.job(slot.name);
-        let run = job.begin(Wait::forever())?.unwrap();
+        let run = job.begin(Wait::default())?.unwrap();
         slot.migrate(LockType::Job, || run.complete())?;
         assert!(job.begin(Wait::immediate())?.is_none());
         assert!(client.flush(TIMEOUT));
@@ -234,7 +234,7 @@ fn completion_is_stored() -> TestResult {
 fn failure_is_recorded_in_the_history() -> TestResult {
     at_stages(&STAGES, |client, slot| {
         let job = client.job(slot.name).every(secs(3600));
-        let run = job.begin(Wait::forever())?.unwrap();
+        let run = job.begin(Wait::default())?.unwrap();
         slot.migrate(LockType::Job, || run.fail(3))?;
         let failed = AttemptOutcome::Failed { exit_code: Some(3) };
         assert_eq!(job.history()?[0].outcome, failed);
@@ -251,7 +251,7 @@ fn resumed_completion_is_not_stored_twice() -> TestResult {
         let run = client
             .job(slot.name)
             .with_ttl(secs(3))
-            .begin(Wait::forever())?
+            .begin(Wait::default())?
             .unwrap();
         inject(source, "release_history", Action::DropRequest);
         inject(target, "release_history", Action::DropRequest);
@@ -275,7 +275,7 @@ fn resumed_completion_is_not_stored_twice() -> TestResult {
 fn late_completion_survives_a_migration() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
         let job = client.job(slot.name).with_ttl(secs(3));
-        let run = job.begin(Wait::forever())?.unwrap();
+        let run = job.begin(Wait::default())?.unwrap();
         slot.cluster.nodes[0].query::<()>(&format!("PEXPIRE {} 0", LockType::Job.key(slot.name)));
         let result = slot.migrate(LockType::Job, || run.complete());
         assert_fails(result, ErrorKind::Unavailable);
@@ -304,7 +304,7 @@ fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
         let run = client
             .job("job")
             .with_ttl(secs(3))
-            .begin(Wait::forever())?
+            .begin(Wait::default())?
             .unwrap();
         // The lease must outlast the retries in the foreground.
         node.query::<()>("PEXPIRE {job}:lh:job 60000");

@@ -281,7 +281,7 @@ fn blocked_claims_do_not_delay_a_hundred_other_locks() -> TestResult {
 fn cancellation_rolls_back_the_grant_of_a_blocked_claim() -> TestResult {
     let redis = ProxiedServer::start();
     let (holder, token) = (hold_job(&redis), CancellationToken::new());
-    let (client, wait) = (remote_client(&redis), Wait::forever().cancelled_by(&token));
+    let (client, wait) = (remote_client(&redis), Wait::default().cancelled_by(&token));
     let mutex = client.mutex("job");
     let lock = move || mutex.lock_with(wait).map(drop);
     let (waiter, resume) = stop_at_block(&redis.proxy, || thread::spawn(lock));
@@ -300,7 +300,7 @@ fn cancellation_rolls_back_the_grant_of_a_blocked_claim() -> TestResult {
 fn cancellation_repeats_the_rollback_of_a_claim_without_a_reply() {
     let redis = ProxiedServer::start();
     let (_holder, token) = (hold_job(&redis), CancellationToken::new());
-    let (client, wait) = (remote_client(&redis), Wait::forever().cancelled_by(&token));
+    let (client, wait) = (remote_client(&redis), Wait::default().cancelled_by(&token));
     let mutex = client.mutex("job");
     let lock = move || mutex.lock_with(wait).map(drop);
     let (waiter, resume) = stop_at_block(&redis.proxy, || thread::spawn(lock));

@@ -100,7 +100,7 @@ fn release_is_not_retried_after_a_script_error() -> TestResult {
 fn completion_is_not_deferred_after_a_failed_release() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client();
-    let run = client.job("job").begin(Wait::forever())?.unwrap();
+    let run = client.job("job").begin(Wait::default())?.unwrap();
     redis.proxy.once(is_release, DropRequest);
     assert_err(client.mutex("other").lock()?.unlock(), Unavailable);
     Ok(run.complete()?)

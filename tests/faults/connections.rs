@@ -123,7 +123,7 @@ fn interrupted_release_of_a_deleted_lock_is_indeterminate() {
 fn interrupted_forget_is_indeterminate() -> TestResult {
     let redis = ProxiedServer::start();
     let job = redis.client().job("job");
-    job.begin(Wait::forever())?.unwrap().complete()?;
+    job.begin(Wait::default())?.unwrap().complete()?;
     let is_discard = |r: &Request| r.runs("discard");
     redis.proxy.once(is_discard, DisconnectBeforeReply);
     assert_err(job.forget(), Indeterminate);

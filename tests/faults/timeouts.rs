@@ -309,7 +309,7 @@ fn promotion_does_not_restart_the_outage_limit() {
 }
 
 #[rstest]
-#[case::outage_limit(Wait::forever(), OUTAGE_LIMIT + secs(1))]
+#[case::outage_limit(Wait::default(), OUTAGE_LIMIT + secs(1))]
 #[case::timeout(Wait::for_duration(SHORT_WAIT), SHORT_WAIT)]
 fn locally_queued_thread_keeps_its_own_limit(#[case] wait: Wait, #[case] limit: Duration) {
     let redis = ProxiedServer::start();
@@ -320,7 +320,7 @@ fn locally_queued_thread_keeps_its_own_limit(#[case] wait: Wait, #[case] limit: 
         let (mutex, wait) = (client.mutex("job"), wait.cancelled_by(&token));
         thread::spawn(move || mutex.lock_with(wait).map(drop))
     };
-    let head = spawn(Wait::forever().through_outages());
+    let head = spawn(Wait::forever());
     assert!(outage.wait_hits(4, TIMEOUT));
     assert_err(
         roughly_within(limit, || join_thread(spawn(wait))),

@@ -119,7 +119,7 @@ fn failed_acquire_is_a_warning_unless_it_is_routine() {
         let (mutex, cancelled) = (client.mutex("job"), CancellationToken::new());
         cancelled.cancel();
         mutex.try_lock().unwrap_err();
-        let wait = Wait::forever().cancelled_by(&cancelled);
+        let wait = Wait::default().cancelled_by(&cancelled);
         mutex.lock_with(wait).unwrap_err();
         mutex.try_lock_for(Duration::ZERO).unwrap_err();
         redis.server.kill()?;

@@ -22,7 +22,7 @@ fn failures(client: &Client) -> [u64; 5] {
 fn cancelled() -> Wait {
     let token = CancellationToken::new();
     token.cancel();
-    Wait::forever().cancelled_by(&token)
+    Wait::default().cancelled_by(&token)
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn exactly_one_waiter_takes_over_from_a_killed_runner() -> TestResult {
     runner.kill();
     let outputs = callers.map(|caller| join_thread(caller).unwrap());
     assert_eq!(Vec::from_iter(outputs.into_iter().flatten()), [Some(token)]);
-    assert!(job.begin(Wait::forever())?.is_none());
+    assert!(job.begin(Wait::default())?.is_none());
     assert_eq!(waiters(&server), 0);
     Ok(())
 }
@@ -206,7 +206,7 @@ mod outage {
         server.proxy.partition();
         let waiter = thread::spawn(move || call(&scheduled));
         let start = Instant::now();
-        assert_err(job.begin(Wait::forever()), Unavailable);
+        assert_err(job.begin(Wait::default()), Unavailable);
         thread::sleep(LONG_OUTAGE.saturating_sub(start.elapsed()));
         server.proxy.refuse(false);
         assert!(join_thread(waiter)?);
@@ -223,7 +223,7 @@ mod outage {
         assert_err(hourly.begin(ms(300)), Unavailable);
         let next = now() + ms(300);
         assert_err(
-            between(&job, next - HOUR, next).begin(Wait::forever()),
+            between(&job, next - HOUR, next).begin(Wait::default()),
             Unavailable,
         );
         assert!(now() >= next && start.elapsed() < TIMEOUT);
@@ -493,7 +493,7 @@ mod schedule {
         let (_server, job) = setup_job();
         let job = between(&job, now(), now() + TIMEOUT);
         let _run = begin(&job);
-        assert_err(job.begin(Wait::forever()), Deadlock);
+        assert_err(job.begin(Wait::default()), Deadlock);
     }
 
     #[test]

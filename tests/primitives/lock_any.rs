@@ -95,7 +95,7 @@ fn timeout_max_wait_and_cancellation_end_the_wait_at_and_behind_the_gate() -> Te
     give_up();
 
     let (set, stop) = (gpus(&client), CancellationToken::new());
-    let wait = Wait::forever().cancelled_by(&stop);
+    let wait = Wait::default().cancelled_by(&stop);
     let polling = thread::spawn(move || error_kind(set.lock_any_with(wait)));
     wait_for_polls(&server);
     stop.cancel();
@@ -106,7 +106,7 @@ fn timeout_max_wait_and_cancellation_end_the_wait_at_and_behind_the_gate() -> Te
     give_up();
     eventually("the queue is empty", || waiters(&server) == 0);
     let stop = CancellationToken::new();
-    let wait = Wait::forever().cancelled_by(&stop);
+    let wait = Wait::default().cancelled_by(&stop);
     let queued = enqueue(&server, &gpus(&client), move |set| {
         error_kind(set.lock_any_with(wait))
     });
@@ -261,7 +261,7 @@ fn worker() -> TestResult {
     let client = builder_from_spec(&child_args()[0]).ttl(secs(60)).build()?;
     loop {
         recv_line();
-        let guard = gpus(&client).lock_any_with(Wait::forever().through_outages())?;
+        let guard = gpus(&client).lock_any_with(Wait::forever())?;
         send_line(guard.name());
         recv_line();
     }
@@ -412,7 +412,7 @@ fn measure_requests_of_100_waiters() -> TestResult {
         let _guards = occupy(&servers.client())?;
         let clients: Vec<_> = (0..clients).map(|_| servers.client()).collect();
         let threads = clients.iter().cycle().take(100).map(|client| {
-            let (set, wait) = (gpus(client), Wait::forever().cancelled_by(&stop));
+            let (set, wait) = (gpus(client), Wait::default().cancelled_by(&stop));
             thread::spawn(move || error_kind(set.lock_any_with(wait)))
         });
         let threads: Vec<_> = threads.collect();

@@ -34,7 +34,7 @@ mod leader_election {
 
     fn stand_by(client: &Client) -> Result<Sendable<MutexGuard>> {
         let mutex = client.mutex("job").with_ttl(SHORT_TTL);
-        let guard = mutex.lock_with(Wait::forever().through_outages())?;
+        let guard = mutex.lock_with(Wait::forever())?;
         Ok(guard.into_sendable())
     }
 
@@ -56,10 +56,27 @@ mod leader_election {
         let leader = stand_by(&client)?;
         let standby = enqueue(&server, &server.direct_client(), stand_by);
         server.server.kill()?;
-        assert_err(client.mutex("other").with_ttl(secs(7)).lock(), Unavailable);
+        let other = client.mutex("other").with_ttl(secs(7));
+        assert_err(other.lock_with(Wait::default()), Unavailable);
         wait_until_ended(leader.lease());
         server.server.restart()?;
         assert!(join_thread(standby)?.fencing_token() > leader.fencing_token());
+        Ok(())
+    }
+
+    #[test]
+    fn standby_gives_up_on_an_outage_only_at_max_wait() -> TestResult {
+        // An ordinary wait would give up after five seconds.
+        const MAX_WAIT: Duration = secs(7);
+        let server = Server::start()?;
+        let builder = Client::builder().url(&server.url());
+        let client = builder.max_wait(MAX_WAIT).build()?;
+        server.kill()?;
+        let start = Instant::now();
+        let standby = thread::spawn(move || stand_by(&client));
+        eventually("the standby gives up", || standby.is_finished());
+        assert!(start.elapsed() >= MAX_WAIT);
+        assert_err(join_thread(standby), Unavailable);
         Ok(())
     }
 }

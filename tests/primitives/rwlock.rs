@@ -171,7 +171,7 @@ fn deadlock_between_a_reader_and_a_writer_is_detected() -> TestResult {
 /// One reader waits for a mutex whose holder then asks to read, behind a waiting writer.
 #[test]
 fn readers_deadlock_only_behind_a_writer_without_a_timeout() -> TestResult {
-    for (wait, expected) in [(secs(3).into(), None), (Wait::forever(), Some(Deadlock))] {
+    for (wait, expected) in [(secs(3).into(), None), (Wait::default(), Some(Deadlock))] {
         let (server, client) = setup();
         let guard = client.mutex("other").lock()?;
         let reader = enqueue_locally(&client, |client| {

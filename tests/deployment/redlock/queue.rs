@@ -75,7 +75,7 @@ fn mutex_gives_way_to_the_head_of_the_queue(#[case] head: &str) -> TestResult {
     // A first attempt does not wait long for the queue's node, so a busy machine may need several.
     eventually("a mutex joins the queue", || {
         let (mutex, token) = (redlock.client().mutex("job"), CancellationToken::new());
-        let wait = Wait::forever().cancelled_by(&token);
+        let wait = Wait::default().cancelled_by(&token);
         let waiter = thread::spawn(move || mutex.lock_with(wait).map(drop));
         let has_queued = || queue_length(queue_node) == 1;
         eventually("it has decided", || waiter.is_finished() || has_queued());

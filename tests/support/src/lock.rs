@@ -261,7 +261,7 @@ impl AnyLock {
             }
             Handle::Job(job) => {
                 let run = match method {
-                    AcquireMethod::Blocking => job.begin(Wait::forever()),
+                    AcquireMethod::Blocking => job.begin(Wait::default()),
                     AcquireMethod::Try => job.begin(Wait::immediate()),
                     AcquireMethod::For(d) => job.begin(d),
                     AcquireMethod::Until(i) => job.begin(i),

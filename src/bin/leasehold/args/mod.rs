@@ -233,7 +233,7 @@ impl From<WaitPolicy> for Wait {
         match policy {
             WaitPolicy::NonBlocking => Wait::immediate(),
             WaitPolicy::Timeout(timeout) => Wait::for_duration(timeout),
-            WaitPolicy::Forever => Wait::forever(),
+            WaitPolicy::Forever => Wait::default(),
         }
     }
 }
