@@ -37,7 +37,7 @@ fn drill(db: &Database) -> Result<()> {
     assert_eq!(db.query("SELECT quantity FROM drill_stock")?, Some(0));
     println!("both tried to sell the last item, and only one succeeded");
 
-    let _ = first.lease().lost().recv_deadline(deleted_at + TTL);
+    let _ = first.lease().ended().recv_deadline(deleted_at + TTL);
     let error = first.check().expect_err("the deletion went undetected");
     assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
     println!("first holder, after {:.0?}: {error}", deleted_at.elapsed());

@@ -79,7 +79,7 @@ fn drill(db: &Database) -> Result<()> {
     assert!(!fenced_write(db, first.lease())?);
     println!("the database rejected the first holder's stale write");
 
-    let _ = first.lease().lost().recv_timeout(2 * TTL);
+    let _ = first.lease().ended().recv_timeout(2 * TTL);
     let error = first.check().expect_err("the loss went undetected");
     println!("first holder: {error}");
     Ok(())

@@ -211,12 +211,12 @@ impl Lease {
     /// let guard = client.mutex("order-consumer").lock()?;
     /// select! {
     ///     recv(orders) -> order => println!("{order:?}"),
-    ///     recv(guard.lease().lost()) -> _ => guard.check()?,
+    ///     recv(guard.lease().ended()) -> _ => guard.check()?,
     /// }
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     #[must_use]
-    pub fn lost(&self) -> &Receiver<Infallible> {
+    pub fn ended(&self) -> &Receiver<Infallible> {
         &self.state.ended.receiver
     }
 

@@ -63,7 +63,7 @@ impl RawMultiGuard {
         self.leases().try_for_each(Lease::check)
     }
 
-    pub(crate) fn lost(&self) -> &Receiver<Infallible> {
+    pub(crate) fn ended(&self) -> &Receiver<Infallible> {
         &self.ended.receiver
     }
 

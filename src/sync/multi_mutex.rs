@@ -270,9 +270,9 @@ impl MultiMutexGuard {
 
     /// Returns a channel that disconnects as soon as any of the mutexes is lost or released.
     ///
-    /// See [`Lease::lost`].
-    pub fn lost(&self) -> &Receiver<Infallible> {
-        self.raw.lost()
+    /// See [`Lease::ended`].
+    pub fn ended(&self) -> &Receiver<Infallible> {
+        self.raw.ended()
     }
 
     /// Releases all mutexes, continuing even if a release fails.

@@ -154,9 +154,9 @@ impl Sendable<MultiMutexGuard> {
     }
 
     /// Returns a channel that disconnects as soon as any of the mutexes is lost or released.
-    pub fn lost(&self) -> &Receiver<Infallible> {
+    pub fn ended(&self) -> &Receiver<Infallible> {
         // The leases of a `MultiMutex` share one channel.
-        self.leases[0].lost()
+        self.leases[0].ended()
     }
 
     /// Releases all mutexes, continuing even if a release fails.

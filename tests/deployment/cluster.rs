@@ -163,7 +163,7 @@ fn multi_mutex_spans_shards() -> TestResult {
 
     let guard = multi.lock()?;
     assert!(cluster.builder().build()?.mutex(&names[1]).force_unlock()?);
-    let signal = guard.lost().recv_timeout(TIMEOUT);
+    let signal = guard.ended().recv_timeout(TIMEOUT);
     assert!(signal.unwrap_err().is_disconnected());
     assert_contains(guard.check().unwrap_err(), &names[1]);
     assert_fails(guard.unlock(), ErrorKind::Lost);

@@ -129,7 +129,7 @@ fn hold_until_lost() -> TestResult {
     let client = Client::open(&format!("redis://moving.test:{}", child_args()[0]))?;
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
     send_line("locked");
-    let _ = guard.lease().lost().recv();
+    let _ = guard.lease().ended().recv();
     assert_lost(guard.unlock(), LossReason::Expired);
     Ok(())
 }

@@ -98,7 +98,7 @@ fn expiry_during_a_suspend_is_signaled() -> TestResult {
     assert!(
         guard
             .lease()
-            .lost()
+            .ended()
             .recv_timeout(ms(200))
             .unwrap_err()
             .is_timeout()
@@ -115,7 +115,7 @@ fn loss_wakes_every_selecting_thread() -> TestResult {
     let work = |lease: &Lease| {
         select! {
             recv(never::<()>()) -> _ => unreachable!(),
-            recv(lease.lost()) -> _ => {}
+            recv(lease.ended()) -> _ => {}
             default(TIMEOUT) => panic!("the loss was not signaled"),
         }
         assert!(lease.check().unwrap_err().to_string().contains("job"));

@@ -149,7 +149,7 @@ fn losing_any_lock_is_signaled() -> TestResult {
     for name in NAMES {
         let guard = client.multi_mutex(NAMES).with_ttl(SHORT_TTL).lock()?;
         server.query::<()>(&format!("SET {name} foreign PX 60000"));
-        let signal = guard.lost().recv_timeout(TIMEOUT);
+        let signal = guard.ended().recv_timeout(TIMEOUT);
         assert!(signal.unwrap_err().is_disconnected());
         let message = guard.check().unwrap_err().to_string();
         assert!(message.contains(&format!("{name:?}")), "{message}");
@@ -210,7 +210,7 @@ fn sendable_guard_covers_every_mutex() -> TestResult {
     assert!(guard.leases().map(Lease::name).eq(["a", "b"]));
     guard.check()?;
     lose(guard.leases().last().unwrap());
-    assert!(guard.lost().try_recv().unwrap_err().is_disconnected());
+    assert!(guard.ended().try_recv().unwrap_err().is_disconnected());
     assert_eq!(assert_err(guard.check(), Lost).name(), Some("b"));
     assert_err(guard.transaction::<()>(redis::pipe().set("data", 1)), Lost);
     assert_err(join_thread(thread::spawn(move || guard.unlock())), Lost);

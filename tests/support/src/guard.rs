@@ -100,13 +100,13 @@ pub fn panicked_token(lease: &Lease) -> Option<u64> {
 /// Waits until the lock is lost or released.
 #[track_caller]
 pub fn wait_until_ended(lease: &Lease) {
-    let ended = lease.lost().recv_timeout(TIMEOUT);
+    let ended = lease.ended().recv_timeout(TIMEOUT);
     assert_eq!(ended, Err(RecvTimeoutError::Disconnected));
 }
 
-/// Whether [`Lease::lost`] has fired.
+/// Whether [`Lease::ended`] has fired.
 pub fn has_ended(lease: &Lease) -> bool {
-    lease.lost().try_recv() == Err(TryRecvError::Disconnected)
+    lease.ended().try_recv() == Err(TryRecvError::Disconnected)
 }
 
 /// Waits for `count` more successful renewals across all leases of `client`.

@@ -82,7 +82,7 @@ impl Supervisor<'_> {
 
     fn supervise(&mut self, signals: &Signals) -> Outcome {
         let nothing = never();
-        let mut lost = self.leases.map(Lease::lost);
+        let mut lost = self.leases.map(Lease::ended);
         loop {
             if self.process.has_expired && !self.is_lost {
                 self.is_lost = true;
