@@ -90,15 +90,10 @@ impl Client {
 }
 
 impl<T> SharedValue<T> {
-    /// Sets the TTL of the lock, which bounds how long a crashed update blocks the next one.
+    /// Applies the lock options that are set in `options`, and keeps the others.
     ///
-    /// This does not make the value expire. See [`LockOptions::ttl`] for defaults and limits.
-    #[must_use]
-    pub fn with_ttl(self, ttl: Duration) -> Self {
-        self.with_options(LockOptions::new().ttl(ttl))
-    }
-
-    /// Applies the lock options that are set in `options`.
+    /// The [TTL](LockOptions::ttl) bounds how long a crashed update blocks the next one. To make
+    /// the value itself expire, use [`with_expiry`](Self::with_expiry).
     #[must_use]
     pub fn with_options(mut self, options: LockOptions) -> Self {
         self.raw.set_options(options);
@@ -166,7 +161,31 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any error of [`Mutex::lock`], including [`ErrorKind::Deadlock`] for a nested update.
     pub fn update<R>(&self, f: impl FnOnce(&mut T) -> R) -> Result<R> {
-        self.try_update(|value| Ok(f(value)))
+        self.update_with(Wait::default(), f)
+    }
+
+    /// Like [`update`](Self::update), but waits for the lock with the timeout and cancellation
+    /// token of a [`Wait`].
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::WouldBlock`], [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if the wait
+    /// ends first. Other errors are the same as for [`update`](Self::update).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use std::time::Duration;
+    ///
+    /// let visits = client.shared_value::<u64>("visits");
+    /// visits.update_with(Duration::from_secs(3), |visits| *visits += 1)?;
+    /// assert_eq!(visits.get()?, 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn update_with<R>(&self, wait: impl Into<Wait>, f: impl FnOnce(&mut T) -> R) -> Result<R> {
+        self.update_if_ok_with(wait, |value| Ok(f(value)))
     }
 
     /// Like [`update`](Self::update), with a closure that can fail. Nothing is written if it does.
@@ -181,28 +200,27 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// # let server = leasehold::testing::Server::start()?;
     /// # let client = server.client();
     /// let seats = client.shared_value::<u32>("seats:7");
-    /// let booking: Result<(), Box<dyn std::error::Error>> = seats.try_update(|seats| {
+    /// let booking: Result<(), Box<dyn std::error::Error>> = seats.update_if_ok(|seats| {
     ///     *seats = seats.checked_sub(1).ok_or("sold out")?;
     ///     Ok(())
     /// });
     /// assert_eq!(booking.unwrap_err().to_string(), "sold out");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn try_update<R, E: From<Error>>(
+    pub fn update_if_ok<R, E: From<Error>>(
         &self,
         f: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        self.try_update_with(Wait::default(), f)
+        self.update_if_ok_with(Wait::default(), f)
     }
 
-    /// Like [`try_update`](Self::try_update), but waits for the lock with the timeout and
+    /// Like [`update_if_ok`](Self::update_if_ok), but waits for the lock with the timeout and
     /// cancellation token of a [`Wait`].
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if the wait ends first. Other errors are
-    /// the same as for [`try_update`](Self::try_update).
-    pub fn try_update_with<R, E: From<Error>>(
+    /// The closure's error, or any error of [`update_with`](Self::update_with).
+    pub fn update_if_ok_with<R, E: From<Error>>(
         &self,
         wait: impl Into<Wait>,
         f: impl FnOnce(&mut T) -> Result<R, E>,

@@ -25,7 +25,9 @@ struct Ledger {
 
 fn ledger(spec: &str) -> SharedValue<Ledger> {
     let client = client_with_long_timeouts(builder_from_spec(spec));
-    client.shared_value("ledger").with_ttl(TTL)
+    client
+        .shared_value("ledger")
+        .with_options(LockOptions::new().ttl(TTL))
 }
 
 /// Makes one update, and returns the new total if it is acknowledged. No reply is ever lost here,

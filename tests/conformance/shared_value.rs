@@ -176,7 +176,7 @@ fn value_that_expires_during_an_update_stays_expired(servers: impl Topology) -> 
 fn failing_or_panicking_closure_leaves_the_value_unchanged(servers: impl Topology) -> TestResult {
     let value = value::<u32>(&servers);
     value.set(&1)?;
-    let failed: TestResult = value.try_update(|count| {
+    let failed: TestResult = value.update_if_ok(|count| {
         *count = 2;
         Err("out of stock".into())
     });
@@ -306,9 +306,14 @@ fn update_can_time_out_and_detects_nesting(servers: impl Topology) -> TestResult
     let value = value::<u32>(&servers);
     value.update(|_| {
         assert_err(increment(&value), Deadlock);
-        let waited = on_other_thread(|| value.try_update_with(ms(50), |_| Ok(())));
-        assert_err(waited, TimedOut);
+        on_other_thread(|| {
+            assert_err(value.update_with(Wait::immediate(), |n| *n = 1), WouldBlock);
+            assert_err(value.update_with(ms(50), |n| *n = 2), TimedOut);
+            assert_err(value.update_if_ok_with(ms(50), |_| Ok(())), TimedOut);
+        });
     })?;
+    assert_eq!(value.update_with(TIMEOUT, |n| std::mem::replace(n, 3))?, 0);
+    assert_eq!(value.get()?, 3);
     Ok(())
 }
 
@@ -363,7 +368,7 @@ fn wait_while_backs_off_until_it_times_out_or_is_cancelled(servers: impl Topolog
 #[test]
 fn standalone_wait_while_gives_up_after_a_long_outage() {
     let servers = Standalone::start();
-    let value = value::<u32>(&servers).with_ttl(secs(1));
+    let value = value::<u32>(&servers).with_options(LockOptions::new().ttl(secs(1)));
     servers.proxy.partition();
     let (elapsed, result) = timed(|| value.wait_while(|_| true));
     assert_err(result, Unavailable);
