@@ -44,7 +44,7 @@ fn fair_mutex(client: &Client) -> Result<()> {
                 guard.unlock()
             }));
             // Let this job join the queue before the next one starts.
-            while printer.waiters()? < job {
+            while printer.inspect()?.waiter_count < job {
                 thread::sleep(Duration::from_millis(1));
             }
         }

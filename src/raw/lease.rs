@@ -49,6 +49,9 @@ impl Lease {
     }
 
     /// Returns the fencing token of this acquisition.
+    ///
+    /// For a read lock or a semaphore permit, the token only identifies the holder. It cannot
+    /// protect a resource, because those holders run concurrently.
     pub fn fencing_token(&self) -> FencingToken {
         self.state.acquisition.holder.fencing_token
     }

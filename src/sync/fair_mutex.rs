@@ -165,13 +165,4 @@ impl FairMutex {
     pub fn force_unlock(&self) -> Result<bool> {
         admin::force_unlock(&self.raw)
     }
-
-    /// Fetches the number of waiters in the server's queue.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`inspect`](Self::inspect).
-    pub fn waiters(&self) -> Result<u64> {
-        Ok(self.inspect()?.waiter_count)
-    }
 }

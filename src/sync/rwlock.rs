@@ -277,11 +277,6 @@ impl RwLockReadGuard {
         self.lease().check()
     }
 
-    /// Returns the fencing token of this acquisition.
-    pub fn fencing_token(&self) -> FencingToken {
-        self.lease().fencing_token()
-    }
-
     /// Returns how the previous holder left its critical section.
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
@@ -373,9 +368,9 @@ impl RwLockWriteGuard {
 
     /// Atomically converts the write lock into a read lock, without letting another writer in.
     ///
-    /// Readers at the front of the queue are admitted. The read lock keeps the fencing token, the
-    /// expiry and the [maximum hold time](LockOptions::max_hold). Clones of the write lease no
-    /// longer report it as held.
+    /// Readers at the front of the queue are admitted. The read lock keeps the expiry and the
+    /// [maximum hold time](LockOptions::max_hold). Clones of the write lease no longer report it
+    /// as held.
     ///
     /// # Errors
     ///

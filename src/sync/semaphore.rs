@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::fencing::FencingToken;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, PermitsClaim};
-use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock};
+use crate::raw::{Lease, Queueing, RawGuard, RawLock};
 use crate::telemetry::EventKind;
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -19,9 +18,8 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// A distributed counting semaphore, for limiting concurrency or rate across processes.
 ///
 /// Each acquisition has its own lease, so the permits of a crashed holder become available after
-/// its TTL. Permits can be [lost](crate::guide::limits) while held, and their fencing tokens cannot
-/// protect a resource because holders run concurrently. Independent of a [`Mutex`] with the same
-/// name.
+/// its TTL. Permits can be [lost](crate::guide::limits) while held, and cannot fence writes because
+/// their holders run concurrently. Independent of a [`Mutex`] with the same name.
 ///
 /// The total number of permits is stored in Redis while the semaphore is in use. A handle created
 /// with a different total logs a warning and uses the stored one. Use
@@ -181,33 +179,12 @@ impl Semaphore {
         self.acquire_many_with(n, Wait::immediate())
     }
 
-    /// Attempts to acquire `n` permits, blocking for at most `timeout`.
-    ///
-    /// See [`Mutex::try_lock_for`] for how outages and short timeouts are handled.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::TimedOut`] if the timeout expires. Other errors are the same as for
-    /// [`acquire_many`](Self::acquire_many).
-    pub fn try_acquire_many_for(&self, n: u32, timeout: Duration) -> Result<SemaphorePermit> {
-        self.acquire_many_with(n, Wait::for_duration(timeout))
-    }
-
-    /// Attempts to acquire `n` permits, blocking until `deadline` at the latest.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`try_acquire_many_for`](Self::try_acquire_many_for).
-    pub fn try_acquire_many_until(&self, n: u32, deadline: Instant) -> Result<SemaphorePermit> {
-        self.acquire_many_with(n, Wait::until(deadline))
-    }
-
     /// Attempts to acquire `n` permits with the timeout and cancellation token of a [`Wait`].
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
-    /// [`try_acquire_many_for`](Self::try_acquire_many_for).
+    /// [`ErrorKind::TimedOut`] if the timeout expires, or [`ErrorKind::Cancelled`] if the wait is
+    /// canceled. Other errors are the same as for [`acquire_many`](Self::acquire_many).
     pub fn acquire_many_with(&self, n: u32, wait: impl Into<Wait>) -> Result<SemaphorePermit> {
         let claim = PermitsClaim::new(self.nonzero(n)?, self.nonzero(self.permits)?);
         let raw = self.raw.lock(claim, Queueing::Server, &wait.into())?;
@@ -321,18 +298,6 @@ impl SemaphorePermit {
     /// Same as [`Lease::check`].
     pub fn check(&self) -> Result<()> {
         self.lease().check()
-    }
-
-    /// Returns the fencing token of this acquisition.
-    pub fn fencing_token(&self) -> FencingToken {
-        self.lease().fencing_token()
-    }
-
-    /// Returns how the previous holder left its critical section.
-    ///
-    /// This is always [`Predecessor::Clean`], because permits are held concurrently.
-    pub fn predecessor(&self) -> &Predecessor {
-        self.lease().predecessor()
     }
 
     /// Returns the lease, which has further methods for monitoring and extending it.

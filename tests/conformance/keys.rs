@@ -112,7 +112,7 @@ fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<(
         5 => _ = mutex.force_unlock()?,
         6 => drop(rw_lock.try_write_for(ms(200))?.downgrade()?),
         7 => hold(rw_lock.try_read_for(ms(200))?),
-        8 => drop(semaphore.try_acquire_many_for(2, ms(50))?),
+        8 => drop(semaphore.acquire_many_with(2, ms(50))?),
         9 => semaphore.set_permits(1 + step % 3)?,
         _ if step.is_multiple_of(2) => server.query("SET m foreign NX PX 50"),
         _ => server.query("DEL {m}:lh {m}:lh:queue {m}:lh:rw {m}:lh:sem:record"),
@@ -229,7 +229,7 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     let semaphore = client.semaphore(name, 3);
     let permit = semaphore.try_acquire()?;
     semaphore.set_permits(2)?;
-    semaphore.try_acquire_many_for(2, ms(20)).unwrap_err();
+    semaphore.acquire_many_with(2, ms(20)).unwrap_err();
     permit.release()
 }
 

@@ -67,7 +67,7 @@ fn standalone_semaphore_rejects_impossible_permit_counts() -> TestResult {
             assert_err(three.acquire_many(count), InvalidOptions);
             assert_err(three.try_acquire_many(count), InvalidOptions);
             assert_err(three.acquire_many_with(count, TIMEOUT), InvalidOptions);
-            assert_err(three.try_acquire_many_for(count, TIMEOUT), InvalidOptions);
+            assert_err(three.acquire_many_with(count, TIMEOUT), InvalidOptions);
         }
     });
     let all = three.acquire_many(3)?;

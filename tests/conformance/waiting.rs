@@ -96,7 +96,9 @@ fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
     let mutex = client.fair_mutex("job");
     let spawn = |mutex: leasehold::FairMutex| thread::spawn(move || mutex.lock().map(drop));
     let waiters = [&mutex; 500].map(Clone::clone).map(spawn);
-    eventually("all threads wait", || mutex.waiters().unwrap() == 500);
+    eventually("all threads wait", || {
+        mutex.inspect().unwrap().waiter_count == 500
+    });
     let lock_another = |i| client.mutex(format!("job{i}")).lock().map(drop);
     within(TIMEOUT, || (0..1000).try_for_each(lock_another))?;
     holder.unlock()?;

@@ -117,7 +117,7 @@ fn reports_serialize_with_times_in_seconds() -> TestResult {
     let server = Server::start()?;
     let client = server.client();
     let permit = client.semaphore("pool", 3).with_ttl(secs(600)).acquire()?;
-    let token = permit.fencing_token();
+    let token = permit.lease().fencing_token();
     let lock = json!(client.list("*")?[0]);
     assert_eq!([&lock["name"], &lock["state"]], ["pool", "held"]);
     assert_eq!(lock["fencing_token"], token.get());

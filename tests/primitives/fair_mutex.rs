@@ -29,7 +29,7 @@ fn is_fifo_across_clients_and_cannot_be_barged() -> TestResult {
             queue.push(enqueue(&server, &lock, AnyLock::hold_in_background));
         }
     }
-    assert_eq!(mutex.waiters()?, 9);
+    assert_eq!(mutex.inspect()?.waiter_count, 9);
     let mut foreign = server.connection();
     for next in queue {
         holder.unlock()?;
@@ -98,7 +98,7 @@ fn killed_waiters_do_not_each_delay_the_queue() -> TestResult {
 fn killed_waiter_stops_being_counted() -> TestResult {
     let (server, client) = setup();
     let _guard = lock(&client)?;
-    let count = || client.fair_mutex("job").waiters().unwrap();
+    let count = || client.fair_mutex("job").inspect().unwrap().waiter_count;
     let mut process = spawn_process(&server, LockType::Fair, 1);
     eventually("the waiter is counted", || count() == 1);
     process.kill();

@@ -43,8 +43,8 @@ fn recursive_read_needs_no_round_trip() -> TestResult {
     let (server, client) = setup();
     let outer = client.rw_lock("job").with_ttl(HOUR).read()?;
     server.proxy.reset_counts();
-    let token = client.rw_lock("job").read()?.fencing_token();
-    assert_eq!(token, outer.fencing_token());
+    let token = client.rw_lock("job").read()?.lease().fencing_token();
+    assert_eq!(token, outer.lease().fencing_token());
     assert_eq!(server.proxy.round_trips(), 0);
     Ok(())
 }
@@ -70,7 +70,10 @@ fn dropping_a_lost_reader_keeps_a_later_one_reentrant() -> TestResult {
     lost.lease().verify().unwrap_err();
     let reader = lock.write()?.downgrade()?;
     drop(lost);
-    assert_eq!(lock.read()?.fencing_token(), reader.fencing_token());
+    assert_eq!(
+        lock.read()?.lease().fencing_token(),
+        reader.lease().fencing_token()
+    );
     Ok(())
 }
 

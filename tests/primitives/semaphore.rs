@@ -109,7 +109,7 @@ fn permits_of_a_killed_holder_expire_while_another_is_renewed() -> TestResult {
     let renewed = semaphore.clone().with_ttl(SHORT_TTL).acquire()?;
     let mut holder = spawn_process(&server, LockType::Permits, 1);
     holder.recv_line(TIMEOUT);
-    let waiter = enqueue(&server, &semaphore, |s| s.try_acquire_many_for(2, TIMEOUT));
+    let waiter = enqueue(&server, &semaphore, |s| s.acquire_many_with(2, TIMEOUT));
     holder.kill();
     join_thread(waiter)?.release()?;
     assert_eq!(semaphore.available_permits()?, 2);
@@ -138,7 +138,7 @@ fn hold_a_permit_with_a_short_lease() -> TestResult {
     let semaphore = Client::open(&child_args()[0])?.semaphore("job", 3);
     let semaphore = semaphore.with_options(hold_at_least(PERIOD));
     let permit = semaphore.with_ttl(PERIOD / 2).acquire()?;
-    send_line(permit.fencing_token().to_string());
+    send_line(permit.lease().fencing_token().to_string());
     recv_line();
     Ok(())
 }
@@ -156,7 +156,7 @@ fn cooldown_acts_as_a_rate_limit_even_if_a_holder_is_killed() {
         let semaphore = semaphore.with_options(hold_at_least(PERIOD));
         for _ in 0..2 {
             // A fencing token is the server's time in microseconds.
-            let token = semaphore.acquire().unwrap().fencing_token();
+            let token = semaphore.acquire().unwrap().lease().fencing_token();
             starts.lock().push(Duration::from_micros(token.get()));
         }
     });
@@ -177,7 +177,7 @@ fn cooldown_is_not_shortened_by_a_crash_an_extension_or_a_release() -> TestResul
         .with_options(fixed_lease(secs(120)))
         .acquire()?;
     // If this process died now, the lease alone would have to cover the cooldown.
-    let granted_at = Duration::from_micros(permit.fencing_token().get());
+    let granted_at = Duration::from_micros(permit.lease().fencing_token().get());
     assert!(expires_in() + std::time::UNIX_EPOCH.elapsed()? > granted_at + HOUR + ms(100));
     permit.lease().extend(secs(60))?;
     assert!(expires_in() > HOUR - TIMEOUT);

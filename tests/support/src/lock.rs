@@ -230,13 +230,13 @@ macro_rules! map_handle {
 }
 
 macro_rules! acquire {
-    ($handle:ident, $method:expr, $plain:ident, $try:ident, $try_for:ident, $until:ident, $with:ident $(, $n:expr)?) => {
+    ($handle:ident, $method:expr, $plain:ident, $try:ident, $try_for:ident, $until:ident, $with:ident) => {
         match $method {
-            AcquireMethod::Blocking => $handle.$plain($($n)?).map(AnyGuard::new),
-            AcquireMethod::Try => $handle.$try($($n)?).map(AnyGuard::new),
-            AcquireMethod::For(d) => $handle.$try_for($($n,)? d).map(AnyGuard::new),
-            AcquireMethod::Until(i) => $handle.$until($($n,)? i).map(AnyGuard::new),
-            AcquireMethod::With(wait) => $handle.$with($($n,)? wait).map(AnyGuard::new),
+            AcquireMethod::Blocking => $handle.$plain().map(AnyGuard::new),
+            AcquireMethod::Try => $handle.$try().map(AnyGuard::new),
+            AcquireMethod::For(d) => $handle.$try_for(d).map(AnyGuard::new),
+            AcquireMethod::Until(i) => $handle.$until(i).map(AnyGuard::new),
+            AcquireMethod::With(wait) => $handle.$with(wait).map(AnyGuard::new),
         }
     };
 }
@@ -273,7 +273,14 @@ impl AnyLock {
                 acquire! { s, method, acquire, try_acquire, try_acquire_for, try_acquire_until, acquire_with }
             }
             Handle::Semaphore(s) => {
-                acquire! { s, method, acquire_many, try_acquire_many, try_acquire_many_for, try_acquire_many_until, acquire_many_with, 2 }
+                let permits = match method {
+                    AcquireMethod::Blocking => s.acquire_many(2),
+                    AcquireMethod::Try => s.try_acquire_many(2),
+                    AcquireMethod::For(d) => s.acquire_many_with(2, d),
+                    AcquireMethod::Until(i) => s.acquire_many_with(2, i),
+                    AcquireMethod::With(wait) => s.acquire_many_with(2, wait),
+                };
+                permits.map(AnyGuard::new)
             }
         }
     }
