@@ -131,18 +131,8 @@ impl ClientBuilder {
     /// Creates a builder as [`from_env`](Self::from_env) does, with `lookup` in place of the
     /// environment.
     ///
-    /// # Errors
-    ///
-    /// See [`from_env`](Self::from_env).
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// // Reads BILLING_LEASEHOLD_URL, BILLING_LEASEHOLD_NAMESPACE and so on.
-    /// let lookup = |name: &str| std::env::var_os(format!("BILLING_{name}"));
-    /// let client = leasehold::ClientBuilder::from_variables(lookup)?.build()?;
-    /// # Ok::<(), leasehold::Error>(())
-    /// ```
+    /// Not public API. The CLI uses this to let its flags override the variables.
+    #[doc(hidden)]
     pub fn from_variables(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientBuilder> {
         Variables(&lookup).builder()
     }

@@ -73,8 +73,8 @@ impl Error {
         self.0.name.as_deref()
     }
 
-    /// Returns what failed and why. `Display` prefixes this with the [`name`](Self::name) and the
-    /// [`option`](Self::option).
+    /// Returns what failed and why. `Display` prefixes this with the [`name`](Self::name), and with
+    /// the name of an invalid option.
     pub fn message(&self) -> &str {
         &self.0.message
     }
@@ -86,13 +86,16 @@ impl Error {
 
     /// Returns the method that the [`hint`](Self::hint) recommends, such as `"tls_roots"`, if any.
     ///
-    /// The hint addresses programmers. Match on this to give the users of your program advice in
-    /// terms of its own flags or settings.
+    /// Not public API. The CLI uses this to give advice in terms of its flags.
+    #[doc(hidden)]
     pub fn suggested_method(&self) -> Option<&'static str> {
         self.0.suggested_method
     }
 
     /// Returns the name of the invalid option, such as `"ttl"`, if one can be singled out.
+    ///
+    /// Not public API. The CLI uses this to name the corresponding flag.
+    #[doc(hidden)]
     pub fn option(&self) -> Option<&'static str> {
         self.0.option
     }

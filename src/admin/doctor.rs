@@ -27,7 +27,8 @@ pub struct Finding {
     pub message: String,
     /// How to fix it.
     pub remedy: String,
-    /// The method that the remedy recommends, if any. See [`Error::suggested_method`].
+    /// The method that the remedy recommends, if any. Not public API; only the CLI uses it.
+    #[doc(hidden)]
     #[cfg_attr(feature = "serde", serde(skip))]
     pub suggested_method: Option<&'static str>,
 }

@@ -8,24 +8,13 @@ use crate::options::MAX_DURATION;
 /// Rejected although `humantime` accepts them, because `M` is easily mistaken for minutes.
 const REJECTED_UNITS: [&str; 6] = ["M", "month", "months", "y", "year", "years"];
 
-/// Parses a duration as [`Client::from_env`](crate::Client::from_env) and the CLI do.
+/// Parses either a number of seconds, such as `0.5`, or a duration with units, such as `1m 30s`.
 ///
-/// The text is either a number of seconds, such as `0.5`, or has units, such as `1m 30s`. Use this
-/// for your own settings, so that they have the same syntax as the `LEASEHOLD_*` variables.
+/// Fails if the text is malformed, counts months or years, or exceeds 365 days. The error never
+/// quotes the text.
 ///
-/// # Errors
-///
-/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if the text is malformed, counts months or
-/// years, or exceeds 365 days. The error never quotes the text.
-///
-/// # Examples
-///
-/// ```
-/// use std::time::Duration;
-///
-/// assert_eq!(leasehold::parse_duration("1m 30s")?, Duration::from_secs(90));
-/// # Ok::<(), leasehold::Error>(())
-/// ```
+/// Not public API. The CLI uses this so that its flags have the same syntax as the variables.
+#[doc(hidden)]
 pub fn parse_duration(text: &str) -> Result<Duration> {
     let duration = match text.trim().parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
