@@ -23,9 +23,9 @@ fn run_node(client: &Client, address: &str, stop: &CancellationToken) -> Result<
             Err(error) if error.kind() == ErrorKind::Cancelled => break,
             result => result?,
         };
-        while leadership.lease().is_held() && !stop.is_cancelled() {
-            // Leadership can be lost at any time, so fence writes with `leadership.transaction`.
-            thread::sleep(TICK); // One unit of work.
+        while !stop.wait_timeout(TICK) && leadership.lease().is_held() {
+            // Do one unit of work here. Leadership can be lost at any time, so fence writes with
+            // `leadership.transaction`.
         }
     }
     Ok(())

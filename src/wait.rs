@@ -1,8 +1,11 @@
 //! Timeouts and cancellation for acquires.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use crossbeam_channel::Receiver;
 
 use crate::signal::Signal;
 
@@ -206,6 +209,49 @@ impl CancellationToken {
     pub fn is_cancelled(&self) -> bool {
         self.0.is_sent()
     }
+
+    /// Blocks the current thread until the token is cancelled or `timeout` elapses. Returns `true`
+    /// if it has been cancelled.
+    ///
+    /// Use this instead of [`thread::sleep`](std::thread::sleep) in a loop that must stop promptly.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # fn send_reminders() {}
+    /// # let stop = leasehold::CancellationToken::new();
+    /// use std::time::Duration;
+    ///
+    /// while !stop.wait_timeout(Duration::from_secs(60)) {
+    ///     send_reminders();
+    /// }
+    /// ```
+    pub fn wait_timeout(&self, timeout: Duration) -> bool {
+        let _ = self.cancelled().recv_timeout(timeout);
+        self.is_cancelled()
+    }
+
+    /// Returns a channel that disconnects when the token is cancelled, for use in `select!`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use leasehold::crossbeam_channel::select;
+    /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
+    /// # let stop = leasehold::CancellationToken::new();
+    ///
+    /// // Remain the leader until shutdown, unless the lock is lost first.
+    /// let leader = client.mutex("leader").lock()?;
+    /// select! {
+    ///     recv(stop.cancelled()) -> _ => {}
+    ///     recv(leader.lease().ended()) -> _ => leader.check()?,
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    #[must_use]
+    pub fn cancelled(&self) -> &Receiver<Infallible> {
+        &self.0.receiver
+    }
 }
 
 impl fmt::Debug for CancellationToken {
@@ -219,6 +265,39 @@ impl fmt::Debug for CancellationToken {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wait_timeout_sleeps_until_the_timeout_or_the_cancellation() {
+        let (token, timeout) = (CancellationToken::new(), Duration::from_millis(20));
+        let start = Instant::now();
+        assert!(!token.wait_timeout(timeout));
+        assert!(start.elapsed() >= timeout);
+
+        std::thread::scope(|scope| {
+            let sleepers = [(); 2].map(|()| scope.spawn(|| token.wait_timeout(Duration::MAX)));
+            token.clone().cancel();
+            for sleeper in sleepers {
+                assert!(sleeper.join().unwrap());
+            }
+        });
+        assert!(token.wait_timeout(Duration::ZERO));
+    }
+
+    #[test]
+    fn cancellation_is_selectable_from_then_on() {
+        let token = CancellationToken::new();
+        let is_ready = || {
+            crossbeam_channel::select! {
+                recv(token.cancelled()) -> _ => true,
+                default => false,
+            }
+        };
+        assert!(!is_ready());
+        token.clone().cancel();
+        for _ in 0..2 {
+            assert!(is_ready());
+        }
+    }
 
     #[test]
     fn overflowing_timeout_means_forever() {
