@@ -1,7 +1,7 @@
 //! The stored format, which the old and new versions of a program share during a rollout.
 //!
-//! The expectations here may gain fields. Any other change breaks the compatibility guarantee in
-//! the design guide.
+//! The expectations here may gain fields. Any other change needs a semver-incompatible release, and
+//! a changelog entry that says which versions cannot share a lock.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
