@@ -15,10 +15,11 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+
+use super::{TIMEOUT, poll_until};
 
 /// Runs its arguments as the server and prints the server's PID. At EOF on stdin, kills the server
 /// and removes the working directory.
@@ -46,8 +47,6 @@ cd / && command -p rm -rf -- "$dir"
 kill -KILL 0
 "#;
 
-const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-
 #[derive(Debug)]
 pub(super) struct Process {
     supervisor: Child,
@@ -68,7 +67,7 @@ impl Process {
         log: File,
     ) -> io::Result<Process> {
         let (exit_socket, child_socket) = UnixStream::pair()?;
-        exit_socket.set_read_timeout(Some(EXIT_TIMEOUT))?;
+        exit_socket.set_read_timeout(Some(TIMEOUT))?;
         let mut supervisor = Command::new("/bin/sh")
             .args(["-c", SUPERVISOR_SCRIPT, "leasehold-server"])
             .arg(program)
@@ -133,22 +132,17 @@ impl Process {
     }
 
     /// Kills the server, even if it is paused, waits for it to exit, and removes its directory.
+    /// Does nothing the second time.
     pub(super) fn kill(&mut self) -> io::Result<()> {
         self.shutdown_pipe = None;
-        let deadline = Instant::now() + EXIT_TIMEOUT;
-        while self.supervisor.try_wait()?.is_none() {
-            if Instant::now() >= deadline {
-                return Err(io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    "timed out waiting for the server to exit",
-                ));
-            }
-            sleep(Duration::from_micros(500));
+        // An error means that there is no such child left to wait for.
+        if !poll_until(|| !matches!(self.supervisor.try_wait(), Ok(None))) {
+            return Err(io::ErrorKind::TimedOut.into());
         }
         // The server is still running if the supervisor was killed first.
-        if !self.wait_for_exit(EXIT_TIMEOUT) {
+        if !self.wait_for_exit(TIMEOUT) {
             self.signal(Signal::KILL)?;
-            self.wait_for_exit(EXIT_TIMEOUT);
+            self.wait_for_exit(TIMEOUT);
         }
         Ok(())
     }

@@ -35,10 +35,14 @@ pub use lose::{lose, lose_by_name};
 pub use port::Port;
 pub use server::Server;
 
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use crate::raw::deadlock;
 use crate::{Client, Error};
+
+/// How long a server may take to start, pause or exit.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Server {
     /// Returns a client for this server with default settings.
@@ -69,6 +73,18 @@ pub fn queued(client: &Client) -> usize {
 /// Advances the client's clock as if the machine had been suspended. The server is unaffected.
 pub fn suspend(client: &Client, duration: Duration) {
     client.inner.context.clock.advance(duration);
+}
+
+/// Returns whether `condition` becomes true within [`TIMEOUT`].
+fn poll_until(mut condition: impl FnMut() -> bool) -> bool {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        thread::sleep(Duration::from_micros(500));
+    }
+    true
 }
 
 fn unavailable(message: String) -> Error {

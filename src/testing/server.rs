@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io;
 use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -14,10 +13,9 @@ use super::find::server_program;
 use super::launch::Process;
 use super::port::Port;
 use super::start::{StartError, WorkDir, launch};
-use super::unavailable;
+use super::{TIMEOUT, poll_until, unavailable};
 use crate::Result;
 
-const TRANSITION_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PORT_ATTEMPTS: u32 = 10;
 
 /// A disposable Redis or Valkey server on a free loopback port, with persistence disabled.
@@ -43,19 +41,13 @@ const MAX_PORT_ATTEMPTS: u32 = 10;
 /// ```
 #[derive(Debug)]
 pub struct Server {
+    /// Dropped first, so that the server has exited before its port and directory are given up.
+    process: Mutex<Process>,
     port: Port,
     program: PathBuf,
     args: Vec<OsString>,
     config: Option<String>,
-    state: Mutex<State>,
     dir: WorkDir,
-}
-
-#[derive(Debug)]
-struct State {
-    /// `None` after a kill.
-    process: Option<Process>,
-    pid: u32,
 }
 
 impl Server {
@@ -105,16 +97,12 @@ impl Server {
             let port = Port::reserve()?;
             match launch(&program, port.number(), &args, config.as_deref(), &dir) {
                 Ok(process) => {
-                    let state = Mutex::new(State {
-                        pid: process.pid(),
-                        process: Some(process),
-                    });
                     return Ok(Server {
+                        process: Mutex::new(process),
                         port,
                         program,
                         args,
                         config,
-                        state,
                         dir,
                     });
                 }
@@ -139,7 +127,7 @@ impl Server {
     /// Returns the ID of the most recent server process, even after a [`kill`](Self::kill).
     #[must_use]
     pub fn pid(&self) -> u32 {
-        self.state.lock().pid
+        self.process.lock().pid()
     }
 
     /// Returns the path of the server's Unix socket, or `None` after a [`kill`](Self::kill).
@@ -159,19 +147,13 @@ impl Server {
     /// # Errors
     ///
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the server has exited or does not stop
-    /// within 5 s.
+    /// within 10 s.
     pub fn pause(&self) -> Result<()> {
-        let mut state = self.state.lock();
-        signal(&mut state, Signal::STOP)?;
-        let deadline = Instant::now() + TRANSITION_TIMEOUT;
-        while !is_stopped(state.pid) {
-            if Instant::now() >= deadline {
-                return Err(unavailable(format!(
-                    "timed out pausing server {}",
-                    state.pid
-                )));
-            }
-            sleep(Duration::from_micros(500));
+        let mut process = self.process.lock();
+        signal(&mut process, Signal::STOP)?;
+        let pid = process.pid();
+        if !poll_until(|| is_stopped(pid)) {
+            return Err(unavailable(format!("timed out pausing server {pid}")));
         }
         Ok(())
     }
@@ -182,7 +164,7 @@ impl Server {
     ///
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the server has exited.
     pub fn resume(&self) -> Result<()> {
-        signal(&mut self.state.lock(), Signal::CONT)
+        signal(&mut self.process.lock(), Signal::CONT)
     }
 
     /// Simulates a crash with `SIGKILL` and waits for the server to exit.
@@ -192,9 +174,9 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the server does not exit within 5 s.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the server does not exit within 10 s.
     pub fn kill(&self) -> Result<()> {
-        self.kill_locked(&mut self.state.lock())
+        kill(&mut self.process.lock())
     }
 
     /// Restarts the server with the same port and arguments, discarding its data.
@@ -204,12 +186,12 @@ impl Server {
     /// # Errors
     ///
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the server fails to exit or start, or if
-    /// another process occupies its port for 5 s.
+    /// another process occupies its port for 10 s.
     pub fn restart(&self) -> Result<()> {
-        let mut state = self.state.lock();
-        self.kill_locked(&mut state)?;
-        let deadline = Instant::now() + TRANSITION_TIMEOUT;
-        let process = loop {
+        let mut process = self.process.lock();
+        kill(&mut process)?;
+        let deadline = Instant::now() + TIMEOUT;
+        *process = loop {
             let (port, config) = (self.port.number(), self.config.as_deref());
             match launch(&self.program, port, &self.args, config, &self.dir) {
                 Ok(process) => break process,
@@ -220,37 +202,18 @@ impl Server {
                 Err(error) => return Err(error.into()),
             }
         };
-        state.pid = process.pid();
-        state.process = Some(process);
-        Ok(())
-    }
-
-    fn kill_locked(&self, state: &mut State) -> Result<()> {
-        if let Some(process) = &mut state.process {
-            process.kill().map_err(|error| {
-                unavailable(format!("failed to kill server {}: {error}", state.pid))
-            })?;
-            state.process = None;
-        }
         Ok(())
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.kill();
-    }
+fn kill(process: &mut Process) -> Result<()> {
+    let (pid, result) = (process.pid(), process.kill());
+    result.map_err(|error| unavailable(format!("failed to kill server {pid}: {error}")))
 }
 
-fn signal(state: &mut State, signal: Signal) -> Result<()> {
-    let sent = match &mut state.process {
-        Some(process) => process.signal(signal),
-        None => Err(io::Error::new(
-            io::ErrorKind::NotFound,
-            "the server was killed",
-        )),
-    };
-    sent.map_err(|error| unavailable(format!("failed to signal server {}: {error}", state.pid)))
+fn signal(process: &mut Process, signal: Signal) -> Result<()> {
+    let (pid, result) = (process.pid(), process.signal(signal));
+    result.map_err(|error| unavailable(format!("failed to signal server {pid}: {error}")))
 }
 
 /// Checks whether `SIGSTOP` has taken effect. Assumes that it has if `/proc` is unavailable.

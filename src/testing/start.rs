@@ -11,10 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::launch::Process;
-use super::unavailable;
+use super::{TIMEOUT, unavailable};
 use crate::Result;
 
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 const SOCKET: &str = "s";
 const LOG: &str = "log";
 const CONFIG: &str = "conf";
@@ -69,25 +68,24 @@ pub(super) fn launch(
             StartError::Other(message)
         }
     };
-    // Sentinel requires a writable configuration file.
-    let config_path = dir.0.join(CONFIG);
-    if config.is_some() {
-        server_args.insert(0, config_path.clone().into());
-    }
-    let write = || config.map_or(Ok(()), |config| fs::write(&config_path, config));
-    let created = dir.create().and_then(|()| write());
-    let log = created.and_then(|()| File::create(&log));
-    let process = log.and_then(|log| Process::start(program, &server_args, &dir.0, log));
-    let mut process = process.map_err(|error| start_error(&format!("failed to start: {error}")))?;
-    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    let mut spawn = || {
+        dir.create()?;
+        // Sentinel requires a writable configuration file.
+        if let Some(config) = config {
+            let path = dir.0.join(CONFIG);
+            fs::write(&path, config)?;
+            server_args.insert(0, path.into());
+        }
+        Process::start(program, &server_args, &dir.0, File::create(&log)?)
+    };
+    let mut process = spawn().map_err(|error| start_error(&format!("failed to start: {error}")))?;
+    let deadline = Instant::now() + TIMEOUT;
     while !is_ready(port, dir) {
         if process.wait_for_exit(Duration::from_millis(1)) {
             return Err(start_error("exited during startup"));
         }
         if Instant::now() >= deadline {
-            return Err(start_error(&format!(
-                "was not ready within {STARTUP_TIMEOUT:?}"
-            )));
+            return Err(start_error(&format!("was not ready within {TIMEOUT:?}")));
         }
     }
     Ok(process)
