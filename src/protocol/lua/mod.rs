@@ -7,7 +7,7 @@
 //! that it needs, each after those that it uses itself. `lib/prelude.lua` is always included.
 //! Tables are costly too, which is why the exclusive lock passes its keys one by one.
 //!
-//! The scripts must run on Lua 5.1 and 5.4, so they convert numbers explicitly. They must also
+//! The scripts convert numbers explicitly, because some other servers embed Lua 5.4. They must also
 //! renew and release on a server that is out of memory, which accepts any write once the script
 //! has made one that cannot allocate.
 //!

@@ -1,7 +1,4 @@
 //! Runs each script that the client sends, including those that the simulation does not use.
-//!
-//! Lua 5.4 differs from 5.1 in ways that only show at run time: `math.max` does not convert
-//! strings, and integers are distinct from floats.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,6 @@
 //! Runs the real Lua scripts against an in-memory Redis with a virtual clock, over a simulated
 //! network that drops, delays, duplicates and reorders messages.
 //!
-//! This package uses Lua 5.1, as Redis does. `../scripts_lua54` runs the same tests on Lua 5.4.
-//!
 //! A failing test prints a minimized trace. Set `PROPTEST_CASES=100000` for a longer search.
 #![cfg(test)]
 

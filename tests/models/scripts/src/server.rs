@@ -76,8 +76,7 @@ impl Server {
     }
 }
 
-/// Formats numbers at full precision, unlike Lua's `tostring`. A Lua 5.4 float keeps its decimal
-/// point, so a command that needs an integer rejects it.
+/// Formats numbers at full precision, unlike Lua's `tostring`.
 fn to_argument(value: &Value) -> String {
     match value {
         Value::Integer(n) => n.to_string(),
