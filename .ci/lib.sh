@@ -26,11 +26,14 @@ conda_create() {
 # Installs conda-forge packages under target/ if necessary, and adds them to PATH.
 use_tools() {
     local prefix=$target/ci/tools/${1/=/-}
-    if ! grep -qsxF "$prefix $*" "$prefix/.installed"; then
-        rm -rf "$prefix"
-        conda_create "$prefix" "$@"
-        echo "$prefix $*" >"$prefix/.installed"
-    fi
+    (
+        flock 9 # Two steps may run at once.
+        if ! grep -qsxF "$prefix $*" "$prefix/.installed"; then
+            rm -rf "$prefix"
+            conda_create "$prefix" "$@"
+            echo "$prefix $*" >"$prefix/.installed"
+        fi
+    ) 9>"$target/ci/tools.lock"
     export PATH=$prefix/bin:$PATH
 }
 
@@ -86,6 +89,31 @@ use_deb() {
         (cd "$prefix" && apt_get download "$1" && dpkg --extract ./*.deb .)
     fi
     export PATH=$prefix/usr/bin:$prefix/usr/sbin:$PATH
+}
+
+use_promtool() { have promtool || use_deb prometheus; }
+
+# Usage: run_from_readme COMMAND
+# Runs one of the README's commands, with any server on PATH hidden.
+run_from_readme() {
+    local commands dirs dir mirror path=
+    commands=$(sed -n '/<!-- commands: begin/,/<!-- commands: end/{/^[^<`]/p}' README.md)
+    grep -qxF "$1" <<<"$commands" || fail "the README's commands must include '$1'"
+    [ "$(wc -l <<<"$commands")" -eq 2 ] || fail "each of the README's commands needs a step"
+
+    # Replaces each directory that contains a server with a mirror that lacks it.
+    rm -rf "$target/ci/path" && mkdir "$target/ci/path"
+    IFS=: read -ra dirs <<<"$PATH"
+    for dir in "${dirs[@]}"; do
+        if [ -e "$dir/redis-server" ] || [ -e "$dir/valkey-server" ]; then
+            mirror=$(mktemp -d -p "$target/ci/path")
+            ln -s "$dir"/* "$mirror"
+            rm -f "$mirror"/{redis,valkey}-server
+            dir=$mirror
+        fi
+        path=${path:+$path:}$dir
+    done
+    PATH=$path bash -xc "$1"
 }
 
 # Usage: run_tests SUITE [FILTER...]

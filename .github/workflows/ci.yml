@@ -14,6 +14,7 @@ env:
   RUST_VERSION: 1.95.0
 
 jobs:
+  # Together, the `step` jobs are `.ci/run --all`.
   list:
     runs-on: ubuntu-24.04
     outputs:
@@ -44,7 +45,7 @@ jobs:
           key: ${{ matrix.step }}
       - if: matrix.step != 'test'
         run: .ci/run ${{ matrix.step }}
-      # Two CLI tests need root, to switch users and to create a PID namespace.
+      # Some CLI tests need root, to switch users and to create namespaces.
       - if: matrix.step == 'test'
         run: |
           sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run test

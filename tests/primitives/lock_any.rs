@@ -380,6 +380,7 @@ fn waiters_are_served_in_order() {
 #[test]
 #[ignore = "a measurement that needs a quiet machine"]
 fn measure_handoffs() -> TestResult {
+    let _serial = serialize_cpu_heavy();
     for layout in LAYOUTS {
         let servers = Servers::start(layout);
         let mut workers = servers.spawn_workers(20);
@@ -404,6 +405,7 @@ fn measure_handoffs() -> TestResult {
 #[test]
 #[ignore = "a measurement that needs a quiet machine"]
 fn measure_requests_of_100_waiters() -> TestResult {
+    let _serial = serialize_cpu_heavy();
     for (layout, clients) in LAYOUTS
         .into_iter()
         .flat_map(|layout| [(layout, 1), (layout, 100)])

@@ -1,7 +1,7 @@
 //! The guarantees of each primitive, one file per primitive.
 //!
-//! This is what a plain `cargo test` runs, so it must stay quick, pass on a loaded machine and need
-//! no extra dependencies. Behavior that all lock types share belongs in `tests/conformance`.
+//! This is the quick subset that a plain `cargo test` runs, so it must need no extra dependencies.
+//! Behavior that all lock types share belongs in `tests/conformance`.
 
 mod helpers;
 
