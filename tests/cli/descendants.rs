@@ -135,6 +135,24 @@ fn killed_reaper_leaves_no_descendants(#[from(scripts)] cli: Cli) {
 }
 
 #[rstest]
+#[case::expiring("--lease 9", |_: &Cli| ())]
+#[case::revoked("--ttl 6 --kill-after 0.2", |cli: &Cli| assert!(cli.mutex().force_unlock().unwrap()))]
+fn stopped_reaper_is_killed_with_all_descendants(
+    #[from(scripts)] cli: Cli,
+    #[case] flags: &str,
+    #[case] lose: fn(&Cli),
+) {
+    let script = "echo $PPID; exec ./escape stubborn";
+    let mut run = cli.spawn(&format!("run {flags} job -c '{script}'"));
+    let reaper = run.stdout.expect("up");
+    cli.sh(&format!("kill -STOP {reaper}")).finish().success();
+    lose(&cli);
+    run.finish().code(75);
+    assert!(!is_alive(&reaper));
+    assert!(!pids(&cli).iter().any(|pid| is_alive(pid)));
+}
+
+#[rstest]
 fn command_dies_with_both_supervisors(cli: Cli) {
     let mut run = cli.start("run", "echo up; echo $PPID $CLI; exec sleep 60");
     let supervisors = run.stdout.expect("\n");
@@ -205,13 +223,19 @@ fn ctrl_z_past_the_lease_ends_all_descendants(#[from(scripts)] cli: Cli) {
 }
 
 #[rstest]
-fn suspension_does_not_spare_the_steps_of_a_failed_job(#[from(scripts)] cli: Cli) {
-    let mut run = cli.spawn("once --ttl 6 job -- ./escape stubborn");
+#[case::at_the_expiry("--ttl 6 --kill-after 1h", 75)]
+#[case::after_the_grace_period("--ttl 10m --kill-after 0.2", 3)]
+fn suspension_does_not_spare_the_steps_of_a_failed_job(
+    #[from(scripts)] cli: Cli,
+    #[case] flags: &str,
+    #[case] code: i32,
+) {
+    let mut run = cli.spawn(&format!("once {flags} job -- ./escape stubborn"));
     run.stdout.expect("up");
     suspend(&cli, &mut run);
     run.send("3\n");
     wait_until_killed(&cli);
-    run.signal(Signal::CONT).finish().code(75);
+    run.signal(Signal::CONT).finish().code(code);
 }
 
 /// The command exits with 0 in response to SIGTERM, which must not turn its work into a daemon.

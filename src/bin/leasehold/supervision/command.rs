@@ -1,27 +1,33 @@
-//! The user's command and its spawn errors.
+//! The user's command: how it is spawned, and why that can fail.
 
-use std::env;
-use std::ffi::OsString;
-use std::io::{Error, ErrorKind};
-use std::path::Path;
+use std::ffi::{OsStr, OsString};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::{env, fs, iter, process};
 
-use super::backstop::Backstop;
-use super::process::{Process, Reaper};
+use rustix::io::Errno;
+use rustix::process::Pid;
+use serde::{Deserialize, Serialize};
+
+use super::descendants::Group;
 use crate::args::Job;
-use crate::failure::{Failure, LOST, NOT_EXECUTABLE, NOT_FOUND, Result, UNAVAILABLE};
+use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, UNAVAILABLE};
 
 /// The library's limit on labels, in bytes.
 const MAX_LABEL_LEN: usize = 128;
 
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Command {
     program: OsString,
     arguments: Vec<OsString>,
-    reaper: Reaper,
+    /// Additional environment variables.
+    variables: Vec<(String, String)>,
 }
 
 impl Command {
-    /// Also spawns the reaper, so that its startup overlaps with connecting.
-    pub(crate) fn new(job: &Job) -> Result<Command> {
+    pub(crate) fn new(job: &Job) -> Command {
         let (program, arguments) = match job.command.split_first() {
             Some((program, arguments)) => (program.clone(), arguments.to_vec()),
             None => {
@@ -32,11 +38,15 @@ impl Command {
                 )
             }
         };
-        Ok(Command {
+        Command {
             program,
             arguments,
-            reaper: Reaper::spawn().map_err(reaper_failure)?,
-        })
+            variables: Vec::new(),
+        }
+    }
+
+    pub(crate) fn export(&mut self, name: &str, value: impl ToString) {
+        self.variables.push((name.into(), value.to_string()));
     }
 
     /// Returns the program name as the holder's label. Arguments are omitted because they may
@@ -51,20 +61,37 @@ impl Command {
         label
     }
 
-    /// Spawns the command with additional environment variables. Fails with [`LOST`] if the
-    /// backstop is already due.
-    pub(crate) fn spawn(
-        self,
-        variables: &[(&str, String)],
-        backstop: impl Fn() -> Option<Backstop>,
-    ) -> Result<Process> {
-        let reaper = self.reaper.ensure_running().map_err(reaper_failure)?;
-        Process::spawn(&self.program, &self.arguments, variables, backstop, reaper)
-            .map_err(|e| Self::explain(self.program.as_ref(), &e))?
-            .ok_or_else(|| Failure::new(LOST, "the lease expired before the command could start"))
+    /// Runs in the reaper.
+    pub(super) fn spawn(&self, group: Group) -> io::Result<Pid> {
+        let (program, arguments) = (&self.program, self.arguments.iter().cloned());
+        let spawn = |program: OsString, arguments: Vec<OsString>| {
+            let mut command = process::Command::new(program);
+            command.args(arguments).envs(self.variables.clone());
+            if group == Group::Dedicated {
+                command.process_group(0);
+            }
+            #[cfg(target_os = "linux")]
+            die_with_parent(&mut command);
+            command.spawn().map(|child| Pid::from_child(&child))
+        };
+        // glibc's `execvp` passes a script without a shebang to `sh` as is.
+        let path = match program.as_encoded_bytes() {
+            [b'-' | b'+', ..] => resolve(program),
+            _ => program.clone(),
+        };
+        match spawn(path, self.arguments.clone()) {
+            // Like flock(1), fall back to the shell for a script without a shebang.
+            Err(e) if Errno::from_io_error(&e) == Some(Errno::NOEXEC) => {
+                let script = iter::once(resolve(program)).chain(arguments);
+                spawn("/bin/sh".into(), script.collect())
+            }
+            spawned => spawned,
+        }
     }
 
-    fn explain(path: &Path, error: &Error) -> Failure {
+    /// Explains an error from [`spawn`](Self::spawn).
+    pub(super) fn explain(&self, error: &io::Error) -> Failure {
+        let path = Path::new(&self.program);
         let program = path.to_string_lossy();
         let (code, message) = match error.kind() {
             ErrorKind::NotFound if program.contains('/') && path.exists() => (
@@ -89,9 +116,34 @@ impl Command {
     }
 }
 
-fn reaper_failure(error: Error) -> Failure {
-    Failure::new(
-        UNAVAILABLE,
-        format!("failed to spawn the reaper process: {error}"),
-    )
+/// Ends at least the command itself if the reaper is killed along with `leasehold`.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "no safe API runs code before `exec`")]
+fn die_with_parent(command: &mut process::Command) {
+    use rustix::process::{Signal, set_parent_process_death_signal};
+
+    let arm = || {
+        let _ = set_parent_process_death_signal(Some(Signal::KILL));
+        Ok(())
+    };
+    // SAFETY: The closure makes one system call. It does not allocate or lock.
+    unsafe { command.pre_exec(arm) };
+}
+
+/// Resolves `program` through `PATH`, because `sh` would search the working directory first.
+fn resolve(program: &OsStr) -> OsString {
+    let is_executable = |path: &PathBuf| {
+        fs::metadata(path)
+            .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    };
+    let is_path = program.as_encoded_bytes().contains(&b'/');
+    let path = env::var_os("PATH").filter(|_| !is_path);
+    // An empty entry means the working directory. `./` keeps a name from being parsed as a flag.
+    let mut candidates = path
+        .iter()
+        .flat_map(env::split_paths)
+        .map(|directory| Path::new(".").join(directory).join(program));
+    candidates
+        .find(is_executable)
+        .map_or(program.into(), PathBuf::into)
 }

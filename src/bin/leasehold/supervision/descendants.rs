@@ -4,13 +4,15 @@
 //! tree below a subreaper: when its parent exits, the subreaper adopts it. Only Linux has both
 //! subreapers and `/proc`. Elsewhere, the command's process group stands in for the tree.
 
-use std::fs;
-use std::time::Duration;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, kill_process_group,
-    test_kill_process_group, waitid,
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group,
+    test_kill_process_group, wait, waitid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +31,18 @@ pub(crate) enum Group {
     Dedicated,
 }
 
+/// The recipients of a signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// The command, or its whole process group if it has a dedicated one.
+    Command,
+    /// The processes that `Command` does not reach.
+    Others,
+    All,
+}
+
 /// The command and everything that it started.
+#[derive(Clone, Copy, Default)]
 pub(super) struct Descendants {
     /// A subreaper that has no other descendants.
     pub(super) root: Option<Pid>,
@@ -40,17 +53,30 @@ pub(super) struct Descendants {
 }
 
 impl Descendants {
-    /// Signals the command, or its whole process group if it has a dedicated one.
-    pub(super) fn signal_command(&self, signal: Signal) {
-        if let Some(group) = self.group {
-            let _ = kill_process_group(group, signal);
-        } else if let Some(command) = self.command {
-            let _ = kill_process(command, signal);
+    pub(super) fn new(root: Option<Pid>, group: Group, command: Pid) -> Self {
+        Self {
+            root,
+            group: (group == Group::Dedicated).then_some(command),
+            command: Some(command),
         }
     }
 
-    /// Signals the processes that [`signal_command`](Self::signal_command) does not reach.
-    pub(super) fn signal_others(&self, signal: Signal) {
+    /// Returns whether the command's children are out of reach.
+    pub(super) fn is_command_only(self) -> bool {
+        self.root.is_none() && self.group.is_none()
+    }
+
+    pub(super) fn signal(&self, target: Target, signal: Signal) {
+        if target != Target::Others {
+            if let Some(group) = self.group {
+                let _ = kill_process_group(group, signal);
+            } else if let Some(command) = self.command {
+                let _ = kill_process(command, signal);
+            }
+        }
+        if target == Target::Command {
+            return;
+        }
         for process in self.list() {
             let is_reached = match self.group {
                 Some(group) => process.group == Some(group),
@@ -62,24 +88,51 @@ impl Descendants {
         }
     }
 
-    pub(super) fn signal_all(&self, signal: Signal) {
-        self.signal_command(signal);
-        self.signal_others(signal);
+    /// Sends a termination signal, followed by SIGCONT so that a stopped process handles it.
+    pub(super) fn terminate(&self, target: Target, signal: Signal) {
+        self.signal(target, signal);
+        self.signal(target, Signal::CONT);
     }
 
-    /// Returns whether all processes are gone, given whether the root has any children left.
+    /// Repeats SIGKILL until all processes are gone. After [`KILL_TIMEOUT`], names the survivors.
+    pub(super) fn kill(&mut self) -> Result<(), String> {
+        let deadline = Instant::now() + KILL_TIMEOUT;
+        while !self.are_gone() {
+            if Instant::now() >= deadline {
+                return Err(self.describe());
+            }
+            self.signal(Target::All, Signal::KILL);
+            thread::sleep(KILL_INTERVAL);
+            self.reap();
+        }
+        Ok(())
+    }
+
+    /// Reaps this process's exited children. Returns the command's status if it is among them.
+    pub(super) fn reap(&mut self) -> Option<ExitStatus> {
+        let mut exit = None;
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            if self.command == Some(pid) {
+                self.command = None;
+                exit = Some(ExitStatus::from_raw(status.as_raw()));
+            }
+        }
+        exit
+    }
+
+    /// Returns whether all processes are gone. If there is a root, it must be this process.
     ///
     /// A listing could not prove this, because it misses a process that forks and exits meanwhile.
-    pub(super) fn are_gone(&self, is_root_childless: bool) -> bool {
+    pub(super) fn are_gone(&self) -> bool {
         match (self.root, self.group) {
-            (Some(_), _) => is_root_childless,
+            (Some(_), _) => is_childless(),
             (None, Some(group)) => test_kill_process_group(group) == Err(Errno::SRCH),
             (None, None) => self.command.is_none(),
         }
     }
 
     /// Names the remaining processes for an error message.
-    pub(super) fn describe(&self) -> String {
+    fn describe(&self) -> String {
         let living = self.list().into_iter().filter(|process| !process.is_zombie);
         let pids: Vec<_> = living.map(|process| process.pid.to_string()).collect();
         if !pids.is_empty() {

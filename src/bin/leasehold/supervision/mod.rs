@@ -1,13 +1,19 @@
 //! Runs the user's command, and ensures that it does not outlive the lock.
 //!
-//! A [`command`] is spawned by the [`reaper`], a helper process that kills it and its
-//! [`descendants`] if `leasehold` dies or misses its [`backstop`]. The [`supervisor`] watches the
-//! resulting [`process`] and the lease, and forwards [`signals`].
+//! Two processes share the work, because `leasehold` can be suspended or killed at any time:
+//!
+//! - In `leasehold`, the [`supervisor`] watches the lease and the [`signals`], and passes both on.
+//!   It starts the reaper through a [`handle`], and kills processes only if the reaper fails.
+//! - The [`reaper`] is a helper process. It spawns the [`command`], and signals it and its
+//!   [`descendants`] when the [`lifecycle`] state machine says so.
+//!
+//! The [`protocol`] defines the messages between them.
 
-pub(crate) mod backstop;
 pub(crate) mod command;
 pub(crate) mod descendants;
-mod process;
+pub(crate) mod handle;
+mod lifecycle;
+mod protocol;
 pub(crate) mod reaper;
 pub(crate) mod signals;
 pub(crate) mod supervisor;

@@ -1,84 +1,28 @@
 //! The reaper: a helper process that is the command's parent and outlives `leasehold`.
 //!
-//! `leasehold` and the reaper share a socket. Once it holds the lock, `leasehold` sends a
-//! [`Request`]. The reaper spawns the command, adopts its orphans, and sends back [`Event`]s. If
-//! the socket reaches EOF, which the kernel delivers however `leasehold` exits, the reaper kills
-//! all its descendants. To spare them, `leasehold` kills the reaper first. The reaper also kills
-//! them if the request's [`Backstop`] falls due before `leasehold` sends a later one.
-//!
-//! This file runs in the reaper. The other end of the socket is in `process.rs`.
+//! It has one thread, which spawns the command, adopts its orphans, and carries out the decisions
+//! of the [`Lifecycle`].
 
-use std::ffi::{OsStr, OsString};
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::os::fd::{FromRawFd, RawFd};
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
-use std::time::Instant;
-use std::{env, fs, iter, thread};
+use std::{env, fs};
 
-use leasehold::crossbeam_channel::{Receiver, bounded};
-use rustix::io::{Errno, FdFlags, fcntl_setfd};
-use rustix::process::{Pid, Signal, WaitOptions, getpid, getppid, kill_process, setsid, wait};
-use serde::{Deserialize, Serialize};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{Pid, Signal, getppid, kill_process, setsid};
 use signal_hook::consts::SIGCHLD;
+use signal_hook::iterator::backend::SignalDelivery;
+use signal_hook::iterator::exfiltrator::WithOrigin;
 
-use super::backstop::{Backstop, Spare};
-use super::descendants::{
-    Descendants, Group, KILL_INTERVAL, KILL_TIMEOUT, become_subreaper, is_childless,
-};
-use super::signals::{self, Handlers};
+use super::descendants::{Descendants, Group, Target, become_subreaper};
+use super::lifecycle::{Action, Lifecycle};
+use super::protocol::{Event, Policy, Request, boot_time, receive, send};
+use super::signals::{self, Received};
 use crate::output::term::report;
 
 /// The reaper's `argv[0]`. It omits "leasehold" so that `pkill -9 leasehold` spares the reaper.
 pub(crate) const NAME: &str = "lock-reaper";
-
-/// The command to spawn.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Request {
-    pub(super) program: OsString,
-    pub(super) arguments: Vec<OsString>,
-    /// Additional environment variables.
-    pub(super) variables: Vec<(String, String)>,
-    pub(super) group: Group,
-    pub(super) backstop: Option<Backstop>,
-}
-
-/// The reaper sends `Spawned`, `Exited` and `Childless` in order, and may add `Expired` at any
-/// point after `Spawned`. If it does not spawn the command, it sends only `Failed` or `Expired`.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Event {
-    Failed {
-        errno: i32,
-    },
-    Spawned {
-        pid: i32,
-        is_subreaper: bool,
-    },
-    Exited {
-        wait_status: i32,
-    },
-    /// The reaper has no children left.
-    Childless,
-    /// The backstop is due. The reaper is about to kill the remaining descendants or, if this is
-    /// the first event, will not spawn the command.
-    Expired,
-}
-
-/// Sends a message as one line of JSON.
-pub(super) fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
-    let line = serde_json::to_string(message)? + "\n";
-    socket.write_all(line.as_bytes())
-}
-
-/// Returns `None` once the other process is gone.
-pub(super) fn receive<T: for<'a> Deserialize<'a>>(socket: &mut impl BufRead) -> Option<T> {
-    let mut line = String::new();
-    socket.read_line(&mut line).ok()?;
-    serde_json::from_str(&line).ok()
-}
 
 /// The entry point of the reaper process. Its only argument is the socket's file descriptor.
 pub(crate) fn main() {
@@ -87,9 +31,13 @@ pub(crate) fn main() {
     let Some(socket) = inherited_socket() else {
         return;
     };
-    if let Err(error) = run(&socket) {
-        let errno = error.raw_os_error().unwrap_or(libc::EINVAL);
-        let _ = send(&socket, &Event::Failed { errno });
+    let outcome = run(&socket).unwrap_or_else(|error| Event::Failed {
+        errno: error.raw_os_error().unwrap_or(libc::EINVAL),
+    });
+    if send(&socket, &outcome).is_err()
+        && let Event::Unkillable { survivors } = outcome
+    {
+        report(&format!("failed to kill {survivors}"));
     }
 }
 
@@ -102,192 +50,114 @@ fn inherited_socket() -> Option<UnixStream> {
     Some(socket)
 }
 
-/// Returns an error only if the command was not spawned.
-fn run(socket: &UnixStream) -> io::Result<()> {
+/// Returns an error only if the command was not spawned, or if `leasehold` is gone.
+fn run(socket: &UnixStream) -> io::Result<Event> {
     let parent = getppid();
-    let mut handlers = signals::install(&[SIGCHLD])?;
+    let (read, write) = UnixStream::pair()?;
+    let handled = signals::forwarded().chain([SIGCHLD]);
+    let mut signals = SignalDelivery::with_pipe(read, write, WithOrigin::default(), handled)?;
     let root = become_subreaper();
-    let mut reader = BufReader::new(socket.try_clone()?);
-    let Some(request) = receive::<Request>(&mut reader) else {
-        return Ok(());
-    };
-    if request.backstop.is_some_and(Backstop::is_due) {
-        return send(socket, &Event::Expired);
+    let mut orders = BufReader::new(socket);
+    let request: Request = receive(&mut orders).ok_or(ErrorKind::UnexpectedEof)?;
+    let (group, policy) = (request.group, request.policy);
+    if policy.expiry.is_some_and(|expiry| expiry <= boot_time()) {
+        return Ok(Event::Expired);
     }
+    socket.set_nonblocking(true)?;
     // Discard the signals that arrived during the wait for the lock.
-    handlers.pending().for_each(drop);
-    let handle = handlers.handle();
-    let (expire, expiry) = bounded(1);
-    thread::Builder::new().spawn(move || {
-        if let Some(due) = request.backstop.and_then(|first| first.wait(&mut reader)) {
-            let _ = expire.send(due.spare);
-            // Wake the main thread, which waits for signals.
-            let _ = kill_process(getpid(), Signal::CHILD);
-        }
-        let _ = io::copy(&mut reader, &mut io::sink());
-        handle.close();
-    })?;
+    signals.pending().for_each(drop);
 
-    let command = spawn(&request)?;
+    let command = request.command.spawn(group)?;
     // The command has inherited the original mask. If it has already exited, SIGCHLD is pending.
     signals::unblock(&[SIGCHLD]);
-    if request.group == Group::Inherited {
+    if group == Group::Inherited {
         // Leave the shell job's group, to survive a SIGKILL to it. Leave its session too: a parent
         // in the same session would make the kernel assume that a shell can resume a stopped job.
         let _ = setsid();
     }
+    let (pid, is_subreaper) = (command.as_raw_nonzero().get(), root.is_some());
+    // If `leasehold` is gone, the socket also reaches EOF.
+    let _ = send(socket, &Event::Spawned { pid, is_subreaper });
     let mut reaper = Reaper {
-        socket,
-        descendants: Descendants {
-            root,
-            group: (request.group == Group::Dedicated).then_some(command),
-            command: Some(command),
-        },
-        status: None,
+        parent,
+        orders,
+        signals,
+        descendants: Descendants::new(root, group, command),
     };
-    reaper.notify(Event::Spawned {
-        pid: command.as_raw_nonzero().get(),
-        is_subreaper: root.is_some(),
-    });
-    reaper.serve(&mut handlers, parent, &expiry);
-    if !reaper.kill_descendants() {
-        report(&format!("failed to kill {}", reaper.descendants.describe()));
-    }
-    Ok(())
+    let outcome = reaper.serve(policy);
+    let killed = reaper.descendants.kill();
+    Ok(match killed {
+        Ok(()) => outcome.ok_or(ErrorKind::UnexpectedEof)?,
+        Err(survivors) => Event::Unkillable { survivors },
+    })
 }
 
 struct Reaper<'a> {
-    socket: &'a UnixStream,
+    parent: Option<Pid>,
+    orders: BufReader<&'a UnixStream>,
+    signals: SignalDelivery<UnixStream, WithOrigin>,
     descendants: Descendants,
-    /// Set once the command has exited.
-    status: Option<ExitStatus>,
 }
 
 impl Reaper<'_> {
-    fn notify(&self, event: Event) {
-        // If `leasehold` is gone, the socket also reaches EOF.
-        let _ = send(self.socket, &event);
+    /// Returns when it is time to kill the remaining processes: with the outcome, or with `None` if
+    /// `leasehold` is gone.
+    fn serve(&mut self, policy: Policy) -> Option<Event> {
+        let socket = *self.orders.get_ref();
+        let mut lifecycle = Lifecycle::new(policy);
+        let mut status = None;
+        loop {
+            // Read the clock first, so that an empty socket proves that no order came before `now`.
+            let now = boot_time();
+            let input = self.orders.fill_buf();
+            let action = if input.is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+                self.relay_signals();
+                status = self.descendants.reap().or(status);
+                Some(lifecycle.poll(now, status, self.descendants.are_gone()))
+            } else {
+                lifecycle.obey(receive(&mut self.orders)?, now)
+            };
+            match action {
+                Some(Action::Forward(signal)) => self.forward(signal),
+                Some(Action::Terminate(target)) => self.descendants.terminate(target, Signal::TERM),
+                Some(Action::Report(event)) => send(socket, &event).ok()?,
+                Some(Action::Wait(timeout)) => {
+                    let sources = [socket, self.signals.get_read()];
+                    let mut sources = sources.map(|source| PollFd::new(source, PollFlags::IN));
+                    let _ = poll(&mut sources, timeout.try_into().ok().as_ref());
+                }
+                Some(Action::Finish(outcome)) => return Some(outcome),
+                None => {}
+            }
+        }
     }
 
-    /// Reaps children until `leasehold` is gone.
-    fn serve(&mut self, handlers: &mut Handlers, parent: Option<Pid>, expiry: &Receiver<Spare>) {
-        for origin in handlers.forever() {
-            if origin.signal == SIGCHLD {
-                self.reap();
-                if let Ok(spare) = expiry.try_recv() {
-                    self.enforce_backstop(spare);
-                }
-                continue;
+    fn forward(&self, signal: Received) {
+        // The terminal has already delivered this signal to a command in the shell job's group.
+        if signal.is_from_keyboard && self.descendants.group.is_none() {
+            return;
+        }
+        match Signal::from_named_raw(signal.number) {
+            Some(number) if signal.is_termination() => {
+                self.descendants.terminate(Target::Command, number);
             }
-            // A command that runs `kill $PPID` means `leasehold`. A signal from the terminal, which
-            // has no sender, has reached `leasehold` already.
-            if origin.process.is_some()
+            Some(number) => self.descendants.signal(Target::Command, number),
+            None => {}
+        }
+    }
+
+    /// Passes this process's signals to `leasehold`, which is what `kill $PPID` means in a command.
+    /// A signal from the terminal, which has no sender, has reached `leasehold` already.
+    fn relay_signals(&mut self) {
+        for origin in self.signals.pending() {
+            if origin.signal != SIGCHLD
+                && origin.process.is_some()
                 && let Some(signal) = Signal::from_named_raw(origin.signal)
-                && let Some(parent) = parent
+                && let Some(parent) = self.parent
                 && getppid() == Some(parent)
             {
                 let _ = kill_process(parent, signal);
             }
         }
     }
-
-    fn reap(&mut self) {
-        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-            if self.descendants.command == Some(pid) {
-                self.descendants.command = None;
-                self.status = Some(ExitStatus::from_raw(status.as_raw()));
-                self.notify(Event::Exited {
-                    wait_status: status.as_raw(),
-                });
-            }
-        }
-        if is_childless() {
-            self.notify(Event::Childless);
-        }
-    }
-
-    fn enforce_backstop(&mut self, spare: Spare) {
-        let is_spared = self.status.is_some_and(|status| spare.applies_to(status));
-        if is_spared || self.descendants.are_gone(is_childless()) {
-            return;
-        }
-        // This precedes `Exited`, so that `leasehold` cannot mistake the kill for a normal exit.
-        self.notify(Event::Expired);
-        // `leasehold` reports any survivors when it resumes.
-        self.kill_descendants();
-    }
-
-    /// Returns whether all descendants are gone.
-    fn kill_descendants(&mut self) -> bool {
-        let deadline = Instant::now() + KILL_TIMEOUT;
-        while !self.descendants.are_gone(is_childless()) {
-            if Instant::now() >= deadline {
-                return false;
-            }
-            self.descendants.signal_all(Signal::KILL);
-            thread::sleep(KILL_INTERVAL);
-            self.reap();
-        }
-        true
-    }
-}
-
-fn spawn(request: &Request) -> io::Result<Pid> {
-    let (program, arguments) = (&request.program, &request.arguments);
-    match spawn_program(program, arguments, request) {
-        // Like flock(1), fall back to the shell for a script without a shebang.
-        Err(e) if Errno::from_io_error(&e) == Some(Errno::NOEXEC) => {
-            let script = iter::once(resolve(program)).chain(arguments.iter().cloned());
-            spawn_program("/bin/sh".as_ref(), &script.collect::<Vec<_>>(), request)
-        }
-        spawned => spawned,
-    }
-}
-
-fn spawn_program(program: &OsStr, arguments: &[OsString], request: &Request) -> io::Result<Pid> {
-    // glibc's `execvp` passes a script without a shebang to `sh` as is.
-    let is_like_flag = matches!(program.as_encoded_bytes(), [b'-' | b'+', ..]);
-    let mut command = Command::new(if is_like_flag {
-        resolve(program)
-    } else {
-        program.into()
-    });
-    command.args(arguments);
-    command.envs(request.variables.iter().cloned());
-    if request.group == Group::Dedicated {
-        command.process_group(0);
-    }
-    #[cfg(target_os = "linux")]
-    die_with_parent(&mut command);
-    Ok(Pid::from_child(&command.spawn()?))
-}
-
-/// Ends at least the command itself if the reaper is killed along with `leasehold`.
-#[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "no safe API runs code before `exec`")]
-fn die_with_parent(command: &mut Command) {
-    let arm = || {
-        let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-        Ok(())
-    };
-    // SAFETY: The closure makes one system call. It does not allocate or lock.
-    unsafe { command.pre_exec(arm) };
-}
-
-/// Resolves `program` through `PATH`, because `sh` would search the working directory first.
-fn resolve(program: &OsStr) -> OsString {
-    let is_executable = |path: &PathBuf| {
-        fs::metadata(path)
-            .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
-    };
-    let is_path = program.as_encoded_bytes().contains(&b'/');
-    let path = env::var_os("PATH").filter(|_| !is_path);
-    // An empty entry means the working directory. `./` keeps a name from being parsed as a flag.
-    let mut candidates = path
-        .iter()
-        .flat_map(env::split_paths)
-        .map(|directory| Path::new(".").join(directory).join(program));
-    candidates
-        .find(is_executable)
-        .map_or(program.into(), PathBuf::into)
 }

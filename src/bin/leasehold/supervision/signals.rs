@@ -6,6 +6,7 @@ use std::{io, mem, ptr};
 
 use leasehold::CancellationToken;
 use leasehold::crossbeam_channel::{Receiver, Select, unbounded};
+use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
@@ -21,26 +22,17 @@ const KEYBOARD: [i32; 2] = [SIGINT, SIGQUIT];
 /// programs treat a second SIGTERM as a request to abort.
 const DEBOUNCE_WINDOW: Duration = Duration::from_millis(100);
 
-pub(super) type Handlers = SignalsInfo<WithOrigin>;
-
 pub(crate) struct Signals {
     pub(crate) cancellation: CancellationToken,
     pub(crate) received: Receiver<Received>,
-    /// The first termination signal, even if it has not been taken from `received` yet.
-    pub(crate) termination: Arc<OnceLock<i32>>,
+    termination: Arc<OnceLock<i32>>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Received {
     pub(crate) number: i32,
-    pub(crate) origin: Origin,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// The terminal, which signals the whole foreground process group.
-    Keyboard,
-    Other,
+    /// Whether the terminal sent it, to the whole foreground process group.
+    pub(crate) is_from_keyboard: bool,
 }
 
 impl Received {
@@ -50,6 +42,11 @@ impl Received {
 }
 
 impl Signals {
+    /// Returns the first termination signal, even if it has not been taken from `received` yet.
+    pub(crate) fn termination(&self) -> Option<i32> {
+        self.termination.get().copied()
+    }
+
     /// Sleeps for `duration` or until a signal arrives, which is left in `received`.
     pub(crate) fn sleep(&self, duration: Duration) {
         let deadline = Instant::now() + duration;
@@ -59,7 +56,7 @@ impl Signals {
     }
 
     pub(crate) fn listen() -> io::Result<Signals> {
-        let mut signals = install(&[])?;
+        let mut signals = SignalsInfo::<WithOrigin>::new(forwarded())?;
         let cancellation = CancellationToken::new();
         let cancel = cancellation.clone();
         let (send, received) = unbounded();
@@ -77,11 +74,7 @@ impl Signals {
                 last = Some((number, now));
                 let signal = Received {
                     number,
-                    origin: if KEYBOARD.contains(&number) && origin.process.is_none() {
-                        Origin::Keyboard
-                    } else {
-                        Origin::Other
-                    },
+                    is_from_keyboard: KEYBOARD.contains(&number) && origin.process.is_none(),
                 };
                 if signal.is_termination() {
                     first_termination.get_or_init(|| number);
@@ -101,11 +94,10 @@ impl Signals {
     }
 }
 
-/// Installs handlers for `extra`, and for the forwarded signals that are not ignored. Handling an
-/// ignored signal would keep the command from inheriting its disposition.
-pub(super) fn install(extra: &[i32]) -> io::Result<Handlers> {
-    let forwarded = FORWARDED.iter().filter(|signal| !is_ignored(**signal));
-    Handlers::new(forwarded.chain(extra))
+/// Returns the forwarded signals that are not ignored. Handling an ignored signal would keep the
+/// command from inheriting its disposition.
+pub(super) fn forwarded() -> impl Iterator<Item = i32> {
+    FORWARDED.into_iter().filter(|signal| !is_ignored(*signal))
 }
 
 /// Unblocks `extra` and the forwarded signals on the current thread. The signal mask is inherited

@@ -23,11 +23,11 @@ use crate::output::info::{age, summary};
 use crate::output::term::{in_background, report, report_in_background};
 use crate::output::text::escape;
 use crate::schedule;
-use crate::supervision::backstop::{Backstop, Spare};
 use crate::supervision::command::Command;
 use crate::supervision::descendants::Group;
-use crate::supervision::signals::{Origin, Signals, reraise_keyboard_signal};
-use crate::supervision::supervisor::{Outcome, Supervisor};
+use crate::supervision::handle::Reaper;
+use crate::supervision::signals::{Signals, reraise_keyboard_signal};
+use crate::supervision::supervisor::{Outcome, supervise};
 use lock::{Guard, Mode};
 use progress::{Outage, Progress};
 use release::{ROLLBACK_TIMEOUT, abandon, release, rollback};
@@ -42,7 +42,9 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
             format!("failed to install signal handlers: {e}"),
         )
     })?;
-    let command = Command::new(job)?;
+    // Its startup overlaps with connecting.
+    let reaper = Reaper::spawn()?;
+    let mut command = Command::new(job);
     let mut builder = connection.builder()?.cancelled_by(&signals.cancellation);
     if let Some(ttl) = job.ttl {
         builder = builder.ttl(ttl);
@@ -68,25 +70,23 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         warn_of_late_start(job, mode, start);
         return Ok(0);
     };
-    let lease = guard.lease().clone();
-    let is_once = mode.kind() == Kind::Job;
-    let backstop = || Backstop::at_expiry(guard.leases(), job, Spare::for_kind(mode.kind()));
-    let process = match command.spawn(&variables(&lease, mode), backstop) {
-        Ok(process) => process,
-        // A command that is missing from cron's PATH must appear in the history.
-        Err(failure) if is_once && failure.code != LOST => {
-            release(guard, &client, job, &signals, failure.code);
-            return Err(failure);
-        }
-        Err(failure) => {
-            rollback(guard, &client);
-            return Err(failure);
-        }
-    };
-    let group = process.group();
-    match Supervisor::new(process, guard.leases(), job, mode.kind()).run(&signals) {
-        Outcome::Exited(status) => {
-            let code = release(guard, &client, job, &signals, code(status));
+    export_variables(&mut command, guard.lease(), mode);
+    let (is_job, group) = (mode.kind() == Kind::Job, reaper.group);
+    match supervise(reaper, command, guard.leases(), job, is_job, &signals) {
+        Ok(Outcome::Exited(status)) => {
+            let mut code = code(status);
+            // The work of a job that exits with 0 after a termination signal may be unfinished.
+            if is_job
+                && status.success()
+                && let Some(signal) = signals.termination()
+            {
+                let name = &job.name;
+                report_in_background(format!(
+                    "job {name:?} was interrupted by signal {signal} and is not completed"
+                ));
+                code = exit_code(signal);
+            }
+            let code = release(guard, &client, job, &signals, code);
             if let Some(signal) = status.signal()
                 && group == Group::Inherited
             {
@@ -94,21 +94,23 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
             }
             Ok(code)
         }
-        Outcome::Interrupted(signal) => {
-            let name = &job.name;
-            report_in_background(format!(
-                "job {name:?} was interrupted by signal {signal} and is not completed"
-            ));
-            Ok(release(guard, &client, job, &signals, exit_code(signal)))
-        }
-        Outcome::LockLost => {
+        Ok(Outcome::LockLost) => {
             abandon(guard, &client);
             Ok(LOST)
         }
-        Outcome::Unkillable => {
+        Ok(Outcome::Unkillable) => {
             // The watchdog ends with this process, and the next holder sees an abandoned lock.
             mem::forget(guard);
             Ok(LOST)
+        }
+        // A command that is missing from cron's PATH must appear in the history.
+        Err(failure) if is_job && failure.code != LOST => {
+            release(guard, &client, job, &signals, failure.code);
+            Err(failure)
+        }
+        Err(failure) => {
+            rollback(guard, &client);
+            Err(failure)
         }
     }
 }
@@ -218,7 +220,7 @@ fn acquire(
         if let Ok(Some(guard)) = acquired {
             rollback(guard, client);
         }
-        if signal.origin == Origin::Keyboard {
+        if signal.is_from_keyboard {
             reraise_keyboard_signal(signal.number);
         }
         return Err(Failure::silent(exit_code(signal.number)));
@@ -254,18 +256,14 @@ fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> 
     Failure::new(code, format!("lock {name:?} is {state}"))
 }
 
-/// Returns the environment variables to export to the command.
-fn variables(lease: &Lease, mode: Mode) -> Vec<(&'static str, String)> {
-    let mut variables = vec![
-        ("LEASEHOLD_NAME", lease.name().to_owned()),
-        ("LEASEHOLD_FENCING_TOKEN", lease.fencing_token().to_string()),
-        ("LEASEHOLD_HELD", "true".to_owned()),
-        nested::variable(lease.name()),
-    ];
+fn export_variables(command: &mut Command, lease: &Lease, mode: Mode) {
+    command.export("LEASEHOLD_NAME", lease.name());
+    command.export("LEASEHOLD_FENCING_TOKEN", lease.fencing_token());
+    command.export("LEASEHOLD_HELD", true);
+    command.export(nested::RUNS, nested::runs(lease.name()));
     if let Some(occurrence) = mode.occurrence() {
-        variables.push(("LEASEHOLD_OCCURRENCE", schedule::format(occurrence.time)));
+        command.export("LEASEHOLD_OCCURRENCE", schedule::format(occurrence.time));
     }
-    variables
 }
 
 fn code(status: ExitStatus) -> u8 {

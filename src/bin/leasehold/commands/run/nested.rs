@@ -15,7 +15,7 @@ use crate::args::{Job, WaitPolicy};
 use crate::failure::{Failure, Result, USAGE};
 
 /// The environment variable that lists the enclosing runs, as JSON.
-const RUNS: &str = "LEASEHOLD_RUNS";
+pub(super) const RUNS: &str = "LEASEHOLD_RUNS";
 
 #[derive(Serialize, Deserialize)]
 struct EnclosingRun {
@@ -35,15 +35,15 @@ fn enclosing_runs() -> Vec<EnclosingRun> {
     serde_json::from_str(&env::var(RUNS).unwrap_or_default()).unwrap_or_default()
 }
 
-/// Returns the variable that identifies this run and its enclosing runs to the command.
-pub(super) fn variable(lock: &str) -> (&'static str, String) {
+/// Returns the value of [`RUNS`], which identifies this run and its enclosing runs to the command.
+pub(super) fn runs(lock: &str) -> String {
     let mut runs = enclosing_runs();
     runs.push(EnclosingRun {
         host: uname().nodename().to_string_lossy().into_owned(),
         pid: process::id(),
         lock: lock.to_owned(),
     });
-    (RUNS, serde_json::to_string(&runs).unwrap_or_default())
+    serde_json::to_string(&runs).unwrap_or_default()
 }
 
 /// Returns whether the wait could end only after an enclosing run has released its lock.

@@ -134,7 +134,6 @@ mod tests {
     use signal_hook::consts::{SIGTERM, SIGUSR1};
 
     use super::*;
-    use crate::supervision::signals::Origin;
 
     #[test]
     fn only_a_termination_signal_interrupts_a_completion_even_before_the_warning() {
@@ -143,8 +142,11 @@ mod tests {
         let waiter = thread::spawn(move || is_interrupted("job", &finished, &signals, &never()));
         for number in [SIGUSR1, SIGTERM] {
             // This fails if the previous signal ended the wait.
-            let origin = Origin::Other;
-            sender.send(Received { number, origin }).unwrap();
+            let signal = Received {
+                number,
+                is_from_keyboard: false,
+            };
+            sender.send(signal).unwrap();
         }
         assert!(waiter.join().unwrap());
     }

@@ -1,0 +1,155 @@
+//! Spawns the reaper, and cleans up after it if it fails.
+
+use std::env;
+use std::fs::{self, File};
+use std::io::{self, BufReader, IsTerminal, stdin};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use leasehold::crossbeam_channel::{Receiver, TryRecvError, unbounded};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{Pid, Signal};
+
+use super::descendants::{Descendants, Group, Target, become_subreaper, is_childless};
+use super::protocol::{Event, Order, Request, receive, send};
+use super::reaper::NAME;
+use super::signals::has_nohup;
+use crate::failure::{self, Failure, UNAVAILABLE};
+
+/// A handle to the reaper process. Dropping it kills the command and its descendants.
+pub(crate) struct Reaper {
+    child: Child,
+    socket: UnixStream,
+    /// Disconnects if the reaper dies.
+    pub(super) events: Receiver<Event>,
+    pub(crate) group: Group,
+    /// This process, if it would inherit the reaper's children and has no others.
+    heir: Option<Pid>,
+    /// Set once the command has been spawned.
+    pub(super) descendants: Option<Descendants>,
+}
+
+impl Reaper {
+    /// Returns without waiting for the reaper to initialize.
+    pub(crate) fn spawn() -> failure::Result<Self> {
+        Self::try_spawn().map_err(|error| {
+            let message = format!("failed to spawn the reaper process: {error}");
+            Failure::new(UNAVAILABLE, message)
+        })
+    }
+
+    fn try_spawn() -> io::Result<Self> {
+        let is_detached = File::open("/dev/tty").is_err() || has_nohup() && !stdin().is_terminal();
+        let group = if is_detached {
+            Group::Dedicated
+        } else {
+            Group::Inherited
+        };
+        // After `sidecar & exec leasehold`, we have children that are not ours to kill.
+        let heir = is_childless().then(become_subreaper).flatten();
+
+        let (socket, reapers_socket) = UnixStream::pair()?;
+        let mut reader = BufReader::new(socket.try_clone()?);
+        let (sender, events) = unbounded();
+        crate::thread::spawn("reaper", move || {
+            while let Some(event) = receive(&mut reader) {
+                let _ = sender.send(event);
+            }
+        })?;
+
+        // The standard streams are passed on to the command, so the socket needs its own number.
+        fcntl_setfd(&reapers_socket, FdFlags::empty())?;
+        let mut command = Command::new(executable());
+        command.arg0(NAME);
+        command.arg(reapers_socket.as_raw_fd().to_string());
+        if group == Group::Dedicated {
+            // Survive a SIGKILL to this process's group.
+            command.process_group(0);
+        }
+        Ok(Self {
+            child: command.spawn()?,
+            socket,
+            events,
+            group,
+            heir,
+            descendants: None,
+        })
+    }
+
+    /// Replaces a reaper that was killed during the wait for the lock.
+    pub(super) fn ensure_running(mut self) -> failure::Result<Self> {
+        let has_exited = !matches!(self.child.try_wait(), Ok(None));
+        if has_exited || matches!(self.events.try_recv(), Err(TryRecvError::Disconnected)) {
+            drop(self);
+            return Self::spawn();
+        }
+        Ok(self)
+    }
+
+    pub(super) fn start(&self, request: &Request) {
+        // This fails only if the reaper is gone, which the channel reports too.
+        let _ = send(&self.socket, request);
+        // From now on, a stopped reaper with a full socket must not block this process.
+        let _ = self
+            .socket
+            .set_write_timeout(Some(Duration::from_micros(1)));
+    }
+
+    /// Returns whether the order was sent. A message this short is sent whole or not at all, and
+    /// only a reaper that has been stopped for hundreds of renewals has a full socket.
+    pub(super) fn order(&self, order: Order) -> bool {
+        send(&self.socket, &order).is_ok()
+    }
+
+    pub(super) fn record_spawn(&mut self, pid: i32, is_subreaper: bool) {
+        let root = is_subreaper.then(|| Pid::from_child(&self.child));
+        self.descendants = Pid::from_raw(pid).map(|command| Descendants {
+            // Only the reaper learns when this PID becomes free for reuse, so prefer the root.
+            command: root.is_none().then_some(command),
+            ..Descendants::new(root, self.group, command)
+        });
+    }
+
+    /// Kills a reaper that has failed, and all its descendants. An error names the survivors.
+    pub(super) fn kill_all(&mut self) -> Result<(), String> {
+        // A reaper that has not replied may still have spawned the command.
+        let known = self.descendants.unwrap_or_default();
+        // Without an heir, they can be found only while the reaper lives.
+        known.signal(Target::All, Signal::KILL);
+        let _ = self.child.kill();
+        // The kernel reparents a process's children before it reports its exit.
+        let _ = self.child.wait();
+        let mut orphans = Descendants {
+            root: self.heir,
+            command: None,
+            ..known
+        };
+        orphans.kill()
+    }
+
+    /// Stops the reaper, and leaves any remaining descendants running.
+    pub(super) fn detach(mut self) {
+        let _ = self.child.kill();
+    }
+}
+
+impl Drop for Reaper {
+    fn drop(&mut self) {
+        let _ = self.socket.shutdown(Shutdown::Both);
+        let _ = self.child.wait();
+    }
+}
+
+fn executable() -> PathBuf {
+    // This link remains valid after an upgrade has replaced the file.
+    const LINK: &str = "/proc/self/exe";
+    if fs::metadata(LINK).is_ok() {
+        return LINK.into();
+    }
+    env::current_exe().unwrap_or_else(|_| env::args_os().next().unwrap_or_default().into())
+}

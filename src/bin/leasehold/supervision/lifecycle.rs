@@ -1,0 +1,266 @@
+//! The state machine that decides when to signal and kill the command and its descendants.
+//!
+//! It performs no I/O: orders, the time and the state of the processes go in, and the reaper's next
+//! [`Action`] comes out.
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use signal_hook::consts::SIGKILL;
+
+use super::descendants::{KILL_INTERVAL, Target};
+use super::protocol::{CHECK_INTERVAL, Event, Order, Policy};
+use super::signals::Received;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Pass a signal on to the command.
+    Forward(Received),
+    /// Send SIGTERM.
+    Terminate(Target),
+    Report(Event),
+    /// Sleep until an order arrives or a child exits, but no longer than this.
+    Wait(Duration),
+    /// Kill all remaining processes, report this outcome, and exit.
+    Finish(Event),
+}
+
+pub(super) struct Lifecycle {
+    policy: Policy,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// The command has exited, and has left processes behind that need no lock.
+    Detached,
+    /// The command has received a termination signal. It may take as long as it holds the lock.
+    Signaled,
+    /// All processes were asked to terminate.
+    KillAt(Duration),
+}
+
+impl Lifecycle {
+    pub(super) fn new(policy: Policy) -> Self {
+        let phase = Phase::Running;
+        Self { policy, phase }
+    }
+
+    pub(super) fn obey(&mut self, order: Order, now: Duration) -> Option<Action> {
+        match order {
+            Order::Extend { expiry } => {
+                self.policy.expiry = Some(expiry);
+                None
+            }
+            Order::Signal(signal) => {
+                if signal.is_termination() && !matches!(self.phase, Phase::KillAt(_)) {
+                    self.phase = Phase::Signaled;
+                }
+                Some(Action::Forward(signal))
+            }
+            Order::Stop { kill_at } => {
+                self.policy.expiry = None;
+                self.phase = match self.phase {
+                    Phase::KillAt(earlier) => Phase::KillAt(earlier.min(kill_at)),
+                    _ => Phase::KillAt(kill_at),
+                };
+                (now < kill_at).then_some(Action::Terminate(Target::All))
+            }
+        }
+    }
+
+    /// Returns the next action. All orders that were sent before `now` must have been obeyed, so
+    /// that a reaper that was stalled does not overlook a renewal.
+    ///
+    /// `status` is set once the command has exited, and `are_gone` once its descendants have too.
+    pub(super) fn poll(
+        &mut self,
+        now: Duration,
+        status: Option<ExitStatus>,
+        are_gone: bool,
+    ) -> Action {
+        let wait_status = status.map_or(SIGKILL, ExitStatus::into_raw);
+        let mut timeout = CHECK_INTERVAL;
+        if let Some(status) = status {
+            match self.phase {
+                _ if are_gone => return Action::Finish(Event::Exited { wait_status }),
+                Phase::Running if self.may_leave_daemons(status) => {
+                    self.phase = Phase::Detached;
+                    return Action::Report(Event::Detached { wait_status });
+                }
+                Phase::Running => return self.terminate(Target::All, now),
+                Phase::Signaled => return self.terminate(Target::Others, now),
+                Phase::Detached => return Action::Wait(timeout),
+                // There is no notification when a process group becomes empty.
+                Phase::KillAt(_) => timeout = KILL_INTERVAL,
+            }
+        }
+        if let Some(expiry) = self.policy.expiry {
+            if expiry <= now {
+                return Action::Finish(Event::Expired);
+            }
+            timeout = timeout.min(expiry - now);
+        }
+        if let Phase::KillAt(kill_at) = self.phase {
+            if kill_at <= now {
+                return Action::Finish(Event::Exited { wait_status });
+            }
+            timeout = timeout.min(kill_at - now);
+        }
+        Action::Wait(timeout)
+    }
+
+    fn may_leave_daemons(&self, status: ExitStatus) -> bool {
+        status.success() || status.signal().is_none() && !self.policy.is_job
+    }
+
+    fn terminate(&mut self, target: Target, now: Duration) -> Action {
+        self.phase = Phase::KillAt(now.saturating_add(self.policy.kill_after));
+        Action::Terminate(target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use signal_hook::consts::{SIGTERM, SIGUSR1};
+
+    use super::Action::{Finish, Forward, Report, Terminate, Wait};
+    use super::*;
+
+    const SUCCESS: i32 = 0;
+    const FAILURE: i32 = 3 << 8;
+
+    fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    /// The lease expires at 30 s, and the grace period is 5 s.
+    fn lifecycle(is_job: bool) -> Lifecycle {
+        Lifecycle::new(Policy {
+            expiry: Some(ms(30_000)),
+            kill_after: ms(5000),
+            is_job,
+        })
+    }
+
+    fn exited(wait_status: i32) -> Action {
+        Finish(Event::Exited { wait_status })
+    }
+
+    impl Lifecycle {
+        fn running_at(&mut self, millis: u64) -> Action {
+            self.poll(ms(millis), None, false)
+        }
+
+        fn outlived_at(&mut self, millis: u64, wait_status: i32) -> Action {
+            self.poll(ms(millis), Some(ExitStatus::from_raw(wait_status)), false)
+        }
+
+        fn stop(&mut self, now: u64, kill_at: u64) -> Option<Action> {
+            let kill_at = ms(kill_at);
+            self.obey(Order::Stop { kill_at }, ms(now))
+        }
+
+        fn signal(&mut self, number: i32) {
+            let signal = Received {
+                number,
+                is_from_keyboard: false,
+            };
+            let action = self.obey(Order::Signal(signal), ms(0));
+            assert_eq!(action, Some(Forward(signal)));
+        }
+    }
+
+    #[test]
+    fn command_is_killed_at_the_latest_expiry() {
+        let mut run = lifecycle(false);
+        assert_eq!(run.running_at(0), Wait(CHECK_INTERVAL));
+        assert_eq!(run.running_at(29_999), Wait(ms(1)));
+        let expiry = ms(40_000);
+        assert_eq!(run.obey(Order::Extend { expiry }, ms(35_000)), None);
+        assert_eq!(run.running_at(39_999), Wait(ms(1)));
+        assert_eq!(run.running_at(40_000), Finish(Event::Expired));
+    }
+
+    #[test]
+    fn exit_without_survivors_is_reported_even_after_the_expiry() {
+        let status = Some(ExitStatus::from_raw(FAILURE));
+        let action = lifecycle(true).poll(ms(31_000), status, true);
+        assert_eq!(action, exited(FAILURE));
+    }
+
+    #[test]
+    fn daemons_outlive_the_lease() {
+        for (is_job, wait_status) in [(false, SUCCESS), (false, FAILURE), (true, SUCCESS)] {
+            let mut run = lifecycle(is_job);
+            run.signal(SIGUSR1);
+            let detached = Report(Event::Detached { wait_status });
+            assert_eq!(run.outlived_at(0, wait_status), detached);
+            assert_eq!(run.outlived_at(31_000, wait_status), Wait(CHECK_INTERVAL));
+        }
+    }
+
+    #[test]
+    fn survivors_of_a_failed_job_or_a_killed_command_get_a_grace_period() {
+        for (is_job, status) in [(true, FAILURE), (true, SIGKILL), (false, SIGKILL)] {
+            let mut run = lifecycle(is_job);
+            assert_eq!(run.outlived_at(1000, status), Terminate(Target::All));
+            assert_eq!(run.outlived_at(2000, status), Wait(KILL_INTERVAL));
+            assert_eq!(run.outlived_at(5999, status), Wait(ms(1)));
+            assert_eq!(run.outlived_at(6000, status), exited(status));
+        }
+    }
+
+    #[test]
+    fn grace_period_ends_at_the_expiry() {
+        let mut run = lifecycle(true);
+        assert_eq!(run.outlived_at(29_000, FAILURE), Terminate(Target::All));
+        assert_eq!(run.outlived_at(30_000, FAILURE), Finish(Event::Expired));
+    }
+
+    #[test]
+    fn grace_period_after_a_signal_starts_when_the_command_exits() {
+        let mut run = lifecycle(false);
+        run.signal(SIGTERM);
+        assert_eq!(run.running_at(10_000), Wait(CHECK_INTERVAL));
+        assert_eq!(run.outlived_at(10_000, SUCCESS), Terminate(Target::Others));
+        run.signal(SIGTERM);
+        assert_eq!(run.outlived_at(14_999, SUCCESS), Wait(ms(1)));
+        assert_eq!(run.outlived_at(15_000, SUCCESS), exited(SUCCESS));
+    }
+
+    #[test]
+    fn signal_that_crosses_the_exit_ends_the_daemons() {
+        let mut run = lifecycle(true);
+        assert!(matches!(run.outlived_at(0, SUCCESS), Report(_)));
+        run.signal(SIGTERM);
+        assert_eq!(run.outlived_at(0, SUCCESS), Terminate(Target::Others));
+        assert_eq!(run.outlived_at(5000, SUCCESS), exited(SUCCESS));
+    }
+
+    #[test]
+    fn stop_replaces_the_expiry_and_spares_nothing() {
+        let mut run = lifecycle(false);
+        assert_eq!(run.stop(29_000, 34_000), Some(Terminate(Target::All)));
+        assert_eq!(run.running_at(33_500), Wait(ms(500)));
+        assert_eq!(run.outlived_at(33_999, SUCCESS), Wait(ms(1)));
+        assert_eq!(run.outlived_at(34_000, SUCCESS), exited(SUCCESS));
+    }
+
+    #[test]
+    fn stop_does_not_postpone_a_kill() {
+        let mut run = lifecycle(true);
+        assert_eq!(run.outlived_at(0, FAILURE), Terminate(Target::All));
+        run.stop(4000, 9000);
+        assert_eq!(run.outlived_at(5000, FAILURE), exited(FAILURE));
+    }
+
+    #[test]
+    fn stop_that_is_due_skips_sigterm() {
+        let mut run = lifecycle(false);
+        assert_eq!(run.stop(1000, 1000), None);
+        assert_eq!(run.running_at(1000), exited(SIGKILL));
+    }
+}

@@ -1,0 +1,90 @@
+//! The messages between `leasehold` and the reaper, which share a socket.
+//!
+//! Once it holds the lock, `leasehold` sends a [`Request`], followed by [`Order`]s. The reaper
+//! replies with [`Event`]s. EOF, which the kernel delivers however `leasehold` exits, tells the
+//! reaper to kill all its descendants. To spare them, `leasehold` kills the reaper first.
+//!
+//! Deadlines are readings of [`boot_time`], so that a delayed message cannot extend them.
+
+use std::io::{self, BufRead, Write};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+use super::command::Command;
+use super::descendants::Group;
+use super::signals::Received;
+
+/// The longest sleep before a deadline. Timers pause during system suspend, but leases do not.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) command: Command,
+    pub(super) group: Group,
+    pub(super) policy: Policy,
+}
+
+/// When the reaper ends the command and its descendants without being told to.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Policy {
+    /// When the lease expires, unless the command may outlive it.
+    pub(super) expiry: Option<Duration>,
+    /// The grace period of processes that outlive the command.
+    pub(super) kill_after: Duration,
+    /// A command that exits by itself may leave a daemon behind. A failed job may not, because its
+    /// retry would run beside it.
+    pub(super) is_job: bool,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Order {
+    /// The lease was renewed.
+    Extend { expiry: Duration },
+    /// `leasehold` received a signal.
+    Signal(Received),
+    /// The lock is lost or about to expire. This deadline replaces the expiry.
+    Stop { kill_at: Duration },
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Event {
+    /// Tells `leasehold` what to kill if the reaper fails.
+    Spawned { pid: i32, is_subreaper: bool },
+    /// The command has exited, and its descendants may live on. This is the outcome, unless it
+    /// crosses an order that ends them.
+    Detached { wait_status: i32 },
+    /// The command has exited, and its descendants are gone.
+    Exited { wait_status: i32 },
+    /// The lease expired, so the command was killed or was not spawned.
+    Expired,
+    /// The command could not be spawned.
+    Failed { errno: i32 },
+    /// These processes survived SIGKILL.
+    Unkillable { survivors: String },
+}
+
+/// Sends a message as one line of JSON.
+pub(super) fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    let line = serde_json::to_string(message)? + "\n";
+    socket.write_all(line.as_bytes())
+}
+
+/// Returns `None` once the other process is gone.
+pub(super) fn receive<T: for<'a> Deserialize<'a>>(socket: &mut impl BufRead) -> Option<T> {
+    let mut line = String::new();
+    socket.read_line(&mut line).ok()?;
+    serde_json::from_str(&line).ok()
+}
+
+/// Reads the clock that the library measures leases on. All processes share it.
+pub(super) fn boot_time() -> Duration {
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    const CLOCK: ClockId = ClockId::Boottime;
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    const CLOCK: ClockId = ClockId::Monotonic;
+    // The reading cannot be negative.
+    clock_gettime(CLOCK).try_into().unwrap_or_default()
+}
