@@ -3,24 +3,35 @@
 //! The doc comments of the flags become `--help` text and man pages.
 
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
+use clap::ArgMatches;
 use clap::builder::NonEmptyStringValueParser;
+use clap::parser::ValueSource;
 use leasehold::{Client, ClientBuilder, Error};
 
 use crate::failure::{Failure, Result, USAGE, describe_as, flag};
 
+/// The variables that select the servers.
+const SERVERS: [&str; 4] = [
+    "LEASEHOLD_URL",
+    "LEASEHOLD_SENTINEL",
+    "LEASEHOLD_CLUSTER",
+    "LEASEHOLD_REDLOCK",
+];
+
+// A field named `max_ttl` stands for `LEASEHOLD_MAX_TTL`.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
-pub(crate) struct Connection {
+pub(crate) struct Flags {
     /// Server, such as redis://host:6379 [env: LEASEHOLD_URL, then REDIS_URL]
     ///
     /// Use redis://[user:password@]host[:port][/db], rediss:// for TLS, or redis+unix:///path.
     /// Arguments are visible to other local users, so prefer the variable if the URL contains a
     /// password. Percent-encode any of %/?#@, in a password.
     #[arg(long, global = true)]
-    pub(crate) url: Option<String>,
+    url: Option<String>,
     /// Sentinel service name, followed by the sentinel addresses [env: LEASEHOLD_SENTINEL]
     #[arg(
         long,
@@ -28,36 +39,36 @@ pub(crate) struct Connection {
         value_delimiter = ',',
         value_name = "SERVICE,ADDRESS,…"
     )]
-    pub(crate) sentinel: Vec<String>,
+    sentinel: Vec<String>,
     /// Redis Cluster seed nodes [env: LEASEHOLD_CLUSTER]
     #[arg(long, global = true, value_delimiter = ',', value_name = "URL,…")]
-    pub(crate) cluster: Vec<String>,
+    cluster: Vec<String>,
     /// Independent Redlock nodes, a majority of which must grant each lock
     /// [env: LEASEHOLD_REDLOCK]
     #[arg(long, global = true, value_delimiter = ',', value_name = "URL,…")]
-    pub(crate) redlock: Vec<String>,
+    redlock: Vec<String>,
     /// ACL user for --password-file [env: LEASEHOLD_USER]
     #[arg(long, global = true, value_name = "NAME")]
-    pub(crate) user: Option<String>,
+    user: Option<String>,
     /// File containing the password or token, read for each new connection
     /// [env: LEASEHOLD_PASSWORD_FILE]
     ///
     /// This overrides the URL's password, except for sentinels. Trailing newlines are ignored.
     #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) password_file: Option<PathBuf>,
+    password_file: Option<PathBuf>,
     /// Root certificates (PEM) to trust instead of the system's [env: LEASEHOLD_CACERT]
     #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cacert: Option<PathBuf>,
+    cacert: Option<PathBuf>,
     /// Client certificate chain (PEM) for mutual TLS [env: LEASEHOLD_CERT]
     #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cert: Option<PathBuf>,
+    cert: Option<PathBuf>,
     /// Unencrypted private key (PEM) for --cert [env: LEASEHOLD_KEY]
     #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
+    key: Option<PathBuf>,
     /// Skip verification of the server's certificate, which allows impersonation
     /// [env: LEASEHOLD_INSECURE]
     #[arg(long, global = true)]
-    pub(crate) insecure: bool,
+    insecure: bool,
     /// Rewrite an address that a cluster or sentinel announces (repeatable)
     /// [env: LEASEHOLD_MAP_ADDRESS]
     ///
@@ -65,58 +76,57 @@ pub(crate) struct Connection {
     /// announced one is kept. The first matching rule applies. Put IPv6 addresses in brackets, and
     /// separate rules with commas.
     #[arg(long, global = true, value_name = "FROM=TO", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) map_address: Vec<String>,
+    map_address: Vec<String>,
     /// Timeout for establishing a connection [default: 1s] [env: LEASEHOLD_CONNECT_TIMEOUT]
     #[arg(long, global = true, value_name = "DURATION", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) connect_timeout: Option<String>,
+    connect_timeout: Option<String>,
     /// Timeout for one round trip [default: 2s] [env: LEASEHOLD_IO_TIMEOUT]
     #[arg(long, global = true, value_name = "DURATION", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) io_timeout: Option<String>,
+    io_timeout: Option<String>,
     /// Label that identifies this holder or waiter [default: the command's name]
     /// [env: LEASEHOLD_LABEL]
     #[arg(long, global = true, value_name = "TEXT")]
-    pub(crate) label: Option<String>,
+    label: Option<String>,
     /// Number of replicas that must acknowledge a lease [env: LEASEHOLD_MIN_REPLICAS]
     #[arg(long, global = true, value_name = "NUMBER", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) min_replicas: Option<String>,
+    min_replicas: Option<String>,
     /// Refuse locks for --max-ttl plus one minute after a server restart (set on every client)
     /// [env: LEASEHOLD_RESTART_QUARANTINE]
     #[arg(long, global = true)]
-    pub(crate) restart_quarantine: bool,
+    restart_quarantine: bool,
     /// Maximum TTL of any client, for --redlock and --restart-quarantine [default: 60s]
     /// [env: LEASEHOLD_MAX_TTL]
     #[arg(long, global = true, value_name = "DURATION", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) max_ttl: Option<String>,
+    max_ttl: Option<String>,
     /// Prefix for all lock names [env: LEASEHOLD_NAMESPACE]
     #[arg(long, global = true, value_name = "NAME")]
-    pub(crate) namespace: Option<String>,
+    namespace: Option<String>,
     /// Log lock events to standard error
     #[arg(long, global = true)]
-    pub(crate) verbose: bool,
+    verbose: bool,
 }
 
-/// A variable, and the value of its flag if that was given.
-type Flag = (&'static str, Option<OsString>);
+/// The values of the [`Flags`].
+pub(crate) struct Connection(pub(crate) ArgMatches);
 
 impl Connection {
+    pub(crate) fn is_verbose(&self) -> bool {
+        self.0.get_flag("verbose")
+    }
+
     /// Returns a builder configured by the flags and, where they are absent, by the environment.
     pub(crate) fn builder(&self) -> Result<ClientBuilder> {
-        let (servers, options) = (self.server_flags(), self.option_flags());
-        let server_count = servers.iter().filter(|(_, value)| value.is_some()).count();
+        let server_count = SERVERS.iter().filter_map(|name| self.value(name)).count();
         if server_count > 1 {
             let message = "use only one of --url, --sentinel, --cluster and --redlock";
             return Err(Failure::new(USAGE, message));
         }
         let lookup = |name: &str| {
-            let find = |flags: &[Flag]| flags.iter().find(|flag| flag.0 == name).cloned();
-            if let Some((_, value)) = find(&options) {
-                value.or_else(|| env::var_os(name))
-            } else if server_count == 0 {
-                env::var_os(name)
-            } else {
-                // A flag that selects the servers overrides all variables that do.
-                find(&servers)?.1
+            // A flag that selects the servers overrides all variables that do.
+            if server_count > 0 && (SERVERS.contains(&name) || name == "REDIS_URL") {
+                return self.value(name);
             }
+            self.value(name).or_else(|| env::var_os(name))
         };
         ClientBuilder::from_variables(lookup).map_err(|error| self.explain(error))
     }
@@ -134,61 +144,34 @@ impl Connection {
         let Some(option) = error.option() else {
             return error.into();
         };
-        if option == "REDIS_URL" {
-            return Failure::new(USAGE, describe_as(&error, Some(option.into())));
+        let variable = if option == "REDIS_URL" {
+            option.to_owned()
+        } else {
+            // Of several flags, as in "--cert and --key", the first one takes the blame.
+            let name = flag(option).split(' ').take(1).collect::<String>();
+            name.replace("--", "LEASEHOLD_")
+                .replace('-', "_")
+                .to_uppercase()
+        };
+        // The library reads no variable for `--ttl`.
+        if variable != "LEASEHOLD_TTL" && self.value(&variable).is_none() && is_set(&variable) {
+            return Failure::new(USAGE, describe_as(&error, Some(variable)));
         }
-        let culprits = flag(option);
-        let mut flags = self.server_flags().into_iter().chain(self.option_flags());
-        match flags.find(|(variable, _)| culprits.split(' ').any(|word| word == flag(variable))) {
-            Some((variable, None)) if is_set(variable) => {
-                Failure::new(USAGE, describe_as(&error, Some(variable.into())))
-            }
-            _ => error.into(),
-        }
+        error.into()
     }
 
     /// Whether a flag or variable sets the label.
     pub(crate) fn has_label(&self) -> bool {
-        self.label.is_some() || is_set("LEASEHOLD_LABEL")
+        self.value("LEASEHOLD_LABEL").is_some() || is_set("LEASEHOLD_LABEL")
     }
 
-    fn server_flags(&self) -> [Flag; 4] {
-        [
-            ("LEASEHOLD_URL", value(&self.url)),
-            ("LEASEHOLD_SENTINEL", list(&self.sentinel)),
-            ("LEASEHOLD_CLUSTER", list(&self.cluster)),
-            ("LEASEHOLD_REDLOCK", list(&self.redlock)),
-        ]
+    /// Returns the value of the flag that stands for `variable`, if that flag was given.
+    fn value(&self, variable: &str) -> Option<OsString> {
+        let id = variable.strip_prefix("LEASEHOLD_")?.to_lowercase();
+        let values: Vec<_> = self.0.try_get_raw(&id).ok()??.collect();
+        let is_given = self.0.value_source(&id) == Some(ValueSource::CommandLine);
+        is_given.then(|| values.join(OsStr::new(",")))
     }
-
-    fn option_flags(&self) -> [Flag; 14] {
-        let switch = |is_on: bool| is_on.then(|| "true".into());
-        let quarantine = switch(self.restart_quarantine);
-        [
-            ("LEASEHOLD_USER", value(&self.user)),
-            ("LEASEHOLD_PASSWORD_FILE", value(&self.password_file)),
-            ("LEASEHOLD_CACERT", value(&self.cacert)),
-            ("LEASEHOLD_CERT", value(&self.cert)),
-            ("LEASEHOLD_KEY", value(&self.key)),
-            ("LEASEHOLD_INSECURE", switch(self.insecure)),
-            ("LEASEHOLD_MAP_ADDRESS", list(&self.map_address)),
-            ("LEASEHOLD_CONNECT_TIMEOUT", value(&self.connect_timeout)),
-            ("LEASEHOLD_IO_TIMEOUT", value(&self.io_timeout)),
-            ("LEASEHOLD_LABEL", value(&self.label)),
-            ("LEASEHOLD_MIN_REPLICAS", value(&self.min_replicas)),
-            ("LEASEHOLD_RESTART_QUARANTINE", quarantine),
-            ("LEASEHOLD_MAX_TTL", value(&self.max_ttl)),
-            ("LEASEHOLD_NAMESPACE", value(&self.namespace)),
-        ]
-    }
-}
-
-fn value(flag: &Option<impl Into<OsString> + Clone>) -> Option<OsString> {
-    flag.clone().map(Into::into)
-}
-
-fn list(items: &[String]) -> Option<OsString> {
-    (!items.is_empty()).then(|| items.join(",").into())
 }
 
 fn is_set(variable: &str) -> bool {

@@ -17,6 +17,7 @@ use std::process::ExitCode;
 
 use args::{Args, help, usage};
 use clap::FromArgMatches;
+use connection::Connection;
 use output::term;
 use supervision::reaper;
 
@@ -28,9 +29,11 @@ fn main() -> ExitCode {
         reaper::main();
         return ExitCode::SUCCESS;
     }
-    let matches = help::parser().try_get_matches();
-    let result = match matches.and_then(|matches| Args::from_arg_matches(&matches)) {
-        Ok(args) => commands::dispatch(args),
+    let parsed = help::parser()
+        .try_get_matches()
+        .and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches)));
+    let result = match parsed {
+        Ok((args, matches)) => commands::dispatch(&args.command, &Connection(matches)),
         Err(error) => usage::explain(&error),
     };
     result

@@ -14,16 +14,15 @@ use clap::{Parser, Subcommand, ValueEnum};
 use jiff::tz::TimeZone;
 use leasehold::{Wait, parse_duration};
 
-use crate::connection::Connection;
 use crate::locks::Kind;
-use crate::schedule;
+use crate::{connection, schedule};
 
 /// Distributed locks for shell scripts and cron jobs, backed by Redis or Valkey
 #[derive(Debug, Parser)]
 #[command(name = "leasehold", version, max_term_width = 80)]
 pub(crate) struct Args {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    _connection: connection::Flags,
     #[command(subcommand)]
     pub(crate) command: Command,
 }

@@ -13,20 +13,20 @@ mod status;
 mod unlock;
 mod watch;
 
-use crate::args::{Args, Command};
+use crate::args::Command;
+use crate::connection::Connection;
 use crate::failure::Result;
 use crate::schedule;
 use run::lock::Mode;
 
-pub(crate) fn dispatch(args: Args) -> Result<u8> {
-    let connection = args.connection;
-    if connection.verbose {
+pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8> {
+    if connection.is_verbose() {
         env_logger::Builder::new()
             .parse_filters("leasehold=trace")
             .init();
     }
-    match &args.command {
-        Command::Run(options) => run::run(&connection, &options.job, Mode::from(&options.lock)),
+    match command {
+        Command::Run(options) => run::run(connection, &options.job, Mode::from(&options.lock)),
         Command::Once(options) => {
             let mode = Mode::Once {
                 occurrence: schedule::current_occurrence(
@@ -36,18 +36,18 @@ pub(crate) fn dispatch(args: Args) -> Result<u8> {
                 )?,
                 retention: options.keep,
             };
-            run::run(&connection, &options.job, mode)
+            run::run(connection, &options.job, mode)
         }
-        Command::Status(options) => status::status(&connection, options),
-        Command::History(options) => history::history(&connection, options),
-        Command::Forget { name } => forget::forget(&connection, name),
-        Command::Show(options) => show::show(&connection, options),
-        Command::List(options) => list::list(&connection, options),
-        Command::Watch(options) => watch::watch(&connection, options),
-        Command::Doctor(options) => doctor::doctor(&connection, options),
-        Command::Unlock(options) => unlock::unlock(&connection, options),
-        Command::EndQuarantine(options) => end_quarantine::end_quarantine(&connection, options),
-        Command::SetPermits(options) => set_permits::set_permits(&connection, options),
+        Command::Status(options) => status::status(connection, options),
+        Command::History(options) => history::history(connection, options),
+        Command::Forget { name } => forget::forget(connection, name),
+        Command::Show(options) => show::show(connection, options),
+        Command::List(options) => list::list(connection, options),
+        Command::Watch(options) => watch::watch(connection, options),
+        Command::Doctor(options) => doctor::doctor(connection, options),
+        Command::Unlock(options) => unlock::unlock(connection, options),
+        Command::EndQuarantine(options) => end_quarantine::end_quarantine(connection, options),
+        Command::SetPermits(options) => set_permits::set_permits(connection, options),
         Command::InstallDocs { directory } => install_docs::install_docs(directory),
     }
 }

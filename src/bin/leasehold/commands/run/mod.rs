@@ -139,7 +139,7 @@ fn warn_of_overridden_permits(client: &Client, job: &Job, mode: Mode) {
 /// Explains why a completed job was skipped.
 fn report_skipped(connection: &Connection, client: &Client, job: &Job, mode: Mode) {
     let name = &job.name;
-    let is_interactive = connection.verbose || stderr().is_terminal();
+    let is_interactive = connection.is_verbose() || stderr().is_terminal();
     let has_defaults = matches!(
         mode,
         Mode::Once {
@@ -236,7 +236,7 @@ fn acquire(
 /// so that cron sends no mail.
 fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> Failure {
     let code = job.conflict_exit_code;
-    if !connection.verbose && !stderr().is_terminal() {
+    if !connection.is_verbose() && !stderr().is_terminal() {
         return Failure::silent(code);
     }
     let name = &job.name;
