@@ -8,7 +8,7 @@ pub(crate) mod usage;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use jiff::tz::TimeZone;
@@ -196,10 +196,13 @@ pub(crate) struct Job {
 }
 
 impl Job {
+    /// Returns the policy for a wait that starts now.
     pub(crate) fn wait_policy(&self) -> WaitPolicy {
         match self.wait {
             Some(Duration::ZERO) => WaitPolicy::NonBlocking,
-            Some(timeout) => WaitPolicy::Timeout(timeout),
+            Some(timeout) => Instant::now()
+                .checked_add(timeout)
+                .map_or(WaitPolicy::Forever, WaitPolicy::Until),
             None if self.nonblock => WaitPolicy::NonBlocking,
             None => WaitPolicy::Forever,
         }
@@ -209,21 +212,17 @@ impl Job {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitPolicy {
     NonBlocking,
-    Timeout(Duration),
+    Until(Instant),
     Forever,
 }
 
 impl WaitPolicy {
-    /// Returns what is left of the wait after `elapsed`.
-    pub(crate) fn after(self, elapsed: Duration) -> Self {
-        match self {
-            Self::Timeout(timeout) => Self::Timeout(timeout.saturating_sub(elapsed)),
-            Self::NonBlocking | Self::Forever => self,
-        }
-    }
-
     pub(crate) fn has_time_left(self) -> bool {
-        !matches!(self, Self::NonBlocking | Self::Timeout(Duration::ZERO))
+        match self {
+            Self::NonBlocking => false,
+            Self::Until(deadline) => Instant::now() < deadline,
+            Self::Forever => true,
+        }
     }
 }
 
@@ -231,14 +230,14 @@ impl From<WaitPolicy> for Wait {
     fn from(policy: WaitPolicy) -> Self {
         match policy {
             WaitPolicy::NonBlocking => Wait::immediate(),
-            WaitPolicy::Timeout(timeout) => Wait::for_duration(timeout),
+            WaitPolicy::Until(deadline) => Wait::until(deadline),
             WaitPolicy::Forever => Wait::default(),
         }
     }
 }
 
 /// Options that select the primitive.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Lock {
     /// Acquire a shared lock
     #[arg(short, long, group = "kind")]

@@ -26,7 +26,7 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
             .init();
     }
     match command {
-        Command::Run(options) => run::run(connection, &options.job, Mode::from(&options.lock)),
+        Command::Run(options) => run::run(connection, &options.job, Mode::Run(options.lock)),
         Command::Once(options) => {
             let mode = Mode::Once {
                 occurrence: schedule::current_occurrence(

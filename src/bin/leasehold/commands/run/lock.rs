@@ -1,7 +1,7 @@
 //! A uniform interface to the library's primitives.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leasehold::connection::TopologyKind;
 use leasehold::{
@@ -19,19 +19,7 @@ const READER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The primitive to acquire, with the options specific to it.
 #[derive(Clone, Copy)]
 pub(crate) enum Mode {
-    /// The mutex, which excludes Rust programs, and then the write lock, which excludes readers.
-    Exclusive {
-        hold_at_least: Option<Duration>,
-    },
-    /// An exclusive lock on whichever name of a comma-separated list is available.
-    Any {
-        hold_at_least: Option<Duration>,
-    },
-    Read,
-    Semaphore {
-        permits: u32,
-        hold_at_least: Option<Duration>,
-    },
+    Run(Lock),
     Once {
         occurrence: Option<Occurrence>,
         retention: Option<Duration>,
@@ -49,32 +37,17 @@ impl Mode {
     /// Returns the names of the locks that would satisfy the run. There is at least one.
     pub(super) fn names(self, job: &Job) -> Vec<&str> {
         match self {
-            Self::Any { .. } => job.name.split(',').map(str::trim).collect(),
+            Self::Run(lock) if lock.any => job.name.split(',').map(str::trim).collect(),
             _ => vec![&job.name],
         }
     }
 
     pub(super) fn kind(self) -> Kind {
         match self {
-            Self::Exclusive { .. } | Self::Any { .. } => Kind::Mutex,
-            Self::Read => Kind::RwLock,
-            Self::Semaphore { .. } => Kind::Semaphore,
+            Self::Run(lock) if lock.shared => Kind::RwLock,
+            Self::Run(lock) if lock.permits.is_some() => Kind::Semaphore,
+            Self::Run(_) => Kind::Mutex,
             Self::Once { .. } => Kind::Job,
-        }
-    }
-}
-
-impl From<&Lock> for Mode {
-    fn from(flags: &Lock) -> Self {
-        let hold_at_least = flags.hold_at_least;
-        match flags.permits {
-            Some(permits) => Self::Semaphore {
-                permits,
-                hold_at_least,
-            },
-            None if flags.shared => Self::Read,
-            None if flags.any => Self::Any { hold_at_least },
-            None => Self::Exclusive { hold_at_least },
         }
     }
 }
@@ -145,71 +118,68 @@ pub(super) fn acquire(
     mode: Mode,
     policy: WaitPolicy,
 ) -> Result<Option<Guard>> {
-    let (name, limits) = (&job.name, limits(job));
-    let guard = match mode {
-        Mode::Exclusive { hold_at_least } => {
-            let mutex = client.mutex(name).with_options(cooldown(hold_at_least));
-            acquire_exclusive(client, job, &mutex, policy)?
-        }
-        Mode::Any { hold_at_least } => {
-            let set = client
-                .multi_mutex(mode.names(job))
-                .with_options(limits)
-                .with_options(cooldown(hold_at_least));
-            acquire_any(client, job, &set, policy)?
-        }
-        Mode::Read => {
-            let rw_lock = client.rw_lock(name).with_options(limits);
-            Guard::Read(rw_lock.read_with(policy)?)
-        }
-        Mode::Semaphore {
-            permits,
-            hold_at_least,
-        } => {
-            let semaphore = client
-                .semaphore(name, permits)
-                .with_options(limits)
-                .with_options(cooldown(hold_at_least));
-            Guard::Semaphore(semaphore.acquire_with(policy)?)
-        }
+    match mode {
+        Mode::Run(lock) => acquire_lock(client, job, lock, policy).map(Some),
         Mode::Once {
             occurrence,
             retention,
         } => {
-            let mut once = client.job(name).with_options(limits);
+            let mut once = client.job(&job.name).with_options(limits(job));
             if let Some(retention) = retention {
                 once = once.with_retention(retention);
             }
             if let Some(Occurrence { time, next }) = occurrence {
                 once = once.for_occurrence(time, next);
             }
-            match once.begin(policy)? {
-                Some(run) => Guard::Job(run),
-                None => return Ok(None),
-            }
+            Ok(once.begin(policy)?.map(Guard::Job))
         }
-    };
-    Ok(Some(guard))
+    }
 }
 
-/// Acquires the mutex and then the write lock of that name, under one deadline.
+fn acquire_lock(client: &Client, job: &Job, lock: Lock, policy: WaitPolicy) -> Result<Guard> {
+    let name = &job.name;
+    let with_cooldown = |options: LockOptions| match lock.hold_at_least {
+        Some(duration) => options.hold_at_least(duration),
+        None => options,
+    };
+    let options = with_cooldown(limits(job));
+    if let Some(permits) = lock.permits {
+        let semaphore = client.semaphore(name, permits).with_options(options);
+        semaphore.acquire_with(policy).map(Guard::Semaphore)
+    } else if lock.shared {
+        let rw_lock = client.rw_lock(name).with_options(options);
+        rw_lock.read_with(policy).map(Guard::Read)
+    } else if lock.any {
+        let set = client.multi_mutex(Mode::Run(lock).names(job));
+        acquire_any(client, job, &set.with_options(options), policy)
+    } else {
+        let options = with_cooldown(LockOptions::new());
+        acquire_exclusive(
+            client,
+            job,
+            &client.mutex(name).with_options(options),
+            policy,
+        )
+    }
+}
+
+/// Acquires the mutex, which excludes Rust programs, and then the write lock, which excludes
+/// readers.
 fn acquire_exclusive(
     client: &Client,
     job: &Job,
     mutex: &Mutex,
     policy: WaitPolicy,
 ) -> Result<Guard> {
-    let lock_mutex = |options, policy| mutex.clone().with_options(options).lock_with(policy);
+    let lock_mutex = |options| mutex.clone().with_options(options).lock_with(policy);
     if client.topology() == TopologyKind::Redlock {
-        return lock_mutex(limits(job), policy).map(Guard::Mutex);
+        return lock_mutex(limits(job)).map(Guard::Mutex);
     }
     let mut options = LockOptions::new();
-    let start = Instant::now();
-    let remaining = || policy.after(start.elapsed());
 
     // Waiting for readers would use up a limited hold time, so such a mutex does not wait for them.
     if job.lease.is_some() || job.max_hold.is_some() {
-        let guard = lock_mutex(limits(job), policy)?;
+        let guard = lock_mutex(limits(job))?;
         match add_write_lock(client, job, guard, Wait::immediate()) {
             Err(error) if error.is_retryable() && policy != WaitPolicy::NonBlocking => {}
             result => return result,
@@ -220,9 +190,9 @@ fn acquire_exclusive(
         }
     }
     loop {
-        let guard = lock_mutex(options.clone(), remaining())?;
-        match add_write_lock(client, job, guard, remaining().into()) {
-            Err(error) if error.is_lost() && remaining().has_time_left() => {}
+        let guard = lock_mutex(options.clone())?;
+        match add_write_lock(client, job, guard, policy.into()) {
+            Err(error) if error.is_lost() && policy.has_time_left() => {}
             result => return result,
         }
     }
@@ -235,12 +205,10 @@ fn acquire_any(client: &Client, job: &Job, set: &MultiMutex, policy: WaitPolicy)
     if client.topology() == TopologyKind::Redlock {
         return set.lock_any_with(policy).map(Guard::Mutex);
     }
-    let start = Instant::now();
-    let remaining = || policy.after(start.elapsed());
     loop {
-        let first = set.lock_any_with(remaining())?;
+        let first = set.lock_any_with(policy)?;
         match pair_with_any_write_lock(client, job, set, first) {
-            Err(error) if error.is_retryable() && remaining().has_time_left() => {}
+            Err(error) if error.is_retryable() && policy.has_time_left() => {}
             result => return result,
         }
         thread::sleep(READER_POLL_INTERVAL);
@@ -295,12 +263,5 @@ fn limits(job: &Job) -> LockOptions {
         (Some(lease), _) => LockOptions::new().fixed_lease(lease),
         (None, Some(max)) => LockOptions::new().max_hold(max),
         (None, None) => LockOptions::new(),
-    }
-}
-
-fn cooldown(hold_at_least: Option<Duration>) -> LockOptions {
-    match hold_at_least {
-        Some(duration) => LockOptions::new().hold_at_least(duration),
-        None => LockOptions::new(),
     }
 }

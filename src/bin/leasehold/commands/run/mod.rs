@@ -117,7 +117,8 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
 
 /// Warns only at a terminal, so that cron sends no mail. With `--verbose` the library logs it.
 fn warn_of_overridden_permits(client: &Client, job: &Job, mode: Mode) {
-    if let Mode::Semaphore { permits, .. } = mode
+    if let Mode::Run(lock) = mode
+        && let Some(permits) = lock.permits
         && stderr().is_terminal()
     {
         let semaphore = client.semaphore(&job.name, permits);
@@ -241,7 +242,7 @@ fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> 
     }
     let name = &job.name;
     let hint = "increase --wait or retry later";
-    if let Mode::Any { .. } = mode {
+    if matches!(mode, Mode::Run(lock) if lock.any) {
         return Failure::new(code, format!("all of the locks {name:?} are busy; {hint}"));
     }
     let kind = mode.kind();
