@@ -12,8 +12,6 @@ use ratatui::layout::Constraint;
 use ratatui::style::{Style, Stylize};
 use ratatui::widgets::{Block, Row, Table, TableState};
 use ratatui::{Frame, Terminal};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use termion::event::Key;
 use termion::input::TermRead;
 use termion::raw::IntoRawMode;
@@ -24,9 +22,10 @@ use crate::connection::Connection;
 use crate::failure::{Failure, Result, UNAVAILABLE, USAGE, exit_code};
 use crate::locks::pair;
 use crate::output::info::row;
+use crate::output::term::REFRESH_INTERVAL;
+use crate::supervision::signals::Signals;
 use crate::thread::spawn;
 
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The age at which the table is marked as stale.
 const STALE_AFTER: Duration = Duration::from_secs(3);
 
@@ -68,7 +67,9 @@ fn show(client: Client, pattern: &str, first: Vec<LockInfo>) -> io::Result<u8> {
     let screen = stdout().into_raw_mode()?.into_alternate_screen()?;
     let mut terminal = Terminal::new(TermionBackend::new(screen))?;
     terminal.hide_cursor()?;
-    let (keys, signals, lists) = (keys()?, signals()?, lists(client, pattern.to_owned())?);
+    // Catch signals, so that the terminal is restored before exiting.
+    let signals = Signals::listen()?;
+    let (keys, lists) = (keys()?, lists(client, pattern.to_owned())?);
     let mut view = View {
         pattern,
         locks: first,
@@ -87,7 +88,7 @@ fn show(client: Client, pattern: &str, first: Vec<LockInfo>) -> io::Result<u8> {
                 Ok(Err(e)) => view.last_error = Some(e),
                 Err(_) => {}
             },
-            recv(signals) -> signal => break signal.map_or(0, exit_code),
+            recv(signals.received) -> signal => break signal.map_or(0, |it| exit_code(it.number)),
             recv(keys) -> key => match key {
                 Ok(Key::Down | Key::Char('j')) => view.selected.select_next(),
                 Ok(Key::Up | Key::Char('k')) => view.selected.select_previous(),
@@ -126,16 +127,6 @@ fn keys() -> io::Result<Receiver<Key>> {
         pressed.try_for_each(|key| send.send(key))
     })?;
     Ok(keys)
-}
-
-/// Catches termination signals so that the terminal can be restored before exiting.
-fn signals() -> io::Result<Receiver<i32>> {
-    let (send, received) = bounded(1);
-    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
-    spawn("signals", move || {
-        signals.forever().next().map(|signal| send.try_send(signal))
-    })?;
-    Ok(received)
 }
 
 fn draw(frame: &mut Frame<'_>, view: &mut View<'_>) {

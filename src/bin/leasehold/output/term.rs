@@ -1,12 +1,14 @@
 //! Terminal output and prompts. Color is disabled without a terminal or if `NO_COLOR` is set.
 
 use std::io::{BufRead, ErrorKind, IsTerminal, Write, stderr, stdin};
-use std::thread;
 use std::time::Duration;
 
 use leasehold::crossbeam_channel::bounded;
 
 use crate::failure::{Failure, IO_ERROR, Result, USAGE};
+
+/// How often a live display queries the server.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints one line on standard error.
 pub(crate) fn report(text: &str) {
@@ -30,7 +32,7 @@ pub(crate) fn in_background(write: impl FnOnce() + Send + 'static) {
         write();
         drop(sender);
     };
-    if thread::Builder::new().spawn(write).is_ok() {
+    if crate::thread::spawn("output", write).is_ok() {
         // Give the thread a chance to finish before the process exits.
         let _ = is_done.recv_timeout(Duration::from_millis(100));
     }

@@ -9,6 +9,7 @@ use std::io::{IsTerminal, stderr};
 use std::mem;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use leasehold::inspect::{AttemptOutcome, LockState};
@@ -29,7 +30,7 @@ use crate::supervision::handle::Reaper;
 use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
 use lock::{Guard, Mode};
-use progress::{Outage, Progress};
+use progress::Progress;
 use release::{ROLLBACK_TIMEOUT, abandon, release, rollback};
 
 /// Returns the exit status of the command, unless the lock was lost.
@@ -52,15 +53,15 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     if !connection.has_label() {
         builder = builder.label(&command.label());
     }
-    let outage = Outage::default();
-    let client = connection.build(outage.observe(builder))?;
+    let progress = Arc::new(Progress::default());
+    let client = connection.build(progress.clone().observe(builder))?;
     warn_of_overridden_permits(&client, job, mode);
     if let Some(occurrence) = mode.occurrence()
         && let Ok(early) = occurrence.time.duration_since(SystemTime::now())
     {
         signals.sleep(early);
     }
-    let acquired = acquire(connection, &client, job, mode, &signals, outage);
+    let acquired = acquire(connection, &client, job, mode, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire whose reply was lost.
         client.flush(ROLLBACK_TIMEOUT);
@@ -205,9 +206,8 @@ fn acquire(
     job: &Job,
     mode: Mode,
     signals: &Signals,
-    outage: Outage,
+    progress: Arc<Progress>,
 ) -> Result<Option<Guard>> {
-    let progress = Progress::show(client, job, mode, outage);
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
     let would_deadlock = nested::wait_would_deadlock(client, job, mode)?;
     let policy = if would_deadlock {
@@ -215,8 +215,11 @@ fn acquire(
     } else {
         job.wait_policy()
     };
+    if policy != WaitPolicy::NonBlocking {
+        progress.clone().show(client, job, mode);
+    }
     let acquired = lock::acquire(client, job, mode, policy);
-    drop(progress);
+    progress.finish();
     if let Ok(signal) = signals.received.try_recv() {
         if let Ok(Some(guard)) = acquired {
             rollback(guard, client);

@@ -13,31 +13,36 @@ use rustix::process::getpgrp;
 use rustix::termios::{tcgetpgrp, tcgetwinsize};
 
 use super::lock::Mode;
-use crate::args::{Job, WaitPolicy};
+use crate::args::Job;
 use crate::failure::describe;
 use crate::locks::Kind;
 use crate::output::duration::rounded;
 use crate::output::info::summary;
-use crate::output::term::{in_background, report};
+use crate::output::term::{REFRESH_INTERVAL, in_background, report};
+use crate::thread::spawn;
 
 /// Shorter waits are not reported.
 const DISPLAY_DELAY: Duration = Duration::from_millis(300);
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Avoids warning about a brief restart or failover.
-const WARNING_DELAY: Duration = Duration::from_secs(3);
+pub(super) const WARNING_DELAY: Duration = Duration::from_secs(3);
 /// Longer than the backoff between two attempts, so an older failure means that the outage ended.
 const MAX_FAILURE_AGE: Duration = Duration::from_secs(3);
 
-/// The latest attempt to acquire that failed, and when. Inspecting the lock cannot reveal this,
-/// because a server in restart quarantine answers queries while it refuses locks.
-#[derive(Clone, Default)]
-pub(super) struct Outage(Arc<Mutex<Option<(Instant, String)>>>);
+/// The terminal's status line, and the failures that it explains.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The latest attempt to acquire that failed, and when. Inspecting the lock cannot reveal this,
+    /// because a server in restart quarantine answers queries while it refuses locks.
+    failure: Mutex<Option<(Instant, String)>>,
+    /// Locked during terminal writes, which can block indefinitely after Ctrl-S.
+    is_shown: Mutex<bool>,
+    is_finished: AtomicBool,
+}
 
-impl Outage {
+impl Progress {
     /// Makes the client report its failed attempts. Without a terminal for the status line, it
     /// prints a single warning instead.
-    pub(super) fn observe(&self, builder: ClientBuilder) -> ClientBuilder {
-        let latest = self.0.clone();
+    pub(super) fn observe(self: Arc<Self>, builder: ClientBuilder) -> ClientBuilder {
         let is_terminal = stderr().is_terminal();
         let warning = Once::new();
         builder.observer(move |event: &Event| {
@@ -48,82 +53,54 @@ impl Outage {
             if !is_terminal && *outage >= WARNING_DELAY {
                 warning.call_once(|| report(&message));
             }
-            if let Ok(mut latest) = latest.lock() {
+            if let Ok(mut latest) = self.failure.lock() {
                 *latest = Some((Instant::now(), message));
             }
         })
     }
 
     /// Returns when and why the latest attempt failed, if attempts are still failing.
-    fn current(&self) -> Option<(Instant, String)> {
-        let (time, message) = self.0.lock().ok()?.clone()?;
+    fn outage(&self) -> Option<(Instant, String)> {
+        let (time, message) = self.failure.lock().ok()?.clone()?;
         (time.elapsed() < MAX_FAILURE_AGE).then_some((time, message))
     }
-}
 
-/// Clears the status line when dropped.
-pub(super) struct Progress(Arc<StatusLine>);
-
-#[derive(Default)]
-struct StatusLine {
-    /// Locked during terminal writes, which can block indefinitely after Ctrl-S.
-    is_shown: Mutex<bool>,
-    is_finished: AtomicBool,
-}
-
-impl Progress {
-    pub(super) fn show(client: &Client, job: &Job, mode: Mode, outage: Outage) -> Progress {
-        let line = Arc::new(StatusLine::default());
-        let reporter = Reporter {
-            client: client.clone(),
-            kind: mode.kind(),
-            names: mode.names(job).into_iter().map(str::to_owned).collect(),
-            line: line.clone(),
-            outage,
-        };
-        if stderr().is_terminal() && job.wait_policy() != WaitPolicy::NonBlocking {
+    /// Shows the status line at a terminal, until [`finish`](Self::finish) is called.
+    pub(super) fn show(self: Arc<Self>, client: &Client, job: &Job, mode: Mode) {
+        if stderr().is_terminal() {
+            let client = client.clone();
+            let names: Vec<_> = mode.names(job).into_iter().map(str::to_owned).collect();
             // Progress reporting is best effort.
-            let _ = thread::Builder::new().spawn(move || reporter.update_status_line());
+            let _ = spawn("progress", move || {
+                self.refresh(&client, mode.kind(), &names)
+            });
         }
-        Progress(line)
     }
-}
 
-impl Drop for Progress {
-    fn drop(&mut self) {
-        let line = self.0.clone();
-        line.is_finished.store(true, Ordering::SeqCst);
+    /// Clears the status line.
+    pub(super) fn finish(self: Arc<Self>) {
+        self.is_finished.store(true, Ordering::SeqCst);
         in_background(move || {
-            if line.is_shown.lock().is_ok_and(|is_shown| *is_shown) {
+            if self.is_shown.lock().is_ok_and(|is_shown| *is_shown) {
                 let _ = write!(stderr(), "\r\x1b[K");
             }
         });
     }
-}
 
-struct Reporter {
-    client: Client,
-    kind: Kind,
-    names: Vec<String>,
-    line: Arc<StatusLine>,
-    outage: Outage,
-}
-
-impl Reporter {
     fn is_finished(&self) -> bool {
-        self.line.is_finished.load(Ordering::SeqCst)
+        self.is_finished.load(Ordering::SeqCst)
     }
 
     /// Refreshes the terminal's status line until the wait finishes.
-    fn update_status_line(&self) {
+    fn refresh(&self, client: &Client, kind: Kind, names: &[String]) {
         let start = Instant::now();
         let explanation = Once::new();
         let mut last_answer = None;
         thread::sleep(DISPLAY_DELAY);
-        let name = self.names.join(",");
+        let name = names.join(",");
         while !self.is_finished() {
-            let inspection = self.kind.inspect_blocker(&self.client, &self.names[0]);
-            let outage = self.outage.current();
+            let inspection = kind.inspect_blocker(client, &names[0]);
+            let outage = self.outage();
             if let (Ok(_), Some((failed_at, message))) = (&inspection, &outage) {
                 // An earlier failure may only say that the restarting server was down.
                 if last_answer.is_some_and(|answer| answer < *failed_at) {
@@ -131,7 +108,7 @@ impl Reporter {
                 }
             }
             let holder = match &inspection {
-                Ok(info) => self.describe_blocker(info, outage.is_some()),
+                Ok(info) => describe_blocker(info, names.len(), outage.is_some()),
                 Err(error) => describe(error),
             };
             last_answer = inspection.is_ok().then(Instant::now);
@@ -141,22 +118,9 @@ impl Reporter {
         }
     }
 
-    /// Says why the wait continues. `info` describes the first of the names.
-    fn describe_blocker(&self, info: &LockInfo, is_failing: bool) -> String {
-        if self.names.len() == 1 && info.is_locked() {
-            summary(info)
-        } else if is_failing && !info.is_locked() {
-            "free, but the server cannot grant it yet".into()
-        } else if self.names.len() > 1 {
-            "all held or awaited by others".into()
-        } else {
-            "free, but other waiters are queued".into()
-        }
-    }
-
     /// Locks the status line, unless nothing should be written.
     fn lock_line(&self) -> Option<MutexGuard<'_, bool>> {
-        let is_shown = self.line.is_shown.lock().ok()?;
+        let is_shown = self.is_shown.lock().ok()?;
         // A background job would overwrite the shell prompt.
         if self.is_finished() || tcgetpgrp(stderr()) != Ok(getpgrp()) {
             return None;
@@ -182,5 +146,18 @@ impl Reporter {
         let max_width = width.checked_sub(1).unwrap_or(usize::MAX);
         let text: String = text.chars().take(max_width).collect();
         let _ = write!(stderr(), "\r{text}\x1b[K");
+    }
+}
+
+/// Says why the wait continues. `info` describes the first of the names.
+fn describe_blocker(info: &LockInfo, name_count: usize, is_failing: bool) -> String {
+    if name_count == 1 && info.is_locked() {
+        summary(info)
+    } else if is_failing && !info.is_locked() {
+        "free, but the server cannot grant it yet".into()
+    } else if name_count > 1 {
+        "all held or awaited by others".into()
+    } else {
+        "free, but other waiters are queued".into()
     }
 }

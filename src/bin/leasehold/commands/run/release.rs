@@ -7,6 +7,7 @@ use leasehold::crossbeam_channel::{Receiver, after, bounded, select};
 use leasehold::{Client, ErrorKind};
 
 use super::lock::Guard;
+use super::progress::WARNING_DELAY;
 use crate::args::{Job, OnLost};
 use crate::failure::{LOST, describe};
 use crate::output::duration::rounded;
@@ -15,8 +16,6 @@ use crate::supervision::signals::{Received, Signals};
 
 /// How long to wait for a release that is being retried in the background.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Avoids warning about a completion that is delayed by a brief restart.
-const WARNING_DELAY: Duration = Duration::from_secs(3);
 pub(super) const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a completion may continue after a termination signal. A healthy server replies sooner.
 const COMPLETION_GRACE: Duration = Duration::from_millis(250);
