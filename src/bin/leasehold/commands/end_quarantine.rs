@@ -5,7 +5,7 @@ use crate::connection::Connection;
 use crate::failure::Result;
 use crate::output::term;
 
-pub(super) fn end_quarantine(connection: &Connection, options: &Confirmation) -> Result<u8> {
+pub(super) fn end_quarantine(connection: &Connection, options: &Confirmation) -> Result<String> {
     let client = connection.client()?;
     if !options.yes {
         term::confirm(
@@ -13,6 +13,5 @@ pub(super) fn end_quarantine(connection: &Connection, options: &Confirmation) ->
         )?;
     }
     client.end_quarantine()?;
-    term::print("the servers are ready to grant locks\n")?;
-    Ok(0)
+    Ok("the servers are ready to grant locks\n".into())
 }

@@ -2,16 +2,14 @@
 
 use crate::connection::Connection;
 use crate::failure::Result;
-use crate::output::term;
 use crate::output::text::escape;
 
-/// Returns 0 even if there was nothing to forget.
-pub(super) fn forget(connection: &Connection, name: &str) -> Result<u8> {
+/// Succeeds even if there was nothing to forget.
+pub(super) fn forget(connection: &Connection, name: &str) -> Result<String> {
     let outcome = if connection.client()?.job(name).forget()? {
         "forgotten; the next caller runs the job"
     } else {
         "nothing to forget"
     };
-    term::print(&format!("{}: {outcome}\n", escape(name)))?;
-    Ok(0)
+    Ok(format!("{}: {outcome}\n", escape(name)))
 }

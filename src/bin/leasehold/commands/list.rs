@@ -5,16 +5,13 @@ use crate::connection::Connection;
 use crate::failure::Result;
 use crate::locks::pair;
 use crate::output::info::{HEADERS, row};
-use crate::output::term;
 use crate::output::text::{table, to_json};
 
-pub(super) fn list(connection: &Connection, options: &List) -> Result<u8> {
+pub(super) fn list(connection: &Connection, options: &List) -> Result<String> {
     let locks = pair::list(&connection.client()?, &options.pattern)?;
-    let text = if options.json {
-        to_json(&locks)
+    if options.json {
+        Ok(to_json(&locks))
     } else {
-        table(HEADERS, locks.iter().map(row))
-    };
-    term::print(&text)?;
-    Ok(0)
+        Ok(table(HEADERS, locks.iter().map(row)))
+    }
 }

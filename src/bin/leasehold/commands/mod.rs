@@ -1,4 +1,4 @@
-//! The subcommands. Each one returns the exit code of the process.
+//! The subcommands. Most return their output. Those with an exit code of their own return that.
 
 mod doctor;
 mod end_quarantine;
@@ -16,6 +16,7 @@ mod watch;
 use crate::args::Command;
 use crate::connection::Connection;
 use crate::failure::Result;
+use crate::output::term;
 use crate::schedule;
 use run::lock::Mode;
 
@@ -25,8 +26,10 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
             .parse_filters("leasehold=trace")
             .init();
     }
-    match command {
-        Command::Run(options) => run::run(connection, &options.job, Mode::Run(options.lock)),
+    let output = match command {
+        Command::Run(options) => {
+            return run::run(connection, &options.job, Mode::Run(options.lock));
+        }
         Command::Once(options) => {
             let mode = Mode::Once {
                 occurrence: schedule::current_occurrence(
@@ -36,18 +39,20 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
                 )?,
                 retention: options.keep,
             };
-            run::run(connection, &options.job, mode)
+            return run::run(connection, &options.job, mode);
         }
-        Command::Status(options) => status::status(connection, options),
+        Command::Status(options) => return status::status(connection, options),
         Command::History(options) => history::history(connection, options),
         Command::Forget { name } => forget::forget(connection, name),
         Command::Show(options) => show::show(connection, options),
         Command::List(options) => list::list(connection, options),
-        Command::Watch(options) => watch::watch(connection, options),
-        Command::Doctor(options) => doctor::doctor(connection, options),
-        Command::Unlock(options) => unlock::unlock(connection, options),
+        Command::Watch(options) => return watch::watch(connection, options),
+        Command::Doctor(options) => return doctor::doctor(connection, options),
+        Command::Unlock(options) => return unlock::unlock(connection, options),
         Command::EndQuarantine(options) => end_quarantine::end_quarantine(connection, options),
         Command::SetPermits(options) => set_permits::set_permits(connection, options),
         Command::InstallDocs { directory } => install_docs::install_docs(directory),
-    }
+    };
+    term::print(&output?)?;
+    Ok(0)
 }

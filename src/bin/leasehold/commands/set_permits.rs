@@ -3,10 +3,9 @@
 use crate::args::SetPermits;
 use crate::connection::Connection;
 use crate::failure::Result;
-use crate::output::term;
 use crate::output::text::escape;
 
-pub(super) fn set_permits(connection: &Connection, options: &SetPermits) -> Result<u8> {
+pub(super) fn set_permits(connection: &Connection, options: &SetPermits) -> Result<String> {
     let name = &options.name;
     let semaphore = connection
         .client()?
@@ -18,6 +17,5 @@ pub(super) fn set_permits(connection: &Connection, options: &SetPermits) -> Resu
         semaphore.reset_permits()?;
         "reset; once it is idle, its next user sets the limit".to_owned()
     };
-    term::print(&format!("{}: {outcome}\n", escape(name)))?;
-    Ok(0)
+    Ok(format!("{}: {outcome}\n", escape(name)))
 }

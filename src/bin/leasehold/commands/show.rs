@@ -8,7 +8,6 @@ use crate::connection::Connection;
 use crate::failure::Result;
 use crate::locks::{inspect_all, pair};
 use crate::output::info::describe;
-use crate::output::term;
 use crate::output::text::to_json;
 
 #[derive(Serialize)]
@@ -25,8 +24,8 @@ impl Entry {
     }
 }
 
-/// Returns 0 even if the lock is free.
-pub(super) fn show(connection: &Connection, options: &Show) -> Result<u8> {
+/// Succeeds even if the lock is free.
+pub(super) fn show(connection: &Connection, options: &Show) -> Result<String> {
     let client = connection.client()?;
     let mut entries = Vec::new();
     let locks = inspect_all(&client, &options.name)?;
@@ -43,14 +42,9 @@ pub(super) fn show(connection: &Connection, options: &Show) -> Result<u8> {
         // An unused name is shown as a free mutex.
         entries.truncate(1);
     }
-    let text = if options.json {
-        to_json(&entries)
-    } else {
-        let sections = entries
-            .iter()
-            .map(|entry| describe(&entry.info, entry.job.as_ref()));
-        sections.collect::<Vec<_>>().join("\n")
-    };
-    term::print(&text)?;
-    Ok(0)
+    if options.json {
+        return Ok(to_json(&entries));
+    }
+    let section = |entry: &Entry| describe(&entry.info, entry.job.as_ref());
+    Ok(Vec::from_iter(entries.iter().map(section)).join("\n"))
 }
