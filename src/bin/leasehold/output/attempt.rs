@@ -2,8 +2,8 @@
 
 use leasehold::inspect::{Attempt, AttemptOutcome};
 
-use super::duration::rounded;
 use super::text::escape;
+use super::time::{rounded, timestamp};
 use crate::schedule;
 
 pub(crate) const HEADERS: [&str; 5] = ["OCCURRENCE", "RUNNER", "STARTED", "DURATION", "OUTCOME"];
@@ -13,7 +13,7 @@ pub(crate) fn row(attempt: &Attempt) -> [String; 5] {
     [
         attempt.occurrence.map_or("-".into(), schedule::format),
         escape(&attempt.runner),
-        humantime::format_rfc3339_seconds(attempt.runner.since).to_string(),
+        timestamp(attempt.runner.since),
         attempt.duration.map_or("-".into(), rounded),
         outcome(attempt.outcome),
     ]

@@ -1,12 +1,12 @@
 //! Describes locks, their holders and their waiters.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use leasehold::Predecessor;
 use leasehold::inspect::{JobStatus, LockInfo, LockKind, LockState, Participant};
 
-use super::duration::rounded;
 use super::text::escape;
+use super::time::{age, rounded, time_and_age, timestamp};
 use super::{attempt, status};
 
 pub(crate) const HEADERS: [&str; 7] = [
@@ -121,7 +121,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
         ),
         (
             "next occurrence",
-            job.and_then(|job| job.next_occurrence).map(status::time),
+            job.and_then(|job| job.next_occurrence).map(timestamp),
         ),
         ("last crash", describe_crash(&info.predecessor)),
     ];
@@ -167,14 +167,4 @@ fn describe_crash(predecessor: &Predecessor) -> Option<String> {
         )),
         _ => None,
     }
-}
-
-fn time_and_age(since: SystemTime) -> String {
-    let time = humantime::format_rfc3339_seconds(since);
-    format!("{time} ({})", rounded(age(since)))
-}
-
-/// Returns the time since a server timestamp. The result is subject to clock skew.
-pub(crate) fn age(since: SystemTime) -> Duration {
-    since.elapsed().unwrap_or_default()
 }

@@ -1,8 +1,8 @@
 //! Formatting and printing.
 
 pub(crate) mod attempt;
-pub(crate) mod duration;
 pub(crate) mod info;
 pub(crate) mod status;
 pub(crate) mod term;
 pub(crate) mod text;
+pub(crate) mod time;

@@ -6,6 +6,7 @@ use leasehold::inspect::{AttemptOutcome, JobState, JobStatus};
 
 use super::attempt;
 use super::text::escape;
+use super::time::timestamp;
 
 pub(crate) const HEADERS: [&str; 5] = [
     "NAME",
@@ -30,8 +31,8 @@ pub(crate) fn row(job: &JobStatus) -> [String; 5] {
         escape(&job.name),
         state(job),
         last_success(job),
-        format!("{} {outcome}", time(last.runner.since)),
-        job.next_occurrence.map_or("-".into(), time),
+        format!("{} {outcome}", timestamp(last.runner.since)),
+        job.next_occurrence.map_or("-".into(), timestamp),
     ]
 }
 
@@ -43,11 +44,7 @@ pub(super) fn state(job: &JobStatus) -> String {
 }
 
 pub(super) fn last_success(job: &JobStatus) -> String {
-    job.last_success.map_or("never".into(), time)
-}
-
-pub(super) fn time(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time).to_string()
+    job.last_success.map_or("never".into(), timestamp)
 }
 
 /// Formats jobs in the Prometheus text format. The label is `name`, because Prometheus reserves

@@ -17,8 +17,8 @@ use super::reaper::NAME;
 use super::signals::Signals;
 use crate::args::{Job, OnLost};
 use crate::failure::{Failure, LOST, Result, describe};
-use crate::output::duration::rounded;
 use crate::output::term::{report, report_in_background};
+use crate::output::time::rounded;
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// How long the other threads get to catch up before an expiring lease terminates the command.

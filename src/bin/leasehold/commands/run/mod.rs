@@ -19,10 +19,10 @@ use crate::args::{Job, WaitPolicy};
 use crate::connection::Connection;
 use crate::failure::{Failure, LOST, Result, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
-use crate::output::duration::rounded;
-use crate::output::info::{age, summary};
+use crate::output::info::summary;
 use crate::output::term::{in_background, report, report_in_background};
 use crate::output::text::escape;
+use crate::output::time::{age, rounded, timestamp};
 use crate::schedule;
 use crate::supervision::command::Command;
 use crate::supervision::descendants::Group;
@@ -178,7 +178,7 @@ fn report_skipped(connection: &Connection, client: &Client, job: &Job, mode: Mod
     report(&format!(
         "skipping {name:?}: {subject} completed on {} at {} ({} ago); {hint}",
         escape(&success.runner.host),
-        humantime::format_rfc3339_seconds(completed_at),
+        timestamp(completed_at),
         rounded(elapsed)
     ));
 }

@@ -16,9 +16,9 @@ use super::lock::Mode;
 use crate::args::Job;
 use crate::failure::describe;
 use crate::locks::Kind;
-use crate::output::duration::rounded;
 use crate::output::info::summary;
 use crate::output::term::{REFRESH_INTERVAL, in_background, report};
+use crate::output::time::rounded;
 use crate::thread::spawn;
 
 /// Shorter waits are not reported.

@@ -10,8 +10,8 @@ use super::lock::Guard;
 use super::progress::WARNING_DELAY;
 use crate::args::{Job, OnLost};
 use crate::failure::{LOST, describe};
-use crate::output::duration::rounded;
 use crate::output::term::{report, report_in_background};
+use crate::output::time::rounded;
 use crate::supervision::signals::{Received, Signals};
 
 /// How long to wait for a release that is being retried in the background.

@@ -1,6 +1,6 @@
-//! Duration formatting.
+//! Formats durations and timestamps.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Formats a duration with at most two units, such as `3m 5s` or `250ms`.
 pub(crate) fn rounded(d: Duration) -> String {
@@ -10,6 +10,20 @@ pub(crate) fn rounded(d: Duration) -> String {
     };
     let text = humantime::format_duration(rounded).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
+}
+
+/// Formats a time as RFC 3339 in UTC, in whole seconds.
+pub(crate) fn timestamp(time: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+pub(super) fn time_and_age(since: SystemTime) -> String {
+    format!("{} ({})", timestamp(since), rounded(age(since)))
+}
+
+/// Returns the time since a server timestamp. The result is subject to clock skew.
+pub(crate) fn age(since: SystemTime) -> Duration {
+    since.elapsed().unwrap_or_default()
 }
 
 #[cfg(test)]
