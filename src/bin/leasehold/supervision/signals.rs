@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use std::{io, mem, ptr};
 
 use leasehold::CancellationToken;
-use leasehold::crossbeam_channel::{Receiver, Select, unbounded};
+use leasehold::crossbeam_channel::{Receiver, unbounded};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::SignalsInfo;
@@ -45,14 +45,6 @@ impl Signals {
     /// Returns the first termination signal, even if it has not been taken from `received` yet.
     pub(crate) fn termination(&self) -> Option<i32> {
         self.termination.get().copied()
-    }
-
-    /// Sleeps for `duration` or until a signal arrives, which is left in `received`.
-    pub(crate) fn sleep(&self, duration: Duration) {
-        let deadline = Instant::now() + duration;
-        let mut select = Select::new();
-        select.recv(&self.received);
-        while self.received.is_empty() && select.ready_deadline(deadline).is_ok() {}
     }
 
     pub(crate) fn listen() -> io::Result<Signals> {

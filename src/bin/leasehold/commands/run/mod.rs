@@ -59,7 +59,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     if let Some(occurrence) = mode.occurrence()
         && let Ok(early) = occurrence.time.duration_since(SystemTime::now())
     {
-        signals.sleep(early);
+        signals.cancellation.wait_timeout(early);
     }
     let acquired = acquire(connection, &client, job, mode, &signals, progress);
     if acquired.is_err() {
