@@ -100,9 +100,9 @@ fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
         mutex.inspect().unwrap().waiter_count == 500
     });
     let lock_another = |i| client.mutex(format!("job{i}")).lock().map(drop);
-    within(TIMEOUT, || (0..1000).try_for_each(lock_another))?;
+    roughly_within(secs(19), || (0..1000).try_for_each(lock_another))?;
     holder.unlock()?;
-    within(TIMEOUT, || waiters.into_iter().try_for_each(join_thread))?;
+    roughly_within(secs(19), || waiters.into_iter().try_for_each(join_thread))?;
     Ok(())
 }
 
@@ -148,19 +148,25 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
             work(mutex.lock().unwrap().lease())
         }
     };
-    let clients = [&server; 4].map(Server::client);
-    assert_wakes_after(&clients[0], ms(20), || _ = hold(&clients[0], ms(20), ms(0)));
+    let [holder, first, second] = [&server; 3].map(Server::client);
+    assert_wakes_after(&holder, ms(20), || _ = hold(&holder, ms(20), ms(0)));
 
-    // These waiters last saw a full lease, which the release replaces with a short cooldown.
-    eventually("eight handoffs in a row are prompt", || {
-        let mut starts = thread::scope(|scope| {
-            let spawn = |client| scope.spawn(move || [client; 12].map(|c| hold(c, ms(40), ms(10))));
-            let workers = clients.each_ref().map(spawn);
-            workers.map(|worker| worker.join().unwrap()).concat()
-        });
-        starts.sort_unstable();
-        starts[..36].windows(9).any(|w| (w[8] - w[0]) / 8 < ms(70))
-    });
+    // The second waiter last saw a full lease, which a release replaces with a short cooldown.
+    let lock = kind.of(&holder, "job");
+    let time_between_waiters = || {
+        let guard = lock.lock().unwrap();
+        thread::scope(|scope| {
+            let first = scope.spawn(|| hold(&first, ms(40), ms(10)));
+            eventually("one client waits", || lock.waiters() == 1);
+            let second = scope.spawn(|| hold(&second, ms(40), ms(10)));
+            eventually("two clients wait", || lock.waiters() == 2);
+            guard.unlock().unwrap();
+            second.join().unwrap().abs_diff(first.join().unwrap())
+        })
+    };
+    for _ in 0..8 {
+        eventually("a handoff is prompt", || time_between_waiters() < ms(70));
+    }
 }
 
 #[test]

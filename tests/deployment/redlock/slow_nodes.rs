@@ -49,7 +49,11 @@ fn unresponsive_node_neither_blocks_contenders_nor_keeps_a_key() {
 fn acquire_that_its_release_overtakes_is_rolled_back() -> TestResult {
     const MAX_BACKLOG: usize = 1024;
     let redlock = RedlockFixture::start(3);
-    let client = client_with_long_timeouts(redlock.builder());
+    // The acquire is dropped if it stays in the backlog for an I/O timeout or a sixth of the TTL.
+    let (timeout, ttl) = (secs(60), secs(360));
+    let builder = redlock.builder().ttl(ttl).max_ttl(ttl);
+    let builder = builder.io_timeout(timeout).connect_timeout(timeout);
+    let client = builder.build()?;
     let (mutex, slow) = (client.mutex("job"), &redlock.nodes[2]);
     let stuck = inject_once(slow, "inspect", Action::DropRequest);
     mutex.is_locked()?;
