@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::env::Variables;
 use crate::error::{Error, Result};
 use crate::options::{LeaseOptions, LeasePolicy, check_duration, check_text};
-use crate::raw::{ClientHandle, Settings};
+use crate::raw::{ClientHandle, Settings, Starter};
 use crate::telemetry::{Event, Observer, Telemetry};
 use crate::wait::CancellationToken;
 
@@ -463,6 +463,9 @@ impl ClientBuilder {
         };
         self.validate()?;
         defaults.validate(max_ttl)?;
+        // This comes first, because it reports a shortage of threads better than r2d2 does.
+        let starter = Starter::spawn()?;
+        let telemetry = Telemetry::new(self.observer.clone())?;
         let config = NodeConfig {
             timeouts: Timeouts {
                 connect: self.connect_timeout.unwrap_or(DEFAULT_CONNECT_TIMEOUT),
@@ -472,6 +475,7 @@ impl ClientBuilder {
             min_replicas: self.min_replicas,
             max_ttl,
             scheduler: Scheduler::spawn()?,
+            reporter: telemetry.reporter.clone(),
             credentials: self.credentials.clone(),
             address_mapping: self.address_mapping.clone(),
         };
@@ -484,7 +488,7 @@ impl ClientBuilder {
             local_handoff: self.local_handoff.unwrap_or(DEFAULT_LOCAL_HANDOFF),
         };
         Ok(Client {
-            inner: ClientHandle::new(backend, settings, Telemetry::new(self.observer)?),
+            inner: ClientHandle::new(backend, settings, starter, telemetry),
         })
     }
 

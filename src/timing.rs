@@ -24,8 +24,14 @@ pub(crate) const MAX_BLOCK: Duration = BLOCK_TIMEOUT.saturating_add(Duration::fr
 /// An acquire may arrive after its rollback, so the rollback is repeated after this delay.
 pub(crate) const ROLLBACK_REPEAT_DELAY: Duration = Duration::from_millis(1250);
 
-/// The pause between attempts at a confirmed release.
-pub(crate) const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The pause before repeating a request that has to get through, such as a release.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How long to leave a node alone after a failure that would probably repeat.
+pub(crate) const RECOVERY_DELAY: Duration = Duration::from_secs(1);
+
+/// Missing a shorter timeout says more about the caller's deadline than about the server.
+pub(crate) const MIN_MEANINGFUL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A confirmed release is retried for one TTL, but no longer than this. A fixed lease may be hours.
 pub(crate) const MAX_CONFIRM_TIME: Duration = Duration::from_secs(5 * 60);
@@ -60,7 +66,7 @@ const _: () = {
     // The second rollback follows a claim that was still blocked during the first.
     assert!(MAX_BLOCK.as_millis() < ROLLBACK_REPEAT_DELAY.as_millis());
     // After an outage, a late outcome usually arrives before the next acquire.
-    assert!(CONFIRM_RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
+    assert!(RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
 };
 
 #[cfg(test)]

@@ -4,18 +4,15 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::config::{Budget, NodeConfig, Timeouts};
+use super::budget::{Budget, Timeouts};
+use super::config::NodeConfig;
 use super::failure::Failure;
 use crate::protocol::{Keys, Owner, Release, Rollback};
-use crate::timing::ROLLBACK_REPEAT_DELAY;
+use crate::timing::{MAX_IDLE, RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
 use crate::worker::{Inbox, Worker};
 
+/// One unresponsive node delays the cleanups on all others by this much.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How often the worker checks whether a watchdog has exited.
-const JOIN_INTERVAL: Duration = Duration::from_millis(10);
-/// The thread exits after this long without work.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a cleanup is retried if the client has no `max_ttl`.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 /// Further cleanups are dropped, and their leases expire.
@@ -122,9 +119,8 @@ fn run(target: &impl CleanupTarget, timeouts: Timeouts, inbox: &Inbox<Pending>) 
     let mut cleanups: Vec<Pending> = Vec::new();
     loop {
         let next_due = cleanups.iter().map(|cleanup| cleanup.due).min();
-        cleanups.extend(
-            submitted.recv_deadline(next_due.unwrap_or_else(|| Instant::now() + IDLE_TIMEOUT)),
-        );
+        cleanups
+            .extend(submitted.recv_deadline(next_due.unwrap_or_else(|| Instant::now() + MAX_IDLE)));
         cleanups.extend(submitted.try_iter());
         if cleanups.is_empty() && inbox.exit_if(|| submitted.is_empty()) {
             return;
@@ -156,9 +152,9 @@ impl Pending {
         }
         let node = target.node_address(self.cleanup.keys());
         if self.watchdog.is_some() {
-            self.due = Instant::now() + JOIN_INTERVAL;
+            self.due = Instant::now() + RETRY_DELAY;
         } else if !failed_nodes.contains(&node) {
-            match target.send_cleanup(&self.cleanup, timeouts.budget_with_io(REQUEST_TIMEOUT)) {
+            match target.send_cleanup(&self.cleanup, timeouts.budget_within(REQUEST_TIMEOUT)) {
                 Ok(Progress::Done) => return false,
                 Err(failure) if failure.is_transient() => {
                     failed_nodes.push(node);

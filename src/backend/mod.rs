@@ -1,76 +1,73 @@
-//! Delivers commands to the servers, whatever their topology.
+//! Delivers commands to the servers.
+//!
+//! A request enters through [`Backend`] with a time `budget`, and passes three levels:
+//!
+//! | Directory | Question that it answers |
+//! |---|---|
+//! | `topology` | Which node gets this request? |
+//! | `node` | Which connection does it use, and when? |
+//! | `connection` | How do its bytes get there? |
+//!
+//! Each level imports only those below it. A request that fails returns a `failure`, which says
+//! whether the server may have applied it. A release or a rollback is then retried in the
+//! `background`.
+//!
+//! # Threads
+//!
+//! Acquires, releases and transactions run on the caller's thread, except on Redlock. A client
+//! starts with the first two threads below, and spawns the others when it first needs them.
+//!
+//! | Name | Number | Reason |
+//! |---|---|---|
+//! | `leasehold-pool` | 1 | r2d2 grows its pools on a thread. |
+//! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
+//! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
+//! | `leasehold-batch` | 3 + 1 per node | Pipelines renewals (3) and the polls of waiters (1). |
+//! | `leasehold-vote` | Up to `pool_size` per Redlock node | Asks the nodes in parallel. |
+//! | `leasehold-listen` | 1 while there are waiters | Receives notifications. |
+//! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
+//! | `leasehold-dial` | 1 per attempt to connect | DNS and credentials providers have no timeout. |
+//! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |
+//!
+//! # Connections
+//!
+//! Connections are opened on first use. Each kind is separate so that it never waits for another.
+//!
+//! | Kind | Maximum | Carries |
+//! |---|---|---|
+//! | Main pool | `pool_size` per node | Acquires, releases, transactions and inspection |
+//! | Watchdog pool | 3 per node | Batches of renewals |
+//! | Poll pool | 1 per node | Batches of polls |
+//! | Blocking pool | 2 per node | Claims that wait on the server, behind a `BLPOP` |
+//! | Subscription | 1 | Notifications |
 
 mod background;
-mod batch;
-mod blocking;
-mod cluster;
+mod budget;
 mod config;
 mod connection;
-mod credentials;
-mod endpoint;
 mod failure;
-mod fallback;
-mod health;
 mod node;
-mod pools;
-mod pubsub;
-mod redlock;
-mod sentinel;
-mod socket;
-mod tls;
-mod transaction;
-mod url;
-mod voter;
+mod topology;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use background::{BackgroundWorker, Cleanup};
-pub(crate) use blocking::BlockingConnection;
-pub(crate) use cluster::Cluster;
-pub(crate) use config::{AddressMapping, Budget, NodeConfig, Scheduler, Timeouts};
-pub use connection::{ConnectionManager, ManagedConnection};
-pub use credentials::Credentials;
-pub(crate) use credentials::CredentialsProvider;
-pub(crate) use endpoint::Endpoint;
+pub(crate) use budget::{Budget, Timeouts};
+pub(crate) use config::{AddressMapping, NodeConfig, Scheduler};
+pub use connection::{ConnectionManager, Credentials, ManagedConnection};
+pub(crate) use connection::{CredentialsProvider, Endpoint, Tls};
 pub(crate) use failure::{Cause, Failure};
-pub(crate) use node::Node;
-pub(crate) use pubsub::{Notifications, Subscription, Wakeup};
-pub(crate) use redlock::{Redlock, Ticket};
-pub(crate) use sentinel::Sentinel;
-pub(crate) use tls::Tls;
-pub(crate) use transaction::Commit;
+pub(crate) use node::{BlockingConnection, Commit, Node, Notifications, Subscription, Wakeup};
+pub use topology::TopologyKind;
+pub(crate) use topology::{Cluster, Redlock, Sentinel, Ticket, Topology};
 
 use self::background::{CleanupTarget, Progress};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck,
-    Renew, Route, Snapshot, Transaction,
+    Renew, Snapshot, Transaction,
 };
-
-/// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
-///
-/// The [guide](crate::guide::servers) compares their guarantees.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum TopologyKind {
-    /// One primary at a fixed address.
-    Standalone,
-    /// One primary, discovered through [Sentinel](crate::ClientBuilder::sentinel).
-    Sentinel,
-    /// A [Redis Cluster](crate::ClientBuilder::cluster).
-    Cluster,
-    /// Independent [Redlock](crate::ClientBuilder::redlock) nodes, which support only mutexes.
-    Redlock,
-}
-
-#[derive(Debug)]
-pub(crate) enum Topology {
-    Standalone(Arc<Node>),
-    Sentinel(Sentinel),
-    Cluster(Cluster),
-    Redlock(Redlock),
-}
 
 /// The servers of one client.
 #[derive(Debug)]
@@ -132,7 +129,7 @@ impl Backend {
             Topology::Standalone(node) => node.execute(command, budget),
             Topology::Sentinel(sentinel) => sentinel.execute(command, budget),
             Topology::Cluster(cluster) => cluster.execute(command, budget),
-            Topology::Redlock(_) => Err(redlock::unsupported()),
+            Topology::Redlock(_) => Err(topology::unsupported()),
         }
     }
 
@@ -161,10 +158,10 @@ impl Backend {
         Ok(reply)
     }
 
-    /// Whether a waiter for `keys` should send its claim in advance. See [`blocking`].
+    /// Whether a waiter for `keys` should send its claim in advance. See `node/blocking.rs`.
     pub(crate) fn favors_blocking(&self, keys: &Keys) -> bool {
         keys.wake.is_some()
-            && self.cached_primary(keys).is_some_and(|node| {
+            && self.topology.cached_primary(keys).is_some_and(|node| {
                 let latency = node.endpoint.health.latency();
                 node.blocking.is_worthwhile(latency, Instant::now())
             })
@@ -179,7 +176,7 @@ impl Backend {
         if let Topology::Sentinel(sentinel) = &self.topology {
             sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?;
         }
-        BlockingConnection::open(self.cached_primary(keys)?, budget)
+        self.topology.cached_primary(keys)?.blocking.open(budget)
     }
 
     /// Like [`acquire`](Self::acquire), but the server first waits for the lock to be released.
@@ -223,31 +220,14 @@ impl Backend {
 
     /// Makes one attempt at a fenced transaction.
     pub(crate) fn transact(&self, transaction: &Transaction) -> Result<Commit, Failure> {
-        let budget = self.budget();
-        let attempt = |node: &Node| transaction::attempt(node, transaction, budget);
-        match &self.topology {
-            Topology::Standalone(node) => attempt(node),
-            Topology::Sentinel(sentinel) => {
-                sentinel.on_primary(PrimaryCheck::Recent, budget, attempt)
-            }
-            Topology::Cluster(cluster) => {
-                let slot = Keys::slot_of(&transaction.fences[0].keys.lock);
-                cluster.on_slot(
-                    slot,
-                    PrimaryCheck::Recent,
-                    Route::Main,
-                    budget,
-                    |node, _| attempt(node),
-                )
-            }
-            Topology::Redlock(_) => Err(Failure::not_applied(
-                Error::new(
-                    ErrorKind::Unsupported,
-                    "Redlock does not support transactions",
-                )
-                .with_hint("use fencing tokens"),
-            )),
+        if self.is_redlock() {
+            let message = "Redlock does not support transactions";
+            let error = Error::new(ErrorKind::Unsupported, message);
+            return Err(Failure::not_applied(error.with_hint("use fencing tokens")));
         }
+        let (key, budget) = (&transaction.fences[0].keys.lock, self.budget());
+        self.topology
+            .on_primary(key, budget, |node, _| node.transact(transaction, budget))
     }
 
     pub(crate) fn inspect(&self, inspect: &Inspect) -> Result<Snapshot, Failure> {
@@ -267,34 +247,17 @@ impl Backend {
     /// Reads the string at `key` from the primary that serves it, without a fence.
     #[cfg(feature = "serde")]
     pub(crate) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
-        let get = |node: &Node, addressing| node.get(addressing, key, budget);
-        let get_directly = |node: &Node| get(node, node::Addressing::Direct);
-        match &self.topology {
-            Topology::Standalone(node) => get_directly(node),
-            Topology::Sentinel(sentinel) => {
-                sentinel.on_primary(PrimaryCheck::Recent, budget, get_directly)
-            }
-            Topology::Cluster(cluster) => {
-                let slot = Keys::slot_of(key);
-                cluster.on_slot(slot, PrimaryCheck::Recent, Route::Main, budget, get)
-            }
-            Topology::Redlock(_) => Err(redlock::unsupported()),
-        }
+        self.topology.on_primary(key, budget, |node, addressing| {
+            node.get(addressing, key, budget)
+        })
     }
 
     pub(crate) fn ping(&self) -> Result<Duration, Failure> {
         let budget = self.budget();
         match &self.topology {
-            Topology::Standalone(node) => node.ping(budget),
-            Topology::Sentinel(sentinel) => {
-                sentinel.on_primary(PrimaryCheck::Recent, budget, |node| node.ping(budget))
-            }
-            Topology::Cluster(cluster) => {
-                cluster.on_slot(0, PrimaryCheck::Recent, Route::Main, budget, |node, _| {
-                    node.ping(budget)
-                })
-            }
             Topology::Redlock(redlock) => redlock.ping(),
+            // On a cluster, the empty key selects slot 0.
+            other => other.on_primary("", budget, |node, _| node.ping(budget)),
         }
     }
 
@@ -324,26 +287,8 @@ impl Backend {
 
     /// Records that a renewal has held up a release for a full I/O timeout.
     pub(crate) fn record_timeout(&self, keys: &Keys) {
-        for node in self.cached_nodes(keys) {
+        for node in self.topology.cached_nodes(keys) {
             node.endpoint.health.record_timeout();
-        }
-    }
-
-    /// Returns the nodes that last served `keys`, without any I/O.
-    fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>> {
-        match &self.topology {
-            Topology::Redlock(redlock) => redlock.nodes(),
-            _ => Vec::from_iter(self.cached_primary(keys)),
-        }
-    }
-
-    /// Returns the primary that last served `keys`, without any I/O. Redlock has none.
-    fn cached_primary(&self, keys: &Keys) -> Option<Arc<Node>> {
-        match &self.topology {
-            Topology::Standalone(node) => Some(node.clone()),
-            Topology::Sentinel(sentinel) => Some(sentinel.primary.clone()),
-            Topology::Cluster(cluster) => cluster.cached_primary(Keys::slot_of(&keys.lock)),
-            Topology::Redlock(_) => None,
         }
     }
 

@@ -33,10 +33,6 @@ impl Command for Inspect {
         &self.keys
     }
 
-    fn is_from_holder(&self) -> bool {
-        self.is_from_holder
-    }
-
     fn invocation(&self) -> Invocation {
         by_kind(&self.keys, &lua::MUTEX_INSPECT, &lua::PERMITS_INSPECT).with_keys(&self.keys.all())
     }

@@ -14,12 +14,6 @@ use crate::signal::Signal;
 pub(crate) trait Command: Clone + Send + 'static {
     type Reply: FromRedisValue + Send;
 
-    /// Whether the command only checks, maintains or gives up a lease, and so may use an aged
-    /// connection while new ones cannot be opened.
-    fn is_from_holder(&self) -> bool {
-        false
-    }
-
     /// Whether the command frees a lock. If it times out, the next ones are deferred for a moment.
     const IS_CLEANUP: bool = false;
 

@@ -76,10 +76,6 @@ impl Command for Downgrade {
         &self.keys
     }
 
-    fn is_from_holder(&self) -> bool {
-        true
-    }
-
     fn invocation(&self) -> Invocation {
         lua::PERMITS_DOWNGRADE
             .with_keys(&self.keys.all())

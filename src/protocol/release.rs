@@ -151,10 +151,6 @@ impl Command for Release {
         &self.keys
     }
 
-    fn is_from_holder(&self) -> bool {
-        true
-    }
-
     fn invocation(&self) -> Invocation {
         let keys = &self.keys;
         match (self.part, keys.kind) {
@@ -215,10 +211,6 @@ impl Command for Rollback {
 
     fn keys(&self) -> &Keys {
         &self.keys
-    }
-
-    fn is_from_holder(&self) -> bool {
-        true
     }
 
     fn invocation(&self) -> Invocation {

@@ -49,10 +49,6 @@ impl Command for Renew {
         &self.keys
     }
 
-    fn is_from_holder(&self) -> bool {
-        true
-    }
-
     fn invocation(&self) -> Invocation {
         let mut keys = vec![&*self.keys.lock];
         if !self.is_lock_key_only {

@@ -42,7 +42,12 @@ pub(crate) struct Settings {
 }
 
 impl ClientHandle {
-    pub(crate) fn new(backend: Backend, settings: Settings, telemetry: Telemetry) -> Self {
+    pub(crate) fn new(
+        backend: Backend,
+        settings: Settings,
+        starter: Starter,
+        telemetry: Telemetry,
+    ) -> Self {
         let backend = Arc::new(backend);
         Self(Arc::new(ClientInner {
             background: BackgroundWorker::new(backend.clone(), &backend.config),
@@ -55,7 +60,7 @@ impl ClientHandle {
             backend,
             local_queues: Arc::default(),
             settings,
-            starter: Starter::new(),
+            starter,
             host: host_name().into(),
             #[cfg(all(feature = "testing", unix))]
             leases: Default::default(),

@@ -88,3 +88,4 @@ pub use predecessor::Predecessor;
 pub(crate) use reentrant::ReentrantGuard;
 pub(crate) use request::{Admission, Queueing};
 pub(crate) use transaction::transaction;
+pub(crate) use watchdog::Starter;

@@ -1,7 +1,6 @@
 //! Retries a fenced transaction for as long as that is safe.
 
 use std::thread;
-use std::time::Duration;
 
 use redis::{FromRedisValue, Pipeline};
 
@@ -9,8 +8,7 @@ use super::lease::Lease;
 use crate::backend::{Cause, Commit};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Fence, Transaction};
-
-const MIGRATION_RETRY_DELAY: Duration = Duration::from_millis(50);
+use crate::timing::RETRY_DELAY;
 
 /// Commits `pipeline` only if all `leases` are still held.
 ///
@@ -54,7 +52,7 @@ pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipel
                 ));
             }
             Err(failure) if failure.cause == Cause::Migrating => {
-                thread::sleep(MIGRATION_RETRY_DELAY);
+                thread::sleep(RETRY_DELAY);
                 failure.error
             }
             Err(failure) => return Err(named(failure.error)),

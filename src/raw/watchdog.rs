@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::Mutex;
@@ -114,9 +114,9 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
         deadline = deadline.min(max);
     }
     let timeout = renewal_timeout(lease.policy(), lease.remaining());
-    let budget = backend.config.timeouts.budget_within(timeout);
     // The request may have to wait for a connection before its own timeout starts.
-    let budget = budget.extended_to(lease.remaining() * 3 / 4);
+    let give_up_at = Instant::now() + lease.remaining() * 3 / 4;
+    let budget = backend.config.timeouts.budget_until(give_up_at, timeout);
     let renew = Renew {
         withdrawn: Some(stop.clone()),
         ..lease.renewal(ttl)
@@ -173,25 +173,27 @@ impl WatchdogSlot {
 }
 
 /// The thread that spawns a client's watchdogs. It never renews or calls application code.
-pub(super) struct Starter {
+pub(crate) struct Starter {
     worker: Worker<Weak<WatchdogSlot>>,
     /// Set while a watchdog cannot be spawned.
     spawn_error: Arc<Mutex<Option<Error>>>,
 }
 
 impl Starter {
-    pub(super) fn new() -> Self {
-        Self {
+    pub(crate) fn spawn() -> Result<Self> {
+        let starter = Self {
             worker: Worker::new("leasehold-start"),
             spawn_error: Arc::default(),
-        }
+        };
+        let spawn_error = starter.spawn_error.clone();
+        starter
+            .worker
+            .start(move |inbox| start_watchdogs(&inbox.messages, &spawn_error))?;
+        Ok(starter)
     }
 
     /// Fails if a lock acquired now could not be given a watchdog.
     pub(super) fn ensure_ready(&self) -> Result<()> {
-        let spawn_error = self.spawn_error.clone();
-        self.worker
-            .start(move |inbox| start_watchdogs(&inbox.messages, &spawn_error))?;
         self.spawn_error.lock().clone().map_or(Ok(()), Err)
     }
 

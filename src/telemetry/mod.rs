@@ -6,8 +6,8 @@
 
 mod event;
 mod metrics;
+mod reporter;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use log::Level;
@@ -15,34 +15,31 @@ use log::Level;
 pub use self::event::{Event, EventKind};
 pub use self::metrics::{AcquireFailures, Metrics};
 use self::metrics::{Counter, Counters};
+pub(crate) use self::reporter::{Reporter, isolate};
 use crate::error::{ErrorKind, Result};
-use crate::worker::Worker;
-
-const MAX_BUFFERED_EVENTS: usize = 4096;
 
 pub(crate) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
 
-#[derive(Debug)]
 pub(crate) struct Telemetry {
     counters: Arc<Counters>,
-    observer: Option<Worker<Event>>,
-    /// The thread behind [`emit_deferred`](Self::emit_deferred), spawned on first use.
-    reporter: Worker<Event>,
+    /// Has a thread of its own, so that a slow observer and a slow logger do not delay each other.
+    observer: Option<(Observer, Reporter)>,
+    /// Calls the logger and the metrics recorder for threads that must not block.
+    pub(crate) reporter: Reporter,
 }
 
 impl Telemetry {
     pub(crate) fn new(observer: Option<Observer>) -> Result<Self> {
         #[cfg(feature = "metrics")]
         isolate(Counters::register);
-        let mut observer_worker = None;
-        if let Some(observer) = observer {
-            let worker = observer_worker.insert(worker("leasehold-event"));
-            start(worker, move |event| observer(event))?;
+        let observer = observer.map(|observer| (observer, Reporter::new()));
+        if let Some((_, reporter)) = &observer {
+            reporter.start()?;
         }
         Ok(Self {
             counters: Arc::default(),
-            observer: observer_worker,
-            reporter: worker("leasehold-log"),
+            observer,
+            reporter: Reporter::new(),
         })
     }
 
@@ -72,18 +69,20 @@ impl Telemetry {
             return;
         }
         let counters = self.counters.clone();
-        let started = start(&self.reporter, move |event| report(event, &counters));
-        if started.is_err() || self.reporter.sender().try_send(event).is_err() {
-            self.counters.increment(Counter::EventsDropped);
-        }
+        self.defer(&self.reporter, move || report(&event, &counters));
     }
 
     /// Counts an event and queues it for the observer.
     pub(crate) fn record(&self, event: &Event) {
         self.counters.count(&event.kind);
-        if let Some(observer) = &self.observer
-            && observer.sender().try_send(event.clone()).is_err()
-        {
+        if let Some((observer, reporter)) = &self.observer {
+            let (observer, event) = (observer.clone(), event.clone());
+            self.defer(reporter, move || observer(&event));
+        }
+    }
+
+    fn defer(&self, reporter: &Reporter, call: impl FnOnce() + Send + 'static) {
+        if !reporter.submit(call) {
             self.counters.increment(Counter::EventsDropped);
         }
     }
@@ -119,24 +118,6 @@ fn report(event: &Event, _counters: &Counters) {
             None => log::log!(target: "leasehold", level, name; "{event}"),
         });
     }
-}
-
-fn worker(name: &'static str) -> Worker<Event> {
-    Worker::new(name).with_capacity(MAX_BUFFERED_EVENTS)
-}
-
-/// Makes `worker` handle events until it is dropped.
-fn start(worker: &Worker<Event>, handle: impl Fn(&Event) + Clone + Send + 'static) -> Result<()> {
-    worker.start(move |inbox| {
-        while let Ok(event) = inbox.messages.recv() {
-            isolate(|| handle(&event));
-        }
-    })
-}
-
-/// Runs application code. Its panic must not leak a lock, hide a loss or abort a drop.
-pub(crate) fn isolate(f: impl FnOnce()) {
-    let _ = catch_unwind(AssertUnwindSafe(f));
 }
 
 #[cfg(all(test, feature = "metrics"))]

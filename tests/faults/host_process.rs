@@ -186,9 +186,9 @@ fn spawn_failure_is_reported_with_its_cause() {
         let urls = [1, 2, 3].map(|port| format!("redis://127.0.0.1:{port}/"));
         for spec in [&urls[0], &format!("redlock {}", urls.join(","))] {
             assert_spawn_fails(|| builder_from_spec(spec).build());
-            let client = builder_from_spec(spec).build()?;
-            assert_spawn_fails(|| client.mutex("job").try_lock());
         }
+        let redlock = Client::builder().redlock(&urls).build()?;
+        assert_spawn_fails(|| redlock.mutex("job").try_lock());
         let pool = r2d2::Pool::builder().build_unchecked(ConnectionManager::open(&urls[0])?);
         let builder = Client::builder().pool(pool).observer(|_: &Event| {});
         assert_spawn_fails(|| builder.build());

@@ -1,4 +1,4 @@
-//! While new connections cannot be opened, holders use the ones that are still open.
+//! While new connections cannot be opened, a client uses the ones that are still open.
 
 use leasehold::connection::Credentials;
 
@@ -34,7 +34,7 @@ fn lock_is_renewed_on_the_connection_that_acquired_it(
     wait_for_renewals(&client, 3);
     guard.lease().verify()?;
     guard.unlock()?;
-    // Falling back has not taken the connection from the main pool.
+    // The renewals have taken the connection from the main pool, which takes it back.
     Ok(client.mutex("other").try_lock()?.unlock()?)
 }
 
@@ -75,7 +75,7 @@ fn failed_transaction_keeps_the_last_connection() -> TestResult {
 }
 
 #[test]
-fn every_operation_of_a_holder_falls_back() -> TestResult {
+fn every_operation_falls_back() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(secs(6));
     let renewed = client.mutex("renewed").lock()?;
@@ -91,10 +91,9 @@ fn every_operation_of_a_holder_falls_back() -> TestResult {
     assert!(broken.wait_hit(TIMEOUT));
     wait_for_renewals(&client, 1);
 
-    // A failed acquire must not close a connection that it cannot replace.
     for _ in 0..3 {
-        assert_err(client.mutex("other").try_lock(), ErrorKind::Unavailable);
-        assert_err(client.mutex("other").inspect(), ErrorKind::Unavailable);
+        client.mutex("other").try_lock()?.unlock()?;
+        assert!(!client.mutex("other").is_locked()?);
     }
     renewed.lease().verify()?;
     renewed.transaction::<()>(redis::pipe().set("data", 1).ignore())?;

@@ -7,7 +7,7 @@ use super::{Ending, RawGuard};
 use crate::backend::{Cleanup, Failure};
 use crate::error::{Delivery, ErrorKind, LossReason, Result};
 use crate::protocol::{Outcome, Ownership};
-use crate::timing::{CONFIRM_RETRY_DELAY, MAX_CONFIRM_TIME};
+use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
 
 impl RawGuard {
     /// Releases the lock with an outcome that is costly to lose. It is retried on this thread,
@@ -60,7 +60,7 @@ impl RawGuard {
                 return Err(failure);
             }
             delivery = failure.delivery;
-            thread::sleep(CONFIRM_RETRY_DELAY.min(left));
+            thread::sleep(RETRY_DELAY.min(left));
         }
     }
 }

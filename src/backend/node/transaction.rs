@@ -2,11 +2,10 @@
 
 use redis::{RedisError, Value};
 
-use super::config::Budget;
-use super::connection::ManagedConnection;
-use super::failure::{Cause, Failure, Limit};
-use super::node::Node;
-use super::pools::Pooled;
+use super::pools::{Pooled, Pools};
+use crate::backend::budget::Budget;
+use crate::backend::connection::ManagedConnection;
+use crate::backend::failure::{Cause, Failure, Limit};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::{Keys, Route, Transaction};
 
@@ -23,17 +22,15 @@ pub(crate) enum Commit {
 }
 
 pub(super) fn attempt(
-    node: &Node,
+    pools: &Pools,
     transaction: &Transaction,
     budget: Budget,
 ) -> Result<Commit, Failure> {
-    let mut connection = node.pools.checkout(Route::Main, budget)?;
-    let result = run(node, &mut connection, transaction, budget);
+    let mut connection = pools.checkout(Route::Main, budget)?;
+    let result = run(pools, &mut connection, transaction, budget);
     match result {
         Ok(Commit::Committed(_)) => {
-            if let Err(failure) = node
-                .pools
-                .wait_for_replicas(&mut connection, budget.restarted())
+            if let Err(failure) = pools.wait_for_replicas(&mut connection, pools.timeouts.budget())
             {
                 return Ok(Commit::Unreplicated(failure.into_write_error()));
             }
@@ -50,15 +47,15 @@ pub(super) fn attempt(
 }
 
 fn run(
-    node: &Node,
+    pools: &Pools,
     connection: &mut Pooled,
     transaction: &Transaction,
     budget: Budget,
 ) -> Result<Commit, Failure> {
     let limit = Limit::Total(budget.remaining());
-    let broken = match prepare(node, connection, transaction, budget) {
+    let broken = match prepare(pools, connection, transaction, budget) {
         Err(failure) if failure.cause == Cause::Disconnected => {
-            prepare(node, connection, transaction, budget)
+            prepare(pools, connection, transaction, budget)
         }
         result => result,
     };
@@ -71,7 +68,7 @@ fn run(
         return Err(failure.with_limit(limit));
     }
 
-    let mut replies = connection.send_pipeline(&transaction.commit(), budget.restarted())?;
+    let mut replies = connection.send_pipeline(&transaction.commit(), pools.timeouts.budget())?;
     match replies.pop() {
         Some(Value::Array(results)) => Ok(Commit::Committed(results)),
         Some(Value::Nil) => Ok(Commit::Aborted),
@@ -96,12 +93,12 @@ fn run(
 }
 
 fn prepare(
-    node: &Node,
+    pools: &Pools,
     connection: &mut Pooled,
     transaction: &Transaction,
     budget: Budget,
 ) -> Result<Option<usize>, Failure> {
-    node.pools.connect_holder(connection, budget)?;
+    pools.connect(connection, budget)?;
     let replies = connection.send_pipeline(&transaction.prepare(), budget)?;
     for reply in &replies {
         // A lock key of the wrong type is simply not held.

@@ -10,10 +10,11 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Select};
 use parking_lot::Mutex;
 
-use super::background::{BackgroundWorker, Cleanup, CleanupTarget, Progress};
-use super::config::{Budget, NodeConfig};
-use super::failure::{Failure, Limit};
-use super::node::Node;
+use crate::backend::background::{BackgroundWorker, Cleanup, CleanupTarget, Progress};
+use crate::backend::budget::Budget;
+use crate::backend::config::NodeConfig;
+use crate::backend::failure::{Failure, Limit};
+use crate::backend::node::Node;
 use crate::error::Delivery;
 use crate::protocol::{Acquire, AcquireReply, Claim, Command, Keys, Owner, Ownership, Rollback};
 use crate::worker::{Inbox, Worker};

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 
-use super::config::Timeouts;
-use super::connection::ManagedConnection;
-use super::endpoint::Endpoint;
-use super::failure::Failure;
+use crate::backend::budget::Timeouts;
+use crate::backend::connection::{ConnectionManager, Endpoint, ManagedConnection};
+use crate::backend::failure::Failure;
 use crate::protocol::Owner;
 use crate::telemetry::isolate;
+use crate::timing::RECOVERY_DELAY;
 use crate::worker::{Inbox, Worker};
 
 /// How often the listener checks whether it is still needed.
@@ -24,7 +24,6 @@ const READ_TIMEOUT: Duration = Duration::from_millis(100);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The listener sends a `PING` after this long without a message, in case the socket is half-open.
 const PING_INTERVAL: Duration = Duration::from_secs(8);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A client's subscription to its notification channel.
 #[derive(Debug)]
@@ -139,7 +138,7 @@ fn run_listener(shared: &Weak<Shared>, inbox: &Inbox<()>) {
         {
             return;
         }
-        thread::sleep(RETRY_DELAY);
+        thread::sleep(RECOVERY_DELAY);
     }
 }
 
@@ -181,7 +180,7 @@ fn listen(shared: &Weak<Shared>, inbox: &Inbox<()>) -> Result<(), Failure> {
 
 impl Shared {
     fn subscribe(&self) -> Result<ManagedConnection, Failure> {
-        let mut connection = ManagedConnection::new(self.endpoint.clone());
+        let mut connection = ManagedConnection::new(ConnectionManager::new(self.endpoint.clone()));
         let subscribe = redis::cmd("SUBSCRIBE")
             .arg(&*self.channel)
             .get_packed_command();

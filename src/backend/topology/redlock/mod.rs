@@ -14,6 +14,7 @@
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
 mod queue;
+mod voter;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,13 +23,13 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 pub(crate) use self::queue::Ticket;
 use self::queue::{QUEUE_NODE, Queue};
-use super::background::Cleanup;
-use super::config::{Budget, NodeConfig, Timeouts};
-use super::endpoint::{Endpoint, join_addresses, parse_voters};
-use super::failure::{Cause, Failure};
-use super::node::Node;
-use super::tls::Tls;
-use super::voter::{Voter, recv_parked};
+use self::voter::{Voter, recv_parked};
+use crate::backend::background::Cleanup;
+use crate::backend::budget::{Budget, Timeouts};
+use crate::backend::config::NodeConfig;
+use crate::backend::connection::{Endpoint, Tls, join_addresses, parse_voters};
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::Node;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Busy, Claim, Command, ForceUnlock, Grant, Inspect, Keys, LockKind,
@@ -80,7 +81,7 @@ impl Election {
 
 #[derive(Debug)]
 pub(crate) struct Redlock {
-    pub(super) description: Arc<str>,
+    pub(crate) description: Arc<str>,
     /// Sorted by address.
     voters: Vec<Voter>,
     queue: Queue,
@@ -199,7 +200,7 @@ impl Redlock {
         }
     }
 
-    pub(super) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
+    pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
         let votes = self.ask_all(|voter, ballot| {
             voter.node.submit_renewal(renew.clone(), budget, ballot);
         });
@@ -208,7 +209,7 @@ impl Redlock {
 
     /// Sends a release or a rollback to every node. Waits for a quorum, and briefly for the other
     /// nodes that granted the lock, so that the program can exit afterward.
-    pub(super) fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
+    pub(crate) fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         check_supported(cleanup.keys())?;
         let mut cleanup = cleanup.clone();
         if let Cleanup::Release(release) = &mut cleanup {
@@ -237,7 +238,7 @@ impl Redlock {
         Ok(ownership)
     }
 
-    pub(super) fn force_unlock(
+    pub(crate) fn force_unlock(
         &self,
         command: &ForceUnlock,
         budget: Budget,
@@ -247,7 +248,7 @@ impl Redlock {
 
     /// Returns the state that a quorum agrees on, with the waiters of the queue's node. If all
     /// nodes reply and there is no such state, the lock is free.
-    pub(super) fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
+    pub(crate) fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
         fn value(snapshot: &Snapshot) -> Option<&[u8]> {
             Some(&snapshot.leases.first()?.value)
         }
@@ -291,7 +292,7 @@ impl Redlock {
     }
 
     /// Returns the round-trip time of the slowest node in the fastest quorum.
-    pub(super) fn ping(&self) -> Result<Duration, Failure> {
+    pub(crate) fn ping(&self) -> Result<Duration, Failure> {
         let (mut times, mut failures) = (Vec::new(), Vec::new());
         for voter in &self.voters {
             match voter.node.ping(self.timeouts.budget()) {
@@ -307,29 +308,29 @@ impl Redlock {
     }
 
     /// Returns the node that notifies waiters.
-    pub(super) fn queue_node(&self) -> &Node {
+    pub(crate) fn queue_node(&self) -> &Node {
         &self.voters[QUEUE_NODE].node
     }
 
-    pub(super) fn nodes(&self) -> Vec<Arc<Node>> {
+    pub(crate) fn nodes(&self) -> Vec<Arc<Node>> {
         self.voters.iter().map(|voter| voter.node.clone()).collect()
     }
 
-    pub(super) fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         self.voters.iter().any(Voter::has_pending)
     }
 
     /// Whether waiting for a quorum would only end in another timeout.
-    pub(super) fn is_unresponsive(&self, now: Instant) -> bool {
+    pub(crate) fn is_unresponsive(&self, now: Instant) -> bool {
         let nodes = || self.voters.iter().map(|voter| &voter.node);
         let is_failing =
-            |node: &&Arc<Node>| node.endpoint.health.has_timed_out() || node.pools.is_unreachable();
+            |node: &&Arc<Node>| node.endpoint.health.has_timed_out() || node.is_unreachable();
         nodes().any(|node| node.endpoint.health.is_unresponsive(now))
             && nodes().filter(is_failing).count() > self.minority()
     }
 
     /// Estimates the round-trip time of the slowest node in the fastest quorum.
-    pub(super) fn latency(&self) -> Duration {
+    pub(crate) fn latency(&self) -> Duration {
         let latencies = self
             .voters
             .iter()
@@ -460,7 +461,7 @@ fn check_supported(keys: &Keys) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn unsupported() -> Failure {
+pub(crate) fn unsupported() -> Failure {
     let message = "Redlock supports only mutexes";
     Failure::not_applied(
         Error::new(ErrorKind::Unsupported, message)

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// How long a node counts as unresponsive after a release timed out.
-const UNRESPONSIVE_PERIOD: Duration = Duration::from_secs(1);
+use crate::error::Error;
+use crate::timing::RECOVERY_DELAY;
 
 #[derive(Debug, Default)]
-pub(super) struct Health(Mutex<State>);
+pub(crate) struct Health(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -16,6 +16,14 @@ struct State {
     timed_out_at: Option<Instant>,
     /// The last two round-trip times.
     round_trips: [Option<Duration>; 2],
+    refusal: Option<Refusal>,
+}
+
+/// Lasts from a failed attempt to connect until a new connection serves a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Refusal {
+    pub(crate) since: Instant,
+    pub(crate) error: Error,
 }
 
 impl Health {
@@ -28,7 +36,7 @@ impl Health {
         }
     }
 
-    pub(super) fn record_timeout(&self) {
+    pub(crate) fn record_timeout(&self) {
         self.0.lock().timed_out_at = Some(Instant::now());
     }
 
@@ -36,22 +44,37 @@ impl Health {
         self.0.lock().timed_out_at = None;
     }
 
+    pub(super) fn record_refusal(&self, error: &Error) {
+        self.0.lock().refusal.get_or_insert_with(|| Refusal {
+            since: Instant::now(),
+            error: error.clone(),
+        });
+    }
+
+    pub(super) fn clear_refusal(&self) {
+        self.0.lock().refusal = None;
+    }
+
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        self.0.lock().refusal.clone()
+    }
+
     pub(super) fn has_replied(&self) -> bool {
         self.0.lock().round_trips[0].is_some()
     }
 
     /// Whether a release has timed out and the node has not replied since, however long ago.
-    pub(super) fn has_timed_out(&self) -> bool {
+    pub(crate) fn has_timed_out(&self) -> bool {
         self.0.lock().timed_out_at.is_some()
     }
 
-    pub(super) fn is_unresponsive(&self, now: Instant) -> bool {
+    pub(crate) fn is_unresponsive(&self, now: Instant) -> bool {
         let timed_out_at = self.0.lock().timed_out_at;
-        timed_out_at.is_some_and(|at| now < at + UNRESPONSIVE_PERIOD)
+        timed_out_at.is_some_and(|at| now < at + RECOVERY_DELAY)
     }
 
     /// Estimates the round-trip time, ignoring a single slow reply. Zero before the first reply.
-    pub(super) fn latency(&self) -> Duration {
+    pub(crate) fn latency(&self) -> Duration {
         let round_trips = self.0.lock().round_trips;
         round_trips.into_iter().flatten().min().unwrap_or_default()
     }
@@ -66,7 +89,7 @@ mod tests {
         let (health, before) = (Health::default(), Instant::now());
         health.record_timeout();
         assert!(health.is_unresponsive(before));
-        assert!(!health.is_unresponsive(Instant::now() + UNRESPONSIVE_PERIOD));
+        assert!(!health.is_unresponsive(Instant::now() + RECOVERY_DELAY));
         assert!(health.has_timed_out());
         health.record_reply(None);
         assert!(!health.is_unresponsive(before) && !health.has_timed_out());

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use redis::{ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
 
 use super::credentials::CredentialsProvider;
-use super::failure::{Failure, Limit};
 use super::health::Health;
 use super::socket::Socket;
 use super::tls::Tls;
+use crate::backend::failure::{Failure, Limit};
 use crate::error::{Error, Result};
 
 /// Bounds the threads that a hung resolver or credentials provider can accumulate.
@@ -33,7 +33,7 @@ pub(crate) struct Endpoint {
     topology_changes: AtomicU64,
     /// What the host last resolved to.
     resolved: Mutex<Vec<SocketAddr>>,
-    pub(super) health: Health,
+    pub(crate) health: Health,
     credentials: Option<CredentialsProvider>,
     /// Connection attempts that outlived their deadline.
     abandoned: Mutex<Vec<(thread::JoinHandle<()>, Failure)>>,
@@ -54,14 +54,13 @@ impl Endpoint {
     /// Fails if `tls` is invalid, or conflicts with `info`.
     pub(crate) fn new(info: ConnectionInfo, tls: &Tls) -> Result<Endpoint> {
         let info = super::credentials::ensure_authenticated(tls.apply(info)?);
-        let db = info.redis_settings().db();
-        let address = match info.addr() {
-            ConnectionAddr::Unix(path) => format!("{}/{db}", path.display()),
-            other => format!("{other}/{db}"),
-        };
-        Ok(Endpoint {
+        Ok(Endpoint::from_info(info))
+    }
+
+    fn from_info(info: ConnectionInfo) -> Endpoint {
+        Endpoint {
+            address: Mutex::new(address_of(&info)),
             info: Mutex::new(info),
-            address: Mutex::new(address.into()),
             is_discovered: AtomicBool::new(true),
             invalidations: AtomicU64::new(0),
             topology_changes: AtomicU64::new(0),
@@ -69,10 +68,10 @@ impl Endpoint {
             health: Health::default(),
             credentials: None,
             abandoned: Mutex::default(),
-        })
+        }
     }
 
-    pub(super) fn with_credentials(self, credentials: Option<CredentialsProvider>) -> Endpoint {
+    pub(crate) fn with_credentials(self, credentials: Option<CredentialsProvider>) -> Endpoint {
         Endpoint {
             credentials,
             ..self
@@ -94,17 +93,7 @@ impl Endpoint {
     pub(crate) fn at(&self, host: &str, port: u16) -> Endpoint {
         let info = self.info.lock().clone();
         let addr = with_host(info.addr(), host, port);
-        Endpoint {
-            address: Mutex::new(format!("{addr}/{}", info.redis_settings().db()).into()),
-            is_discovered: AtomicBool::new(true),
-            info: Mutex::new(info.set_addr(addr)),
-            invalidations: AtomicU64::new(0),
-            topology_changes: AtomicU64::new(0),
-            resolved: Mutex::default(),
-            health: Health::default(),
-            credentials: self.credentials.clone(),
-            abandoned: Mutex::default(),
-        }
+        Endpoint::from_info(info.set_addr(addr)).with_credentials(self.credentials.clone())
     }
 
     /// Points this endpoint at the current address of `other`.
@@ -120,8 +109,8 @@ impl Endpoint {
         let mut info = self.info.lock();
         let addr = with_host(info.addr(), host, port);
         if !self.is_discovered.swap(true, Ordering::AcqRel) || *info.addr() != addr {
-            *self.address.lock() = format!("{addr}/{}", info.redis_settings().db()).into();
             *info = info.clone().set_addr(addr);
+            *self.address.lock() = address_of(&info);
             self.record_topology_change();
             self.health.clear_timeout();
         }
@@ -307,6 +296,14 @@ fn handshake(
     Ok(socket)
 }
 
+fn address_of(info: &ConnectionInfo) -> Arc<str> {
+    let db = info.redis_settings().db();
+    match info.addr() {
+        ConnectionAddr::Unix(path) => format!("{}/{db}", path.display()).into(),
+        other => format!("{other}/{db}").into(),
+    }
+}
+
 fn with_host(old: &ConnectionAddr, host: &str, port: u16) -> ConnectionAddr {
     let host = host.to_owned();
     match old {
@@ -325,14 +322,14 @@ fn with_host(old: &ConnectionAddr, host: &str, port: u16) -> ConnectionAddr {
 }
 
 /// Joins the sorted addresses of `endpoints`, which identifies a deployment.
-pub(super) fn join_addresses(endpoints: &[Endpoint]) -> String {
+pub(crate) fn join_addresses(endpoints: &[Endpoint]) -> String {
     let mut addresses: Vec<_> = endpoints.iter().map(Endpoint::address).collect();
     addresses.sort_unstable();
     addresses.join(",")
 }
 
 /// Parses the URLs of nodes that vote, and therefore must be distinct.
-pub(super) fn parse_voters(urls: &[String], tls: &Tls) -> Result<Vec<Endpoint>> {
+pub(crate) fn parse_voters(urls: &[String], tls: &Tls) -> Result<Vec<Endpoint>> {
     let mut endpoints: Vec<Endpoint> = Vec::new();
     for url in urls {
         let endpoint = Endpoint::parse(url, tls)?;

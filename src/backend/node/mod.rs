@@ -1,4 +1,22 @@
-//! A single Redis node. Every other topology is built from these.
+//! Which connection does a request use, and when?
+//!
+//! A [`Node`] is one server, and every topology is built from these. Most requests check out a
+//! connection from its r2d2 `pools` and run on the caller's thread, as does a `transaction`. The
+//! others take a different path:
+//!
+//! - Renewals and the polls of waiters are pipelined by the threads in `batch`.
+//! - The claim of the next waiter may wait on the server, on a connection from `blocking`.
+//! - Notifications arrive through `pubsub`.
+//!
+//! If a new connection cannot be opened, `fallback` finds one that is still open.
+
+mod batch;
+mod blocking;
+mod fallback;
+mod pools;
+mod pubsub;
+mod reply;
+mod transaction;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,23 +25,27 @@ use crossbeam_channel::bounded;
 use r2d2::Pool;
 use redis::Value;
 
-use super::batch::{BatchKind, Batcher, Entry, Reply};
-use super::blocking::BlockingPool;
-use super::config::{Budget, NodeConfig, Timeouts};
-use super::connection::ConnectionManager;
-use super::endpoint::Endpoint;
+pub(crate) use self::blocking::BlockingConnection;
+pub(crate) use self::pubsub::{Notifications, Subscription, Wakeup};
+pub(crate) use self::transaction::Commit;
+
+use self::batch::{Batcher, Entry, Reply};
+use self::blocking::BlockingPool;
+use self::pools::{Pooled, Pools, new_pool};
+use self::reply::parse_reply;
+use super::budget::Budget;
+use super::config::NodeConfig;
+use super::connection::{ConnectionManager, Endpoint};
 use super::failure::{Cause, Failure, Limit};
-use super::pools::{Pooled, Pools, new_pool};
 use crate::error::{Delivery, Error, ErrorKind};
-use crate::protocol::{Command, Ownership, Renew, Route};
+use crate::protocol::{Command, Ownership, Renew, Route, Transaction};
 
 /// The connections to one server.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(super) endpoint: Arc<Endpoint>,
-    pub(super) pools: Arc<Pools>,
-    pub(super) blocking: BlockingPool,
-    timeouts: Timeouts,
+    pools: Arc<Pools>,
+    pub(super) blocking: Arc<BlockingPool>,
     renewals: Batcher,
     polls: Batcher,
 }
@@ -34,6 +56,20 @@ pub(super) enum Addressing {
     Direct,
     /// After a cluster's `ASK` redirect, which requires `ASKING` before each command.
     Asking,
+}
+
+impl Addressing {
+    fn send(
+        self,
+        connection: &mut Pooled,
+        request: &[u8],
+        budget: Budget,
+    ) -> Result<Value, Failure> {
+        if self == Self::Asking {
+            connection.send(&redis::cmd("ASKING").get_packed_command(), budget)?;
+        }
+        connection.send(request, budget)
+    }
 }
 
 impl Node {
@@ -53,10 +89,9 @@ impl Node {
         let pools = Arc::new(Pools::new(manager, main_pool, config));
         Self {
             endpoint: pools.endpoint.clone(),
-            blocking: BlockingPool::new(pools.endpoint.clone(), config),
-            timeouts: config.timeouts,
-            renewals: Batcher::new(BatchKind::Renewals, pools.clone()),
-            polls: Batcher::new(BatchKind::Polls, pools.clone()),
+            blocking: Arc::new(BlockingPool::new(pools.clone(), config)),
+            renewals: Batcher::new(Route::Renewals, pools.clone()),
+            polls: Batcher::new(Route::Polls, pools.clone()),
             pools,
         }
     }
@@ -65,15 +100,28 @@ impl Node {
         self.endpoint.address()
     }
 
+    /// Whether no connection is open, and the last attempt to open one failed.
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.pools.is_unreachable()
+    }
+
     pub(crate) fn ping(&self, budget: Budget) -> Result<Duration, Failure> {
-        self.pools.checkout(Route::Main, budget)?.ping(budget)
+        self.run_idempotent(Route::Main, budget, |connection| connection.ping(budget))
     }
 
     /// Sends a packed, idempotent request that is not a lock command.
     pub(crate) fn query(&self, request: &[u8], budget: Budget) -> Result<Value, Failure> {
-        self.pools
-            .checkout(Route::Main, budget)?
-            .send_idempotent(request, budget)
+        self.query_on(Route::Main, request, budget)
+    }
+
+    /// Like [`query`](Self::query), for discovery on behalf of a command that has this `route`.
+    pub(super) fn query_on(
+        &self,
+        route: Route,
+        request: &[u8],
+        budget: Budget,
+    ) -> Result<Value, Failure> {
+        self.run_idempotent(route, budget, |connection| connection.send(request, budget))
     }
 
     /// Reads the string at `key`.
@@ -84,11 +132,9 @@ impl Node {
         key: &str,
         budget: Budget,
     ) -> Result<Option<Vec<u8>>, Failure> {
-        let mut connection = self.pools.checkout(Route::Main, budget)?;
-        if addressing == Addressing::Asking {
-            connection.send_idempotent(&redis::cmd("ASKING").get_packed_command(), budget)?;
-        }
-        match connection.send_idempotent(&redis::Cmd::get(key).get_packed_command(), budget)? {
+        let request = redis::Cmd::get(key).get_packed_command();
+        let get = |connection: &mut Pooled| addressing.send(connection, &request, budget);
+        match self.run_idempotent(Route::Main, budget, get)? {
             Value::Nil => Ok(None),
             Value::BulkString(data) => Ok(Some(data)),
             _ => {
@@ -98,22 +144,31 @@ impl Node {
         }
     }
 
-    /// Like [`query`](Self::query), for the discovery that renewals and releases depend on.
-    pub(super) fn query_topology(
+    /// Calls `request` with an open connection, and once more if that turns out to be broken.
+    fn run_idempotent<T>(
         &self,
-        request: &[u8],
         route: Route,
         budget: Budget,
-    ) -> Result<Value, Failure> {
+        request: impl Fn(&mut Pooled) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let mut connection = self.pools.checkout(route, budget)?;
         let mut attempt = || {
-            self.pools.connect_holder(&mut connection, budget)?;
-            connection.send(request, budget)
+            self.pools.connect(&mut connection, budget)?;
+            request(&mut connection)
         };
         match attempt() {
             Err(failure) if failure.cause == Cause::Disconnected => attempt(),
             reply => reply,
         }
+    }
+
+    /// Makes one attempt at a fenced transaction.
+    pub(super) fn transact(
+        &self,
+        transaction: &Transaction,
+        budget: Budget,
+    ) -> Result<Commit, Failure> {
+        transaction::attempt(&self.pools, transaction, budget)
     }
 
     pub(super) fn execute<C: Command>(
@@ -138,7 +193,7 @@ impl Node {
             (Addressing::Direct, Route::Polls) => {
                 // A waiter with little time must not shorten the timeout of the whole batch.
                 let deadline = Instant::now() + budget.io_timeout();
-                let budget = self.timeouts.budget().capped_at(deadline);
+                let budget = self.pools.timeouts.budget().capped_at(deadline);
                 return self.execute_in_batch(&self.polls, command, budget);
             }
             _ => {}
@@ -165,14 +220,9 @@ impl Node {
             connection.validate(budget)?;
         }
         let mut attempt = || {
-            if command.is_from_holder() {
-                self.pools.connect_holder(&mut connection, budget)?;
-            }
+            self.pools.connect(&mut connection, budget)?;
             self.run_script(command, |request| {
-                if addressing == Addressing::Asking {
-                    connection.send(&redis::cmd("ASKING").get_packed_command(), budget)?;
-                }
-                connection.send(request, budget)
+                addressing.send(&mut connection, request, budget)
             })
         };
         let reply = match attempt() {
@@ -286,30 +336,4 @@ fn parse_batched<C: Command>(
         replicated?;
     }
     Ok(reply)
-}
-
-pub(super) fn parse_reply<C: Command>(
-    endpoint: &Endpoint,
-    command: &C,
-    reply: Result<Value, Failure>,
-) -> Result<C::Reply, Failure> {
-    match reply {
-        // The parser's error is dropped because it quotes the reply, which may hold a secret.
-        Ok(value) => redis::from_redis_value(value).map_err(|_| {
-            let address = endpoint.address();
-            let message = format!("{address} sent an unexpected reply to a script");
-            Failure::maybe_applied(Error::new(ErrorKind::Script, message).on_node(&address))
-        }),
-        Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
-            command.on_key_conflict().ok_or_else(|| {
-                let (address, keys) = (endpoint.address(), command.keys());
-                let message = format!(
-                    "key {:?} or {:?} on {address} holds other data",
-                    keys.lock, keys.record
-                );
-                Failure::not_applied(Error::new(ErrorKind::KeyConflict, message).on_node(&address))
-            })
-        }
-        Err(failure) => Err(failure),
-    }
 }

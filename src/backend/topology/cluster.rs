@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use redis::{Value, from_redis_value_ref};
 
-use super::config::{Budget, NodeConfig};
-use super::endpoint::{Endpoint, join_addresses};
-use super::failure::{Cause, Failure};
-use super::node::{Addressing, Node};
-use super::tls::Tls;
+use crate::backend::budget::Budget;
+use crate::backend::config::NodeConfig;
+use crate::backend::connection::{Endpoint, Tls, join_addresses};
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::{Addressing, Node};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew, Route};
 
@@ -22,9 +22,9 @@ const MAX_REDIRECTS: u32 = 5;
 
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    pub(super) description: Arc<str>,
+    pub(crate) description: Arc<str>,
     /// Any live node will do, because a cluster broadcasts messages.
-    pub(super) pubsub_endpoint: Arc<Endpoint>,
+    pub(crate) pubsub_endpoint: Arc<Endpoint>,
     seeds: Vec<Arc<Node>>,
     config: NodeConfig,
     slots: RwLock<SlotMap>,
@@ -78,7 +78,7 @@ impl Cluster {
         })
     }
 
-    pub(super) fn execute<C: Command>(
+    pub(crate) fn execute<C: Command>(
         &self,
         command: &C,
         budget: Budget,
@@ -151,7 +151,7 @@ impl Cluster {
     }
 
     /// Renews a lease. An exclusive lock needs only its own key for that during a migration.
-    pub(super) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
+    pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
         match self.execute(renew, budget) {
             Err(failure) if failure.cause == Cause::Migrating && renew.keys.kind.is_exclusive() => {
                 self.retry(&renew.lock_key_only(), failure.delivery, budget)
@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     /// Releases a lock. An exclusive lock is released one key at a time during a migration.
-    pub(super) fn release(&self, release: &Release, budget: Budget) -> Result<Ownership, Failure> {
+    pub(crate) fn release(&self, release: &Release, budget: Budget) -> Result<Ownership, Failure> {
         let failure = match self.execute(release, budget) {
             Err(failure)
                 if failure.cause == Cause::Migrating && release.keys.kind.is_exclusive() =>
@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     /// Returns all primaries according to a fresh slot map.
-    pub(super) fn primaries(&self, budget: Budget) -> Result<Vec<Arc<Node>>> {
+    pub(crate) fn primaries(&self, budget: Budget) -> Result<Vec<Arc<Node>>> {
         self.slots.write().is_current = false;
         self.refresh_slots(Route::Main, budget)?;
         Ok(self.cached_primaries())
@@ -193,14 +193,14 @@ impl Cluster {
 
     /// Whether the primary of `slot` is unresponsive. Time spent waiting for another node does not
     /// make its last timeout obsolete.
-    pub(super) fn is_unresponsive(&self, slot: u16, now: Instant) -> bool {
+    pub(crate) fn is_unresponsive(&self, slot: u16, now: Instant) -> bool {
         let is_unresponsive = |node: &Arc<Node>| node.endpoint.health.is_unresponsive(now);
         self.cached_primary(slot)
             .is_some_and(|node| node.endpoint.health.has_timed_out())
             && self.cached_primaries().iter().any(is_unresponsive)
     }
 
-    pub(super) fn cached_primary(&self, slot: u16) -> Option<Arc<Node>> {
+    pub(crate) fn cached_primary(&self, slot: u16) -> Option<Arc<Node>> {
         let slots = self.slots.read();
         let (_, node) = slots
             .ranges
@@ -275,7 +275,7 @@ impl Cluster {
         let request = redis::cmd("CLUSTER").arg("SLOTS").get_packed_command();
         let mut errors = Vec::new();
         for node in nodes.clone() {
-            let reply = match node.query_topology(&request, route, budget.half()) {
+            let reply = match node.query_on(route, &request, budget.half()) {
                 Ok(reply) => reply,
                 Err(failure) => {
                     errors.push(failure.error);

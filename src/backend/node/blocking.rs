@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use r2d2::Pool;
 use redis::Value;
 
-use super::config::{Budget, NodeConfig};
-use super::connection::ConnectionManager;
-use super::endpoint::Endpoint;
-use super::failure::{Cause, Failure};
-use super::node::{Node, parse_reply};
-use super::pools::{Pooled, pool_builder};
+use super::pools::{Pooled, Pools, pool_builder};
+use super::reply::parse_reply;
+use crate::backend::budget::Budget;
+use crate::backend::config::NodeConfig;
+use crate::backend::connection::ConnectionManager;
+use crate::backend::failure::{Cause, Failure};
 use crate::protocol::{Acquire, AcquireReply, Claim, Command};
 use crate::timing::BLOCK_TIMEOUT;
 
@@ -32,25 +32,39 @@ const SUSPENSION: Duration = Duration::from_secs(30);
 
 /// The connections that may block. Nothing else uses them, so nothing else is delayed.
 #[derive(Debug)]
-pub(super) struct BlockingPool {
+pub(crate) struct BlockingPool {
     pool: Pool<ConnectionManager>,
+    pools: Arc<Pools>,
     suspended_at: Mutex<Option<Instant>>,
 }
 
 impl BlockingPool {
-    pub(super) fn new(endpoint: Arc<Endpoint>, config: &NodeConfig) -> Self {
+    pub(crate) fn new(pools: Arc<Pools>, config: &NodeConfig) -> Self {
         // `try_get` never grows a pool, so it starts out full. Connections open on first use.
         let builder = pool_builder(POOL_SIZE, config).min_idle(Some(POOL_SIZE));
         Self {
-            pool: builder.build_unchecked(ConnectionManager::new(endpoint)),
+            pool: builder.build_unchecked(ConnectionManager::new(pools.endpoint.clone())),
+            pools,
             suspended_at: Mutex::default(),
         }
     }
 
     /// Whether a blocked claim is likely to save time on a link with this `latency`.
-    pub(super) fn is_worthwhile(&self, latency: Duration, now: Instant) -> bool {
+    pub(crate) fn is_worthwhile(&self, latency: Duration, now: Instant) -> bool {
         let suspended_at = *self.suspended_at.lock();
         latency >= MIN_LATENCY && suspended_at.is_none_or(|at| now >= at + SUSPENSION)
+    }
+
+    /// Returns `None` if all connections are in use or a new one cannot be opened.
+    pub(crate) fn open(self: &Arc<Self>, budget: Budget) -> Option<BlockingConnection> {
+        let mut connection = self.pool.try_get()?;
+        connection.check_out();
+        if connection.validate(budget).is_err() || connection.ensure_connected(budget).is_err() {
+            self.suspend();
+            return None;
+        }
+        let pool = self.clone();
+        Some(BlockingConnection { pool, connection })
     }
 
     fn suspend(&self) {
@@ -60,23 +74,13 @@ impl BlockingPool {
 
 /// An open connection for one blocked claim.
 pub(crate) struct BlockingConnection {
-    node: Arc<Node>,
+    pool: Arc<BlockingPool>,
     connection: Pooled,
 }
 
 impl BlockingConnection {
-    /// Returns `None` if all connections are in use or a new one cannot be opened.
-    pub(super) fn open(node: Arc<Node>, budget: Budget) -> Option<Self> {
-        let mut connection = node.blocking.pool.try_get()?;
-        if connection.validate(budget).is_err() || connection.ensure_connected(budget).is_err() {
-            node.blocking.suspend();
-            return None;
-        }
-        Some(Self { node, connection })
-    }
-
     /// Sends `acquire`, to be run when the waiter is notified or the block times out.
-    pub(super) fn claim<C: Claim>(
+    pub(crate) fn claim<C: Claim>(
         mut self,
         acquire: &Acquire<C>,
         budget: Budget,
@@ -87,7 +91,7 @@ impl BlockingConnection {
             .get_packed_command();
         let requests = [blpop, acquire.invocation().evalsha()];
         let [wakeup, reply] = self.connection.send_blocking(requests, budget);
-        let reply = parse_reply(&self.node.endpoint, acquire, reply);
+        let reply = parse_reply(self.connection.endpoint(), acquire, reply);
 
         let is_broken = match &wakeup {
             // If the lock was granted without a wakeup, its last holder was not allowed to push.
@@ -96,11 +100,11 @@ impl BlockingConnection {
             Err(failure) => !matches!(failure.cause, Cause::Moved(_) | Cause::Ask(_)),
         };
         if is_broken {
-            self.node.blocking.suspend();
+            self.pool.suspend();
         }
         let reply = reply?;
         if acquire.needs_replication(&reply) {
-            let pools = &self.node.pools;
+            let pools = &self.pool.pools;
             pools.wait_for_replicas(&mut self.connection, budget)?;
         }
         Ok(reply)

@@ -6,19 +6,17 @@ use std::time::{Duration, Instant};
 
 use redis::{Msg, Value};
 
-use super::config::{Budget, Timeouts};
 use super::endpoint::Endpoint;
-use super::failure::{Cause, Failure, Limit, is_from_replica};
-use super::fallback::Fallback;
+use super::idle::{IdleSockets, Slot};
 use super::socket::Socket;
 use super::tls::Tls;
+use crate::backend::budget::{Budget, Timeouts};
+use crate::backend::failure::{Cause, Failure, Limit, is_from_replica};
 use crate::error::{Delivery, Error, Result};
-use crate::timing::MAX_IDLE;
+use crate::timing::{MAX_IDLE, MIN_MEANINGFUL_TIMEOUT};
 
 /// Connections are replaced at this age, which bounds split brain behind an address that moves.
 const MAX_AGE: Duration = Duration::from_secs(300);
-/// A shorter timeout says more about the caller's deadline than about the server.
-const MIN_SUSPICIOUS_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// An r2d2 connection manager, for configuring the pool passed to
 /// [`ClientBuilder::pool`](crate::ClientBuilder::pool).
@@ -42,8 +40,8 @@ const MIN_SUSPICIOUS_TIMEOUT: Duration = Duration::from_millis(250);
 /// ```
 #[derive(Clone, Debug)]
 pub struct ConnectionManager {
-    pub(super) endpoint: Arc<Endpoint>,
-    pub(super) fallback: Arc<Fallback>,
+    pub(crate) endpoint: Arc<Endpoint>,
+    idle: Arc<IdleSockets<Open>>,
 }
 
 impl ConnectionManager {
@@ -61,8 +59,13 @@ impl ConnectionManager {
     pub(crate) fn new(endpoint: Arc<Endpoint>) -> ConnectionManager {
         ConnectionManager {
             endpoint,
-            fallback: Arc::default(),
+            idle: Arc::new(IdleSockets::new()),
         }
+    }
+
+    /// Whether any of this manager's connections is open and has served a request.
+    pub(crate) fn has_working_connection(&self) -> bool {
+        self.idle.has_working()
     }
 }
 
@@ -73,26 +76,22 @@ impl r2d2::ManageConnection for ConnectionManager {
     /// Defers connecting until first use. r2d2 would otherwise retry failures in the background and
     /// hide their cause.
     fn connect(&self) -> Result<ManagedConnection> {
-        Ok(ManagedConnection {
-            manager: self.clone(),
-            open: None,
-        })
+        Ok(ManagedConnection::new(self.clone()))
     }
 
     fn is_valid(&self, connection: &mut ManagedConnection) -> Result<()> {
-        let second = Duration::from_secs(1);
-        connection.ping(
-            Timeouts {
-                connect: second,
-                io: second,
-            }
-            .budget(),
-        )?;
+        let timeouts = Timeouts {
+            connect: Duration::from_secs(1),
+            io: Duration::from_secs(1),
+        };
+        connection.check_out();
+        connection.ping(timeouts.budget())?;
         Ok(())
     }
 
-    fn has_broken(&self, _: &mut ManagedConnection) -> bool {
-        // A broken connection reconnects on its next use.
+    /// r2d2 calls this at every check-in. A broken connection reconnects on its next use.
+    fn has_broken(&self, connection: &mut ManagedConnection) -> bool {
+        connection.check_in();
         false
     }
 }
@@ -103,17 +102,19 @@ impl r2d2::ManageConnection for ConnectionManager {
 pub struct ManagedConnection {
     manager: ConnectionManager,
     open: Option<Open>,
+    /// Holds the socket instead of `open` while the connection is in its pool.
+    slot: Option<Slot<Open>>,
 }
 
 /// An authenticated socket.
-pub(super) struct Open {
+struct Open {
     socket: Socket,
     invalidations: u64,
     topology_changes: u64,
     /// Set once a request has succeeded. A server at its connection limit accepts a socket first,
     /// and only then refuses it.
     working: Option<Arc<()>>,
-    /// Waives the checks of age and invalidation until the next checkout.
+    /// Waives the checks of age and invalidation until the next check-in.
     is_fallback: bool,
     since: Instant,
     last_used: Instant,
@@ -125,17 +126,16 @@ impl fmt::Debug for ManagedConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ManagedConnection")
             .field("address", &self.address())
-            .field("is_open", &self.is_open())
-            .finish()
+            .finish_non_exhaustive()
     }
 }
 
 impl ManagedConnection {
-    /// Creates a connection that belongs to no pool.
-    pub(crate) fn new(endpoint: Arc<Endpoint>) -> ManagedConnection {
+    pub(crate) fn new(manager: ConnectionManager) -> ManagedConnection {
         ManagedConnection {
-            manager: ConnectionManager::new(endpoint),
+            manager,
             open: None,
+            slot: None,
         }
     }
 
@@ -147,16 +147,26 @@ impl ManagedConnection {
         &self.manager
     }
 
-    fn endpoint(&self) -> &Arc<Endpoint> {
+    pub(crate) fn endpoint(&self) -> &Arc<Endpoint> {
         &self.manager.endpoint
     }
 
-    fn fallback(&self) -> &Fallback {
-        &self.manager.fallback
+    /// Takes the parked socket back, unless another connection has taken it over.
+    pub(crate) fn check_out(&mut self) {
+        if let Some(open) = self.slot.as_ref().and_then(|slot| slot.lock().take()) {
+            self.open = Some(open);
+        }
     }
 
-    pub(super) fn is_open(&self) -> bool {
-        self.open.is_some()
+    fn check_in(&mut self) {
+        // An application that shares the pool may check a connection out and in without using it.
+        self.check_out();
+        if let Some(open) = &mut self.open {
+            open.is_fallback = false;
+        }
+        let idle = &self.manager.idle;
+        let slot = self.slot.get_or_insert_with(|| idle.new_slot());
+        idle.park(slot, self.open.take());
     }
 
     /// Whether the connection is open, and neither aged nor invalidated.
@@ -169,11 +179,12 @@ impl ManagedConnection {
         })
     }
 
-    /// Makes this connection or a retired one usable, although it is due for replacement. If that
-    /// fails, the connection is closed.
-    pub(super) fn try_fall_back(&mut self, budget: Budget) -> bool {
+    /// Makes this connection usable with any working socket, even one that is due for replacement.
+    /// If there is none, the connection is closed.
+    pub(crate) fn try_fall_back(&mut self, budget: Budget) -> bool {
+        let (idle, deadline) = (self.manager.idle.clone(), budget.deadline());
         while !budget.remaining().is_zero()
-            && let Some(open) = self.open.take().or_else(|| self.fallback().take_retired())
+            && let Some(open) = self.open.take().or_else(|| idle.take(deadline))
         {
             // After a topology change, it may lead to a former primary.
             if open.topology_changes != self.endpoint().topology_changes()
@@ -187,18 +198,11 @@ impl ManagedConnection {
             });
             // This closes a dead socket, on which a release would be indeterminate.
             let _ = self.send_follow_up(&redis::cmd("PING").get_packed_command(), budget);
-            if self.is_open() {
-                self.fallback().warn(&self.address());
+            if self.open.is_some() {
                 return true;
             }
         }
         false
-    }
-
-    pub(super) fn end_fallback(&mut self) {
-        if let Some(open) = &mut self.open {
-            open.is_fallback = false;
-        }
     }
 
     pub(crate) fn ensure_connected(&mut self, budget: Budget) -> Result<(), Failure> {
@@ -208,7 +212,7 @@ impl ManagedConnection {
         if let Some(old) = self.open.take()
             && old.working.is_some()
         {
-            self.fallback().retire(old);
+            self.manager.idle.retire(old);
         }
         let (invalidations, topology_changes) = (
             self.endpoint().invalidations(),
@@ -220,7 +224,7 @@ impl ManagedConnection {
             Err(failure) => {
                 let failure = self.endpoint().explain(failure, Limit::Connect(timeout));
                 if is_suspicious(&failure, timeout) {
-                    self.fallback().record_failure(&failure.error);
+                    self.endpoint().health.record_refusal(&failure.error);
                 }
                 return Err(failure.with_delivery(Delivery::NotApplied));
             }
@@ -271,21 +275,6 @@ impl ManagedConnection {
         self.read()
     }
 
-    /// Sends an idempotent request, and retries it once if the connection was stale.
-    pub(crate) fn send_idempotent(
-        &mut self,
-        request: &[u8],
-        budget: Budget,
-    ) -> Result<Value, Failure> {
-        let was_open = self.is_usable(Instant::now());
-        match self.send(request, budget) {
-            Err(failure) if was_open && failure.cause == Cause::Disconnected => {
-                self.send(request, budget)
-            }
-            reply => reply,
-        }
-    }
-
     /// Pipelines `requests` on the open socket and returns one result for each.
     pub(crate) fn send_batch(
         &mut self,
@@ -298,7 +287,7 @@ impl ManagedConnection {
     }
 
     /// Like [`send_batch`](Self::send_batch), for a blocking command and the one behind it.
-    pub(super) fn send_blocking(
+    pub(crate) fn send_blocking(
         &mut self,
         requests: [Vec<u8>; 2],
         budget: Budget,
@@ -324,7 +313,7 @@ impl ManagedConnection {
     }
 
     /// Sends a pipeline on the open socket. Error replies are returned as values.
-    pub(super) fn send_pipeline(
+    pub(crate) fn send_pipeline(
         &mut self,
         pipeline: &redis::Pipeline,
         budget: Budget,
@@ -335,7 +324,7 @@ impl ManagedConnection {
 
     /// Ends any pending `WATCH` or `MULTI`, or else closes the socket. It is worth keeping, because
     /// it may be the last one that the server accepts.
-    pub(super) fn reset(&mut self, budget: Budget) {
+    pub(crate) fn reset(&mut self, budget: Budget) {
         let replies = self.send_pipeline(redis::pipe().cmd("DISCARD").cmd("UNWATCH"), budget);
         // Inside a `MULTI`, the reply would be `QUEUED`.
         if !matches!(replies.as_deref(), Ok([_, Value::Okay])) {
@@ -343,7 +332,7 @@ impl ManagedConnection {
         }
     }
 
-    pub(super) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.open = None;
     }
 
@@ -371,7 +360,7 @@ impl ManagedConnection {
     pub(crate) fn ping(&mut self, budget: Budget) -> Result<Duration, Failure> {
         self.ensure_connected(budget)?;
         let start = Instant::now();
-        self.send_idempotent(&redis::cmd("PING").get_packed_command(), budget)?;
+        self.send_follow_up(&redis::cmd("PING").get_packed_command(), budget)?;
         Ok(start.elapsed())
     }
 
@@ -405,19 +394,20 @@ impl ManagedConnection {
             Ok(reply) => reply,
             Err(error) => return Err(self.handle_error(error)),
         };
-        let ConnectionManager { endpoint, fallback } = &self.manager;
+        let endpoint = &self.manager.endpoint;
         open.last_used = Instant::now();
         let round_trip = open.sent_at.take().map(|sent_at| open.last_used - sent_at);
         endpoint.health.record_reply(round_trip);
         if open.working.is_none() && !matches!(reply, Value::ServerError(_)) {
-            open.working = Some(fallback.record_success());
+            open.working = Some(self.manager.idle.record_working());
+            endpoint.health.clear_refusal();
         }
         Ok(reply)
     }
 
     /// Classifies `error`, and closes the socket if a late reply could be mistaken for the next.
-    pub(super) fn handle_error(&mut self, error: redis::RedisError) -> Failure {
-        let ConnectionManager { endpoint, fallback } = &self.manager;
+    pub(crate) fn handle_error(&mut self, error: redis::RedisError) -> Failure {
+        let endpoint = &self.manager.endpoint;
         let (is_reply, is_replica) = (error.code().is_some(), is_from_replica(&error));
         let failure = endpoint.classify(error);
         let is_disconnected = failure.cause == Cause::Disconnected;
@@ -439,7 +429,7 @@ impl ManagedConnection {
                 endpoint.invalidate_connections(open.invalidations);
             } else {
                 // The server accepts connections but does not serve them. Older ones may work.
-                fallback.record_failure(&failure.error);
+                endpoint.health.record_refusal(&failure.error);
             }
         }
         failure
@@ -448,7 +438,7 @@ impl ManagedConnection {
 
 /// Whether `failure` is likely to affect other connections too.
 fn is_suspicious(failure: &Failure, timeout: Duration) -> bool {
-    failure.cause != Cause::TimedOut || timeout >= MIN_SUSPICIOUS_TIMEOUT
+    failure.cause != Cause::TimedOut || timeout >= MIN_MEANINGFUL_TIMEOUT
 }
 
 #[cfg(test)]
@@ -463,7 +453,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("redis://{}/", listener.local_addr().unwrap());
         let endpoint = Endpoint::parse(&url, &Tls::default()).unwrap();
-        let mut connection = ManagedConnection::new(Arc::new(endpoint));
+        let mut connection = ManagedConnection::new(ConnectionManager::new(Arc::new(endpoint)));
         let timeout = Duration::from_secs(10);
         connection
             .ensure_connected(

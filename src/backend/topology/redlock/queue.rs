@@ -18,12 +18,12 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Sender, bounded};
 use parking_lot::Mutex;
 
+use super::voter::recv_parked;
 use super::{
     Election, REPORT_GRACE, Redlock, STRAGGLER_GRACE, Vote, Votes, ballot, check_supported,
 };
-use crate::backend::config::Budget;
+use crate::backend::budget::Budget;
 use crate::backend::failure::{Cause, Failure};
-use crate::backend::voter::recv_parked;
 use crate::error::ErrorKind;
 use crate::protocol::{Acquire, AcquireReply, Busy, Claim, Inspect, Keys, Occupant};
 use crate::timing::{FAST_POLL_INTERVAL, RESERVATION};
@@ -175,7 +175,7 @@ impl Redlock {
     /// Acquires the lock on a quorum, or joins the queue if `acquire` has a channel.
     ///
     /// After a failure or a partial result, the caller must roll back and change its owner ID.
-    pub(in crate::backend) fn acquire<C: Claim>(
+    pub(crate) fn acquire<C: Claim>(
         &self,
         acquire: &Acquire<C>,
         ticket: &mut Ticket,

@@ -8,23 +8,22 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::config::{AddressMapping, Budget, NodeConfig};
-use super::endpoint::{Endpoint, join_addresses, parse_voters};
-use super::failure::{Cause, Failure, Limit};
-use super::node::Node;
-use super::tls::Tls;
-use super::url::invalid_url;
+use crate::backend::budget::Budget;
+use crate::backend::config::{AddressMapping, NodeConfig};
+use crate::backend::connection::{Endpoint, Tls, invalid_url, join_addresses, parse_voters};
+use crate::backend::failure::{Cause, Failure, Limit};
+use crate::backend::node::Node;
 use crate::clock::{BootTime, Clock};
 use crate::error::{Delivery, Error, Result};
-use crate::protocol::{Command, PrimaryCheck, Route};
+use crate::protocol::{Command, PrimaryCheck};
 
 /// How long the sentinels' answer counts as [`PrimaryCheck::Recent`].
 const MAX_DISCOVERY_AGE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Sentinel {
-    pub(super) primary: Arc<Node>,
-    pub(super) description: Arc<str>,
+    pub(crate) primary: Arc<Node>,
+    pub(crate) description: Arc<str>,
     service: String,
     address_mapping: AddressMapping,
     clock: Clock,
@@ -115,7 +114,7 @@ impl Sentinel {
         })
     }
 
-    pub(super) fn execute<C: Command>(
+    pub(crate) fn execute<C: Command>(
         &self,
         command: &C,
         budget: Budget,
@@ -126,12 +125,12 @@ impl Sentinel {
     }
 
     /// Estimates how long a request takes, including the discovery of the primary.
-    pub(super) fn latency(&self) -> Duration {
+    pub(crate) fn latency(&self) -> Duration {
         *self.discovery_latency.lock() + self.primary.endpoint.health.latency()
     }
 
     /// Calls `request` with the primary, and once more if that turns out to have been demoted.
-    pub(super) fn on_primary<T>(
+    pub(crate) fn on_primary<T>(
         &self,
         check: PrimaryCheck,
         budget: Budget,
@@ -155,7 +154,7 @@ impl Sentinel {
         }
     }
 
-    pub(super) fn check_primary(&self, check: PrimaryCheck, budget: Budget) -> Result<(), Failure> {
+    pub(crate) fn check_primary(&self, check: PrimaryCheck, budget: Budget) -> Result<(), Failure> {
         let result = match check {
             PrimaryCheck::Always => self.discover(Duration::ZERO, budget),
             PrimaryCheck::Recent => self.discover(MAX_DISCOVERY_AGE, budget),
@@ -230,17 +229,15 @@ impl Sentinel {
             .arg("GET-MASTER-ADDR-BY-NAME")
             .arg(&self.service)
             .get_packed_command();
-        redis::from_redis_value(sentinel.query_topology(&request, Route::Main, budget)?).map_err(
-            |_| {
-                let address = sentinel.address();
-                Error::invalid(format!(
-                    "{address} does not monitor a service named {:?}",
-                    self.service
-                ))
-                .on_node(&address)
-                .with_hint("use the name from the sentinels' configuration")
-            },
-        )
+        redis::from_redis_value(sentinel.query(&request, budget)?).map_err(|_| {
+            let address = sentinel.address();
+            Error::invalid(format!(
+                "{address} does not monitor a service named {:?}",
+                self.service
+            ))
+            .on_node(&address)
+            .with_hint("use the name from the sentinels' configuration")
+        })
     }
 }
 
@@ -261,7 +258,8 @@ fn with_port(mut url: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backend::config::{Scheduler, Timeouts};
+    use crate::backend::{Scheduler, Timeouts};
+    use crate::telemetry::Reporter;
 
     const TIMEOUTS: Timeouts = Timeouts {
         connect: Duration::from_millis(50),
@@ -275,6 +273,7 @@ mod tests {
             min_replicas: 0,
             max_ttl: None,
             scheduler: Scheduler::spawn().unwrap(),
+            reporter: Reporter::new(),
             credentials: None,
             address_mapping: AddressMapping::default(),
         }

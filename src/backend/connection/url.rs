@@ -27,7 +27,7 @@ const IGNORED_PARAMETERS: [&str; 13] = [
     "write_timeout",
 ];
 
-pub(super) fn parse(text: &str) -> Result<ConnectionInfo> {
+pub(crate) fn parse(text: &str) -> Result<ConnectionInfo> {
     // An unescaped `#` or `?` would cause part of the password to be logged as the address.
     let splits_password = |(_, rest): (_, &str)| rest.contains('@');
     if text.split_once(['#', '?']).is_some_and(splits_password) {
@@ -125,7 +125,7 @@ fn unsupported_parameter(name: &str) -> Error {
         .with_hint("remove it; in a password, encode & as %26")
 }
 
-pub(super) fn invalid_url(message: &str) -> Error {
+pub(crate) fn invalid_url(message: &str) -> Error {
     Error::invalid(message).with_hint(
         "use redis://[user:password@]host[:port][/db] or redis+unix:///path/to/socket; \
          in a password, encode / as %2F, # as %23, ? as %3F, @ as %40 and a comma as %2C",

@@ -9,22 +9,14 @@ use std::time::Duration;
 use crossbeam_channel::Receiver;
 use redis::Value;
 
-use super::config::Budget;
-use super::failure::{Cause, Failure};
 use super::pools::{Pooled, Pools, WATCHDOG_POOL_SIZE};
+use crate::backend::budget::Budget;
+use crate::backend::failure::{Cause, Failure};
 use crate::error::Delivery;
-use crate::protocol::Invocation;
+use crate::protocol::{Invocation, Route};
 use crate::signal::Signal;
+use crate::timing::MIN_MEANINGFUL_TIMEOUT;
 use crate::worker::Worker;
-
-/// The time that a batch gets in addition to two round trips, however urgent one of its entries is.
-const MIN_SHARED_TIMEOUT: Duration = Duration::from_millis(250);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BatchKind {
-    Renewals,
-    Polls,
-}
 
 /// One script call, and the function that receives its result.
 pub(super) struct Entry {
@@ -49,20 +41,21 @@ pub(super) struct Batcher {
     pipeliner: Pipeliner,
 }
 
-/// Sends batches over the connections of one kind.
+/// Sends batches over the connections of one route.
 #[derive(Clone, Debug)]
 struct Pipeliner {
-    kind: BatchKind,
+    route: Route,
     pools: Arc<Pools>,
 }
 
 impl Batcher {
-    pub(super) fn new(kind: BatchKind, pools: Arc<Pools>) -> Self {
-        let worker = match kind {
-            BatchKind::Renewals => Worker::new("leasehold-renew").with_threads(WATCHDOG_POOL_SIZE),
-            BatchKind::Polls => Worker::new("leasehold-poll"),
+    pub(super) fn new(route: Route, pools: Arc<Pools>) -> Self {
+        let threads = match route {
+            Route::Renewals => WATCHDOG_POOL_SIZE,
+            Route::Main | Route::Polls => 1,
         };
-        let pipeliner = Pipeliner { kind, pools };
+        let worker = Worker::new("leasehold-batch").with_threads(threads);
+        let pipeliner = Pipeliner { route, pools };
         Self { worker, pipeliner }
     }
 
@@ -117,15 +110,19 @@ impl Pipeliner {
 
     /// Starts `budget` over, because other entries depend on the connection too.
     fn connect(&self, budget: Budget) -> Result<Pooled, Failure> {
-        let budget = budget.restarted_with_at_least(self.min_shared_timeout());
-        match self.kind {
-            BatchKind::Renewals => self.pools.connect_for_renewals(budget),
-            BatchKind::Polls => self.pools.connect_for_polls(budget),
+        let max_round_trip = budget.max_round_trip.max(self.min_shared_timeout());
+        let budget = self.pools.timeouts.budget_within(max_round_trip);
+        let mut connection = self.pools.checkout(self.route, budget)?;
+        if self.route == Route::Polls {
+            connection.validate(budget)?;
         }
+        self.pools.connect(&mut connection, budget)?;
+        Ok(connection)
     }
 
+    /// Returns the time that a batch gets, however urgent one of its entries is.
     fn min_shared_timeout(&self) -> Duration {
-        MIN_SHARED_TIMEOUT + 2 * self.pools.endpoint.health.latency()
+        MIN_MEANINGFUL_TIMEOUT + 2 * self.pools.endpoint.health.latency()
     }
 
     fn attempt(
@@ -142,12 +139,13 @@ impl Pipeliner {
     }
 
     fn exchange(&self, connection: &mut Pooled, batch: &[Entry]) -> Vec<Result<Reply, Failure>> {
-        let budgets = batch.iter().map(|entry| entry.budget);
-        let Some(budget) = shared_budget(budgets, self.min_shared_timeout()) else {
+        let timeouts = batch.iter().map(|entry| entry.budget.max_round_trip);
+        let Some(timeout) = shared_timeout(timeouts, self.min_shared_timeout()) else {
             return Vec::new();
         };
+        let budget = || self.pools.timeouts.budget_within(timeout);
         let requests: Vec<_> = batch.iter().map(|e| e.invocation.evalsha()).collect();
-        let mut results = connection.send_batch(&requests, budget);
+        let mut results = connection.send_batch(&requests, budget());
 
         let mut unknown = Vec::new();
         for (index, entry) in batch.iter().enumerate() {
@@ -161,7 +159,7 @@ impl Pipeliner {
         if !unknown.is_empty() {
             let eval = |&index: &usize| batch[index].invocation.eval();
             let requests: Vec<_> = unknown.iter().map(eval).collect();
-            let resent = connection.send_batch(&requests, budget.restarted());
+            let resent = connection.send_batch(&requests, budget());
             for (index, result) in unknown.into_iter().zip(resent) {
                 results[index] = result;
             }
@@ -170,8 +168,8 @@ impl Pipeliner {
         // `WAIT` covers only earlier commands on its connection, so it comes last. Polls skip it,
         // because it would block their only connection.
         let mut replicated = Ok(());
-        if self.kind == BatchKind::Renewals && results.iter().any(Result::is_ok) {
-            replicated = self.pools.wait_for_replicas(connection, budget.restarted());
+        if self.route == Route::Renewals && results.iter().any(Result::is_ok) {
+            replicated = self.pools.wait_for_replicas(connection, budget());
         }
         let reply = |value| Reply {
             value,
@@ -202,10 +200,12 @@ impl Pipeliner {
 ///
 /// The most urgent entry sets the limit, so that it can still retry if the connection is dead. The
 /// limit is raised toward `floor`, so that one nearly expired lease does not fail the whole batch.
-fn shared_budget(budgets: impl Iterator<Item = Budget> + Clone, floor: Duration) -> Option<Budget> {
-    let longest = budgets.clone().map(Budget::round_trip).max()?;
-    let urgent = budgets.min_by_key(|budget| budget.round_trip())?;
-    Some(urgent.restarted_with_at_least(floor.min(longest)))
+fn shared_timeout(
+    timeouts: impl Iterator<Item = Duration> + Clone,
+    floor: Duration,
+) -> Option<Duration> {
+    let (shortest, longest) = (timeouts.clone().min()?, timeouts.max()?);
+    Some(floor.clamp(shortest, longest))
 }
 
 impl Entry {
@@ -225,18 +225,13 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backend::Timeouts;
 
     #[test]
     fn batch_gets_the_shortest_timeout_that_does_not_fail_the_others() {
         let ms = Duration::from_millis;
-        let timeouts = Timeouts {
-            connect: ms(1000),
-            io: ms(2000),
-        };
         let shared = |entries: &[u64]| {
-            let budgets = entries.iter().map(|max| timeouts.budget_within(ms(*max)));
-            shared_budget(budgets, ms(300)).map(|budget| budget.round_trip().as_millis())
+            let timeouts = entries.iter().copied().map(ms);
+            shared_timeout(timeouts, ms(300)).map(|timeout| timeout.as_millis())
         };
         assert_eq!(shared(&[5000, 500]), Some(500));
         assert_eq!(shared(&[5000, 5]), Some(300));

@@ -4,29 +4,27 @@
 //! reach a connection only through transactions, because a stray `SELECT` could create two holders.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use std::{iter, thread};
 
 use r2d2::{Builder, Pool, PooledConnection};
 
-use super::config::{Budget, NodeConfig};
-use super::connection::{ConnectionManager, ManagedConnection};
-use super::endpoint::Endpoint;
-use super::failure::{Cause, Failure, Limit};
 use super::fallback::Fallback;
+use crate::backend::budget::{Budget, Timeouts};
+use crate::backend::config::NodeConfig;
+use crate::backend::connection::{ConnectionManager, Endpoint, ManagedConnection};
+use crate::backend::failure::{Cause, Failure, Limit};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::Route;
 
 pub(super) const WATCHDOG_POOL_SIZE: u32 = 3;
-/// How often to look for an open connection while other threads are using the candidates.
-const FALLBACK_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(super) type Pooled = PooledConnection<ConnectionManager>;
 
 #[derive(Debug)]
 pub(super) struct Pools {
     pub(super) endpoint: Arc<Endpoint>,
-    fallback: Arc<Fallback>,
+    pub(super) timeouts: Timeouts,
+    manager: ConnectionManager,
+    fallback: Fallback,
     min_replicas: u32,
     main: Pool<ConnectionManager>,
     watchdog: Pool<ConnectionManager>,
@@ -40,48 +38,30 @@ impl Pools {
         main: Pool<ConnectionManager>,
         config: &NodeConfig,
     ) -> Self {
-        let endpoint = manager.endpoint.clone();
         Self {
-            fallback: manager.fallback.clone(),
+            endpoint: manager.endpoint.clone(),
+            timeouts: config.timeouts,
+            fallback: Fallback::new(config.reporter.clone()),
             min_replicas: config.min_replicas,
             main,
-            watchdog: new_pool(manager, WATCHDOG_POOL_SIZE, config),
-            // Holders never fall back to this connection, so it has a manager of its own.
-            poll: new_pool(ConnectionManager::new(endpoint.clone()), 1, config),
-            endpoint,
+            watchdog: new_pool(manager.clone(), WATCHDOG_POOL_SIZE, config),
+            poll: new_pool(manager.clone(), 1, config),
+            manager,
         }
     }
 
     /// Whether no connection is open, and the last attempt to open one failed.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.fallback.is_in_outage() && !self.fallback.has_candidates()
+        self.endpoint.health.refusal().is_some() && !self.manager.has_working_connection()
     }
 
-    /// Checks out a connection for a request that is not part of a batch.
+    /// Checks out a connection, which may not be open yet.
     pub(super) fn checkout(&self, route: Route, budget: Budget) -> Result<Pooled, Failure> {
-        if route == Route::Renewals {
-            self.get(&self.watchdog, budget)
-        } else {
-            self.get(&self.main, budget)
-        }
-    }
-
-    /// Returns an open connection for a batch of renewals.
-    pub(super) fn connect_for_renewals(&self, budget: Budget) -> Result<Pooled, Failure> {
-        let mut connection = self.get(&self.watchdog, budget)?;
-        self.connect_holder(&mut connection, budget)?;
-        Ok(connection)
-    }
-
-    /// Returns an open connection for a batch of polls.
-    pub(super) fn connect_for_polls(&self, budget: Budget) -> Result<Pooled, Failure> {
-        let mut connection = self.get(&self.poll, budget)?;
-        connection.validate(budget)?;
-        connection.ensure_connected(budget)?;
-        Ok(connection)
-    }
-
-    fn get(&self, pool: &Pool<ConnectionManager>, budget: Budget) -> Result<Pooled, Failure> {
+        let pool = match route {
+            Route::Main => &self.main,
+            Route::Renewals => &self.watchdog,
+            Route::Polls => &self.poll,
+        };
         let timeout = budget.checkout_timeout();
         let mut connection = pool.get_timeout(timeout).map_err(|_| {
             let address = self.endpoint.address();
@@ -92,50 +72,13 @@ impl Pools {
                 ..Failure::not_applied(Error::unavailable(message).on_node(&address))
             }
         })?;
-        connection.end_fallback();
+        connection.check_out();
         Ok(connection)
     }
 
-    /// Prepares `connection` for a request about a lease that is already held. If no new connection
-    /// can be opened, exchanges it for one that is still open.
-    pub(super) fn connect_holder(
-        &self,
-        connection: &mut Pooled,
-        budget: Budget,
-    ) -> Result<(), Failure> {
-        let now = Instant::now();
-        if connection.is_usable(now) {
-            return Ok(());
-        }
-        let dials_first = self.fallback.claim_dial(now, budget.connect_timeout());
-        if !dials_first && self.fall_back(connection, budget) {
-            return Ok(());
-        }
-        match connection.ensure_connected(budget) {
-            Err(_) if dials_first && self.fall_back(connection, budget) => Ok(()),
-            result => result,
-        }
-    }
-
-    /// Looks for a working connection of any age, in either pool. Returns whether it found one.
-    fn fall_back(&self, connection: &mut Pooled, budget: Budget) -> bool {
-        let budget = budget.capped_at(Instant::now() + budget.io_timeout());
-        while self.fallback.has_candidates() && !budget.remaining().is_zero() {
-            if connection.try_fall_back(budget) {
-                return true;
-            }
-            // The pools are LIFO, so an open connection may be hidden below closed ones.
-            let idle: Vec<_> = [&self.watchdog, &self.main]
-                .into_iter()
-                .flat_map(|pool| iter::from_fn(|| pool.try_get()))
-                .collect();
-            let open = idle.into_iter().find(|other| other.is_open());
-            match open {
-                Some(open) => *connection = open,
-                None => thread::sleep(FALLBACK_INTERVAL),
-            }
-        }
-        false
+    /// Opens `connection` if necessary.
+    pub(super) fn connect(&self, connection: &mut Pooled, budget: Budget) -> Result<(), Failure> {
+        self.fallback.connect(connection, budget)
     }
 
     /// Waits until `min_replicas` replicas have acknowledged the writes made on `connection`.

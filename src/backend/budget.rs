@@ -1,0 +1,114 @@
+//! How long an operation may take.
+
+use std::time::{Duration, Instant};
+
+/// A client's configured timeouts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeouts {
+    /// For connecting, including authentication.
+    pub(crate) connect: Duration,
+    /// For one round trip.
+    pub(crate) io: Duration,
+}
+
+impl Timeouts {
+    /// Starts a budget for one round trip, plus either connecting or a second round trip.
+    pub(crate) fn budget(self) -> Budget {
+        self.budget_within(Duration::MAX)
+    }
+
+    /// Like [`budget`](Self::budget), with at most `max_round_trip` for each round trip and twice
+    /// that in total.
+    pub(crate) fn budget_within(self, max_round_trip: Duration) -> Budget {
+        let io = self.io.min(max_round_trip);
+        let total = (io + io.max(self.connect)).min(max_round_trip.saturating_mul(2));
+        self.budget_until(Instant::now() + total, max_round_trip)
+    }
+
+    /// Starts a budget that ends at `deadline`, with at most `max_round_trip` for each round trip.
+    pub(crate) fn budget_until(self, deadline: Instant, max_round_trip: Duration) -> Budget {
+        Budget {
+            timeouts: self,
+            max_round_trip,
+            deadline,
+        }
+    }
+}
+
+/// The time available for one operation, including discovery, checkout, connecting and retries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget {
+    timeouts: Timeouts,
+    /// Shortens the configured timeouts, for the sake of a short lease.
+    pub(super) max_round_trip: Duration,
+    deadline: Instant,
+}
+
+impl Budget {
+    pub(crate) fn capped_at(self, deadline: Instant) -> Self {
+        Self {
+            deadline: self.deadline.min(deadline),
+            ..self
+        }
+    }
+
+    /// Takes half of the remaining time, so that an unresponsive node leaves time for the next.
+    pub(super) fn half(self) -> Self {
+        self.capped_at(Instant::now() + self.remaining() / 2)
+    }
+
+    pub(crate) fn deadline(self) -> Instant {
+        self.deadline
+    }
+
+    pub(crate) fn remaining(self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    pub(crate) fn io_timeout(self) -> Duration {
+        let timeout = self.timeouts.io.min(self.max_round_trip);
+        timeout.min(self.remaining())
+    }
+
+    pub(super) fn connect_timeout(self) -> Duration {
+        let two_round_trips = self.max_round_trip.saturating_mul(2);
+        let timeout = self.timeouts.connect.min(two_round_trips);
+        timeout.min(self.remaining())
+    }
+
+    /// Returns how long to wait for a pooled connection, leaving time for a round trip if possible.
+    pub(super) fn checkout_timeout(self) -> Duration {
+        let round_trip = self.io_timeout();
+        self.remaining().saturating_sub(round_trip).max(round_trip)
+    }
+
+    /// Whether a request would get the configured timeout. Missing a shorter one proves nothing.
+    pub(super) fn has_full_io_timeout(self) -> bool {
+        self.io_timeout() >= self.timeouts.io
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_only_ever_shorten_the_configured_timeouts() {
+        let (hour, now) = (Duration::from_secs(3600), Instant::now());
+        let timeouts = Timeouts {
+            connect: 5 * hour,
+            io: 2 * hour,
+        };
+        let budget = |max_round_trip| timeouts.budget_until(now + 100 * hour, max_round_trip);
+        assert_eq!(budget(10 * hour).io_timeout(), 2 * hour);
+        assert_eq!(budget(10 * hour).connect_timeout(), 5 * hour);
+        assert_eq!(budget(hour).io_timeout(), hour);
+        assert_eq!(budget(hour).connect_timeout(), 2 * hour);
+        assert!(budget(2 * hour).has_full_io_timeout() && !budget(hour).has_full_io_timeout());
+
+        let capped = |at| budget(hour).capped_at(at).deadline();
+        assert_eq!(capped(now + hour), now + hour);
+        assert_eq!(capped(now + 200 * hour), now + 100 * hour);
+        assert!(budget(hour).capped_at(now).io_timeout().is_zero());
+    }
+}

@@ -1,0 +1,130 @@
+//! The sockets of one node that no request is using.
+//!
+//! A pooled connection parks its socket when it is checked in, and takes it back when it is checked
+//! out. In between, a connection that cannot open a socket of its own may take it over.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use parking_lot::Mutex;
+
+/// Where one connection parks its socket. Dropping it closes the socket.
+pub(super) type Slot<T> = Arc<Mutex<Option<T>>>;
+
+pub(super) struct IdleSockets<T> {
+    slots: Mutex<Vec<Weak<Mutex<Option<T>>>>>,
+    /// Sockets that belong to no connection. They stay open until a new one is known to work.
+    retired: Mutex<Vec<T>>,
+    /// Held by the thread that gets the next available socket.
+    search: Mutex<()>,
+    /// Tells that thread to look again.
+    changed: (Sender<()>, Receiver<()>),
+    /// Cloned by every socket that has served a request, whether it is idle or not.
+    working: Arc<()>,
+}
+
+impl<T> IdleSockets<T> {
+    pub(super) fn new() -> Self {
+        Self {
+            slots: Mutex::default(),
+            retired: Mutex::default(),
+            search: Mutex::default(),
+            changed: bounded(1),
+            working: Arc::default(),
+        }
+    }
+
+    pub(super) fn new_slot(&self) -> Slot<T> {
+        let (slot, mut slots) = (Slot::default(), self.slots.lock());
+        slots.retain(|slot| slot.strong_count() > 0);
+        slots.push(Arc::downgrade(&slot));
+        slot
+    }
+
+    pub(super) fn park(&self, slot: &Slot<T>, socket: Option<T>) {
+        if self.search.is_locked() {
+            // A busy connection would take its socket back before the waiting thread could run.
+            self.retired.lock().extend(socket);
+        } else {
+            *slot.lock() = socket;
+        }
+        let _ = self.changed.0.try_send(());
+    }
+
+    pub(super) fn retire(&self, socket: T) {
+        self.retired.lock().push(socket);
+    }
+
+    /// Records that a new socket works. It must keep the returned handle while it is open.
+    pub(super) fn record_working(&self) -> Arc<()> {
+        self.retired.lock().clear();
+        self.working.clone()
+    }
+
+    /// Whether any socket that has served a request is still open.
+    pub(super) fn has_working(&self) -> bool {
+        Arc::strong_count(&self.working) > 1
+    }
+
+    /// Takes any socket. If all of them are in use, waits until `deadline` for one to be parked.
+    pub(super) fn take(&self, deadline: Instant) -> Option<T> {
+        // The caller may have just closed the socket that the current search is waiting for.
+        let _ = self.changed.0.try_send(());
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let _search = self.search.try_lock_for(timeout)?;
+        while self.has_working() {
+            let retired = self.retired.lock().pop();
+            if let Some(socket) = retired.or_else(|| self.take_parked()) {
+                return Some(socket);
+            }
+            self.changed.1.recv_deadline(deadline).ok()?;
+        }
+        None
+    }
+
+    fn take_parked(&self) -> Option<T> {
+        let slots = self.slots.lock();
+        slots.iter().find_map(|slot| slot.upgrade()?.lock().take())
+    }
+}
+
+impl<T> fmt::Debug for IdleSockets<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("IdleSockets")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn waiting_thread_gets_a_socket_before_its_owner_does() {
+        let sockets = IdleSockets::new();
+        let (slot, socket) = (sockets.new_slot(), sockets.record_working());
+        thread::scope(|scope| {
+            let search = scope.spawn(|| sockets.take(Instant::now() + Duration::from_secs(600)));
+            while !sockets.search.is_locked() {
+                thread::yield_now();
+            }
+            sockets.park(&slot, Some(socket));
+            assert!(slot.lock().is_none());
+            assert!(search.join().unwrap().is_some());
+        });
+    }
+
+    #[test]
+    fn dropping_a_connection_closes_its_parked_socket() {
+        let sockets = IdleSockets::new();
+        let slot = sockets.new_slot();
+        sockets.park(&slot, Some(sockets.record_working()));
+        assert!(sockets.has_working());
+        drop(slot);
+        assert!(!sockets.has_working());
+    }
+}

@@ -1,0 +1,23 @@
+//! How do bytes get to a node?
+//!
+//! An [`Endpoint`] is a node's address and credentials. It opens a `socket`, in plaintext or with
+//! `tls`, and tracks the node's `health`. A [`ManagedConnection`] is what the r2d2 pools hold: it
+//! asks its endpoint for a socket on first use, and again whenever that is broken or too old.
+
+mod credentials;
+mod endpoint;
+mod health;
+mod idle;
+mod managed;
+mod socket;
+mod tls;
+mod url;
+
+pub use credentials::Credentials;
+pub(crate) use credentials::CredentialsProvider;
+pub(crate) use endpoint::Endpoint;
+pub(super) use endpoint::{join_addresses, parse_voters};
+pub(super) use health::Refusal;
+pub use managed::{ConnectionManager, ManagedConnection};
+pub(crate) use tls::Tls;
+pub(super) use url::invalid_url;

@@ -1,0 +1,34 @@
+//! Turns the raw reply to a script into that of its command.
+
+use redis::Value;
+
+use crate::backend::connection::Endpoint;
+use crate::backend::failure::Failure;
+use crate::error::{Error, ErrorKind};
+use crate::protocol::Command;
+
+pub(super) fn parse_reply<C: Command>(
+    endpoint: &Endpoint,
+    command: &C,
+    reply: Result<Value, Failure>,
+) -> Result<C::Reply, Failure> {
+    match reply {
+        // The parser's error is dropped because it quotes the reply, which may hold a secret.
+        Ok(value) => redis::from_redis_value(value).map_err(|_| {
+            let address = endpoint.address();
+            let message = format!("{address} sent an unexpected reply to a script");
+            Failure::maybe_applied(Error::new(ErrorKind::Script, message).on_node(&address))
+        }),
+        Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
+            command.on_key_conflict().ok_or_else(|| {
+                let (address, keys) = (endpoint.address(), command.keys());
+                let message = format!(
+                    "key {:?} or {:?} on {address} holds other data",
+                    keys.lock, keys.record
+                );
+                Failure::not_applied(Error::new(ErrorKind::KeyConflict, message).on_node(&address))
+            })
+        }
+        Err(failure) => Err(failure),
+    }
+}

@@ -1,0 +1,46 @@
+//! Calls application code, which may block or panic, away from the threads that hold locks.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use log::{Level, max_level};
+
+use crate::error::Result;
+use crate::worker::Worker;
+
+const MAX_BUFFERED_CALLS: usize = 4096;
+
+/// A thread that makes calls in order. It is spawned on first use, and exits with the last clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Reporter(Arc<Worker<Box<dyn FnOnce() + Send>>>);
+
+impl Reporter {
+    pub(crate) fn new() -> Self {
+        let worker = Worker::new("leasehold-event").with_capacity(MAX_BUFFERED_CALLS);
+        Self(Arc::new(worker))
+    }
+
+    pub(super) fn start(&self) -> Result<()> {
+        self.0.start(|inbox| {
+            while let Ok(call) = inbox.messages.recv() {
+                isolate(call);
+            }
+        })
+    }
+
+    /// Returns `false` if `call` was dropped, because the buffer is full or there is no thread.
+    pub(super) fn submit(&self, call: impl FnOnce() + Send + 'static) -> bool {
+        self.start().is_ok() && self.0.sender().try_send(Box::new(call)).is_ok()
+    }
+
+    pub(crate) fn warn(&self, message: String) {
+        if Level::Warn <= max_level() {
+            self.submit(move || log::warn!(target: "leasehold", "{message}"));
+        }
+    }
+}
+
+/// Runs application code. Its panic must not leak a lock, hide a loss or abort a drop.
+pub(crate) fn isolate(f: impl FnOnce()) {
+    let _ = catch_unwind(AssertUnwindSafe(f));
+}
