@@ -95,9 +95,12 @@ mod fencing;
 #[allow(missing_docs)]
 pub mod fuzzing;
 mod options;
+mod participant;
 mod protocol;
 mod raw;
 mod schedule;
+#[cfg(feature = "serde")]
+mod seconds;
 mod signal;
 mod sync;
 pub mod telemetry;
@@ -128,8 +131,9 @@ pub mod inspect {
     //! [`Job::status`](crate::Job::status) and [`Client::doctor`](crate::Client::doctor).
 
     pub use crate::admin::{
-        Attempt, Finding, JobState, JobStatus, LockInfo, LockState, Participant, Permits, Severity,
+        Attempt, Finding, JobState, JobStatus, LockInfo, LockState, Permits, Severity,
     };
+    pub use crate::participant::Participant;
     pub use crate::protocol::{AttemptOutcome, LockKind};
 }
 

@@ -39,9 +39,9 @@ pub(crate) const MAX_CONFIRM_TIME: Duration = Duration::from_secs(5 * 60);
 /// How far a request may run past the caller's deadline, in addition to two measured round trips.
 pub(crate) const MIN_GRACE: Duration = Duration::from_millis(10);
 
-/// How long a failed acquire waits for its rollback if the server is likely to reply. The process
-/// may be about to exit, and the background worker with it.
-pub(crate) const ROLLBACK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the last request of a call may outlast the caller's timeout, if the server is likely to
+/// reply. A rollback should not be left to the background, because the process may be about to exit.
+pub(crate) const FINAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The number of local handoffs per grant. Each takes the next fencing token, so the acquire script
 /// leaves a gap of one more.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::job;
-use super::participant::Participant;
 use crate::error::{ErrorKind, Result};
 use crate::fencing::FencingToken;
+use crate::participant::Participant;
 use crate::protocol::{Inspect, LockKind, Occupant, Snapshot};
 use crate::raw::{Predecessor, RawLock};
 
@@ -51,7 +51,7 @@ pub struct LockInfo {
     /// The most recent fencing token that the server issued.
     pub fencing_token: Option<FencingToken>,
     /// The time until the last lease, the cooldown or the completion expires.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "super::seconds::duration"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::duration"))]
     pub expires_in: Option<Duration>,
     /// The first 60 characters of a [foreign](LockState::Foreign) lock's value, unless that looks
     /// like a JSON object, array or string.

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::participant::Participant;
 use crate::error::Result;
+use crate::participant::Participant;
 use crate::protocol::{
     AttemptOutcome, Command, Discard, GetCompletion, GetHistory, HistoryEntry, LockKind,
     StoredCompletion, StoredHistory,
@@ -19,12 +19,12 @@ const MAX_HISTORY: usize = 20;
 #[non_exhaustive]
 pub struct Attempt {
     /// The scheduled time, if the caller had a schedule.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "super::seconds::timestamp"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
     pub occurrence: Option<SystemTime>,
     /// The thread that ran the job. Its [`since`](Participant::since) is the start of the run.
     pub runner: Participant,
     /// How long the run took, unless the server has not seen it end.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "super::seconds::duration"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::duration"))]
     pub duration: Option<Duration>,
     /// How the run ended.
     #[cfg_attr(feature = "serde", serde(flatten))]

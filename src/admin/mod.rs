@@ -4,9 +4,6 @@ mod doctor;
 mod inspect;
 pub(crate) mod job;
 mod list;
-mod participant;
-#[cfg(feature = "serde")]
-mod seconds;
 mod status;
 
 use std::num::NonZeroU32;
@@ -17,7 +14,6 @@ pub(crate) use inspect::inspect;
 pub use inspect::{LockInfo, LockState, Permits};
 pub use job::Attempt;
 pub(crate) use list::{job_names, list};
-pub use participant::Participant;
 use redis::FromRedisValue;
 pub(crate) use status::status;
 pub use status::{JobState, JobStatus};

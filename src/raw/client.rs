@@ -6,9 +6,8 @@ use std::time::Duration;
 use std::{process, thread};
 
 use super::deadlock::LockId;
-use super::lease_state::LeaseContext;
+use super::lease::{LeaseContext, Starter};
 use super::local_queue::LocalQueues;
-use super::watchdog::Starter;
 use crate::backend::{Backend, BackgroundWorker};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
@@ -30,7 +29,7 @@ pub(crate) struct ClientInner {
     pub(super) starter: Starter,
     host: Arc<str>,
     #[cfg(all(feature = "testing", unix))]
-    pub(crate) leases: crate::testing::LeaseRegistry,
+    pub(crate) leases: super::lease::LeaseRegistry,
 }
 
 pub(crate) struct Settings {

@@ -5,20 +5,15 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
-use super::call::Call;
-use super::lease_state::LeaseState;
-use super::request::{AcquireRequest, Acquisition};
-use crate::error::{Error, Result};
-use crate::options::{LeaseOptions, LeasePolicy};
-use crate::protocol::{Holder, Identity, Outcome};
-use crate::timing::MAX_HANDOFFS;
-
-pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";
+use super::request::Acquisition;
+use crate::error::Error;
+use crate::options::LeaseOptions;
+use crate::protocol::Identity;
 
 /// The queues of one client, by lock key. A queue exists while it has a head.
 #[derive(Default)]
@@ -53,8 +48,19 @@ pub(super) struct Turn {
     pub(super) has_waited: bool,
 }
 
+/// A thread's place behind the head of a queue. It must end with `into_turn` or `leave`.
+#[must_use]
+pub(super) struct Position {
+    queues: Arc<LocalQueues>,
+    key: Arc<str>,
+    /// Identifies the thread's entry in the queue.
+    promote: Sender<Option<Acquisition>>,
+    /// Receives a message when the thread becomes the head, with the lock if it is handed off.
+    pub(super) promoted: Receiver<Option<Acquisition>>,
+}
+
 /// The head position of a queue. Dropping it promotes the next thread.
-pub(super) struct QueueHead {
+pub(crate) struct QueueHead {
     /// `None` after a handoff.
     queues: Option<Arc<LocalQueues>>,
     key: Arc<str>,
@@ -74,66 +80,30 @@ impl LocalQueues {
         })
     }
 
-    /// Blocks until the current thread is the head.
-    pub(super) fn enter(
+    /// Joins the end of the queue, or becomes its head if it is empty.
+    pub(super) fn join(
         self: &Arc<Self>,
-        request: &AcquireRequest,
+        key: &Arc<str>,
+        options: LeaseOptions,
         identity: Identity,
-        call: &Call,
-    ) -> Result<Turn> {
-        let key = &request.keys.lock;
-        let turn = |handoff| Turn {
-            head: Some(self.head(key)),
-            handoff,
-            has_waited: true,
-        };
+    ) -> Position {
         let (promote, promoted) = bounded(1);
-        {
-            let mut queues = self.0.lock();
-            let Some(queue) = queues.get_mut(key) else {
-                queues.insert(key.clone(), Queue::default());
-                return Ok(turn(None));
-            };
+        let mut queues = self.0.lock();
+        if let Some(queue) = queues.get_mut(key) {
             queue.waiters.push_back(LocalWaiter {
-                options: request.options.clone(),
+                options,
                 identity,
                 promote: promote.clone(),
             });
+        } else {
+            queues.insert(key.clone(), Queue::default());
+            let _ = promote.try_send(None);
         }
-        let error = match self.wait(key, &promoted, call) {
-            Ok(handoff) => return Ok(turn(handoff)),
-            Err(error) => error,
-        };
-        if let Some(queue) = self.0.lock().get_mut(key) {
-            queue
-                .waiters
-                .retain(|waiter| !waiter.promote.same_channel(&promote));
-        }
-        // The promotion may have raced with the timeout.
-        match promoted.try_recv() {
-            Ok(Some(handoff)) => return Ok(turn(Some(handoff))),
-            // Dropping the position promotes the next thread instead.
-            Ok(None) => drop(self.head(key)),
-            Err(_) => {}
-        }
-        Err(error)
-    }
-
-    fn wait<T>(&self, key: &str, promoted: &Receiver<T>, call: &Call) -> Result<T> {
-        loop {
-            let (now, outage) = (Instant::now(), self.outage(key));
-            // Without an outage, wake up in time for one that begins now.
-            let since = outage.as_ref().map_or(now, |outage| outage.since);
-            let give_up_at = call.deadline.during_outage(since, true);
-            if give_up_at.is_some_and(|at| at <= now) {
-                return Err(match outage {
-                    Some(outage) => outage.error,
-                    None => call.busy_error(CONTENDED_LOCALLY),
-                });
-            }
-            if let Some(message) = call.recv(promoted, give_up_at)? {
-                return Ok(message);
-            }
+        Position {
+            queues: self.clone(),
+            key: key.clone(),
+            promote,
+            promoted,
         }
     }
 
@@ -160,6 +130,34 @@ impl LocalQueues {
             .values()
             .map(|queue| queue.waiters.len())
             .sum()
+    }
+}
+
+impl Position {
+    /// Returns the outage that the head has run into.
+    pub(super) fn outage(&self) -> Option<Outage> {
+        self.queues.outage(&self.key)
+    }
+
+    /// Takes the head position, given the message from `promoted`.
+    pub(super) fn into_turn(self, handoff: Option<Acquisition>) -> Turn {
+        Turn {
+            head: Some(self.queues.head(&self.key)),
+            handoff,
+            has_waited: true,
+        }
+    }
+
+    /// Leaves the queue. Returns the turn if the lock itself was handed off in the meantime.
+    pub(super) fn leave(self) -> Option<Turn> {
+        if let Some(queue) = self.queues.0.lock().get_mut(&self.key) {
+            queue
+                .waiters
+                .retain(|waiter| !waiter.promote.same_channel(&self.promote));
+        }
+        let handoff = self.promoted.try_recv().ok()?;
+        // Dropping a turn promotes the next thread instead.
+        Some(self.into_turn(handoff)).filter(|turn| turn.handoff.is_some())
     }
 }
 
@@ -192,61 +190,27 @@ impl Turn {
 }
 
 impl QueueHead {
-    /// Passes this position and `lease` to the next thread, without a round trip. The server
-    /// granted the lock less than `window` ago, or else other clients get their turn.
+    /// Passes this position and the lock to the next thread, if that asked for the same `options`.
     pub(super) fn try_hand_off(
         &mut self,
-        lease: &LeaseState,
-        outcome: &Outcome,
-        window: Duration,
+        options: &LeaseOptions,
+        successor: impl FnOnce(Identity) -> Acquisition,
     ) -> bool {
         let Some(queues) = &self.queues else {
             return false;
         };
         let mut queues = queues.0.lock();
         let queue = queues.get_mut(&self.key).expect("a head has a queue");
-        let accepts = |next: &LocalWaiter| next.options == lease.request.options;
-        if !queue.waiters.front().is_some_and(accepts) || !can_hand_off(lease, window) {
+        if queue.waiters.front().map(|next| &next.options) != Some(options) {
             return false;
         }
         let next = queue.waiters.pop_front().expect("checked above");
-        let previous = &lease.acquisition;
         // A waiter keeps its receiver until it has left the queue, so this cannot fail.
-        let _ = next.promote.try_send(Some(Acquisition {
-            holder: Holder {
-                fencing_token: (previous.holder.fencing_token.get() + 1).into(),
-                owner: previous.holder.owner,
-                identity: next.identity,
-            },
-            previous_crash: match outcome {
-                Outcome::Crashed(crash) => Some(crash.clone()),
-                _ => None,
-            },
-            was_contended: true,
-            deadline: lease.deadline.get(),
-            handoffs: previous.handoffs + 1,
-            ..*previous
-        }));
+        let _ = next.promote.try_send(Some(successor(next.identity)));
         drop(queues);
         self.queues = None;
         true
     }
-}
-
-/// Whether `lease` is as good as a new one. A hold limit or a cooldown needs the server.
-fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
-    let (options, acquisition) = (&lease.request.options, &lease.acquisition);
-    let LeasePolicy::Renewed {
-        ttl,
-        max_hold: None,
-    } = options.lease
-    else {
-        return false;
-    };
-    options.hold_at_least.is_none()
-        && lease.context.clock.now().since(acquisition.received_at) < window
-        && acquisition.handoffs < MAX_HANDOFFS
-        && lease.remaining() > ttl / 2
 }
 
 impl Drop for QueueHead {
@@ -265,43 +229,27 @@ impl Drop for QueueHead {
 
 #[cfg(test)]
 mod tests {
-    use std::thread;
+    use std::time::Duration;
 
     use super::*;
-    use crate::protocol::{Keys, LockKind, Mode};
-    use crate::raw::deadline::Deadline;
+    use crate::options::LeasePolicy;
 
     #[test]
     fn promotion_that_races_with_a_cancellation_is_passed_on() {
-        let ms = Duration::from_millis;
-        let request = AcquireRequest {
-            keys: Arc::new(Keys::new("", "a".into(), LockKind::Mutex).unwrap()),
-            mode: Mode::Exclusive,
-            options: LeaseOptions {
-                lease: LeasePolicy::Fixed(ms(1000)),
-                hold_at_least: None,
-                label: None,
-            },
-            is_internal: false,
+        let options = LeaseOptions {
+            lease: LeasePolicy::Fixed(Duration::from_secs(1)),
+            hold_at_least: None,
+            label: None,
         };
-        let call = Call {
-            deadline: Deadline::unlimited(Instant::now(), Duration::from_secs(3600)),
-            cancellations: vec![Arc::default()],
-        };
-        let (queues, key) = (Arc::<LocalQueues>::default(), &request.keys.lock);
-        queues.0.lock().insert(key.clone(), Queue::default());
-        thread::scope(|scope| {
-            scope.spawn(|| drop(queues.enter(&request, Identity::default(), &call)));
-            while queues.0.lock()[key].waiters.is_empty() {
-                thread::sleep(ms(50));
-            }
-            // Holding the mutex stalls the waiter between giving up and leaving the queue.
-            let mut locked = queues.0.lock();
-            call.cancellations[0].send();
-            thread::sleep(ms(100));
-            let next = locked.get_mut(key).unwrap().waiters.pop_front().unwrap();
-            next.promote.try_send(None).unwrap();
-        });
-        assert!(queues.try_enter(key).is_some());
+        let (queues, key) = (Arc::<LocalQueues>::default(), "a".into());
+        let head = queues.try_enter(&key).unwrap();
+        let [cancelled, last] =
+            [(); 2].map(|()| queues.join(&key, options.clone(), Identity::default()));
+        drop(head);
+        assert!(last.promoted.is_empty());
+        assert!(cancelled.leave().is_none());
+        assert!(!last.promoted.is_empty());
+        assert!(last.leave().is_none());
+        assert!(queues.try_enter(&key).is_some());
     }
 }

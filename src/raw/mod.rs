@@ -1,19 +1,14 @@
 //! The life cycle of one lock, shared by all primitives.
 //!
-//! # Acquiring
+//! | Directory | Phase |
+//! |---|---|
+//! | `acquire` | [`RawLock`] waits until the server grants the lock |
+//! | `lease` | A watchdog thread renews the [`Lease`] |
+//! | `guard` | [`RawGuard`] joins the watchdog and releases the lock |
 //!
-//! [`RawLock::acquire`] takes a `Claim`, which supplies the script and the replies of one kind of
-//! lock, and a `Call`, which says when to give up.
-//!
-//! 1. The threads of a client that want the same mutex wait for their `Turn` in a `local_queue`, so
-//!    that only one of them talks to the server.
-//! 2. A `Waiter` repeats the acquire script. Between attempts it sleeps until it is notified or a
-//!    poll is due. It rolls back any request whose outcome is indeterminate, and never uses that
-//!    owner ID again. At the head of the queue, it may send one attempt in advance, which the
-//!    server runs as soon as the lock is released.
-//!    The server may also reply that the claim is `Done` and needs no lock.
-//! 3. The grant becomes a [`RawGuard`]. If that is still alive a moment later, the client's
-//!    `Starter` spawns a `watchdog` thread, which renews the lease.
+//! The files next to this one hold what the phases share: the `client`, the `request` and its
+//! result, and the process-local tables in `local_queue` and `deadlock`. Every request to a server
+//! goes through [`backend`](crate::backend).
 //!
 //! # The states of a lease
 //!
@@ -41,9 +36,6 @@
 //! | `Deferred` | The watchdog or the server did not respond; the background worker joins the one and retries the other | An indeterminate error |
 //! | `Failed` | The server rejected the script | That error |
 //!
-//! Two variants take the same steps with another script: `guard/downgrade.rs` passes the lease to a
-//! reader, and `guard/confirm.rs` retries on the caller's thread, even if the lease was lost.
-//!
 //! # Lock order
 //!
 //! A thread may take these mutexes only from top to bottom, and holds none of them during I/O or
@@ -55,37 +47,19 @@
 //! 4. Leaves, under which no other mutex of a lock is taken: `renewal_error`, `spawn_error`, a
 //!    `Signal` and the thread count of a `Worker`.
 
-mod any;
-mod call;
+mod acquire;
 mod client;
-mod deadline;
 pub(crate) mod deadlock;
 mod guard;
 mod lease;
-mod lease_state;
 mod local_queue;
-mod lock;
-mod multi;
-#[cfg(feature = "serde")]
-mod poll;
-mod predecessor;
-mod reentrant;
 mod request;
-mod transaction;
-mod wait_state;
-mod waiter;
-mod watchdog;
 
-pub(crate) use any::lock_any;
+pub(crate) use acquire::{RawLock, RawMultiGuard, lock_any};
 pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
-pub use lease::Lease;
-#[cfg(all(feature = "testing", unix))]
-pub(crate) use lease_state::LeaseState;
-pub(crate) use lock::RawLock;
-pub(crate) use multi::RawMultiGuard;
-pub use predecessor::Predecessor;
-pub(crate) use reentrant::ReentrantGuard;
+pub(crate) use guard::reentrant::ReentrantGuard;
+pub(crate) use guard::transaction::transaction;
+pub(crate) use lease::Starter;
+pub use lease::{Lease, Predecessor};
 pub(crate) use request::{Admission, Queueing};
-pub(crate) use transaction::transaction;
-pub(crate) use watchdog::Starter;

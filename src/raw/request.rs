@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::lease_state::deadline_after;
 use crate::clock::BootTime;
 use crate::options::LeaseOptions;
 use crate::protocol::{Crash, Grant, Holder, Identity, Keys, Mode, Owner};
@@ -98,5 +97,23 @@ impl Acquisition {
             deadline: deadline_after(round_trip.start, request.options.lease.initial_ttl()),
             handoffs: 0,
         }
+    }
+}
+
+/// Returns the client's deadline for a lease requested at `sent_at`. It subtracts 1% and 2 ms
+/// for clock drift.
+pub(super) fn deadline_after(sent_at: BootTime, ttl: Duration) -> BootTime {
+    sent_at + ttl.saturating_sub(ttl / 100 + Duration::from_millis(2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deadline_allows_for_clock_drift() {
+        let sent_at = BootTime::from_nanos(1);
+        let deadline = deadline_after(sent_at, Duration::from_secs(1));
+        assert_eq!(deadline.since(sent_at), Duration::from_millis(988));
     }
 }

@@ -1,11 +1,6 @@
 //! Simulates the loss of a lock.
 
-use std::sync::{Arc, Weak};
-
-use parking_lot::Mutex;
-
 use crate::protocol::ForceUnlock;
-use crate::raw::LeaseState;
 use crate::{Client, Lease, LossReason};
 
 /// Revokes a lease. Its guard reports the loss immediately, and the next holder sees
@@ -54,33 +49,11 @@ pub fn lose(lease: &Lease) {
 /// ```
 #[must_use = "if no such lock was held, the test has not simulated a loss"]
 pub fn lose_by_name(client: &Client, name: &str) -> bool {
-    let mut leases = client.inner.leases.all();
+    let states = client.inner.leases.all().into_iter();
+    let mut leases = Vec::from_iter(states.map(|state| Lease { state }));
     leases.retain(|lease| lease.name() == name && lease.is_held());
     for lease in &leases {
         lose(lease);
     }
     !leases.is_empty()
-}
-
-/// The leases of one client, which [`lose_by_name`] searches.
-#[derive(Default)]
-pub(crate) struct LeaseRegistry(Mutex<Vec<Weak<LeaseState>>>);
-
-impl LeaseRegistry {
-    pub(crate) fn register(&self, state: &Arc<LeaseState>) {
-        let mut leases = self.0.lock();
-        // Leaving room for as many again keeps the amortized cost of pruning constant.
-        if leases.len() == leases.capacity() {
-            leases.retain(|lease| lease.strong_count() > 0);
-            let live = leases.len();
-            leases.reserve(live);
-        }
-        leases.push(Arc::downgrade(state));
-    }
-
-    fn all(&self) -> Vec<Lease> {
-        let leases = self.0.lock();
-        let states = leases.iter().filter_map(Weak::upgrade);
-        states.map(|state| Lease { state }).collect()
-    }
 }

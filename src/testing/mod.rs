@@ -28,7 +28,6 @@ mod port;
 mod server;
 mod start;
 
-pub(crate) use lose::LeaseRegistry;
 pub use lose::{lose, lose_by_name};
 // Like the other hidden items, this serves the crate's own tests and is not part of the public API.
 #[doc(hidden)]

@@ -39,7 +39,7 @@ pub(crate) struct BlockingPool {
 }
 
 impl BlockingPool {
-    pub(crate) fn new(pools: Arc<Pools>, config: &NodeConfig) -> Self {
+    pub(super) fn new(pools: Arc<Pools>, config: &NodeConfig) -> Self {
         // `try_get` never grows a pool, so it starts out full. Connections open on first use.
         let builder = pool_builder(POOL_SIZE, config).min_idle(Some(POOL_SIZE));
         Self {

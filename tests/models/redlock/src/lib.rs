@@ -1,4 +1,4 @@
-//! Bounded model checking of `src/backend/redlock.rs` and its Lua scripts.
+//! Bounded model checking of `src/backend/topology/redlock` and its Lua scripts.
 //!
 //! Two clients contend for one lock on three nodes. Requests can be dropped, delayed, duplicated
 //! and reordered, and clients can crash at any point. A node can lose its data or restart from a

@@ -5,7 +5,7 @@
 #![cfg(test)]
 
 #[allow(dead_code)]
-#[path = "../../../../src/raw/deadline.rs"]
+#[path = "../../../../src/raw/acquire/deadline.rs"]
 mod deadline;
 mod every_script;
 #[allow(dead_code)]
@@ -19,5 +19,5 @@ mod simulation;
 #[path = "../../../../src/timing.rs"]
 mod timing;
 #[allow(dead_code)]
-#[path = "../../../../src/raw/wait_state.rs"]
+#[path = "../../../../src/raw/acquire/wait_state.rs"]
 mod wait_state;

@@ -8,12 +8,11 @@ use super::lock::RawLock;
 use crate::backend::Budget;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::Mode;
+use crate::timing::FINAL_REQUEST_TIMEOUT;
 use crate::wait::Wait;
 
 const MIN_DELAY: Duration = Duration::from_millis(5);
 const MAX_DELAY: Duration = Duration::from_millis(500);
-/// How long a request may outlast the caller's timeout, so that a healthy server can answer it.
-const GRACE: Duration = Duration::from_millis(500);
 
 impl RawLock {
     /// Repeats `attempt` with exponential backoff until it returns `Some`. Timeouts, cancellation
@@ -30,7 +29,7 @@ impl RawLock {
         call.check_cancelled().map_err(named)?;
         loop {
             let sent_at = Instant::now();
-            let budget = call.cap(self.client.backend.budget(), GRACE);
+            let budget = call.cap(self.client.backend.budget(), FINAL_REQUEST_TIMEOUT);
             let (error, give_up_at) = match attempt(budget) {
                 Ok(Some(output)) => return Ok(output),
                 Ok(None) => {

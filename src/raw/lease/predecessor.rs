@@ -1,7 +1,7 @@
 //! How the previous holder's critical section ended.
 
-use crate::admin::Participant;
 use crate::fencing::FencingToken;
+use crate::participant::Participant;
 use crate::protocol::{Crash, LockKind};
 
 /// How the previous holder of a lock left its critical section.

@@ -1,4 +1,13 @@
-//! The public view of a held lock.
+//! Holding a lock.
+//!
+//! The `state` of a lease is shared by its guard, by the `watchdog` thread that renews it, and by
+//! every clone of [`Lease`], which is the public view of it.
+
+mod predecessor;
+#[cfg(all(feature = "testing", unix))]
+mod registry;
+mod state;
+mod watchdog;
 
 use std::convert::Infallible;
 use std::fmt;
@@ -7,8 +16,13 @@ use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 
-use super::lease_state::{LeaseState, deadline_after};
-use super::predecessor::Predecessor;
+pub use self::predecessor::Predecessor;
+#[cfg(all(feature = "testing", unix))]
+pub(super) use self::registry::LeaseRegistry;
+pub(super) use self::state::{LeaseContext, LeaseState, Registrations};
+pub(crate) use self::watchdog::Starter;
+pub(super) use self::watchdog::WatchdogSlot;
+use super::request::deadline_after;
 use crate::backend::Failure;
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::fencing::FencingToken;
@@ -155,7 +169,7 @@ impl Lease {
 
     /// Renews the lease now, with the same request as its watchdog.
     pub(crate) fn renew(&self) -> Result<()> {
-        super::watchdog::renew(&self.state, &Arc::default())
+        watchdog::renew(&self.state, &Arc::default())
     }
 
     /// Extends a fixed lease so that it lasts at least `lease` from now. It is never shortened.

@@ -5,16 +5,17 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::call::Call;
-use super::client::ClientHandle;
-use super::deadlock::{self, Deadlock};
-use super::guard::RawGuard;
-use super::local_queue::{CONTENDED_LOCALLY, Turn};
-use super::reentrant::ReentrantGuard;
-use super::request::{AcquireRequest, Admission, Queueing};
+use super::turn::wait_for_turn;
 use super::waiter::Waiter;
 use crate::error::{Error, Result};
 use crate::options::LockOptions;
 use crate::protocol::{Claim, Keys, LockKind, Mode};
+use crate::raw::client::ClientHandle;
+use crate::raw::deadlock::{self, Deadlock};
+use crate::raw::guard::RawGuard;
+use crate::raw::guard::reentrant::ReentrantGuard;
+use crate::raw::local_queue::Turn;
+use crate::raw::request::{AcquireRequest, Admission, Queueing};
 use crate::signal::Signal;
 use crate::telemetry::{Event, EventKind};
 use crate::wait::Wait;
@@ -96,7 +97,7 @@ impl RawLock {
 
         // Wait behind this client's other threads. The previous one may hand the lock off.
         let mut turn = match queueing {
-            Queueing::Local => self.wait_for_turn(&request, call)?,
+            Queueing::Local => wait_for_turn(client, &request, call)?,
             Queueing::Server => Turn::unqueued(),
         };
         // Otherwise, repeat the acquire script until the server grants the lock.
@@ -121,21 +122,6 @@ impl RawLock {
             return Err(call.deadlock_error(Deadlock::AlreadyHeld));
         }
         Ok(())
-    }
-
-    fn wait_for_turn(&self, request: &AcquireRequest, call: &Call) -> Result<Turn> {
-        let client = &self.client;
-        if let Some(turn) = client.local_queues.try_enter(&request.keys.lock) {
-            return Ok(turn);
-        }
-        if call.deadline.is_immediate {
-            return Err(call.busy_error(CONTENDED_LOCALLY));
-        }
-        let (lock, now) = (client.lock_id(&request.keys), client.context.clock.now());
-        let _waiting = call.register_waiter(lock, request.mode, now)?;
-        client
-            .local_queues
-            .enter(request, client.identity(&request.options), call)
     }
 
     /// Names the lock in the `error` of an acquire, and emits it as an event.

@@ -22,7 +22,7 @@ pub struct Participant {
     /// When it acquired the lock or joined the queue, on the server's clock.
     ///
     /// For a mutex on Redlock or with a restart quarantine, this is rounded down to 10 ms.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "super::seconds::timestamp"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
     pub since: SystemTime,
     /// The number of semaphore permits, or 1 for other locks.
     pub permits: u32,
@@ -40,7 +40,7 @@ impl Participant {
         )
     }
 
-    pub(super) fn new(
+    pub(crate) fn new(
         identity: &Identity,
         since: Duration,
         permits: Option<u32>,

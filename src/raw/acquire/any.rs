@@ -14,18 +14,18 @@ use crossbeam_channel::never;
 
 use super::call::Call;
 use super::deadline::Deadline;
-use super::deadlock::{self, Deadlock};
-use super::guard::RawGuard;
-use super::local_queue::Turn;
 use super::lock::RawLock;
-use super::request::{AcquireRequest, Admission, Queueing};
 use super::wait_state::{Action, Setback, WaitState};
 use super::waiter::Waiter;
 use crate::error::{Error, Result};
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{Keys, Mode, MutexClaim};
+use crate::raw::deadlock::{self, Deadlock};
+use crate::raw::guard::RawGuard;
+use crate::raw::local_queue::Turn;
+use crate::raw::request::{AcquireRequest, Admission, Queueing};
 use crate::telemetry::{Event, EventKind};
-use crate::timing::{GATE_TTL, ROLLBACK_TIMEOUT, member_poll_interval};
+use crate::timing::{FINAL_REQUEST_TIMEOUT, GATE_TTL, member_poll_interval};
 use crate::wait::Wait;
 
 /// Acquires one of `locks`, which are sorted by name. There must be at least one.
@@ -68,7 +68,7 @@ impl Search<'_> {
         let gate = self.enter_gate()?;
         let result = self.poll(gate.lease().state.acquisition.was_contended);
         // If this fails, the gate is released in the background or expires.
-        let _ = gate.rollback_by(Some(Instant::now() + ROLLBACK_TIMEOUT));
+        let _ = gate.rollback_by(Some(Instant::now() + FINAL_REQUEST_TIMEOUT));
         result
     }
 

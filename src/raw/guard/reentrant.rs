@@ -6,11 +6,11 @@ use std::thread::{self, ThreadId};
 
 use parking_lot::Mutex;
 
-use super::client::ClientHandle;
-use super::guard::RawGuard;
-use super::lease::Lease;
+use super::RawGuard;
 use crate::error::Result;
 use crate::protocol::Keys;
+use crate::raw::client::ClientHandle;
+use crate::raw::lease::Lease;
 
 /// A thread, a client ID, and the key of a lock.
 type Key = (ThreadId, usize, Arc<str>);
@@ -57,7 +57,7 @@ impl ReentrantGuard {
     }
 
     /// Returns another guard if the current thread has one from the same client.
-    pub(super) fn find(client: &ClientHandle, keys: &Keys) -> Option<Self> {
+    pub(crate) fn find(client: &ClientHandle, keys: &Keys) -> Option<Self> {
         HELD.lock().get(&key(client, keys))?.upgrade().map(Self)
     }
 

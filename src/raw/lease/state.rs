@@ -5,59 +5,59 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::deadlock;
-use super::local_queue::QueueHead;
 use super::predecessor::Predecessor;
-use super::request::{AcquireRequest, Acquisition};
 use crate::backend::Backend;
 use crate::clock::{AtomicBootTime, BootTime, Clock};
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{Ownership, Renew};
+use crate::raw::deadlock;
+use crate::raw::local_queue::QueueHead;
+use crate::raw::request::{AcquireRequest, Acquisition, deadline_after};
 use crate::signal::Signal;
 use crate::telemetry::{Event, EventKind, Telemetry};
 
 /// The part of a client that a lease needs. It keeps no connection open.
 pub(crate) struct LeaseContext {
-    pub(super) backend: Weak<Backend>,
+    pub(crate) backend: Weak<Backend>,
     pub(crate) clock: Clock,
     pub(crate) telemetry: Telemetry,
     /// The process that created the client.
-    pub(super) pid: u32,
+    pub(crate) pid: u32,
 }
 
 impl LeaseContext {
-    pub(super) fn is_forked(&self) -> bool {
+    pub(crate) fn is_forked(&self) -> bool {
         std::process::id() != self.pid
     }
 }
 
 pub(crate) struct LeaseState {
-    pub(super) context: Arc<LeaseContext>,
+    pub(crate) context: Arc<LeaseContext>,
     pub(crate) request: AcquireRequest,
     pub(crate) acquisition: Acquisition,
-    pub(super) predecessor: Predecessor,
+    pub(crate) predecessor: Predecessor,
     acquired_at: BootTime,
     /// The server's lease lasts at least until then.
-    pub(super) deadline: Arc<AtomicBootTime>,
+    pub(crate) deadline: Arc<AtomicBootTime>,
     /// The error of the latest renewal, if it failed.
-    pub(super) renewal_error: Mutex<Option<Error>>,
+    pub(crate) renewal_error: Mutex<Option<Error>>,
     end_reason: OnceLock<LossReason>,
-    pub(super) ended: Arc<Signal>,
-    pub(super) registrations: Mutex<Registrations>,
+    pub(crate) ended: Arc<Signal>,
+    pub(crate) registrations: Mutex<Registrations>,
     /// Created along with the watchdog.
     pub(super) stop_watchdog: OnceLock<Arc<Signal>>,
 }
 
 /// A lease's entries in process-local tables. They are dropped on loss, even if the guard lives on.
 #[derive(Default)]
-pub(super) struct Registrations {
-    pub(super) deadlock: Option<deadlock::Entry>,
-    pub(super) queue_head: Option<QueueHead>,
+pub(crate) struct Registrations {
+    pub(crate) deadlock: Option<deadlock::Entry>,
+    pub(crate) queue_head: Option<QueueHead>,
 }
 
 impl LeaseState {
-    pub(super) fn new(
+    pub(crate) fn new(
         context: Arc<LeaseContext>,
         request: AcquireRequest,
         acquisition: Acquisition,
@@ -78,7 +78,7 @@ impl LeaseState {
         }
     }
 
-    pub(super) fn policy(&self) -> LeasePolicy {
+    pub(crate) fn policy(&self) -> LeasePolicy {
         self.request.options.lease
     }
 
@@ -90,7 +90,7 @@ impl LeaseState {
             .ok_or_else(|| self.lost(LossReason::Released))
     }
 
-    pub(super) fn remaining(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.deadline.get().since(self.context.clock.now())
     }
 
@@ -99,7 +99,7 @@ impl LeaseState {
     }
 
     /// Returns what is left of `hold_at_least`.
-    pub(super) fn cooldown(&self) -> Duration {
+    pub(crate) fn cooldown(&self) -> Duration {
         self.request
             .options
             .hold_at_least
@@ -108,7 +108,7 @@ impl LeaseState {
     }
 
     /// Returns what is left of the cooldown that applies even after a loss.
-    pub(super) fn mandatory_cooldown(&self) -> Duration {
+    pub(crate) fn mandatory_cooldown(&self) -> Duration {
         let cooldown = self.request.mandatory_cooldown().unwrap_or_default();
         cooldown.saturating_sub(self.held_for())
     }
@@ -130,7 +130,7 @@ impl LeaseState {
         }
     }
 
-    pub(super) fn renewal(&self, ttl: Duration) -> Renew {
+    pub(crate) fn renewal(&self, ttl: Duration) -> Renew {
         Renew::new(
             self.request.keys.clone(),
             self.acquisition.holder.owner,
@@ -150,7 +150,7 @@ impl LeaseState {
     }
 
     /// Fails once the lease has ended or passed its deadline, whatever the server replies later.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.check_with(Telemetry::report)
     }
 
@@ -195,7 +195,7 @@ impl LeaseState {
 
     /// Ends the lease voluntarily, and returns its position in the local queue. Fails if the lease
     /// has been lost.
-    pub(super) fn finish(&self, reason: LossReason) -> Result<Option<QueueHead>> {
+    pub(crate) fn finish(&self, reason: LossReason) -> Result<Option<QueueHead>> {
         if self.context.is_forked() {
             return Err(self.lost(LossReason::Forked));
         }
@@ -215,7 +215,7 @@ impl LeaseState {
         std::mem::take(&mut self.registrations.lock())
     }
 
-    pub(super) fn lost(&self, reason: LossReason) -> Error {
+    pub(crate) fn lost(&self, reason: LossReason) -> Error {
         let renewal_error = match reason {
             LossReason::Expired | LossReason::Revoked => self.renewal_error.lock().clone(),
             _ => None,
@@ -225,7 +225,7 @@ impl LeaseState {
     }
 
     /// Returns `None` if the lease is internal, and therefore not reported.
-    pub(super) fn event(&self, kind: EventKind) -> Option<Event> {
+    pub(crate) fn event(&self, kind: EventKind) -> Option<Event> {
         if self.request.is_internal {
             return None;
         }
@@ -240,23 +240,5 @@ impl LeaseState {
         if let Some(event) = self.event(kind) {
             self.context.telemetry.emit(event);
         }
-    }
-}
-
-/// Returns the client's deadline for a lease requested at `sent_at`. It subtracts 1% and 2 ms
-/// for clock drift.
-pub(super) fn deadline_after(sent_at: BootTime, ttl: Duration) -> BootTime {
-    sent_at + ttl.saturating_sub(ttl / 100 + Duration::from_millis(2))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn deadline_allows_for_clock_drift() {
-        let sent_at = BootTime::from_nanos(1);
-        let deadline = deadline_after(sent_at, Duration::from_secs(1));
-        assert_eq!(deadline.since(sent_at), Duration::from_millis(988));
     }
 }

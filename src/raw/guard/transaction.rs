@@ -4,10 +4,10 @@ use std::thread;
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::lease::Lease;
 use crate::backend::{Cause, Commit};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Fence, Transaction};
+use crate::raw::lease::Lease;
 use crate::timing::RETRY_DELAY;
 
 /// Commits `pipeline` only if all `leases` are still held.

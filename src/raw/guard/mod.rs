@@ -1,7 +1,15 @@
 //! The RAII guard behind every public guard. It joins the watchdog, then releases the lock.
+//!
+//! [`RawGuard::release`] has three variants: `handoff` passes the lease to another thread,
+//! `downgrade` passes it to a reader, and `confirm` retries on the caller's thread, even if the
+//! lease was lost. `reentrant` shares one guard among a thread's nested calls, and `transaction`
+//! writes to Redis while a guard is borrowed.
 
 mod confirm;
 mod downgrade;
+mod handoff;
+pub(super) mod reentrant;
+pub(super) mod transaction;
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -10,11 +18,9 @@ use std::{fmt, mem};
 
 use super::client::ClientHandle;
 use super::deadlock;
-use super::lease::Lease;
-use super::lease_state::{LeaseState, Registrations};
+use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use super::watchdog::WatchdogSlot;
 use crate::backend::{Budget, Cleanup, Failure};
 use crate::error::{Delivery, Error, LossReason, Result};
 use crate::protocol::{Crash, Outcome, Owner, Ownership, Release, Rollback};
@@ -145,7 +151,7 @@ impl RawGuard {
         //    Otherwise, that thread waits until this function drops `queue_head`.
         let window = self.client.settings.local_handoff;
         if let (Some(head), Cleanup::Release(release)) = (&mut queue_head, &command)
-            && head.try_hand_off(&self.lease.state, &release.outcome, window)
+            && handoff::try_hand_off(head, &self.lease.state, &release.outcome, window)
         {
             return Ending::HandedOff;
         }

@@ -5,11 +5,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::call::Call;
-use super::client::ClientInner;
-use super::deadlock;
-use super::local_queue::{CONTENDED_LOCALLY, Outage, Turn};
-use super::request::{AcquireRequest, Acquisition, Admission, Queueing};
+use super::call::{CONTENDED_LOCALLY, Call};
 use super::wait_state::{Action, Reason, Setback, WaitState};
 use crate::backend::{
     BlockingConnection, Budget, Cause, Cleanup, Failure, Notifications, Subscription, Ticket,
@@ -20,8 +16,12 @@ use crate::options::LeasePolicy;
 use crate::protocol::{
     Acquire, AcquireReply, Busy, Claim, Holder, Mode, Occupant, Owner, Rollback,
 };
+use crate::raw::client::ClientInner;
+use crate::raw::deadlock;
+use crate::raw::local_queue::{Outage, Turn};
+use crate::raw::request::{AcquireRequest, Acquisition, Admission, Queueing};
 use crate::telemetry::{Event, EventKind};
-use crate::timing::{FAST_POLL_INTERVAL, MAX_BLOCK, MIN_GRACE, ROLLBACK_TIMEOUT};
+use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK, MIN_GRACE};
 
 pub(super) struct Waiter<'a, C> {
     client: &'a ClientInner,
@@ -385,7 +385,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// process is about to exit, so it waits all the same.
     fn rollback_timeout(&self, is_cancelled: bool) -> Duration {
         if is_cancelled || self.last_error.is_none() {
-            ROLLBACK_TIMEOUT.max(self.grace())
+            FINAL_REQUEST_TIMEOUT.max(self.grace())
         } else {
             self.grace()
         }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use crossbeam_channel::Receiver;
 
 use super::call::Call;
-use super::guard::RawGuard;
-use super::lease::Lease;
 use super::lock::RawLock;
-use super::request::{AcquireRequest, Admission, Queueing};
 use crate::error::{ErrorKind, Result};
 use crate::protocol::{Mode, MutexClaim};
+use crate::raw::guard::RawGuard;
+use crate::raw::lease::Lease;
+use crate::raw::request::{AcquireRequest, Admission, Queueing};
 use crate::signal::Signal;
-use crate::timing::ROLLBACK_TIMEOUT;
+use crate::timing::FINAL_REQUEST_TIMEOUT;
 use crate::wait::Wait;
 
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ impl RawMultiGuard {
         for (lock, request) in locks.iter().zip(requests) {
             if let Err(error) = all.add(lock, request, &call) {
                 let error = lock.report_failure(error, &call);
-                let budget = call.cap(lock.client.backend.budget(), ROLLBACK_TIMEOUT);
+                let budget = call.cap(lock.client.backend.budget(), FINAL_REQUEST_TIMEOUT);
                 let _ = all.release_all(|guard| guard.rollback_by(Some(budget.deadline())));
                 return Err(error);
             }

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 
-use super::lease_state::{LeaseState, deadline_after};
+use super::state::LeaseState;
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Renew;
+use crate::raw::request::deadline_after;
 use crate::signal::Signal;
 use crate::telemetry::{EventKind, Telemetry};
 use crate::worker::Worker;
@@ -142,7 +143,7 @@ fn backoff(ttl: Duration, failures: u32, remaining: Duration) -> Duration {
 }
 
 /// A lease's watchdog, which may not have been spawned yet.
-pub(super) struct WatchdogSlot(Mutex<SlotState>);
+pub(crate) struct WatchdogSlot(Mutex<SlotState>);
 
 enum SlotState {
     Pending(Arc<LeaseState>),
@@ -163,7 +164,7 @@ impl WatchdogSlot {
 
     /// Stops and joins the watchdog, or prevents it from being spawned. Returns the thread instead
     /// if it is still in a renewal after `timeout`.
-    pub(super) fn stop_and_join(&self, timeout: Duration) -> Option<JoinHandle<()>> {
+    pub(crate) fn stop_and_join(&self, timeout: Duration) -> Option<JoinHandle<()>> {
         let state = std::mem::replace(&mut *self.0.lock(), SlotState::Stopped);
         match state {
             SlotState::Running(watchdog) => watchdog.stop_and_join(timeout),
@@ -193,11 +194,11 @@ impl Starter {
     }
 
     /// Fails if a lock acquired now could not be given a watchdog.
-    pub(super) fn ensure_ready(&self) -> Result<()> {
+    pub(crate) fn ensure_ready(&self) -> Result<()> {
         self.spawn_error.lock().clone().map_or(Ok(()), Err)
     }
 
-    pub(super) fn watch(&self, lease: Arc<LeaseState>) -> Arc<WatchdogSlot> {
+    pub(crate) fn watch(&self, lease: Arc<LeaseState>) -> Arc<WatchdogSlot> {
         let slot = Arc::new(WatchdogSlot(Mutex::new(SlotState::Pending(lease))));
         let _ = self.worker.sender().send(Arc::downgrade(&slot));
         slot

@@ -1,0 +1,30 @@
+//! Acquiring a lock.
+//!
+//! [`RawLock::acquire`] takes a `Claim`, which supplies the script and the replies of one kind of
+//! lock, and a `Call`, which says when to give up.
+//!
+//! 1. The threads of a client that want the same mutex wait for their `turn`, so that only one of
+//!    them talks to the server.
+//! 2. A `waiter` sends the acquire script through the backend, and repeats it whenever it is
+//!    notified or a poll is due. It rolls back any request whose outcome is indeterminate, and
+//!    never uses that owner ID again. At the head of the queue, it may send one attempt in advance,
+//!    which the server runs as soon as the lock is released. The server may also reply that the
+//!    claim is `Done` and needs no lock.
+//! 3. The grant becomes a guard. If that is still alive a moment later, a watchdog is spawned.
+//!
+//! `multi` and `any` repeat these steps for a set of mutexes.
+
+mod any;
+mod call;
+mod deadline;
+mod lock;
+mod multi;
+#[cfg(feature = "serde")]
+mod poll;
+mod turn;
+mod wait_state;
+mod waiter;
+
+pub(crate) use any::lock_any;
+pub(crate) use lock::RawLock;
+pub(crate) use multi::RawMultiGuard;
