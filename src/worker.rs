@@ -1,7 +1,7 @@
 //! Background threads that are spawned on first use.
 
 use std::sync::{Arc, OnceLock};
-use std::{fmt, thread};
+use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use parking_lot::Mutex;
@@ -84,11 +84,5 @@ impl<T> Inbox<T> {
             *running -= 1;
         }
         is_idle
-    }
-}
-
-impl<T> fmt::Debug for Worker<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Worker").field(&self.name).finish()
     }
 }

@@ -52,7 +52,6 @@ pub(crate) enum Progress {
     NeedsRepeat,
 }
 
-#[derive(Debug)]
 pub(crate) struct BackgroundWorker<T> {
     target: Arc<T>,
     timeouts: Timeouts,

@@ -1,9 +1,9 @@
 //! The settings that all nodes of a client share.
 
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use scheduled_thread_pool::ScheduledThreadPool;
 
@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::telemetry::Reporter;
 
 /// The settings that apply to every node of a client.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct NodeConfig {
     pub(crate) timeouts: Timeouts,
     pub(crate) pool_size: u32,
@@ -51,12 +51,6 @@ impl AddressMapping {
     }
 }
 
-impl fmt::Debug for AddressMapping {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AddressMapping")
-    }
-}
-
 /// The thread that all r2d2 pools of a client share.
 #[derive(Clone)]
 pub(crate) struct Scheduler(pub(super) Arc<ScheduledThreadPool>);
@@ -69,11 +63,5 @@ impl Scheduler {
             .thread_name_pattern("leasehold-pool");
         catch_unwind(AssertUnwindSafe(|| Self(Arc::new(builder.build()))))
             .map_err(|_| Error::spawn_failed(io::ErrorKind::WouldBlock.into()))
-    }
-}
-
-impl fmt::Debug for Scheduler {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Scheduler")
     }
 }

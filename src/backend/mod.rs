@@ -70,7 +70,6 @@ use crate::protocol::{
 };
 
 /// The servers of one client.
-#[derive(Debug)]
 pub(crate) struct Backend {
     topology: Topology,
     pub(crate) config: NodeConfig,
@@ -305,12 +304,11 @@ impl Backend {
     /// Estimates how long a request for `keys` takes. Returns zero before the first reply.
     pub(crate) fn latency(&self, keys: &Keys) -> Duration {
         match &self.topology {
-            Topology::Standalone(node) => node.endpoint.health.latency(),
             Topology::Sentinel(sentinel) => sentinel.latency(),
-            Topology::Cluster(cluster) => cluster
-                .cached_primary(Keys::slot_of(&keys.lock))
-                .map_or(Duration::ZERO, |node| node.endpoint.health.latency()),
             Topology::Redlock(redlock) => redlock.latency(),
+            other => other
+                .cached_primary(keys)
+                .map_or(Duration::ZERO, |node| node.endpoint.health.latency()),
         }
     }
 
@@ -322,12 +320,10 @@ impl Backend {
 
 impl CleanupTarget for Backend {
     fn node_address(&self, keys: &Keys) -> Arc<str> {
-        if let Topology::Cluster(cluster) = &self.topology
-            && let Some(node) = cluster.cached_primary(Keys::slot_of(&keys.lock))
-        {
-            return node.address();
+        match self.topology.cached_primary(keys) {
+            Some(node) if self.topology_kind() == TopologyKind::Cluster => node.address(),
+            _ => self.description.clone(),
         }
-        self.description.clone()
     }
 
     fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure> {

@@ -54,20 +54,18 @@ impl Mode {
 }
 
 /// The random ID of one acquisition. Only requests that present it can renew or release the lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct OwnerId(Uuid);
-
-/// An owner ID as the server stores it: `UUID`, or `PERMITS:UUID` in a counted lock.
+///
+/// The server stores it as `UUID`, or as `PERMITS:UUID` in a counted lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Owner {
-    id: OwnerId,
+    id: Uuid,
     pub(crate) permits: Option<u32>,
 }
 
 impl Owner {
     pub(crate) fn generate(mode: Mode) -> Self {
         Self {
-            id: OwnerId(Uuid::new_v4()),
+            id: Uuid::new_v4(),
             permits: mode.permits(),
         }
     }
@@ -78,7 +76,7 @@ impl Owner {
             None => (None, text),
         };
         Some(Self {
-            id: OwnerId(id.parse().ok()?),
+            id: id.parse().ok()?,
             permits,
         })
     }
@@ -89,7 +87,7 @@ impl fmt::Display for Owner {
         if let Some(permits) = self.permits {
             write!(f, "{permits}:")?;
         }
-        self.id.0.simple().fmt(f)
+        self.id.simple().fmt(f)
     }
 }
 
@@ -156,7 +154,7 @@ impl Holder {
         Self {
             fencing_token: entry.number::<u64>("token").unwrap_or_default().into(),
             owner: owner.unwrap_or(Owner {
-                id: OwnerId(Uuid::nil()),
+                id: Uuid::nil(),
                 permits: None,
             }),
             identity: Identity::decode(entry),

@@ -11,7 +11,7 @@ use crate::worker::Worker;
 const MAX_BUFFERED_CALLS: usize = 4096;
 
 /// A thread that makes calls in order. It is spawned on first use, and exits with the last clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Reporter(Arc<Worker<Box<dyn FnOnce() + Send>>>);
 
 impl Reporter {

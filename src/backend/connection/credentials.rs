@@ -58,12 +58,6 @@ impl CredentialsProvider {
     }
 }
 
-impl fmt::Debug for CredentialsProvider {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("CredentialsProvider")
-    }
-}
-
 /// Gives a user without a password an empty one. Without a password nothing would send `AUTH`, and
 /// the connection would silently belong to the default user.
 pub(super) fn ensure_authenticated(info: ConnectionInfo) -> ConnectionInfo {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use std::{fmt, io, thread};
+use std::{io, thread};
 
 use parking_lot::Mutex;
 use redis::{ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 /// Bounds the threads that a hung resolver or credentials provider can accumulate.
 const MAX_ABANDONED_ATTEMPTS: usize = 32;
 
-/// A server's address and credentials. `Debug` omits the credentials.
+/// A server's address and credentials. It has no `Debug`, which could reveal them.
 pub(crate) struct Endpoint {
     /// Updated on failover.
     info: Mutex<ConnectionInfo>,
@@ -37,12 +37,6 @@ pub(crate) struct Endpoint {
     credentials: Option<CredentialsProvider>,
     /// Connection attempts that outlived their deadline.
     abandoned: Mutex<Vec<(thread::JoinHandle<()>, Failure)>>,
-}
-
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Endpoint").field(&self.address()).finish()
-    }
 }
 
 impl Endpoint {

@@ -3,7 +3,6 @@
 //! A pooled connection parks its socket when it is checked in, and takes it back when it is checked
 //! out. In between, a connection that cannot open a socket of its own may take it over.
 
-use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -87,12 +86,6 @@ impl<T> IdleSockets<T> {
     fn take_parked(&self) -> Option<T> {
         let slots = self.slots.lock();
         slots.iter().find_map(|slot| slot.upgrade()?.lock().take())
-    }
-}
-
-impl<T> fmt::Debug for IdleSockets<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("IdleSockets")
     }
 }
 

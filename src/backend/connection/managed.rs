@@ -38,10 +38,18 @@ const MAX_AGE: Duration = Duration::from_secs(300);
 /// let client = leasehold::Client::builder().pool(pool).build()?;
 /// # drop(client); Ok(()) }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ConnectionManager {
     pub(crate) endpoint: Arc<Endpoint>,
     idle: Arc<IdleSockets<Open>>,
+}
+
+impl fmt::Debug for ConnectionManager {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectionManager")
+            .field("address", &self.endpoint.address())
+            .finish_non_exhaustive()
+    }
 }
 
 impl ConnectionManager {

@@ -1,14 +1,12 @@
 //! TLS configuration.
 
-use std::fmt;
-
 #[cfg(feature = "tls")]
 use redis::TlsCertificates;
 use redis::{ConnectionAddr, ConnectionInfo};
 
 use crate::error::{Error, Result};
 
-/// PEM-encoded certificates and keys, which `Debug` omits.
+/// PEM-encoded certificates and keys.
 #[derive(Clone, Default)]
 pub(crate) struct Tls {
     /// Root certificates that replace the system's trust store.
@@ -17,12 +15,6 @@ pub(crate) struct Tls {
     pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
     /// Skips verification of the server's certificate.
     pub(crate) insecure: bool,
-}
-
-impl fmt::Debug for Tls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").finish_non_exhaustive()
-    }
 }
 
 impl Tls {

@@ -35,14 +35,13 @@ pub(super) struct Reply {
 }
 
 /// The queue of one kind of request to one node. It has a thread per connection.
-#[derive(Debug)]
 pub(super) struct Batcher {
     worker: Worker<Entry>,
     pipeliner: Pipeliner,
 }
 
 /// Sends batches over the connections of one route.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Pipeliner {
     route: Route,
     pools: Arc<Pools>,

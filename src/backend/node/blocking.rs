@@ -31,7 +31,6 @@ const MIN_LATENCY: Duration = Duration::from_micros(400);
 const SUSPENSION: Duration = Duration::from_secs(30);
 
 /// The connections that may block. Nothing else uses them, so nothing else is delayed.
-#[derive(Debug)]
 pub(crate) struct BlockingPool {
     pool: Pool<ConnectionManager>,
     pools: Arc<Pools>,

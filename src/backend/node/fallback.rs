@@ -17,7 +17,6 @@ use crate::backend::failure::Failure;
 use crate::telemetry::Reporter;
 use crate::timing::RECOVERY_DELAY;
 
-#[derive(Debug)]
 pub(super) struct Fallback {
     reporter: Reporter,
     /// When the latest attempt to connect during a refusal has ended, or will time out.

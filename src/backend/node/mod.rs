@@ -41,7 +41,6 @@ use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::{Command, Ownership, Renew, Route, Transaction};
 
 /// The connections to one server.
-#[derive(Debug)]
 pub(crate) struct Node {
     pub(super) endpoint: Arc<Endpoint>,
     pools: Arc<Pools>,

@@ -19,7 +19,6 @@ pub(super) const WATCHDOG_POOL_SIZE: u32 = 3;
 
 pub(super) type Pooled = PooledConnection<ConnectionManager>;
 
-#[derive(Debug)]
 pub(super) struct Pools {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) timeouts: Timeouts,

@@ -26,14 +26,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const PING_INTERVAL: Duration = Duration::from_secs(8);
 
 /// A client's subscription to its notification channel.
-#[derive(Debug)]
 pub(crate) struct Subscription {
     /// Takes its work from `shared` instead of a queue.
     listener: Worker<()>,
     shared: Arc<Shared>,
 }
 
-#[derive(Debug)]
 struct Shared {
     endpoint: Arc<Endpoint>,
     timeouts: Timeouts,
@@ -60,7 +58,6 @@ pub(crate) enum Wakeup {
 }
 
 /// Receives the notifications for one owner ID, and unregisters on drop.
-#[derive(Debug)]
 pub(crate) struct Notifications {
     pub(crate) receiver: Receiver<Wakeup>,
     owner: Owner,

@@ -20,7 +20,6 @@ use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew, Ro
 
 const MAX_REDIRECTS: u32 = 5;
 
-#[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) description: Arc<str>,
     /// Any live node will do, because a cluster broadcasts messages.
@@ -34,7 +33,7 @@ pub(crate) struct Cluster {
 
 type SlotRange = (RangeInclusive<u16>, Arc<Node>);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct SlotMap {
     ranges: Vec<SlotRange>,
     is_current: bool,

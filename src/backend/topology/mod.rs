@@ -34,7 +34,6 @@ pub enum TopologyKind {
     Redlock,
 }
 
-#[derive(Debug)]
 pub(crate) enum Topology {
     Standalone(Arc<Node>),
     Sentinel(Sentinel),

@@ -20,7 +20,6 @@ use crate::protocol::{Command, PrimaryCheck};
 /// How long the sentinels' answer counts as [`PrimaryCheck::Recent`].
 const MAX_DISCOVERY_AGE: Duration = Duration::from_millis(500);
 
-#[derive(Debug)]
 pub(crate) struct Sentinel {
     pub(crate) primary: Arc<Node>,
     pub(crate) description: Arc<str>,
@@ -34,7 +33,6 @@ pub(crate) struct Sentinel {
     discovery_latency: Mutex<Duration>,
 }
 
-#[derive(Debug)]
 struct Discovery {
     /// Responsive sentinels come first.
     sentinels: Vec<Arc<Node>>,

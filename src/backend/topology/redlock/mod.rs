@@ -79,7 +79,6 @@ impl Election {
     }
 }
 
-#[derive(Debug)]
 pub(crate) struct Redlock {
     pub(crate) description: Arc<str>,
     /// Sorted by address.

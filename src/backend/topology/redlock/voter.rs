@@ -67,7 +67,6 @@ impl OwnerState {
     }
 }
 
-#[derive(Debug)]
 pub(super) struct Voter {
     pub(super) node: Arc<Node>,
     /// Cloned by every pending task.
