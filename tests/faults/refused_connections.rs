@@ -34,7 +34,7 @@ fn lock_is_renewed_on_the_connection_that_acquired_it(
     wait_for_renewals(&client, 3);
     guard.lease().verify()?;
     guard.unlock()?;
-    // The renewals have taken the connection from the main pool, which takes it back.
+    // Falling back has not taken the connection from the main pool.
     Ok(client.mutex("other").try_lock()?.unlock()?)
 }
 

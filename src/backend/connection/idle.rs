@@ -1,7 +1,7 @@
 //! The sockets of one node that no request is using.
 //!
 //! A pooled connection parks its socket when it is checked in, and takes it back when it is checked
-//! out. In between, a connection that cannot open a socket of its own may take it over.
+//! out. In between, a connection that cannot open a socket of its own may borrow it.
 
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -10,10 +10,10 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
 /// Where one connection parks its socket. Dropping it closes the socket.
-pub(super) type Slot<T> = Arc<Mutex<Option<T>>>;
+pub(super) type Slot<T> = Mutex<Option<T>>;
 
 pub(super) struct IdleSockets<T> {
-    slots: Mutex<Vec<Weak<Mutex<Option<T>>>>>,
+    slots: Mutex<Vec<Weak<Slot<T>>>>,
     /// Sockets that belong to no connection. They stay open until a new one is known to work.
     retired: Mutex<Vec<T>>,
     /// Held by the thread that gets the next available socket.
@@ -35,20 +35,27 @@ impl<T> IdleSockets<T> {
         }
     }
 
-    pub(super) fn new_slot(&self) -> Slot<T> {
-        let (slot, mut slots) = (Slot::default(), self.slots.lock());
+    pub(super) fn new_slot(&self) -> Arc<Slot<T>> {
+        let (slot, mut slots) = (Arc::default(), self.slots.lock());
         slots.retain(|slot| slot.strong_count() > 0);
         slots.push(Arc::downgrade(&slot));
         slot
     }
 
-    pub(super) fn park(&self, slot: &Slot<T>, socket: Option<T>) {
-        if self.search.is_locked() {
-            // A busy connection would take its socket back before the waiting thread could run.
-            self.retired.lock().extend(socket);
-        } else {
-            *slot.lock() = socket;
+    /// Returns `socket` to the slot of the connection that opened it, if possible.
+    pub(super) fn park(&self, socket: T, home: Option<Arc<Slot<T>>>) {
+        match home {
+            // A busy connection would take its socket back before a waiting thread could run.
+            Some(slot) if !self.search.is_locked() => {
+                // If the connection has opened another socket meanwhile, this one is not needed.
+                slot.lock().get_or_insert(socket);
+            }
+            _ => self.retire(socket),
         }
+    }
+
+    /// Tells a waiting thread that a socket may have been parked or closed.
+    pub(super) fn notify(&self) {
         let _ = self.changed.0.try_send(());
     }
 
@@ -70,7 +77,7 @@ impl<T> IdleSockets<T> {
     /// Takes any socket. If all of them are in use, waits until `deadline` for one to be parked.
     pub(super) fn take(&self, deadline: Instant) -> Option<T> {
         // The caller may have just closed the socket that the current search is waiting for.
-        let _ = self.changed.0.try_send(());
+        self.notify();
         let timeout = deadline.saturating_duration_since(Instant::now());
         let _search = self.search.try_lock_for(timeout)?;
         while self.has_working() {
@@ -105,7 +112,8 @@ mod tests {
             while !sockets.search.is_locked() {
                 thread::yield_now();
             }
-            sockets.park(&slot, Some(socket));
+            sockets.park(socket, Some(slot.clone()));
+            sockets.notify();
             assert!(slot.lock().is_none());
             assert!(search.join().unwrap().is_some());
         });
@@ -115,7 +123,7 @@ mod tests {
     fn dropping_a_connection_closes_its_parked_socket() {
         let sockets = IdleSockets::new();
         let slot = sockets.new_slot();
-        sockets.park(&slot, Some(sockets.record_working()));
+        sockets.park(sockets.record_working(), Some(slot.clone()));
         assert!(sockets.has_working());
         drop(slot);
         assert!(!sockets.has_working());

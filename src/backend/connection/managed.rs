@@ -1,7 +1,7 @@
 //! Lazy, self-repairing connections, and their r2d2 manager.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use redis::{Msg, Value};
@@ -111,12 +111,14 @@ pub struct ManagedConnection {
     manager: ConnectionManager,
     open: Option<Open>,
     /// Holds the socket instead of `open` while the connection is in its pool.
-    slot: Option<Slot<Open>>,
+    slot: Option<Arc<Slot<Open>>>,
 }
 
 /// An authenticated socket.
 struct Open {
     socket: Socket,
+    /// The slot of the connection that opened it.
+    home: Weak<Slot<Open>>,
     invalidations: u64,
     topology_changes: u64,
     /// Set once a request has succeeded. A server at its connection limit accepts a socket first,
@@ -159,22 +161,20 @@ impl ManagedConnection {
         &self.manager.endpoint
     }
 
-    /// Takes the parked socket back, unless another connection has taken it over.
+    /// Takes the parked socket back, unless another connection has borrowed it.
     pub(crate) fn check_out(&mut self) {
-        if let Some(open) = self.slot.as_ref().and_then(|slot| slot.lock().take()) {
-            self.open = Some(open);
+        if let (None, Some(slot)) = (&self.open, &self.slot) {
+            self.open = slot.lock().take();
         }
     }
 
     fn check_in(&mut self) {
-        // An application that shares the pool may check a connection out and in without using it.
-        self.check_out();
-        if let Some(open) = &mut self.open {
+        if let Some(mut open) = self.open.take() {
             open.is_fallback = false;
+            let home = open.home.upgrade();
+            self.manager.idle.park(open, home);
         }
-        let idle = &self.manager.idle;
-        let slot = self.slot.get_or_insert_with(|| idle.new_slot());
-        idle.park(slot, self.open.take());
+        self.manager.idle.notify();
     }
 
     /// Whether the connection is open, and neither aged nor invalidated.
@@ -238,8 +238,12 @@ impl ManagedConnection {
             }
         };
         let now = Instant::now();
+        let slot = self
+            .slot
+            .get_or_insert_with(|| self.manager.idle.new_slot());
         self.open = Some(Open {
             socket,
+            home: Arc::downgrade(slot),
             invalidations,
             topology_changes,
             working: None,
