@@ -45,7 +45,7 @@
 //! 2. The `registrations` of a lease.
 //! 3. The local queues, the wait-for graph or the table of reentrant guards, one at a time.
 //! 4. Leaves, under which no other mutex of a lock is taken: `renewal_error`, `spawn_error`, a
-//!    `Signal` and the thread count of a `Worker`.
+//!    `Signal`, the metrics and the thread count of a `Worker`.
 
 mod acquire;
 mod client;

@@ -1,7 +1,5 @@
 //! Counters derived from the event stream.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use super::event::EventKind;
 use crate::error::{Error, ErrorKind, LossReason};
 
@@ -56,176 +54,40 @@ pub struct AcquireFailures {
     pub other: u64,
 }
 
-/// The fields of [`AcquireFailures`].
-#[derive(Clone, Copy)]
-enum Reason {
-    Busy,
-    TimedOut,
-    Cancelled,
-    Unavailable,
-    Other,
-}
-
-impl Reason {
-    fn of(error: &Error) -> Self {
-        match error.kind() {
-            ErrorKind::WouldBlock => Self::Busy,
-            ErrorKind::TimedOut | ErrorKind::Missed => Self::TimedOut,
-            ErrorKind::Cancelled => Self::Cancelled,
-            _ if error.is_retryable() => Self::Unavailable,
-            _ => Self::Other,
-        }
-    }
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Counter {
-    Acquired,
-    Contended,
-    Renewals,
-    RenewalFailures,
-    Lost,
-    ReleasesRefused,
-    ReleaseErrors,
-    OverrunLeases,
-    StaleWritesRejected,
-    EventsDropped,
-}
-
-impl Counter {
-    /// Returns the counters that an event increments.
-    fn of(event: &EventKind) -> &'static [Self] {
+impl Metrics {
+    pub(super) fn count(&mut self, event: &EventKind) {
         match event {
-            EventKind::Acquired {
-                contended: true, ..
-            } => &[Self::Acquired, Self::Contended],
-            EventKind::Acquired { .. } => &[Self::Acquired],
-            EventKind::Renewed => &[Self::Renewals],
-            EventKind::AcquireRetrying { .. } => &[],
-            EventKind::RenewalFailed(_) => &[Self::RenewalFailures],
-            EventKind::Lost(error)
-                if error.loss_reason() == Some(LossReason::FixedLeaseExpired) =>
-            {
-                &[Self::Lost, Self::OverrunLeases]
+            EventKind::Acquired { contended, .. } => {
+                self.acquired += 1;
+                self.contended += u64::from(*contended);
             }
-            EventKind::Lost(_) => &[Self::Lost],
-            EventKind::ReleaseFailed(error) if error.is_lost() => &[Self::ReleasesRefused],
-            EventKind::ReleaseFailed(_) => &[Self::ReleaseErrors],
-            EventKind::StaleWriteRejected => &[Self::StaleWritesRejected],
-            EventKind::AcquireFailed { .. }
+            EventKind::AcquireFailed { error, .. } => *self.acquire_failures.counter(error) += 1,
+            EventKind::Renewed => self.renewals += 1,
+            EventKind::RenewalFailed(_) => self.renewal_failures += 1,
+            EventKind::Lost(error) => {
+                self.lost += 1;
+                if error.loss_reason() == Some(LossReason::FixedLeaseExpired) {
+                    self.overrun_leases += 1;
+                }
+            }
+            EventKind::ReleaseFailed(error) if error.is_lost() => self.releases_refused += 1,
+            EventKind::ReleaseFailed(_) => self.release_errors += 1,
+            EventKind::StaleWriteRejected => self.stale_writes_rejected += 1,
+            EventKind::AcquireRetrying { .. }
             | EventKind::Released { .. }
-            | EventKind::LimitMismatch { .. } => &[],
+            | EventKind::LimitMismatch { .. } => {}
         }
     }
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    values: [AtomicU64; 10],
-    /// Indexed by [`Reason`].
-    failures: [AtomicU64; 5],
-    /// The part of `events_dropped` that has been exported.
-    #[cfg(feature = "metrics")]
-    exported_drops: AtomicU64,
-}
-
-impl Counters {
-    pub(super) fn count(&self, event: &EventKind) {
-        for counter in Counter::of(event) {
-            self.increment(*counter);
-        }
-        if let EventKind::AcquireFailed { error, .. } = event {
-            self.failures[Reason::of(error) as usize].fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    pub(super) fn increment(&self, counter: Counter) {
-        self.values[counter as usize].fetch_add(1, Ordering::Relaxed);
-    }
-
-    fn get(&self, counter: Counter) -> u64 {
-        self.values[counter as usize].load(Ordering::Relaxed)
-    }
-
-    pub(super) fn snapshot(&self) -> Metrics {
-        let failures = |reason: Reason| self.failures[reason as usize].load(Ordering::Relaxed);
-        Metrics {
-            acquired: self.get(Counter::Acquired),
-            contended: self.get(Counter::Contended),
-            acquire_failures: AcquireFailures {
-                busy: failures(Reason::Busy),
-                timed_out: failures(Reason::TimedOut),
-                cancelled: failures(Reason::Cancelled),
-                unavailable: failures(Reason::Unavailable),
-                other: failures(Reason::Other),
-            },
-            renewals: self.get(Counter::Renewals),
-            renewal_failures: self.get(Counter::RenewalFailures),
-            lost: self.get(Counter::Lost),
-            releases_refused: self.get(Counter::ReleasesRefused),
-            release_errors: self.get(Counter::ReleaseErrors),
-            overrun_leases: self.get(Counter::OverrunLeases),
-            stale_writes_rejected: self.get(Counter::StaleWritesRejected),
-            events_dropped: self.get(Counter::EventsDropped),
-        }
-    }
-}
-
-#[cfg(feature = "metrics")]
-impl Counters {
-    /// In the order of [`Counter`].
-    const NAMES: [&str; 10] = [
-        "leasehold_acquired_total",
-        "leasehold_contended_total",
-        "leasehold_renewals_total",
-        "leasehold_renewal_failures_total",
-        "leasehold_lost_total",
-        "leasehold_releases_refused_total",
-        "leasehold_release_errors_total",
-        "leasehold_overrun_leases_total",
-        "leasehold_stale_writes_rejected_total",
-        "leasehold_events_dropped_total",
-    ];
-
-    const FAILURES: &str = "leasehold_acquire_failures_total";
-    /// In the order of [`Reason`].
-    const REASONS: [&str; 5] = ["busy", "timed_out", "cancelled", "unavailable", "other"];
-
-    /// Registers all counters at zero, so that alerts on their rates see the first increment.
-    pub(super) fn register() {
-        for name in Self::NAMES {
-            metrics::counter!(name).increment(0);
-        }
-        for reason in Self::REASONS {
-            metrics::counter!(Self::FAILURES, "reason" => reason).increment(0);
-        }
-    }
-
-    pub(super) fn export(&self, event: &EventKind) {
-        let add =
-            |counter: Counter, n| metrics::counter!(Self::NAMES[counter as usize]).increment(n);
-        for counter in Counter::of(event) {
-            add(*counter, 1);
-        }
-        let dropped = self.get(Counter::EventsDropped);
-        let exported = self.exported_drops.fetch_max(dropped, Ordering::Relaxed);
-        if dropped > exported {
-            add(Counter::EventsDropped, dropped - exported);
-        }
-        match event {
-            EventKind::Acquired { waited, .. } => {
-                metrics::histogram!("leasehold_wait_seconds").record(*waited)
-            }
-            EventKind::AcquireFailed { waited, error } => {
-                let reason = Self::REASONS[Reason::of(error) as usize];
-                metrics::counter!(Self::FAILURES, "reason" => reason).increment(1);
-                metrics::histogram!("leasehold_failed_wait_seconds", "reason" => reason)
-                    .record(*waited)
-            }
-            EventKind::Released { held } => {
-                metrics::histogram!("leasehold_hold_seconds").record(*held)
-            }
-            _ => {}
+impl AcquireFailures {
+    fn counter(&mut self, error: &Error) -> &mut u64 {
+        match error.kind() {
+            ErrorKind::WouldBlock => &mut self.busy,
+            ErrorKind::TimedOut | ErrorKind::Missed => &mut self.timed_out,
+            ErrorKind::Cancelled => &mut self.cancelled,
+            _ if error.is_retryable() => &mut self.unavailable,
+            _ => &mut self.other,
         }
     }
 }

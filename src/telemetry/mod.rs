@@ -5,23 +5,32 @@
 //! alerts.
 
 mod event;
+#[cfg(feature = "metrics")]
+mod export;
 mod metrics;
 mod reporter;
 
 use std::sync::Arc;
 
 use log::Level;
+use parking_lot::Mutex;
 
 pub use self::event::{Event, EventKind};
 pub use self::metrics::{AcquireFailures, Metrics};
-use self::metrics::{Counter, Counters};
 pub(crate) use self::reporter::{Reporter, isolate};
 use crate::error::{ErrorKind, Result};
 
 pub(crate) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
 
+#[derive(Default)]
+struct Counters {
+    metrics: Metrics,
+    /// The part of `events_dropped` that has yet to be exported.
+    new_drops: u64,
+}
+
 pub(crate) struct Telemetry {
-    counters: Arc<Counters>,
+    counters: Arc<Mutex<Counters>>,
     /// Has a thread of its own, so that a slow observer and a slow logger do not delay each other.
     observer: Option<(Observer, Reporter)>,
     /// Calls the logger and the metrics recorder for threads that must not block.
@@ -31,7 +40,7 @@ pub(crate) struct Telemetry {
 impl Telemetry {
     pub(crate) fn new(observer: Option<Observer>) -> Result<Self> {
         #[cfg(feature = "metrics")]
-        isolate(Counters::register);
+        isolate(export::register);
         let observer = observer.map(|observer| (observer, Reporter::new()));
         if let Some((_, reporter)) = &observer {
             reporter.start()?;
@@ -44,7 +53,7 @@ impl Telemetry {
     }
 
     pub(crate) fn metrics(&self) -> Metrics {
-        self.counters.snapshot()
+        self.counters.lock().metrics.clone()
     }
 
     /// Emits an event, calling the logger and the metrics recorder on the current thread.
@@ -74,7 +83,7 @@ impl Telemetry {
 
     /// Counts an event and queues it for the observer.
     pub(crate) fn record(&self, event: &Event) {
-        self.counters.count(&event.kind);
+        self.counters.lock().metrics.count(&event.kind);
         if let Some((observer, reporter)) = &self.observer {
             let (observer, event) = (observer.clone(), event.clone());
             self.defer(reporter, move || observer(&event));
@@ -83,7 +92,9 @@ impl Telemetry {
 
     fn defer(&self, reporter: &Reporter, call: impl FnOnce() + Send + 'static) {
         if !reporter.submit(call) {
-            self.counters.increment(Counter::EventsDropped);
+            let mut counters = self.counters.lock();
+            counters.metrics.events_dropped += 1;
+            counters.new_drops += 1;
         }
     }
 }
@@ -106,9 +117,12 @@ fn level(event: &Event) -> Option<Level> {
     (level <= log::max_level()).then_some(level)
 }
 
-fn report(event: &Event, _counters: &Counters) {
+fn report(event: &Event, _counters: &Mutex<Counters>) {
     #[cfg(feature = "metrics")]
-    isolate(|| _counters.export(&event.kind));
+    isolate(|| {
+        let new_drops = std::mem::take(&mut _counters.lock().new_drops);
+        export::export(&event.kind, new_drops);
+    });
     if let Some(level) = level(event) {
         let name = event.name();
         isolate(|| match event.fencing_token.map(|token| token.get()) {

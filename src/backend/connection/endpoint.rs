@@ -162,7 +162,7 @@ impl Endpoint {
     pub(super) fn explain(&self, failure: Failure, limit: Limit) -> Failure {
         let failure = failure.with_limit(limit);
         // Any reply proves that the URL has the right scheme.
-        if self.health.has_replied() || self.host().is_empty() {
+        if !self.health.latency().is_zero() || self.host().is_empty() {
             return failure;
         }
         failure.with_scheme_advice(self.has_tls())

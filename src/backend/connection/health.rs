@@ -59,10 +59,6 @@ impl Health {
         self.0.lock().refusal.clone()
     }
 
-    pub(super) fn has_replied(&self) -> bool {
-        self.0.lock().round_trips[0].is_some()
-    }
-
     /// Whether a release has timed out and the node has not replied since, however long ago.
     pub(crate) fn has_timed_out(&self) -> bool {
         self.0.lock().timed_out_at.is_some()
