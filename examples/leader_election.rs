@@ -13,7 +13,7 @@ use leasehold::{CancellationToken, Client, ErrorKind, LockOptions, Result, Wait}
 
 const TICK: Duration = Duration::from_millis(50);
 
-/// Runs one node until `stop` is canceled, typically by a signal handler.
+/// Runs one node until `stop` is cancelled, typically by a signal handler.
 fn run_node(client: &Client, address: &str, stop: &CancellationToken) -> Result<()> {
     let options = LockOptions::new().label(address);
     let election = client.mutex("leader").with_options(options);

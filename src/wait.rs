@@ -214,6 +214,7 @@ impl CancellationToken {
     /// if it has been cancelled.
     ///
     /// Use this instead of [`thread::sleep`](std::thread::sleep) in a loop that must stop promptly.
+    /// To wake up for a lost lock as well, select on [`cancelled`](Self::cancelled).
     ///
     /// # Examples
     ///
@@ -240,11 +241,15 @@ impl CancellationToken {
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
     /// # let stop = leasehold::CancellationToken::new();
     ///
-    /// // Remain the leader until shutdown, unless the lock is lost first.
+    /// # fn send_reminders() {}
+    /// // Work once a minute until shutdown, unless the lock is lost first.
     /// let leader = client.mutex("leader").lock()?;
-    /// select! {
-    ///     recv(stop.cancelled()) -> _ => {}
-    ///     recv(leader.lease().ended()) -> _ => leader.check()?,
+    /// loop {
+    ///     select! {
+    ///         recv(stop.cancelled()) -> _ => break,
+    ///         recv(leader.lease().ended()) -> _ => leader.check()?,
+    ///         default(std::time::Duration::from_secs(60)) => send_reminders(),
+    ///     }
     /// }
     /// # Ok::<(), leasehold::Error>(())
     /// ```

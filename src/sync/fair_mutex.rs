@@ -122,7 +122,7 @@ impl FairMutex {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
+    /// [`ErrorKind::Cancelled`] if the wait is cancelled. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
         let raw = self.raw.lock(MutexClaim, Queueing::Server, &wait.into())?;

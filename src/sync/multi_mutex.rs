@@ -141,7 +141,7 @@ impl MultiMutex {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
+    /// [`ErrorKind::Cancelled`] if the wait is cancelled. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MultiMutexGuard> {
         self.check_count()?;
@@ -217,7 +217,7 @@ impl MultiMutex {
     /// # Errors
     ///
     /// [`ErrorKind::TimedOut`] if the timeout expires, or [`ErrorKind::Cancelled`] if the wait is
-    /// canceled. Other errors are the same as for [`lock_any`](Self::lock_any).
+    /// cancelled. Other errors are the same as for [`lock_any`](Self::lock_any).
     pub fn lock_any_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
         self.check_count()?;
         lock_any(&self.locks, &wait.into()).map(MutexGuard::new)

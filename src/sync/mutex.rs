@@ -166,7 +166,8 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::TimedOut`] if the timeout expires. Other errors are the same as for
+    /// [`ErrorKind::TimedOut`] if the mutex is still held when the timeout expires, or
+    /// [`ErrorKind::Unavailable`] if Redis is still unreachable. Other errors are the same as for
     /// [`lock`](Self::lock).
     pub fn try_lock_for(&self, timeout: Duration) -> Result<MutexGuard> {
         self.lock_with(Wait::for_duration(timeout))
@@ -185,7 +186,8 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
+    /// [`ErrorKind::Cancelled`] if the wait is cancelled, and [`ErrorKind::WouldBlock`] if
+    /// [`Wait::immediate`] finds the mutex held. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
     ///
     /// # Examples
@@ -257,8 +259,8 @@ impl Mutex {
 /// Dropping the guard stops and joins the watchdog thread and then releases the lock, so it can
 /// block on I/O. Failures are logged. Call [`unlock`](Self::unlock) to handle them instead.
 ///
-/// The guard is not [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another
-/// thread.
+/// Unlike the guard in `std`, it borrows nothing, so you can store it in a struct. It is not
+/// [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another thread.
 ///
 /// A guard cannot be cloned, because only one owner can release the lock:
 ///

@@ -131,7 +131,7 @@ impl ReentrantMutex {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
+    /// [`ErrorKind::Cancelled`] if the wait is cancelled. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<ReentrantMutexGuard> {
         let raw = self

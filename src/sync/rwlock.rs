@@ -144,7 +144,7 @@ impl RwLock {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
+    /// [`ErrorKind::Cancelled`] if the wait is cancelled. Other errors are the same as for
     /// [`try_read_for`](Self::try_read_for).
     pub fn read_with(&self, wait: impl Into<Wait>) -> Result<RwLockReadGuard> {
         let raw = self
@@ -202,7 +202,7 @@ impl RwLock {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
+    /// [`ErrorKind::Cancelled`] if the wait is cancelled. Other errors are the same as for
     /// [`try_write_for`](Self::try_write_for).
     pub fn write_with(&self, wait: impl Into<Wait>) -> Result<RwLockWriteGuard> {
         let raw = self

@@ -153,7 +153,7 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Cancelled`] if the wait is canceled. Other errors are the same as for
+    /// [`ErrorKind::Cancelled`] if the wait is cancelled. Other errors are the same as for
     /// [`try_acquire_for`](Self::try_acquire_for).
     pub fn acquire_with(&self, wait: impl Into<Wait>) -> Result<SemaphorePermit> {
         self.acquire_many_with(1, wait)
@@ -184,7 +184,7 @@ impl Semaphore {
     /// # Errors
     ///
     /// [`ErrorKind::TimedOut`] if the timeout expires, or [`ErrorKind::Cancelled`] if the wait is
-    /// canceled. Other errors are the same as for [`acquire_many`](Self::acquire_many).
+    /// cancelled. Other errors are the same as for [`acquire_many`](Self::acquire_many).
     pub fn acquire_many_with(&self, n: u32, wait: impl Into<Wait>) -> Result<SemaphorePermit> {
         let claim = PermitsClaim::new(self.nonzero(n)?, self.nonzero(self.permits)?);
         let raw = self.raw.lock(claim, Queueing::Server, &wait.into())?;

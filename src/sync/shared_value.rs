@@ -147,6 +147,9 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// value serializes the same before and after. Once the write is confirmed, this returns `Ok`
     /// even if the release fails.
     ///
+    /// The value is written whatever `f` returns. If `f` can fail, use
+    /// [`update_if_ok`](Self::update_if_ok).
+    ///
     /// # Errors
     ///
     /// If [`Error::is_indeterminate`] returns `true`, the write may have taken effect. It is never

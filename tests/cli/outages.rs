@@ -1,4 +1,4 @@
-//! `leasehold once` during a server outage: the job is neither canceled nor repeated.
+//! `leasehold once` during a server outage: the job is neither cancelled nor repeated.
 
 use std::fs;
 
