@@ -448,7 +448,8 @@ impl ClientBuilder {
     /// - [`Unsupported`](crate::ErrorKind::Unsupported) if a URL requires TLS and the `tls` feature
     ///   is disabled.
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if a thread cannot be spawned, or a custom
-    ///   pool has no connection available.
+    ///   pool has no connection available. If the thread that fails is r2d2's, the panic hook runs
+    ///   first.
     pub fn build(self) -> Result<Client> {
         let max_ttl = self
             .is_quarantined()

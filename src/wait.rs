@@ -114,7 +114,7 @@ impl Wait {
     }
 
     /// Keeps retrying during an outage once the server has replied, and for `at_least` before that.
-    pub(crate) fn through_outages_after_contact(mut self, at_least: Duration) -> Self {
+    pub(crate) fn retrying_after_contact(mut self, at_least: Duration) -> Self {
         if self.outages == Outages::Limited {
             self.outages = Outages::UnlimitedAfterContact { at_least };
         }

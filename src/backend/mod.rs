@@ -14,24 +14,26 @@
 //!
 //! # Threads
 //!
-//! Acquires, releases and transactions run on the caller's thread, except on Redlock. A client
-//! starts with the first two threads below, and spawns the others when it first needs them.
+//! A request runs on the caller's thread, unless it is a renewal, a waiter's periodic poll, or goes
+//! to Redlock. A client starts with the first two threads below and that of its observer, and spawns
+//! the others when it first needs them.
 //!
 //! | Name | Number | Reason |
 //! |---|---|---|
 //! | `leasehold-pool` | 1 | r2d2 grows its pools on a thread. |
 //! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
-//! | `leasehold-batch` | 3 + 1 per node | Pipelines renewals (3) and the polls of waiters (1). |
+//! | `leasehold-batch` | 4 per node | Pipelines renewals (3) and the polls of waiters (1). |
 //! | `leasehold-vote` | Up to `pool_size` per Redlock node | Asks the nodes in parallel. |
-//! | `leasehold-listen` | 1 while there are waiters | Receives notifications. |
+//! | `leasehold-listen` | 1, until 20 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
-//! | `leasehold-dial` | 1 per attempt to connect | DNS and credentials providers have no timeout. |
+//! | `leasehold-dial` | 1 per DNS lookup or call to a credentials provider | These have no timeout. |
 //! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |
 //!
 //! # Connections
 //!
-//! Connections are opened on first use. Each kind is separate so that it never waits for another.
+//! Connections are opened on first use. Each kind is separate so that it does not wait for another,
+//! although the first three share their sockets while a node refuses new ones.
 //!
 //! | Kind | Maximum | Carries |
 //! |---|---|---|
@@ -286,7 +288,11 @@ impl Backend {
 
     /// Records that a renewal has held up a release for a full I/O timeout.
     pub(crate) fn record_timeout(&self, keys: &Keys) {
-        for node in self.topology.cached_nodes(keys) {
+        let nodes = match &self.topology {
+            Topology::Redlock(redlock) => redlock.nodes(),
+            other => Vec::from_iter(other.cached_primary(keys)),
+        };
+        for node in nodes {
             node.endpoint.health.record_timeout();
         }
     }

@@ -17,10 +17,9 @@
 //!
 //! - It is *finished* by its guard, with a release or a downgrade.
 //! - It is *lost* when its deadline passes, the server denies having it, a transaction under it is
-//!   indeterminate, or its holder abandons it. Whichever thread notices first records the reason
-//!   and signals `ended`.
+//!   indeterminate, or its holder abandons it. Whichever thread notices first records the reason.
 //!
-//! Both are final, so a late reply never revives a lease.
+//! Both signal `ended` and are final, so a late reply never revives a lease.
 //!
 //! # Releasing
 //!

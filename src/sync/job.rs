@@ -282,7 +282,7 @@ impl Job {
             None => Duration::ZERO,
         };
         // An outage also stops the current run, so its standby must still be there afterward.
-        let mut wait = wait.into().through_outages_after_contact(first_contact);
+        let mut wait = wait.into().retrying_after_contact(first_contact);
         // The wall clock is read first, so that the wait cannot end before the next occurrence.
         let until_next = occurrence.map(|occurrence| occurrence.until_next());
         wait.obsolete_at = until_next.map(|left| Instant::now() + left);

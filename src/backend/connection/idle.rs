@@ -44,14 +44,12 @@ impl<T> IdleSockets<T> {
 
     /// Returns `socket` to the slot of the connection that opened it, if possible.
     pub(super) fn park(&self, socket: T, home: Option<Arc<Slot<T>>>) {
-        match home {
+        let homeless = match home {
             // A busy connection would take its socket back before a waiting thread could run.
-            Some(slot) if !self.search.is_locked() => {
-                // If the connection has opened another socket meanwhile, this one is not needed.
-                slot.lock().get_or_insert(socket);
-            }
-            _ => self.retire(socket),
-        }
+            Some(slot) if !self.search.is_locked() => slot.lock().replace(socket),
+            _ => Some(socket),
+        };
+        self.retired.lock().extend(homeless);
     }
 
     /// Tells a waiting thread that a socket may have been parked or closed.

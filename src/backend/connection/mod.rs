@@ -3,6 +3,7 @@
 //! An [`Endpoint`] is a node's address and credentials. It opens a `socket`, in plaintext or with
 //! `tls`, and tracks the node's `health`. A [`ManagedConnection`] is what the r2d2 pools hold: it
 //! asks its endpoint for a socket on first use, and again whenever that is broken or too old.
+//! If that fails, it can borrow the `idle` socket of another connection.
 
 mod credentials;
 mod endpoint;

@@ -19,7 +19,7 @@ use crate::timing::RECOVERY_DELAY;
 
 pub(super) struct Fallback {
     reporter: Reporter,
-    /// When the latest attempt to connect during a refusal has ended, or will time out.
+    /// When the latest attempt to connect during a refusal times out.
     dialing_until: Mutex<Option<Instant>>,
     /// The start of the last refusal that was logged.
     logged: Mutex<Option<Instant>>,

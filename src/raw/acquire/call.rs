@@ -27,7 +27,7 @@ impl Call {
     /// Starts a call, deriving its deadline from `wait`, the client's settings and the lease.
     pub(super) fn start(wait: &Wait, settings: &Settings, lease: LeasePolicy) -> Self {
         let now = Instant::now();
-        let mut deadline = Deadline::unlimited(now, lease.max_outage());
+        let mut deadline = Deadline::without_timeout(now, lease.max_outage());
         if let Until::Now = wait.until {
             deadline.is_immediate = true;
         } else {

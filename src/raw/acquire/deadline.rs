@@ -20,7 +20,7 @@ pub(super) struct Deadline {
 
 impl Deadline {
     /// Returns a deadline that only an outage of `max_outage` ends.
-    pub(super) fn unlimited(started_at: Instant, max_outage: Duration) -> Self {
+    pub(super) fn without_timeout(started_at: Instant, max_outage: Duration) -> Self {
         Self {
             started_at,
             is_immediate: false,

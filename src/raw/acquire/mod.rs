@@ -12,15 +12,16 @@
 //!    claim is `Done` and needs no lock.
 //! 3. The grant becomes a guard. If that is still alive a moment later, a watchdog is spawned.
 //!
-//! `multi` and `any` repeat these steps for a set of mutexes.
+//! `multi` and `any` repeat these steps for a set of mutexes. `condition` waits for a shared value
+//! to change, without any lock.
 
 mod any;
 mod call;
+#[cfg(feature = "serde")]
+mod condition;
 mod deadline;
 mod lock;
 mod multi;
-#[cfg(feature = "serde")]
-mod poll;
 mod turn;
 mod wait_state;
 mod waiter;

@@ -168,7 +168,7 @@ mod tests {
         let mut state = WaitState::new(Deadline {
             is_immediate: is_try,
             at: until,
-            ..Deadline::unlimited(start, 5000 * MS)
+            ..Deadline::without_timeout(start, 5000 * MS)
         });
         for (at, setback, expected) in steps {
             let action = state.on(*setback, start + *at * MS);
@@ -246,7 +246,7 @@ mod tests {
         let start = Instant::now();
         let deadline = Deadline {
             max_outage: None,
-            ..Deadline::unlimited(start, 5000 * MS)
+            ..Deadline::without_timeout(start, 5000 * MS)
         };
         for (first, last) in [
             (Rejected, GiveUp(Reason::Unavailable)),

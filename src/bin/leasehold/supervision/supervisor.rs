@@ -208,8 +208,11 @@ impl Supervisor<'_> {
             OnLost::Kill => (Duration::ZERO, "sending SIGKILL to the command"),
             OnLost::Ignore => (Duration::ZERO, "the command continues without the lock"),
         };
-        let (message, patience) = match self.lease().check() {
-            Err(loss) => (describe(&loss), grace.saturating_add(KILL_TIMEOUT)),
+        let (message, timeout) = match self.lease().check() {
+            Err(loss) => (
+                describe(&loss),
+                grace.saturating_add(KILL_TIMEOUT + CHECK_INTERVAL),
+            ),
             // The command must be gone before another client can acquire the lock, even if the
             // reaper fails.
             Ok(()) => {
@@ -220,7 +223,7 @@ impl Supervisor<'_> {
         if self.is_stopping() {
             let kill_at = now.saturating_add(grace);
             self.reaper.order(Order::Stop { kill_at });
-            self.deadline = Some(now.saturating_add(patience));
+            self.deadline = Some(now.saturating_add(timeout));
         }
         let others = self.warning_about_children();
         report_in_background(format!("{message}; {action}{others}"));

@@ -57,7 +57,8 @@ impl Simulation<'_> {
         match client.state {
             State::Crashed { until } if now < until => {}
             State::Idle | State::Crashed { .. } => {
-                let wait = WaitState::new(Deadline::unlimited(instant, Duration::from_secs(60)));
+                let wait =
+                    WaitState::new(Deadline::without_timeout(instant, Duration::from_secs(60)));
                 client.state = State::Waiting { wait, poll_at: now };
                 client.permits = [1, self.limit][usize::from(choice % 2)];
                 self.assign_owner(id);
