@@ -137,7 +137,7 @@ fn killed_reaper_leaves_no_descendants(#[from(scripts)] cli: Cli) {
 #[rstest]
 #[case::expiring("--lease 9", |_: &Cli| ())]
 #[case::revoked("--ttl 6 --kill-after 0.2", |cli: &Cli| assert!(cli.mutex().force_unlock().unwrap()))]
-fn stopped_reaper_is_killed_with_all_descendants(
+fn stopped_reaper_does_not_spare_any_descendant(
     #[from(scripts)] cli: Cli,
     #[case] flags: &str,
     #[case] lose: fn(&Cli),
@@ -150,6 +150,18 @@ fn stopped_reaper_is_killed_with_all_descendants(
     run.finish().code(75);
     assert!(!is_alive(&reaper));
     assert!(!pids(&cli).iter().any(|pid| is_alive(pid)));
+}
+
+#[rstest]
+fn signal_reaches_the_command_although_the_reaper_is_stopped(cli: Cli) {
+    let mut run = cli.spawn("run job -c 'trap \"exit 7\" TERM; echo $PPID up; sleep 600 & wait'");
+    let reaper = run.stdout.expect("up");
+    let kill = format!(
+        "kill -STOP {reaper}; kill $(cut -d ' ' -f 4 /proc/{}/stat)",
+        reaper.trim()
+    );
+    cli.sh(&kill).finish().success();
+    run.finish().code(7);
 }
 
 #[rstest]

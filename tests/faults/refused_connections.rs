@@ -104,6 +104,21 @@ fn every_operation_falls_back() -> TestResult {
 }
 
 #[test]
+fn acquire_with_a_short_timeout_does_not_close_the_last_connection() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.client_with_ttl(secs(6));
+    let guard = client.mutex("job").lock()?;
+    redis.proxy.refuse(true);
+    wait_for_renewals(&client, 1);
+    // This is far more than the acquire's timeout, and far less than a meaningful one.
+    let slow = redis.proxy.once(is_acquire, DelayReply(ms(50)));
+    drop(client.mutex("other").try_lock_for(ms(1)));
+    assert_eq!(slow.hits(), 1);
+    wait_for_renewals(&client, 1);
+    Ok(guard.unlock()?)
+}
+
+#[test]
 fn slowly_failing_credentials_provider_costs_no_lock() -> TestResult {
     let redis = ProxiedServer::start();
     let is_down = Arc::new(AtomicBool::new(false));

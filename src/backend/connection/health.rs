@@ -20,10 +20,11 @@ struct State {
 }
 
 /// Lasts from a failed attempt to connect until a new connection serves a request.
-#[derive(Clone, Debug)]
-pub(crate) struct Refusal {
-    pub(crate) since: Instant,
-    pub(crate) error: Error,
+#[derive(Debug)]
+struct Refusal {
+    /// The first failure, until it has been logged.
+    error: Option<Error>,
+    redial_at: Instant,
 }
 
 impl Health {
@@ -46,8 +47,8 @@ impl Health {
 
     pub(super) fn record_refusal(&self, error: &Error) {
         self.0.lock().refusal.get_or_insert_with(|| Refusal {
-            since: Instant::now(),
-            error: error.clone(),
+            error: Some(error.clone()),
+            redial_at: Instant::now() + RECOVERY_DELAY,
         });
     }
 
@@ -55,8 +56,25 @@ impl Health {
         self.0.lock().refusal = None;
     }
 
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.0.lock().refusal.clone()
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.0.lock().refusal.is_some()
+    }
+
+    /// Returns the cause of a refusal, but only once.
+    pub(crate) fn take_refusal_error(&self) -> Option<Error> {
+        self.0.lock().refusal.as_mut()?.error.take()
+    }
+
+    /// Returns whether the caller should try to connect, which may take up to `timeout`. During a
+    /// refusal only one request does at a time, so that a slow failure does not delay the others.
+    pub(crate) fn claim_dial(&self, now: Instant, timeout: Duration) -> bool {
+        if let Some(refusal) = &mut self.0.lock().refusal {
+            if now < refusal.redial_at {
+                return false;
+            }
+            refusal.redial_at = now + timeout + RECOVERY_DELAY;
+        }
+        true
     }
 
     /// Whether a release has timed out and the node has not replied since, however long ago.
@@ -79,6 +97,24 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_request_redials_at_a_time_during_a_refusal() {
+        let (health, start) = (Health::default(), Instant::now());
+        let timeout = Duration::from_secs(5);
+        let claims = |now| [(); 2].map(|()| health.claim_dial(now, timeout));
+        assert_eq!(claims(start), [true, true]);
+
+        health.record_refusal(&Error::unavailable("refused"));
+        assert_eq!(claims(start), [false, false]);
+        let due = Instant::now() + RECOVERY_DELAY;
+        assert_eq!(claims(due), [true, false]);
+        assert_eq!(claims(due + timeout), [false, false]);
+        assert_eq!(claims(due + timeout + RECOVERY_DELAY), [true, false]);
+
+        health.clear_refusal();
+        assert_eq!(claims(start), [true, true]);
+    }
 
     #[test]
     fn timeout_expires_and_any_reply_clears_it() {

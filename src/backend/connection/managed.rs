@@ -386,10 +386,15 @@ impl ManagedConnection {
                 ..Failure::not_applied(error.on_node(&address))
             });
         };
+        let mut timeout = budget.io_timeout();
+        // A timeout closes the socket, which cannot be replaced during a refusal.
+        if open.working.is_some() && self.manager.endpoint.health.is_refusing() {
+            timeout = timeout.max(MIN_MEANINGFUL_TIMEOUT);
+        }
         open.sent_at = Some(Instant::now());
         let socket = &mut open.socket;
         socket
-            .set_timeout(budget.io_timeout())
+            .set_timeout(timeout)
             .and_then(|()| socket.send(request))
             .map_err(|error| self.handle_error(error))
     }

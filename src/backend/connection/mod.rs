@@ -18,7 +18,6 @@ pub use credentials::Credentials;
 pub(crate) use credentials::CredentialsProvider;
 pub(crate) use endpoint::Endpoint;
 pub(super) use endpoint::{join_addresses, parse_voters};
-pub(super) use health::Refusal;
 pub use managed::{ConnectionManager, ManagedConnection};
 pub(crate) use tls::Tls;
 pub(super) use url::invalid_url;

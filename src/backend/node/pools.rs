@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use r2d2::{Builder, Pool, PooledConnection};
 
-use super::fallback::Fallback;
+use super::fallback;
 use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::config::NodeConfig;
 use crate::backend::connection::{ConnectionManager, Endpoint, ManagedConnection};
 use crate::backend::failure::{Cause, Failure, Limit};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::Route;
+use crate::telemetry::Reporter;
 
 pub(super) const WATCHDOG_POOL_SIZE: u32 = 3;
 
@@ -23,7 +24,7 @@ pub(super) struct Pools {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) timeouts: Timeouts,
     manager: ConnectionManager,
-    fallback: Fallback,
+    reporter: Reporter,
     min_replicas: u32,
     main: Pool<ConnectionManager>,
     watchdog: Pool<ConnectionManager>,
@@ -40,7 +41,7 @@ impl Pools {
         Self {
             endpoint: manager.endpoint.clone(),
             timeouts: config.timeouts,
-            fallback: Fallback::new(config.reporter.clone()),
+            reporter: config.reporter.clone(),
             min_replicas: config.min_replicas,
             main,
             watchdog: new_pool(manager.clone(), WATCHDOG_POOL_SIZE, config),
@@ -51,7 +52,7 @@ impl Pools {
 
     /// Whether no connection is open, and the last attempt to open one failed.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.endpoint.health.refusal().is_some() && !self.manager.has_working_connection()
+        self.endpoint.health.is_refusing() && !self.manager.has_working_connection()
     }
 
     /// Checks out a connection, which may not be open yet.
@@ -77,7 +78,7 @@ impl Pools {
 
     /// Opens `connection` if necessary.
     pub(super) fn connect(&self, connection: &mut Pooled, budget: Budget) -> Result<(), Failure> {
-        self.fallback.connect(connection, budget)
+        fallback::connect(connection, budget, &self.reporter)
     }
 
     /// Waits until `min_replicas` replicas have acknowledged the writes made on `connection`.

@@ -103,7 +103,12 @@ impl Reaper {
     /// Returns whether the order was sent. A message this short is sent whole or not at all, and
     /// only a reaper that has been stopped for hundreds of renewals has a full socket.
     pub(super) fn order(&self, order: Order) -> bool {
-        send(&self.socket, &order).is_ok()
+        let is_sent = send(&self.socket, &order).is_ok();
+        if !matches!(order, Order::Extend { .. }) {
+            // A stopped reaper could not obey.
+            let _ = rustix::process::kill_process(Pid::from_child(&self.child), Signal::CONT);
+        }
+        is_sent
     }
 
     pub(super) fn record_spawn(&mut self, pid: i32, is_subreaper: bool) {
