@@ -448,8 +448,7 @@ impl ClientBuilder {
     /// - [`Unsupported`](crate::ErrorKind::Unsupported) if a URL requires TLS and the `tls` feature
     ///   is disabled.
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if a thread cannot be spawned, or a custom
-    ///   pool has no connection available. If the thread that fails is r2d2's, the panic hook runs
-    ///   first.
+    ///   pool has no connection available.
     pub fn build(self) -> Result<Client> {
         let max_ttl = self
             .is_quarantined()
@@ -464,8 +463,6 @@ impl ClientBuilder {
         };
         self.validate()?;
         defaults.validate(max_ttl)?;
-        // This comes first, because it reports a shortage of threads better than r2d2 does.
-        let starter = Starter::spawn()?;
         let telemetry = Telemetry::new(self.observer.clone())?;
         let config = NodeConfig {
             timeouts: Timeouts {
@@ -489,7 +486,7 @@ impl ClientBuilder {
             local_handoff: self.local_handoff.unwrap_or(DEFAULT_LOCAL_HANDOFF),
         };
         Ok(Client {
-            inner: ClientHandle::new(backend, settings, starter, telemetry),
+            inner: ClientHandle::new(backend, settings, Starter::spawn()?, telemetry),
         })
     }
 

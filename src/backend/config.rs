@@ -1,9 +1,9 @@
 //! The settings that all nodes of a client share.
 
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, thread};
 
 use scheduled_thread_pool::ScheduledThreadPool;
 
@@ -56,8 +56,11 @@ impl AddressMapping {
 pub(crate) struct Scheduler(pub(super) Arc<ScheduledThreadPool>);
 
 impl Scheduler {
-    /// `ScheduledThreadPool` panics if it cannot spawn its thread, which becomes an error here.
     pub(crate) fn spawn() -> Result<Self> {
+        // `ScheduledThreadPool` has no fallible constructor, and even a caught panic is printed. A
+        // trial spawn avoids that unless another thread takes the last free slot in between.
+        let trial = thread::Builder::new().spawn(|| ());
+        let _ = trial.map_err(Error::spawn_failed)?.join();
         let builder = ScheduledThreadPool::builder()
             .num_threads(1)
             .thread_name_pattern("leasehold-pool");
