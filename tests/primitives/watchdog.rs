@@ -13,11 +13,19 @@ fn watchdogs() -> usize {
     live_threads(process::id(), "leasehold-watch").len()
 }
 
-/// Counts the watchdogs whenever a release reaches the proxy.
-fn watchdogs_at_release(server: &ProxiedServer) -> Receiver<usize> {
-    let (sender, counts) = unbounded();
-    server.watch(move |request| is_release(request) && sender.send(watchdogs()).is_ok());
-    counts
+/// Waits for one watchdog, and reports whether it is alive whenever a release reaches the proxy.
+fn watchdog_at_release(server: &ProxiedServer) -> Receiver<bool> {
+    // A thread that the watchdog has just spawned has its name until it first runs.
+    let ids = || live_threads(process::id(), "leasehold-watch");
+    let mut watchdog = ids();
+    eventually("there is one watchdog", || {
+        watchdog = ids();
+        watchdog.len() == 1
+    });
+    let (sender, is_alive) = unbounded();
+    let report = move || sender.send(watchdog.is_subset(&ids())).is_ok();
+    server.watch(move |request| is_release(request) && report());
+    is_alive
 }
 
 /// Returns a guard whose watchdog is waiting for a reply that takes `delay`.
@@ -27,8 +35,6 @@ fn lock_and_stall_renewal(server: &ProxiedServer, client: &Client, delay: Durati
     server.suspend_during(runs_on("acquire", "job"), client, HOUR / 2);
     let guard = client.mutex("job").with_ttl(HOUR).lock().unwrap();
     assert!(renewal.wait_hit(TIMEOUT));
-    // A thread that the watchdog has just spawned has its name until it first runs.
-    eventually("there is one watchdog", || watchdogs() == 1);
     guard
 }
 
@@ -37,9 +43,10 @@ fn exits_before_the_release_is_sent() {
     isolated(|| {
         let server = ProxiedServer::start();
         let client = client_with_long_timeouts(server.builder());
-        let counts = watchdogs_at_release(&server);
-        drop(lock_and_stall_renewal(&server, &client, secs(1)));
-        assert_eq!(counts.try_recv(), Ok(0));
+        let guard = lock_and_stall_renewal(&server, &client, secs(1));
+        let is_alive = watchdog_at_release(&server);
+        drop(guard);
+        assert_eq!(is_alive.try_recv(), Ok(false));
         assert!(!server.exists("job"));
     });
 }
@@ -51,15 +58,15 @@ fn background_release_waits_for_a_stuck_watchdog() {
         let builder = server.builder_as("default", "any").io_timeout(secs(1));
         let client = builder.connect_timeout(secs(5)).build().unwrap();
         client.ping().unwrap();
-        let counts = watchdogs_at_release(&server);
         // Connecting for the first renewal outlasts the I/O timeout, which bounds the join.
         let connecting = server.proxy.once(named("AUTH"), Action::DropReply);
         server.suspend_during(runs_on("acquire", "job"), &client, HOUR / 2);
         let guard = client.mutex("job").with_ttl(HOUR).lock().unwrap();
         assert!(connecting.wait_hit(TIMEOUT));
+        let is_alive = watchdog_at_release(&server);
         assert!(guard.unlock().unwrap_err().is_indeterminate());
         assert!(client.flush(TIMEOUT));
-        assert_eq!(counts.try_recv(), Ok(0));
+        assert_eq!(is_alive.try_recv(), Ok(false));
         assert!(!server.exists("job"));
     });
 }
