@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 use std::thread;
+use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use crossbeam_channel::{Receiver, Select, Sender, bounded, unbounded};
 use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
@@ -85,4 +86,16 @@ impl<T> Inbox<T> {
         }
         is_idle
     }
+}
+
+/// Unlike `Receiver::recv`, parks without spinning first. The next message is a network round
+/// trip away, and spinning takes CPU time from the threads that are working on it.
+pub(crate) fn recv_parked<T>(receiver: &Receiver<T>, deadline: Option<Instant>) -> Option<T> {
+    let mut select = Select::new();
+    select.recv(receiver);
+    let ready = match deadline {
+        Some(deadline) => select.select_deadline(deadline).ok()?,
+        None => select.select(),
+    };
+    ready.recv(receiver).ok()
 }

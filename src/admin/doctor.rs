@@ -1,5 +1,6 @@
 //! Detects server settings that can break locks.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant, SystemTime};
 
 use redis::InfoDict;
@@ -61,13 +62,17 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
     }
 
     let mut findings = Vec::new();
+    let mut run_ids = HashSet::new();
     for (node, ping) in nodes.iter().zip(pings) {
         let mut checks = NodeChecks {
             backend,
             node,
             findings: Vec::new(),
         };
-        if let Err(error) = ping.map_err(Error::from).and_then(|_| checks.run()) {
+        if let Err(error) = ping
+            .map_err(Error::from)
+            .and_then(|_| checks.run(&mut run_ids))
+        {
             checks.report(
                 Severity::Unsafe,
                 &format!("cannot be examined: {error}"),
@@ -117,12 +122,13 @@ struct NodeChecks<'a> {
 }
 
 impl NodeChecks<'_> {
-    fn run(&mut self) -> Result<()> {
+    fn run(&mut self, run_ids: &mut HashSet<String>) -> Result<()> {
         self.check_latency()?;
         self.check_clock()?;
         self.check_vote();
         match query(self.backend, self.node, &["INFO"]) {
             Ok(info) => {
+                self.check_identity(&info, run_ids);
                 self.check_version(&info);
                 self.check_memory(&info);
                 self.check_persistence(&info);
@@ -186,6 +192,17 @@ impl NodeChecks<'_> {
                 Severity::Advisory,
                 &format!("cannot vote: {}", failure.error.message()),
                 "do not restart another node until this one votes again",
+            );
+        }
+    }
+
+    /// `run_ids` identifies the servers that have been examined so far.
+    fn check_identity(&mut self, info: &InfoDict, run_ids: &mut HashSet<String>) {
+        if info.get("run_id").is_some_and(|id| !run_ids.insert(id)) {
+            self.report(
+                Severity::Unsafe,
+                "is the same server as another node (equal run_id), so it votes more than once",
+                "list each server once",
             );
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::budget::{Budget, Timeouts};
 use super::config::NodeConfig;
 use super::failure::Failure;
-use crate::protocol::{Keys, Owner, Release, Rollback};
+use crate::protocol::{Cleanup, Keys};
 use crate::timing::{MAX_IDLE, RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
 use crate::worker::{Inbox, Worker};
 
@@ -17,25 +17,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 /// Further cleanups are dropped, and their leases expire.
 const MAX_PENDING: usize = 16_384;
-
-/// A command that frees a lock.
-#[derive(Clone, Debug)]
-pub(crate) enum Cleanup {
-    Release(Release),
-    Rollback(Rollback),
-}
-
-impl Cleanup {
-    pub(super) fn keys(&self) -> &Keys {
-        let (Self::Release(Release { keys, .. }) | Self::Rollback(Rollback { keys, .. })) = self;
-        keys
-    }
-
-    pub(super) fn owner(&self) -> Owner {
-        let (Self::Release(Release { owner, .. }) | Self::Rollback(Rollback { owner, .. })) = self;
-        *owner
-    }
-}
 
 /// Where a worker sends its commands: a whole backend, or one Redlock node.
 pub(crate) trait CleanupTarget: Send + Sync + 'static {

@@ -30,6 +30,8 @@ pub(crate) enum Cause {
     Ask(String),
     /// The slot is being migrated, and the command's keys are not all on one node.
     Migrating,
+    /// The node has restarted, and grants nothing until a known time.
+    Quarantined,
     Other,
 }
 
@@ -340,7 +342,10 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
                  `leasehold end-quarantine`"
             );
             let hint = "never end the quarantine after a restart: a lost lease may have a holder";
-            Failure::not_applied(Error::unavailable(message).with_hint(hint))
+            rejected(
+                Cause::Quarantined,
+                Error::unavailable(message).with_hint(hint),
+            )
         }
         _ if mentions(&UNAUTHENTICATED) => {
             let message = format!("{address} requires a password, but none was given (NOAUTH)");

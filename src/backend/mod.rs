@@ -24,8 +24,9 @@
 //! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
 //! | `leasehold-batch` | 4 per node | Pipelines renewals (3) and the polls of waiters (1). |
-//! | `leasehold-vote` | Up to `pool_size` per Redlock node | Asks the nodes in parallel. |
-//! | `leasehold-listen` | 1, until 20 s after the last waiter | Receives notifications. |
+//! | `leasehold-batch` | Up to `pool_size` per Redlock node | Asks the nodes in parallel, in place of the thread for polls. |
+//! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
+//! | `leasehold-listen` | 1, or 1 per Redlock node, until 20 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
 //! | `leasehold-dial` | 1 per DNS lookup or call to a credentials provider | These have no timeout. |
 //! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |
@@ -41,7 +42,7 @@
 //! | Watchdog pool | 3 per node | Batches of renewals |
 //! | Poll pool | 1 per node | Batches of polls |
 //! | Blocking pool | 2 per node | Claims that wait on the server, behind a `BLPOP` |
-//! | Subscription | 1 | Notifications |
+//! | Subscription | 1, or 1 per Redlock node | Notifications |
 
 mod background;
 mod budget;
@@ -54,22 +55,30 @@ mod topology;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use background::{BackgroundWorker, Cleanup};
+pub(crate) use background::BackgroundWorker;
 pub(crate) use budget::{Budget, Timeouts};
 pub(crate) use config::{AddressMapping, NodeConfig, Scheduler};
 pub use connection::{ConnectionManager, Credentials, ManagedConnection};
 pub(crate) use connection::{CredentialsProvider, Endpoint, Tls};
 pub(crate) use failure::{Cause, Failure};
-pub(crate) use node::{BlockingConnection, Commit, Node, Notifications, Subscription, Wakeup};
+pub(crate) use node::{Commit, Node, Notifications, Subscription, Wakeup};
 pub use topology::TopologyKind;
-pub(crate) use topology::{Cluster, Redlock, Sentinel, Ticket, Topology};
+pub(crate) use topology::{Cluster, Election, Redlock, Sentinel, Topology};
 
 use self::background::{CleanupTarget, Progress};
+use self::node::BlockingConnection;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, Claim, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck,
-    Renew, Snapshot, Transaction,
+    Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership,
+    PrimaryCheck, Renew, Snapshot, Transaction,
 };
+
+/// Permission to send one blocked claim.
+pub(crate) enum Blocker {
+    Primary(Box<BlockingConnection>),
+    /// Each Redlock node connects on a thread of its own.
+    Voters,
+}
 
 /// The servers of one client.
 pub(crate) struct Backend {
@@ -83,16 +92,24 @@ pub(crate) struct Backend {
 impl Backend {
     pub(crate) fn new(topology: Topology, config: NodeConfig) -> Self {
         let (description, pubsub) = match &topology {
-            Topology::Standalone(node) => (node.address(), &node.endpoint),
-            Topology::Sentinel(sentinel) => {
-                (sentinel.description.clone(), &sentinel.primary.endpoint)
-            }
-            Topology::Cluster(cluster) => (cluster.description.clone(), &cluster.pubsub_endpoint),
+            Topology::Standalone(node) => (node.address(), vec![node.endpoint.clone()]),
+            Topology::Sentinel(sentinel) => (
+                sentinel.description.clone(),
+                vec![sentinel.primary.endpoint.clone()],
+            ),
+            Topology::Cluster(cluster) => (
+                cluster.description.clone(),
+                vec![cluster.pubsub_endpoint.clone()],
+            ),
             Topology::Redlock(redlock) => {
-                (redlock.description.clone(), &redlock.queue_node().endpoint)
+                let endpoints = redlock
+                    .nodes()
+                    .into_iter()
+                    .map(|node| node.endpoint.clone());
+                (redlock.description.clone(), endpoints.collect())
             }
         };
-        let subscription = Subscription::new(pubsub.clone(), config.timeouts);
+        let subscription = Subscription::new(pubsub, config.timeouts);
         Self {
             topology,
             config,
@@ -134,14 +151,30 @@ impl Backend {
         }
     }
 
+    /// Returns the state that Redlock keeps between the attempts of one call.
+    pub(crate) fn election(&self, waits: bool) -> Option<Election> {
+        self.is_redlock().then(|| Election::new(waits))
+    }
+
+    /// Makes one attempt. With a `blocker`, the server first waits for the lock to be released.
     pub(crate) fn acquire<C: Claim>(
         &self,
         acquire: &Acquire<C>,
-        ticket: &mut Ticket,
+        election: Option<&mut Election>,
+        notifications: Option<&Notifications>,
+        blocker: Option<Blocker>,
         budget: Budget,
     ) -> Result<AcquireReply<C::Reply>, Failure> {
-        if let Topology::Redlock(redlock) = &self.topology {
-            return redlock.acquire(acquire, ticket, budget);
+        if let (Topology::Redlock(redlock), Some(election)) = (&self.topology, election) {
+            return redlock.acquire(acquire, election, notifications, blocker.is_some(), budget);
+        }
+        if let (Some(Blocker::Primary(connection)), Some(wake_key)) = (blocker, &acquire.keys.wake)
+        {
+            match connection.claim(acquire, wake_key, budget) {
+                // The ordinary path deals with a missing script or a redirect.
+                Err(failure) if failure.delivery == Delivery::NotApplied => {}
+                result => return result,
+            }
         }
         let reply = self.execute(acquire, budget)?;
         // `WAIT` would block the connection that polls share, so a renewal replicates the grant.
@@ -161,40 +194,26 @@ impl Backend {
 
     /// Whether a waiter for `keys` should send its claim in advance. See `node/blocking.rs`.
     pub(crate) fn favors_blocking(&self, keys: &Keys) -> bool {
-        keys.wake.is_some()
-            && self.topology.cached_primary(keys).is_some_and(|node| {
-                let latency = node.endpoint.health.latency();
-                node.blocking.is_worthwhile(latency, Instant::now())
-            })
-    }
-
-    /// Returns a connection for a blocked claim, if one is available.
-    pub(crate) fn connect_for_blocking(
-        &self,
-        keys: &Keys,
-        budget: Budget,
-    ) -> Option<BlockingConnection> {
-        if let Topology::Sentinel(sentinel) = &self.topology {
-            sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?;
+        match &self.topology {
+            _ if keys.wake.is_none() => false,
+            Topology::Redlock(redlock) => redlock.favors_blocking(),
+            other => other
+                .cached_primary(keys)
+                .is_some_and(|node| node.favors_blocking()),
         }
-        self.topology.cached_primary(keys)?.blocking.open(budget)
     }
 
-    /// Like [`acquire`](Self::acquire), but the server first waits for the lock to be released.
-    pub(crate) fn acquire_blocking<C: Claim>(
-        &self,
-        connection: BlockingConnection,
-        acquire: &Acquire<C>,
-        ticket: &mut Ticket,
-        budget: Budget,
-    ) -> Result<AcquireReply<C::Reply>, Failure> {
-        match connection.claim(acquire, budget) {
-            // The ordinary path deals with a missing script or a redirect.
-            Err(failure) if failure.delivery == Delivery::NotApplied => {
-                self.acquire(acquire, ticket, budget)
+    /// Returns `None` if no connection is available for a blocked claim.
+    pub(crate) fn connect_for_blocking(&self, keys: &Keys, budget: Budget) -> Option<Blocker> {
+        match &self.topology {
+            Topology::Redlock(_) => return Some(Blocker::Voters),
+            Topology::Sentinel(sentinel) => {
+                sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?
             }
-            result => result,
+            Topology::Standalone(_) | Topology::Cluster(_) => {}
         }
+        let connection = self.topology.cached_primary(keys)?.blocking.try_get()?;
+        Some(Blocker::Primary(connection.open(budget)?.into()))
     }
 
     pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {

@@ -10,10 +10,9 @@ use super::command::{Command, Route, millis};
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Identity, Mode, Owner};
-use super::reply::{AcquireReply, Busy, Ownership};
+use super::reply::{AcquireReply, Busy};
 use super::script::Invocation;
 use crate::error::Result;
-use crate::fencing::FencingToken;
 
 /// The key of `lib/quarantine.lua`. It is not a valid lock name.
 pub(super) const QUARANTINE_KEY: &str = "leasehold:lh:boot";
@@ -52,16 +51,18 @@ pub(crate) struct Acquire<C> {
     pub(crate) claim: C,
 }
 
-impl<C: Clone> Acquire<C> {
-    pub(crate) fn without_queueing(&self) -> Self {
-        Self {
-            channel: None,
-            ..self.clone()
-        }
-    }
-
+impl<C> Acquire<C> {
     /// Calls `script` with the arguments that all claims share. A claim may append more.
     pub(super) fn invoke(&self, script: &'static Script) -> Invocation {
+        self.invoke_with_wake_key(script, "shared")
+    }
+
+    /// `wake_key` says which list a blocked claim would wait on: the `shared` one or its `own`.
+    pub(super) fn invoke_with_wake_key(
+        &self,
+        script: &'static Script,
+        wake_key: &str,
+    ) -> Invocation {
         let mut keys = self.keys.all();
         keys.extend(self.quarantine.map(|_| QUARANTINE_KEY));
         script
@@ -69,15 +70,18 @@ impl<C: Clone> Acquire<C> {
             .arg(self.owner)
             .arg(millis(self.ttl))
             .arg(self.identity.encode())
-            .optional_arg(self.contact())
+            .optional_arg(self.contact(wake_key))
             .optional_arg(self.quarantine.map(millis))
     }
 
     /// Encodes how to notify this waiter.
-    fn contact(&self) -> Option<String> {
+    fn contact(&self, wake_key: &str) -> Option<String> {
         let channel = self.channel.as_deref()?;
-        let blocks = if self.may_block { " blocks=yes" } else { "" };
-        Some(format!("channel={channel}{blocks}"))
+        let mut contact = format!("channel={channel}");
+        if self.may_block {
+            contact += &format!(" blocks={wake_key}");
+        }
+        Some(contact)
     }
 }
 
@@ -138,29 +142,6 @@ impl Claim for MutexClaim {
 
     fn conclude(&self, reply: NoReply) -> Result<Infallible> {
         match reply {}
-    }
-}
-
-/// Raises a Redlock node's fencing token to the one that the quorum agreed on.
-#[derive(Clone, Debug)]
-pub(crate) struct RaiseToken {
-    pub(crate) keys: Arc<Keys>,
-    pub(crate) owner: Owner,
-    pub(crate) fencing_token: FencingToken,
-}
-
-impl Command for RaiseToken {
-    type Reply = Ownership;
-
-    fn keys(&self) -> &Keys {
-        &self.keys
-    }
-
-    fn invocation(&self) -> Invocation {
-        lua::MUTEX_RAISE_TOKEN
-            .with_keys(&[&self.keys.lock, &self.keys.record])
-            .arg(self.owner)
-            .arg(self.fencing_token.get())
     }
 }
 

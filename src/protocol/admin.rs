@@ -13,16 +13,11 @@ use super::script::Invocation;
 #[derive(Clone, Debug)]
 pub(crate) struct Inspect {
     pub(crate) keys: Arc<Keys>,
-    /// Set when a holder verifies its own lease.
-    pub(crate) is_from_holder: bool,
 }
 
 impl Inspect {
     pub(crate) fn new(keys: &Arc<Keys>) -> Self {
-        Self {
-            keys: keys.clone(),
-            is_from_holder: false,
-        }
+        Self { keys: keys.clone() }
     }
 }
 

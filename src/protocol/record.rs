@@ -55,11 +55,14 @@ impl Mode {
 
 /// The random ID of one acquisition. Only requests that present it can renew or release the lock.
 ///
-/// The server stores it as `UUID`, or as `PERMITS:UUID` in a counted lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The server stores it as `UUID`, as `PERMITS:UUID` in a counted lock, or as `UUID#ATTEMPT` on
+/// Redlock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Owner {
     id: Uuid,
     pub(crate) permits: Option<u32>,
+    /// The attempt that won a Redlock quorum. The holder counts only on the votes for that one.
+    pub(crate) attempt: Option<u32>,
 }
 
 impl Owner {
@@ -67,6 +70,14 @@ impl Owner {
         Self {
             id: Uuid::new_v4(),
             permits: mode.permits(),
+            attempt: None,
+        }
+    }
+
+    pub(crate) fn without_attempt(self) -> Self {
+        Self {
+            attempt: None,
+            ..self
         }
     }
 
@@ -75,9 +86,14 @@ impl Owner {
             Some((permits, id)) => (Some(permits.parse().ok()?), id),
             None => (None, text),
         };
+        let (id, attempt) = match id.split_once('#') {
+            Some((id, attempt)) => (id, Some(attempt.parse().ok()?)),
+            None => (id, None),
+        };
         Some(Self {
             id: id.parse().ok()?,
             permits,
+            attempt,
         })
     }
 }
@@ -87,7 +103,11 @@ impl fmt::Display for Owner {
         if let Some(permits) = self.permits {
             write!(f, "{permits}:")?;
         }
-        self.id.simple().fmt(f)
+        self.id.simple().fmt(f)?;
+        if let Some(attempt) = self.attempt {
+            write!(f, "#{attempt}")?;
+        }
+        Ok(())
     }
 }
 
@@ -153,10 +173,7 @@ impl Holder {
         let owner = entry.get("owner").and_then(Owner::parse);
         Self {
             fencing_token: entry.number::<u64>("token").unwrap_or_default().into(),
-            owner: owner.unwrap_or(Owner {
-                id: Uuid::nil(),
-                permits: None,
-            }),
+            owner: owner.unwrap_or_default(),
             identity: Identity::decode(entry),
         }
     }

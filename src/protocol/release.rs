@@ -13,6 +13,25 @@ use super::reply::Ownership;
 use super::script::Invocation;
 use crate::fencing::FencingToken;
 
+/// A command that frees a lock.
+#[derive(Clone, Debug)]
+pub(crate) enum Cleanup {
+    Release(Release),
+    Rollback(Rollback),
+}
+
+impl Cleanup {
+    pub(crate) fn keys(&self) -> &Arc<Keys> {
+        let (Self::Release(Release { keys, .. }) | Self::Rollback(Rollback { keys, .. })) = self;
+        keys
+    }
+
+    pub(crate) fn owner(&self) -> Owner {
+        let (Self::Release(Release { owner, .. }) | Self::Rollback(Rollback { owner, .. })) = self;
+        *owner
+    }
+}
+
 /// Releases a lock and hands it off to the head of the queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Release {
@@ -22,8 +41,6 @@ pub(crate) struct Release {
     /// The lock stays unavailable until then.
     pub(crate) cooldown_until: Option<Instant>,
     pub(crate) fencing_token: FencingToken,
-    /// Set on Redlock, where the token refutes a crash reported by a node that missed the release.
-    pub(crate) records_token: bool,
     /// Set once the background worker has taken over.
     pub(crate) is_deferred: bool,
     part: Part,
@@ -81,7 +98,6 @@ impl Release {
             outcome,
             cooldown_until: (!cooldown.is_zero()).then(|| Instant::now() + cooldown),
             fencing_token: holder.fencing_token,
-            records_token: false,
             is_deferred: false,
             part: Part::All,
         }
@@ -97,14 +113,13 @@ impl Release {
         })
     }
 
-    fn invoke(&self, script: &'static Script, keys: &[&str]) -> Invocation {
+    pub(super) fn invoke(&self, script: &'static Script, keys: &[&str]) -> Invocation {
         let cooldown_ms = millis(self.cooldown());
         let call = script
             .with_keys(keys)
-            .arg(self.owner)
+            .arg(self.owner.without_attempt())
             .optional_arg(self.outcome.crash().map(Crash::encode))
-            .optional_arg(NonZeroU64::new(cooldown_ms))
-            .optional_arg(self.records_token.then(|| self.fencing_token.get()));
+            .optional_arg(NonZeroU64::new(cooldown_ms));
         if self.keys.kind != LockKind::Job {
             return call;
         }

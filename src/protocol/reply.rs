@@ -53,6 +53,8 @@ pub(crate) struct Grant {
     pub(crate) past: PastHolders,
     /// The limit of a counted lock, unless `set_permits` chose it.
     pub(crate) implicit_limit: Option<u32>,
+    /// On Redlock, the attempt that won.
+    pub(crate) attempt: Option<u32>,
 }
 
 /// What one node remembers about earlier holders.
@@ -71,9 +73,8 @@ pub(crate) struct Busy {
     pub(crate) expires_in: Duration,
     /// Whether the caller is now at the head of the queue.
     pub(crate) is_head: bool,
-    /// Whether some nodes may have granted the lock, so that the attempt must be rolled back.
-    pub(crate) is_partial: bool,
-    /// For a job, the server's time in Unix microseconds.
+    /// For a job, the server's time in Unix microseconds. On Redlock, the caller's position in this
+    /// node's queue, which is such a time too.
     pub(crate) server_time: Option<u64>,
 }
 
@@ -109,12 +110,12 @@ impl Occupant {
             .map_or(Self::Anonymous, Self::Holder)
     }
 
-    /// Compares the views of two Redlock nodes, whose fencing tokens may differ.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Holder(a), Self::Holder(b)) => a.owner == b.owner,
-            _ => self == other,
+    /// Omits what differs between the Redlock nodes that have voted for one holder.
+    pub(crate) fn without_token(mut self) -> Self {
+        if let Self::Holder(holder) = &mut self {
+            holder.fencing_token = 0.into();
         }
+        self
     }
 }
 
@@ -131,6 +132,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     released: from_redis_value(next())?,
                 },
                 implicit_limit: from_redis_value(next())?,
+                attempt: None,
             })),
             (b"busy", Value::Int(left)) => Ok(Self::Busy(Busy {
                 expires_in: Duration::from_millis(left.try_into().unwrap_or(0)),
@@ -139,7 +141,6 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     &from_redis_value::<Vec<u8>>(next())?,
                     from_redis_value(next())?,
                 )),
-                is_partial: false,
                 server_time: from_redis_value(next())?,
             })),
             _ => from_redis_value(value).map(Self::Done),
@@ -232,10 +233,8 @@ mod tests {
         let [a, b] = [Mode::Exclusive; 2].map(Owner::generate);
         let holder =
             |token, owner| Occupant::Holder(Holder::parse(&format!("token={token} owner={owner}")));
-        assert!(holder(1, a).is_same(&holder(2, a)));
-        assert!(!holder(1, a).is_same(&holder(1, b)));
-        assert!(Occupant::Cooldown.is_same(&Occupant::Cooldown));
-        assert!(!Occupant::Cooldown.is_same(&holder(1, a)));
+        assert_eq!(holder(1, a).without_token(), holder(2, a).without_token());
+        assert_ne!(holder(1, a).without_token(), holder(1, b).without_token());
     }
 
     #[test]

@@ -49,6 +49,15 @@ impl Invocation {
         }
     }
 
+    /// Returns the request. One that `is_blind` cannot depend on the script being cached.
+    pub(crate) fn request(&self, is_blind: bool) -> Vec<u8> {
+        if is_blind {
+            self.eval()
+        } else {
+            self.evalsha()
+        }
+    }
+
     pub(crate) fn evalsha(&self) -> Vec<u8> {
         self.evalsha.get_packed_command()
     }

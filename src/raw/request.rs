@@ -77,11 +77,12 @@ impl Acquisition {
     /// have granted it at any time between the request and the reply.
     pub(super) fn new(
         request: &AcquireRequest,
-        (owner, identity): (Owner, Identity),
+        (mut owner, identity): (Owner, Identity),
         grant: Grant,
         round_trip: Range<BootTime>,
         was_contended: bool,
     ) -> Self {
+        owner.attempt = grant.attempt;
         Self {
             holder: Holder {
                 fencing_token: grant.fencing_token,

@@ -77,7 +77,7 @@ fn ending_a_hold_pushes_one_expiring_wakeup(
     let (waiter, resume) = stop_at_block(&redis.proxy, || spawn_waiter(&remote_client(&redis)));
     // The field and the key are part of the stored format, because other versions must push too.
     let [entry]: [String; 1] = redis.query("HVALS {job}:lh:waiters");
-    assert!(entry.contains(" blocks=yes "), "{entry}");
+    assert!(entry.contains(" blocks=shared "), "{entry}");
     redis.query::<()>(&format!("RPUSH {WAKE_KEY} stale stale"));
     if is_forced {
         mutex.force_unlock()?;

@@ -42,7 +42,7 @@ fn highest_fencing_token_is_propagated_to_a_quorum() -> TestResult {
 #[test]
 fn late_propagation_does_not_lower_the_fencing_token() -> TestResult {
     let server = Server::start()?;
-    let script = redis::Script::new(script_source("mutex/raise_token"));
+    let script = redis::Script::new(script_source("redlock/raise_token"));
     server.query::<()>("SET job owner PX 60000");
     for (sent, stored) in [(9, 9), (10, 10), (9, 10)] {
         let mut call = script.key(&["job", "{job}:lh"]);

@@ -327,9 +327,19 @@ pub(crate) fn parse_voters(urls: &[String], tls: &Tls) -> Result<Vec<Endpoint>> 
     let mut endpoints: Vec<Endpoint> = Vec::new();
     for url in urls {
         let endpoint = Endpoint::parse(url, tls)?;
-        let address = endpoint.address();
-        if endpoints.iter().any(|other| other.address() == address) {
-            return Err(Error::invalid(format!("{address} is listed twice")));
+        // The databases of one server fail together.
+        let server = endpoint.info.lock().addr().to_string();
+        let is_same = |other: &Endpoint| {
+            other
+                .info
+                .lock()
+                .addr()
+                .to_string()
+                .eq_ignore_ascii_case(&server)
+        };
+        if endpoints.iter().any(is_same) {
+            return Err(Error::invalid(format!("{server} is listed twice"))
+                .with_hint("list independent servers; another database is not another server"));
         }
         endpoints.push(endpoint);
     }

@@ -2,6 +2,9 @@
 //!
 //! Requests that arrive while all connections are busy form the next batch, so any number of locks
 //! or waiters need few round trips. Renewals and polls never share a batch or a connection.
+//!
+//! A batcher with one thread sends its requests in order, except that one whose script is not cached
+//! is sent again after the rest of its batch. Results are reported in the order of execution.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,32 +13,40 @@ use crossbeam_channel::Receiver;
 use redis::Value;
 
 use super::pools::{Pooled, Pools, WATCHDOG_POOL_SIZE};
+use super::reply::{parse_reply, resolve_retry};
 use crate::backend::budget::Budget;
+use crate::backend::connection::Endpoint;
 use crate::backend::failure::{Cause, Failure};
 use crate::error::Delivery;
-use crate::protocol::{Invocation, Route};
+use crate::protocol::{Command, Invocation, Route};
 use crate::signal::Signal;
 use crate::timing::MIN_MEANINGFUL_TIMEOUT;
-use crate::worker::Worker;
+use crate::worker::{Inbox, Worker, recv_parked};
+
+/// Redlock does not wait for a slow node, so its backlog needs a limit. Further requests fail.
+const MAX_BACKLOG: usize = 1024;
 
 /// One script call, and the function that receives its result.
-pub(super) struct Entry {
-    pub(super) invocation: Invocation,
-    pub(super) budget: Budget,
-    pub(super) is_retry_safe: bool,
+struct Entry {
+    invocation: Invocation,
+    budget: Budget,
+    is_retry_safe: bool,
+    is_blind: bool,
     /// Sent once the caller no longer wants the request to be sent.
-    pub(super) withdrawn: Option<Arc<Signal>>,
-    pub(super) report: Box<dyn FnOnce(Result<Reply, Failure>) + Send>,
+    withdrawn: Option<Arc<Signal>>,
+    report: Box<dyn FnOnce(Result<Reply, Failure>) + Send>,
 }
 
-pub(super) struct Reply {
-    pub(super) value: Value,
+struct Reply {
+    value: Value,
     /// The result of the `WAIT` that followed the batch.
-    pub(super) replicated: Result<(), Failure>,
+    replicated: Result<(), Failure>,
+    /// The delivery of an earlier copy, whose connection broke.
+    earlier: Delivery,
 }
 
 /// The queue of one kind of request to one node. It has a thread per connection.
-pub(super) struct Batcher {
+pub(crate) struct Batcher {
     worker: Worker<Entry>,
     pipeliner: Pipeliner,
 }
@@ -49,34 +60,52 @@ struct Pipeliner {
 
 impl Batcher {
     pub(super) fn new(route: Route, pools: Arc<Pools>) -> Self {
-        let threads = match route {
-            Route::Renewals => WATCHDOG_POOL_SIZE,
-            Route::Main | Route::Polls => 1,
+        let worker = Worker::new("leasehold-batch");
+        let worker = match route {
+            Route::Main => worker.with_capacity(MAX_BACKLOG),
+            Route::Renewals => worker.with_threads(WATCHDOG_POOL_SIZE),
+            Route::Polls => worker,
         };
-        let worker = Worker::new("leasehold-batch").with_threads(threads);
         let pipeliner = Pipeliner { route, pools };
         Self { worker, pipeliner }
     }
 
-    /// Adds `entry` to the next batch.
-    pub(super) fn submit(&self, entry: Entry) {
+    /// Adds `command` to the next batch, and passes the result to `report` on another thread.
+    pub(crate) fn submit<C: Command>(
+        &self,
+        command: C,
+        budget: Budget,
+        report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
+    ) {
+        let endpoint = self.pipeliner.pools.endpoint.clone();
+        let entry = Entry {
+            invocation: command.invocation(),
+            budget,
+            is_retry_safe: command.is_retry_safe(),
+            is_blind: command.is_blind(),
+            withdrawn: command.withdrawn(),
+            report: Box::new(move |result| report(parse_batched(&endpoint, &command, result))),
+        };
         let pipeliner = self.pipeliner.clone();
-        if self
-            .worker
-            .start(move |inbox| pipeliner.run(&inbox.messages))
-            .is_ok()
-        {
-            let _ = self.worker.sender().send(entry);
-        } else {
+        let run = move |inbox: Inbox<Entry>| pipeliner.run(&inbox.messages);
+        if self.worker.start(run).is_err() {
             // A process that has run out of threads must still renew its leases.
             self.pipeliner.serve(entry, &crossbeam_channel::never());
+        } else if let Err(full) = self.worker.sender().try_send(entry) {
+            let failure = self.pipeliner.expired();
+            (full.into_inner().report)(Err(failure.with_delivery(Delivery::NotApplied)));
         }
+    }
+
+    /// Whether any request is waiting for the next batch.
+    pub(crate) fn has_backlog(&self) -> bool {
+        !self.worker.sender().is_empty()
     }
 }
 
 impl Pipeliner {
     fn run(&self, queue: &Receiver<Entry>) {
-        while let Ok(first) = queue.recv() {
+        while let Some(first) = recv_parked(queue, None) {
             self.serve(first, queue);
         }
     }
@@ -103,6 +132,7 @@ impl Pipeliner {
         }
         let Some(first) = retries.first() else { return };
         for (entry, result) in self.attempt(self.connect(first.budget), retries) {
+            let result = result.map(|reply| Reply { earlier, ..reply });
             (entry.report)(result.map_err(|failure| failure.after(earlier)));
         }
     }
@@ -112,7 +142,8 @@ impl Pipeliner {
         let max_round_trip = budget.max_round_trip.max(self.min_shared_timeout());
         let budget = self.pools.timeouts.budget_within(max_round_trip);
         let mut connection = self.pools.checkout(self.route, budget)?;
-        if self.route == Route::Polls {
+        // A renewal can simply be repeated if the connection turns out to be closed.
+        if self.route != Route::Renewals {
             connection.validate(budget)?;
         }
         self.pools.connect(&mut connection, budget)?;
@@ -130,53 +161,56 @@ impl Pipeliner {
         batch: Vec<Entry>,
     ) -> Vec<(Entry, Result<Reply, Failure>)> {
         let batch = self.discard_unwanted(batch);
-        let results = match connection {
-            Ok(mut connection) => self.exchange(&mut connection, &batch),
-            Err(failure) => batch.iter().map(|_| Err(failure.clone())).collect(),
-        };
-        batch.into_iter().zip(results).collect()
+        match connection {
+            Ok(mut connection) => self.exchange(&mut connection, batch),
+            Err(failure) => Vec::from_iter(batch.into_iter().map(|e| (e, Err(failure.clone())))),
+        }
     }
 
-    fn exchange(&self, connection: &mut Pooled, batch: &[Entry]) -> Vec<Result<Reply, Failure>> {
+    fn exchange(
+        &self,
+        connection: &mut Pooled,
+        batch: Vec<Entry>,
+    ) -> Vec<(Entry, Result<Reply, Failure>)> {
         let timeouts = batch.iter().map(|entry| entry.budget.max_round_trip);
         let Some(timeout) = shared_timeout(timeouts, self.min_shared_timeout()) else {
             return Vec::new();
         };
         let budget = || self.pools.timeouts.budget_within(timeout);
-        let requests: Vec<_> = batch.iter().map(|e| e.invocation.evalsha()).collect();
-        let mut results = connection.send_batch(&requests, budget());
+        let request = |entry: &Entry| entry.invocation.request(entry.is_blind);
+        let replies = connection.send_batch(&Vec::from_iter(batch.iter().map(request)), budget());
 
-        let mut unknown = Vec::new();
-        for (index, entry) in batch.iter().enumerate() {
-            match &results[index] {
-                Err(failure) if failure.cause != Cause::NoScript => {}
-                Err(_) if entry.is_wanted() => unknown.push(index),
-                Err(_) => results[index] = Err(self.expired()),
-                Ok(_) => {}
+        let (mut results, mut uncached) = (Vec::new(), Vec::new());
+        for (entry, reply) in batch.into_iter().zip(replies) {
+            match reply {
+                Err(failure) if failure.cause == Cause::NoScript => uncached.push(entry),
+                reply => results.push((entry, reply)),
             }
         }
-        if !unknown.is_empty() {
-            let eval = |&index: &usize| batch[index].invocation.eval();
-            let requests: Vec<_> = unknown.iter().map(eval).collect();
-            let resent = connection.send_batch(&requests, budget());
-            for (index, result) in unknown.into_iter().zip(resent) {
-                results[index] = result;
-            }
+        let uncached = self.discard_unwanted(uncached);
+        if !uncached.is_empty() {
+            let requests = Vec::from_iter(uncached.iter().map(|entry| entry.invocation.eval()));
+            results.extend(
+                uncached
+                    .into_iter()
+                    .zip(connection.send_batch(&requests, budget())),
+            );
         }
 
         // `WAIT` covers only earlier commands on its connection, so it comes last. Polls skip it,
         // because it would block their only connection.
         let mut replicated = Ok(());
-        if self.route == Route::Renewals && results.iter().any(Result::is_ok) {
+        if self.route == Route::Renewals && results.iter().any(|(_, result)| result.is_ok()) {
             replicated = self.pools.wait_for_replicas(connection, budget());
         }
         let reply = |value| Reply {
             value,
             replicated: replicated.clone(),
+            earlier: Delivery::NotApplied,
         };
         results
             .into_iter()
-            .map(|result| result.map(reply))
+            .map(|(entry, result)| (entry, result.map(reply)))
             .collect()
     }
 
@@ -193,6 +227,23 @@ impl Pipeliner {
     fn expired(&self) -> Failure {
         Failure::timed_out(&self.pools.endpoint.address(), Delivery::MaybeApplied)
     }
+}
+
+fn parse_batched<C: Command>(
+    endpoint: &Endpoint,
+    command: &C,
+    result: Result<Reply, Failure>,
+) -> Result<C::Reply, Failure> {
+    let batched = match result {
+        Ok(batched) => batched,
+        Err(failure) => return parse_reply(endpoint, command, Err(failure)),
+    };
+    let reply = parse_reply(endpoint, command, Ok(batched.value));
+    let reply = resolve_retry(endpoint, command, batched.earlier, reply)?;
+    if command.needs_replication(&reply) {
+        batched.replicated?;
+    }
+    Ok(reply)
 }
 
 /// Returns the time limit for sending a batch.
@@ -217,7 +268,8 @@ impl Entry {
     }
 
     fn can_retry(&self, failure: &Failure) -> bool {
-        failure.cause == Cause::Disconnected && self.is_retry_safe
+        let is_safe = self.is_retry_safe || failure.delivery == Delivery::NotApplied;
+        failure.cause == Cause::Disconnected && is_safe
     }
 }
 

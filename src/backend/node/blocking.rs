@@ -20,11 +20,11 @@ use crate::backend::budget::Budget;
 use crate::backend::config::NodeConfig;
 use crate::backend::connection::ConnectionManager;
 use crate::backend::failure::{Cause, Failure};
-use crate::protocol::{Acquire, AcquireReply, Claim, Command};
+use crate::protocol::{AcquireReply, Command};
 use crate::timing::BLOCK_TIMEOUT;
 
 /// How many claims of one client can be blocked on a node at once.
-const POOL_SIZE: u32 = 2;
+pub(crate) const BLOCKING_POOL_SIZE: u32 = 2;
 /// Below this round-trip time, the additional commands cost more than the round trip that they save.
 const MIN_LATENCY: Duration = Duration::from_micros(400);
 /// How long to do without blocked claims after one has not worked.
@@ -40,7 +40,7 @@ pub(crate) struct BlockingPool {
 impl BlockingPool {
     pub(super) fn new(pools: Arc<Pools>, config: &NodeConfig) -> Self {
         // `try_get` never grows a pool, so it starts out full. Connections open on first use.
-        let builder = pool_builder(POOL_SIZE, config).min_idle(Some(POOL_SIZE));
+        let builder = pool_builder(BLOCKING_POOL_SIZE, config).min_idle(Some(BLOCKING_POOL_SIZE));
         Self {
             pool: builder.build_unchecked(ConnectionManager::new(pools.endpoint.clone())),
             pools,
@@ -54,15 +54,10 @@ impl BlockingPool {
         latency >= MIN_LATENCY && suspended_at.is_none_or(|at| now >= at + SUSPENSION)
     }
 
-    /// Returns `None` if all connections are in use or a new one cannot be opened.
-    pub(crate) fn open(self: &Arc<Self>, budget: Budget) -> Option<BlockingConnection> {
-        let mut connection = self.pool.try_get()?;
+    /// Returns a connection, which may not be open yet, unless all of them are in use.
+    pub(crate) fn try_get(self: &Arc<Self>) -> Option<BlockingConnection> {
+        let (pool, mut connection) = (self.clone(), self.pool.try_get()?);
         connection.check_out();
-        if connection.validate(budget).is_err() || connection.ensure_connected(budget).is_err() {
-            self.suspend();
-            return None;
-        }
-        let pool = self.clone();
         Some(BlockingConnection { pool, connection })
     }
 
@@ -71,21 +66,32 @@ impl BlockingPool {
     }
 }
 
-/// An open connection for one blocked claim.
+/// A connection for one blocked claim.
 pub(crate) struct BlockingConnection {
     pool: Arc<BlockingPool>,
     connection: Pooled,
 }
 
 impl BlockingConnection {
-    /// Sends `acquire`, to be run when the waiter is notified or the block times out.
-    pub(crate) fn claim<C: Claim>(
+    /// Returns `None` if the connection cannot be opened.
+    pub(crate) fn open(mut self, budget: Budget) -> Option<Self> {
+        let connection = &mut self.connection;
+        if connection.validate(budget).is_err() || connection.ensure_connected(budget).is_err() {
+            self.pool.suspend();
+            return None;
+        }
+        Some(self)
+    }
+
+    /// Sends `acquire`, to be run when `wake_key` is pushed to or the block times out.
+    pub(crate) fn claim<R, C: Command<Reply = AcquireReply<R>>>(
         mut self,
-        acquire: &Acquire<C>,
+        acquire: &C,
+        wake_key: &str,
         budget: Budget,
-    ) -> Result<AcquireReply<C::Reply>, Failure> {
+    ) -> Result<C::Reply, Failure> {
         let blpop = redis::cmd("BLPOP")
-            .arg(&acquire.keys.wake)
+            .arg(wake_key)
             .arg(BLOCK_TIMEOUT.as_secs_f64())
             .get_packed_command();
         let requests = [blpop, acquire.invocation().evalsha()];

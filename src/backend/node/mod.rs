@@ -4,7 +4,7 @@
 //! connection from its r2d2 `pools` and run on the caller's thread, as does a `transaction`. The
 //! others take a different path:
 //!
-//! - Renewals and the polls of waiters are pipelined by the threads in `batch`.
+//! - Renewals, the polls of waiters and all requests to a Redlock node are pipelined by the threads in `batch`.
 //! - The claim of the next waiter may wait on the server, on a connection from `blocking`.
 //! - Notifications arrive through `pubsub`.
 //!
@@ -25,11 +25,12 @@ use crossbeam_channel::bounded;
 use r2d2::Pool;
 use redis::Value;
 
-pub(crate) use self::blocking::BlockingConnection;
+pub(super) use self::batch::Batcher;
+pub(super) use self::blocking::{BLOCKING_POOL_SIZE, BlockingConnection};
 pub(crate) use self::pubsub::{Notifications, Subscription, Wakeup};
+pub(super) use self::reply::resolve_retry;
 pub(crate) use self::transaction::Commit;
 
-use self::batch::{Batcher, Entry, Reply};
 use self::blocking::BlockingPool;
 use self::pools::{Pooled, Pools, new_pool};
 use self::reply::parse_reply;
@@ -37,15 +38,17 @@ use super::budget::Budget;
 use super::config::NodeConfig;
 use super::connection::{ConnectionManager, Endpoint};
 use super::failure::{Cause, Failure, Limit};
-use crate::error::{Delivery, Error, ErrorKind};
-use crate::protocol::{Command, Ownership, Renew, Route, Transaction};
+use crate::error::Delivery;
+#[cfg(feature = "serde")]
+use crate::error::{Error, ErrorKind};
+use crate::protocol::{Command, Route, Transaction};
 
 /// The connections to one server.
 pub(crate) struct Node {
     pub(super) endpoint: Arc<Endpoint>,
     pools: Arc<Pools>,
     pub(super) blocking: Arc<BlockingPool>,
-    renewals: Batcher,
+    pub(super) renewals: Batcher,
     polls: Batcher,
 }
 
@@ -102,6 +105,12 @@ impl Node {
     /// Whether no connection is open, and the last attempt to open one failed.
     pub(super) fn is_unreachable(&self) -> bool {
         self.pools.is_unreachable()
+    }
+
+    /// Whether a blocked claim is likely to save time.
+    pub(super) fn favors_blocking(&self) -> bool {
+        let latency = self.endpoint.health.latency();
+        self.blocking.is_worthwhile(latency, Instant::now())
     }
 
     pub(crate) fn ping(&self, budget: Budget) -> Result<Duration, Failure> {
@@ -230,7 +239,7 @@ impl Node {
                 delivery,
                 ..
             }) if delivery == Delivery::NotApplied || command.is_retry_safe() => {
-                self.resolve_retry(command, delivery, attempt())?
+                resolve_retry(&self.endpoint, command, delivery, attempt())?
             }
             reply => reply?,
         };
@@ -248,58 +257,16 @@ impl Node {
     ) -> Result<C::Reply, Failure> {
         let (sender, result) = bounded(1);
         let report = move |result| drop(sender.send(result));
-        batcher.submit(self.entry(command.clone(), budget, report));
+        batcher.submit(command.clone(), budget, report);
         let limit = Limit::Total(budget.remaining());
         result.recv_deadline(budget.deadline()).unwrap_or_else(|_| {
             Err(Failure::timed_out(&self.address(), Delivery::MaybeApplied).with_limit(limit))
         })
     }
 
-    /// Adds `renew` to the next batch, and passes the result to `report` on another thread.
-    pub(super) fn submit_renewal(
-        &self,
-        renew: Renew,
-        budget: Budget,
-        report: impl FnOnce(Result<Ownership, Failure>) + Send + 'static,
-    ) {
-        self.renewals.submit(self.entry(renew, budget, report));
-    }
-
-    fn entry<C: Command>(
-        &self,
-        command: C,
-        budget: Budget,
-        report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
-    ) -> Entry {
-        let endpoint = self.endpoint.clone();
-        Entry {
-            invocation: command.invocation(),
-            budget,
-            is_retry_safe: command.is_retry_safe(),
-            withdrawn: command.withdrawn(),
-            report: Box::new(move |result| report(parse_batched(&endpoint, &command, result))),
-        }
-    }
-
-    /// Interprets the result of a retry, given the delivery of the `earlier` attempts.
-    pub(super) fn resolve_retry<C: Command>(
-        &self,
-        command: &C,
-        earlier: Delivery,
-        result: Result<C::Reply, Failure>,
-    ) -> Result<C::Reply, Failure> {
-        let reply = result.map_err(|failure| failure.after(earlier))?;
-        if earlier == Delivery::NotApplied || !command.is_ambiguous_after_retry(&reply) {
-            return Ok(reply);
-        }
-        let address = self.address();
-        let message = format!(
-            "connection to {address} broke, and the retry found the lease or value gone; it was \
-             either removed by the first attempt or already lost"
-        );
-        Err(Failure::maybe_applied(
-            Error::new(ErrorKind::Indeterminate, message).on_node(&address),
-        ))
+    /// Returns a new queue whose requests share one connection of the main pool at a time.
+    pub(super) fn ordered_queue(&self) -> Batcher {
+        Batcher::new(Route::Main, self.pools.clone())
     }
 
     fn run_script<C: Command>(
@@ -308,31 +275,10 @@ impl Node {
         mut send: impl FnMut(&[u8]) -> Result<Value, Failure>,
     ) -> Result<C::Reply, Failure> {
         let invocation = command.invocation();
-        let request = if command.is_blind() {
-            invocation.eval()
-        } else {
-            invocation.evalsha()
-        };
-        let reply = match send(&request) {
+        let reply = match send(&invocation.request(command.is_blind())) {
             Err(failure) if failure.cause == Cause::NoScript => send(&invocation.eval()),
             reply => reply,
         };
         parse_reply(&self.endpoint, command, reply)
     }
-}
-
-fn parse_batched<C: Command>(
-    endpoint: &Endpoint,
-    command: &C,
-    result: Result<Reply, Failure>,
-) -> Result<C::Reply, Failure> {
-    let Reply { value, replicated } = match result {
-        Ok(reply) => reply,
-        Err(failure) => return parse_reply(endpoint, command, Err(failure)),
-    };
-    let reply = parse_reply(endpoint, command, Ok(value))?;
-    if command.needs_replication(&reply) {
-        replicated?;
-    }
-    Ok(reply)
 }

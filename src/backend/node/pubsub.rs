@@ -2,7 +2,7 @@
 //!
 //! A notification is only a hint to poll, so it can safely be lost, delayed or duplicated.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,15 +25,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The listener sends a `PING` after this long without a message, in case the socket is half-open.
 const PING_INTERVAL: Duration = Duration::from_secs(8);
 
-/// A client's subscription to its notification channel.
+/// A client's subscription to its notification channel, on one node or on every Redlock node.
 pub(crate) struct Subscription {
-    /// Takes its work from `shared` instead of a queue.
-    listener: Worker<()>,
+    /// One for each endpoint. They take their work from `shared` instead of a queue.
+    listeners: Vec<Worker<()>>,
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    endpoint: Arc<Endpoint>,
+    endpoints: Vec<Arc<Endpoint>>,
     timeouts: Timeouts,
     channel: Arc<str>,
     state: Mutex<State>,
@@ -41,7 +41,8 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    is_subscribed: bool,
+    /// The indices of the endpoints on which the subscription is active.
+    subscribed: HashSet<usize>,
     waiters: HashMap<Owner, Sender<Wakeup>>,
     last_waiter: Option<Instant>,
 }
@@ -60,16 +61,17 @@ pub(crate) enum Wakeup {
 /// Receives the notifications for one owner ID, and unregisters on drop.
 pub(crate) struct Notifications {
     pub(crate) receiver: Receiver<Wakeup>,
+    pub(crate) sender: Sender<Wakeup>,
     owner: Owner,
     shared: Arc<Shared>,
 }
 
 impl Subscription {
-    pub(crate) fn new(endpoint: Arc<Endpoint>, timeouts: Timeouts) -> Subscription {
+    pub(crate) fn new(endpoints: Vec<Arc<Endpoint>>, timeouts: Timeouts) -> Subscription {
         Subscription {
-            listener: Worker::new("leasehold-listen"),
+            listeners: Vec::from_iter(endpoints.iter().map(|_| Worker::new("leasehold-listen"))),
             shared: Arc::new(Shared {
-                endpoint,
+                endpoints,
                 timeouts,
                 channel: format!("leasehold:{}", uuid::Uuid::new_v4().simple()).into(),
                 state: Mutex::default(),
@@ -85,9 +87,14 @@ impl Subscription {
     /// Registers a waiter. Call this before sending `owner` to the server, or a wakeup may be lost.
     pub(crate) fn register(&self, owner: Owner) -> Notifications {
         let (sender, receiver) = unbounded();
-        self.shared.state.lock().waiters.insert(owner, sender);
+        self.shared
+            .state
+            .lock()
+            .waiters
+            .insert(owner, sender.clone());
         Notifications {
             receiver,
+            sender,
             owner,
             shared: self.shared.clone(),
         }
@@ -99,18 +106,18 @@ impl Subscription {
         self.shared.state.lock().waiters.len()
     }
 
-    /// Whether the subscription is currently active.
+    /// Whether the subscription is active on its node, or on a majority of them.
     pub(crate) fn is_subscribed(&self) -> bool {
-        self.shared.state.lock().is_subscribed
+        self.shared.state.lock().subscribed.len() > self.listeners.len() / 2
     }
 
-    /// Spawns the listener if it is not running.
+    /// Spawns the listeners that are not running.
     pub(crate) fn listen(&self) {
-        let shared = Arc::downgrade(&self.shared);
-        // If the spawn fails, waiters fall back to polling.
-        let _ = self
-            .listener
-            .start(move |inbox| run_listener(&shared, &inbox));
+        for (node, listener) in self.listeners.iter().enumerate() {
+            let shared = Arc::downgrade(&self.shared);
+            // If the spawn fails, waiters fall back to polling.
+            let _ = listener.start(move |inbox| run_listener(&shared, node, &inbox));
+        }
     }
 }
 
@@ -123,15 +130,15 @@ impl Drop for Notifications {
 }
 
 /// Runs until the client is dropped or has had no waiters for [`IDLE_TIMEOUT`].
-fn run_listener(shared: &Weak<Shared>, inbox: &Inbox<()>) {
-    while let Err(Failure { error, .. }) = listen(shared, inbox) {
+fn run_listener(shared: &Weak<Shared>, node: usize, inbox: &Inbox<()>) {
+    while let Err(Failure { error, .. }) = listen(shared, node, inbox) {
         if let Some(client) = shared.upgrade() {
-            client.state.lock().is_subscribed = false;
+            client.state.lock().subscribed.remove(&node);
         }
         isolate(|| log::debug!(target: "leasehold", "subscription interrupted: {error}"));
         if shared
             .upgrade()
-            .is_none_or(|client| inbox.exit_if(|| client.unsubscribe_if_idle()))
+            .is_none_or(|client| inbox.exit_if(|| client.unsubscribe_if_idle(node)))
         {
             return;
         }
@@ -140,11 +147,11 @@ fn run_listener(shared: &Weak<Shared>, inbox: &Inbox<()>) {
 }
 
 /// Returns `Ok` when the listener is no longer needed.
-fn listen(shared: &Weak<Shared>, inbox: &Inbox<()>) -> Result<(), Failure> {
+fn listen(shared: &Weak<Shared>, node: usize, inbox: &Inbox<()>) -> Result<(), Failure> {
     let Some(client) = shared.upgrade() else {
         return Ok(());
     };
-    let mut connection = client.subscribe()?;
+    let mut connection = client.subscribe(node)?;
     client.wake_all();
     let timeouts = client.timeouts;
     drop(client);
@@ -164,10 +171,10 @@ fn listen(shared: &Weak<Shared>, inbox: &Inbox<()>) -> Result<(), Failure> {
                 last_message = Instant::now();
                 client.notify(&message.get_payload::<String>().unwrap_or_default());
             }
-            None if inbox.exit_if(|| client.unsubscribe_if_idle()) => return Ok(()),
+            None if inbox.exit_if(|| client.unsubscribe_if_idle(node)) => return Ok(()),
             // Subscribe on a new connection before closing the old one.
             None if !connection.is_usable(Instant::now()) => {
-                connection = client.subscribe()?;
+                connection = client.subscribe(node)?;
                 last_message = Instant::now();
             }
             None => {}
@@ -176,13 +183,14 @@ fn listen(shared: &Weak<Shared>, inbox: &Inbox<()>) -> Result<(), Failure> {
 }
 
 impl Shared {
-    fn subscribe(&self) -> Result<ManagedConnection, Failure> {
-        let mut connection = ManagedConnection::new(ConnectionManager::new(self.endpoint.clone()));
+    fn subscribe(&self, node: usize) -> Result<ManagedConnection, Failure> {
+        let manager = ConnectionManager::new(self.endpoints[node].clone());
+        let mut connection = ManagedConnection::new(manager);
         let subscribe = redis::cmd("SUBSCRIBE")
             .arg(&*self.channel)
             .get_packed_command();
         connection.send(&subscribe, self.timeouts.budget())?;
-        self.state.lock().is_subscribed = true;
+        self.state.lock().subscribed.insert(node);
         Ok(connection)
     }
 
@@ -208,12 +216,12 @@ impl Shared {
     }
 
     /// Marks an idle subscription as inactive, and returns whether it was idle.
-    fn unsubscribe_if_idle(&self) -> bool {
+    fn unsubscribe_if_idle(&self, node: usize) -> bool {
         let mut state = self.state.lock();
         let is_idle = state.waiters.is_empty()
             && state.last_waiter.is_none_or(|t| t.elapsed() > IDLE_TIMEOUT);
         if is_idle {
-            state.is_subscribed = false;
+            state.subscribed.remove(&node);
         }
         is_idle
     }

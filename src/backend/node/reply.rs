@@ -4,7 +4,7 @@ use redis::Value;
 
 use crate::backend::connection::Endpoint;
 use crate::backend::failure::Failure;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::Command;
 
 pub(super) fn parse_reply<C: Command>(
@@ -31,4 +31,25 @@ pub(super) fn parse_reply<C: Command>(
         }
         Err(failure) => Err(failure),
     }
+}
+
+/// Interprets the result of a retry, given the delivery of the `earlier` attempts.
+pub(crate) fn resolve_retry<C: Command>(
+    endpoint: &Endpoint,
+    command: &C,
+    earlier: Delivery,
+    result: Result<C::Reply, Failure>,
+) -> Result<C::Reply, Failure> {
+    let reply = result.map_err(|failure| failure.after(earlier))?;
+    if earlier == Delivery::NotApplied || !command.is_ambiguous_after_retry(&reply) {
+        return Ok(reply);
+    }
+    let address = endpoint.address();
+    let message = format!(
+        "connection to {address} broke, and the retry found the lease or value gone; it was \
+             either removed by the first attempt or already lost"
+    );
+    Err(Failure::maybe_applied(
+        Error::new(ErrorKind::Indeterminate, message).on_node(&address),
+    ))
 }

@@ -14,7 +14,7 @@ use crate::backend::budget::Budget;
 use crate::backend::config::NodeConfig;
 use crate::backend::connection::{Endpoint, Tls, join_addresses};
 use crate::backend::failure::{Cause, Failure};
-use crate::backend::node::{Addressing, Node};
+use crate::backend::node::{Addressing, Node, resolve_retry};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew, Route};
 
@@ -99,7 +99,7 @@ impl Cluster {
             budget,
             |node, addressing| {
                 let result = node.execute_as(addressing, command, budget);
-                node.resolve_retry(command, earlier, result)
+                resolve_retry(&node.endpoint, command, earlier, result)
                     .inspect_err(|failure| earlier = failure.delivery)
             },
         )

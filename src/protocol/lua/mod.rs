@@ -1,7 +1,7 @@
 //! The source of every script, assembled at compile time.
 //!
 //! - `lib` holds constants and functions. They take parameters and never read `KEYS` or `ARGV`.
-//! - `mutex`, `permits` and `job` hold the scripts. Each names its inputs at the top.
+//! - `mutex`, `redlock`, `permits` and `job` hold the scripts. Each names its inputs at the top.
 //!
 //! Lua defines a script's functions again on every call, so a script lists only the files of `lib`
 //! that it needs, each after those that it uses itself. `lib/prelude.lua` is always included.
@@ -43,7 +43,8 @@ macro_rules! scripts {
 
 scripts! {
     MUTEX_ACQUIRE = "mutex/acquire" uses [
-        format, quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_acquire
+        format, quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_grant,
+        mutex_acquire
     ];
     MUTEX_RENEW = "mutex/renew" uses [];
     MUTEX_RELEASE = "mutex/release" uses [queue, mutex, mutex_handoff, mutex_ending, mutex_release];
@@ -53,9 +54,18 @@ scripts! {
         uses [queue, mutex, mutex_handoff, mutex_ending, mutex_rollback];
     MUTEX_INSPECT = "mutex/inspect" uses [queue, list_waiters, mutex_record];
     MUTEX_FORCE_UNLOCK = "mutex/force_unlock" uses [queue, mutex, mutex_record, mutex_handoff];
-    MUTEX_RAISE_TOKEN = "mutex/raise_token" uses [];
     MUTEX_CHECK_QUARANTINE = "mutex/check_quarantine" uses [format, quarantine];
     MUTEX_END_QUARANTINE = "mutex/end_quarantine" uses [format, quarantine];
+
+    REDLOCK_ACQUIRE = "redlock/acquire" uses [
+        format, quarantine, queue, enqueue, ticket, mutex, mutex_record, mutex_ending, mutex_grant,
+        votes
+    ];
+    REDLOCK_YIELD = "redlock/yield"
+        uses [format, queue, enqueue, ticket, mutex, mutex_ending, votes];
+    REDLOCK_RELEASE = "redlock/release" uses [queue, mutex, mutex_ending, votes];
+    REDLOCK_ROLLBACK = "redlock/rollback" uses [queue, mutex, mutex_ending, votes];
+    REDLOCK_RAISE_TOKEN = "redlock/raise_token" uses [];
 
     PERMITS_ACQUIRE = "permits/acquire"
         uses [format, quarantine, queue, enqueue, permits, permits_handoff];
@@ -68,8 +78,8 @@ scripts! {
     PERMITS_SET_LIMIT = "permits/set_limit" uses [queue, permits, permits_handoff];
 
     JOB_ACQUIRE = "job/acquire" uses [
-        format, quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_acquire,
-        mutex_ending, mutex_rollback, completion, history
+        format, quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_grant,
+        mutex_acquire, mutex_ending, mutex_rollback, completion, history
     ];
     JOB_RELEASE = "job/release" uses [
         format, queue, mutex, mutex_handoff, mutex_ending, mutex_release, completion, history

@@ -152,8 +152,7 @@ impl Search<'_> {
         };
         for member in self.candidates() {
             attempt.check_cancelled()?;
-            let queueing = Queueing::Server;
-            match Waiter::new(client, member, MutexClaim, queueing, &attempt, &turn).run() {
+            match Waiter::new(client, member, MutexClaim, &attempt, &turn).run() {
                 Ok(Admission::Granted(acquisition)) => {
                     let (request, ended) = (member.clone(), Arc::default());
                     let waited = deadline.started_at.elapsed();

@@ -103,7 +103,7 @@ impl RawLock {
         // Otherwise, repeat the acquire script until the server grants the lock.
         let acquisition = match turn.handoff.take() {
             Some(acquisition) => acquisition,
-            None => match Waiter::new(client, &request, claim, queueing, call, &turn).run()? {
+            None => match Waiter::new(client, &request, claim, call, &turn).run()? {
                 Admission::Granted(acquisition) => acquisition,
                 Admission::Done(done) => return Ok(Admission::Done(done)),
             },

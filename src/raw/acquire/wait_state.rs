@@ -7,18 +7,12 @@ use crate::timing::POLL_INTERVAL;
 
 /// The initial backoff after a failure, which doubles up to [`POLL_INTERVAL`].
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
-/// How long `try_lock` keeps retrying after a split vote.
-const MAX_SPLIT_DURATION: Duration = Duration::from_secs(5);
-/// It retries at least this often, because on a slow link every other retry splits the vote again.
-const MIN_SPLIT_RETRIES: u32 = 16;
 
 /// The outcome of an unsuccessful attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Setback {
     /// The lock is contended. A blocking caller is now queued.
     Busy,
-    /// Only some of several nodes may have granted the lock, and those must be rolled back.
-    Split,
     /// The request failed and was definitely not applied.
     Rejected,
     /// The server may have granted the lock, or may still do so.
@@ -59,8 +53,6 @@ pub(super) struct WaitState {
     backoff: Duration,
     /// The first disconnect may just be a stale connection, so it does not count as an outage.
     has_reconnected: bool,
-    /// When the first vote was split, and how many have been since.
-    splits: Option<(Instant, u32)>,
 }
 
 impl WaitState {
@@ -71,7 +63,6 @@ impl WaitState {
             was_busy: false,
             backoff: MIN_BACKOFF,
             has_reconnected: false,
-            splits: None,
         }
     }
 
@@ -89,7 +80,7 @@ impl WaitState {
     /// Returns what to do after an attempt that ended in `setback`.
     pub(super) fn on(&mut self, setback: Setback, now: Instant) -> Action {
         match setback {
-            Setback::Busy | Setback::Split => self.on_contention(setback, now),
+            Setback::Busy => self.on_contention(now),
             Setback::Disconnected if !self.has_reconnected => {
                 self.has_reconnected = true;
                 Action::RestartNow
@@ -104,29 +95,15 @@ impl WaitState {
         }
     }
 
-    fn on_contention(&mut self, setback: Setback, now: Instant) -> Action {
+    fn on_contention(&mut self, now: Instant) -> Action {
         self.unavailable_since = None;
         self.was_busy = true;
         self.backoff = MIN_BACKOFF;
         self.has_reconnected = false;
-        // Nobody has won a split vote, so even a caller that does not wait tries again.
-        let may_win = setback == Setback::Split && self.record_split(now);
-        if self.deadline.has_passed(now) || self.deadline.is_immediate && !may_win {
+        if self.deadline.has_passed(now) || self.deadline.is_immediate {
             return Action::GiveUp(Reason::Busy);
         }
-        let pause = self.cap_at_deadline(POLL_INTERVAL, now);
-        if setback == Setback::Split {
-            Action::Restart(pause)
-        } else {
-            Action::Pause(pause)
-        }
-    }
-
-    /// Returns whether a caller that does not wait should try again.
-    fn record_split(&mut self, now: Instant) -> bool {
-        let (since, count) = self.splits.get_or_insert((now, 0));
-        *count = count.saturating_add(1);
-        now - *since < MAX_SPLIT_DURATION || *count <= MIN_SPLIT_RETRIES
+        Action::Pause(self.cap_at_deadline(POLL_INTERVAL, now))
     }
 
     fn on_outage(&mut self, setback: Setback, now: Instant) -> Action {
@@ -214,16 +191,6 @@ mod tests {
                 (1030, Disconnected, RestartNow),
             ],
         );
-    }
-
-    #[test]
-    fn one_attempt_retries_a_split_vote() {
-        for (interval, retries) in [(100, 50), (1000, MIN_SPLIT_RETRIES)] {
-            let retry = |i| (i * interval, Split, Restart(POLL_INTERVAL));
-            let mut steps = Vec::from_iter((0..retries).map(retry));
-            steps.push((retries * interval, Split, GiveUp(Reason::Busy)));
-            check(None, true, &steps);
-        }
     }
 
     #[test]

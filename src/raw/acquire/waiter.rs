@@ -3,23 +3,20 @@
 use std::mem;
 use std::time::{Duration, Instant};
 
-use uuid::Uuid;
-
 use super::call::{CONTENDED_LOCALLY, Call};
 use super::wait_state::{Action, Reason, Setback, WaitState};
 use crate::backend::{
-    BlockingConnection, Budget, Cause, Cleanup, Failure, Notifications, Subscription, Ticket,
-    Wakeup,
+    Blocker, Budget, Cause, Election, Failure, Notifications, Subscription, Wakeup,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{
-    Acquire, AcquireReply, Busy, Claim, Holder, Mode, Occupant, Owner, Rollback,
+    Acquire, AcquireReply, Busy, Claim, Cleanup, Holder, Mode, Occupant, Owner, Rollback,
 };
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
 use crate::raw::local_queue::{Outage, Turn};
-use crate::raw::request::{AcquireRequest, Acquisition, Admission, Queueing};
+use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::telemetry::{Event, EventKind};
 use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK, MIN_GRACE};
 
@@ -30,12 +27,12 @@ pub(super) struct Waiter<'a, C> {
     turn: &'a Turn,
     command: Acquire<C>,
     state: WaitState,
-    ticket: Ticket,
+    /// `None` except on Redlock.
+    election: Option<Election>,
     /// `None` if the caller does not wait.
     queue: Option<(&'a Subscription, Notifications)>,
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
-    attempts: u32,
     block: Block,
     last_busy: Option<Busy>,
     /// Set during an outage.
@@ -47,7 +44,7 @@ pub(super) struct Waiter<'a, C> {
 enum Block {
     Unused,
     /// The next attempt is the blocked claim.
-    Ready(Box<BlockingConnection>),
+    Ready(Blocker),
     Spent,
 }
 
@@ -56,7 +53,6 @@ impl<'a, C: Claim> Waiter<'a, C> {
         client: &'a ClientInner,
         request: &'a AcquireRequest,
         claim: C,
-        queueing: Queueing,
         call: &'a Call,
         turn: &'a Turn,
     ) -> Self {
@@ -83,10 +79,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 claim,
             },
             state,
-            ticket: Ticket::new(queueing == Queueing::Server, call.deadline.at),
+            election: client.backend.election(subscription.is_some()),
             queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
             delivery: Delivery::NotApplied,
-            attempts: 0,
             block: Block::Unused,
             last_busy: None,
             last_error: None,
@@ -109,7 +104,6 @@ impl<'a, C: Claim> Waiter<'a, C> {
     fn poll(&mut self) -> Result<Admission<Acquisition, C::Done>> {
         let (clock, lease) = (&self.client.context.clock, self.request.options.lease);
         loop {
-            self.attempts = self.attempts.saturating_add(1);
             let (budget, sent_at) = (self.budget(lease.max_round_trip()), clock.now());
             let reply = self.send(budget)?;
             let latency = clock.now().since(sent_at);
@@ -129,24 +123,32 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
                 Err(failure) => self.on_failure(failure)?,
             };
-            self.prepare_retry(setback, latency)?;
+            match self.election.as_ref().and_then(Election::retry_in) {
+                // Nobody has won a split vote, so even a caller that does not wait tries again.
+                Some(pause) if !self.call.deadline.has_passed(Instant::now()) => {
+                    self.recv(Instant::now() + pause)?;
+                }
+                _ => self.prepare_retry(setback)?,
+            }
         }
     }
 
     /// Makes one attempt. The outer error means that the wait was cancelled during a block.
     fn send(&mut self, budget: Budget) -> Result<Result<AcquireReply<C::Reply>, Failure>> {
-        let backend = &self.client.backend;
         self.command.may_block = self.may_block();
-        let connection = match mem::replace(&mut self.block, Block::Spent) {
-            Block::Ready(connection) => *connection,
+        let blocker = match mem::replace(&mut self.block, Block::Spent) {
+            Block::Ready(blocker) => Some(blocker),
             block => {
                 self.block = block;
-                return Ok(backend.acquire(&self.command, &mut self.ticket, budget));
+                None
             }
         };
+        let blocks = blocker.is_some();
+        let notifications = self.queue.as_ref().map(|(_, notifications)| notifications);
+        let (backend, election) = (&self.client.backend, self.election.as_mut());
         // A block is never interrupted, because its claim must precede the rollback.
-        let reply = backend.acquire_blocking(connection, &self.command, &mut self.ticket, budget);
-        if let Err(cancelled) = self.call.check_cancelled() {
+        let reply = backend.acquire(&self.command, election, notifications, blocker, budget);
+        if blocks && let Err(cancelled) = self.call.check_cancelled() {
             if let Err(failure) = reply {
                 // The claim may still arrive, which the rollback has to know.
                 self.on_failure(failure)?;
@@ -157,20 +159,15 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
-        if busy.is_partial || self.queue.is_some() {
+        // A minority of Redlock nodes may have granted the lock.
+        if self.queue.is_some() || self.election.is_some() {
             self.delivery = Delivery::MaybeApplied;
         }
         self.last_error = None;
         self.command.claim.on_busy(&busy);
-        let is_final = self.call.deadline.is_immediate && busy.occupant.is_some();
-        let setback = if busy.is_partial && !is_final {
-            Setback::Split
-        } else {
-            Setback::Busy
-        };
         self.last_busy = Some(busy);
         self.check_deadlock()?;
-        Ok(setback)
+        Ok(Setback::Busy)
     }
 
     /// Returns an error only if retrying cannot help.
@@ -178,6 +175,10 @@ impl<'a, C: Claim> Waiter<'a, C> {
         self.delivery = self.delivery.max(failure.delivery);
         if !failure.is_transient() {
             return Err(failure.error);
+        }
+        if failure.cause == Cause::Quarantined {
+            // A quarantine has a known end, so it does not count toward the limit on outages.
+            self.state.unavailable_since = None;
         }
         // The first failure of an outage is more informative than the timeouts that follow.
         if failure.cause != Cause::TimedOut || self.last_error.is_none() {
@@ -202,7 +203,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Blocks until the next attempt is due, or fails if there will be none.
-    fn prepare_retry(&mut self, setback: Setback, latency: Duration) -> Result<()> {
+    fn prepare_retry(&mut self, setback: Setback) -> Result<()> {
         let action = self.state.on(setback, Instant::now());
         let outage = self.state.unavailable_since.zip(self.last_error.clone());
         self.turn
@@ -220,7 +221,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             Action::GiveUp(reason) => return Err(self.error_for(reason)),
         };
         self.report_outage();
-        let wakeup = self.wait_for_next_attempt(delay, latency)?;
+        let wakeup = self.wait_for_next_attempt(delay)?;
         // A notified waiter is likely to get the lock, so it does not wait for a batch.
         self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
         match self.state.expired(Instant::now()) {
@@ -244,12 +245,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Sleeps for at most `delay`. Returns `Next` only after preparing a blocked claim.
-    fn wait_for_next_attempt(
-        &mut self,
-        delay: Duration,
-        latency: Duration,
-    ) -> Result<Option<Wakeup>> {
-        let until = Instant::now() + self.shorten(delay, latency);
+    fn wait_for_next_attempt(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
+        let until = Instant::now() + self.shorten(delay);
         let mut wakeup = if self.awaits_only_a_release() {
             Some(Wakeup::Next)
         } else {
@@ -262,13 +259,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
-    fn shorten(&self, mut delay: Duration, latency: Duration) -> Duration {
+    fn shorten(&self, mut delay: Duration) -> Duration {
         delay = delay.min(self.time_until_expiry().unwrap_or(delay));
-        if let Some(retry_in) = self.ticket.retry_in {
-            delay = delay.min(retry_in);
-        } else if !self.is_queued() {
-            return delay.min(jittered_backoff(self.attempts, latency));
-        }
         if !self.client.backend.subscription.is_subscribed() && self.last_error.is_none() {
             delay = delay.min(FAST_POLL_INTERVAL);
         }
@@ -316,26 +308,21 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let budget = self.budget(self.request.options.lease.max_round_trip());
         match backend.connect_for_blocking(&self.request.keys, budget) {
             // Connecting may have used up the time.
-            Some(connection) if self.may_block() => self.block = Block::Ready(connection.into()),
+            Some(blocker) if self.may_block() => self.block = Block::Ready(blocker),
             _ => return false,
         }
         true
     }
 
-    /// Whether the waiter can expect a notification. A partial grant is rolled back instead.
-    fn is_queued(&self) -> bool {
-        self.queue.is_some() && !self.last_busy.as_ref().is_some_and(|busy| busy.is_partial)
-    }
-
     /// Returns when to poll for the end of the current lease or cooldown, which the server does not
-    /// announce. That time is unknown after a failure or a split vote.
+    /// announce. That time is unknown after a failure.
     fn time_until_expiry(&self) -> Option<Duration> {
         let busy = self
             .last_busy
             .as_ref()
-            .filter(|busy| busy.occupant.is_some() && self.last_error.is_none())?;
+            .filter(|_| self.last_error.is_none())?;
         let expiry = busy.expires_in + Duration::from_millis(1);
-        Some(if busy.is_head || !self.is_queued() {
+        Some(if busy.is_head {
             expiry
         } else {
             expiry.max(FAST_POLL_INTERVAL)
@@ -432,15 +419,6 @@ fn late_grant(ttl: Duration) -> Failure {
     Failure::maybe_applied(Error::new(ErrorKind::LeaseTooShort, message))
 }
 
-/// Returns a random delay whose bound doubles with each attempt, from 20 ms to 320 ms.
-/// The bound is higher if the last attempt had a high `latency`.
-fn jittered_backoff(attempts: u32, latency: Duration) -> Duration {
-    let bound = Duration::from_millis(10) * (1 << attempts.min(5));
-    // Competitors keep splitting the vote unless their delays differ by more than one attempt.
-    let bound = bound.max(3 * latency);
-    bound * u32::from(Uuid::new_v4().as_bytes()[0]) / 255
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -460,22 +438,13 @@ mod tests {
             (cooldown(), true, None, Some(Duration::from_millis(8))),
             (cooldown(), false, None, Some(FAST_POLL_INTERVAL)),
             (cooldown(), true, Some(failure), None),
-            (None, true, None, None),
         ] {
-            let mut waiter = Waiter::new(
-                &client.inner,
-                &request,
-                MutexClaim,
-                Queueing::Server,
-                &call,
-                &turn,
-            );
+            let mut waiter = Waiter::new(&client.inner, &request, MutexClaim, &call, &turn);
             waiter.last_error = last_error;
             waiter.last_busy = Some(Busy {
                 occupant,
                 is_head,
                 expires_in: Duration::from_millis(7),
-                is_partial: false,
                 server_time: None,
             });
             assert_eq!(waiter.time_until_expiry(), expected);
@@ -491,17 +460,5 @@ mod tests {
         assert!(!can_afford_block(renewed(None), MAX_BLOCK));
         assert!(!can_afford_block(renewed(Some(ttl)), 2 * MAX_BLOCK));
         assert!(!can_afford_block(LeasePolicy::Fixed(ttl), 2 * MAX_BLOCK));
-    }
-
-    #[test]
-    fn backoff_is_jittered_up_to_a_bound_that_grows_with_attempts_and_latency() {
-        for (attempts, latency, bound) in [(1, 0, 20), (2, 0, 40), (99, 0, 320), (1, 200, 600)] {
-            let sample = |()| jittered_backoff(attempts, Duration::from_millis(latency));
-            let mut delays = [(); 200].map(sample).map(|delay| delay.as_millis());
-            delays.sort();
-            let [min, .., max] = delays;
-            assert!(min < bound / 4, "{min}");
-            assert!((bound * 3 / 4..=bound).contains(&max), "{max}");
-        }
     }
 }

@@ -4,9 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Ending, RawGuard};
-use crate::backend::{Cleanup, Failure};
+use crate::backend::Failure;
 use crate::error::{Delivery, ErrorKind, LossReason, Result};
-use crate::protocol::{Outcome, Ownership};
+use crate::protocol::{Cleanup, Outcome, Ownership};
 use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
 
 impl RawGuard {

@@ -21,9 +21,9 @@ use super::deadlock;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use crate::backend::{Budget, Cleanup, Failure};
+use crate::backend::{Budget, Failure};
 use crate::error::{Delivery, Error, LossReason, Result};
-use crate::protocol::{Crash, Outcome, Owner, Ownership, Release, Rollback};
+use crate::protocol::{Cleanup, Crash, Outcome, Owner, Ownership, Release, Rollback};
 use crate::signal::Signal;
 use crate::telemetry::EventKind;
 

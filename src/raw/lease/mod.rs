@@ -149,10 +149,7 @@ impl Lease {
     pub fn verify(&self) -> Result<()> {
         self.check()?;
         let state = &self.state;
-        let inspect = Inspect {
-            keys: state.request.keys.clone(),
-            is_from_holder: true,
-        };
+        let inspect = Inspect::new(&state.request.keys);
         let leases = match state.backend()?.inspect(&inspect) {
             Ok(snapshot) => snapshot.leases,
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => Vec::new(),

@@ -6,7 +6,6 @@ use crate::prelude::*;
 
 /// Independent Redlock nodes, each behind its own proxy.
 pub struct RedlockFixture {
-    /// Sorted by the address of the proxy, so the first node keeps the queue.
     pub nodes: Vec<ProxiedServer>,
 }
 
@@ -20,8 +19,7 @@ impl RedlockFixture {
 
     /// Starts nodes that are still in restart quarantine.
     pub fn quarantined(count: usize) -> RedlockFixture {
-        let mut nodes: Vec<_> = (0..count).map(|_| ProxiedServer::start()).collect();
-        nodes.sort_by_key(|node| node.proxy.url());
+        let nodes = (0..count).map(|_| ProxiedServer::start()).collect();
         RedlockFixture { nodes }
     }
 

@@ -34,10 +34,10 @@ impl Request {
     }
 
     /// Whether the request runs `script`. A name without a directory, such as `acquire`, matches
-    /// the scripts of both mutexes and jobs.
+    /// the scripts of mutexes, Redlock and jobs.
     pub fn runs(&self, script: &str) -> bool {
         let matches = |name: &str| {
-            ["", "mutex/", "job/"]
+            ["", "mutex/", "redlock/", "job/"]
                 .iter()
                 .any(|directory| name.strip_prefix(directory) == Some(script))
         };

@@ -3,179 +3,170 @@
 //! Two additions: a restarted node does not vote until the longest lease has expired
 //! (`lib/quarantine.lua`), and a quorum stores the fencing token before the lock counts.
 //!
-//! Cleanup must never remove a vote that a holder counts on. A node whose reply was lost may hold
-//! the lock all the same, and a later renewal would count it. Two rules prevent a second holder:
+//! # Order
 //!
-//! - No node is rolled back until the whole attempt or acquisition has ended.
-//! - An owner ID that has been rolled back on any node is never used again.
+//! Every node keeps the queue, in the same order, so a release reserves the lock for the same waiter
+//! on all of them. This is Maekawa's quorum algorithm, with timestamps to resolve split votes.
 //!
-//! The `queue` module decides which client asks for votes, and when.
+//! 1. An *attempt* asks all nodes at once. A node that refuses enqueues the caller.
+//! 2. The latest of those first positions is the caller's *ticket*, which all later requests carry.
+//! 3. Without a quorum, the caller *yields* its votes, and each node reserves the lock for its first
+//!    waiter. A split vote therefore resolves in favor of the earliest ticket.
+//! 4. The caller waits for a notification from any node, or for its next poll.
+//!
+//! `candidate` makes these decisions, `election` feeds it the votes, and each `voter` talks to a node.
+//!
+//! # Safety
+//!
+//! No delayed request may remove a vote that a holder counts on. That includes a vote whose reply
+//! was lost, because a later renewal would count it.
+//!
+//! - Each vote is stored with the number of its attempt. A yield leaves later attempts alone, and a
+//!   holder counts only the votes for the attempt that won.
+//! - An attempt that has been yielded anywhere never wins.
+//! - A release or a rollback removes the vote of any attempt, so its owner ID is never used again.
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
-mod queue;
+mod candidate;
+mod election;
 mod voter;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, bounded};
 
-pub(crate) use self::queue::Ticket;
-use self::queue::{QUEUE_NODE, Queue};
-use self::voter::{Voter, recv_parked};
-use crate::backend::background::Cleanup;
+use self::candidate::{Decision, MAX_OPTIONAL_WAIT};
+pub(crate) use self::election::Election;
+use self::election::reconcile;
+use self::voter::Voter;
 use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::config::NodeConfig;
-use crate::backend::connection::{Endpoint, Tls, join_addresses, parse_voters};
+use crate::backend::connection::{Tls, join_addresses, parse_voters};
 use crate::backend::failure::{Cause, Failure};
-use crate::backend::node::Node;
+use crate::backend::node::{Node, Notifications};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, Busy, Claim, Command, ForceUnlock, Grant, Inspect, Keys, LockKind,
-    Ownership, PastHolders, RaiseToken, Renew, Snapshot,
+    Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Grant, Inspect, Keys, LockKind,
+    Ownership, RaiseToken, Renew, RequestVote, Snapshot, YieldVote,
 };
+use crate::worker::recv_parked;
 
-/// The minimum time that a contended acquire waits for stragglers once a quorum has replied.
-const STRAGGLER_GRACE: Duration = Duration::from_millis(20);
-/// How long cleanup waits for the remaining nodes that granted, once a quorum has replied.
-const CLEANUP_GRACE: Duration = Duration::from_millis(100);
 /// The time after a deadline in which workers can still report why they failed.
 const REPORT_GRACE: Duration = Duration::from_millis(10);
 
-/// The index of a node, and its reply.
-type Vote<R> = (usize, Result<R, Failure>);
-
 /// The replies to one request.
-type Votes<R> = Receiver<Vote<R>>;
+type Votes<R> = Receiver<Result<R, Failure>>;
 
 /// Casts one node's vote.
 type Ballot<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
 
-/// The votes on one attempt to acquire a lock.
-#[derive(Default)]
-struct Election {
-    /// The nodes that have voted or failed.
-    voters: Vec<usize>,
-    grants: Vec<(usize, Grant)>,
-    refusals: Vec<(usize, Busy)>,
-    failures: Vec<Failure>,
-}
-
-impl Election {
-    fn record<R>(&mut self, node: usize, vote: Result<AcquireReply<R>, Failure>) {
-        self.voters.push(node);
-        match vote {
-            Ok(AcquireReply::Granted(grant)) => self.grants.push((node, grant)),
-            Ok(AcquireReply::Busy(busy)) => self.refusals.push((node, busy)),
-            Ok(AcquireReply::Done(_)) => {}
-            Err(failure) => self.failures.push(failure),
-        }
-    }
-
-    fn refusal_of(&self, node: usize) -> Option<&Busy> {
-        let (_, busy) = self.refusals.iter().find(|(voter, _)| *voter == node)?;
-        Some(busy)
-    }
-}
-
 pub(crate) struct Redlock {
     pub(crate) description: Arc<str>,
-    /// Sorted by address.
-    voters: Vec<Voter>,
-    queue: Queue,
+    voters: Vec<Arc<Voter>>,
     timeouts: Timeouts,
 }
 
 impl Redlock {
     pub(crate) fn new(urls: &[String], tls: &Tls, config: &NodeConfig) -> Result<Self> {
-        let mut endpoints = parse_voters(urls, tls)?;
+        let endpoints = parse_voters(urls, tls)?;
         if endpoints.is_empty() {
             return Err(Error::invalid("no Redlock node was specified"));
         }
-        let description = format!("Redlock {}", join_addresses(&endpoints)).into();
-        endpoints.sort_by_key(Endpoint::address);
         Ok(Self {
-            description,
-            queue: Queue::default(),
+            description: format!("Redlock {}", join_addresses(&endpoints)).into(),
             voters: endpoints
                 .into_iter()
-                .map(|endpoint| Voter::new(Node::new(endpoint, config), config))
+                .map(|endpoint| Arc::new(Voter::new(Node::new(endpoint, config), config)))
                 .collect(),
             timeouts: config.timeouts,
         })
     }
 
-    /// Adds `votes` to `election` until they decide it.
-    fn collect<R>(&self, election: &mut Election, votes: &Votes<AcquireReply<R>>, budget: Budget) {
-        let start = Instant::now();
-        let mut deadline = budget.deadline() + REPORT_GRACE;
-        loop {
-            let (grants, refusals) = (election.grants.len(), election.refusals.len());
-            let failures = election.failures.len();
-            if grants >= self.quorum() || failures > self.minority() {
-                return;
+    /// Makes one attempt, as a blocked claim if it `blocks`. Unless the lock is granted, the caller
+    /// must roll back when it gives up, and also after a failure.
+    pub(crate) fn acquire<C: Claim>(
+        &self,
+        acquire: &Acquire<C>,
+        election: &mut Election,
+        notifications: Option<&Notifications>,
+        blocks: bool,
+        budget: Budget,
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
+        check_supported(&acquire.keys)?;
+        let (attempt, ticket) = election.begin(self.voters.iter().map(|voter| voter.latency()));
+        let mut request = RequestVote {
+            acquire: acquire.clone(),
+            attempt,
+            ticket,
+        };
+        for (node, voter) in self.voters.iter().enumerate() {
+            let ballot = election.ballot(attempt, node, notifications);
+            voter.request_vote(request.clone(), blocks, budget, ballot);
+        }
+        match election.wait(notifications, budget.deadline()) {
+            Decision::Won => {
+                let grants = election.ballots().grants.clone();
+                self.agree_on_token(&request, &grants, budget)
+                    .map(AcquireReply::Granted)
             }
-            if grants + refusals >= self.quorum() {
-                if refusals + failures > self.minority() {
-                    return;
+            Decision::Lost(nodes) => {
+                request.ticket = election.ballots().candidate.ticket();
+                // The rollback of a caller that gives up now serves as its yield.
+                if notifications.is_some() || election.retry_in().is_some() {
+                    for node in nodes {
+                        self.voters[node].yield_vote(YieldVote(request.clone()));
+                    }
                 }
-                // Only an acquire may give up on the deciding vote, because it can retry.
-                deadline = deadline.min(Instant::now() + start.elapsed() + STRAGGLER_GRACE);
+                Ok(AcquireReply::Busy(election.ballots().busy(self.quorum())))
             }
-            let Some((node, vote)) = recv_parked(votes, Some(deadline)) else {
-                return;
-            };
-            election.record(node, vote);
+            Decision::NoQuorum | Decision::Pending(_) => Err(self.explain(election, budget)),
         }
     }
 
-    /// Returns the result of `election`. Anything but a grant may leave votes to roll back.
-    fn conclude<C: Claim>(
-        &self,
-        acquire: &Acquire<C>,
-        election: &Election,
-        budget: Budget,
-    ) -> Result<AcquireReply<C::Reply>, Failure> {
-        if election.grants.len() >= self.quorum() {
-            return self.agree_on_token(acquire, &election.grants, budget);
+    /// Returns the failure of an attempt to which too few nodes have replied.
+    fn explain(&self, election: &Election, budget: Budget) -> Failure {
+        let ballots = election.ballots();
+        let mut failures = ballots.failures.clone();
+        let mut reachable = ballots.replies();
+        for node in ballots.candidate.missing() {
+            if budget.remaining().is_zero() {
+                let address = self.voters[node].node.address();
+                failures.push(Failure::timed_out(&address, Delivery::MaybeApplied));
+            } else {
+                reachable += 1;
+            }
         }
-        if election.grants.len() + election.refusals.len() < self.quorum() {
-            return Err(self.no_quorum(election.failures.clone()));
+        reachable += failures
+            .iter()
+            .filter(|f| f.cause == Cause::Quarantined)
+            .count();
+        let mut failure = self.no_quorum(failures);
+        if reachable >= self.quorum() {
+            failure.cause = Cause::Quarantined;
         }
-
-        let refusals = || election.refusals.iter().map(|(_, busy)| busy);
-        let occupants = || refusals().filter_map(|busy| busy.occupant.as_ref());
-        let occupant =
-            occupants().find(|a| occupants().filter(|b| a.is_same(b)).count() >= self.quorum());
-        Ok(AcquireReply::Busy(Busy {
-            occupant: occupant.cloned(),
-            expires_in: refusals()
-                .map(|busy| busy.expires_in)
-                .max()
-                .unwrap_or_default(),
-            is_head: false,
-            is_partial: true,
-            server_time: None,
-        }))
+        failure
     }
 
     /// Stores the highest fencing token on a quorum. Any two quorums share a node, so the next
     /// holder's token is higher.
-    fn agree_on_token<C: Claim>(
+    fn agree_on_token<C>(
         &self,
-        acquire: &Acquire<C>,
+        request: &RequestVote<C>,
         grants: &[(usize, Grant)],
         budget: Budget,
-    ) -> Result<AcquireReply<C::Reply>, Failure> {
+    ) -> Result<Grant, Failure> {
         let fencing_token = grants
             .iter()
             .map(|(_, grant)| grant.fencing_token)
             .max()
             .expect("a quorum is not empty");
+        let mut owner = request.acquire.owner;
+        owner.attempt = Some(request.attempt);
         let raise = RaiseToken {
-            keys: acquire.keys.clone(),
-            owner: acquire.owner,
+            keys: request.acquire.keys.clone(),
+            owner,
             fencing_token,
         };
         // Nodes that issued this token have stored it. If they are a quorum, nothing is sent.
@@ -190,18 +181,19 @@ impl Redlock {
             voter.submit(raise.clone(), budget, ballot);
         });
         match self.tally(issuers.len(), &votes, budget)? {
-            Ownership::Held => Ok(AcquireReply::Granted(Grant {
+            Ownership::Held => Ok(Grant {
                 fencing_token,
                 past: reconcile(grants.iter().map(|(_, grant)| &grant.past)),
                 implicit_limit: None,
-            })),
+                attempt: owner.attempt,
+            }),
             Ownership::NotHeld => Err(self.no_quorum(Vec::new())),
         }
     }
 
     pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
         let votes = self.ask_all(|voter, ballot| {
-            voter.node.submit_renewal(renew.clone(), budget, ballot);
+            voter.node.renewals.submit(renew.clone(), budget, ballot);
         });
         self.tally(0, &votes, budget)
     }
@@ -210,19 +202,14 @@ impl Redlock {
     /// nodes that granted the lock, so that the program can exit afterward.
     pub(crate) fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         check_supported(cleanup.keys())?;
-        let mut cleanup = cleanup.clone();
-        if let Cleanup::Release(release) = &mut cleanup {
-            release.records_token = true;
-        }
         let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
         // Disconnects when the last node that granted has replied.
         let (outstanding, finished) = bounded::<()>(0);
         let votes = self.ask_all(move |voter, ballot| {
             let awaited = voter
-                .needs_cleanup(cleanup.owner())
+                .is_worth_awaiting(cleanup)
                 .then(|| outstanding.clone());
-            // The request continues if the caller has less time.
-            voter.clean_up(&cleanup, self.timeouts.budget(), move |vote| {
+            voter.clean_up(cleanup.clone(), move |vote| {
                 // A rollback succeeds whether or not it finds the lock.
                 match vote {
                     Ok(_) if is_rollback => ballot(Ok(Ownership::Held)),
@@ -232,7 +219,7 @@ impl Redlock {
             });
         });
         let ownership = self.tally(0, &votes, budget)?;
-        let grace = budget.capped_at(Instant::now() + CLEANUP_GRACE);
+        let grace = budget.capped_at(Instant::now() + MAX_OPTIONAL_WAIT);
         recv_parked(&finished, Some(grace.deadline()));
         Ok(ownership)
     }
@@ -245,46 +232,38 @@ impl Redlock {
         self.tally(0, &self.broadcast(command, budget)?, budget)
     }
 
-    /// Returns the state that a quorum agrees on, with the waiters of the queue's node. If all
-    /// nodes reply and there is no such state, the lock is free.
+    /// Returns the state that a quorum agrees on, with the longest of their queues. If all nodes
+    /// reply and there is no such state, the lock is free.
     pub(crate) fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
         fn value(snapshot: &Snapshot) -> Option<&[u8]> {
             Some(&snapshot.leases.first()?.value)
         }
 
-        let start = Instant::now();
+        let waiters = |snapshot: &&Snapshot| snapshot.waiter_count;
         let votes = self.broadcast(inspect, budget)?;
-        let mut queue = None;
         let (mut snapshots, mut failures) = (Vec::new(), Vec::new());
         let deadline = budget.deadline() + REPORT_GRACE;
-        while let Some((node, vote)) = recv_parked(&votes, Some(deadline)) {
-            if node == QUEUE_NODE {
-                queue = Some(vote.clone());
+        while let Some(vote) = recv_parked(&votes, Some(deadline)) {
+            match vote {
+                Ok(snapshot) => snapshots.push(snapshot),
+                Err(failure) => failures.push(failure),
             }
-            let mut snapshot = match vote {
-                Ok(snapshot) => snapshot,
-                Err(failure) => {
-                    failures.push(failure);
-                    continue;
-                }
+            let has_quorum = |a: &&Snapshot| {
+                snapshots.iter().filter(|b| value(a) == value(b)).count() >= self.quorum()
             };
-            snapshots.push(snapshot.clone());
-            let agreeing = snapshots
-                .iter()
-                .filter(|other| value(other) == value(&snapshot));
-            if agreeing.count() < self.quorum() {
-                if snapshots.len() < self.voters.len() {
-                    continue;
-                }
-                snapshot.leases.clear();
-            }
+            let mut snapshot = match snapshots.iter().filter(has_quorum).max_by_key(waiters) {
+                Some(agreed) => agreed.clone(),
+                None if snapshots.len() < self.voters.len() => continue,
+                None => Snapshot {
+                    leases: Vec::new(),
+                    ..snapshots
+                        .iter()
+                        .max_by_key(waiters)
+                        .cloned()
+                        .unwrap_or_default()
+                },
+            };
             snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
-            if queue.is_none() && !inspect.is_from_holder {
-                queue = self.wait_for_queue_node(&votes, start, budget);
-            }
-            if let Some(Ok(queue)) = queue {
-                (snapshot.waiters, snapshot.waiter_count) = (queue.waiters, queue.waiter_count);
-            }
             return Ok(snapshot);
         }
         Err(self.no_quorum(failures))
@@ -306,9 +285,10 @@ impl Redlock {
             .ok_or_else(|| self.no_quorum(failures))
     }
 
-    /// Returns the node that notifies waiters.
-    pub(crate) fn queue_node(&self) -> &Node {
-        &self.voters[QUEUE_NODE].node
+    /// Whether a quorum could take a blocked claim.
+    pub(crate) fn favors_blocking(&self) -> bool {
+        let willing = self.voters.iter().filter(|v| v.node.favors_blocking());
+        willing.count() >= self.quorum()
     }
 
     pub(crate) fn nodes(&self) -> Vec<Arc<Node>> {
@@ -362,18 +342,22 @@ impl Redlock {
         Ok(self.ask_all(|voter, ballot| voter.submit(command.clone(), budget, ballot)))
     }
 
-    fn ask_all<R: Send + 'static>(&self, send: impl Fn(&Voter, Ballot<R>)) -> Votes<R> {
+    fn ask_all<R: Send + 'static>(&self, send: impl Fn(&Arc<Voter>, Ballot<R>)) -> Votes<R> {
         self.ask(0..self.voters.len(), send)
     }
 
     fn ask<R: Send + 'static>(
         &self,
         nodes: impl Iterator<Item = usize>,
-        send: impl Fn(&Voter, Ballot<R>),
+        send: impl Fn(&Arc<Voter>, Ballot<R>),
     ) -> Votes<R> {
         let (sender, votes) = bounded(self.voters.len());
         for node in nodes {
-            send(&self.voters[node], ballot(&sender, node));
+            let sender = sender.clone();
+            send(
+                &self.voters[node],
+                Box::new(move |vote| drop(sender.send(vote))),
+            );
         }
         votes
     }
@@ -387,7 +371,7 @@ impl Redlock {
     ) -> Result<Ownership, Failure> {
         let (mut not_held, mut failures) = (0, Vec::new());
         while held < self.quorum()
-            && let Some((_, vote)) = recv_parked(votes, Some(budget.deadline() + REPORT_GRACE))
+            && let Some(vote) = recv_parked(votes, Some(budget.deadline() + REPORT_GRACE))
         {
             match vote {
                 Ok(Ownership::Held) => held += 1,
@@ -448,11 +432,6 @@ impl Redlock {
     }
 }
 
-fn ballot<R: Send + 'static>(sender: &Sender<Vote<R>>, node: usize) -> Ballot<R> {
-    let sender = sender.clone();
-    Box::new(move |vote| drop(sender.send((node, vote))))
-}
-
 fn check_supported(keys: &Keys) -> Result<(), Failure> {
     if keys.kind != LockKind::Mutex {
         return Err(unsupported());
@@ -466,23 +445,4 @@ pub(crate) fn unsupported() -> Failure {
         Error::new(ErrorKind::Unsupported, message)
             .with_hint("use a standalone server, Sentinel or Cluster"),
     )
-}
-
-/// Keeps the latest crash that the nodes report, unless one of them saw a clean release by the
-/// same or a later holder. A node that missed a release mistakes it for a crash.
-fn reconcile<'a>(reports: impl Iterator<Item = &'a PastHolders> + Clone) -> PastHolders {
-    let releases = reports.clone().filter_map(|past| past.released.as_ref());
-    let crash = reports
-        .filter_map(|past| past.crash.as_ref())
-        .filter(|crash| {
-            let crashed = crash.holder();
-            releases.clone().all(|released| {
-                released.fencing_token < crashed.fencing_token && released.owner != crashed.owner
-            })
-        })
-        .max_by_key(|crash| crash.holder().fencing_token);
-    PastHolders {
-        crash: crash.cloned(),
-        released: None,
-    }
 }

@@ -1,255 +1,259 @@
-//! One Redlock node and its long-lived worker threads.
+//! One Redlock node, and the requests that are on their way to it.
 //!
-//! Each lock is assigned to one worker, so its requests reach the node in order even when the
-//! caller has moved on with the votes of other nodes. Renewals use the node's batches instead.
+//! Each lock is assigned to one ordered queue, so its requests reach the node in order even when the
+//! caller has moved on with the votes of other nodes. Renewals and blocked claims bypass it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Select};
 use parking_lot::Mutex;
 
-use crate::backend::background::{BackgroundWorker, Cleanup, CleanupTarget, Progress};
-use crate::backend::budget::Budget;
+use crate::backend::background::{BackgroundWorker, CleanupTarget, Progress};
+use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::config::NodeConfig;
-use crate::backend::failure::{Failure, Limit};
-use crate::backend::node::Node;
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::{BLOCKING_POOL_SIZE, Batcher, BlockingConnection, Node};
 use crate::error::Delivery;
-use crate::protocol::{Acquire, AcquireReply, Claim, Command, Keys, Owner, Ownership, Rollback};
-use crate::worker::{Inbox, Worker};
-
-/// Requests beyond this backlog fail immediately.
-const MAX_BACKLOG: usize = 1024;
+use crate::protocol::{
+    Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RemoveVote,
+    RequestVote, Rollback, YieldVote,
+};
+use crate::worker::Worker;
 
 /// Receives a node's reply.
 pub(super) trait Report<R>: FnOnce(Result<R, Failure>) + Send + 'static {}
 
 impl<R, F: FnOnce(Result<R, Failure>) + Send + 'static> Report<R> for F {}
 
-/// A request. It is called with an error if no worker accepted it.
-type Task = Box<dyn FnOnce(Result<(), Failure>) + Send>;
-
-/// What the acquires of one owner ID may have left on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OwnerState {
-    /// The reply is outstanding.
-    Expected,
-    /// The request is queued behind others, so the node may be slow.
-    Backlogged,
-    /// The node has nothing to clean up.
-    Refused,
-    /// The owner ID is in the node's queue, or the lock is reserved for it.
-    Queued,
-    Granted,
-    /// A request failed, but the node may have applied it or may still do so.
-    Indeterminate {
-        /// Whether no earlier request can have left a lease or a reservation.
-        is_first: bool,
-    },
+/// What the requests of one owner ID may have left on the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Trace {
+    #[default]
+    Nothing,
+    /// A vote or a place in the queue.
+    Stored,
+    /// A request has failed, but may still arrive, even after a cleanup.
+    Indeterminate,
 }
 
-impl OwnerState {
-    /// Returns the state after a reply. A waiter may ask many times with one owner ID.
-    fn after<R>(self, result: &Result<AcquireReply<R>, Failure>, may_queue: bool) -> Self {
-        match (self, result) {
-            (Self::Indeterminate { .. }, _) => self,
-            (_, Err(failure)) if failure.delivery == Delivery::MaybeApplied => {
-                Self::Indeterminate {
-                    is_first: !matches!(self, Self::Queued | Self::Granted),
-                }
-            }
-            (_, Ok(AcquireReply::Granted(_))) => Self::Granted,
-            (_, Ok(_)) if may_queue => Self::Queued,
-            (Self::Queued | Self::Granted, _) => self,
-            _ => Self::Refused,
+impl Trace {
+    fn of<R>(result: &Result<R, Failure>, is_stored: bool) -> Self {
+        match result {
+            Ok(_) if is_stored => Self::Stored,
+            Err(failure) if failure.delivery == Delivery::MaybeApplied => Self::Indeterminate,
+            _ => Self::Nothing,
         }
     }
 }
 
+#[derive(Clone, Copy, Default)]
+struct OwnerState {
+    trace: Trace,
+    /// The number of requests whose result is outstanding.
+    pending: u32,
+    /// Whether one of them is a blocked claim, which a cleanup can overtake.
+    is_blocked: bool,
+}
+
+/// Every outstanding request holds a reference to its voter.
 pub(super) struct Voter {
     pub(super) node: Arc<Node>,
-    /// Cloned by every pending task.
-    background: Arc<BackgroundWorker<Node>>,
-    workers: Vec<Worker<Task>>,
+    timeouts: Timeouts,
+    queues: Vec<Batcher>,
+    /// The threads that wait for the replies to blocked claims.
+    blockers: Worker<Box<dyn FnOnce() + Send>>,
+    background: BackgroundWorker<Node>,
     /// The owner IDs that still need a release or a rollback.
-    owners: Arc<Mutex<HashMap<Owner, OwnerState>>>,
+    owners: Mutex<HashMap<Owner, OwnerState>>,
+    has_failed: AtomicBool,
 }
 
 impl Voter {
     pub(super) fn new(node: Node, config: &NodeConfig) -> Self {
         let node = Arc::new(node);
         Self {
-            background: Arc::new(BackgroundWorker::new(node.clone(), config)),
+            timeouts: config.timeouts,
+            queues: Vec::from_iter((0..config.pool_size).map(|_| node.ordered_queue())),
+            blockers: Worker::new("leasehold-block").with_threads(BLOCKING_POOL_SIZE),
+            background: BackgroundWorker::new(node.clone(), config),
+            owners: Mutex::default(),
+            has_failed: AtomicBool::default(),
             node,
-            workers: (0..config.pool_size)
-                .map(|_| Worker::new("leasehold-vote").with_capacity(MAX_BACKLOG))
-                .collect(),
-            owners: Arc::default(),
         }
     }
 
-    pub(super) fn has_pending(&self) -> bool {
-        Arc::strong_count(&self.background) > 1 || self.background.has_pending()
+    pub(super) fn has_pending(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1 || self.background.has_pending()
     }
 
-    /// Asks for this node's vote. Whatever the result, [`clean_up`](Self::clean_up) must follow.
-    pub(super) fn acquire<C: Claim>(
-        &self,
-        acquire: &Acquire<C>,
-        budget: Budget,
-        report: impl Report<AcquireReply<C::Reply>>,
-    ) {
-        let worker = self.worker(&acquire.keys);
-        let pending = if worker.sender().is_empty() {
-            OwnerState::Expected
-        } else {
-            OwnerState::Backlogged
-        };
-        let (owners, owner) = (self.owners.clone(), acquire.owner);
-        let (background, keys) = (self.background.clone(), acquire.keys.clone());
-        let may_queue = acquire.channel.is_some();
-        // An earlier refusal says nothing about this request.
-        if let state @ OwnerState::Refused = owners.lock().entry(owner).or_insert(pending) {
-            *state = pending;
-        }
-        // A poll would overtake the requests of this lock's worker.
-        let acquire = Acquire {
-            is_poll: false,
-            ..acquire.clone()
-        };
-        let earlier = owners.clone();
-        let request = move |node: &Node| {
-            // Cleanup can account for only one request that may still arrive.
-            if matches!(
-                earlier.lock().get(&owner),
-                Some(OwnerState::Indeterminate { .. })
-            ) {
-                return Err(Failure::timed_out(&node.address(), Delivery::NotApplied));
-            }
-            node.execute(&acquire, budget)
-        };
-        self.run(worker, budget, request, move |result| {
-            if let Some(state) = owners.lock().get_mut(&owner) {
-                *state = state.after(&result, may_queue);
-            } else if pending.after(&result, may_queue) != OwnerState::Refused {
-                // The cleanup did not fit into the backlog, so it may have overtaken this request.
-                // No holder counts on this vote, because an owner ID ends with its cleanup.
-                background.submit(Cleanup::Rollback(Rollback { keys, owner }), None);
-            }
-            report(result);
-        });
+    /// Returns the round-trip time, or `None` if the last request failed.
+    pub(super) fn latency(&self) -> Option<Duration> {
+        let has_failed = self.has_failed.load(Ordering::Relaxed);
+        (!has_failed).then(|| self.node.endpoint.health.latency())
     }
 
-    /// Whether this node has granted the lock to `owner` or queued it, or is about to.
-    ///
-    /// A slow or failed node does not count, because its cleanup is left to the background.
-    pub(super) fn needs_cleanup(&self, owner: Owner) -> bool {
-        matches!(
-            self.owners.lock().get(&owner),
-            Some(OwnerState::Granted | OwnerState::Expected | OwnerState::Queued)
-        )
-    }
-
-    /// Sends a release or a rollback, and continues in the background if a lease may remain.
-    pub(super) fn clean_up(
-        &self,
-        cleanup: &Cleanup,
-        budget: Budget,
-        report: impl Report<Ownership>,
-    ) {
-        let (owners, background, retry) = (
-            self.owners.clone(),
-            self.background.clone(),
-            cleanup.clone(),
-        );
-        let report = move |result: Result<Ownership, Failure>| {
-            let state = owners.lock().remove(&retry.owner());
-            let is_done = match (state, &result) {
-                (None | Some(OwnerState::Refused), _) => true,
-                (Some(_), Err(_)) => false,
-                // The acquire may still be on its way.
-                (Some(OwnerState::Indeterminate { is_first }), Ok(ownership)) => {
-                    is_first && *ownership == Ownership::Held
-                }
-                (Some(_), Ok(_)) => true,
-            };
-            if let (Some(OwnerState::Queued), Cleanup::Release(release)) = (state, &retry) {
-                // The holder bypassed this node's queue, and only a rollback leaves it.
-                let (keys, owner) = (release.keys.clone(), release.owner);
-                background.submit(Cleanup::Rollback(Rollback { keys, owner }), None);
-            } else if !is_done {
-                background.submit(retry, None);
-            }
-            report(result);
-        };
-        match cleanup {
-            Cleanup::Release(release) => self.submit(release.clone(), budget, report),
-            Cleanup::Rollback(rollback) => self.submit(rollback.clone(), budget, report),
-        }
-    }
-
-    /// Executes `command` on a worker and passes the result to `report`. Never blocks.
+    /// Queues `command`, and passes the result to `report` on another thread.
     pub(super) fn submit<C: Command>(
-        &self,
+        self: &Arc<Self>,
         command: C,
         budget: Budget,
         report: impl Report<C::Reply>,
     ) {
-        let worker = self.worker(command.keys());
-        let request = move |node: &Node| node.execute(&command, budget);
-        self.run(worker, budget, request, report);
+        let voter = self.clone();
+        self.queue(command.keys())
+            .submit(command, budget, move |result| {
+                voter.has_failed.store(result.is_err(), Ordering::Relaxed);
+                report(result);
+            });
     }
 
-    fn run<R>(
-        &self,
-        worker: &Worker<Task>,
+    /// Asks for this node's vote, as a blocked claim if that is wanted and possible. Whatever the
+    /// result, [`clean_up`](Self::clean_up) must follow.
+    pub(super) fn request_vote<C: Claim>(
+        self: &Arc<Self>,
+        request: RequestVote<C>,
+        may_block: bool,
         budget: Budget,
-        request: impl FnOnce(&Node) -> Result<R, Failure> + Send + 'static,
-        report: impl Report<R>,
+        report: impl Report<AcquireReply<NoReply>>,
     ) {
-        let (node, pending) = (self.node.clone(), self.background.clone());
-        let timeout = budget.io_timeout();
-        let start_by = Instant::now() + timeout;
-        let task: Task = Box::new(move |accepted| {
-            report(accepted.and_then(|()| {
-                if Instant::now() > start_by {
-                    let failure = Failure::timed_out(&node.address(), Delivery::NotApplied);
-                    return Err(failure.with_limit(Limit::Io(timeout)));
-                }
-                request(&node)
-            }));
-            drop(pending);
-        });
-        if let Err(error) = worker.start(run_tasks) {
-            task(Err(Failure::not_applied(error)));
-        } else if let Err(full) = worker.sender().try_send(task) {
-            let failure = Failure::timed_out(&self.node.address(), Delivery::NotApplied);
-            full.into_inner()(Err(failure));
+        let connection = may_block.then(|| self.prepare_to_block()).flatten();
+        let settle = self.track(&request.acquire, connection.is_some());
+        let joins_queue = request.acquire.channel.is_some();
+        let report = move |result: Result<AcquireReply<NoReply>, Failure>| {
+            let is_granted = matches!(result, Ok(AcquireReply::Granted(_)));
+            settle(Trace::of(&result, joins_queue || is_granted));
+            report(result);
+        };
+        match connection {
+            Some(connection) => {
+                let node = self.node.clone();
+                let claim = move || report(claim(&node, connection, &request, budget));
+                let _ = self.blockers.sender().send(Box::new(claim));
+            }
+            None => self.submit(request, budget, report),
         }
     }
 
-    fn worker(&self, keys: &Keys) -> &Worker<Task> {
-        &self.workers[usize::from(Keys::slot_of(&keys.lock)) % self.workers.len()]
+    /// Sends a yield without waiting for it. If it fails, the next attempt or the cleanup yields.
+    pub(super) fn yield_vote<C: Claim>(self: &Arc<Self>, command: YieldVote<C>) {
+        let settle = self.track(&command.0.acquire, false);
+        let joins_queue = command.0.acquire.channel.is_some();
+        let report = move |result| settle(Trace::of(&result, joins_queue));
+        self.submit(command, self.timeouts.budget(), report);
+    }
+
+    /// Returns a connection for a blocked claim. A thread is free whenever a connection is.
+    fn prepare_to_block(&self) -> Option<BlockingConnection> {
+        if self.latency().is_none() || !self.node.favors_blocking() {
+            return None;
+        }
+        let started = self.blockers.start(|inbox| {
+            while let Ok(claim) = inbox.messages.recv() {
+                claim();
+            }
+        });
+        started.ok().and_then(|()| self.node.blocking.try_get())
+    }
+
+    /// Records that a request is about to be sent. The returned function records what it has left.
+    fn track<C>(
+        self: &Arc<Self>,
+        acquire: &Acquire<C>,
+        is_blocked: bool,
+    ) -> impl FnOnce(Trace) + Send + use<C> {
+        let (voter, keys, owner) = (self.clone(), acquire.keys.clone(), acquire.owner);
+        let mut owners = self.owners.lock();
+        let state = owners.entry(owner).or_default();
+        state.pending += 1;
+        state.is_blocked |= is_blocked;
+        move |trace| {
+            if let Some(state) = voter.owners.lock().get_mut(&owner) {
+                state.trace = state.trace.max(trace);
+                state.pending -= 1;
+                state.is_blocked &= !is_blocked;
+                return;
+            }
+            // The cleanup may have overtaken this request. No holder counts on its vote, because an
+            // owner ID ends with its cleanup.
+            if trace != Trace::Nothing {
+                voter.send_cleanup(Cleanup::Rollback(Rollback { keys, owner }), trace, drop);
+            }
+        }
+    }
+
+    /// Whether `cleanup` is needed here and likely to be confirmed soon.
+    pub(super) fn is_worth_awaiting(&self, cleanup: &Cleanup) -> bool {
+        let owner = cleanup.owner().without_attempt();
+        let state = self.owners.lock().get(&owner).copied().unwrap_or_default();
+        let is_expected = state.pending > 0 && !self.queue(cleanup.keys()).has_backlog();
+        self.latency().is_some() && (state.trace == Trace::Stored || is_expected)
+    }
+
+    /// Sends a release or a rollback, and continues in the background if anything may remain.
+    pub(super) fn clean_up(self: &Arc<Self>, cleanup: Cleanup, report: impl Report<Ownership>) {
+        let owner = cleanup.owner().without_attempt();
+        let mut owners = self.owners.lock();
+        let state = owners.get(&owner).copied().unwrap_or_default();
+        let is_untouched = state.pending == 0 && state.trace == Trace::Nothing;
+        // A blocked claim may run after this cleanup, so it must find its owner gone.
+        if is_untouched || state.is_blocked {
+            owners.remove(&owner);
+        }
+        drop(owners);
+        if is_untouched && matches!(cleanup, Cleanup::Rollback(_)) {
+            report(Ok(Ownership::NotHeld));
+        } else {
+            self.send_cleanup(cleanup, state.trace, report);
+        }
+    }
+
+    fn send_cleanup(
+        self: &Arc<Self>,
+        cleanup: Cleanup,
+        trace: Trace,
+        report: impl Report<Ownership>,
+    ) {
+        let (voter, command) = (self.clone(), RemoveVote(cleanup.clone()));
+        // The request continues if the caller has less time.
+        self.submit(command, self.timeouts.budget(), move |result| {
+            let (keys, owner) = (cleanup.keys().clone(), cleanup.owner().without_attempt());
+            let state = voter.owners.lock().remove(&owner).unwrap_or_default();
+            if matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
+                voter.node.endpoint.health.record_timeout();
+            }
+            match (trace.max(state.trace), &result) {
+                (Trace::Nothing, _) | (Trace::Stored, Ok(_)) => {}
+                (_, Err(_)) => voter.background.submit(cleanup, None),
+                (Trace::Indeterminate, Ok(_)) => {
+                    let rollback = Cleanup::Rollback(Rollback { keys, owner });
+                    voter.background.submit(rollback, None);
+                }
+            }
+            report(result);
+        });
+    }
+
+    fn queue(&self, keys: &Keys) -> &Batcher {
+        &self.queues[usize::from(Keys::slot_of(&keys.lock)) % self.queues.len()]
     }
 }
 
-fn run_tasks(inbox: Inbox<Task>) {
-    while let Some(task) = recv_parked(&inbox.messages, None) {
-        task(Ok(()));
+/// Sends a blocked claim, or an ordinary request if that does not work.
+fn claim<C: Claim>(
+    node: &Node,
+    connection: BlockingConnection,
+    request: &RequestVote<C>,
+    budget: Budget,
+) -> Result<AcquireReply<NoReply>, Failure> {
+    if let (Some(connection), Some(wake_key)) = (connection.open(budget), request.wake_key()) {
+        match connection.claim(request, &wake_key, budget) {
+            Err(failure) if failure.delivery == Delivery::NotApplied => {}
+            result => return result,
+        }
     }
-}
-
-/// Unlike `Receiver::recv`, parks without spinning first. The next message is a network round
-/// trip away, and spinning takes CPU time from the threads that are working on it.
-pub(super) fn recv_parked<T>(receiver: &Receiver<T>, deadline: Option<Instant>) -> Option<T> {
-    let mut select = Select::new();
-    select.recv(receiver);
-    let ready = match deadline {
-        Some(deadline) => select.select_deadline(deadline).ok()?,
-        None => select.select(),
-    };
-    ready.recv(receiver).ok()
+    node.execute(request, budget)
 }
 
 impl CleanupTarget for Node {
@@ -258,14 +262,8 @@ impl CleanupTarget for Node {
     }
 
     fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure> {
-        let ownership = match cleanup {
-            Cleanup::Release(release) => self.execute(release, budget)?,
-            Cleanup::Rollback(rollback) => self.execute(rollback, budget)?,
-        };
-        // If the lock was there, its acquire is no longer in flight.
-        Ok(match ownership {
-            Ownership::Held => Progress::Done,
-            Ownership::NotHeld => Progress::NeedsRepeat,
-        })
+        self.execute(&RemoveVote(cleanup.clone()), budget)?;
+        // Even if this has removed a vote, another attempt may still be on its way.
+        Ok(Progress::NeedsRepeat)
     }
 }

@@ -60,8 +60,7 @@ if quarantine_ms then
   end
 end
 
-local reply =
-  acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact, EXACT_CLOCK_US)
+local reply = acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact)
 if reply[1] == 'busy' then
   reply[#reply + 1] = now_us
 elseif reply[1] == 'granted' then

@@ -5,19 +5,18 @@ local completion_key, history = KEYS[6], KEYS[7]
 local owner = ARGV[1]
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
-local token = optional(ARGV[4]) -- only on Redlock
-local outcome = ARGV[5]
+local outcome = ARGV[4]
 local completion = { -- empty unless the run succeeded
-  holder = ARGV[6],
-  occurrence_ms = tonumber(optional(ARGV[7])),
-  retention_ms = tonumber(ARGV[8]),
+  holder = ARGV[5],
+  occurrence_ms = tonumber(optional(ARGV[6])),
+  retention_ms = tonumber(ARGV[7]),
 }
 
 local has_succeeded = completion.holder ~= nil
 local is_retry = has_ended(redis.call('HGET', history, owner))
 -- A completion counts after the lease has expired if nobody has acquired the lock since.
 local may_be_late = has_succeeded and is_last_holder(record, owner)
-local ownership = release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms, token)
+local ownership = release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms)
 if ownership == 'not_held' and not is_retry and not may_be_late then
   return 'not_held'
 end

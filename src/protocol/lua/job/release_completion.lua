@@ -2,9 +2,9 @@
 -- job/release.lua, and always replies with 'held'.
 local key = KEYS[1]
 local completion = {
-  holder = ARGV[6],
-  occurrence_ms = tonumber(optional(ARGV[7])),
-  retention_ms = tonumber(ARGV[8]),
+  holder = ARGV[5],
+  occurrence_ms = tonumber(optional(ARGV[6])),
+  retention_ms = tonumber(ARGV[7]),
 }
 
 local now_us = clock_us()

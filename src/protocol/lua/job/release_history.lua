@@ -2,8 +2,8 @@
 -- job/release.lua, and always replies with 'held'.
 local history = KEYS[1]
 local owner = ARGV[1]
-local outcome = ARGV[5]
-local retention_ms = tonumber(ARGV[8]) -- only if the run succeeded
+local outcome = ARGV[4]
+local retention_ms = tonumber(ARGV[7]) -- only if the run succeeded
 
 end_attempt(history, owner, outcome, retention_ms)
 return 'held'

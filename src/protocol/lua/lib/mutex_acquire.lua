@@ -1,18 +1,7 @@
--- The steps of the clock that tokens derive from. A coarse clock makes Redlock's nodes usually
--- issue the same token. It needs a quarantine, which keeps tokens increasing after data loss.
-local EXACT_CLOCK_US, COARSE_CLOCK_US = 1, 10000
-
--- Acquires an exclusive lock, or joins its queue if there is a `contact`. `step_us` is one of the
--- clocks above. Returns the reply of mutex/acquire.lua.
-local function acquire(
-  lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact, step_us
-)
-  -- The distance between fencing tokens. Each local handoff takes one of the tokens in between.
-  local TOKEN_GAP = 32
-  -- How long a BLPOP can delay a claim. Nothing would end it if the lease expired meanwhile.
-  local MAX_BLOCK_MS = 1100
-
-  local last_token, holder, crash, released = read_record(record)
+-- Acquires an exclusive lock, or joins its queue if there is a `contact`. Returns the reply of
+-- mutex/acquire.lua.
+local function acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact)
+  local last_token, holder, crash = read_record(record)
   -- Always call GET: a user whose ACL denies it could neither renew nor release the lock.
   local value = redis.call('GET', lock)
   if not value then
@@ -33,35 +22,15 @@ local function acquire(
   end
 
   -- The lock is free, reserved for the caller, or already granted to it by an earlier call.
-  if value == owner then
-    -- A repeated call may arrive late, and must not shorten a lease that has been extended.
-    ttl_ms = math.max(ttl_ms, redis.call('PTTL', lock))
-  end
-  if value then
-    -- Redis allows this write when out of memory, and then the ones that follow.
-    redis.call('PEXPIRE', lock, ttl_ms)
-  end
-  redis.call('SET', lock, owner, 'PX', ttl_ms)
-
-  -- Deriving tokens from the clock keeps them increasing across data loss and failover.
   local now_us = clock_us()
-  local token = math.max(now_us - now_us % step_us, (tonumber(last_token) or 0) + TOKEN_GAP)
-  redis.call('HSET', record, 'fencing', token, 'holder', 'owner=' .. owner .. ' ' .. identity)
-  redis.call('PEXPIRE', record, ttl_ms + CRASH_RETENTION_MS)
-
+  local token = grant(lock, record, value, owner, ttl_ms, identity, last_token, now_us)
   if value then
     -- The caller may not have consumed its wakeup.
     redis.call('DEL', wake)
-    local queue = open_queue(waiters, queue_key, wake)
-    if ttl_ms < POLL_INTERVAL_MS then
-      -- The lease could expire before the head of the queue polls again.
-      queue.notify_head()
-    elseif ttl_ms > MAX_BLOCK_MS then
-      queue.announce_next(now_us / 1000)
-    end
+    alert_head(open_queue(waiters, queue_key, wake), ttl_ms, now_us)
   end
-  if crash or released then
-    return {'granted', token, crash, released}
+  if crash then
+    return {'granted', token, crash}
   end
   return {'granted', token}
 end

@@ -4,9 +4,8 @@ local function is_last_holder(record, owner)
   return field(redis.call('HGET', record, 'holder'), 'owner') == owner
 end
 
--- Records how a critical section ended. `crash` is optional, and so is `token`, which only Redlock
--- records.
-local function record_ending(record, owner, crash, cooldown_ms, token)
+-- Records how a critical section ended. `crash` is optional.
+local function record_ending(record, crash, cooldown_ms)
   -- Delete first: Redis allows that when out of memory, and then the writes that follow.
   redis.call('HDEL', record, 'holder', 'crashed')
   if crash then
@@ -14,8 +13,13 @@ local function record_ending(record, owner, crash, cooldown_ms, token)
     redis.call('PEXPIRE', record, cooldown_ms + CRASH_RETENTION_MS)
     return
   end
-  if token then
-    redis.call('HSET', record, 'released', 'token=' .. token .. ' owner=' .. owner)
-  end
   redis.call('PEXPIRE', record, cooldown_ms + CLEAN_RETENTION_MS)
+end
+
+-- Forgets a holder that never used the lock, so that even an expired lease is not a crash.
+local function forget_holder(record)
+  redis.call('HDEL', record, 'holder')
+  if not redis.call('HGET', record, 'crashed') then
+    redis.call('PEXPIRE', record, CLEAN_RETENTION_MS)
+  end
 end

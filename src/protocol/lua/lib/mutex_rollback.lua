@@ -4,11 +4,7 @@ local function roll_back(lock, record, waiters, queue_key, wake, owner)
   local queue = open_queue(waiters, queue_key, wake)
   queue.remove(owner)
   if is_last_holder(record, owner) then
-    -- The lock was never used, so even an expired lease is not a crash.
-    redis.call('HDEL', record, 'holder')
-    if not redis.call('HGET', record, 'crashed') then
-      redis.call('PEXPIRE', record, CLEAN_RETENTION_MS)
-    end
+    forget_holder(record)
   end
 
   local value = redis.call('GET', lock)

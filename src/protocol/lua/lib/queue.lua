@@ -4,6 +4,7 @@
 -- waiters    hash: owner ID to an entry with `polled` (ms), `channel`, the identity, and `blocks`
 --            if the waiter may send its claim in advance, behind a BLPOP
 -- wake       list: at most one element, which ends that BLPOP. Only exclusive locks have it.
+--            On Redlock, `blocks` is `own`, and the waiter has such a list to itself.
 
 -- Returns the operations on a queue. They are defined on demand, so that an uncontended lock does
 -- not pay for them.
@@ -48,13 +49,20 @@ local function open_queue(waiters, queue_key, wake)
     end
   end
 
+  -- Ends the BLPOP that a waiter's claim is blocked behind, or will be.
+  function queue.unblock(owner, waiter)
+    local blocks = field(waiter, 'blocks')
+    if blocks then
+      local key = blocks == 'own' and wake .. ':' .. owner or wake
+      redis.call('DEL', key)
+      redis.pcall('RPUSH', key, owner)
+      redis.call('PEXPIRE', key, queue.RESERVATION_MS)
+    end
+  end
+
   -- Makes a waiter poll now. This is best effort, because waiters also poll on a timer.
   function queue.notify(owner, waiter)
-    if field(waiter, 'blocks') then
-      redis.call('DEL', wake)
-      redis.pcall('RPUSH', wake, owner)
-      redis.call('PEXPIRE', wake, queue.RESERVATION_MS)
-    end
+    queue.unblock(owner, waiter)
     redis.pcall('PUBLISH', field(waiter, 'channel'), owner)
   end
 

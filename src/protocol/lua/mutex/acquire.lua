@@ -1,7 +1,7 @@
 -- Acquires an exclusive lock or joins its queue. Waiters poll by repeating this call.
 --
 -- Replies with one of:
---   {'granted', fencing token, last crash or nil, last clean release or nil}
+--   {'granted', fencing token, last crash or nil}
 --   {'busy', ms left, place in the queue, the lock's value, holder or nil}
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local quarantine_marker = KEYS[6] -- only with a quarantine
@@ -11,12 +11,10 @@ local identity = ARGV[3]
 local contact = optional(ARGV[4])
 local quarantine_ms = tonumber(optional(ARGV[5]))
 
-local step_us = EXACT_CLOCK_US
 if quarantine_ms then
   local refusal = check_quarantine(quarantine_marker, quarantine_ms, clock_us())
   if refusal then
     return refusal
   end
-  step_us = COARSE_CLOCK_US
 end
-return acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact, step_us)
+return acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact)

@@ -3,6 +3,5 @@ local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4
 local owner = ARGV[1]
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
-local token = optional(ARGV[4]) -- only on Redlock
 
-return release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms, token)
+return release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms)

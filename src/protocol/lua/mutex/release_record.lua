@@ -4,9 +4,8 @@ local record = KEYS[1]
 local owner = ARGV[1]
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
-local token = optional(ARGV[4]) -- only on Redlock
 
 if is_last_holder(record, owner) then
-  record_ending(record, owner, crash, cooldown_ms, token)
+  record_ending(record, crash, cooldown_ms)
 end
 return 'held'

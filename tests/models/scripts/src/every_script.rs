@@ -9,8 +9,9 @@ const LOCK: &str = "lock,record,waiters,queue,wake";
 const QUARANTINED: &str = "lock,record,waiters,queue,wake,marker";
 const JOB: &str = "lock,record,waiters,queue,wake,completion,history";
 const SCHEDULED: &str = "a,500,me,none,none,1800000000000,1800000060000,none,5000";
-const SUCCESS: &str = "a,none,none,none,outcome=succeeded,token=1 owner=a,1800000000000,5000";
-const LATER_SUCCESS: &str = "a,none,none,none,outcome=succeeded,token=2 owner=a,none,5000";
+const WAITER: &str = "c,500,me,channel=c blocks=own,9000,1";
+const SUCCESS: &str = "a,none,none,outcome=succeeded,token=1 owner=a,1800000000000,5000";
+const LATER_SUCCESS: &str = "a,none,none,outcome=succeeded,token=2 owner=a,none,5000";
 
 /// A script, its comma-separated keys and arguments, and the start of its reply's debug output.
 type Call = (&'static str, &'static str, &'static str, &'static str);
@@ -23,9 +24,24 @@ const SNAPSHOT: &str = "List([List([List([Text(";
 
 const MUTEX_CALLS: &[Call] = &[
     ("mutex/acquire", LOCK, "a,500,me", GRANTED),
-    ("mutex/acquire", LOCK, "b,500,me,channel=c blocks=yes", BUSY),
-    ("mutex/acquire", LOCK, "b,500,me,channel=c blocks=yes", BUSY),
-    ("mutex/acquire", LOCK, "e,500,me,channel=c blocks=yes", BUSY),
+    (
+        "mutex/acquire",
+        LOCK,
+        "b,500,me,channel=c blocks=shared",
+        BUSY,
+    ),
+    (
+        "mutex/acquire",
+        LOCK,
+        "b,500,me,channel=c blocks=shared",
+        BUSY,
+    ),
+    (
+        "mutex/acquire",
+        LOCK,
+        "e,500,me,channel=c blocks=shared",
+        BUSY,
+    ),
     ("mutex/renew", "lock,record", "a,500", HELD),
     ("mutex/renew", "lock", "a,100", HELD),
     ("mutex/inspect", LOCK, "", SNAPSHOT),
@@ -45,8 +61,24 @@ const REDLOCK_CALLS: &[Call] = &[
     ("mutex/end_quarantine", "marker", "", OK),
     ("mutex/check_quarantine", "marker", "9000", OK),
     ("mutex/acquire", QUARANTINED, "a,500,me,none,9000", GRANTED),
-    ("mutex/raise_token", LOCK, "a,1900000000000000", HELD),
-    ("mutex/release", LOCK, "a,none,none,1900000000000000", HELD),
+    ("mutex/release", LOCK, "a", HELD),
+    (
+        "redlock/acquire",
+        QUARANTINED,
+        "b,500,me,none,9000,1",
+        GRANTED,
+    ),
+    ("redlock/acquire", QUARANTINED, WAITER, BUSY),
+    ("redlock/yield", QUARANTINED, WAITER, OK),
+    ("redlock/raise_token", LOCK, "b#1,1900000000000000", HELD),
+    (
+        "redlock/release",
+        LOCK,
+        "b,none,none,1900000000000000",
+        HELD,
+    ),
+    ("redlock/acquire", QUARANTINED, WAITER, GRANTED),
+    ("redlock/rollback", LOCK, "c", HELD),
 ];
 
 const PERMIT_CALLS: &[Call] = &[
@@ -73,7 +105,7 @@ const JOB_CALLS: &[Call] = &[
     ("job/acquire", JOB, SCHEDULED, GRANTED),
     ("job/rollback", JOB, "a", HELD),
     ("job/acquire", JOB, SCHEDULED, GRANTED),
-    ("job/release", JOB, "a,none,none,none,outcome=failed", HELD),
+    ("job/release", JOB, "a,none,none,outcome=failed", HELD),
     ("job/acquire", JOB, SCHEDULED, GRANTED),
     ("job/release", JOB, SUCCESS, HELD),
     ("job/release_completion", "completion", LATER_SUCCESS, HELD),

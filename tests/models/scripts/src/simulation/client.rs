@@ -99,7 +99,7 @@ impl Simulation<'_> {
         let (ttl, limit) = (self.ttl.to_string(), self.limit.to_string());
         // A blocked claim is an acquire that arrives late, so only the wake key is left to model.
         let blocks = if self.kind == Kind::Mutex {
-            " blocks=yes"
+            " blocks=shared"
         } else {
             ""
         };

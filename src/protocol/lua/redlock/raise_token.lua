@@ -1,10 +1,10 @@
 -- Raises a Redlock node's fencing token to the one that the quorum agreed on.
 -- Replies with 'held' once the stored token is at least that high, or with 'not_held'.
 local lock, record = KEYS[1], KEYS[2]
-local owner = ARGV[1]
+local vote = ARGV[1]
 local token = tonumber(ARGV[2])
 
-if redis.call('GET', lock) ~= owner then
+if redis.call('GET', lock) ~= vote then
   return 'not_held'
 end
 -- A delayed request must not lower the token.

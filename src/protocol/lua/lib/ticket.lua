@@ -1,0 +1,15 @@
+-- Enqueues a waiter at its ticket, which is a Unix time in microseconds. A waiter without one keeps
+-- its position, or is put behind all others. Returns its place, as `enqueue` does, and its position.
+local function enqueue_at(waiters, queue_key, owner, identity, contact, ticket_us)
+  local function position_us(score_ms)
+    return score_ms and math.floor(tonumber(score_ms) * 1000 + 0.5)
+  end
+
+  ticket_us = ticket_us or position_us(redis.call('ZSCORE', queue_key, owner))
+  if not ticket_us then
+    local last_us = position_us(redis.call('ZRANGE', queue_key, '-1', '-1', 'WITHSCORES')[2])
+    ticket_us = math.max(clock_us(), (last_us or 0) + 1)
+  end
+  redis.call('ZADD', queue_key, ticket_us / 1000, owner)
+  return enqueue(waiters, queue_key, owner, identity, contact), ticket_us
+end

@@ -1,0 +1,20 @@
+-- Removes the vote of any attempt by `owner`, and leaves the queue. Preserves `crashed` for the next
+-- holder. Replies with 'held' if there was such a vote, and otherwise with 'not_held'.
+local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
+local owner = ARGV[1]
+
+local queue = open_queue(waiters, queue_key, wake)
+leave_queue(queue, wake, owner)
+if had_last_vote(record, owner) then
+  forget_holder(record)
+end
+
+local value = redis.call('GET', lock)
+local has_vote = attempt_of(value, owner) ~= nil
+if has_vote or is_unclaimed(value) then
+  reserve(lock, queue, value)
+elseif string.sub(value, 1, #COOLDOWN_PREFIX) == COOLDOWN_PREFIX then
+  -- The new head must learn when the cooldown ends.
+  queue.notify_head()
+end
+return has_vote and 'held' or 'not_held'

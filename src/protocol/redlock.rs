@@ -1,0 +1,138 @@
+//! The commands that ask a Redlock node for its vote, and give it back.
+
+use std::sync::Arc;
+
+use super::acquire::{Acquire, Claim, NoReply};
+use super::command::Command;
+use super::keys::Keys;
+use super::lua::{self, Script};
+use super::record::Owner;
+use super::release::Cleanup;
+use super::reply::{AcquireReply, Ownership};
+use super::script::Invocation;
+use crate::fencing::FencingToken;
+
+/// Asks for a node's vote, or joins its queue.
+#[derive(Clone, Debug)]
+pub(crate) struct RequestVote<C> {
+    pub(crate) acquire: Acquire<C>,
+    pub(crate) attempt: u32,
+    /// The waiter's position in every node's queue, in Unix microseconds.
+    pub(crate) ticket: Option<u64>,
+}
+
+impl<C> RequestVote<C> {
+    /// Returns the list behind which this request can block. Each waiter has its own, because nodes
+    /// can briefly disagree about who is next.
+    pub(crate) fn wake_key(&self) -> Option<String> {
+        let Acquire { keys, owner, .. } = &self.acquire;
+        Some(format!("{}:{owner}", keys.wake.as_ref()?))
+    }
+
+    fn invoke(&self, script: &'static Script) -> Invocation {
+        self.acquire
+            .invoke_with_wake_key(script, "own")
+            .arg(self.attempt)
+            .optional_arg(self.ticket)
+    }
+}
+
+impl<C: Claim> Command for RequestVote<C> {
+    type Reply = AcquireReply<NoReply>;
+
+    fn keys(&self) -> &Keys {
+        &self.acquire.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        self.invoke(&lua::REDLOCK_ACQUIRE)
+    }
+
+    /// A late copy would take the vote again after its release.
+    fn is_retry_safe(&self) -> bool {
+        false
+    }
+}
+
+/// Gives back the vote that a request may have won, and moves the waiter to its ticket.
+#[derive(Clone, Debug)]
+pub(crate) struct YieldVote<C>(pub(crate) RequestVote<C>);
+
+impl<C: Claim> Command for YieldVote<C> {
+    type Reply = ();
+
+    fn keys(&self) -> &Keys {
+        self.0.keys()
+    }
+
+    fn invocation(&self) -> Invocation {
+        self.0.invoke(&lua::REDLOCK_YIELD)
+    }
+
+    /// A late copy would join the queue again after the waiter has left.
+    fn is_retry_safe(&self) -> bool {
+        false
+    }
+}
+
+/// Releases or rolls back the vote of any attempt by an owner ID, and leaves the queue.
+#[derive(Clone, Debug)]
+pub(crate) struct RemoveVote(pub(crate) Cleanup);
+
+impl Command for RemoveVote {
+    type Reply = Ownership;
+
+    fn keys(&self) -> &Keys {
+        self.0.keys()
+    }
+
+    fn invocation(&self) -> Invocation {
+        let keys = self.keys().all();
+        match &self.0 {
+            Cleanup::Release(release) => release
+                .invoke(&lua::REDLOCK_RELEASE, &keys)
+                .arg(release.fencing_token.get()),
+            Cleanup::Rollback(rollback) => lua::REDLOCK_ROLLBACK
+                .with_keys(&keys)
+                .arg(rollback.owner.without_attempt()),
+        }
+    }
+
+    fn is_blind(&self) -> bool {
+        match &self.0 {
+            Cleanup::Release(release) => release.is_blind(),
+            Cleanup::Rollback(rollback) => rollback.is_blind(),
+        }
+    }
+
+    fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
+        matches!(&self.0, Cleanup::Release(release) if release.is_ambiguous_after_retry(reply))
+    }
+
+    fn on_key_conflict(&self) -> Option<Ownership> {
+        Some(Ownership::NotHeld)
+    }
+}
+
+/// Raises a Redlock node's fencing token to the one that the quorum agreed on.
+#[derive(Clone, Debug)]
+pub(crate) struct RaiseToken {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) owner: Owner,
+    pub(crate) fencing_token: FencingToken,
+}
+
+impl Command for RaiseToken {
+    type Reply = Ownership;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        lua::REDLOCK_RAISE_TOKEN
+            .with_keys(&[&self.keys.lock, &self.keys.record])
+            .arg(self.owner)
+            .arg(self.fencing_token.get())
+    }
+}
