@@ -203,11 +203,10 @@ impl ClientBuilder {
     /// [`ReentrantMutex`](crate::ReentrantMutex) and [`MultiMutex`](crate::MultiMutex) are
     /// supported.
     ///
-    /// The node whose address sorts first keeps the wait queue. For FIFO order, all clients must
-    /// use the same addresses, in any order.
+    /// Each URL must name a different server. Their order does not matter.
     ///
-    /// If concurrent clients split the vote, `try_lock` retries for 5 seconds, or 16 times if that
-    /// takes longer, so that one of them can win.
+    /// If concurrent clients split the vote, `try_lock` retries up to 16 times, after a random pause
+    /// of up to three round trips, so that one of them can win.
     ///
     /// Renewal does not restore a lock on a node that has lost it, so the lock is lost once fewer
     /// than a majority hold it.
@@ -240,8 +239,11 @@ impl ClientBuilder {
     /// have expired.
     ///
     /// The quarantine lasts for [`max_ttl`](Self::max_ttl) plus one minute from the first acquire
-    /// attempt, and is effective only if all clients enable it. It is disabled by default, always
-    /// applies to Redlock, and is not supported on a cluster.
+    /// attempt or [`Client::doctor`] call after the restart. A blocking acquire waits for it to end,
+    /// within its own timeout.
+    ///
+    /// It is effective only if all clients enable it. It is disabled by default, always applies to
+    /// Redlock, and is not supported on a cluster.
     pub fn restart_quarantine(mut self, enabled: bool) -> Self {
         self.restart_quarantine = enabled;
         self

@@ -21,7 +21,7 @@ pub struct Participant {
     pub thread: Option<String>,
     /// When it acquired the lock or joined the queue, on the server's clock.
     ///
-    /// For a mutex on Redlock or with a restart quarantine, this is rounded down to 10 ms.
+    /// For a holder on Redlock, this is rounded down to 10 ms.
     #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
     pub since: SystemTime,
     /// The number of semaphore permits, or 1 for other locks.

@@ -41,8 +41,7 @@ pub struct LockInfo {
     /// The number of holders, including those that are not listed.
     pub holder_count: u64,
     /// Up to [`MAX_LISTED`](Self::MAX_LISTED) waiters, in queue order. Threads that wait for a
-    /// `Mutex` behind another thread of their client are not visible. On Redlock, no waiter is
-    /// visible while the node that keeps the queue is slow or unavailable.
+    /// `Mutex` behind another thread of their client are not visible.
     pub waiters: Vec<Participant>,
     /// The number of waiters, including those that are not listed.
     pub waiter_count: u64,

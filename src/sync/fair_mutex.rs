@@ -26,9 +26,6 @@ use crate::wait::Wait;
 /// which costs throughput when threads of one process contend. A crashed or paused waiter stalls
 /// the queue for up to four seconds before it is skipped.
 ///
-/// On [Redlock](crate::guide::servers#redlock), one node keeps the queue. While that node is
-/// unavailable, the mutex still works but is not fair.
-///
 /// # Examples
 ///
 /// ```

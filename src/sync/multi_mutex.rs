@@ -35,7 +35,7 @@ const MAX_LOCKS: usize = 64;
 /// # Fairness
 ///
 /// Each mutex has a FIFO queue, so later callers do not overtake a waiting one. There are
-/// [exceptions](crate::guide::limits#fairness), such as while Redlock's queue is bypassed.
+/// [exceptions](crate::guide::limits#fairness).
 ///
 /// # Examples
 ///

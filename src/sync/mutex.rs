@@ -33,8 +33,7 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 /// may hand the lock to each other for [up to 10 ms](ClientBuilder::local_handoff) before yielding
 /// to other clients. Use [`FairMutex`] for FIFO order among all threads.
 ///
-/// There are other [exceptions](crate::guide::limits#fairness). In particular, Redlock provides no
-/// order while its queue is bypassed.
+/// There are other [exceptions](crate::guide::limits#fairness).
 ///
 /// # Differences from [`std::sync::Mutex`]
 ///
@@ -130,7 +129,7 @@ impl Mutex {
 
     /// Attempts to acquire the mutex without waiting for other holders.
     ///
-    /// This still blocks for one round trip. Redlock takes two, and may retry after a split vote.
+    /// This still blocks for one round trip. Redlock may take more, and retries a split vote.
     ///
     /// # Errors
     ///

@@ -69,7 +69,7 @@ fn invalid_sentinels_are_rejected(#[case] service: &str, #[case] sentinels: &[&s
 fn duplicate_redlock_node_is_rejected() {
     let urls = ["redis://h:1", "redis://h:2", "redis://user:s3cret@h:1/"];
     let error = assert_invalid(Client::builder().redlock(urls));
-    assert_contains(error, "h:1/0 is listed twice");
+    assert_contains(error, "h:1 is listed twice");
 }
 
 #[test]

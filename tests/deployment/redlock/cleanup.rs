@@ -45,7 +45,7 @@ fn cleanup_is_repeated_where_a_vote_was_indeterminate(#[values(false, true)] use
     let guard = client.mutex("job").lock().unwrap();
     assert!(withheld.wait_hit(TIMEOUT));
     let script = if used { "release" } else { "rollback" };
-    let cleanups = late.watch(runs_on(script, "job"));
+    let cleanups = late.watch(|r: &Request| is_release(r) || is_rollback(r));
     if used {
         guard.unlock().unwrap();
     } else {

@@ -16,11 +16,11 @@ fn slow_minority_adds_no_latency() -> TestResult {
     let cycle = |_| client.mutex("job").lock().unwrap().unlock().unwrap();
     cycle(0);
     black_hole(&redlock, 1..2, true);
-    let delay = delay_replies(&redlock.nodes[3], secs(2));
+    redlock.nodes[3].proxy.set_latency(secs(2));
     let (elapsed, ()) = timed(|| (0..20).for_each(cycle));
     assert!(elapsed < secs(20), "{elapsed:?}");
     black_hole(&redlock, 1..2, false);
-    delay.remove();
+    redlock.nodes[3].proxy.set_latency(Duration::ZERO);
     wait_for_copies(&redlock, 0);
     Ok(())
 }
@@ -44,7 +44,7 @@ fn unresponsive_node_neither_blocks_contenders_nor_keeps_a_key() {
     }
 }
 
-/// A release that does not fit into a node's backlog is sent by the background worker instead.
+/// The release does not fit into the node's backlog, so it ends before the acquire is sent.
 #[test]
 fn acquire_that_its_release_overtakes_is_rolled_back() -> TestResult {
     const MAX_BACKLOG: usize = 1024;
@@ -63,14 +63,13 @@ fn acquire_that_its_release_overtakes_is_rolled_back() -> TestResult {
     for _ in 0..MAX_BACKLOG {
         mutex.is_locked()?;
     }
-    let releases = slow.watch(|request: &Request| request.runs("release"));
     guard.unlock()?;
-    assert!(releases.wait_hits(2, TIMEOUT), "the release is repeated");
 
     let acquires = slow.watch(|request: &Request| request.runs("acquire"));
     slow.proxy.disconnect_all();
     assert!(acquires.wait_hit(TIMEOUT));
     assert!(client.flush(TIMEOUT));
+    assert_eq!(slow.proxy.count(is_release), 0);
     assert!(!slow.exists("job"));
     Ok(())
 }

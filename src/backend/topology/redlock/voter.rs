@@ -202,7 +202,8 @@ impl Voter {
             owners.remove(&owner);
         }
         drop(owners);
-        if is_untouched && matches!(cleanup, Cleanup::Rollback(_)) {
+        // After a plain refusal, as for most failures of `try_lock`, there is nothing to roll back.
+        if is_untouched && self.latency().is_some() && matches!(cleanup, Cleanup::Rollback(_)) {
             report(Ok(Ownership::NotHeld));
         } else {
             self.send_cleanup(cleanup, state.trace, report);

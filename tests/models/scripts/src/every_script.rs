@@ -70,11 +70,11 @@ const REDLOCK_CALLS: &[Call] = &[
     ),
     ("redlock/acquire", QUARANTINED, WAITER, BUSY),
     ("redlock/yield", QUARANTINED, WAITER, OK),
-    ("redlock/raise_token", LOCK, "b#1,1900000000000000", HELD),
+    ("redlock/raise_token", LOCK, "b#1,1890000000000000", HELD),
     (
         "redlock/release",
         LOCK,
-        "b,none,none,1900000000000000",
+        "b,none,none,1890000000000000",
         HELD,
     ),
     ("redlock/acquire", QUARANTINED, WAITER, GRANTED),

@@ -196,6 +196,10 @@ impl<'a> Select<'a> {
         wait(Some(deadline), || self.poll()).ok_or(SelectTimeoutError)
     }
 
+    pub fn ready_deadline(&mut self, deadline: Instant) -> Result<usize, SelectTimeoutError> {
+        self.select_deadline(deadline).map(|ready| ready.index())
+    }
+
     fn poll(&self) -> Option<SelectedOperation> {
         let index = self.0.iter().position(|is_ready| is_ready())?;
         Some(SelectedOperation(index))
