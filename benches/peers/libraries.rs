@@ -36,6 +36,10 @@ pub(crate) struct Config {
 }
 
 impl Config {
+    pub(crate) fn is_peer(&self) -> bool {
+        matches!(self.role, Role::DefaultPeer | Role::TunedPeer)
+    }
+
     pub(crate) fn runs(&self, scenario: Scenario) -> bool {
         self.scenarios.iter().any(|group| group.contains(&scenario))
     }
@@ -43,6 +47,7 @@ impl Config {
 
 const STANDALONE: &[Scenario] = &[Uncontended, Handoff, Contended, Saturated, Idle];
 const REDLOCK: &[Scenario] = &[RedlockUncontended, RedlockContended];
+const FAULTS: &[Scenario] = &[RedlockKilled, RedlockFrozen, RedlockDistant];
 
 pub(crate) const CONFIGS: &[Config] = &[
     Config {
@@ -51,7 +56,12 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::Leasehold,
         toolchain: Toolchain::Leasehold,
         wait_signal: WaitSignal::Queue,
-        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads]],
+        scenarios: &[
+            STANDALONE,
+            REDLOCK,
+            FAULTS,
+            &[LongHold, Threads, RedlockThreads],
+        ],
     },
     Config {
         id: "leasehold-fair",
@@ -67,7 +77,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::Baseline("leasehold"),
         toolchain: Toolchain::Baseline,
         wait_signal: WaitSignal::Queue,
-        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads]],
+        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads, RedlockThreads]],
     },
     Config {
         id: "baseline-fair",
@@ -99,7 +109,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::TunedPeer,
         toolchain: Toolchain::Rust,
         wait_signal: WaitSignal::Command("set"),
-        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads]],
+        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads, RedlockThreads]],
     },
     Config {
         id: "rslock-spin",

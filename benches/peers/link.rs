@@ -26,6 +26,8 @@ use crate::protocol::{Result, now};
 /// The epoll token of the timer. Connection `id` has `2 * id` for its client and `2 * id + 1` for
 /// its server. IDs start at 1 and are never reused, so a stale event is harmless.
 const TIMER: u64 = 0;
+/// How many times longer the delay to a distant server is.
+const DISTANT: u32 = 10;
 
 /// One group of clients' path to its servers.
 pub(crate) struct Link {
@@ -47,8 +49,13 @@ pub(crate) struct Traffic {
 }
 
 impl Link {
-    /// Connects through `relay`, or directly over loopback if there is none.
-    pub(crate) fn new(relay: Option<&Arc<Relay>>, servers: &[Server]) -> Result<Self> {
+    /// Connects through `relay`, or directly over loopback if there is none. The relay multiplies
+    /// its delay for the server at index `distant`.
+    pub(crate) fn new(
+        relay: Option<&Arc<Relay>>,
+        servers: &[Server],
+        distant: Option<usize>,
+    ) -> Result<Self> {
         let Some(relay) = relay else {
             return Ok(Self {
                 urls: servers.iter().map(Server::url).collect(),
@@ -56,14 +63,15 @@ impl Link {
             });
         };
         let (mut urls, counters) = (Vec::new(), Arc::<Counters>::default());
-        for server in servers {
+        for (index, server) in servers.iter().enumerate() {
+            let distance = if distant == Some(index) { DISTANT } else { 1 };
             let listener = TcpListener::bind("127.0.0.1:0")?;
             urls.push(format!("redis://{}/", listener.local_addr()?));
             let (relay, counters, port) = (relay.clone(), counters.clone(), server.port());
             thread::spawn(move || {
                 for client in listener.incoming().flatten() {
                     // On failure, the client sees its connection close, as if the server were down.
-                    let _ = relay.add(client, port, counters.clone());
+                    let _ = relay.add(client, port, distance, counters.clone());
                 }
             });
         }
@@ -107,12 +115,15 @@ struct State {
     delay: Duration,
     last_id: u64,
     connections: HashMap<u64, Connection>,
+    /// Sorted by due time.
     in_flight: VecDeque<Chunk>,
 }
 
 struct Connection {
     client: TcpStream,
     server: TcpStream,
+    /// The multiple of the delay that applies to this connection.
+    distance: u32,
     parser: RequestParser,
     counters: Arc<Counters>,
 }
@@ -143,7 +154,13 @@ impl Relay {
         self.state.lock().delay = delay;
     }
 
-    fn add(&self, client: TcpStream, port: u16, counters: Arc<Counters>) -> io::Result<()> {
+    fn add(
+        &self,
+        client: TcpStream,
+        port: u16,
+        distance: u32,
+        counters: Arc<Counters>,
+    ) -> io::Result<()> {
         let server = TcpStream::connect(("127.0.0.1", port))?;
         let mut state = self.state.lock();
         state.last_id += 1;
@@ -156,6 +173,7 @@ impl Relay {
         let connection = Connection {
             client,
             server,
+            distance,
             parser: RequestParser::default(),
             counters,
         };
@@ -197,7 +215,7 @@ impl Relay {
         let Some(connection) = state.connections.get_mut(&id) else {
             return Ok(());
         };
-        let due = now() + state.delay.as_nanos() as u64;
+        let due = now() + (state.delay * connection.distance).as_nanos() as u64;
         let length = connection.client.read(buffer).unwrap_or(0);
         if length == 0 {
             epoll::delete(&self.epoll, &connection.client)?;
@@ -206,11 +224,13 @@ impl Relay {
         let Counters { requests, commands } = &*connection.counters;
         requests.fetch_add(u64::from(count > 0), Ordering::Relaxed);
         commands.fetch_add(count, Ordering::Relaxed);
-        state.in_flight.push_back(Chunk {
+        let chunk = Chunk {
             due,
             connection: id,
             bytes: buffer[..length].to_vec(),
-        });
+        };
+        let position = state.in_flight.partition_point(|other| other.due <= due);
+        state.in_flight.insert(position, chunk);
         Ok(())
     }
 

@@ -20,10 +20,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use leasehold::Client;
-use leasehold::testing::Server;
-
-use libraries::{CONFIGS, Role};
+use libraries::{CONFIGS, Config, Role};
 use link::{Link, Relay};
 use protocol::Result;
 use results::Results;
@@ -39,6 +36,7 @@ Without options, runs the full benchmark with `--save results`.
   --delay MS          Add this to every round trip; 0 connects over plain loopback [default: 1]
   --libraries A,B     Select configurations by prefix, such as leasehold,blpop,rslock-1ms
   --scenarios A,B     Select scenarios by prefix, such as handoff,redlock
+  --peers-in A,B      Skip the peers in all other scenarios
   --rounds N          Repeat each measurement this many times [default: 3]
   --seconds S         Set the length of a contended round [default: 5]
   --warmup SECONDS    Set the length of the JVM warm-up [default: 45]
@@ -59,6 +57,7 @@ struct Options {
     delay: Duration,
     libraries: Vec<&'static str>,
     scenarios: Vec<&'static str>,
+    peer_scenarios: Vec<&'static str>,
     rounds: usize,
     contended: Duration,
     warmup: Duration,
@@ -75,6 +74,7 @@ impl Options {
             delay: Duration::from_millis(1),
             libraries: configs.map(|config| config.id).collect(),
             scenarios: Scenario::ALL.map(Scenario::id).into(),
+            peer_scenarios: Scenario::ALL.map(Scenario::id).into(),
             rounds: 3,
             contended: Duration::from_secs(5),
             warmup: Duration::from_secs(45),
@@ -87,6 +87,7 @@ impl Options {
                 "--delay" => options.delay = seconds(value()?)? / 1000,
                 "--libraries" => select(&mut options.libraries, value()?)?,
                 "--scenarios" => select(&mut options.scenarios, value()?)?,
+                "--peers-in" => select(&mut options.peer_scenarios, value()?)?,
                 "--rounds" => options.rounds = value()?.parse::<NonZeroUsize>()?.get(),
                 "--seconds" => options.contended = seconds(value()?)?,
                 "--warmup" => options.warmup = seconds(value()?)?,
@@ -108,7 +109,19 @@ impl Options {
                 .scenarios
                 .retain(|&id| id != Scenario::Saturated.id());
         }
+        // Distance is a multiple of the delay.
+        if options.delay.is_zero() {
+            options
+                .scenarios
+                .retain(|&id| id != Scenario::RedlockDistant.id());
+        }
         Ok(options)
+    }
+
+    fn selects(&self, config: &Config, scenario: Scenario) -> bool {
+        config.runs(scenario)
+            && self.scenarios.contains(&scenario.id())
+            && (!config.is_peer() || self.peer_scenarios.contains(&scenario.id()))
     }
 }
 
@@ -183,24 +196,22 @@ fn render(name: &str) -> Result<()> {
 }
 
 fn benchmark(options: &Options) -> Result<Results> {
-    let nodes = [Server::start()?, Server::start()?, Server::start()?];
-    let urls = nodes.each_ref().map(Server::url);
-    Client::builder().redlock(&urls).build()?.end_quarantine()?;
+    let nodes = scenarios::start_nodes()?;
     let relay = if options.delay.is_zero() {
         None
     } else {
         Some(Relay::start()?)
     };
-    let probe = Link::new(relay.as_ref(), &nodes[..1])?;
+    let probe = Link::new(relay.as_ref(), &nodes[..1], None)?;
     let mut results = Results::default();
-    results.setup.push(report::machine(&urls[0])?);
+    results.setup.push(report::machine(&nodes[0].url())?);
 
     let mut launcher = Launcher::new(REPLY_TIMEOUT);
     let (mut subjects, mut cells) = (Vec::new(), Vec::new());
     for config in CONFIGS.iter().filter(|c| options.libraries.contains(&c.id)) {
         launcher.build(config.toolchain)?;
         for scenario in Scenario::ALL {
-            if options.scenarios.contains(&scenario.id()) && config.runs(scenario) {
+            if options.selects(config, scenario) {
                 cells.push((subjects.len(), scenario));
             }
         }
@@ -216,7 +227,7 @@ fn benchmark(options: &Options) -> Result<Results> {
     for &(index, scenario) in &cells {
         // Spawn the workers, open their connections and load their scripts.
         let (subject, duration) = (&mut subjects[index], Duration::from_millis(50));
-        let record = subject.measure(&mut launcher, scenario.warmup(), duration);
+        let record = subject.measure(&mut launcher, scenario.warmup(), duration, None);
         if record.error.is_some() {
             results.records.push(record);
         }
@@ -245,8 +256,8 @@ fn benchmark(options: &Options) -> Result<Results> {
             results.round_trips.extend(probe.ping()?);
             for &(index, scenario) in group {
                 let duration = scenario.duration(options.contended);
-                let mut record = subjects[index].measure(&mut launcher, scenario, duration);
-                record.round = Some(round);
+                let record =
+                    subjects[index].measure(&mut launcher, scenario, duration, Some(round));
                 results.records.push(record);
             }
         }

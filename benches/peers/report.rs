@@ -16,6 +16,8 @@ enum Column {
     VsLimit(Metric),
     /// The ratio to the peer configuration with the best median.
     VsBestPeer(Metric),
+    /// The ratio to the same configuration on three healthy nodes.
+    VsHealthy(Metric),
 }
 
 use Column::*;
@@ -95,6 +97,14 @@ fn description(scenario: Scenario) -> &'static str {
         Idle => "One client holds a lock and seven wait. One round.",
         RedlockUncontended => "One client acquires and releases a lock on three nodes.",
         RedlockContended => "Eight clients, 1 ms holds, three nodes.",
+        RedlockKilled => "One of the three nodes is killed, a different one in each round.",
+        RedlockFrozen => "One of the three nodes is frozen, a different one in each round.",
+        RedlockDistant => {
+            "One of the three nodes has ten times the delay, a different one in each round."
+        }
+        RedlockThreads => {
+            "Sixteen threads that share one client lock distinct names on three nodes."
+        }
     }
 }
 
@@ -122,6 +132,20 @@ fn columns(scenario: Scenario) -> &'static [Column] {
             Value(CommandsPerLock),
             Value(HandoffLatency),
             VsLimit(HandoffLatency),
+        ],
+        RedlockKilled | RedlockFrozen | RedlockDistant => &[
+            Value(Throughput),
+            VsHealthy(Throughput),
+            Value(Fairness),
+            Value(LongestWait),
+            Value(HandoffLatency),
+        ],
+        RedlockThreads => &[
+            Value(Throughput),
+            VsBestPeer(Throughput),
+            Value(Latency),
+            Value(RequestsPerLock),
+            Value(CommandsPerLock),
         ],
         Idle => &[Value(Requests), Value(Commands), Value(ServerCpu)],
     }
@@ -165,6 +189,7 @@ fn details(results: &Results, scenario: Scenario) -> String {
         Value(metric) => title(*metric),
         VsLimit(_) => "× limit",
         VsBestPeer(_) => "× best peer",
+        VsHealthy(_) => "× healthy",
     });
     table("Library", &titles.collect::<Vec<_>>(), rows.collect())
 }
@@ -174,17 +199,24 @@ fn cell(results: &Results, config: &Config, scenario: Scenario, column: Column) 
     let (metric, reference) = match column {
         Value(Fairness) => return series(config, Fairness).spread().map(Spread::ratio),
         Value(metric) => return Some(series(config, metric).spread()?.to_string()),
-        VsLimit(metric) => (metric, CONFIGS.iter().find(|c| c.role == Role::Limit)?),
-        VsBestPeer(metric) => (metric, best_peer(results, scenario, metric)?),
+        VsLimit(metric) => {
+            let limit = CONFIGS.iter().find(|c| c.role == Role::Limit)?;
+            (metric, series(limit, metric))
+        }
+        VsBestPeer(metric) => (
+            metric,
+            series(best_peer(results, scenario, metric)?, metric),
+        ),
+        VsHealthy(metric) => (metric, results.series(config.id, RedlockContended, metric)),
     };
-    let ratios = series(config, metric).relative_to(&series(reference, metric));
+    let ratios = series(config, metric).relative_to(&reference);
     ratios.spread().map(Spread::ratio)
 }
 
 fn best_peer(results: &Results, scenario: Scenario, metric: Metric) -> Option<&'static Config> {
     let medians = CONFIGS
         .iter()
-        .filter(|config| matches!(config.role, Role::DefaultPeer | Role::TunedPeer))
+        .filter(|config| config.is_peer())
         .filter_map(|c| Some((c, results.series(c.id, scenario, metric).spread()?.median)));
     let (best, _) = if metric == Throughput {
         medians.max_by(|a, b| a.1.total_cmp(&b.1))?

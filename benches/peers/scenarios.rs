@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use leasehold::Client;
 use leasehold::testing::Server;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ use crate::worker::{Launcher, Worker, is_timeout};
 use crate::workload::{self, History, unique_name};
 
 const CLIENTS: usize = 8;
+const DISTINCT_THREADS: usize = 16;
+const NODES: usize = 3;
 const MIN_HANDOFFS: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -32,10 +35,14 @@ pub(crate) enum Scenario {
     Idle,
     RedlockUncontended,
     RedlockContended,
+    RedlockKilled,
+    RedlockFrozen,
+    RedlockDistant,
+    RedlockThreads,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Uncontended,
         Self::Handoff,
         Self::Contended,
@@ -45,6 +52,10 @@ impl Scenario {
         Self::Idle,
         Self::RedlockUncontended,
         Self::RedlockContended,
+        Self::RedlockKilled,
+        Self::RedlockFrozen,
+        Self::RedlockDistant,
+        Self::RedlockThreads,
     ];
 
     pub(crate) fn id(self) -> &'static str {
@@ -58,6 +69,10 @@ impl Scenario {
             Self::Idle => "idle",
             Self::RedlockUncontended => "redlock-uncontended",
             Self::RedlockContended => "redlock-contended",
+            Self::RedlockKilled => "redlock-killed",
+            Self::RedlockFrozen => "redlock-frozen",
+            Self::RedlockDistant => "redlock-distant",
+            Self::RedlockThreads => "redlock-threads",
         }
     }
 
@@ -75,6 +90,9 @@ impl Scenario {
     pub(crate) fn warmup(self) -> Self {
         match self {
             Self::Handoff | Self::Idle => Self::Contended,
+            Self::RedlockKilled | Self::RedlockFrozen | Self::RedlockDistant => {
+                Self::RedlockContended
+            }
             _ => self,
         }
     }
@@ -104,6 +122,8 @@ pub(crate) struct Subject {
     standalone: Group,
     threads: Group,
     redlock: Group,
+    redlock_threads: Group,
+    relay: Option<Arc<Relay>>,
     /// A dedicated server keeps other libraries' keys and keepalives out of the results.
     server: Server,
 }
@@ -123,36 +143,39 @@ impl Subject {
     ) -> Result<Self> {
         let server = Server::start()?;
         let group = |servers, threads_per_client| -> Result<Group> {
-            Ok(Group {
-                workers: Vec::new(),
+            Ok(Group::new(
+                Link::new(relay, servers, None)?,
                 threads_per_client,
-                link: Link::new(relay, servers)?,
-            })
+            ))
         };
         Ok(Self {
             config,
             standalone: group(slice::from_ref(&server), 1)?,
             threads: group(slice::from_ref(&server), CLIENTS)?,
             redlock: group(redlock_nodes, 1)?,
+            redlock_threads: group(redlock_nodes, DISTINCT_THREADS)?,
+            relay: relay.cloned(),
             server,
         })
     }
 
-    /// Runs one round of a scenario. After a failure, the workers are replaced.
+    /// Runs one round of a scenario, or a warm-up if `round` is `None`. After a failure, the
+    /// workers are replaced.
     pub(crate) fn measure(
         &mut self,
         launcher: &mut Launcher,
         scenario: Scenario,
         duration: Duration,
+        round: Option<usize>,
     ) -> Record {
         let mut record = Record {
             config: self.config.id.into(),
             scenario,
-            round: None,
+            round,
             values: Measurement::new(),
             error: None,
         };
-        match self.try_measure(launcher, scenario, duration) {
+        match self.try_measure(launcher, scenario, duration, round) {
             Ok(values) => record.values = values,
             Err(error) => {
                 eprintln!("{} failed in {}: {error}", self.config.id, scenario.id());
@@ -171,7 +194,12 @@ impl Subject {
     fn group(&mut self, scenario: Scenario) -> &mut Group {
         match scenario {
             Scenario::Threads => &mut self.threads,
-            Scenario::RedlockUncontended | Scenario::RedlockContended => &mut self.redlock,
+            Scenario::RedlockThreads => &mut self.redlock_threads,
+            Scenario::RedlockUncontended
+            | Scenario::RedlockContended
+            | Scenario::RedlockKilled
+            | Scenario::RedlockFrozen
+            | Scenario::RedlockDistant => &mut self.redlock,
             _ => &mut self.standalone,
         }
     }
@@ -181,20 +209,14 @@ impl Subject {
         launcher: &mut Launcher,
         scenario: Scenario,
         duration: Duration,
+        round: Option<usize>,
     ) -> Result<Measurement> {
-        let Config { toolchain, id, .. } = *self.config;
+        let config = self.config;
         let group = self.group(scenario);
-        while group.workers.len() < CLIENTS {
-            let workers = launcher.spawn(toolchain, id, &group.link.urls, group.threads_per_client);
-            group.workers.extend(workers?);
-        }
-        // Exercise the connections, which have been idle since the previous round.
-        for worker in &mut group.workers {
-            worker.call(&format!("run {} 0 0 0", unique_name()))?;
-        }
+        group.prepare(launcher, config)?;
         let millis = Duration::from_millis;
         match scenario {
-            Scenario::Uncontended | Scenario::RedlockUncontended => group.uncontended(duration),
+            Scenario::Uncontended | Scenario::RedlockUncontended => group.distinct(1, duration),
             Scenario::Contended | Scenario::Threads | Scenario::RedlockContended => {
                 group.contended(duration, millis(1))
             }
@@ -202,7 +224,36 @@ impl Subject {
             Scenario::Saturated => group.contended(duration, Duration::ZERO),
             Scenario::Handoff => self.handoff(duration),
             Scenario::Idle => self.idle(duration),
+            Scenario::RedlockKilled | Scenario::RedlockFrozen | Scenario::RedlockDistant => {
+                let node = round.map_or(0, |round| (round - 1) % NODES);
+                self.degraded(launcher, scenario, duration, node)
+            }
+            Scenario::RedlockThreads => group.distinct(DISTINCT_THREADS, duration),
         }
+    }
+
+    /// Measures contention with a fault on `node`. The nodes and workers are new, so that the fault
+    /// cannot affect a later measurement.
+    fn degraded(
+        &self,
+        launcher: &mut Launcher,
+        scenario: Scenario,
+        duration: Duration,
+        node: usize,
+    ) -> Result<Measurement> {
+        let nodes = start_nodes()?;
+        let distant = (scenario == Scenario::RedlockDistant).then_some(node);
+        let mut group = Group::new(Link::new(self.relay.as_ref(), &nodes, distant)?, 1);
+        group.prepare(launcher, self.config)?;
+        let hold = Duration::from_millis(1);
+        // Open the connections that only waiters use, so that the fault affects those too.
+        group.contended(Duration::from_millis(100), hold)?;
+        match scenario {
+            Scenario::RedlockKilled => nodes[node].kill()?,
+            Scenario::RedlockFrozen => nodes[node].pause()?,
+            _ => {}
+        }
+        group.contended(duration, hold)
     }
 
     fn handoff(&mut self, duration: Duration) -> Result<Measurement> {
@@ -308,16 +359,46 @@ impl Subject {
 }
 
 impl Group {
-    fn uncontended(&mut self, duration: Duration) -> Result<Measurement> {
-        let (history, mut measurement) = self.run(1, duration, Duration::ZERO)?;
+    fn new(link: Link, threads_per_client: usize) -> Self {
+        Self {
+            workers: Vec::new(),
+            threads_per_client,
+            link,
+        }
+    }
+
+    /// Spawns any missing workers.
+    fn prepare(&mut self, launcher: &mut Launcher, config: &Config) -> Result<()> {
+        let Config { toolchain, id, .. } = *config;
+        while self.workers.len() < CLIENTS {
+            let workers = launcher.spawn(toolchain, id, &self.link.urls, self.threads_per_client);
+            self.workers.extend(workers?);
+        }
+        // Exercise the connections, which have been idle since the previous round.
+        for worker in &mut self.workers {
+            worker.call(&format!("run {} 0 0 0", unique_name()))?;
+        }
+        Ok(())
+    }
+
+    /// Has `count` workers each acquire and release a lock of their own, without pausing.
+    fn distinct(&mut self, count: usize, duration: Duration) -> Result<Measurement> {
+        self.link.take_traffic();
+        let (workers, zero) = (&mut self.workers[..count], Duration::ZERO);
+        let history = workload::record(workers, unique_name, duration, zero, zero)?;
+        let mut measurement = self.rates(&history, duration);
         let samples = history.samples.iter();
         let latencies: Vec<_> = samples.map(|s| elapsed(s.started, s.released)).collect();
         measurement.extend(summarize(&latencies));
         Ok(measurement)
     }
 
+    /// Has the workers spend `work` inside one critical section and as long outside it.
     fn contended(&mut self, duration: Duration, work: Duration) -> Result<Measurement> {
-        let (History { samples, counts }, mut measurement) = self.run(CLIENTS, duration, work)?;
+        self.link.take_traffic();
+        let history = workload::run(&mut self.workers, duration, work, work)?;
+        let mut measurement = self.rates(&history, duration);
+        let History { samples, counts } = history;
         let mean = f64::from(counts.iter().sum::<u32>().max(1)) / CLIENTS as f64;
         let fewest = f64::from(counts.into_iter().min().unwrap_or(0));
         measurement.insert(Metric::Fairness, fewest / mean);
@@ -333,16 +414,8 @@ impl Group {
         Ok(measurement)
     }
 
-    /// Runs `count` workers that spend `work` inside the critical section and as long outside it,
-    /// and measures their throughput and requests.
-    fn run(
-        &mut self,
-        count: usize,
-        duration: Duration,
-        work: Duration,
-    ) -> Result<(History, Measurement)> {
-        self.link.take_traffic();
-        let history = workload::run(&mut self.workers[..count], duration, work, work)?;
+    /// Returns the throughput and requests of the run that has just finished.
+    fn rates(&self, history: &History, duration: Duration) -> Measurement {
         let throughput = f64::from(history.counts.iter().sum::<u32>()) / duration.as_secs_f64();
         let mut measurement = Measurement::from([(Metric::Throughput, throughput)]);
         if let Some(traffic) = self.link.take_traffic() {
@@ -350,8 +423,16 @@ impl Group {
             measurement.insert(Metric::RequestsPerLock, traffic.requests / locks);
             measurement.insert(Metric::CommandsPerLock, traffic.commands / locks);
         }
-        Ok((history, measurement))
+        measurement
     }
+}
+
+/// Starts Redlock nodes that can vote immediately.
+pub(crate) fn start_nodes() -> Result<[Server; NODES]> {
+    let nodes = [Server::start()?, Server::start()?, Server::start()?];
+    let urls = nodes.each_ref().map(Server::url);
+    Client::builder().redlock(&urls).build()?.end_quarantine()?;
+    Ok(nodes)
 }
 
 /// Returns the milliseconds between two timestamps.

@@ -38,7 +38,8 @@ pub(crate) fn warm_jvm(
                 if !subject.config.runs(scenario) {
                     continue;
                 }
-                let record = subject.measure(launcher, scenario, Duration::from_millis(millis));
+                let duration = Duration::from_millis(millis);
+                let record = subject.measure(launcher, scenario, duration, None);
                 if record.error.is_some() {
                     results.records.push(record);
                 } else {

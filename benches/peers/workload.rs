@@ -1,4 +1,4 @@
-//! Runs workers against one lock and verifies mutual exclusion.
+//! Runs workers against locks and verifies mutual exclusion.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -27,20 +27,39 @@ pub(crate) fn unique_name() -> String {
     format!("mutex:{:016x}", fastrand::u64(..))
 }
 
-/// Has all workers contend for one lock. Hold times vary by ±50% around `hold`.
+/// Has all workers contend for one lock, and verifies mutual exclusion.
 pub(crate) fn run(
     workers: &mut [Worker],
     duration: Duration,
     hold: Duration,
     pause: Duration,
 ) -> Result<History> {
+    let name = unique_name();
+    let history = record(workers, || name.clone(), duration, hold, pause)?;
+    let samples = &history.samples;
+    if let Some([first, second]) = samples.windows(2).find(|s| s[1].acquired < s[0].releasing) {
+        let (first, second) = (workers[first.worker].id, workers[second.worker].id);
+        return Err(format!("mutual exclusion violated by {first} and {second}").into());
+    }
+    Ok(history)
+}
+
+/// Has each worker repeatedly acquire the lock that `name` returns for it. Hold times vary by ±50%
+/// around `hold`.
+pub(crate) fn record(
+    workers: &mut [Worker],
+    name: impl Fn() -> String,
+    duration: Duration,
+    hold: Duration,
+    pause: Duration,
+) -> Result<History> {
     let [length, hold, pause] = [duration, hold, pause].map(|time| time.as_nanos() as u64);
-    let (name, end) = (unique_name(), now() + length);
+    let end = now() + length;
     for worker in &mut *workers {
         // Mirrored pairs give every worker the same mean.
         let offsets = (0..32).map(|_| fastrand::u64(..=hold / 2));
         let holds = join(offsets.flat_map(|offset| [hold - offset, hold + offset]));
-        worker.send(&format!("run {name} {end} {pause} {holds}"))?;
+        worker.send(&format!("run {} {end} {pause} {holds}", name()))?;
     }
     sleep(duration);
     finish(workers)?;
@@ -64,10 +83,6 @@ pub(crate) fn run(
         }
     }
     samples.sort_by_key(|sample| sample.acquired);
-    if let Some([first, second]) = samples.windows(2).find(|s| s[1].acquired < s[0].releasing) {
-        let (first, second) = (workers[first.worker].id, workers[second.worker].id);
-        return Err(format!("mutual exclusion violated by {first} and {second}").into());
-    }
     Ok(History { samples, counts })
 }
 
