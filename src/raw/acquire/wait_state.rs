@@ -48,6 +48,8 @@ pub(super) enum Reason {
 pub(super) struct WaitState {
     deadline: Deadline,
     pub(super) unavailable_since: Option<Instant>,
+    /// When a restart quarantine last caused a failure. It has a known end, so it is waited out.
+    pub(super) quarantined_at: Option<Instant>,
     /// Whether the lock was found contended, on the server or in the local queue.
     pub(super) was_busy: bool,
     backoff: Duration,
@@ -60,6 +62,7 @@ impl WaitState {
         Self {
             deadline,
             unavailable_since: None,
+            quarantined_at: None,
             was_busy: false,
             backoff: MIN_BACKOFF,
             has_reconnected: false,
@@ -75,6 +78,12 @@ impl WaitState {
         } else {
             Some(Reason::Busy)
         }
+    }
+
+    /// Returns the time from which the current outage counts toward the caller's limit.
+    pub(super) fn outage_start(&self) -> Option<Instant> {
+        let since = self.unavailable_since?;
+        Some(self.quarantined_at.map_or(since, |at| at.max(since)))
     }
 
     /// Returns what to do after an attempt that ended in `setback`.
@@ -107,7 +116,8 @@ impl WaitState {
     }
 
     fn on_outage(&mut self, setback: Setback, now: Instant) -> Action {
-        let since = *self.unavailable_since.get_or_insert(now);
+        self.unavailable_since.get_or_insert(now);
+        let since = self.outage_start().unwrap_or(now);
         let give_up_at = self.deadline.during_outage(since, self.was_busy);
         if self.deadline.is_immediate || give_up_at.is_some_and(|at| now >= at) {
             return Action::GiveUp(Reason::Unavailable);
@@ -206,6 +216,18 @@ mod tests {
                 (5100, Indeterminate, GiveUp(Reason::Unavailable)),
             ],
         );
+    }
+
+    #[test]
+    fn quarantine_does_not_count_toward_the_outage_limit() {
+        let start = Instant::now();
+        let mut state = WaitState::new(Deadline::without_timeout(start, 5000 * MS));
+        for now in [start, start + 60_000 * MS] {
+            state.quarantined_at = Some(now);
+            assert!(matches!(state.on(Rejected, now), Pause(_)));
+        }
+        let action = state.on(Rejected, start + 65_000 * MS);
+        assert_eq!(action, GiveUp(Reason::Unavailable));
     }
 
     #[test]

@@ -177,8 +177,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             return Err(failure.error);
         }
         if failure.cause == Cause::Quarantined {
-            // A quarantine has a known end, so it does not count toward the limit on outages.
-            self.state.unavailable_since = None;
+            self.state.quarantined_at = Some(Instant::now());
         }
         // The first failure of an outage is more informative than the timeouts that follow.
         if failure.cause != Cause::TimedOut || self.last_error.is_none() {
@@ -205,7 +204,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Blocks until the next attempt is due, or fails if there will be none.
     fn prepare_retry(&mut self, setback: Setback) -> Result<()> {
         let action = self.state.on(setback, Instant::now());
-        let outage = self.state.unavailable_since.zip(self.last_error.clone());
+        let outage = self.state.outage_start().zip(self.last_error.clone());
         self.turn
             .set_outage(outage.map(|(since, error)| Outage { since, error }));
         let delay = match action {
