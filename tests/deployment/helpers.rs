@@ -16,6 +16,9 @@ pub(crate) const CLOSED: [&str; 3] = [
 /// Every password in this suite contains this text, which no output may reveal.
 pub(crate) const SECRET: &str = "s3cret";
 
+/// The key that records when a server's restart quarantine began.
+pub(crate) const MARKER: &str = "leasehold:lh:boot";
+
 pub(crate) fn with_credentials(url: &str, credentials: &str) -> String {
     url.replace("://", &format!("://{credentials}@"))
 }

@@ -1,8 +1,14 @@
 //! Redlock over several nodes: quorums, contention, fencing tokens, and cleanup.
 
+mod blocked_claims;
 mod cleanup;
+mod independence;
+mod minority_votes;
+mod order;
 mod queue;
 mod slow_nodes;
+mod threads;
+mod waiters;
 
 use std::collections::HashSet;
 use std::ops::Range;

@@ -5,8 +5,6 @@ use test_support::prelude::*;
 
 use crate::helpers::*;
 
-const MARKER: &str = "leasehold:lh:boot";
-
 fn backdate_marker(node: &ProxiedServer, by: Duration) -> TestResult {
     eventually("the node has a marker", || node.exists(MARKER));
     let marker: String = node.query(&format!("GET {MARKER}"));
@@ -89,4 +87,99 @@ fn denied_attempt_to_end_the_quarantine_does_not_start_one() -> TestResult {
     let restricted = Client::builder().redlock([url]).build()?;
     restricted.end_quarantine().unwrap_err();
     Ok(probe(&redlock.client(), "job")?)
+}
+
+/// An outage that lasts longer than this fails a blocking acquire.
+const TTL: Duration = secs(2);
+
+/// Asserts that each of `acquires` keeps waiting for several TTLs, and succeeds once the quarantine
+/// of `nodes` expires.
+fn assert_outwaits_the_quarantine(nodes: &[ProxiedServer], acquires: Vec<Acquire>) -> TestResult {
+    let waiters = Vec::from_iter(acquires.into_iter().map(thread::spawn));
+    for node in nodes {
+        eventually("the quarantine begins", || node.exists(MARKER));
+    }
+    thread::sleep(3 * TTL);
+    let gave_up = Vec::from_iter((0..waiters.len()).filter(|i| waiters[*i].is_finished()));
+    for node in nodes {
+        backdate_marker(node, secs(120))?;
+    }
+    let results = Vec::from_iter(waiters.into_iter().map(join_thread));
+    assert!(gave_up.is_empty(), "{gave_up:?} of {results:?}");
+    Ok(results.into_iter().collect::<Result<(), _>>()?)
+}
+
+type Acquire = Box<dyn FnOnce() -> leasehold::Result<()> + Send>;
+
+/// Returns two blocking acquires for each lock, so that one may wait behind the other.
+fn blocking_acquires(client: &Client, kinds: &[LockType]) -> Vec<Acquire> {
+    let acquire = |kind: &LockType| -> Acquire {
+        let lock = kind.of(client, &format!("{kind:?}"));
+        Box::new(move || lock.lock().map(drop))
+    };
+    kinds.iter().chain(kinds).map(acquire).collect()
+}
+
+#[rstest]
+fn blocking_acquire_outwaits_the_quarantine_of_redlock(
+    #[values(false, true)] is_node_down: bool,
+) -> TestResult {
+    let redlock = RedlockFixture::quarantined(3);
+    redlock.set_partitioned(0, is_node_down);
+    let client = redlock.builder().ttl(TTL).build()?;
+    let kinds = [LockType::Mutex, LockType::Reentrant, LockType::Fair];
+    assert_outwaits_the_quarantine(&redlock.nodes[1..], blocking_acquires(&client, &kinds))
+}
+
+#[test]
+fn blocking_acquire_outwaits_the_quarantine_of_a_standalone_server() -> TestResult {
+    let node = ProxiedServer::start();
+    let client = node.builder().ttl(TTL).restart_quarantine(true).build()?;
+    assert_outwaits_the_quarantine(&[node], blocking_acquires(&client, &LockType::ALL))
+}
+
+#[test]
+fn lock_any_outwaits_the_quarantine() -> TestResult {
+    let redlock = RedlockFixture::quarantined(3);
+    let client = redlock.builder().ttl(TTL).build()?;
+    let acquire = move || client.multi_mutex(["a", "b"]).lock_any().map(drop);
+    assert_outwaits_the_quarantine(&redlock.nodes, vec![Box::new(acquire)])
+}
+
+#[test]
+fn timeout_applies_during_a_quarantine() -> TestResult {
+    let (redlock, node) = (RedlockFixture::quarantined(3), ProxiedServer::start());
+    for (builder, kind) in [
+        (redlock.builder(), ErrorKind::Quorum),
+        (
+            node.builder().restart_quarantine(true),
+            ErrorKind::Unavailable,
+        ),
+    ] {
+        let mutex = builder.build()?.mutex("job");
+        let (elapsed, result) = timed(|| mutex.try_lock_for(secs(1)));
+        assert_in_time(elapsed, secs(1), "try_lock_for");
+        assert_contains(assert_fails(result, kind), "quarantine");
+    }
+    Ok(())
+}
+
+/// The end of the quarantine would not restore the quorum.
+#[test]
+fn quarantined_minority_does_not_excuse_an_outage() -> TestResult {
+    let redlock = RedlockFixture::quarantined(3);
+    (1..3).for_each(|node| redlock.set_partitioned(node, true));
+    let mutex = redlock.builder().ttl(TTL).build()?.mutex("job");
+    let waiter = thread::spawn(move || mutex.lock().map(drop));
+    assert_fails(join_thread(waiter), ErrorKind::Quorum);
+    Ok(())
+}
+
+#[test]
+fn doctor_starts_the_quarantine() -> TestResult {
+    let redlock = RedlockFixture::quarantined(3);
+    assert_eq!(redlock.count_with_key(0..3, MARKER), 0);
+    redlock.client().doctor()?;
+    assert_eq!(redlock.count_with_key(0..3, MARKER), 3);
+    Ok(())
 }

@@ -1,0 +1,135 @@
+//! On slow links, the next waiter sends its attempt to every node in advance, behind a `BLPOP`.
+
+use std::thread::JoinHandle;
+
+use rstest::rstest;
+use test_support::prelude::*;
+
+use super::waiters::*;
+use crate::helpers::*;
+
+fn blocks(node: &ProxiedServer) -> usize {
+    node.proxy.count(named("BLPOP"))
+}
+
+/// Returns a client that has measured slow links to all nodes, and has subscribed.
+fn remote_client(redlock: &RedlockFixture) -> TestResult<Client> {
+    set_latency(redlock, ms(2));
+    let (guard, client) = (hold(redlock), rotated_client(redlock, 0));
+    let waiter = spawn_waiter(LockType::Fair.of(&client, "job"));
+    for node in &redlock.nodes {
+        let channels = || node.query::<Vec<String>>("PUBSUB CHANNELS");
+        eventually("the client subscribes", || !channels().is_empty());
+    }
+    guard.unlock()?;
+    join_thread(waiter);
+    assert!(client.flush(TIMEOUT));
+    super::wait_for_copies(redlock, 0);
+    Ok(client)
+}
+
+/// Calls `spawn`, and returns once its waiter has sent a blocked claim to each of `nodes`.
+#[track_caller]
+fn until_blocked<T>(
+    nodes: &[ProxiedServer],
+    spawn: impl FnOnce() -> JoinHandle<T>,
+) -> JoinHandle<T> {
+    nodes.iter().for_each(|node| node.proxy.reset_counts());
+    let waiter = spawn();
+    eventually("the claim is sent", || nodes.iter().all(|n| blocks(n) > 0));
+    waiter
+}
+
+#[rstest]
+fn release_grants_the_lock_without_another_attempt(
+    #[values(LockType::Mutex, LockType::Fair)] kind: LockType,
+) -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = remote_client(&redlock)?;
+    // A stall can make the release miss the block, so one round is enough.
+    eventually("a release arrives during a block", || {
+        let guard = hold(&redlock);
+        let waiter = until_blocked(&redlock.nodes, || spawn_waiter(kind.of(&client, "job")));
+        guard.unlock().unwrap();
+        join_thread(waiter);
+        assert!(client.flush(TIMEOUT));
+        // The first attempt joins the queue, and the second is the blocked claim.
+        redlock.nodes.iter().all(|n| n.proxy.count(is_acquire) == 2)
+    });
+    super::wait_for_copies(&redlock, 0);
+    assert_nothing_is_left(&redlock, &client);
+    Ok(())
+}
+
+#[test]
+fn frozen_node_does_not_hold_up_blocked_claims() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = remote_client(&redlock)?;
+    let holder = rotated_client(&redlock, 0);
+    redlock.nodes[0].server.pause()?;
+    // There are more rounds than connections that can block on the frozen node.
+    for _ in 0..5 {
+        let guard = holder.mutex("job").try_lock_for(TIMEOUT)?;
+        let spawn = || spawn_waiter(LockType::Fair.of(&client, "job"));
+        let waiter = until_blocked(&redlock.nodes[1..], spawn);
+        guard.unlock()?;
+        join_thread(waiter);
+    }
+    redlock.nodes[0].server.resume()?;
+    assert!(holder.flush(TIMEOUT));
+    assert_nothing_is_left(&redlock, &client);
+    Ok(())
+}
+
+#[rstest]
+fn nodes_may_deny_blpop(#[values(1, 3)] denying: usize) -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    for node in &redlock.nodes[..denying] {
+        node.query::<()>("ACL SETUSER default -blpop");
+    }
+    set_latency(&redlock, ms(2));
+    let (holder, client) = (rotated_client(&redlock, 0), rotated_client(&redlock, 0));
+    let hand_off = || {
+        let guard = holder.mutex("job").lock().unwrap();
+        let waiter = spawn_waiter(LockType::Fair.of(&client, "job"));
+        wait_for_queue(&redlock.nodes, 1);
+        guard.unlock().unwrap();
+        join_thread(waiter);
+        assert!(holder.flush(TIMEOUT) && client.flush(TIMEOUT));
+    };
+    eventually("a claim is denied", || {
+        hand_off();
+        blocks(&redlock.nodes[0]) > 0
+    });
+    (0..3).for_each(|_| hand_off());
+    assert_eq!(blocks(&redlock.nodes[0]), 1);
+    assert_nothing_is_left(&redlock, &client);
+    Ok(())
+}
+
+#[rstest]
+fn cancelled_claim_leaves_nothing_behind(#[values(false, true)] is_late: bool) -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = remote_client(&redlock)?;
+    let holder = rotated_client(&redlock, 0);
+    let guard = holder.mutex("job").lock()?;
+    assert!(holder.flush(TIMEOUT));
+    if is_late {
+        // The claim reaches this node after the rollback and the release, and gets its vote.
+        let proxy = &redlock.nodes[0].proxy;
+        proxy.once(named("BLPOP"), Action::DelayRequest(secs(1)));
+    }
+    let token = CancellationToken::new();
+    let (mutex, wait) = (
+        client.fair_mutex("job"),
+        Wait::default().cancelled_by(&token),
+    );
+    let spawn = || thread::spawn(move || mutex.lock_with(wait).map(drop));
+    let waiter = until_blocked(&redlock.nodes, spawn);
+    token.cancel();
+    assert_fails(join_thread(waiter), ErrorKind::Cancelled);
+    guard.unlock()?;
+    assert!(holder.flush(TIMEOUT));
+    assert_nothing_is_left(&redlock, &client);
+    Ok(())
+}
