@@ -92,7 +92,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - name: Choose a seed
         run: echo "LEASEHOLD_SEED=$SRANDOM" | tee -a "$GITHUB_ENV" "$GITHUB_STEP_SUMMARY"
-      - run: "cargo test --locked --workspace --test chaos -- soak:: --nocapture"
+      - run: "cargo test --locked --workspace --test chaos -- soak:: --include-ignored --nocapture"
       - run: tests/fuzz/run 120
 
   nightly-release:

@@ -42,7 +42,7 @@ pub(crate) enum Fault {
     Restart,
     /// Stops all traffic between a server and the workers that use its proxy.
     Partition,
-    /// Loses a Redlock node's grant, and then partitions another node from the holder.
+    /// Loses the grants of a minority of Redlock nodes, and then partitions another minority.
     MovingPartition,
     /// Slows down all proxies. Half of the time, they stay slow during the faults that follow.
     Latency,
@@ -214,14 +214,16 @@ impl Harness {
 
     /// Returns whether this thread of the worker at `index` held a lock on a lost grant.
     fn move_partition(&mut self, index: usize, thread: usize) -> bool {
-        let mut nodes = [0, 1, 2];
+        let mut nodes: Vec<_> = (0..self.deployment.primaries.len()).collect();
         self.rng.shuffle(&mut nodes);
-        // The worker needs the grants of all three nodes, which is rare under contention.
+        let minority = nodes.len() / 2;
+        let (first, second) = nodes[..2 * minority].split_at(minority);
+        // The worker needs the grants of all nodes, which is rare under contention.
         for worker in &mut self.workers {
             worker.send_line("rest");
         }
         self.deployment.wait_for_free_mutexes();
-        self.deployment.move_partition([nodes[0], nodes[1]], || {
+        self.deployment.move_partition(first, second, || {
             let lock = wait_for_holder(&mut self.workers[index], thread, TTL);
             for worker in &mut self.workers {
                 worker.send_line("work");
@@ -264,7 +266,7 @@ impl Harness {
         let topology = deployment.topology;
         let (lock, kind) = self.rng.choice(LOCKS).unwrap();
         let shard = match topology {
-            Topology::Redlock => self.rng.usize(..deployment.primaries.len()),
+            Topology::Redlock(_) => self.rng.usize(..deployment.primaries.len()),
             _ => deployment.shard_of(lock),
         };
         let node = &deployment.primaries[shard];
@@ -331,7 +333,7 @@ impl Harness {
                 set_clock_offset(Duration::ZERO);
             }
         }
-        if topology == Topology::Redlock && (fault == Restart || loss.is_some()) {
+        if topology.is_redlock() && (fault == Restart || loss.is_some()) {
             // Once the forgotten leases have expired, the node can vote and another one can fail.
             thread::sleep(TTL + EXPIRY_MARGIN);
             deployment.end_quarantine();
@@ -340,7 +342,7 @@ impl Harness {
             thread::sleep(ttl / 2);
         }
         // A quorum, or the only replica, has everything that was acknowledged.
-        if !matches!(topology, Topology::Redlock | Topology::MinReplicas)
+        if !matches!(topology, Topology::Redlock(_) | Topology::MinReplicas)
             && let Some(loss) = loss
         {
             self.journal.save(self.history.losses.len(), &loss);
@@ -507,6 +509,7 @@ fn degrade(proxy: &Proxy) -> [RuleHandle; 5] {
                 "downgrade",
                 "release",
                 "rollback",
+                "yield",
                 "EXEC",
             ];
             targets.iter().any(|target| name.ends_with(target))

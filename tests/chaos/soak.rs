@@ -8,6 +8,7 @@
 
 use std::env;
 
+use rstest::rstest;
 use test_support::prelude::*;
 
 use crate::deployment::Topology;
@@ -51,12 +52,12 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
         humantime::parse_duration(&text).expect("invalid LEASEHOLD_CHAOS_DURATION")
     });
     let workloads: &[_] = match topology {
-        Topology::Redlock => &[Mixed, Mixed],
+        Topology::Redlock(_) => &[Mixed, Mixed],
         _ => &[Mixed, Mixed, RwLock, Semaphore, Job, Transaction],
     };
     let mut workloads = workloads.to_vec();
     // One abandoned lease of this workload would take up much of a short run.
-    if !duration.is_zero() && topology != Topology::Redlock {
+    if !duration.is_zero() && !topology.is_redlock() {
         workloads.extend([Blocking; 2]);
     }
     let mut harness = Harness::start(topology, &workloads, TICK);
@@ -147,10 +148,13 @@ fn cluster() {
     soak(Topology::Cluster, &faults, &[Failover]);
 }
 
-#[test]
-fn redlock() {
+#[rstest]
+#[case::three_nodes(3)]
+#[ignore = "for longer runs"]
+#[case::five_nodes(5)]
+fn redlock(#[case] nodes: usize) {
     let faults = [Restart, MovingPartition, MovingPartition, MovingPartition];
-    soak(Topology::Redlock, &faults, &[RestartEmpty, FlushAll]);
+    soak(Topology::Redlock(nodes), &faults, &[RestartEmpty, FlushAll]);
 }
 
 #[test]

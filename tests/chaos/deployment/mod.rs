@@ -35,12 +35,18 @@ pub(crate) enum Topology {
     Sentinel,
     /// Three shards with one replica each.
     Cluster,
-    /// Three independent nodes.
-    Redlock,
+    /// This many independent nodes, at different distances.
+    Redlock(usize),
     /// A primary and a replica behind one address, as in a managed service.
     MovingAddress,
     /// The same, but clients wait for the replica.
     MinReplicas,
+}
+
+impl Topology {
+    pub(crate) fn is_redlock(self) -> bool {
+        matches!(self, Topology::Redlock(_))
+    }
 }
 
 /// Tells a worker how to connect.
@@ -65,7 +71,7 @@ impl Endpoints {
             Topology::MinReplicas => builder.url(&urls[0]).min_replicas(1),
             Topology::Sentinel => builder.sentinel(SERVICE_NAME, urls).address_mapping(map),
             Topology::Cluster => builder.cluster(urls).address_mapping(map),
-            Topology::Redlock => builder.redlock(urls),
+            Topology::Redlock(_) => builder.redlock(urls),
         }
     }
 }
@@ -100,8 +106,8 @@ impl Deployment {
         match topology {
             Topology::Standalone => this.primaries.push(node(0, DURABLE)),
             Topology::Cluster => this.start_cluster(dir),
-            Topology::Redlock => {
-                this.primaries.extend((0..3).map(|n| node(n, DURABLE)));
+            Topology::Redlock(count) => {
+                this.primaries.extend((0..count).map(|n| node(n, DURABLE)));
                 this.end_quarantine();
             }
             _ => this.start_replicated(node(0, REPLICATED), node(1, REPLICATED)),

@@ -8,13 +8,23 @@ use redis::InfoDict;
 use test_support::prelude::*;
 
 use super::node::Node;
-use super::{Deployment, retry, try_connect};
+use super::{Deployment, Topology, retry, try_connect};
 use crate::worker::TTL;
 
+/// What each Redlock node adds to the round-trip time of its proxy.
+const REDLOCK_DISTANCES: [Duration; 5] = [ms(0), ms(3), ms(18), ms(1), ms(8)];
+
 impl Deployment {
+    /// Sets the round-trip time to the nearest server.
     pub(crate) fn set_latency(&self, round_trip: Duration) {
-        for proxy in self.proxies.values() {
-            proxy.set_latency(round_trip);
+        if let Topology::Redlock(count) = self.topology {
+            for (node, &distance) in REDLOCK_DISTANCES[..count].iter().enumerate() {
+                self.proxy(node).set_latency(round_trip + distance);
+            }
+        } else {
+            for proxy in self.proxies.values() {
+                proxy.set_latency(round_trip);
+            }
         }
     }
 
@@ -61,15 +71,16 @@ impl Deployment {
         }
     }
 
-    /// Loses the grants of the Redlock node `first`, and then partitions the node `second`.
+    /// Loses the grants of the Redlock nodes `first`, and then partitions the nodes `second`.
     ///
     /// `hold` makes a worker keep a lock, and returns its name. The fault takes effect if that
-    /// worker's grant was lost, because its renewals then depend on a vote that it never received.
-    /// Rollbacks reach `first` only after the lease has expired on `second`. If one of them deletes
-    /// the holder's key, the worker that bypasses the proxies finds a free quorum.
+    /// worker's grants were lost, because its renewals then depend on votes that it never received.
+    /// Rollbacks and yields reach `first` only after the lease has expired on `second`. If one of
+    /// them deletes the holder's key, the worker that bypasses the proxies finds a free quorum.
     pub(crate) fn move_partition(
         &self,
-        [first, second]: [usize; 2],
+        first: &[usize],
+        second: &[usize],
         hold: impl FnOnce() -> Option<String>,
     ) -> bool {
         let owners = Arc::new(parking_lot::Mutex::new(HashSet::new()));
@@ -82,26 +93,43 @@ impl Deployment {
                 is_acquire(request)
             }
         };
-        let proxy = self.proxy(first);
-        let lost_rollbacks = proxy.always(is_rollback, Action::DisconnectBeforeRequest);
-        let lost_grants = proxy.always(record_acquire, Action::DisconnectBeforeReply);
+        let is_cleanup = |request: &Request| is_rollback(request) || request.runs("yield");
+        let (mut lost_cleanups, mut lost_grants) = (Vec::new(), Vec::new());
+        for &node in first {
+            let proxy = self.proxy(node);
+            lost_cleanups.push(proxy.always(is_cleanup, Action::DisconnectBeforeRequest));
+            lost_grants.push(proxy.always(record_acquire.clone(), Action::DisconnectBeforeReply));
+        }
         let lock = hold();
-        lost_grants.remove();
+        lost_grants.iter().for_each(RuleHandle::remove);
 
         let took_effect = lock.is_some_and(|lock| {
-            let owner = |node: &Node| node.query::<Vec<u8>>(&format!("GET {lock}"));
-            let holder = owner(&self.primaries[first]);
-            owners.lock().contains(&holder) && holder == owner(&self.primaries[second])
+            let vote_of =
+                |node: usize| self.primaries[node].query::<Vec<u8>>(&format!("GET {lock}"));
+            let vote = vote_of(first[0]);
+            // A vote is an owner ID, followed by `#` and the number of the attempt.
+            let owner = vote.split(|&byte| byte == b'#').next().unwrap();
+            let is_lost = owners.lock().contains(owner);
+            is_lost
+                && first
+                    .iter()
+                    .chain(second)
+                    .all(|&node| vote_of(node) == vote)
         });
         if !took_effect {
-            lost_rollbacks.remove();
+            lost_cleanups.iter().for_each(RuleHandle::remove);
             return false;
         }
-        self.proxy(second).black_hole(true);
+        let partition = |is_on| {
+            for &node in second {
+                self.proxy(node).black_hole(is_on);
+            }
+        };
+        partition(true);
         thread::sleep(TTL);
-        lost_rollbacks.remove();
+        lost_cleanups.iter().for_each(RuleHandle::remove);
         thread::sleep(TTL);
-        self.proxy(second).black_hole(false);
+        partition(false);
         true
     }
 }
