@@ -17,7 +17,7 @@ use crate::worker::{self, Config, LOCKS, TTL, Workload};
 
 /// The first worker connects directly, and the others through the proxies. The last one is never
 /// killed, so that its client accumulates any state that leaks.
-const WORKERS: usize = 3;
+pub(crate) const WORKERS: usize = 3;
 /// The other workers handle `SIGCHLD` and `SIGWINCH`.
 const WORKER_WITHOUT_HANDLERS: usize = 1;
 /// Keeps requests in flight for long enough that signals interrupt them.
@@ -70,6 +70,8 @@ pub(crate) enum Fault {
 pub(crate) struct Harness {
     pub(crate) rng: Rng,
     workers: Vec<Child>,
+    /// The ID of the process at each index of `workers`.
+    worker_ids: [usize; WORKERS],
     spawned: usize,
     workloads: Vec<Workload>,
     tick: Duration,
@@ -101,6 +103,7 @@ impl Harness {
         let mut this = Self {
             rng: Rng::with_seed(seed()),
             workers: Vec::new(),
+            worker_ids: [0; WORKERS],
             spawned: 0,
             workloads: workloads.to_vec(),
             tick,
@@ -134,6 +137,7 @@ impl Harness {
             seed: self.rng.u64(..),
             handles_signals: index != WORKER_WITHOUT_HANDLERS,
         };
+        self.worker_ids[index] = config.id;
         self.spawned += 1;
         let config = serde_json::to_string(&config).unwrap();
         let child = Child::builder(worker::main).arg(config).spawn();
@@ -384,6 +388,10 @@ impl Harness {
         self.block_faults.iter().for_each(RuleHandle::remove);
         self.deployment.set_latency(self.base_latency);
         self.history.faults_ended = now();
+        for id in self.worker_ids {
+            let threads = (0..self.workloads.len()).map(|thread| (id, thread));
+            self.history.survivors.extend(threads);
+        }
         let start = Instant::now();
         for worker in &mut self.workers {
             worker.send_line("finish");

@@ -51,6 +51,8 @@ pub(crate) struct Operation {
     pub(crate) increment: Option<(u64, Commit)>,
     /// When the read returned.
     pub(crate) read_at: Time,
+    /// Whether the holder saw all other workers in the queue before it released the lock.
+    pub(crate) saw_full_queue: bool,
     /// Whether the critical section ran a subprocess.
     pub(crate) spawned: bool,
     /// How the process had dealt with signals by the end of the critical section.
@@ -129,6 +131,8 @@ pub(crate) struct History {
     /// The periods between faults in which the servers were reachable, in order.
     pub(crate) calm: Vec<Range<Time>>,
     pub(crate) faults_ended: Time,
+    /// The process and the thread of everyone who was running when the faults ended.
+    pub(crate) survivors: Vec<(usize, usize)>,
     /// The final value of the counter.
     pub(crate) counter: u64,
 }

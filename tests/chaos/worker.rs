@@ -4,7 +4,8 @@
 //!
 //! - `hold N` makes thread N keep its next lock and reply with its name, until `continue`.
 //! - `rest` keeps threads from starting an operation, other than for `hold`, until `work`.
-//! - `finish` exits once every thread has made more progress.
+//! - `finish` lets every thread make more progress. The process then takes turns with the other
+//!   workers on the locks in `QUEUES`, and exits.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,6 +19,7 @@ use signal_hook::consts::{SIGCHLD, SIGWINCH};
 use test_support::prelude::*;
 
 use crate::deployment::Endpoints;
+use crate::harness::WORKERS;
 use crate::history::{Commit, Journal, Mode, Operation, SignalHandling, micros, now};
 use crate::resource::ResourceClient;
 
@@ -38,6 +40,16 @@ pub(crate) const LOCKS: [(&str, LockType); 8] = [
     ("transaction", LockType::Mutex),
     (BLOCKING_LOCK, LockType::Mutex),
 ];
+/// The locks on which the workers take turns after the last fault. Exclusive and counted locks have
+/// different scripts.
+const QUEUES: [(&str, LockType); 2] = [
+    ("queue:mutex", LockType::Mutex),
+    ("queue:rwlock", LockType::Write),
+];
+/// Allows the longest I/O timeout, because a waiter whose request times out loses its place.
+const QUEUE_TTL: Duration = secs(12);
+/// How often each of `QUEUES` is released while all other workers wait for it.
+const TURNS: u64 = 24;
 
 const JOB_PERIOD: Duration = ms(250);
 /// How often each thread must succeed after the last fault.
@@ -71,8 +83,13 @@ impl Workload {
 pub(crate) fn ttl_of(lock: &str) -> Duration {
     match lock {
         BLOCKING_LOCK => BLOCKING_TTL,
+        _ if is_queue(lock) => QUEUE_TTL,
         _ => TTL,
     }
+}
+
+pub(crate) fn is_queue(lock: &str) -> bool {
+    QUEUES.iter().any(|&(name, _)| name == lock)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -150,6 +167,12 @@ pub(crate) fn main() -> TestResult {
             process.obey(&recv_line());
         }
     });
+    let mut worker = Worker::new(process, process.config.workloads.len());
+    for (name, kind) in QUEUES {
+        if kind == LockType::Mutex || !process.config.endpoints.topology.is_redlock() {
+            worker.take_turns(kind, name);
+        }
+    }
     eventually("the client has no lock state left", || {
         leasehold::testing::entries(&process.client) == 0
     });
@@ -216,6 +239,33 @@ impl<'a> Worker<'a> {
                 }
             };
             self.ok(result);
+        }
+    }
+
+    /// Contends for a lock until all workers together have had `TURNS` turns.
+    ///
+    /// A holder releases only once it has seen all other workers in the queue, so the order of the
+    /// turns does not depend on how fast any of them is. It then tries to jump the queue.
+    fn take_turns(&mut self, kind: LockType, name: &str) {
+        let lock = kind.of(&self.process.client, name).with_ttl(ttl_of(name));
+        let mut is_over = false;
+        while !is_over {
+            self.invoked = now();
+            let guard = loop {
+                if let Some(guard) = self.ok(lock.try_lock()).or_else(|| self.ok(lock.lock())) {
+                    break guard;
+                }
+            };
+            let mut held = self.acquired(&guard, Mode::Exclusive, None);
+            // The version of the resource counts the turns of all workers.
+            held.record.version = self.resource.write(name, held.record.token);
+            is_over = held.record.version > Some(TURNS);
+            while !is_over && !held.record.saw_full_queue && held.lease.check().is_ok() {
+                thread::sleep(ms(10));
+                let waiters = self.ok(lock.inspect()).map_or(0, |info| info.waiter_count);
+                held.record.saw_full_queue = waiters >= WORKERS as u64 - 1;
+            }
+            self.release([&mut held], || guard.unlock());
         }
     }
 

@@ -12,12 +12,15 @@ use std::ops::Range;
 use test_support::secs;
 
 use crate::history::{Commit, Damage, History, Loss, Mode, Operation, Time, micros};
-use crate::worker::{PERMITS, TTL, ttl_of};
+use crate::worker::{PERMITS, TTL, is_queue, ttl_of};
 
 const MAX_UNCHECKED_PERCENT: usize = 10;
 /// How much time between faults may pass without a success. An abandoned lease, a reservation and
 /// a poll take 5 s, and the rest allows for a loaded machine. A longer TTL adds the difference.
 const MAX_STALL: Time = micros(secs(20));
+/// How often one worker may overtake a queued waiter. In FIFO order it never does, but a waiter
+/// rejoins at the back after a timeout or a stall, which a loaded machine can cause.
+const MAX_OVERTAKES: usize = 3;
 /// The gap between the server's fencing tokens, which local handoffs use.
 const HANDOFF_TOKENS: u64 = 32;
 
@@ -32,6 +35,8 @@ pub(crate) enum Violation {
     LostUpdate,
     PhantomUpdate,
     Stall,
+    NoRecovery,
+    Overtaken,
     TooManyUnchecked,
 }
 
@@ -43,6 +48,8 @@ pub(crate) struct Report {
     accepted_writes: usize,
     rejected_writes: usize,
     longest_stall: Time,
+    slowest_recovery: Time,
+    most_overtakes: usize,
     details: Vec<String>,
 }
 
@@ -71,7 +78,11 @@ pub(crate) fn check(history: &History) -> Report {
         checker.linearizability();
         checker.fenced_writes();
         checker.loss_detection();
-        checker.progress(&history.calm, history.faults_ended);
+        if is_queue(lock) {
+            checker.fairness();
+        } else {
+            checker.progress(&history.calm, history.faults_ended);
+        }
         match lock {
             "job" => checker.jobs(),
             "transaction" => checker.transactions(history.counter),
@@ -87,7 +98,40 @@ pub(crate) fn check(history: &History) -> Report {
             report.add(Violation::TooManyUnchecked, (workload, unchecked, total));
         }
     }
+    check_recovery(history, &mut report);
     report
+}
+
+/// Every thread soon succeeds in an operation that it began after the last fault.
+fn check_recovery(history: &History, report: &mut Report) {
+    for &owner in &history.survivors {
+        let successes = history
+            .operations
+            .iter()
+            .filter(|op| op.owner == owner && op.invoked >= history.faults_ended && op.succeeded());
+        let Some(first) = successes.min_by_key(|op| op.acquired) else {
+            report.add(Violation::NoRecovery, owner);
+            continue;
+        };
+        let delay = calm_time(&history.calm, history.faults_ended..first.acquired);
+        report.slowest_recovery = report.slowest_recovery.max(delay);
+        if delay > max_stall(&first.lock) {
+            report.add(Violation::NoRecovery, first);
+        }
+    }
+}
+
+fn max_stall(lock: &str) -> Time {
+    MAX_STALL + micros(ttl_of(lock) - TTL)
+}
+
+/// Returns for how much of `range` the servers were responsive and free of faults.
+fn calm_time(calm: &[Range<Time>], range: Range<Time>) -> Time {
+    calm[calm.partition_point(|period| period.end <= range.start)..]
+        .iter()
+        .take_while(|period| period.start < range.end)
+        .map(|period| period.end.min(range.end) - period.start.max(range.start))
+        .sum()
 }
 
 /// Returns the losses that happened after the server granted the lease of `op`.
@@ -223,23 +267,39 @@ impl Checker<'_> {
         }
     }
 
-    /// Successes are never far apart. The workers ensure that some follow the last fault.
+    /// Successes are never far apart. `check_recovery` covers the time after the last fault.
     fn progress(&mut self, calm: &[Range<Time>], faults_ended: Time) {
         let lock = &self.ops[0].lock;
-        let max_stall = MAX_STALL + micros(ttl_of(lock) - TTL);
         let successes = self.ops.iter().filter(|op| op.succeeded());
         let mut times: Vec<_> = successes.map(|op| op.updated).collect();
         times.extend([0, faults_ended]);
         times.sort_unstable();
         for (&start, &end) in times.iter().zip(&times[1..]) {
-            let stall = calm[calm.partition_point(|period| period.end <= start)..]
-                .iter()
-                .take_while(|period| period.start < end)
-                .map(|period| period.end.min(end) - period.start.max(start))
-                .sum();
+            let stall = calm_time(calm, start..end);
             self.report.longest_stall = self.report.longest_stall.max(stall);
-            if stall > max_stall {
+            if stall > max_stall(lock) {
                 self.report.add(Violation::Stall, (lock, start..end));
+            }
+        }
+    }
+
+    /// Once a holder has seen a waiter in the queue, few calls that begin later are served first.
+    fn fairness(&mut self) {
+        for (index, waiter) in self.ops.iter().enumerate() {
+            let earlier = &self.ops[..index];
+            let witnesses = earlier.iter().filter(|op| op.saw_full_queue);
+            let mut sightings = witnesses.filter_map(|op| op.releasing);
+            let Some(queued) = sightings.find(|&time| time > waiter.invoked) else {
+                continue;
+            };
+            let mut overtakes = BTreeMap::<_, usize>::new();
+            for op in earlier.iter().filter(|op| op.invoked > queued) {
+                *overtakes.entry(op.owner).or_default() += 1;
+            }
+            let most = overtakes.values().copied().max().unwrap_or(0);
+            self.report.most_overtakes = self.report.most_overtakes.max(most);
+            if most > MAX_OVERTAKES {
+                self.report.add(Violation::Overtaken, (overtakes, waiter));
             }
         }
     }
@@ -332,6 +392,12 @@ impl Display for Report {
             self.accepted_writes,
             self.rejected_writes,
             self.longest_stall / 1000,
+        )?;
+        writeln!(
+            f,
+            "  after the faults: slowest recovery {} ms, most overtakes by one worker {}",
+            self.slowest_recovery / 1000,
+            self.most_overtakes,
         )?;
         for line in &self.details {
             writeln!(f, "  {line}")?;

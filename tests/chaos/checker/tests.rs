@@ -222,6 +222,58 @@ fn only_completed_jobs_count_as_progress() {
 }
 
 #[rstest]
+#[case::in_time(|_: &mut History| {}, &[])]
+#[case::late(|it: &mut History| it.operations[1].acquired += 1, &[NoRecovery])]
+#[case::late_under_load(|it: &mut History| {
+    it.operations[1].acquired += 1;
+    it.calm[0].start += 1;
+}, &[])]
+#[case::never(|it: &mut History| it.operations.truncate(1), &[NoRecovery])]
+#[case::failed(|it: &mut History| it.operations[1].released = false, &[NoRecovery])]
+#[case::begun_earlier(|it: &mut History| it.operations[1].invoked = 9, &[NoRecovery])]
+#[case::another_thread(|it: &mut History| it.operations[1].owner.1 = 1, &[NoRecovery])]
+fn every_thread_must_acquire_after_the_faults(
+    #[case] change: fn(&mut History),
+    #[case] expected: &[Violation],
+) {
+    let ops = [op("a", 20, 30), op("a", MAX_STALL + 10, MAX_STALL + 20)];
+    let mut history = history(&ops, None);
+    history.survivors = ops.iter().map(|op| op.owner).collect();
+    history.faults_ended = 10;
+    history.calm.push(10..2 * MAX_STALL);
+    change(&mut history);
+    assert_eq!(violations(&history), expected);
+}
+
+/// Each letter is a turn of that worker, who calls again as soon as it has released the lock. It is
+/// uppercase if the worker saw all others in the queue.
+#[rstest]
+#[case::fifo("ABCABCABCABCABCabc", &[])]
+#[case::at_the_limit("ABABABABc", &[])]
+#[case::last_waiter_first("ABABABABAc", &[Overtaken])]
+#[case::barging("AAAAAb", &[Overtaken])]
+#[case::served_before("ABCABABABABAc", &[Overtaken])]
+#[case::not_yet_queued("ababababABc", &[])]
+fn queued_waiter_must_not_be_overtaken_repeatedly(
+    #[case] turns: &str,
+    #[case] expected: &[Violation],
+) {
+    let mut invoked = [1; 3];
+    let mut ops = Vec::new();
+    for (turn, letter) in (1..).zip(turns.bytes()) {
+        let worker = usize::from(letter.to_ascii_lowercase() - b'a');
+        ops.push(Operation {
+            owner: (worker, 0),
+            invoked: invoked[worker],
+            saw_full_queue: letter.is_ascii_uppercase(),
+            ..op("queue:mutex", 10 * turn, 10 * turn + 5)
+        });
+        invoked[worker] = 10 * turn + 6;
+    }
+    assert_eq!(violations(&history(&ops, None)), expected);
+}
+
+#[rstest]
 #[case::exact((1, Acknowledged), 2, None, &[])]
 #[case::indeterminate_applied((1, Indeterminate), 2, None, &[])]
 #[case::indeterminate_dropped((1, Indeterminate), 1, None, &[])]

@@ -52,7 +52,7 @@ impl Topology {
 /// Tells a worker how to connect.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Endpoints {
-    topology: Topology,
+    pub(crate) topology: Topology,
     ports: Vec<u16>,
     /// Maps a server's port to that of its proxy.
     proxies: HashMap<u16, u16>,
