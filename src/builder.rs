@@ -205,8 +205,8 @@ impl ClientBuilder {
     ///
     /// Each URL must name a different server. Their order does not matter.
     ///
-    /// If concurrent clients split the vote, `try_lock` retries up to 16 times, after a random pause
-    /// of up to three round trips, so that one of them can win.
+    /// Concurrent clients can each win only a minority of the nodes. `try_lock` then retries up to
+    /// 16 times, after a random pause of up to three round trips, so that one of them can win.
     ///
     /// Renewal does not restore a lock on a node that has lost it, so the lock is lost once fewer
     /// than a majority hold it.
@@ -239,8 +239,8 @@ impl ClientBuilder {
     /// have expired.
     ///
     /// The quarantine lasts for [`max_ttl`](Self::max_ttl) plus one minute from the first acquire
-    /// attempt or [`Client::doctor`] call after the restart. A blocking acquire waits for it to end,
-    /// within its own timeout.
+    /// attempt or [`Client::doctor`] call after the restart. `lock` waits for it to end, and so
+    /// does a wait with a timeout, until that expires.
     ///
     /// It is effective only if all clients enable it. It is disabled by default, always applies to
     /// Redlock, and is not supported on a cluster.

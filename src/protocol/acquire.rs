@@ -51,17 +51,25 @@ pub(crate) struct Acquire<C> {
     pub(crate) claim: C,
 }
 
+/// The list that a blocked claim waits on.
+#[derive(Clone, Copy)]
+pub(super) enum WakeKey {
+    /// The lock's, because only the head of the queue blocks.
+    Shared,
+    /// The waiter's own.
+    Own,
+}
+
 impl<C> Acquire<C> {
     /// Calls `script` with the arguments that all claims share. A claim may append more.
     pub(super) fn invoke(&self, script: &'static Script) -> Invocation {
-        self.invoke_with_wake_key(script, "shared")
+        self.invoke_with_wake_key(script, WakeKey::Shared)
     }
 
-    /// `wake_key` says which list a blocked claim would wait on: the `shared` one or its `own`.
     pub(super) fn invoke_with_wake_key(
         &self,
         script: &'static Script,
-        wake_key: &str,
+        wake_key: WakeKey,
     ) -> Invocation {
         let mut keys = self.keys.all();
         keys.extend(self.quarantine.map(|_| QUARANTINE_KEY));
@@ -75,13 +83,14 @@ impl<C> Acquire<C> {
     }
 
     /// Encodes how to notify this waiter.
-    fn contact(&self, wake_key: &str) -> Option<String> {
+    fn contact(&self, wake_key: WakeKey) -> Option<String> {
         let channel = self.channel.as_deref()?;
-        let mut contact = format!("channel={channel}");
-        if self.may_block {
-            contact += &format!(" blocks={wake_key}");
-        }
-        Some(contact)
+        let blocks = match wake_key {
+            _ if !self.may_block => "",
+            WakeKey::Shared => " blocks=shared",
+            WakeKey::Own => " blocks=own",
+        };
+        Some(format!("channel={channel}{blocks}"))
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::acquire::{Acquire, Claim, NoReply};
+use super::acquire::{Acquire, Claim, NoReply, WakeKey};
+use super::admin::ForceUnlock;
 use super::command::Command;
 use super::keys::Keys;
 use super::lua::{self, Script};
@@ -31,7 +32,7 @@ impl<C> RequestVote<C> {
 
     fn invoke(&self, script: &'static Script) -> Invocation {
         self.acquire
-            .invoke_with_wake_key(script, "own")
+            .invoke_with_wake_key(script, WakeKey::Own)
             .arg(self.attempt)
             .optional_arg(self.ticket)
     }
@@ -111,6 +112,28 @@ impl Command for RemoveVote {
 
     fn on_key_conflict(&self) -> Option<Ownership> {
         Some(Ownership::NotHeld)
+    }
+}
+
+/// Revokes the vote that the caller has seen.
+#[derive(Clone, Debug)]
+pub(crate) struct RevokeVote(pub(crate) ForceUnlock);
+
+impl Command for RevokeVote {
+    type Reply = Ownership;
+
+    fn keys(&self) -> &Keys {
+        &self.0.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        lua::REDLOCK_FORCE_UNLOCK
+            .with_keys(&self.0.keys.all())
+            .arg(&self.0.values)
+    }
+
+    fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
+        self.0.is_ambiguous_after_retry(reply)
     }
 }
 

@@ -3,8 +3,8 @@
 //! Requests that arrive while all connections are busy form the next batch, so any number of locks
 //! or waiters need few round trips. Renewals and polls never share a batch or a connection.
 //!
-//! A batcher with one thread sends its requests in order, except that one whose script is not cached
-//! is sent again after the rest of its batch. Results are reported in the order of execution.
+//! A batcher with one thread sends its requests in order, except that one whose script is not
+//! cached is sent again after the rest of its batch. Results are reported in execution order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,8 @@ impl Batcher {
         Self { worker, pipeliner }
     }
 
-    /// Adds `command` to the next batch, and passes the result to `report` on another thread.
+    /// Adds `command` to the next batch, and passes the result to `report`. That happens on
+    /// another thread, unless the backlog is full or no thread can be spawned.
     pub(crate) fn submit<C: Command>(
         &self,
         command: C,

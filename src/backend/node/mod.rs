@@ -4,7 +4,8 @@
 //! connection from its r2d2 `pools` and run on the caller's thread, as does a `transaction`. The
 //! others take a different path:
 //!
-//! - Renewals, the polls of waiters and all requests to a Redlock node are pipelined by the threads in `batch`.
+//! - Renewals, the polls of waiters and all requests to a Redlock node are pipelined by the
+//!   threads in `batch`.
 //! - The claim of the next waiter may wait on the server, on a connection from `blocking`.
 //! - Notifications arrive through `pubsub`.
 //!

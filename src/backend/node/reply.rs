@@ -47,7 +47,7 @@ pub(crate) fn resolve_retry<C: Command>(
     let address = endpoint.address();
     let message = format!(
         "connection to {address} broke, and the retry found the lease or value gone; it was \
-             either removed by the first attempt or already lost"
+         either removed by the first attempt or already lost"
     );
     Err(Failure::maybe_applied(
         Error::new(ErrorKind::Indeterminate, message).on_node(&address),

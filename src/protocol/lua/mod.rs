@@ -65,6 +65,7 @@ scripts! {
         uses [format, queue, enqueue, ticket, mutex, mutex_ending, votes];
     REDLOCK_RELEASE = "redlock/release" uses [queue, mutex, mutex_ending, votes];
     REDLOCK_ROLLBACK = "redlock/rollback" uses [queue, mutex, mutex_ending, votes];
+    REDLOCK_FORCE_UNLOCK = "redlock/force_unlock" uses [queue, mutex, mutex_record, votes];
     REDLOCK_RAISE_TOKEN = "redlock/raise_token" uses [];
 
     PERMITS_ACQUIRE = "permits/acquire"

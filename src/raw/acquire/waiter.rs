@@ -120,10 +120,17 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 Ok(AcquireReply::Done(reply)) => {
                     return self.command.claim.conclude(reply).map(Admission::Done);
                 }
-                Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
+                Ok(AcquireReply::Busy(busy)) => {
+                    self.on_busy(busy)?;
+                    Setback::Busy
+                }
                 Err(failure) => self.on_failure(failure)?,
             };
-            match self.election.as_ref().and_then(Election::retry_in) {
+            match self
+                .election
+                .as_ref()
+                .and_then(|election| election.retry_in)
+            {
                 // Nobody has won a split vote, so even a caller that does not wait tries again.
                 Some(pause) if !self.call.deadline.has_passed(Instant::now()) => {
                     self.recv(Instant::now() + pause)?;
@@ -146,7 +153,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let blocks = blocker.is_some();
         let notifications = self.queue.as_ref().map(|(_, notifications)| notifications);
         let (backend, election) = (&self.client.backend, self.election.as_mut());
-        // A block is never interrupted, because its claim must precede the rollback.
+        // A block is never interrupted, so that its claim does not run after the rollback.
         let reply = backend.acquire(&self.command, election, notifications, blocker, budget);
         if blocks && let Err(cancelled) = self.call.check_cancelled() {
             if let Err(failure) = reply {
@@ -158,7 +165,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         Ok(reply)
     }
 
-    fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
+    fn on_busy(&mut self, busy: Busy) -> Result<()> {
         // A minority of Redlock nodes may have granted the lock.
         if self.queue.is_some() || self.election.is_some() {
             self.delivery = Delivery::MaybeApplied;
@@ -166,8 +173,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         self.last_error = None;
         self.command.claim.on_busy(&busy);
         self.last_busy = Some(busy);
-        self.check_deadlock()?;
-        Ok(Setback::Busy)
+        self.check_deadlock()
     }
 
     /// Returns an error only if retrying cannot help.

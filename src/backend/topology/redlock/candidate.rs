@@ -95,6 +95,11 @@ impl<O: PartialEq> Candidate<O> {
         self.is_lost && self.grants() >= self.quorum()
     }
 
+    /// Whether `attempt` has ended without a quorum.
+    pub(super) fn has_lost(&self, attempt: u32) -> bool {
+        attempt < self.attempt || self.is_lost
+    }
+
     /// Returns the next step. `is_notified` means that a new attempt has better prospects.
     pub(super) fn decide(&mut self, now: Instant, is_notified: bool) -> Decision {
         let (quorum, grants) = (self.quorum(), self.grants());

@@ -17,8 +17,8 @@ pub(crate) struct Election {
     ballots: Arc<Mutex<Ballots>>,
     /// Signaled whenever a vote arrives.
     arrivals: (Sender<()>, Receiver<()>),
-    /// The round-trip time of the last attempt.
-    round_trip: Duration,
+    /// When a caller that does not wait should try again, because nobody has won the last attempt.
+    pub(crate) retry_in: Option<Duration>,
 }
 
 /// The replies to the current attempt.
@@ -41,16 +41,8 @@ impl Election {
         Self {
             ballots: Arc::new(Mutex::new(ballots)),
             arrivals: bounded(1),
-            round_trip: Duration::ZERO,
+            retry_in: None,
         }
-    }
-
-    /// Returns when a caller that does not wait should try again, because nobody won the vote.
-    ///
-    /// Competitors keep splitting the vote unless their pauses differ by more than a round trip.
-    pub(crate) fn retry_in(&self) -> Option<Duration> {
-        let may_retry = self.ballots().candidate.may_retry();
-        may_retry.then(|| 3 * self.round_trip * u32::from(Uuid::new_v4().as_bytes()[0]) / 255)
     }
 
     pub(super) fn ballots(&self) -> MutexGuard<'_, Ballots> {
@@ -77,29 +69,46 @@ impl Election {
         &self,
         attempt: u32,
         node: usize,
+        blocks: bool,
         notifications: Option<&Notifications>,
     ) -> impl FnOnce(Result<AcquireReply<NoReply>, Failure>) + Send + use<> {
         let (ballots, arrived) = (self.ballots.clone(), self.arrivals.0.clone());
         let wakeups = notifications.map(|notifications| notifications.sender.clone());
         move |reply| {
-            let was_too_hasty = ballots.lock().record(attempt, node, reply);
-            if was_too_hasty && let Some(wakeups) = wakeups {
+            let mut ballots = ballots.lock();
+            // A yield can overtake a blocked claim. The next attempt then yields in its place.
+            let is_granted = matches!(reply, Ok(AcquireReply::Granted(_)));
+            let is_stray = blocks && is_granted && ballots.candidate.has_lost(attempt);
+            let has_late_quorum = ballots.record(attempt, node, reply);
+            drop(ballots);
+            if (is_stray || has_late_quorum)
+                && let Some(wakeups) = wakeups
+            {
                 let _ = wakeups.send(Wakeup::Notified);
             }
             let _ = arrived.try_send(());
         }
     }
 
-    /// Blocks until the attempt is decided, or until `deadline`. Never returns `Pending`.
+    /// Blocks until the attempt is decided, which it is at `deadline` at the latest. `interrupts`
+    /// ends the wait for a deciding vote.
     pub(super) fn wait(
         &mut self,
-        notifications: Option<&Notifications>,
+        interrupts: Option<&Notifications>,
         deadline: Instant,
     ) -> Decision {
-        let (start, wakeups) = (Instant::now(), notifications.map(|n| &n.receiver));
+        let start = Instant::now();
+        let decision = self.decide(interrupts.map(|n| &n.receiver), deadline);
+        // Competitors keep splitting the vote unless their pauses differ by more than a round trip.
+        let pause = || 3 * start.elapsed() * u32::from(Uuid::new_v4().as_bytes()[0]) / 255;
+        let may_retry = self.ballots().candidate.may_retry();
+        self.retry_in = may_retry.then(pause);
+        decision
+    }
+
+    fn decide(&self, wakeups: Option<&Receiver<Wakeup>>, deadline: Instant) -> Decision {
         loop {
             let now = Instant::now();
-            self.round_trip = now - start;
             if now >= deadline {
                 return self.ballots().candidate.decide_now(now);
             }

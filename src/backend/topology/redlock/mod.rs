@@ -5,16 +5,17 @@
 //!
 //! # Order
 //!
-//! Every node keeps the queue, in the same order, so a release reserves the lock for the same waiter
-//! on all of them. This is Maekawa's quorum algorithm, with timestamps to resolve split votes.
+//! Every node keeps the queue, in the same order, so a release reserves the lock for the same
+//! waiter on all of them. This is Maekawa's quorum algorithm, with timestamps to resolve splits.
 //!
 //! 1. An *attempt* asks all nodes at once. A node that refuses enqueues the caller.
 //! 2. The latest of those first positions is the caller's *ticket*, which all later requests carry.
-//! 3. Without a quorum, the caller *yields* its votes, and each node reserves the lock for its first
-//!    waiter. A split vote therefore resolves in favor of the earliest ticket.
+//! 3. Without a quorum, the caller *yields* its votes, and each node reserves the lock for its
+//!    first waiter. A split vote therefore resolves in favor of the earliest ticket.
 //! 4. The caller waits for a notification from any node, or for its next poll.
 //!
-//! `candidate` makes these decisions, `election` feeds it the votes, and each `voter` talks to a node.
+//! `candidate` makes these decisions, `election` feeds it the votes, and each `voter` talks to one
+//! node.
 //!
 //! # Safety
 //!
@@ -49,7 +50,7 @@ use crate::backend::node::{Node, Notifications};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Grant, Inspect, Keys, LockKind,
-    Ownership, RaiseToken, Renew, RequestVote, Snapshot, YieldVote,
+    Ownership, RaiseToken, Renew, RequestVote, RevokeVote, Snapshot, YieldVote,
 };
 use crate::worker::recv_parked;
 
@@ -102,10 +103,12 @@ impl Redlock {
             ticket,
         };
         for (node, voter) in self.voters.iter().enumerate() {
-            let ballot = election.ballot(attempt, node, notifications);
+            let ballot = election.ballot(attempt, node, blocks, notifications);
             voter.request_vote(request.clone(), blocks, budget, ballot);
         }
-        match election.wait(notifications, budget.deadline()) {
+        // The release that ends a block sends notifications too, which say nothing new.
+        let interrupts = notifications.filter(|_| !blocks);
+        match election.wait(interrupts, budget.deadline()) {
             Decision::Won => {
                 let grants = election.ballots().grants.clone();
                 self.agree_on_token(&request, &grants, budget)
@@ -114,7 +117,7 @@ impl Redlock {
             Decision::Lost(nodes) => {
                 request.ticket = election.ballots().candidate.ticket();
                 // The rollback of a caller that gives up now serves as its yield.
-                if notifications.is_some() || election.retry_in().is_some() {
+                if notifications.is_some() || election.retry_in.is_some() {
                     for node in nodes {
                         self.voters[node].yield_vote(YieldVote(request.clone()));
                     }
@@ -138,12 +141,11 @@ impl Redlock {
                 reachable += 1;
             }
         }
-        reachable += failures
-            .iter()
-            .filter(|f| f.cause == Cause::Quarantined)
-            .count();
+        // If the quarantines are all that stands in the way, the caller can wait for their end.
+        let is_quarantined = |failure: &&Failure| failure.cause == Cause::Quarantined;
+        let quarantined = failures.iter().filter(is_quarantined).count();
         let mut failure = self.no_quorum(failures);
-        if reachable >= self.quorum() {
+        if quarantined > 0 && reachable + quarantined >= self.quorum() {
             failure.cause = Cause::Quarantined;
         }
         failure
@@ -229,7 +231,11 @@ impl Redlock {
         command: &ForceUnlock,
         budget: Budget,
     ) -> Result<Ownership, Failure> {
-        self.tally(0, &self.broadcast(command, budget)?, budget)
+        self.tally(
+            0,
+            &self.broadcast(&RevokeVote(command.clone()), budget)?,
+            budget,
+        )
     }
 
     /// Returns the state that a quorum agrees on, with the longest of their queues. If all nodes

@@ -1,7 +1,9 @@
 //! One Redlock node, and the requests that are on their way to it.
 //!
-//! Each lock is assigned to one ordered queue, so its requests reach the node in order even when the
-//! caller has moved on with the votes of other nodes. Renewals and blocked claims bypass it.
+//! Each lock is assigned to one ordered queue, so its requests usually reach the node in order even
+//! when the caller has moved on with the votes of other nodes. A cleanup can still overtake a
+//! blocked claim, or a request whose script was not cached. That request then finds its owner ID
+//! gone, and is rolled back.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -94,7 +96,7 @@ impl Voter {
         (!has_failed).then(|| self.node.endpoint.health.latency())
     }
 
-    /// Queues `command`, and passes the result to `report` on another thread.
+    /// Queues `command`, as [`Batcher::submit`] does.
     pub(super) fn submit<C: Command>(
         self: &Arc<Self>,
         command: C,
@@ -172,7 +174,9 @@ impl Voter {
             if let Some(state) = voter.owners.lock().get_mut(&owner) {
                 state.trace = state.trace.max(trace);
                 state.pending -= 1;
-                state.is_blocked &= !is_blocked;
+                if is_blocked {
+                    state.is_blocked = false;
+                }
                 return;
             }
             // The cleanup may have overtaken this request. No holder counts on its vote, because an

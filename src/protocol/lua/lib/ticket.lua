@@ -1,5 +1,5 @@
 -- Enqueues a waiter at its ticket, which is a Unix time in microseconds. A waiter without one keeps
--- its position, or is put behind all others. Returns its place, as `enqueue` does, and its position.
+-- its position, or is put behind all others. Returns the result of `enqueue`, and the position.
 local function enqueue_at(waiters, queue_key, owner, identity, contact, ticket_us)
   local function position_us(score_ms)
     return score_ms and math.floor(tonumber(score_ms) * 1000 + 0.5)

@@ -1,5 +1,5 @@
--- Removes the vote of any attempt by `owner`, and leaves the queue. Preserves `crashed` for the next
--- holder. Replies with 'held' if there was such a vote, and otherwise with 'not_held'.
+-- Removes the vote of any attempt by `owner`, and leaves the queue. Preserves `crashed` for the
+-- next holder. Replies with 'held' if there was such a vote, and otherwise with 'not_held'.
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local owner = ARGV[1]
 

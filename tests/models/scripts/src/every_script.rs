@@ -79,6 +79,8 @@ const REDLOCK_CALLS: &[Call] = &[
     ),
     ("redlock/acquire", QUARANTINED, WAITER, GRANTED),
     ("redlock/rollback", LOCK, "c", HELD),
+    ("redlock/acquire", QUARANTINED, WAITER, GRANTED),
+    ("redlock/force_unlock", LOCK, "c#1", HELD),
 ];
 
 const PERMIT_CALLS: &[Call] = &[

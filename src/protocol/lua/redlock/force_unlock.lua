@@ -1,0 +1,14 @@
+-- Like mutex/force_unlock.lua, but the next waiter stays in the queue.
+local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
+local expected_value = ARGV[1]
+
+if redis.call('GET', lock) ~= expected_value then
+  return 'not_held'
+end
+redis.call('DEL', lock)
+local _, holder = read_record(record)
+if holder then
+  record_expiry(record, holder)
+end
+reserve(lock, open_queue(waiters, queue_key, wake))
+return 'held'
