@@ -115,7 +115,7 @@ impl Mutex {
     ///   processes are not detected.
     /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for one TTL, clamped to between 5
     ///   and 60 seconds. To outlast any outage, pass [`Wait::forever`] to
-    ///   [`lock_with`](Self::lock_with).
+    ///   [`lock_with`](Self::lock_with). A restart quarantine does not count as an outage.
     /// - [`ErrorKind::InvalidName`] or [`ErrorKind::InvalidOptions`] if the handle is
     ///   misconfigured.
     /// - [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if [`ClientBuilder::max_wait`] or

@@ -167,7 +167,7 @@ pub(crate) struct Job {
     /// Wait at most this long, retrying through outages (0 means --nonblock)
     ///
     /// By default, the wait is unlimited, but `run` fails after an outage of one TTL (at least 5s
-    /// and at most 60s).
+    /// and at most 60s). A restart quarantine does not count as an outage.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "nonblock")]
     wait: Option<Duration>,
     /// Exit status if the lock is busy
