@@ -1,9 +1,10 @@
--- One Redlock node's part of a mutex. It has the keys of an exclusive lock, with two differences:
+-- One Redlock node's part of a mutex. It has the keys of an exclusive lock, with three differences:
 --
 -- - The lock's value is a vote, 'OWNER#ATTEMPT'. The number keeps a delayed request from removing
 --   the vote of a later attempt, which a holder may count on.
 -- - A waiter stays in the queue while the lock is reserved for it. The reservation follows the head
 --   of the queue, whose order changes when a waiter's ticket arrives.
+-- - The record also has `ticket`, which belongs to the last waiter that was granted the vote.
 
 -- Returns the attempt number if `value` is a vote for `owner`, and otherwise nil.
 local function attempt_of(value, owner)

@@ -46,7 +46,7 @@ local queue = redis.call('EXISTS', queue_key) == 1 and open_queue(waiters, queue
 local place, position_us = 'unqueued', false
 if value ~= vote and (queue or not is_available) then
   if contact then
-    place, position_us = enqueue_at(waiters, queue_key, owner, identity, contact, ticket_us)
+    place, position_us = enqueue_at(record, waiters, queue_key, owner, identity, contact, ticket_us)
   end
   local first = is_available and queue.first(now_us / 1000)
   if not is_available or (first and first ~= owner) then
@@ -63,6 +63,9 @@ end
 
 local token_us = now_us - now_us % TOKEN_STEP_US
 local token = grant(lock, record, value, vote, ttl_ms, identity, last_token, token_us)
+if ticket_us then
+  redis.call('HSET', record, 'ticket', ARGV[7])
+end
 if queue then
   leave_queue(queue, wake, owner)
   alert_head(queue, ttl_ms, now_us)

@@ -17,7 +17,7 @@ if stored_attempt then
   forget_holder(record)
 end
 if contact then
-  enqueue_at(waiters, queue_key, owner, identity, contact, ticket_us)
+  enqueue_at(record, waiters, queue_key, owner, identity, contact, ticket_us)
 end
 if stored_attempt or is_unclaimed(value) then
   reserve(lock, open_queue(waiters, queue_key, wake), value, owner)
