@@ -1,9 +1,13 @@
 //! Runs the real Lua scripts against an in-memory Redis with a virtual clock, over a simulated
 //! network that drops, delays, duplicates and reorders messages.
 //!
-//! A failing test prints a minimized trace. Set `PROPTEST_CASES=100000` for a longer search.
+//! `properties` tests a single server, and prints a minimized trace if it fails. Set
+//! `PROPTEST_CASES=100000` for a longer search. `redlock` simulates several nodes.
 #![cfg(test)]
 
+#[allow(dead_code)]
+#[path = "../../../../src/backend/topology/redlock/candidate.rs"]
+mod candidate;
 #[allow(dead_code)]
 #[path = "../../../../src/raw/acquire/deadline.rs"]
 mod deadline;
@@ -13,6 +17,7 @@ mod every_script;
 mod lua;
 mod properties;
 mod redis;
+mod redlock;
 mod server;
 mod simulation;
 #[allow(dead_code)]

@@ -18,6 +18,13 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    pub(crate) fn int(&self) -> Option<i64> {
+        match self {
+            Reply::Int(n) => Some(*n),
+            _ => None,
+        }
+    }
+
     /// Returns the word that the reply consists of or starts with.
     pub(crate) fn status(&self) -> Option<&str> {
         match self {
@@ -28,7 +35,7 @@ impl Reply {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Value {
     Text(String),
     Hash(BTreeMap<String, String>),
@@ -37,8 +44,10 @@ pub(crate) enum Value {
     SingletonList,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Redis {
+    /// Changes with every restart.
+    pub(crate) run_id: u32,
     pub(crate) elapsed_ms: i64,
     pub(crate) is_out_of_memory: bool,
     /// Redis does not enforce `maxmemory` for the rest of a script after its first write.
@@ -95,7 +104,7 @@ impl Redis {
                 assert!(old.is_none(), "{key} is unbounded");
                 Reply::Int(1)
             }
-            ("INFO", ["server"]) => text("# Server\r\nrun_id:0123abcd\r\n"),
+            ("INFO", ["server"]) => text(format!("# Server\r\nrun_id:{:08x}\r\n", self.run_id)),
             ("DEL", keys) => count(keys, |key| self.keys.remove(key).is_some()),
             ("EXISTS", keys) => count(keys, |key| self.keys.contains_key(key)),
             ("PTTL", &[key]) => match self.keys.get(key) {

@@ -1,0 +1,164 @@
+//! Negative controls: each removes one rule, and expects a seed to violate a property.
+//!
+//! Where few seeds fail, the search starts at one that is known to, which keeps the tests fast. Any
+//! change to the protocol can move that seed. The search then takes longer, and prints the new one.
+//!
+//! Two rules have no control, because no property depends on them:
+//!
+//! - An attempt that finds its own vote grants again. Only a duplicate can find it, and a refusal
+//!   would leave the vote in place as well.
+//! - Raising the token matches the attempt number. Any vote for the owner ID shows that the node's
+//!   next grant comes after the raise, which is all that the order of the tokens needs.
+
+use std::panic::Location;
+
+use super::Rule;
+use super::checks::Property::{self, *};
+use super::world::World;
+use crate::server::Server;
+
+const MAX_SEEDS: u64 = 20_000;
+
+#[track_caller]
+fn assert_violates(property: Property, first: u64, server: &Server, rule: Option<Rule>) {
+    let fails = |seed: &u64| {
+        let result = World::new(server, *seed, rule).run();
+        // The seed must pass with the rule, or its failure shows nothing.
+        result.is_err_and(|(violated, _)| violated == property)
+            && World::new(&Server::new(), *seed, None).run().is_ok()
+    };
+    let Some(seed) = (first..first + MAX_SEEDS).find(fails) else {
+        panic!("no seed violates {property:?}");
+    };
+    println!("{}: seed {seed} violates {property:?}", Location::caller());
+}
+
+#[track_caller]
+fn without_rule(property: Property, first: u64, rule: Rule) {
+    assert_violates(property, first, &Server::new(), Some(rule));
+}
+
+#[track_caller]
+fn with_mutation(property: Property, first: u64, old: &str, new: &str) {
+    assert_violates(property, first, &Server::with_mutation(old, new), None);
+}
+
+#[test]
+fn yield_must_spare_a_later_attempt() {
+    let old = "stored_attempt > attempt then\n  return 'ok'";
+    with_mutation(Votes, 0, old, "false then\n  return 'ok'");
+}
+
+#[test]
+fn attempt_must_replace_the_vote_of_an_earlier_one() {
+    let old = "local is_available = is_unclaimed(value) or";
+    let new = format!("if stored_attempt then vote = value end\n{old}");
+    with_mutation(Votes, 154, old, &new);
+}
+
+#[test]
+fn attempt_must_spare_the_vote_of_a_later_one() {
+    let old = "if stored_attempt and stored_attempt > attempt then\n  return {'busy'";
+    let new = format!("stored_attempt = stored_attempt and 0\n{old}");
+    with_mutation(Votes, 10, old, &new);
+}
+
+#[test]
+fn yielded_attempt_must_never_win() {
+    without_rule(Votes, 249, Rule::YieldedAttemptNeverWins);
+}
+
+#[test]
+fn renewal_must_match_the_attempt() {
+    let old = "if redis.call('GET', lock) ~= owner then";
+    let new =
+        "if string.match(redis.call('GET', lock) or '', '^%w+#') ~= owner:match('^%w+#') then";
+    with_mutation(Votes, 537, old, new);
+}
+
+#[test]
+fn release_must_end_the_owner_id() {
+    without_rule(Votes, 0, Rule::ReleaseEndsOwner);
+}
+
+#[test]
+fn rollback_must_end_the_owner_id() {
+    without_rule(Votes, 20, Rule::RollbackEndsOwner);
+}
+
+#[test]
+fn rollback_must_wait_until_the_owner_id_ends() {
+    without_rule(Votes, 0, Rule::RollbackAwaitsTheEnd);
+}
+
+#[test]
+fn progress_requires_the_ticket() {
+    without_rule(Progress, 16, Rule::Ticket);
+}
+
+#[test]
+fn progress_requires_notifications() {
+    let old = "redis.pcall('PUBLISH', field(waiter, 'channel'), owner)";
+    with_mutation(Progress, 0, old, "");
+}
+
+#[test]
+fn fairness_requires_a_position_behind_the_last_waiter() {
+    with_mutation(Fairness, 12, "(last_us or 0) + 1", "0");
+}
+
+#[test]
+fn fairness_requires_a_position_behind_the_waiter_that_has_the_vote() {
+    with_mutation(Fairness, 46, "(granted_us or 0) + 1", "0");
+}
+
+#[test]
+fn cost_requires_that_a_yield_does_not_notify_its_sender() {
+    with_mutation(Cost, 10, "if owner == caller then", "if false then");
+}
+
+#[test]
+fn exclusion_requires_the_quarantine() {
+    with_mutation(Exclusion, 44, "if left_ms > 0 then", "if false then");
+}
+
+#[test]
+fn exclusion_requires_the_quarantine_after_restoring_a_snapshot() {
+    with_mutation(Exclusion, 176, " or field(entry, 'run_id') ~= run_id", "");
+}
+
+#[test]
+fn tokens_require_the_second_round() {
+    without_rule(Tokens, 0, Rule::TokenAgreement);
+}
+
+#[test]
+fn tokens_require_a_raise_to_match_the_vote() {
+    let old = "if redis.call('GET', lock) ~= vote then";
+    with_mutation(Tokens, 0, old, "if false then");
+}
+
+#[test]
+fn tokens_require_that_a_raise_never_lowers() {
+    with_mutation(Tokens, 0, "if stored_token < token then", "if true then");
+}
+
+#[test]
+fn tokens_require_the_clock_after_data_loss() {
+    with_mutation(Tokens, 0, "now_us - now_us % TOKEN_STEP_US", "0");
+}
+
+#[test]
+fn cleanup_requires_a_rollback_on_every_node() {
+    without_rule(Cleanup, 0, Rule::RollbackOnEveryNode);
+}
+
+#[test]
+fn cleanup_requires_a_release_on_every_node() {
+    without_rule(Cleanup, 0, Rule::ReleaseOnEveryNode);
+}
+
+#[test]
+fn cleanup_requires_repetition() {
+    without_rule(Cleanup, 0, Rule::CleanupIsRepeated);
+}

@@ -1,0 +1,290 @@
+//! A node that runs the real scripts, and the network between it and the clients.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::mem;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::checks::Property;
+use super::client::Wakeup;
+use super::scenario::Health;
+use super::world::World;
+use crate::redis::{Redis, Reply, Value};
+use crate::timing::{BLOCK_TIMEOUT, ROLLBACK_REPEAT_DELAY};
+
+const KEYS: &[&str] = &["lock", "record", "waiters", "queue", "wake", "marker"];
+
+/// A call of a script. The first argument is an owner ID, with or without an attempt number.
+#[derive(Clone, Debug)]
+pub(super) struct Request {
+    pub(super) script: &'static str,
+    pub(super) args: Vec<String>,
+}
+
+impl Request {
+    pub(super) fn owner(&self) -> &str {
+        owner_of(&self.args[0])
+    }
+}
+
+pub(super) fn owner_of(vote: &str) -> &str {
+    vote.split_once('#').map_or(vote, |(owner, _)| owner)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Failure {
+    NotApplied,
+    MaybeApplied,
+}
+
+pub(super) type Outcome = Result<Reply, Failure>;
+
+/// Requests that travel together on one connection.
+pub(super) struct Pipeline {
+    pub(super) client: usize,
+    pub(super) node: usize,
+    pub(super) requests: Vec<Request>,
+    /// Whether a `BLPOP` on the owner's wake key comes first.
+    pub(super) blocks: bool,
+    pub(super) deadline: Instant,
+}
+
+/// A pipeline that has been sent.
+struct Exchange {
+    pipeline: Pipeline,
+    sent_at: Instant,
+    /// Taken by the reply or the failure, whichever comes first.
+    report: Cell<Option<Report>>,
+}
+
+type Report = Box<dyn FnOnce(&World, Vec<Outcome>)>;
+
+impl Pipeline {
+    /// Calls `report` exactly once, by the deadline.
+    pub(super) fn send(self, world: &World, report: impl FnOnce(&World, Vec<Outcome>) + 'static) {
+        let (node, timeout) = (self.node, self.deadline - world.now());
+        let exchange = Rc::new(Exchange {
+            pipeline: self,
+            sent_at: world.now(),
+            report: Cell::new(Some(Box::new(report))),
+        });
+        let fail_after = |delay, failure| {
+            let outcomes = vec![Err(failure); exchange.pipeline.requests.len()];
+            exchange.clone().report_after(world, delay, outcomes);
+        };
+        let arrive_after = |delay| {
+            let exchange = exchange.clone();
+            world.after(delay, move |w| w.nodes[node].receive(w, exchange));
+        };
+        let (faults, latency) = (&world.scenario.faults, exchange.latency(world));
+        if world.nodes[node].health.get() == Health::Killed {
+            return fail_after(2 * latency, Failure::NotApplied);
+        }
+        fail_after(timeout, Failure::MaybeApplied);
+        if world.strikes(faults.reset) {
+            fail_after(latency, Failure::MaybeApplied);
+            arrive_after(world.random.delay());
+        } else if let Some(delay) = transit(world, latency) {
+            arrive_after(delay);
+        }
+        if world.strikes(faults.duplicate) {
+            let owners = exchange.pipeline.requests.iter().map(Request::owner);
+            owners.for_each(|owner| world.checks.excuse(node, owner));
+            arrive_after(world.random.delay());
+        }
+    }
+}
+
+impl Exchange {
+    fn latency(&self, world: &World) -> Duration {
+        latency(world, self.pipeline.client, self.pipeline.node)
+    }
+
+    fn report_after(self: Rc<Self>, world: &World, delay: Duration, outcomes: Vec<Outcome>) {
+        world.after(delay, move |world| {
+            if let Some(report) = self.report.take() {
+                report(world, outcomes);
+            }
+        });
+    }
+
+    fn wake_key(&self) -> String {
+        format!("wake:{}", self.pipeline.requests[0].owner())
+    }
+}
+
+fn latency(world: &World, client: usize, node: usize) -> Duration {
+    let link = world.scenario.links[client][node];
+    world.random.duration(link..link * 5 / 4)
+}
+
+/// Returns how long a message takes, or `None` if it is lost.
+fn transit(world: &World, latency: Duration) -> Option<Duration> {
+    if world.strikes(world.scenario.faults.loss) {
+        None
+    } else if world.strikes(world.scenario.faults.delay) {
+        Some(world.random.delay())
+    } else {
+        Some(latency)
+    }
+}
+
+pub(super) struct Node {
+    id: usize,
+    pub(super) health: Cell<Health>,
+    pub(super) restarted_at: Cell<Option<Instant>>,
+    redis: RefCell<Redis>,
+    /// What a restart restores.
+    snapshot: RefCell<Redis>,
+    blocked: RefCell<Vec<Rc<Exchange>>>,
+}
+
+impl Node {
+    pub(super) fn new(id: usize) -> Self {
+        Self {
+            id,
+            health: Cell::new(Health::Up),
+            restarted_at: Cell::new(None),
+            redis: RefCell::default(),
+            snapshot: RefCell::default(),
+            blocked: RefCell::default(),
+        }
+    }
+
+    pub(super) fn boot(&self, world: &World) {
+        let result = self.eval(world, "mutex/end_quarantine", &["marker"], &[]);
+        result.unwrap();
+    }
+
+    /// Starts the quarantine of a restarted node that no client has asked yet.
+    pub(super) fn probe(&self, world: &World) {
+        let quarantine = [world.scenario.quarantine().as_millis().to_string()];
+        let _ = self.eval(world, "mutex/check_quarantine", &["marker"], &quarantine);
+    }
+
+    pub(super) fn save(&self) {
+        self.snapshot.replace(self.redis.borrow().clone());
+    }
+
+    pub(super) fn restart(&self, world: &World) {
+        world.trace(format_args!("node {} restarts", self.id));
+        let mut redis = self.snapshot.borrow().clone();
+        redis.run_id = self.redis.borrow().run_id + 1;
+        self.redis.replace(redis);
+        self.blocked.take();
+        self.restarted_at.set(Some(world.now()));
+        if let Some(owner) = self.voted_for(world) {
+            world.checks.excuse(self.id, &owner);
+        }
+    }
+
+    /// Returns the owner ID that has this node's vote.
+    pub(super) fn voted_for(&self, world: &World) -> Option<Ref<'_, str>> {
+        self.set_clock(world);
+        let owner = Ref::filter_map(self.redis.borrow(), |redis| match redis.get("lock")? {
+            Value::Text(value) => Some(value.split_once('#')?.0),
+            _ => None,
+        });
+        owner.ok()
+    }
+
+    fn stored_token(&self) -> Option<i64> {
+        match self.redis.borrow().get("record")? {
+            Value::Hash(record) => record.get("fencing")?.parse().ok(),
+            _ => None,
+        }
+    }
+
+    fn receive(&self, world: &World, exchange: Rc<Exchange>) {
+        if exchange.pipeline.blocks {
+            self.blocked.borrow_mut().push(exchange.clone());
+            let id = self.id;
+            world.after(BLOCK_TIMEOUT, move |world| {
+                world.nodes[id].unblock(world, |other| Rc::ptr_eq(other, &exchange));
+            });
+        } else {
+            self.execute(world, exchange);
+        }
+        self.unblock(world, |_| false);
+    }
+
+    /// Runs the blocked claims that have timed out, or whose wake key has an element.
+    fn unblock(&self, world: &World, has_timed_out: impl Fn(&Rc<Exchange>) -> bool) {
+        let pop = |key: String| self.redis.borrow_mut().call("DEL", &[&key]) == Ok(Reply::Int(1));
+        let is_due = |claim: &Rc<Exchange>| pop(claim.wake_key()) || has_timed_out(claim);
+        loop {
+            self.set_clock(world);
+            let Some(index) = self.blocked.borrow().iter().position(is_due) else {
+                return;
+            };
+            let claim = self.blocked.borrow_mut().remove(index);
+            self.execute(world, claim);
+        }
+    }
+
+    fn execute(&self, world: &World, exchange: Rc<Exchange>) {
+        if self.health.get() != Health::Up {
+            return;
+        }
+        let (id, client) = (self.id, exchange.pipeline.client);
+        let mut outcomes = Vec::new();
+        for request in &exchange.pipeline.requests {
+            let Request { script, args } = request;
+            let token = self.stored_token();
+            let result = self.eval(world, script, KEYS, args);
+            if self.stored_token() < token {
+                let message = format!("{script} lowers the token on {id}");
+                world.checks.fail(Property::Tokens, message);
+            }
+            world.trace(format_args!("{client} > {id} {script} {args:?} {result:?}"));
+            if world.now() - exchange.sent_at >= ROLLBACK_REPEAT_DELAY {
+                world.checks.excuse(id, request.owner());
+            }
+            if let Ok(reply) = &result {
+                world.checks.on_executed(world, client, id, request, reply);
+            }
+            outcomes.push(result.map_err(|error| {
+                assert!(error.starts_with("QUARANTINE"), "{script}: {error}");
+                Failure::NotApplied
+            }));
+        }
+        self.publish(world);
+        if let Some(delay) = transit(world, exchange.latency(world)) {
+            exchange.report_after(world, delay, outcomes);
+        }
+    }
+
+    fn publish(&self, world: &World) {
+        for (channel, payload) in mem::take(&mut self.redis.borrow_mut().published) {
+            let client = channel.parse().unwrap();
+            let (wakeup, owner) = match payload.strip_prefix("next ") {
+                Some(owner) => (Wakeup::Next, owner.to_owned()),
+                None => (Wakeup::Notified, payload),
+            };
+            if let Some(delay) = transit(world, latency(world, client, self.id)) {
+                world.after(delay, move |w| w.clients[client].notify(w, &owner, wakeup));
+            }
+        }
+    }
+
+    /// All nodes share one Lua interpreter, which is costly to create.
+    fn eval(
+        &self,
+        world: &World,
+        script: &str,
+        keys: &[&str],
+        args: &[String],
+    ) -> Result<Reply, String> {
+        self.set_clock(world);
+        let swap = || mem::swap(&mut *world.server.redis(), &mut self.redis.borrow_mut());
+        swap();
+        let result = world.server.eval_on(script, keys, args);
+        swap();
+        result
+    }
+
+    fn set_clock(&self, world: &World) {
+        let clock = world.elapsed() + world.scenario.skews[self.id];
+        self.redis.borrow_mut().elapsed_ms = clock.as_millis() as i64;
+    }
+}

@@ -1,0 +1,268 @@
+//! Mirrors `redlock/voter.rs`: one client's ordered queue for a node, and its cleanups there.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::Rule;
+use super::node::{Failure, Outcome, Pipeline, Request};
+use super::world::World;
+use crate::redis::Reply;
+use crate::timing::{RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
+
+/// The time limit of a request that no caller waits for.
+pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) trait Report: FnOnce(&World, Outcome) + 'static {}
+
+impl<F: FnOnce(&World, Outcome) + 'static> Report for F {}
+
+/// What the requests of one owner ID may have left on the node.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Trace {
+    #[default]
+    Nothing,
+    Stored,
+    Indeterminate,
+}
+
+#[derive(Clone, Copy, Default)]
+struct OwnerState {
+    trace: Trace,
+    pending: u32,
+    is_blocked: bool,
+}
+
+/// A request that has not been sent, with its deadline.
+type Queued = (Request, Instant, Box<dyn Report>);
+
+/// Every outstanding request and cleanup holds a reference to its voter.
+#[derive(Default)]
+pub(super) struct Voter {
+    client: usize,
+    node: usize,
+    backlog: RefCell<Vec<Queued>>,
+    is_sending: Cell<bool>,
+    owners: RefCell<BTreeMap<String, OwnerState>>,
+    has_failed: Cell<bool>,
+    /// The last two round-trip times.
+    round_trips: Cell<[Option<Duration>; 2]>,
+}
+
+pub(super) fn rollback(owner: &str) -> Request {
+    Request {
+        script: "redlock/rollback",
+        args: vec![owner.into()],
+    }
+}
+
+impl Voter {
+    pub(super) fn new(client: usize, node: usize) -> Rc<Self> {
+        Rc::new(Self {
+            client,
+            node,
+            ..Self::default()
+        })
+    }
+
+    pub(super) fn has_pending(self: &Rc<Self>) -> bool {
+        Rc::strong_count(self) > 1
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        let known = self.round_trips.get().into_iter().flatten();
+        known.min().unwrap_or_default()
+    }
+
+    pub(super) fn latency(&self) -> Option<Duration> {
+        (!self.has_failed.get()).then(|| self.round_trip())
+    }
+
+    /// Queues a request behind the earlier ones.
+    pub(super) fn submit(
+        self: &Rc<Self>,
+        world: &World,
+        request: Request,
+        deadline: Instant,
+        report: impl Report,
+    ) {
+        let voter = self.clone();
+        let report = Box::new(move |world: &World, outcome: Outcome| {
+            voter.has_failed.set(outcome.is_err());
+            report(world, outcome);
+        });
+        self.backlog.borrow_mut().push((request, deadline, report));
+        self.flush(world);
+    }
+
+    /// Sends the backlog as one pipeline, unless the previous one is still outstanding.
+    fn flush(self: &Rc<Self>, world: &World) {
+        if self.is_sending.get() || world.clients[self.client].has_crashed.get() {
+            return;
+        }
+        let (mut requests, mut reports, mut latest) = (Vec::new(), Vec::new(), world.now());
+        for (request, deadline, report) in self.backlog.take() {
+            if deadline <= world.now() {
+                world.after(Duration::ZERO, |w| report(w, Err(Failure::NotApplied)));
+            } else {
+                requests.push(request);
+                reports.push(report);
+                latest = latest.max(deadline);
+            }
+        }
+        if requests.is_empty() {
+            return;
+        }
+        self.is_sending.set(true);
+        let (voter, sent_at) = (self.clone(), world.now());
+        let pipeline = self.pipeline(requests, false, latest);
+        pipeline.send(world, move |world, outcomes| {
+            if outcomes[0].is_ok() {
+                let [_, last] = voter.round_trips.get();
+                voter.round_trips.set([last, Some(world.now() - sent_at)]);
+            }
+            for (report, outcome) in reports.into_iter().zip(outcomes) {
+                report(world, outcome);
+            }
+            voter.is_sending.set(false);
+            voter.flush(world);
+        });
+    }
+
+    /// Sends a request on a connection of its own.
+    pub(super) fn bypass(
+        &self,
+        world: &World,
+        request: Request,
+        blocks: bool,
+        deadline: Instant,
+        report: impl Report,
+    ) {
+        if !world.clients[self.client].has_crashed.get() {
+            let pipeline = self.pipeline(vec![request], blocks, deadline);
+            pipeline.send(world, |w, mut outcomes| report(w, outcomes.remove(0)));
+        }
+    }
+
+    fn pipeline(&self, requests: Vec<Request>, blocks: bool, deadline: Instant) -> Pipeline {
+        Pipeline {
+            client: self.client,
+            node: self.node,
+            requests,
+            blocks,
+            deadline,
+        }
+    }
+
+    /// Sends an attempt or a yield, and records what it leaves on the node.
+    pub(super) fn send_tracked(
+        self: &Rc<Self>,
+        world: &World,
+        request: Request,
+        may_block: bool,
+        deadline: Instant,
+        report: impl Report,
+    ) {
+        world.checks.on_request(world, self.client, self.node);
+        let blocks = may_block && self.latency().is_some();
+        let (voter, owner) = (self.clone(), request.owner().to_owned());
+        let joins_queue = request.args[3] != "none";
+        let mut owners = self.owners.borrow_mut();
+        let state = owners.entry(owner.clone()).or_default();
+        state.pending += 1;
+        state.is_blocked |= blocks;
+        drop(owners);
+        let report = move |world: &World, outcome: Outcome| {
+            let trace = match &outcome {
+                Ok(reply) if joins_queue || reply.status() == Some("granted") => Trace::Stored,
+                Err(Failure::MaybeApplied) => Trace::Indeterminate,
+                _ => Trace::Nothing,
+            };
+            voter.settle(world, &owner, trace, blocks);
+            report(world, outcome);
+        };
+        if blocks {
+            self.bypass(world, request, true, deadline, report);
+        } else {
+            self.submit(world, request, deadline, report);
+        }
+    }
+
+    fn settle(self: &Rc<Self>, world: &World, owner: &str, trace: Trace, was_blocked: bool) {
+        if trace == Trace::Indeterminate && world.breaks(Rule::RollbackAwaitsTheEnd) {
+            self.clone().repeat(world, rollback(owner), world.now(), 1);
+        }
+        if let Some(state) = self.owners.borrow_mut().get_mut(owner) {
+            state.trace = state.trace.max(trace);
+            state.pending = state.pending.saturating_sub(1);
+            state.is_blocked &= !was_blocked;
+            return;
+        }
+        if trace != Trace::Nothing {
+            self.send_cleanup(world, rollback(owner), trace, |_, _| {});
+        }
+    }
+
+    /// Sends a release or a rollback, and continues in the background if anything may remain.
+    pub(super) fn clean_up(self: &Rc<Self>, world: &World, cleanup: Request, report: impl Report) {
+        let mut owners = self.owners.borrow_mut();
+        let state = owners.get(cleanup.owner()).copied().unwrap_or_default();
+        let is_untouched = state.pending == 0 && state.trace == Trace::Nothing;
+        if is_untouched || state.is_blocked {
+            owners.remove(cleanup.owner());
+        }
+        drop(owners);
+        let is_rollback = cleanup.script == "redlock/rollback";
+        let rule = if is_rollback {
+            Rule::RollbackOnEveryNode
+        } else {
+            Rule::ReleaseOnEveryNode
+        };
+        let is_needless = is_untouched && self.latency().is_some() && is_rollback;
+        if is_needless || (world.breaks(rule) && state.trace != Trace::Stored) {
+            report(world, Ok(Reply::Text("not_held".into())));
+        } else {
+            self.send_cleanup(world, cleanup, state.trace, report);
+        }
+    }
+
+    fn send_cleanup(
+        self: &Rc<Self>,
+        world: &World,
+        cleanup: Request,
+        trace: Trace,
+        report: impl Report,
+    ) {
+        let (voter, deadline) = (self.clone(), world.now() + IO_TIMEOUT);
+        self.submit(world, cleanup.clone(), deadline, move |world, outcome| {
+            let state = voter.owners.borrow_mut().remove(cleanup.owner());
+            match (trace.max(state.unwrap_or_default().trace), &outcome) {
+                (Trace::Nothing, _) | (Trace::Stored, Ok(_)) => {}
+                _ if world.breaks(Rule::CleanupIsRepeated) => {}
+                (_, Err(_)) => voter.repeat(world, cleanup, world.now(), 2),
+                (Trace::Indeterminate, Ok(_)) => {
+                    voter.repeat(world, rollback(cleanup.owner()), world.now(), 2);
+                }
+            }
+            report(world, outcome);
+        });
+    }
+
+    /// Mirrors `background.rs`: sends `cleanup` until it has been confirmed this many `times`.
+    fn repeat(self: Rc<Self>, world: &World, cleanup: Request, since: Instant, times: u32) {
+        let (voter, deadline) = (self.clone(), world.now() + Duration::from_secs(1));
+        self.bypass(world, cleanup.clone(), false, deadline, move |w, result| {
+            let (delay, times) = match result {
+                Ok(_) => (ROLLBACK_REPEAT_DELAY, times - 1),
+                Err(_) if w.now() >= since + w.scenario.ttl => {
+                    return w.checks.excuse(voter.node, cleanup.owner());
+                }
+                Err(_) => (RETRY_DELAY, times),
+            };
+            if times > 0 {
+                w.after(delay, move |w| voter.repeat(w, cleanup, since, times));
+            }
+        });
+    }
+}
