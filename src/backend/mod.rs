@@ -23,8 +23,7 @@
 //! | `leasehold-pool` | 1 | r2d2 grows its pools on a thread. |
 //! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
-//! | `leasehold-batch` | 4 per node | Pipelines renewals (3) and the polls of waiters (1). |
-//! | `leasehold-batch` | Up to `pool_size` per Redlock node | Asks the nodes in parallel, in place of the thread for polls. |
+//! | `leasehold-batch` | 4 per node | Pipelines renewals (3) and polls, or all Redlock requests (1). |
 //! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
 //! | `leasehold-listen` | 1, or 1 per Redlock node, until 20 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |

@@ -24,7 +24,7 @@ use crate::timing::MIN_MEANINGFUL_TIMEOUT;
 use crate::worker::{Inbox, Worker, recv_parked};
 
 /// Redlock does not wait for a slow node, so its backlog needs a limit. Further requests fail.
-const MAX_BACKLOG: usize = 1024;
+const MAX_BACKLOG: usize = 4096;
 
 /// One script call, and the function that receives its result.
 struct Entry {

@@ -47,7 +47,7 @@ fn unresponsive_node_neither_blocks_contenders_nor_keeps_a_key() {
 /// The release does not fit into the node's backlog, so it ends before the acquire is sent.
 #[test]
 fn acquire_that_its_release_overtakes_is_rolled_back() -> TestResult {
-    const MAX_BACKLOG: usize = 1024;
+    const MAX_BACKLOG: usize = 4096;
     let redlock = RedlockFixture::start(3);
     // The acquire is dropped if it stays in the backlog for an I/O timeout or a sixth of the TTL.
     let (timeout, ttl) = (secs(60), secs(360));

@@ -91,7 +91,7 @@ impl<O: PartialEq> Candidate<O> {
     }
 
     /// Whether late votes would have won the attempt, so that the next one should begin at once.
-    pub(super) fn was_too_hasty(&self) -> bool {
+    pub(super) fn has_late_quorum(&self) -> bool {
         self.is_lost && self.grants() >= self.quorum()
     }
 
@@ -245,8 +245,8 @@ mod tests {
     fn late_vote_never_wins_but_asks_for_another_attempt() {
         let (mut candidate, now) = (Candidate::new(true), Instant::now());
         let first = attempt(&mut candidate, &[Granted, refused('a', 1)]);
-        assert!(matches!(candidate.decide_now(now), Lost(_)) && !candidate.was_too_hasty());
-        assert!(candidate.record(first, 2, Granted) && candidate.was_too_hasty());
+        assert!(matches!(candidate.decide_now(now), Lost(_)) && !candidate.has_late_quorum());
+        assert!(candidate.record(first, 2, Granted) && candidate.has_late_quorum());
         assert_ne!(candidate.decide(now, false), Won);
 
         attempt(&mut candidate, &[Granted]);

@@ -154,7 +154,7 @@ impl Ballots {
             Ok(AcquireReply::Busy(busy)) => self.refusals.push(busy),
             Err(failure) => self.failures.push(failure),
         }
-        self.candidate.was_too_hasty()
+        self.candidate.has_late_quorum()
     }
 
     /// Combines the refusals into the reply that a single node would give.

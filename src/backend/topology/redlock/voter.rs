@@ -1,9 +1,9 @@
 //! One Redlock node, and the requests that are on their way to it.
 //!
-//! Each lock is assigned to one ordered queue, so its requests usually reach the node in order even
-//! when the caller has moved on with the votes of other nodes. A cleanup can still overtake a
-//! blocked claim, or a request whose script was not cached. That request then finds its owner ID
-//! gone, and is rolled back.
+//! Requests share one ordered queue, whose backlog is sent as one pipeline. They therefore reach
+//! the node in order even when the caller has moved on with the votes of other nodes. A cleanup can
+//! still overtake a blocked claim, or a request whose script was not cached. That request then
+//! finds its owner ID gone, and is rolled back. Renewals have a queue of their own.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ struct OwnerState {
 pub(super) struct Voter {
     pub(super) node: Arc<Node>,
     timeouts: Timeouts,
-    queues: Vec<Batcher>,
+    queue: Batcher,
     /// The threads that wait for the replies to blocked claims.
     blockers: Worker<Box<dyn FnOnce() + Send>>,
     background: BackgroundWorker<Node>,
@@ -77,7 +77,7 @@ impl Voter {
         let node = Arc::new(node);
         Self {
             timeouts: config.timeouts,
-            queues: Vec::from_iter((0..config.pool_size).map(|_| node.ordered_queue())),
+            queue: node.ordered_queue(),
             blockers: Worker::new("leasehold-block").with_threads(BLOCKING_POOL_SIZE),
             background: BackgroundWorker::new(node.clone(), config),
             owners: Mutex::default(),
@@ -104,11 +104,10 @@ impl Voter {
         report: impl Report<C::Reply>,
     ) {
         let voter = self.clone();
-        self.queue(command.keys())
-            .submit(command, budget, move |result| {
-                voter.has_failed.store(result.is_err(), Ordering::Relaxed);
-                report(result);
-            });
+        self.queue.submit(command, budget, move |result| {
+            voter.has_failed.store(result.is_err(), Ordering::Relaxed);
+            report(result);
+        });
     }
 
     /// Asks for this node's vote, as a blocked claim if that is wanted and possible. Whatever the
@@ -191,7 +190,7 @@ impl Voter {
     pub(super) fn is_worth_awaiting(&self, cleanup: &Cleanup) -> bool {
         let owner = cleanup.owner().without_attempt();
         let state = self.owners.lock().get(&owner).copied().unwrap_or_default();
-        let is_expected = state.pending > 0 && !self.queue(cleanup.keys()).has_backlog();
+        let is_expected = state.pending > 0 && !self.queue.has_backlog();
         self.latency().is_some() && (state.trace == Trace::Stored || is_expected)
     }
 
@@ -238,10 +237,6 @@ impl Voter {
             }
             report(result);
         });
-    }
-
-    fn queue(&self, keys: &Keys) -> &Batcher {
-        &self.queues[usize::from(Keys::slot_of(&keys.lock)) % self.queues.len()]
     }
 }
 

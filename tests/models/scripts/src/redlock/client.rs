@@ -209,7 +209,7 @@ impl<'a> Waiter<'a> {
                 None => self.prepare_retry(busy).await?,
             };
             if world.breaks(Rule::YieldedAttemptNeverWins)
-                && self.election.was_too_hasty()
+                && self.election.has_late_quorum()
                 && let Verdict::Granted(grant) = self.election.agree_on_token(deadline).await
             {
                 return Some((grant, sent_at));

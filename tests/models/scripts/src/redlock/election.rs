@@ -73,7 +73,7 @@ impl Ballots {
             }
             Vote::Failed => {}
         }
-        self.candidate.was_too_hasty()
+        self.candidate.has_late_quorum()
     }
 
     fn busy(&mut self, quorum: usize) -> Busy {
@@ -123,8 +123,8 @@ impl<'a> Election<'a> {
         may_retry.then(|| self.world.random.duration(pauses))
     }
 
-    pub(super) fn was_too_hasty(&self) -> bool {
-        self.ballots.borrow().candidate.was_too_hasty()
+    pub(super) fn has_late_quorum(&self) -> bool {
+        self.ballots.borrow().candidate.has_late_quorum()
     }
 
     /// Makes one attempt.
