@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-/// How long to wait for a node whose reply would only save a request or a cleanup.
+/// How long to wait for a reply that is unlikely to come, or that would only save a request.
 pub(super) const MAX_OPTIONAL_WAIT: Duration = Duration::from_millis(100);
 /// How much later than usual a deciding vote may arrive.
 const STRAGGLER_GRACE: Duration = Duration::from_millis(20);
@@ -47,6 +47,7 @@ pub(super) struct Candidate<O> {
     votes: Vec<Option<Vote<O>>>,
     /// How long each node's vote is worth waiting for, once a quorum has replied.
     timeouts: Vec<Duration>,
+    first_reply_at: Option<Instant>,
     quorum_replied_at: Option<Instant>,
     /// Set once the attempt may have been yielded. It must then never win.
     is_lost: bool,
@@ -60,6 +61,7 @@ impl<O: PartialEq> Candidate<O> {
             attempt: 0,
             votes: Vec::new(),
             timeouts: Vec::new(),
+            first_reply_at: None,
             quorum_replied_at: None,
             is_lost: false,
         }
@@ -75,6 +77,7 @@ impl<O: PartialEq> Candidate<O> {
         let timeout = |latency| 2 * latency + STRAGGLER_GRACE;
         self.timeouts = Vec::from_iter(latencies.map(|l| l.map_or(Duration::ZERO, timeout)));
         self.votes = Vec::from_iter(self.timeouts.iter().map(|_| None));
+        self.first_reply_at = None;
         self.quorum_replied_at = None;
         self.is_lost = false;
         self.attempt += 1;
@@ -111,7 +114,7 @@ impl<O: PartialEq> Candidate<O> {
             return Decision::NoQuorum;
         }
         if replies < quorum {
-            return Decision::Pending(None);
+            return self.await_quorum(now, replies);
         }
         let due = *self.quorum_replied_at.get_or_insert(now) + self.straggler_timeout();
         if now < due && !is_notified {
@@ -125,6 +128,24 @@ impl<O: PartialEq> Candidate<O> {
         match self.decide(now, true) {
             Decision::Pending(_) => Decision::NoQuorum,
             decision => decision,
+        }
+    }
+
+    /// Decides how long to wait for a quorum of replies. A waiter that needs a failed node for that
+    /// holds up the others, attempt after attempt, so it leaves soon. A late reply shows that the
+    /// node has recovered.
+    fn await_quorum(&mut self, now: Instant, replies: usize) -> Decision {
+        let healthy = self
+            .missing()
+            .filter(|node| !self.timeouts[*node].is_zero());
+        if !self.waits || replies == 0 || replies + healthy.count() >= self.quorum() {
+            return Decision::Pending(None);
+        }
+        let due = *self.first_reply_at.get_or_insert(now) + MAX_OPTIONAL_WAIT;
+        if now < due {
+            Decision::Pending(Some(due))
+        } else {
+            Decision::NoQuorum
         }
     }
 
@@ -239,6 +260,16 @@ mod tests {
             assert_eq!(candidate.decide(now, false), Pending(Some(due)));
             assert!(matches!(candidate.decide(at, is_notified), Lost(_)));
         }
+    }
+
+    #[test]
+    fn waiter_does_not_keep_a_vote_while_it_waits_for_failed_nodes() {
+        let (mut candidate, now) = (Candidate::<char>::new(true), Instant::now());
+        let number = candidate.begin([Some(MS), None, None].into_iter());
+        candidate.record(number, 0, Granted);
+        let due = now + MAX_OPTIONAL_WAIT;
+        assert_eq!(candidate.decide(now, false), Pending(Some(due)));
+        assert_eq!(candidate.decide(due, false), NoQuorum);
     }
 
     #[test]

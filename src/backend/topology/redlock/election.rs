@@ -120,7 +120,9 @@ impl Election {
             };
             let mut select = Select::new();
             select.recv(&self.arrivals.1);
-            if let (Some(wakeups), Some(_)) = (wakeups, due) {
+            if let Some(wakeups) = wakeups
+                && !is_notified
+            {
                 select.recv(wakeups);
             }
             let _ = select.ready_deadline(due.map_or(deadline, |due| due.min(deadline)));
