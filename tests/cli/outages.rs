@@ -192,3 +192,24 @@ fn restart_quarantine_is_reported_without_repetition(mut cli: Cli) {
     cli.ok("end-quarantine --yes");
     waiter.finish().success();
 }
+
+#[rstest]
+fn release_reaches_a_distant_redlock_node_before_the_exit(mut cli: Cli) {
+    let redlock = RedlockFixture::start(3);
+    let urls = Vec::from_iter(redlock.nodes.iter().map(|node| node.proxy.url()));
+    cli.env.remove("LEASEHOLD_URL");
+    cli.set("LEASEHOLD_REDLOCK", urls.join(","));
+    // The release waits behind the attempt for longer than the library does.
+    let distant = &redlock.nodes[2];
+    distant
+        .proxy
+        .always(is_acquire, Action::DelayReply(ms(160)));
+    // The wait is brief, so a busy machine may need several tries.
+    let mut streak = 0;
+    eventually("three runs in a row leave no key", || {
+        cli.ok("run job -- true");
+        let is_clean = distant.query::<u32>("DEL job") == 0;
+        streak = if is_clean { streak + 1 } else { 0 };
+        streak == 3
+    });
+}

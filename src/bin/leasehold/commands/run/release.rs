@@ -17,8 +17,8 @@ use crate::supervision::signals::{Received, Signals};
 /// How long to wait for a release that is being retried in the background.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a completion may continue after a termination signal. A healthy server replies sooner.
-const COMPLETION_GRACE: Duration = Duration::from_millis(250);
+/// How long a request may delay the exit. A healthy server replies sooner.
+const EXIT_GRACE: Duration = Duration::from_millis(250);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Releases a lock under which no command ran. This starts no cooldown and preserves the record of
@@ -50,6 +50,8 @@ pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signal
         guard.finish(code)
     };
     let Err(error) = result else {
+        // A release returns with a quorum, and may still be on its way to a distant Redlock node.
+        client.flush(EXIT_GRACE);
         return code;
     };
     if error.is_lost() || error.kind() == ErrorKind::Indeterminate {
@@ -119,7 +121,7 @@ fn is_interrupted(
     }
     select! {
         recv(finished) -> _ => false,
-        default(COMPLETION_GRACE) => true,
+        default(EXIT_GRACE) => true,
     }
 }
 
