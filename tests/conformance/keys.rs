@@ -264,8 +264,10 @@ fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
     assert!((6..50).contains(&rejected.get()), "{rejected:?}");
     // These are used only by Redlock or during a slot migration.
     let exempt = "job/release_completion job/release_history mutex/check_quarantine \
-        mutex/end_quarantine mutex/raise_token mutex/release_key mutex/release_record";
+        mutex/end_quarantine mutex/release_key mutex/release_record";
     called.borrow_mut().extend(exempt.split(' '));
+    let redlock = script_names().filter(|name| name.starts_with("redlock/"));
+    called.borrow_mut().extend(redlock);
     assert_eq!(called.into_inner(), script_names().collect());
     Ok(())
 }
