@@ -169,7 +169,7 @@ impl Backend {
         }
         if let (Some(Blocker::Primary(connection)), Some(wake_key)) = (blocker, &acquire.keys.wake)
         {
-            match connection.claim(acquire, wake_key, budget) {
+            match connection.claim(acquire, wake_key, || true, budget) {
                 // The ordinary path deals with a missing script or a redirect.
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
                 result => return result,

@@ -84,10 +84,12 @@ impl BlockingConnection {
     }
 
     /// Sends `acquire`, to be run when `wake_key` is pushed to or the block times out.
+    /// `is_queued` says whether the waiter could still expect a wakeup when the reply has arrived.
     pub(crate) fn claim<R, C: Command<Reply = AcquireReply<R>>>(
         mut self,
         acquire: &C,
         wake_key: &str,
+        is_queued: impl FnOnce() -> bool,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         let blpop = redis::cmd("BLPOP")
@@ -100,7 +102,7 @@ impl BlockingConnection {
 
         let is_broken = match &wakeup {
             // If the lock was granted without a wakeup, its last holder was not allowed to push.
-            Ok(Value::Nil) => matches!(reply, Ok(AcquireReply::Granted(_))),
+            Ok(Value::Nil) => matches!(reply, Ok(AcquireReply::Granted(_))) && is_queued(),
             Ok(_) => false,
             Err(failure) => !matches!(failure.cause, Cause::Moved(_) | Cause::Ask(_)),
         };

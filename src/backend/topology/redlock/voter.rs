@@ -129,8 +129,8 @@ impl Voter {
         };
         match connection {
             Some(connection) => {
-                let node = self.node.clone();
-                let claim = move || report(claim(&node, connection, &request, budget));
+                let voter = self.clone();
+                let claim = move || report(voter.claim(connection, &request, budget));
                 let _ = self.blockers.sender().send(Box::new(claim));
             }
             None => self.submit(request, budget, report),
@@ -156,6 +156,24 @@ impl Voter {
             }
         });
         started.ok().and_then(|()| self.node.blocking.try_get())
+    }
+
+    /// Sends a blocked claim, or an ordinary request if that does not work.
+    fn claim<C: Claim>(
+        &self,
+        connection: BlockingConnection,
+        request: &RequestVote<C>,
+        budget: Budget,
+    ) -> Result<AcquireReply<NoReply>, Failure> {
+        // The caller may win on other nodes, and release before this claim has arrived.
+        let is_queued = || self.owners.lock().contains_key(&request.acquire.owner);
+        if let (Some(connection), Some(wake_key)) = (connection.open(budget), request.wake_key()) {
+            match connection.claim(request, &wake_key, is_queued, budget) {
+                Err(failure) if failure.delivery == Delivery::NotApplied => {}
+                result => return result,
+            }
+        }
+        self.node.execute(request, budget)
     }
 
     /// Records that a request is about to be sent. The returned function records what it has left.
@@ -238,22 +256,6 @@ impl Voter {
             report(result);
         });
     }
-}
-
-/// Sends a blocked claim, or an ordinary request if that does not work.
-fn claim<C: Claim>(
-    node: &Node,
-    connection: BlockingConnection,
-    request: &RequestVote<C>,
-    budget: Budget,
-) -> Result<AcquireReply<NoReply>, Failure> {
-    if let (Some(connection), Some(wake_key)) = (connection.open(budget), request.wake_key()) {
-        match connection.claim(request, &wake_key, budget) {
-            Err(failure) if failure.delivery == Delivery::NotApplied => {}
-            result => return result,
-        }
-    }
-    node.execute(request, budget)
 }
 
 impl CleanupTarget for Node {
