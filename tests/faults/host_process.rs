@@ -182,13 +182,16 @@ fn spawn_failure_is_reported_with_its_cause() {
             eprintln!("{panic}");
             std::process::exit(1);
         }));
-        // Every call fails before it connects.
+        // Nothing listens on these ports.
         let urls = [1, 2, 3].map(|port| format!("redis://127.0.0.1:{port}/"));
         for spec in [&urls[0], &format!("redlock {}", urls.join(","))] {
             assert_spawn_fails(|| builder_from_spec(spec).build());
         }
         let redlock = Client::builder().redlock(&urls).build()?;
-        assert_spawn_fails(|| redlock.mutex("job").try_lock());
+        // Without threads, the caller asks the nodes one after another.
+        let result = without_new_threads(|| redlock.mutex("job").try_lock());
+        let error = assert_err(result, ErrorKind::Quorum);
+        assert!(error.to_string().contains("refused"), "{error}");
         let pool = r2d2::Pool::builder().build_unchecked(ConnectionManager::open(&urls[0])?);
         let builder = Client::builder().pool(pool).observer(|_: &Event| {});
         assert_spawn_fails(|| builder.build());
