@@ -237,7 +237,8 @@ impl Servers {
     /// Counts the callers that hold the gate or are queued for it.
     fn waiters(&self) -> usize {
         let is_held = self.nodes.iter().any(|node| gate(node).is_some());
-        usize::from(is_held) + self.nodes.iter().map(waiters).sum::<usize>()
+        // One node has the queue, or each Redlock node has a copy.
+        usize::from(is_held) + self.nodes.iter().map(waiters).max().unwrap()
     }
 
     /// Makes the workers wait in order, while all GPUs are busy. A stall can make a waiter lose its
