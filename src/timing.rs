@@ -40,7 +40,7 @@ pub(crate) const MAX_CONFIRM_TIME: Duration = Duration::from_secs(5 * 60);
 pub(crate) const MIN_GRACE: Duration = Duration::from_millis(10);
 
 /// How long the last request of a call may outlast the caller's timeout, if the server is likely to
-/// reply. A rollback should not be left to the background, because the process may be about to exit.
+/// reply. A rollback should not be left to the background, because the process may exit.
 pub(crate) const FINAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The number of local handoffs per grant. Each takes the next fencing token, so the acquire script

@@ -15,8 +15,8 @@
 //! # Threads
 //!
 //! A request runs on the caller's thread, unless it is a renewal, a waiter's periodic poll, or goes
-//! to Redlock. A client starts with the first two threads below and that of its observer, and spawns
-//! the others when it first needs them.
+//! to Redlock. A client starts with the first two threads below and that of its observer, and
+//! spawns the others when it first needs them.
 //!
 //! | Name | Number | Reason |
 //! |---|---|---|

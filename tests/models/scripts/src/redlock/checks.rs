@@ -12,7 +12,7 @@ use crate::redis::Reply;
 
 /// This is shorter than the poll interval, so a missed notification is a violation.
 const MAX_IDLE: Duration = Duration::from_millis(700);
-/// How many requests a waiter may send to a node while one holder has the lock: a few to join the
+/// How many requests a waiter may send to a node during one critical section: a few to join the
 /// queue and to block, and then an attempt and a yield for each poll.
 const REQUEST_BURST: f64 = 10.0;
 const REQUESTS_PER_SECOND: f64 = 2.5;
