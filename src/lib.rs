@@ -60,7 +60,10 @@
 //!   [`Metrics`], [`Finding`] and [`Predecessor`].
 //! - `metrics`: exports [`Metrics`] through `metrics` 0.25. Your exporter must use the same
 //!   version, or it will not see them.
-//! - `cli`: builds the [`leasehold` binary](guide::cli). It adds nothing to the library.
+//! - `cron`: provides `Job::with_cron`, for schedules in a time zone. It bundles the time zone
+//!   database, for hosts that lack one.
+//! - `cli`: builds the [`leasehold` binary](guide::cli), and enables `cron`, `serde` and
+//!   `tls-insecure`.
 //! - `testing`: provides temporary servers and fault injection. Redis or Valkey must be installed.
 //!
 //! # Platform support

@@ -15,6 +15,8 @@ use crate::fencing::FencingToken;
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{LockKind, NewCompletion, Outcome, RunClaim};
 use crate::raw::{Admission, Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
+#[cfg(feature = "cron")]
+use crate::schedule::cron::Crontab;
 use crate::schedule::{Occurrence, Schedule, from_unix_millis};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -112,7 +114,12 @@ impl Job {
     /// A call belongs to one *occurrence*: the latest scheduled time at or before its start, by the
     /// caller's wall clock. It is done if that occurrence or a later one has completed, and
     /// otherwise runs the job as soon as the lock is free. Runs of different occurrences overlap
-    /// only if the lock is lost. This does not start a timer: call it from cron or from a loop.
+    /// only if the lock is lost. This does not start a timer: call it from cron or from a
+    /// [loop](Self::next_occurrence).
+    ///
+    /// A scheduler may fire on another host's clock. If the next occurrence is due within five
+    /// seconds and a tenth of the period, a call therefore sleeps until then and belongs to that
+    /// one. This applies to [`try_run`](Self::try_run) and to calls with a timeout too.
     ///
     /// A waiter fails with [`ErrorKind::Missed`] when the next occurrence is due. To contain a bad
     /// clock, an occurrence more than a minute ahead of the server's clock is invalid, and one
@@ -135,8 +142,70 @@ impl Job {
         self
     }
 
-    /// Like [`every`](Self::every), but for an occurrence that the caller has computed, for example
-    /// from a cron expression.
+    /// Runs the job once per occurrence of a cron expression, such as
+    /// `"CRON_TZ=Europe/Berlin 0 3 * * *"`.
+    ///
+    /// This does not start a timer. It tells the job which occurrence a call belongs to, as
+    /// described for [`every`](Self::every). The expression means the same as in
+    /// `leasehold once --schedule`, so Rust programs and the CLI can share a job.
+    ///
+    /// An expression has five fields (minute, hour, day of month, month and day of week), or is a
+    /// nickname such as `@daily`. If it is invalid, names an unknown time zone or never fires,
+    /// running the job fails with [`ErrorKind::InvalidOptions`] before anything is sent.
+    ///
+    /// # Time zones
+    ///
+    /// A prefix of `CRON_TZ=ZONE` or `TZ=ZONE` names an IANA time zone. A bundled database is used
+    /// for zones that the system lacks. Without a prefix, the expression is in the host's local
+    /// time, as in a crontab: that of `$TZ`, else the system's, else UTC. Hosts that disagree about
+    /// the zone disagree about the occurrences, so prefer to name it.
+    ///
+    /// # Differences between schedulers
+    ///
+    /// An expression with a prefix follows the rules of Kubernetes, and one without follows those
+    /// of Vixie cron and cronie. To name a zone and keep cron's rules, use
+    /// [`with_cron_in`](Self::with_cron_in). The rules differ in three cases:
+    ///
+    /// | Expression | Case | Cron | Kubernetes |
+    /// |---|---|---|---|
+    /// | `30 2 * * *` | Daylight saving skips 02:30 | Occurs at 03:00 | Does not occur |
+    /// | `30 2 * * *` | Daylight saving repeats 02:30 | Occurs once | Occurs twice |
+    /// | `0 0 */2 * FRI` | A day field is `*` with a step | Both days must match | Either may |
+    ///
+    /// If the minute or hour starts with `*`, cron treats daylight saving as Kubernetes does.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # fn build_report() -> leasehold::Result<()> { Ok(()) }
+    /// // Every host starts this at 03:00 in Berlin, in summer and in winter.
+    /// let nightly = client.job("report").with_cron("CRON_TZ=Europe/Berlin 0 3 * * *");
+    /// nightly.run(|_run| build_report())?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[cfg(feature = "cron")]
+    #[must_use]
+    pub fn with_cron(mut self, expression: &str) -> Self {
+        self.schedule = Some(Schedule::Cron(Crontab::new(expression, None)));
+        self
+    }
+
+    /// Like [`with_cron`](Self::with_cron), but follows cron's rules in an IANA time zone such as
+    /// `"Europe/Berlin"`.
+    ///
+    /// A fixed time then occurs exactly once on the days when daylight saving starts and ends. This
+    /// is the CLI's `--timezone`. The expression must not have a `CRON_TZ` prefix.
+    #[cfg(feature = "cron")]
+    #[must_use]
+    pub fn with_cron_in(mut self, expression: &str, zone: &str) -> Self {
+        self.schedule = Some(Schedule::Cron(Crontab::new(expression, Some(zone))));
+        self
+    }
+
+    /// Like [`every`](Self::every), but for an occurrence that the caller supplies, such as one
+    /// from a business calendar or a workflow engine. An early call does not sleep.
     ///
     /// `next` is the following occurrence. Both are truncated to milliseconds.
     #[must_use]
@@ -269,7 +338,12 @@ impl Job {
     /// ```
     pub fn begin(&self, wait: impl Into<Wait>) -> Result<Option<JobRun>> {
         check_duration("retention", self.retention).map_err(|error| error.for_lock(self.name()))?;
-        let occurrence = self.occurrence()?;
+        let wait = wait.into();
+        let schedule = self.schedule.as_ref();
+        let occurrence = schedule
+            .map(|schedule| schedule.await_occurrence(&wait))
+            .transpose()
+            .map_err(|error| error.for_lock(self.name()))?;
         let min = occurrence.map(|occurrence| occurrence.until_next() + YEAR);
         let retention = self.retention.max(min.unwrap_or_default());
         let claim = RunClaim {
@@ -282,7 +356,7 @@ impl Job {
             None => Duration::ZERO,
         };
         // An outage also stops the current run, so its standby must still be there afterward.
-        let mut wait = wait.into().retrying_after_contact(first_contact);
+        let mut wait = wait.retrying_after_contact(first_contact);
         // The wall clock is read first, so that the wait cannot end before the next occurrence.
         let until_next = occurrence.map(|occurrence| occurrence.until_next());
         wait.obsolete_at = until_next.map(|left| Instant::now() + left);
@@ -308,11 +382,34 @@ impl Job {
         }))
     }
 
-    fn occurrence(&self) -> Result<Option<Occurrence>> {
-        self.schedule
-            .map(Schedule::current_occurrence)
-            .transpose()
-            .map_err(|error| error.for_lock(self.name()))
+    /// Returns the next scheduled time by this host's clock, or `None` if this handle has no
+    /// schedule. It does not contact Redis.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidOptions`] if the schedule is invalid.
+    ///
+    /// # Examples
+    ///
+    /// A service can run a job without an external scheduler:
+    ///
+    /// ```no_run
+    /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
+    /// # fn clean_up() -> leasehold::Result<()> { Ok(()) }
+    /// use std::time::{Duration, SystemTime};
+    ///
+    /// let hourly = client.job("cleanup").every(Duration::from_secs(3600));
+    /// while let Some(next) = hourly.next_occurrence()? {
+    ///     if let Err(error) = hourly.run(|_run| clean_up()) {
+    ///         eprintln!("{error}");
+    ///     }
+    ///     std::thread::sleep(next.duration_since(SystemTime::now()).unwrap_or_default());
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn next_occurrence(&self) -> Result<Option<SystemTime>> {
+        let next = self.schedule.as_ref().map(Schedule::next).transpose();
+        next.map_err(|error| error.for_lock(self.name()))
     }
 
     /// Fetches the job's health, or `None` if it has no attempt on record.

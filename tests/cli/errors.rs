@@ -31,7 +31,10 @@ fn usage_error_explains_the_mistake(cli: Cli) {
         ("show a:lh:b", ":lh:"),
         ("list --url redis://:secret@a --redlock b", "only one of"),
         ("run --sentinel mymaster job -- true", "comma"),
-        ("once --schedule 'u:secret@host * * * *'", "five fields"),
+        (
+            "once --schedule 'u:secret@host * * * *' job -- true",
+            "five fields",
+        ),
         ("set-permits job", "required"),
         ("set-permits job 2 --reset", "cannot be used with"),
         ("watch", "leasehold list"),
@@ -59,7 +62,10 @@ fn usage_error_redacts_credentials(mut cli: Cli, #[case] argument: &str) {
         ("list --json=", "'…' for '--json'"),
         ("unlock --kind ", "possible values"),
         ("run --ttl ", "seconds"),
-        ("once --timezone ", "'…' for '--timezone"),
+        (
+            "once job -c true --schedule @daily --timezone ",
+            "unknown time zone",
+        ),
         ("list --map-address =", "--map-address: expected"),
     ] {
         cli.fails(&format!("{prefix}\"$ARG\""), 64, text);
@@ -67,15 +73,11 @@ fn usage_error_redacts_credentials(mut cli: Cli, #[case] argument: &str) {
 }
 
 #[rstest]
-fn time_of_day_as_a_schedule_is_shown_with_a_valid_example(cli: Cli) {
-    for value in ["03:00", "3:00", "03:00:00", "daily 03:00", "@dayly"] {
+fn invalid_schedule_is_answered_with_a_valid_example(cli: Cli) {
+    for value in ["03:00", "daily 03:00", "@dayly", "03:00 user:secret"] {
         let once = format!("once --schedule '{value}' job -- true");
-        let error = cli.fails(&once, 64, &format!("invalid value '{value}'"));
-        assert_contains_all(&error, &["such as '0 3 * * *'"]);
-    }
-    for value in ["1000:123456", "03:00secret", "03:00 user:secret"] {
-        let once = format!("once --schedule '{value}' job -- true");
-        cli.fails(&once, 64, "invalid value '…'");
+        let error = cli.fails(&once, 64, "such as '0 3 * * *'");
+        assert!(!error.contains("secret"), "{error}");
     }
 }
 

@@ -140,19 +140,141 @@ fn late_rerun_does_not_suppress_the_next_occurrence(mut cli: Cli) {
     cli.run(&failing).code(9);
 }
 
+/// Moves the start and the end of every attempt of `job` into the past.
+fn age_attempts(cli: &Cli, age: Duration) {
+    let key = "{job}:lh:job:history";
+    let attempts: Vec<(String, String)> = cli.server.query(&format!("HGETALL {key}"));
+    for (owner, attempt) in attempts {
+        let fields = attempt.split(' ').map(|field| match field.split_once('=') {
+            Some((name @ ("token" | "ended"), micros)) => {
+                format!(
+                    "{name}={}",
+                    micros.parse::<u128>().unwrap() - age.as_micros()
+                )
+            }
+            _ => field.into(),
+        });
+        let mut store = leasehold::redis::cmd("HSET");
+        store
+            .arg(key)
+            .arg(owner)
+            .arg(Vec::from_iter(fields).join(" "));
+        store.exec(&mut cli.server.connection()).unwrap();
+    }
+}
+
+const NIGHTLY: &str = "once --schedule '0 3 * * *'";
+
 /// The scheduler fires hourly, or in another time zone, while `--schedule` says 03:00.
 #[rstest]
-fn skipped_call_warns_if_it_started_long_after_its_occurrence(mut cli: Cli) {
-    let once = "once --schedule '0 3 * * *' job -- echo ran";
+fn skipped_call_warns_if_it_started_long_after_the_completion(mut cli: Cli) {
+    let once = format!("{NIGHTLY} job -- echo ran");
     cli.set("TZ", zone_at_hour(4));
-    cli.run(once).success().stdout("ran\n").stderr("");
-    let warning = cli.fails(once, 0, "skipped");
-    assert_contains_all(&warning, &["started 1h", "--schedule", "time zone"]);
+    cli.run(&once).success().stdout("ran\n").stderr("");
+    age_attempts(&cli, secs(3600));
+    let warning = cli.fails(&once, 0, "skipping");
+    assert_contains_all(&warning, &["(1h", "--schedule", "time zone"]);
+}
 
-    // A standby that starts on time stays silent, so that cron sends no mail.
-    cli.set("TZ", zone_at_hour(3));
-    cli.run(once).success().stdout("ran\n").stderr("");
-    cli.run(once).success().stdout("").stderr("");
+/// A period says nothing about when the hosts start, or whether they start together.
+#[rstest]
+fn correct_period_does_not_warn_at_any_offset(cli: Cli) {
+    // At any time, at least one of these is hours past its occurrence.
+    for period in ["364d", "365d"] {
+        let once = format!("once --every {period} job -- echo ran");
+        cli.run(&once).success().stdout("ran\n").stderr("");
+        cli.run(&once).success().stdout("").stderr("");
+        age_attempts(&cli, secs(3600));
+        cli.run(&once).success().stdout("").stderr("");
+        cli.ok("forget job");
+    }
+}
+
+/// Anacron, a random delay or a slow image pull starts every host late.
+#[rstest]
+fn correct_schedule_does_not_warn_standbys_that_start_late_together(mut cli: Cli) {
+    cli.set("TZ", zone_at_hour(4));
+    let once = format!("{NIGHTLY} job -- false");
+    let mut runner = cli.hold(NIGHTLY);
+    let mut standby = cli.spawn(&once);
+    wait_for_queue(1, || cli.client.job("job").inspect());
+    runner.send("\n").finish().success();
+    standby.finish().success().stderr("");
+    cli.run(&once).success().stderr("");
+}
+
+/// The scheduler restarts the host that failed, long after a standby has finished the job.
+#[rstest]
+fn correct_schedule_does_not_warn_a_retry(mut cli: Cli) {
+    cli.set("TZ", zone_at_hour(4));
+    let failing = format!("{NIGHTLY} job -- false");
+    cli.run(&failing).code(1);
+    cli.ok(&format!("{NIGHTLY} job -- true"));
+    age_attempts(&cli, secs(3600));
+    cli.run(&failing).success().stderr("");
+}
+
+#[rstest]
+fn correct_schedule_does_not_warn_a_person_at_a_terminal(mut cli: Cli) {
+    cli.set("TZ", zone_at_hour(4));
+    cli.ok(&format!("{NIGHTLY} job -- true"));
+    age_attempts(&cli, secs(3600));
+    let mut manual = cli.terminal(&format!("leasehold {NIGHTLY} job -- false"));
+    manual
+        .stdout
+        .expect("ago); use 'leasehold forget' to run it again");
+    manual.finish().success();
+}
+
+/// Returns a nightly expression whose occurrences are many hours away in either direction.
+pub(crate) fn distant_nightly() -> String {
+    format!("0 {} * * *", (unix_time() / 3600 + 12) % 24)
+}
+
+#[rstest]
+fn rust_and_the_cli_share_occurrences(cli: Cli) -> TestResult {
+    let cron = distant_nightly();
+    let prefixed = format!("CRON_TZ=Europe/Berlin {cron}");
+    let job = || cli.client.job("job");
+    for (job, flags) in [
+        (
+            job().with_cron(&prefixed),
+            format!("--schedule '{prefixed}'"),
+        ),
+        (
+            job().with_cron_in(&cron, "Asia/Kolkata"),
+            format!("--schedule '{cron}' --timezone Asia/Kolkata"),
+        ),
+        (job().every(secs(365 * 86_400)), "--every 365d".into()),
+    ] {
+        let from_rust = job.run(|run| Ok::<_, leasehold::Error>(run.occurrence()))?;
+        cli.ok(&format!("once {flags} job -- false"));
+        job.forget()?;
+        assert_eq!(from_rust, Some(Some(run_occurrence(&cli, &flags))));
+        assert!(job.begin(TIMEOUT)?.is_none());
+        job.forget()?;
+    }
+    Ok(())
+}
+
+#[rstest]
+fn invalid_cron_from_rust_is_rejected_before_connecting(cli: Cli) {
+    cli.server.kill().unwrap();
+    for (cron, text) in [
+        ("0 3 * *", "cron: expected five fields"),
+        ("0 24 * * *", "hour field is invalid"),
+        ("CRON_TZ=Mars/Base 0 3 * * *", "unknown time zone"),
+        ("CRON_TZ=UTC 0 0 30 2 *", "never fires"),
+    ] {
+        let job = cli.client.job("job").with_cron(cron);
+        for error in [
+            job.begin(TIMEOUT).unwrap_err(),
+            job.next_occurrence().unwrap_err(),
+        ] {
+            assert_eq!(error.kind(), leasehold::ErrorKind::InvalidOptions);
+            assert_contains_all(&error.to_string(), &[text]);
+        }
+    }
 }
 
 #[rstest]
@@ -258,7 +380,10 @@ fn invalid_schedule_is_rejected_before_connecting(mut cli: Cli) -> TestResult {
         ),
         ("--schedule @reboot", "--schedule"),
         ("--schedule '0 0 30 2 *'", "never fires"),
-        ("--schedule @daily --timezone Mars/Base", "--timezone"),
+        (
+            "--schedule @daily --timezone Mars/Base",
+            "unknown time zone",
+        ),
         ("--schedule @daily --every 1h", "cannot be used"),
         ("--timezone UTC --every 1h", "cannot be used"),
         ("--timezone UTC", "--schedule"),

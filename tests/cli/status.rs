@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::once::zone_at_hour;
+use crate::once::{distant_nightly, zone_at_hour};
 use crate::prelude::*;
 
 const NIGHTLY: &str = "once --schedule '0 3 * * *'";
@@ -93,6 +93,20 @@ fn job_that_is_no_longer_called_becomes_overdue(cli: Cli) {
     backdate(&cli, secs(11 * 60));
     assert_state(&cli, "overdue", 2);
     assert_eq!(jobs(&cli, "--grace 1h", 0)[0]["state"], "ok");
+}
+
+#[rstest]
+fn job_scheduled_from_rust_has_a_next_occurrence_and_becomes_overdue(cli: Cli) -> TestResult {
+    let cron = format!("CRON_TZ=Asia/Kolkata {}", distant_nightly());
+    let job = cli.client.job("job").with_cron(&cron);
+    job.run(|_| Ok::<_, leasehold::Error>(()))?;
+    let next = job.next_occurrence()?.unwrap().duration_since(UNIX_EPOCH)?;
+    assert_eq!(next.as_secs() % 3600, 1800);
+    let status = assert_state(&cli, "ok", 0);
+    assert_eq!(status["next_occurrence"], next.as_secs_f64());
+    backdate(&cli, secs(11 * 60));
+    assert_state(&cli, "overdue", 2);
+    Ok(())
 }
 
 #[rstest]

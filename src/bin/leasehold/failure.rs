@@ -94,6 +94,7 @@ pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
 pub(crate) fn flag(option: &str) -> String {
     let flag = match option {
         "address_mapping" => "--map-address",
+        "cron" => "--schedule",
         "occurrence" => "--schedule or --every",
         "period" => "--every",
         "retention" => "--keep",

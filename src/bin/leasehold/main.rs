@@ -9,7 +9,6 @@ mod connection;
 mod failure;
 mod locks;
 mod output;
-mod schedule;
 mod supervision;
 mod thread;
 

@@ -11,11 +11,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
-use jiff::tz::TimeZone;
 use leasehold::{Wait, parse_duration};
 
+use crate::connection;
 use crate::locks::Kind;
-use crate::{connection, schedule};
 
 /// Distributed locks for shell scripts and cron jobs, backed by Redis or Valkey
 #[derive(Debug, Parser)]
@@ -128,13 +127,13 @@ pub(crate) struct Once {
     ///
     /// This does not start a timer. Pass the same expression as in the crontab entry. For a
     /// Kubernetes CronJob, prefix it with CRON_TZ=ZONE, which selects the rules of Kubernetes.
-    #[arg(long, value_name = "CRON", value_parser = schedule::parse_cron)]
-    pub(crate) schedule: Option<schedule::Crontab>,
+    #[arg(long, value_name = "CRON")]
+    pub(crate) schedule: Option<String>,
     /// Time zone of --schedule, such as UTC or Europe/Berlin [default: local time]
-    #[arg(long, value_name = "ZONE", value_parser = schedule::parse_time_zone, requires = "schedule")]
-    pub(crate) timezone: Option<TimeZone>,
+    #[arg(long, value_name = "ZONE", requires = "schedule")]
+    pub(crate) timezone: Option<String>,
     /// Run once per period, aligned to the Unix epoch
-    #[arg(long, value_name = "DURATION", value_parser = schedule::parse_period, conflicts_with_all = ["schedule", "timezone"])]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["schedule", "timezone"])]
     pub(crate) every: Option<Duration>,
     /// How long to retain a success, measured from its completion [default: 7d]
     ///

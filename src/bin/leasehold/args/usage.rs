@@ -5,7 +5,6 @@ use std::env;
 use anstream::adapter::strip_str;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory};
-use jiff::civil::Time;
 
 use super::Args;
 use crate::failure::{Failure, Result, UNKNOWN, USAGE};
@@ -98,14 +97,7 @@ fn render_redacted(error: &clap::Error) -> String {
     }
 }
 
-/// Matches URLs, `user:password`, `password@host` and `KEY=value`, but not a lone separator, a time
-/// of day or a nickname such as `@daily`.
+/// Matches URLs, `user:password`, `password@host` and `KEY=value`, but not a lone separator.
 fn may_contain_credentials(argument: &str) -> bool {
-    let is_suspect = |word: &str| word.contains([':', '@', '=']) && !is_time_of_day(word);
-    let argument = argument.strip_prefix('@').unwrap_or(argument);
-    argument.len() > 1 && argument.split_whitespace().any(is_suspect)
-}
-
-fn is_time_of_day(word: &str) -> bool {
-    Time::strptime("%H:%M", word).is_ok() || Time::strptime("%H:%M:%S", word).is_ok()
+    argument.len() > 1 && argument.contains([':', '@', '='])
 }

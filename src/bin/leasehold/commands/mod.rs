@@ -17,7 +17,6 @@ use crate::args::Command;
 use crate::connection::Connection;
 use crate::failure::Result;
 use crate::output::term;
-use crate::schedule;
 use run::lock::Mode;
 
 pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8> {
@@ -30,17 +29,7 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
         Command::Run(options) => {
             return run::run(connection, &options.job, Mode::Run(options.lock));
         }
-        Command::Once(options) => {
-            let mode = Mode::Once {
-                occurrence: schedule::current_occurrence(
-                    options.schedule.as_ref(),
-                    options.timezone.as_ref(),
-                    options.every,
-                )?,
-                retention: options.keep,
-            };
-            return run::run(connection, &options.job, mode);
-        }
+        Command::Once(options) => return run::run(connection, &options.job, Mode::Once(options)),
         Command::Status(options) => return status::status(connection, options),
         Command::History(options) => history::history(connection, options),
         Command::Forget { name } => forget::forget(connection, name),

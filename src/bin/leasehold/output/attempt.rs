@@ -3,15 +3,14 @@
 use leasehold::inspect::{Attempt, AttemptOutcome};
 
 use super::text::escape;
-use super::time::{rounded, timestamp};
-use crate::schedule;
+use super::time::{exact_timestamp, rounded, timestamp};
 
 pub(crate) const HEADERS: [&str; 5] = ["OCCURRENCE", "RUNNER", "STARTED", "DURATION", "OUTCOME"];
 
 /// Returns an attempt's cells in the order of [`HEADERS`].
 pub(crate) fn row(attempt: &Attempt) -> [String; 5] {
     [
-        attempt.occurrence.map_or("-".into(), schedule::format),
+        attempt.occurrence.map_or("-".into(), exact_timestamp),
         escape(&attempt.runner),
         timestamp(attempt.runner.since),
         attempt.duration.map_or("-".into(), rounded),

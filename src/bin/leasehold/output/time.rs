@@ -17,6 +17,13 @@ pub(crate) fn timestamp(time: SystemTime) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
+/// Formats a scheduled time as RFC 3339 in UTC, with a fraction only if it has one.
+pub(crate) fn exact_timestamp(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time)
+        .to_string()
+        .replace(".000Z", "Z")
+}
+
 pub(super) fn time_and_age(since: SystemTime) -> String {
     format!("{} ({})", timestamp(since), rounded(age(since)))
 }

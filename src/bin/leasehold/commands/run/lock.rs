@@ -9,31 +9,20 @@ use leasehold::{
     RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
 };
 
-use crate::args::{Job, Lock, WaitPolicy};
+use crate::args::{Job, Lock, Once, WaitPolicy};
 use crate::locks::Kind;
-use crate::schedule::Occurrence;
 
 /// How long `--any` pauses when every lock that it could get has readers.
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The primitive to acquire, with the options specific to it.
 #[derive(Clone, Copy)]
-pub(crate) enum Mode {
+pub(crate) enum Mode<'a> {
     Run(Lock),
-    Once {
-        occurrence: Option<Occurrence>,
-        retention: Option<Duration>,
-    },
+    Once(&'a Once),
 }
 
-impl Mode {
-    pub(super) fn occurrence(self) -> Option<Occurrence> {
-        match self {
-            Self::Once { occurrence, .. } => occurrence,
-            _ => None,
-        }
-    }
-
+impl Mode<'_> {
     /// Returns the names of the locks that would satisfy the run. There is at least one.
     pub(super) fn names(self, job: &Job) -> Vec<&str> {
         match self {
@@ -47,7 +36,7 @@ impl Mode {
             Self::Run(lock) if lock.shared => Kind::RwLock,
             Self::Run(lock) if lock.permits.is_some() => Kind::Semaphore,
             Self::Run(_) => Kind::Mutex,
-            Self::Once { .. } => Kind::Job,
+            Self::Once(_) => Kind::Job,
         }
     }
 }
@@ -120,19 +109,22 @@ pub(super) fn acquire(
 ) -> Result<Option<Guard>> {
     match mode {
         Mode::Run(lock) => acquire_lock(client, job, lock, policy).map(Some),
-        Mode::Once {
-            occurrence,
-            retention,
-        } => {
-            let mut once = client.job(&job.name).with_options(limits(job));
-            if let Some(retention) = retention {
-                once = once.with_retention(retention);
-            }
-            if let Some(Occurrence { time, next }) = occurrence {
-                once = once.for_occurrence(time, next);
-            }
-            Ok(once.begin(policy)?.map(Guard::Job))
-        }
+        Mode::Once(options) => Ok(job_handle(client, options).begin(policy)?.map(Guard::Job)),
+    }
+}
+
+pub(super) fn job_handle(client: &Client, options: &Once) -> leasehold::Job {
+    let mut once = client
+        .job(&options.job.name)
+        .with_options(limits(&options.job));
+    if let Some(retention) = options.keep {
+        once = once.with_retention(retention);
+    }
+    match (&options.schedule, &options.timezone, options.every) {
+        (Some(cron), Some(zone), _) => once.with_cron_in(cron, zone),
+        (Some(cron), None, _) => once.with_cron(cron),
+        (None, _, Some(period)) => once.every(period),
+        (None, _, None) => once,
     }
 }
 

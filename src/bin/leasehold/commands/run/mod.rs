@@ -4,16 +4,17 @@ pub(super) mod lock;
 mod nested;
 mod progress;
 mod release;
+mod skipped;
 
 use std::io::{IsTerminal, stderr};
 use std::mem;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use leasehold::inspect::{AttemptOutcome, LockState};
-use leasehold::{Client, Lease};
+use leasehold::Client;
+use leasehold::inspect::LockState;
 
 use crate::args::{Job, WaitPolicy};
 use crate::connection::Connection;
@@ -21,9 +22,7 @@ use crate::failure::{Failure, LOST, Result, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
 use crate::output::info::summary;
 use crate::output::term::{in_background, report, report_in_background};
-use crate::output::text::escape;
-use crate::output::time::{age, rounded, timestamp};
-use crate::schedule;
+use crate::output::time::exact_timestamp;
 use crate::supervision::command::Command;
 use crate::supervision::descendants::Group;
 use crate::supervision::handle::Reaper;
@@ -56,22 +55,18 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     let progress = Arc::new(Progress::default());
     let client = connection.build(progress.clone().observe(builder))?;
     warn_of_overridden_permits(&client, job, mode);
-    if let Some(occurrence) = mode.occurrence()
-        && let Ok(early) = occurrence.time.duration_since(SystemTime::now())
-    {
-        signals.cancellation.wait_timeout(early);
-    }
     let acquired = acquire(connection, &client, job, mode, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire whose reply was lost.
         client.flush(ROLLBACK_TIMEOUT);
     }
     let Some(guard) = acquired? else {
-        report_skipped(connection, &client, job, mode);
-        warn_of_late_start(job, mode, start);
+        if let Mode::Once(options) = mode {
+            skipped::explain(connection, &client, options, start);
+        }
         return Ok(0);
     };
-    export_variables(&mut command, guard.lease(), mode);
+    export_variables(&mut command, &guard);
     let (is_job, group) = (mode.kind() == Kind::Job, reaper.group);
     match supervise(reaper, command, guard.leases(), job, is_job, &signals) {
         Ok(Outcome::Exited(status)) => {
@@ -138,67 +133,6 @@ fn warn_of_overridden_permits(client: &Client, job: &Job, mode: Mode) {
     }
 }
 
-/// Explains why a completed job was skipped.
-fn report_skipped(connection: &Connection, client: &Client, job: &Job, mode: Mode) {
-    let name = &job.name;
-    let is_interactive = connection.is_verbose() || stderr().is_terminal();
-    let has_defaults = matches!(
-        mode,
-        Mode::Once {
-            occurrence: None,
-            retention: None
-        }
-    );
-    if !is_interactive && !has_defaults {
-        return;
-    }
-    let history = client.job(name).history().unwrap_or_default();
-    let success = history
-        .iter()
-        .find(|attempt| attempt.outcome == AttemptOutcome::Succeeded);
-    let Some(success) = success else {
-        if is_interactive {
-            report(&format!("skipping {name:?}: already completed"));
-        }
-        return;
-    };
-    let completed_at = success.runner.since + success.duration.unwrap_or_default();
-    let elapsed = age(completed_at);
-    // Without a schedule, a nightly job would silently run only once a week.
-    let hint = if has_defaults && elapsed > Duration::from_secs(3600) {
-        "pass --schedule or --every if the job recurs, or --keep if it does not"
-    } else if is_interactive {
-        "use 'leasehold forget' to run it again"
-    } else {
-        return;
-    };
-    let subject = success.occurrence.map_or("already".into(), |time| {
-        format!("occurrence {}", schedule::format(time))
-    });
-    report(&format!(
-        "skipping {name:?}: {subject} completed on {} at {} ({} ago); {hint}",
-        escape(&success.runner.host),
-        timestamp(completed_at),
-        rounded(elapsed)
-    ));
-}
-
-/// Warns even without a terminal, because a schedule that differs from the scheduler's would
-/// otherwise skip runs silently.
-fn warn_of_late_start(job: &Job, mode: Mode, start: SystemTime) {
-    if let Some(occurrence) = mode.occurrence()
-        && let Some(delay) = occurrence.excessive_delay(start)
-    {
-        report(&format!(
-            "job {:?} was skipped, but this call started {} after its occurrence {}; \
-             check that --schedule or --every, and the time zone, match the scheduler's",
-            job.name,
-            rounded(delay),
-            schedule::format(occurrence.time),
-        ));
-    }
-}
-
 /// Acquires the lock. Fails if a signal arrives first, so that the command never starts after one.
 fn acquire(
     connection: &Connection,
@@ -260,13 +194,16 @@ fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> 
     Failure::new(code, format!("lock {name:?} is {state}"))
 }
 
-fn export_variables(command: &mut Command, lease: &Lease, mode: Mode) {
+fn export_variables(command: &mut Command, guard: &Guard) {
+    let lease = guard.lease();
     command.export("LEASEHOLD_NAME", lease.name());
     command.export("LEASEHOLD_FENCING_TOKEN", lease.fencing_token());
     command.export("LEASEHOLD_HELD", true);
     command.export(nested::RUNS, nested::runs(lease.name()));
-    if let Some(occurrence) = mode.occurrence() {
-        command.export("LEASEHOLD_OCCURRENCE", schedule::format(occurrence.time));
+    if let Guard::Job(run) = guard
+        && let Some(occurrence) = run.occurrence()
+    {
+        command.export("LEASEHOLD_OCCURRENCE", exact_timestamp(occurrence));
     }
 }
 

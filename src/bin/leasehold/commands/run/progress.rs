@@ -70,10 +70,9 @@ impl Progress {
         if stderr().is_terminal() {
             let client = client.clone();
             let names: Vec<_> = mode.names(job).into_iter().map(str::to_owned).collect();
+            let kind = mode.kind();
             // Progress reporting is best effort.
-            let _ = spawn("progress", move || {
-                self.refresh(&client, mode.kind(), &names)
-            });
+            let _ = spawn("progress", move || self.refresh(&client, kind, &names));
         }
     }
 

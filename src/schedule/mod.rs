@@ -1,17 +1,32 @@
 //! Maps the caller's wall clock to an occurrence of a scheduled job.
 
+#[cfg(feature = "cron")]
+pub(crate) mod cron;
+
 use std::time::{Duration, SystemTime};
 
 use crate::error::{Error, Result};
 use crate::options::check_duration;
+use crate::wait::Wait;
 
 /// The end of the year 9999, which Lua can still represent exactly in milliseconds.
 const MAX_UNIX_MILLIS: u64 = 253_402_300_800_000;
+/// How early a call may be, because Kubernetes fires on another node's clock.
+const MAX_EARLY_START: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Schedule {
-    Periodic { period: Duration, offset: Duration },
-    Explicit { time: SystemTime, next: SystemTime },
+    Periodic {
+        period: Duration,
+        offset: Duration,
+    },
+    /// Like every other option, an invalid expression is reported on use.
+    #[cfg(feature = "cron")]
+    Cron(Result<cron::Crontab>),
+    Explicit {
+        time: SystemTime,
+        next: SystemTime,
+    },
 }
 
 /// A scheduled time and its successor, in Unix milliseconds.
@@ -22,12 +37,41 @@ pub(crate) struct Occurrence {
 }
 
 impl Schedule {
-    pub(crate) fn current_occurrence(self) -> Result<Occurrence> {
-        self.occurrence(SystemTime::now())
+    /// Returns the occurrence that a call belongs to, after waiting for it if the call is early.
+    pub(crate) fn await_occurrence(&self, wait: &Wait) -> Result<Occurrence> {
+        let now = SystemTime::now();
+        let occurrence = self.occurrence(now)?;
+        // An explicit occurrence may be any distance ahead, and the server decides if it is valid.
+        if !matches!(self, Self::Explicit { .. })
+            && let Ok(early) = from_unix_millis(occurrence.time).duration_since(now)
+        {
+            wait.cancellation
+                .clone()
+                .unwrap_or_default()
+                .wait_timeout(early);
+        }
+        Ok(occurrence)
     }
 
-    /// Returns the latest occurrence at or before `now`.
-    fn occurrence(self, now: SystemTime) -> Result<Occurrence> {
+    pub(crate) fn next(&self) -> Result<SystemTime> {
+        Ok(from_unix_millis(self.latest(SystemTime::now())?.next))
+    }
+
+    /// Returns the occurrence that a call at `now` belongs to: the latest, or the next if it is
+    /// imminent.
+    fn occurrence(&self, now: SystemTime) -> Result<Occurrence> {
+        let latest = self.latest(now)?;
+        let interval = Duration::from_millis(latest.next - latest.time);
+        let next = from_unix_millis(latest.next);
+        if now + MAX_EARLY_START.min(interval / 10) >= next {
+            self.latest(next)
+        } else {
+            Ok(latest)
+        }
+    }
+
+    /// Returns the latest occurrence at or before `now`. An explicit one does not depend on `now`.
+    fn latest(&self, now: SystemTime) -> Result<Occurrence> {
         let invalid = |option, message| Error::invalid(message).for_option(option);
         let out_of_range = || invalid("occurrence", "not between 1970 and 9999");
         let unix_millis = |time: SystemTime| {
@@ -39,7 +83,7 @@ impl Schedule {
                 .ok()
                 .filter(|millis| *millis < MAX_UNIX_MILLIS)
         };
-        match self {
+        match *self {
             Self::Periodic { period, offset } => {
                 check_duration("period", period)?;
                 if offset >= period {
@@ -63,6 +107,12 @@ impl Schedule {
                     time,
                     next: time + period,
                 })
+            }
+            #[cfg(feature = "cron")]
+            Self::Cron(ref crontab) => {
+                let now = unix_millis(now).ok_or_else(out_of_range)?;
+                let latest = crontab.as_ref().map_err(Error::clone)?.latest(now);
+                latest.ok_or_else(|| invalid("cron", "the schedule never fires"))
             }
             Self::Explicit { time, next } => match unix_millis(time).zip(unix_millis(next)) {
                 Some((time, next)) if time < next => Ok(Occurrence { time, next }),
@@ -109,7 +159,7 @@ mod tests {
             (33 * HOUR, 27 * HOUR),
             (51 * HOUR, 51 * HOUR),
         ] {
-            let occurrence = periodic(24 * HOUR, 3 * HOUR).occurrence(from_unix_millis(now));
+            let occurrence = periodic(24 * HOUR, 3 * HOUR).latest(from_unix_millis(now));
             assert_eq!(
                 occurrence.unwrap(),
                 Occurrence {
@@ -117,6 +167,22 @@ mod tests {
                     next: time + 24 * HOUR
                 }
             );
+        }
+    }
+
+    #[test]
+    fn early_start_is_limited_to_five_seconds_and_a_tenth_of_the_period() {
+        for (period, start, time) in [
+            (300_000, 0, 0),
+            (300_000, 294_999, 0),
+            (300_000, 295_000, 300_000),
+            (10_000, 8_999, 0),
+            (10_000, 9_000, 10_000),
+            (10_000, 10_001, 10_000),
+        ] {
+            let occurrence = periodic(period, 0).occurrence(from_unix_millis(start));
+            let next = time + period;
+            assert_eq!(occurrence.unwrap(), Occurrence { time, next });
         }
     }
 

@@ -1,0 +1,99 @@
+//! Explains why `leasehold once` skipped a job.
+//!
+//! Cron mails any output, so a skip is silent unless it suggests that the job runs less often than
+//! its owner believes.
+
+use std::io::{IsTerminal, stderr};
+use std::time::{Duration, SystemTime};
+
+use leasehold::Client;
+use leasehold::inspect::{Attempt, AttemptOutcome};
+
+use super::lock::job_handle;
+use crate::args::Once;
+use crate::connection::Connection;
+use crate::output::term::report;
+use crate::output::text::escape;
+use crate::output::time::{age, exact_timestamp, rounded, timestamp};
+
+/// Bounds on the spread between the hosts' start times that a scheduler can explain.
+const MIN_SPREAD: Duration = Duration::from_secs(60);
+const MAX_SPREAD: Duration = Duration::from_secs(600);
+
+/// Reports, if necessary, that the call that began at `start` found the job completed.
+pub(super) fn explain(connection: &Connection, client: &Client, options: &Once, start: SystemTime) {
+    let (job, name) = (job_handle(client, options), &options.job.name);
+    let is_terminal = stderr().is_terminal();
+    let is_interactive = is_terminal || connection.is_verbose();
+    let history = job.history().unwrap_or_default();
+    let success = history
+        .iter()
+        .find(|attempt| attempt.outcome == AttemptOutcome::Succeeded);
+    let Some(success) = success else {
+        if is_interactive {
+            report(&format!("skipping {name:?}: already completed"));
+        }
+        return;
+    };
+    let completed_at = success.runner.since + success.duration.unwrap_or_default();
+    let elapsed = age(completed_at);
+
+    let has_defaults =
+        options.schedule.is_none() && options.every.is_none() && options.keep.is_none();
+    // Only `--schedule` says when the scheduler fires. That does not cover a person at a terminal,
+    // or a scheduler that retries after a failure.
+    let is_retry =
+        |attempt: &Attempt| attempt != success && attempt.occurrence == success.occurrence;
+    let should_be_on_time =
+        options.schedule.is_some() && !is_terminal && !history.iter().any(is_retry);
+    let hint = if has_defaults && elapsed > Duration::from_secs(3600) {
+        // Without a schedule, a nightly job would silently run only once a week.
+        "pass --schedule or --every if the job recurs, or --keep if it does not"
+    } else if should_be_on_time
+        && let (Some(time), Ok(Some(next))) = (success.occurrence, job.next_occurrence())
+        && is_separate_firing(time, next, completed_at, start)
+    {
+        "check that --schedule and its time zone match the scheduler's, or use --every"
+    } else if is_interactive {
+        "use 'leasehold forget' to run it again"
+    } else {
+        return;
+    };
+    let subject = success.occurrence.map_or("already".into(), |time| {
+        format!("occurrence {}", exact_timestamp(time))
+    });
+    report(&format!(
+        "skipping {name:?}: {subject} completed on {} at {} ({} ago); {hint}",
+        escape(&success.runner.host),
+        timestamp(completed_at),
+        rounded(elapsed)
+    ));
+}
+
+/// Returns whether a call started so long after the occurrence at `time` completed that the
+/// scheduler probably meant it as another run.
+fn is_separate_firing(
+    time: SystemTime,
+    next: SystemTime,
+    completed_at: SystemTime,
+    start: SystemTime,
+) -> bool {
+    let interval = next.duration_since(time).unwrap_or_default();
+    start >= completed_at + (interval / 4).clamp(MIN_SPREAD, MAX_SPREAD)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spread_is_a_quarter_of_the_interval_between_one_and_ten_minutes() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        for (interval, spread) in [(120, 60), (1200, 300), (86_400, 600)] {
+            let is_separate = |start| is_separate_firing(at(0), at(interval), at(30), at(start));
+            assert!(!is_separate(0));
+            assert!(!is_separate(30 + spread - 1));
+            assert!(is_separate(30 + spread));
+        }
+    }
+}
