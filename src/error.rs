@@ -311,6 +311,9 @@ pub enum ErrorKind {
     /// An occurrence of a scheduled [`Job`](crate::Job) was not completed before the next one
     /// was due.
     Missed,
+    /// A [`Job`](crate::Job) has used up its [attempts](crate::Job::with_max_attempts) without a
+    /// success.
+    Exhausted,
     /// A [`CancellationToken`](crate::CancellationToken) interrupted the wait.
     Cancelled,
     /// The current thread already holds the lock, or waiting would complete a cycle of threads in
@@ -375,6 +378,7 @@ impl ErrorKind {
             OutOfMemory => "free memory on the server or raise its maxmemory",
             KeyConflict | InvalidName => "choose another name for the lock",
             Missed => "check the job's history for an overrun, and this host's clock",
+            Exhausted => "fix the cause, and then forget the job or run it without the limit",
             Command | Cancelled | InvalidData | InvalidOptions | Unsupported => return None,
         })
     }

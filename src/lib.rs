@@ -152,7 +152,7 @@ pub use sync::SharedValue;
 pub use sync::{
     FairMutex, Job, JobRun, MultiMutex, MultiMutexGuard, Mutex, MutexGuard, ReentrantMutex,
     ReentrantMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
-    Sendable,
+    Sendable, TryRun,
 };
 pub use wait::{CancellationToken, Wait};
 

@@ -9,7 +9,7 @@ use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{BusyAsNone, Client, JobRun, Result, Wait, redis};
+use leasehold::{Client, JobRun, Result, Wait, redis};
 use rayon::prelude::*;
 
 const PARTITIONS: u64 = 32;
@@ -22,8 +22,10 @@ fn work(client: &Client) -> Result<()> {
     // Never wait for a lock on a rayon thread. Work stealing can start a second partition on a
     // thread that still holds the first, and two processes would then wait for each other forever.
     (0..PARTITIONS).into_par_iter().try_for_each(|partition| {
-        let result = job(partition).try_run(|run| sum_partition(run, partition));
-        result.busy_as_none().map(drop) // Skips a partition that is in progress elsewhere.
+        // Skips a partition that is in progress elsewhere.
+        job(partition)
+            .try_run(|run| sum_partition(run, partition))
+            .map(drop)
     })?;
 
     // Outside the pool and with no lock held, wait for the rest and take over after crashes.

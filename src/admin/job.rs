@@ -6,12 +6,10 @@ use crate::error::Result;
 use crate::participant::Participant;
 use crate::protocol::{
     AttemptOutcome, Command, Discard, GetCompletion, GetHistory, HistoryEntry, LockKind,
-    StoredCompletion, StoredHistory,
+    MAX_HISTORY, StoredCompletion, StoredHistory,
 };
 use crate::raw::RawLock;
 use crate::schedule::from_unix_millis;
-
-const MAX_HISTORY: usize = 20;
 
 /// One run of a job, as returned by [`Job::history`](crate::Job::history).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,14 +19,17 @@ pub struct Attempt {
     /// The scheduled time, if the caller had a schedule.
     #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
     pub occurrence: Option<SystemTime>,
-    /// The thread that ran the job. Its [`since`](Participant::since) is the start of the run.
+    /// The thread that ran the job. Its [`since`](Participant::since) is the start of the run, and
+    /// its [`label`](Participant::label) defaults to the name of the program.
     pub runner: Participant,
     /// How long the run took, unless the server has not seen it end.
     #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::duration"))]
     pub duration: Option<Duration>,
     /// How the run ended.
-    #[cfg_attr(feature = "serde", serde(flatten))]
     pub outcome: AttemptOutcome,
+    /// Why the run [failed](AttemptOutcome::Failed): the first 200 bytes of the closure's error, or
+    /// of the text passed to [`JobRun::fail`](crate::JobRun::fail).
+    pub reason: Option<String>,
 }
 
 impl Attempt {
@@ -40,6 +41,7 @@ impl Attempt {
                 .ended_at
                 .map(|end| end.saturating_sub(entry.holder.acquired_at())),
             outcome: entry.outcome,
+            reason: entry.reason.as_deref().map(Into::into),
         }
     }
 }
@@ -56,7 +58,8 @@ pub(super) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
 
 pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
     let entries = stored_history(lock)?.entries;
-    Ok(entries.iter().take(MAX_HISTORY).map(Attempt::new).collect())
+    let newest = entries.iter().take(MAX_HISTORY as usize);
+    Ok(newest.map(Attempt::new).collect())
 }
 
 pub(crate) fn forget(lock: &RawLock) -> Result<bool> {

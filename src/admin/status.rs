@@ -25,6 +25,9 @@ pub struct JobStatus {
     pub last_success: Option<SystemTime>,
     /// The most recent attempt, which may still be running.
     pub last_attempt: Attempt,
+    /// The most recent attempt that failed, panicked or was abandoned, unless one has succeeded
+    /// since. It differs from `last_attempt` while the job is running again.
+    pub last_failure: Option<Attempt>,
     /// The occurrence after that of the last attempt, if the job has a schedule. It is in the past
     /// if the job is late.
     #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
@@ -44,10 +47,11 @@ pub enum JobState {
     /// [grace period](crate::Job::with_grace_period), because nobody called the job or because the
     /// last attempt is still running. A job without a schedule is never overdue.
     Overdue,
+    /// An attempt failed, panicked or was abandoned, and none has succeeded since. The job may be
+    /// running again. See [`JobStatus::last_failure`].
+    Failed,
     /// An attempt holds the lock.
     Running,
-    /// The last attempt failed, panicked or was abandoned.
-    Failed,
     /// The last attempt succeeded.
     Ok,
 }
@@ -59,16 +63,20 @@ impl JobState {
     }
 
     /// `lateness` is the time since the next occurrence, if there is one and it is due.
-    fn derive(last: AttemptOutcome, lateness: Option<Duration>, grace_period: Duration) -> Self {
+    fn derive(
+        last: AttemptOutcome,
+        has_failed: bool,
+        lateness: Option<Duration>,
+        grace_period: Duration,
+    ) -> Self {
         if lateness.is_some_and(|lateness| lateness > grace_period) {
-            return Self::Overdue;
-        }
-        match last {
-            AttemptOutcome::Running => Self::Running,
-            AttemptOutcome::Succeeded => Self::Ok,
-            AttemptOutcome::Failed { .. }
-            | AttemptOutcome::Panicked
-            | AttemptOutcome::Abandoned => Self::Failed,
+            Self::Overdue
+        } else if has_failed {
+            Self::Failed
+        } else if last == AttemptOutcome::Running {
+            Self::Running
+        } else {
+            Self::Ok
         }
     }
 }
@@ -98,13 +106,19 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
         Some(success) => success.ended_at,
         None => job::completion(lock)?.map(|completion| completion.completed_at),
     };
+    let mut entries = history.entries.iter();
+    let last_failure = entries
+        .find(|entry| entry.outcome != AttemptOutcome::Running)
+        .filter(|entry| entry.outcome != AttemptOutcome::Succeeded);
     let next = last.next_occurrence;
     let lateness = next.and_then(|next| history.now.checked_sub(Duration::from_millis(next)));
+    let state = JobState::derive(last.outcome, last_failure.is_some(), lateness, grace_period);
     Ok(Some(JobStatus {
         name: lock.name().to_owned(),
-        state: JobState::derive(last.outcome, lateness, grace_period),
+        state,
         last_success: last_success.map(|time| UNIX_EPOCH + time),
         last_attempt: Attempt::new(last),
+        last_failure: last_failure.map(Attempt::new),
         next_occurrence: next.map(from_unix_millis),
     }))
 }
@@ -117,14 +131,13 @@ mod tests {
     fn state_follows_the_last_attempt_until_the_grace_period_ends() {
         let grace_period = Duration::from_secs(600);
         let too_late = Some(grace_period + Duration::from_micros(1));
-        for (last, state) in [
-            (AttemptOutcome::Running, JobState::Running),
-            (AttemptOutcome::Succeeded, JobState::Ok),
-            (AttemptOutcome::Failed { exit_code: None }, JobState::Failed),
-            (AttemptOutcome::Panicked, JobState::Failed),
-            (AttemptOutcome::Abandoned, JobState::Failed),
+        for (last, has_failed, state) in [
+            (AttemptOutcome::Running, false, JobState::Running),
+            (AttemptOutcome::Succeeded, false, JobState::Ok),
+            (AttemptOutcome::Running, true, JobState::Failed),
+            (AttemptOutcome::Failed, true, JobState::Failed),
         ] {
-            let derive = |lateness| JobState::derive(last, lateness, grace_period);
+            let derive = |lateness| JobState::derive(last, has_failed, lateness, grace_period);
             for lateness in [None, Some(Duration::ZERO), Some(grace_period)] {
                 assert_eq!(derive(lateness), state, "{last:?} {lateness:?}");
             }

@@ -42,9 +42,25 @@ pub(super) fn escape(text: &str) -> String {
     text.replace('%', "%25").replace(' ', "%20")
 }
 
+/// Prepares text for storage and display: replaces control characters with spaces, and truncates
+/// the result to `max_len` bytes.
+pub(crate) fn printable(text: &str, max_len: usize) -> String {
+    let mut text = text.replace(char::is_control, " ");
+    while text.len() > max_len {
+        text.pop();
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn printable_text_is_one_line_of_whole_characters() {
+        assert_eq!(printable("a\nb\x1b", 4), "a b ");
+        assert_eq!(printable("aéé", 4), "aé");
+    }
 
     #[test]
     fn fields_are_found_by_their_whole_name() {

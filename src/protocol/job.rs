@@ -8,7 +8,7 @@ use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, Claim};
 use super::command::{Command, millis};
-use super::entry::Entry;
+use super::entry::{Entry, escape, printable};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode};
@@ -18,11 +18,17 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::schedule::Occurrence;
 
+/// The number of attempts that the history keeps.
+pub(crate) const MAX_HISTORY: u32 = 20;
+/// How much of the reason for a failure is stored, in bytes.
+pub(crate) const MAX_REASON_LEN: usize = 200;
+
 /// Asks to run a job, unless it has completed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunClaim {
     pub(crate) occurrence: Option<Occurrence>,
     pub(crate) history_retention: Duration,
+    pub(crate) max_attempts: Option<u32>,
     /// When the caller first found the lock busy, in Unix microseconds on the server's clock.
     pub(crate) queued_at: Option<u64>,
 }
@@ -37,6 +43,8 @@ pub(crate) enum RunReply {
     Missed(Duration),
     /// The job has completed an occurrence, but the caller has no schedule.
     ScheduleRequired,
+    /// This many attempts were unsuccessful, the latest perhaps for a known reason.
+    Exhausted(u32, Option<Arc<str>>),
 }
 
 impl FromRedisValue for RunReply {
@@ -47,6 +55,10 @@ impl FromRedisValue for RunReply {
             Some((b"premature", [ahead])) => millis(ahead).map(Self::Premature),
             Some((b"missed", [late])) => millis(late).map(Self::Missed),
             Some((b"schedule_required", [])) => Ok(Self::ScheduleRequired),
+            Some((b"exhausted", [count, latest])) => Ok(Self::Exhausted(
+                redis::from_redis_value_ref(count)?,
+                Entry::from_redis_value_ref(latest)?.text("reason"),
+            )),
             _ => Err("unknown status".into()),
         }
     }
@@ -68,6 +80,7 @@ impl Claim for RunClaim {
             .optional_arg(run.occurrence.map(|occurrence| occurrence.next))
             .optional_arg(run.queued_at)
             .arg(millis(run.history_retention))
+            .optional_arg(run.max_attempts)
     }
 
     fn conclude(&self, reply: RunReply) -> Result<()> {
@@ -86,6 +99,13 @@ impl Claim for RunClaim {
                 Err(Error::invalid("the job has a schedule, but none was given")
                     .for_option("occurrence")
                     .suggesting("forget", "to remove the job's schedule, call forget()"))
+            }
+            RunReply::Exhausted(count, reason) => {
+                let mut message = format!("no attempts left after {count} failed");
+                if let Some(reason) = reason {
+                    message += &format!("; last error: {}", printable(&reason, MAX_REASON_LEN));
+                }
+                Err(Error::new(ErrorKind::Exhausted, message))
             }
         }
     }
@@ -130,7 +150,7 @@ impl FromRedisValue for StoredCompletion {
 #[cfg_attr(
     feature = "serde",
     derive(serde::Serialize),
-    serde(tag = "outcome", rename_all = "snake_case")
+    serde(rename_all = "snake_case")
 )]
 #[non_exhaustive]
 pub enum AttemptOutcome {
@@ -139,10 +159,7 @@ pub enum AttemptOutcome {
     /// The run completed the job.
     Succeeded,
     /// The run returned an error, or ended without completing the job.
-    Failed {
-        /// The code passed to [`JobRun::fail`](crate::JobRun::fail), if that was called.
-        exit_code: Option<i32>,
-    },
+    Failed,
     /// The run panicked.
     Panicked,
     /// The process died or lost the lock.
@@ -150,16 +167,17 @@ pub enum AttemptOutcome {
 }
 
 impl AttemptOutcome {
-    pub(super) fn encode(self) -> String {
-        match self {
-            Self::Running => "outcome=running".into(),
-            Self::Succeeded => "outcome=succeeded".into(),
-            Self::Failed { exit_code: None } => "outcome=failed".into(),
-            Self::Failed {
-                exit_code: Some(code),
-            } => format!("outcome=failed exit_code={code}"),
-            Self::Panicked => "outcome=failed panicked=1".into(),
-            Self::Abandoned => "outcome=abandoned".into(),
+    pub(super) fn encode(self, reason: Option<&str>) -> String {
+        let fields = match self {
+            Self::Running => "outcome=running",
+            Self::Succeeded => "outcome=succeeded",
+            Self::Failed => "outcome=failed",
+            Self::Panicked => "outcome=failed panicked=1",
+            Self::Abandoned => "outcome=abandoned",
+        };
+        match reason {
+            Some(reason) => format!("{fields} reason={}", escape(reason)),
+            None => fields.into(),
         }
     }
 
@@ -168,9 +186,7 @@ impl AttemptOutcome {
             Some("running") => Self::Running,
             Some("succeeded") => Self::Succeeded,
             Some("failed") if entry.get("panicked").is_some() => Self::Panicked,
-            Some("failed") => Self::Failed {
-                exit_code: entry.number("exit_code"),
-            },
+            Some("failed") => Self::Failed,
             _ => Self::Abandoned,
         }
     }
@@ -180,6 +196,7 @@ impl AttemptOutcome {
 #[derive(Clone, Debug)]
 pub(crate) struct HistoryEntry {
     pub(crate) outcome: AttemptOutcome,
+    pub(crate) reason: Option<Arc<str>>,
     /// Since the Unix epoch.
     pub(crate) ended_at: Option<Duration>,
     pub(crate) occurrence: Option<u64>,
@@ -194,6 +211,7 @@ impl FromRedisValue for HistoryEntry {
         let entry = Entry::from_redis_value(value)?;
         Ok(Self {
             outcome: AttemptOutcome::decode(&entry),
+            reason: entry.text("reason"),
             ended_at: entry.number("ended").map(Duration::from_micros),
             occurrence: entry.number("occurrence"),
             next_occurrence: entry.number("next"),

@@ -22,6 +22,7 @@ mod transaction;
 pub(crate) use acquire::*;
 pub(crate) use admin::*;
 pub(crate) use command::*;
+pub(crate) use entry::printable;
 pub use job::AttemptOutcome;
 pub(crate) use job::*;
 pub(crate) use keys::Keys;

@@ -61,8 +61,8 @@ enum Part {
 pub(crate) enum Outcome {
     Clean,
     Crashed(Crash),
-    /// A run of a job failed, perhaps with an exit code, leaving any earlier crash unrepaired.
-    Failed(Option<i32>, Option<Crash>),
+    /// A run of a job failed, perhaps with a reason, leaving any earlier crash unrepaired.
+    Failed(Option<String>, Option<Crash>),
     Completed(Arc<NewCompletion>),
 }
 
@@ -74,13 +74,14 @@ impl Outcome {
         }
     }
 
-    fn of_attempt(&self) -> AttemptOutcome {
+    /// Returns the fields that end an attempt in a job's history.
+    fn encode_attempt(&self) -> String {
         match self {
-            Self::Completed(_) => AttemptOutcome::Succeeded,
-            Self::Failed(code, _) => AttemptOutcome::Failed { exit_code: *code },
-            Self::Clean => AttemptOutcome::Failed { exit_code: None },
-            Self::Crashed(Crash::Panicked(_)) => AttemptOutcome::Panicked,
-            Self::Crashed(Crash::Expired(_)) => AttemptOutcome::Abandoned,
+            Self::Completed(_) => AttemptOutcome::Succeeded.encode(None),
+            Self::Failed(reason, _) => AttemptOutcome::Failed.encode(reason.as_deref()),
+            Self::Clean => AttemptOutcome::Failed.encode(None),
+            Self::Crashed(Crash::Panicked(_)) => AttemptOutcome::Panicked.encode(None),
+            Self::Crashed(Crash::Expired(_)) => AttemptOutcome::Abandoned.encode(None),
         }
     }
 }
@@ -123,7 +124,7 @@ impl Release {
         if self.keys.kind != LockKind::Job {
             return call;
         }
-        let call = call.arg(self.outcome.of_attempt().encode());
+        let call = call.arg(self.outcome.encode_attempt());
         let Outcome::Completed(completion) = &self.outcome else {
             return call;
         };

@@ -12,7 +12,7 @@ use crate::backend::{Backend, BackgroundWorker};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LeaseOptions, MAX_LABEL_LEN};
-use crate::protocol::{Identity, Keys};
+use crate::protocol::{Identity, Keys, printable};
 use crate::telemetry::Telemetry;
 use crate::wait::CancellationToken;
 
@@ -110,12 +110,8 @@ impl ClientInner {
     /// Returns the identity of the current thread.
     pub(super) fn identity(&self, options: &LeaseOptions) -> Identity {
         let current = thread::current();
-        let thread: String = match current.name() {
-            Some(name) => name
-                .chars()
-                .filter(|c| !c.is_control())
-                .take(MAX_LABEL_LEN)
-                .collect(),
+        let thread = match current.name() {
+            Some(name) => printable(name, MAX_LABEL_LEN),
             None => format!("{:?}", current.id()),
         };
         Identity {

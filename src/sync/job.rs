@@ -13,7 +13,9 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::options::{LockOptions, check_duration};
-use crate::protocol::{LockKind, NewCompletion, Outcome, RunClaim};
+use crate::protocol::{
+    LockKind, MAX_HISTORY, MAX_REASON_LEN, NewCompletion, Outcome, RunClaim, printable,
+};
 use crate::raw::{Admission, Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
 #[cfg(feature = "cron")]
 use crate::schedule::cron::Crontab;
@@ -64,6 +66,18 @@ pub struct Job {
     schedule: Option<Schedule>,
     retention: Duration,
     grace_period: Duration,
+    max_attempts: Option<u32>,
+}
+
+/// The result of [`Job::try_run`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TryRun<T> {
+    /// This call ran the job, and the closure returned this output.
+    Ran(T),
+    /// An earlier run has completed the job.
+    AlreadyDone,
+    /// Another caller is running the job or is about to, or the job is in cooldown. It is not done.
+    Busy,
 }
 
 impl Client {
@@ -77,6 +91,7 @@ impl Client {
             schedule: None,
             retention: WEEK,
             grace_period: DEFAULT_GRACE_PERIOD,
+            max_attempts: None,
         }
     }
 
@@ -252,10 +267,45 @@ impl Job {
         self
     }
 
+    /// Limits the number of unsuccessful attempts, counted across all hosts.
+    ///
+    /// By default, every caller retries a job that has failed. With a limit, a caller whose turn
+    /// has come fails with [`ErrorKind::Exhausted`] instead, if `max_attempts` runs have already
+    /// failed, panicked or crashed. With a schedule, the count starts over at each occurrence.
+    /// Without one, it starts over after a success, or when the [history](Self::history) expires.
+    ///
+    /// The limit applies only to calls through this handle. To try again after fixing the cause,
+    /// run the job without it, or call [`forget`](Self::forget).
+    ///
+    /// Must be between 1 and 20, the length of the history.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # fn import() -> Result<(), Box<dyn std::error::Error>> { Err("bad row".into()) }
+    /// let job = client.job("import:42").with_max_attempts(1);
+    /// assert!(job.run(|_| import()).is_err());
+    ///
+    /// // No host calls `import` again.
+    /// let error = job.run(|_| import()).unwrap_err();
+    /// assert!(error.to_string().contains("no attempts left"));
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    #[must_use]
+    pub fn with_max_attempts(mut self, max_attempts: u32) -> Self {
+        self.max_attempts = Some(max_attempts);
+        self
+    }
+
     /// Calls `work` unless the job has completed, blocking while another caller runs it.
     ///
     /// Returns `Some` with the closure's output if this call ran the job, and `None` if it skipped
     /// it. If the closure returns an error or panics, the job is left to the next caller.
+    ///
+    /// The first 200 bytes of an error, formatted with `{:#}`, are stored in Redis and appear in
+    /// the job's [history](Self::history) and [status](Self::status). Keep secrets out of it.
     ///
     /// A caller that has reached the server keeps waiting through outages, so that it can take over
     /// afterward.
@@ -263,6 +313,7 @@ impl Job {
     /// # Errors
     ///
     /// - The closure's error.
+    /// - [`ErrorKind::Exhausted`] if the job has used up its [attempts](Self::with_max_attempts).
     /// - [`ErrorKind::Missed`] if the next occurrence becomes due during the wait.
     /// - [`ErrorKind::Unavailable`] if that happens during an outage, or if the server cannot be
     ///   reached in the first place. A scheduled job tries for five minutes, and any other job for
@@ -271,7 +322,7 @@ impl Job {
     ///   one. [`forget`](Self::forget) removes the schedule.
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any other error of [`Mutex::lock`] or [`JobRun::complete`].
-    pub fn run<T, E: From<Error>>(
+    pub fn run<T, E: From<Error> + fmt::Display>(
         &self,
         work: impl FnOnce(&JobRun) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
@@ -280,15 +331,42 @@ impl Job {
 
     /// Like [`run`](Self::run), but does not wait for another caller's run.
     ///
+    /// Use it to share a batch among threads and processes, with one job for each item.
+    ///
     /// # Errors
     ///
-    /// [`ErrorKind::WouldBlock`] if another run is in progress. Other errors are the same as for
-    /// [`run`](Self::run).
-    pub fn try_run<T, E: From<Error>>(
+    /// Same as [`run`](Self::run). A busy job is not an error.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # fn upload(_: &str) -> Result<(), Box<dyn std::error::Error>> { Ok(()) }
+    /// let jobs = ["upload:a", "upload:b"].map(|name| client.job(name).with_max_attempts(3));
+    ///
+    /// // Take whatever nobody else has started.
+    /// for job in &jobs {
+    ///     if let Err(error) = job.try_run(|_| upload(job.name())) {
+    ///         eprintln!("{error:#}");
+    ///     }
+    /// }
+    /// // Wait for the rest, retry failures, and take over after a crash.
+    /// let finish = |job: &leasehold::Job| job.run(|_| upload(job.name())).err();
+    /// let errors: Vec<_> = jobs.iter().filter_map(finish).collect();
+    /// assert!(errors.is_empty());
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn try_run<T, E: From<Error> + fmt::Display>(
         &self,
         work: impl FnOnce(&JobRun) -> Result<T, E>,
-    ) -> Result<Option<T>, E> {
-        self.run_with(Wait::immediate(), work)
+    ) -> Result<TryRun<T>, E> {
+        match self.begin(Wait::immediate()) {
+            Ok(Some(run)) => run.execute(work).map(TryRun::Ran),
+            Ok(None) => Ok(TryRun::AlreadyDone),
+            Err(error) if error.is_busy() => Ok(TryRun::Busy),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Like [`run`](Self::run), but with the timeout and cancellation token of a [`Wait`].
@@ -300,23 +378,17 @@ impl Job {
     ///
     /// [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if the wait ends first. Other errors are
     /// the same as for [`run`](Self::run).
-    pub fn run_with<T, E: From<Error>>(
+    pub fn run_with<T, E: From<Error> + fmt::Display>(
         &self,
         wait: impl Into<Wait>,
         work: impl FnOnce(&JobRun) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        let Some(run) = self.begin(wait)? else {
-            return Ok(None);
-        };
-        let output = work(&run)?;
-        run.complete()?;
-        Ok(Some(output))
+        self.begin(wait)?.map(|run| run.execute(work)).transpose()
     }
 
     /// Begins a run that the caller ends explicitly, or returns `None` if the job has completed.
     ///
-    /// Prefer [`run`](Self::run), unless the work does not fit in a closure or has an exit code to
-    /// record.
+    /// Prefer [`run`](Self::run), unless the work does not fit in a closure.
     ///
     /// # Errors
     ///
@@ -331,13 +403,20 @@ impl Job {
     ///     if status.success() {
     ///         run.complete()?;
     ///     } else {
-    ///         run.fail(status.code().unwrap_or(1))?;
+    ///         run.fail(status)?;
     ///     }
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn begin(&self, wait: impl Into<Wait>) -> Result<Option<JobRun>> {
         check_duration("retention", self.retention).map_err(|error| error.for_lock(self.name()))?;
+        if self
+            .max_attempts
+            .is_some_and(|max| !(1..=MAX_HISTORY).contains(&max))
+        {
+            let error = Error::invalid(format!("must be between 1 and {MAX_HISTORY}"));
+            return Err(error.for_option("max_attempts").for_lock(self.name()));
+        }
         let wait = wait.into();
         let schedule = self.schedule.as_ref();
         let occurrence = schedule
@@ -349,6 +428,7 @@ impl Job {
         let claim = RunClaim {
             occurrence,
             history_retention: retention.max(WEEK),
+            max_attempts: self.max_attempts,
             queued_at: None,
         };
         let first_contact = match occurrence {
@@ -440,8 +520,9 @@ impl Job {
 
     /// Fetches the last 20 attempts, newest first.
     ///
-    /// After the last attempt, the history is kept for the retention period or a week, whichever
-    /// is longer. With a schedule, it is kept for a year past the next occurrence.
+    /// After a success, the history expires with the [completion](Self::with_retention). After
+    /// any other attempt, it is kept for at least a week. With a schedule, it is kept for a year
+    /// past the next occurrence.
     ///
     /// # Errors
     ///
@@ -450,7 +531,8 @@ impl Job {
         admin::job::history(&self.raw)
     }
 
-    /// Deletes the completion so that the job runs again, and clears its [status](Self::status).
+    /// Deletes the completion so that the job runs again, and clears its [status](Self::status)
+    /// and its count of [attempts](Self::with_max_attempts).
     ///
     /// Returns `false` if there was nothing to forget. Use this also to retire a scheduled job,
     /// which would otherwise be overdue. The history and any run in progress are not affected.
@@ -574,15 +656,19 @@ impl JobRun {
             .finish_confirmed(Outcome::Completed(Arc::new(completion)))
     }
 
-    /// Leaves the job to the next caller and records `exit_code` in the history.
+    /// Leaves the job to the next caller and records `reason` in the history.
+    ///
+    /// The reason is formatted with `{:#}`, truncated to 200 bytes and stored in Redis, so keep
+    /// secrets out of it. Control characters become spaces.
     ///
     /// The next run sees the same [`predecessor`](Lease::predecessor) as this one.
     ///
     /// # Errors
     ///
     /// Same as [`MutexGuard::unlock`].
-    pub fn fail(self, exit_code: i32) -> Result<()> {
-        let outcome = failure(&self.raw, Some(exit_code));
+    pub fn fail(self, reason: impl fmt::Display) -> Result<()> {
+        let reason = printable(&format!("{reason:#}"), MAX_REASON_LEN);
+        let outcome = failure(&self.raw, Some(reason));
         self.raw.with_default_outcome(outcome).unlock()
     }
 
@@ -615,12 +701,30 @@ impl JobRun {
             marker: PhantomData,
         })
     }
+
+    /// Calls `work`, and ends the run according to its result.
+    fn execute<T, E: From<Error> + fmt::Display>(
+        self,
+        work: impl FnOnce(&Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        match work(&self) {
+            Ok(output) => {
+                self.complete()?;
+                Ok(output)
+            }
+            Err(error) => {
+                // The caller needs the closure's error. A failed release is logged.
+                let _ = self.fail(&error);
+                Err(error)
+            }
+        }
+    }
 }
 
 /// Returns the outcome of a run that did not complete, and so did not repair an earlier crash.
-fn failure(run: &RawGuard, exit_code: Option<i32>) -> Outcome {
+fn failure(run: &RawGuard, reason: Option<String>) -> Outcome {
     let crash = run.lease().state.acquisition.previous_crash.clone();
-    Outcome::Failed(exit_code, crash)
+    Outcome::Failed(reason, crash)
 }
 
 impl fmt::Debug for JobRun {

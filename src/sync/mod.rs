@@ -14,7 +14,7 @@ mod shared_value;
 use std::marker::PhantomData;
 
 pub use fair_mutex::FairMutex;
-pub use job::{Job, JobRun};
+pub use job::{Job, JobRun, TryRun};
 pub use multi_mutex::{MultiMutex, MultiMutexGuard};
 pub use mutex::{Mutex, MutexGuard};
 pub use reentrant_mutex::{ReentrantMutex, ReentrantMutexGuard};

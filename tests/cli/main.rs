@@ -8,6 +8,7 @@ mod process;
 
 mod admin;
 mod any;
+mod batch;
 mod connection;
 #[cfg(target_os = "linux")]
 mod descendants;

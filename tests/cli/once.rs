@@ -94,12 +94,34 @@ fn graceful_exit_after_sigterm_leaves_the_job_to_a_waiter(cli: Cli) {
     holder.signal(Signal::TERM);
     holder.finish().code(143).stderr(contains("not completed"));
     waiter.finish().success().stdout("ran\n");
+    assert_eq!(
+        cli.json("history job")[1]["reason"],
+        "interrupted by signal 15"
+    );
+}
+
+#[rstest]
+fn max_attempts_stops_the_retries_but_not_a_manual_rerun(cli: Cli) {
+    cli.fails(
+        "once --max-attempts 21 job -- true",
+        64,
+        "--max-attempts: must be between 1 and 20",
+    );
+    let limited = "once --max-attempts 2 job -c 'echo ran; exit 3'";
+    for _ in 0..2 {
+        cli.run(limited).code(3).stdout("ran\n");
+    }
+    let error = cli.fails(limited, 70, "no attempts left");
+    assert_contains_all(&error, &["exit code 3", "leasehold forget"]);
+    cli.ok("once job -- true");
+    cli.run(limited).success().stdout("");
 }
 
 #[rstest]
 fn history_and_show_report_attempts(cli: Cli) {
     assert_eq!(cli.json("history job"), json!([]));
     cli.run("once job -- /no/such/program").code(127);
+    cli.run("once job -c 'kill -9 $$'").code(137);
     cli.run("once job -c 'exit 3'").code(3);
     assert_contains_all(&cli.ok("show job"), &["last attempt  failed (exit code 3)"]);
     assert_eq!(cli.json("show job")[0]["job"]["state"], "failed");
@@ -108,15 +130,27 @@ fn history_and_show_report_attempts(cli: Cli) {
     let history = cli.json("history job");
     let attempts = history.as_array().unwrap();
     let column = |key| json!(Vec::from_iter(attempts.iter().map(|attempt| &attempt[key])));
-    assert_eq!(column("outcome"), json!(["succeeded", "failed", "failed"]));
-    assert_eq!(column("exit_code"), json!([null, 3, 127]));
+    assert_eq!(
+        column("outcome"),
+        json!(["succeeded", "failed", "failed", "failed"])
+    );
+    let reasons = column("reason");
+    assert!(reasons[0].is_null());
+    assert_eq!(
+        [&reasons[1], &reasons[2]],
+        ["exit code 3", "killed by signal 9"]
+    );
+    assert_contains_all(
+        reasons[3].as_str().unwrap(),
+        &["/no/such/program", "not found"],
+    );
     assert!(history[0]["duration"].as_f64().unwrap() >= 0.1);
     assert_eq!(cli.json("show job")[0]["job"]["last_attempt"], history[0]);
 
     let uname = rustix::system::uname();
     let host = uname.nodename().to_string_lossy();
     let table = cli.ok("history job");
-    assert_eq!(table.matches(&format!("@{host}/")).count(), 3, "{table}");
+    assert_eq!(table.matches(&format!("@{host}/")).count(), 4, "{table}");
     let mut skipped = cli.terminal("leasehold once job -- false");
     skipped.stdout.expect(&format!("completed on {host} at 2"));
     skipped.finish().success();

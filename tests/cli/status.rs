@@ -18,6 +18,18 @@ fn jobs(cli: &Cli, args: &str, code: i32) -> Value {
     serde_json::from_str(&output(cli, &format!("--json {args}"), code)).unwrap()
 }
 
+/// Asserts that the only output is one line for Nagios, which contains `text`, and returns it.
+#[track_caller]
+fn assert_unknown(cli: &Cli, args: &str, text: &str) -> String {
+    let line = output(cli, args, 3);
+    assert!(
+        line.starts_with("UNKNOWN: ") && line.lines().count() == 1,
+        "{line}"
+    );
+    assert_contains_all(&line, &[text]);
+    line
+}
+
 /// Asserts the state of `job` in `status` and in `show`, and returns its status.
 #[track_caller]
 fn assert_state(cli: &Cli, state: &str, code: i32) -> Value {
@@ -49,7 +61,7 @@ fn backdate(cli: &Cli, lateness: Duration) {
 #[rstest]
 fn follows_a_job_from_its_first_failure_until_it_is_forgotten(mut cli: Cli) {
     cli.set("TZ", zone_at_hour(9));
-    cli.fails("status job", 3, "no job matches");
+    assert_unknown(&cli, "job", "no job matches");
     cli.run(&format!("{NIGHTLY} job -c 'exit 9'")).code(9);
     let failed = assert_state(&cli, "failed", 2);
     assert_eq!(failed["last_success"], Value::Null);
@@ -60,7 +72,7 @@ fn follows_a_job_from_its_first_failure_until_it_is_forgotten(mut cli: Cli) {
     let ttl: u64 = cli.server.query("TTL {job}:lh:job:history");
     assert!(ttl > 365 * 86_400);
     cli.ok("forget job");
-    cli.fails("status", 3, "no jobs");
+    assert_unknown(&cli, "", "no jobs");
 
     let mut run = cli.hold(NIGHTLY);
     assert_state(&cli, "running", 0);
@@ -79,7 +91,7 @@ fn follows_a_job_from_its_first_failure_until_it_is_forgotten(mut cli: Cli) {
     let stored = assert_state(&cli, "failed", 2)["last_success"].take();
     assert!((stored.as_f64().unwrap() - success.as_f64().unwrap()).abs() < 60.0);
     cli.ok("forget job");
-    cli.fails("status job", 3, "no job matches");
+    assert_unknown(&cli, "job", "no job matches");
 }
 
 #[rstest]
@@ -122,11 +134,69 @@ fn killed_job_has_failed_once_its_lease_expires(cli: Cli) {
     let mut run = cli.hold("once --ttl 1h");
     run.signal(Signal::KILL);
     run.wait();
-    assert_eq!(jobs(&cli, "--grace 0", 0)[0]["state"], "running");
+    assert_eq!(jobs(&cli, "--grace 0 job", 0)[0]["state"], "running");
     cli.redis("PEXPIRE {job}:lh:job 0");
     let status = assert_state(&cli, "failed", 2);
     assert_eq!(status["last_attempt"]["outcome"], "abandoned");
     assert_eq!(status["next_occurrence"], Value::Null);
+}
+
+#[rstest]
+fn job_that_runs_again_is_failed_until_it_succeeds(cli: Cli) {
+    cli.run("once job -c 'exit 9'").code(9);
+    let mut retry = cli.hold("once");
+    let status = assert_state(&cli, "failed", 2);
+    assert_eq!(status["last_failure"]["reason"], "exit code 9");
+    let row = "running; previous attempt failed (exit code 9)";
+    assert_contains_all(&output(&cli, "", 2), &[row]);
+    assert_contains_all(&cli.ok("show job"), &["last failure  failed (exit code 9)"]);
+    retry.send("\n").finish().success();
+    assert_state(&cli, "ok", 0);
+}
+
+#[rstest]
+fn counts_every_job_but_lists_only_those_that_need_watching(cli: Cli) {
+    cli.ok("once item:1 -- true");
+    let _running = cli.hold("once");
+    assert_eq!(output(&cli, "", 0), "OK: 1 running, 1 ok\n");
+    assert_eq!(output(&cli, "--quiet", 0), "");
+    assert_eq!(jobs(&cli, "", 0), json!([]));
+    assert!(!output(&cli, "--prometheus", 0).contains("item:1"));
+
+    cli.ok("once --every 365d yearly -- true");
+    cli.run("once item:2 -- false").code(1);
+    let first_words = |args| {
+        let table = output(&cli, args, 2);
+        assert!(
+            table.starts_with("CRITICAL: 1 failed, 1 running, 2 ok\n"),
+            "{table}"
+        );
+        let words = table
+            .lines()
+            .skip(1)
+            .filter_map(|line| line.split(' ').next());
+        Vec::from_iter(words.map(str::to_owned))
+    };
+    assert_eq!(first_words(""), ["NAME", "item:2", "yearly"]);
+    assert_eq!(first_words("--quiet"), ["NAME", "item:2"]);
+}
+
+#[rstest]
+fn reason_written_by_another_program_cannot_inject_control_characters(cli: Cli) {
+    let attempt = "token=1 outcome=failed reason=a\x1b[2J\nb";
+    let mut store = leasehold::redis::cmd("HSET");
+    store.arg("{job}:lh:job:history").arg("owner").arg(attempt);
+    store.exec(&mut cli.server.connection()).unwrap();
+    let exhausted = cli.fails("once --max-attempts 1 job -- true", 70, "no attempts left");
+    for text in [
+        output(&cli, "", 2),
+        cli.ok("history job"),
+        cli.ok("show job"),
+        exhausted,
+    ] {
+        assert_contains_all(&text, &["[2J"]);
+        assert!(!text.contains("\nb") && !text.contains('\x1b'), "{text}");
+    }
 }
 
 #[rstest]
@@ -151,7 +221,8 @@ fn any_unhealthy_match_fails_the_check(cli: Cli) {
     foreign.arg(b"{\xff}:lh:job").arg(1);
     foreign.exec(&mut cli.server.connection()).unwrap();
     for (pattern, code, names) in [
-        ("", 2, &["db:a", "db:b", "web1", "web[1]", "{tag}x"][..]),
+        ("", 2, &["web1"][..]),
+        ("'*'", 2, &["db:a", "db:b", "web1", "web[1]", "{tag}x"]),
         ("'db:*'", 0, &["db:a", "db:b"]),
         ("'web?'", 2, &["web1"]),
         ("'web[1]'", 0, &["web[1]"]),
@@ -160,9 +231,9 @@ fn any_unhealthy_match_fails_the_check(cli: Cli) {
         let jobs = jobs(&cli, pattern, code);
         let found = jobs.as_array().unwrap().iter().map(|job| &job["name"]);
         assert_eq!(Vec::from_iter(found), names);
-        assert_eq!(output(&cli, pattern, code).lines().count(), names.len() + 1);
+        assert_eq!(output(&cli, pattern, code).lines().count(), names.len() + 2);
     }
-    cli.fails("status 'mail:*'", 3, "no job matches");
+    assert_unknown(&cli, "'mail:*'", "no job matches");
 }
 
 #[rstest]
@@ -171,13 +242,15 @@ fn usage_error_and_unreachable_server_are_unknown(cli: Cli) {
     cli.fails("status --grace soon", 3, "--grace");
     cli.fails("status --json --prometheus", 3, "cannot be used");
     cli.fails("status --no-such-flag", 3, "--no-such-flag");
-    cli.fails("status ''", 3, "empty");
+    assert_unknown(&cli, "''", "empty");
     cli.fails("--namespace run status --bad", 3, "--bad");
     cli.fails("--namespace status run --bad", 64, "--bad");
-    let error = cli.fails("status redis://user:secret@host", 3, "--url");
+    let error = assert_unknown(&cli, "redis://user:secret@host", "--url");
     assert!(!error.contains("secret"), "{error}");
     cli.server.kill().unwrap();
-    cli.fails("status job", 3, "127.0.0.1");
+    assert_unknown(&cli, "job", "127.0.0.1");
+    assert_unknown(&cli, "--quiet", "127.0.0.1");
+    cli.fails("status --json", 3, "127.0.0.1");
     cli.fails("status --prometheus", 3, "127.0.0.1");
 }
 
@@ -188,7 +261,7 @@ fn metrics(cli: &Cli) -> String {
         let run = cli.client.job(name).begin(TIMEOUT).unwrap();
         run.unwrap().complete().unwrap();
     }
-    output(cli, "--prometheus", 2)
+    output(cli, "--prometheus '*'", 2)
 }
 
 #[rstest]

@@ -235,9 +235,10 @@ fn failure_is_recorded_in_the_history() -> TestResult {
     at_stages(&STAGES, |client, slot| {
         let job = client.job(slot.name).every(secs(3600));
         let run = job.begin(Wait::default())?.unwrap();
-        slot.migrate(LockType::Job, || run.fail(3))?;
-        let failed = AttemptOutcome::Failed { exit_code: Some(3) };
-        assert_eq!(job.history()?[0].outcome, failed);
+        slot.migrate(LockType::Job, || run.fail("disk full"))?;
+        let last = job.history()?.remove(0);
+        assert_eq!(last.outcome, AttemptOutcome::Failed);
+        assert_eq!(last.reason.as_deref(), Some("disk full"));
         assert!(job.begin(Wait::immediate())?.is_some());
         Ok(())
     })

@@ -3,7 +3,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use leasehold::inspect::AttemptOutcome::{self, Abandoned, Failed, Panicked, Running, Succeeded};
 use leasehold::inspect::JobState;
-use leasehold::{Error, Job, JobRun, Result};
+use leasehold::{Error, Job, JobRun, Result, TryRun};
 
 use crate::helpers::*;
 
@@ -23,6 +23,14 @@ fn begin(job: &Job) -> JobRun {
 /// Calls the job and returns whether it ran.
 fn call(job: &Job) -> Result<bool> {
     job.run(|_| Ok(())).map(|output| output.is_some())
+}
+
+fn panic_during(run: JobRun) {
+    let panics = move || {
+        let _run = run;
+        resume_unwind(Box::new(()))
+    };
+    catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
 }
 
 fn is_completed(job: &Job) -> bool {
@@ -159,12 +167,52 @@ fn try_run_and_run_with_tell_a_busy_job_from_a_completed_one() -> TestResult {
     let (server, job) = setup_job();
     let answer = |_: &JobRun| Result::Ok(42);
     let run = begin(&server.direct_client().job("job")).into_sendable();
-    assert_err(job.try_run(answer), WouldBlock);
+    assert_eq!(job.try_run(answer)?, TryRun::Busy);
     assert_times_out(|timeout| job.run_with(timeout, answer));
     run.into_inner().fail(1)?;
-    assert_eq!(job.try_run(answer)?, Some(42));
-    assert_eq!(job.try_run(answer)?, None);
+    assert_eq!(job.try_run(answer)?, TryRun::Ran(42));
+    assert_eq!(job.try_run(answer)?, TryRun::AlreadyDone);
     assert_eq!(job.run_with(TIMEOUT, answer)?, None);
+    Ok(())
+}
+
+#[test]
+fn try_run_does_not_mistake_a_busy_lock_in_the_closure_for_a_busy_job() -> TestResult {
+    let (server, client) = setup();
+    let _held = server
+        .direct_client()
+        .mutex("inner")
+        .lock()?
+        .into_sendable();
+    let work = |_: &JobRun| client.mutex("inner").try_lock().map(drop);
+    assert_err(client.job("job").try_run(work), WouldBlock);
+    Ok(())
+}
+
+#[test]
+fn is_failed_from_an_unsuccessful_attempt_until_the_next_success() -> TestResult {
+    let (_server, job) = setup_job();
+    let status = || job.status().unwrap().unwrap();
+    let endings: [(fn(JobRun), _); 3] = [
+        (|run| run.fail("disk full").unwrap(), Failed),
+        (|run| lose(run.lease()), Abandoned),
+        (panic_during, Panicked),
+    ];
+    for (end, outcome) in endings {
+        let run = begin(&job);
+        assert_eq!(status().state, JobState::Running);
+        end(run);
+        let retry = begin(&job);
+        assert_eq!(status().state, JobState::Failed);
+        assert_eq!(status().last_attempt.outcome, Running);
+        assert_eq!(status().last_failure.unwrap().outcome, outcome);
+        retry.complete()?;
+        assert_eq!(
+            (status().state, status().last_failure),
+            (JobState::Ok, None)
+        );
+        job.forget()?;
+    }
     Ok(())
 }
 
@@ -174,6 +222,118 @@ fn is_independent_of_a_mutex_with_the_same_name() -> TestResult {
     let guard = client.mutex("job").lock()?;
     assert!(call(&client.job("job"))?);
     Ok(guard.unlock()?)
+}
+
+mod max_attempts {
+    use super::*;
+
+    #[test]
+    fn counts_failures_panics_and_crashes_but_not_unused_runs() -> TestResult {
+        let (server, unlimited) = setup_job();
+        let job = unlimited.clone().with_max_attempts(3);
+        lose(begin(&job).lease());
+        panic_during(begin(&job));
+        begin(&job).release_unused()?;
+        let last = begin(&job);
+        // A repeated request does not count the caller's own attempt.
+        server.replay(&server.last_request("acquire"));
+        last.fail("disk full")?;
+
+        let error = assert_err(call(&job), Exhausted);
+        assert!(error.message().ends_with("3 failed; last error: disk full"));
+        assert!(!error.is_retryable());
+        assert_err(job.try_run(|_| Result::Ok(())), Exhausted);
+        assert_eq!(outcomes(&job), [Failed, Panicked, Abandoned]);
+        // A manual rerun has no limit, and its success satisfies those that do.
+        assert!(call(&unlimited)? && !call(&job)?);
+        Ok(())
+    }
+
+    #[test]
+    fn count_starts_over_after_forget_and_after_a_success() -> TestResult {
+        let (_server, job) = setup_job();
+        let job = job.with_retention(ms(50)).with_max_attempts(2);
+        (0..2).try_for_each(|_| begin(&job).fail("early"))?;
+        assert_err(call(&job), Exhausted);
+        job.forget()?;
+        begin(&job).fail("before the success")?;
+        assert!(call(&job)?);
+        eventually("the retention ends", || !is_completed(&job));
+        (0..2).try_for_each(|_| begin(&job).fail("late"))?;
+        assert_err(call(&job), Exhausted);
+        Ok(())
+    }
+
+    #[test]
+    fn count_starts_over_at_each_occurrence() -> TestResult {
+        let ((_server, job), now) = (setup_job(), now());
+        let at = |time| between(&job, time, now + HOUR).with_max_attempts(1);
+        begin(&at(now - HOUR)).fail("yesterday")?;
+        assert_err(call(&at(now - HOUR)), Exhausted);
+        assert!(call(&at(now))?);
+        Ok(())
+    }
+
+    #[test]
+    fn waiters_await_the_last_attempt_and_then_pass_the_lock_on() -> TestResult {
+        let (server, unlimited) = setup_job();
+        let job = unlimited.clone().with_max_attempts(1);
+        let run = begin(&job);
+        let limited = [(); 3].map(|()| enqueue(&server, &job, call));
+        let manual = enqueue(&server, &unlimited, call);
+        run.fail("disk full")?;
+        for waiter in limited {
+            assert_err(join_thread(waiter), Exhausted);
+        }
+        assert!(join_thread(manual)?);
+        assert_eq!(outcomes(&job), [Succeeded, Failed]);
+        Ok(())
+    }
+
+    #[test]
+    fn exhausted_waiter_leaves_no_reservation_behind() -> TestResult {
+        let (server, job) = setup_job();
+        let job = job.with_max_attempts(1);
+        let run = begin(&job);
+        let waiter = enqueue(&server, &job, call);
+        // The script itself must pass the lock on, without the client's rollback.
+        server
+            .proxy
+            .always(is_rollback, Action::DisconnectBeforeRequest);
+        run.fail("disk full")?;
+        assert_err(join_thread(waiter), Exhausted);
+        assert!(!server.query::<bool>("EXISTS {job}:lh:job"));
+        Ok(())
+    }
+
+    #[test]
+    fn exhausted_caller_does_not_invalidate_a_late_completion() -> TestResult {
+        let (server, job) = setup_job();
+        let job = job.with_max_attempts(1);
+        let stalled = begin(&job).into_sendable();
+        server.query::<()>("PEXPIRE {job}:lh:job 0");
+        assert_err(call(&job), Exhausted);
+        stalled.into_inner().complete()?;
+        assert!(!call(&job)?);
+        Ok(())
+    }
+
+    #[test]
+    fn is_between_one_and_the_length_of_the_history() -> TestResult {
+        let (server, job) = setup_job();
+        let requests = server.watch(|_| true);
+        for invalid in [0, 21] {
+            assert_err(
+                call(&job.clone().with_max_attempts(invalid)),
+                InvalidOptions,
+            );
+        }
+        assert_eq!(requests.hits(), 0);
+        let job = job.with_max_attempts(20);
+        (0..20).try_for_each(|attempt| begin(&job).fail(attempt))?;
+        assert_err(call(&job), Exhausted);
+        Ok(())
+    }
 }
 
 mod outage {
@@ -515,8 +675,75 @@ mod history {
 
     const KEY: &str = "{job}:lh:job:history";
 
-    fn failed(exit_code: Option<i32>) -> AttemptOutcome {
-        Failed { exit_code }
+    fn reasons(job: &Job) -> Vec<String> {
+        let history = job.history().unwrap().into_iter();
+        history.filter_map(|attempt| attempt.reason).collect()
+    }
+
+    #[test]
+    fn reason_is_the_start_of_the_alternate_format_on_one_line() -> TestResult {
+        let (_server, job) = setup_job();
+        begin(&job).fail(Chain("a\n\x1b outcome=succeeded %20"))?;
+        begin(&job).fail(format!("a{}", "é".repeat(1000)))?;
+        let truncated = format!("a{}", "é".repeat(99));
+        assert_eq!(
+            reasons(&job),
+            [&truncated, "failed: a   outcome=succeeded %20"]
+        );
+        assert_eq!(outcomes(&job), [Failed, Failed]);
+        Ok(())
+    }
+
+    /// Like `anyhow::Error`, shows its cause only in the alternate format.
+    struct Chain(&'static str);
+
+    impl std::fmt::Display for Chain {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("failed")?;
+            if f.alternate() {
+                write!(f, ": {}", self.0)?;
+            }
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn label_defaults_to_the_name_of_the_program() -> TestResult {
+        let (_server, job) = setup_job();
+        drop(begin(&job));
+        drop(begin(
+            &job.clone().with_options(LockOptions::new().label("web")),
+        ));
+        let program = std::env::current_exe()?;
+        let labels = job
+            .history()?
+            .into_iter()
+            .map(|attempt| attempt.runner.label.unwrap());
+        assert_eq!(
+            Vec::from_iter(labels),
+            ["web", program.file_name().unwrap().to_str().unwrap()]
+        );
+        Ok(())
+    }
+
+    #[test]
+    fn expires_with_the_completion_of_an_unscheduled_job() -> TestResult {
+        let (server, job) = setup_job();
+        let job = job.with_retention(HOUR);
+        begin(&job).fail("disk full")?;
+        assert!(server.ttl(KEY) > WEEK - HOUR);
+        assert!(call(&job)?);
+        let release = server.last_request("release");
+        server.replay(&release);
+        let completion = server.ttl("{job}:lh:job:completion");
+        assert!(completion > HOUR - TIMEOUT && server.ttl(KEY).abs_diff(completion) < TIMEOUT);
+
+        // A late copy of that release does not shorten the record of a later failure.
+        job.forget()?;
+        begin(&job).fail("disk full")?;
+        server.replay(&release);
+        assert!(server.ttl(KEY) > WEEK - HOUR);
+        Ok(())
     }
 
     /// ShedLock#4.
@@ -536,12 +763,13 @@ mod history {
         assert_err(revoked.complete(), Lost);
         assert_recorded(Abandoned);
 
-        begin(&job).fail(-3)?;
-        assert_recorded(failed(Some(-3)));
+        begin(&job).fail("disk full")?;
+        assert_recorded(Failed);
 
         let result: TestResult<Option<()>> = job.run(|_| Err("job failed".into()));
         assert_eq!(result.unwrap_err().to_string(), "job failed");
-        assert_recorded(failed(None));
+        assert_recorded(Failed);
+        assert_eq!(reasons(&job), ["job failed", "disk full"]);
 
         let panics = || job.run::<(), Error>(|_| resume_unwind(Box::new(())));
         catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
@@ -562,15 +790,15 @@ mod history {
     fn keeps_twenty_attempts_despite_retries_and_rollbacks() -> TestResult {
         let (server, job) = setup_job();
         (0..30).try_for_each(|code| begin(&job).fail(code))?;
-        let expected: Vec<_> = (10..30).rev().map(Some).map(failed).collect();
-        assert_eq!(outcomes(&job), expected);
+        let expected: Vec<_> = (10..30).rev().map(|code| code.to_string()).collect();
+        assert_eq!(reasons(&job), expected);
 
         let disconnect = server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
         let run = begin(&job);
         server.replay(&server.last_request("acquire"));
         run.release_unused()?;
         assert_eq!(disconnect.hits(), 1);
-        assert_eq!(outcomes(&job), expected);
+        assert_eq!(reasons(&job), expected);
         assert_eq!(server.query::<u32>(&format!("HLEN {KEY}")), 20);
         Ok(())
     }

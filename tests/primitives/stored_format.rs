@@ -163,13 +163,16 @@ fn permits_format_is_stable() -> TestResult {
 fn job_format_is_stable() -> TestResult {
     let (server, client) = setup();
     let now = SystemTime::now();
-    let job = client.job("a").for_occurrence(now, now + HOUR);
+    let job = client
+        .job("a")
+        .with_options(LockOptions::new().label("report"));
+    let job = job.for_occurrence(now, now + HOUR);
     let panics = || job.run::<(), leasehold::Error>(|_| std::panic::resume_unwind(Box::new(())));
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics)).unwrap_err();
     job.forget()?;
-    job.begin(TIMEOUT)?.unwrap().fail(3)?;
+    job.begin(TIMEOUT)?.unwrap().fail("disk full")?;
     job.begin(TIMEOUT)?.unwrap().complete()?;
-    let run = "token=MICROS owner=ID host=* pid=* thread=*";
+    let run = "token=MICROS owner=ID host=* pid=* thread=* label=report";
     let attempt = format!("hash {{a}}:lh:job:history[ID] {run} occurrence=MILLIS next=MILLIS");
     assert_stored(
         &server,
@@ -179,7 +182,7 @@ fn job_format_is_stable() -> TestResult {
             "hash {a}:lh:job:completion[occurrence] MILLIS",
             "hash {a}:lh:job:completion[completed] MICROS",
             "hash {a}:lh:job:completion[expires] MILLIS",
-            &format!("{attempt} outcome=failed exit_code=3 ended=MICROS"),
+            &format!("{attempt} outcome=failed reason=disk%20full ended=MICROS"),
             &format!("{attempt} outcome=failed panicked=1 ended=MICROS forgotten=1"),
             &format!("{attempt} outcome=succeeded ended=MICROS"),
         ],
@@ -230,9 +233,7 @@ fn unknown_fields_of_an_attempt_are_ignored_and_kept() -> TestResult {
     assert_eq!(job.history()?[0].outcome, AttemptOutcome::Running);
 
     run.fail(3)?;
-    let exit_code = Some(3);
-    let outcome = job.history()?[0].outcome;
-    assert_eq!(outcome, AttemptOutcome::Failed { exit_code });
+    assert_eq!(job.history()?[0].reason.as_deref(), Some("3"));
     let stored: String = server.query(&format!("HGET {HISTORY} {owner}"));
     assert!(stored.starts_with(&extended), "{stored}");
     Ok(())

@@ -10,6 +10,8 @@ pub(crate) const UNKNOWN: u8 = 3;
 pub(crate) const USAGE: u8 = 64;
 /// The server or a system resource is unavailable (`EX_UNAVAILABLE`).
 pub(crate) const UNAVAILABLE: u8 = 69;
+/// A job has used up its attempts (`EX_SOFTWARE`).
+const EXHAUSTED: u8 = 70;
 /// Writing the output failed (`EX_IOERR`).
 pub(crate) const IO_ERROR: u8 = 74;
 /// The lock was lost, or an occurrence was missed (`EX_TEMPFAIL`).
@@ -49,6 +51,7 @@ impl From<Error> for Failure {
         let code = match error.kind() {
             Deadlock | KeyConflict | InvalidName | InvalidOptions | Unsupported => USAGE,
             Lost | Indeterminate | Missed => LOST,
+            Exhausted => EXHAUSTED,
             _ => UNAVAILABLE,
         };
         let mut text = describe(&error);
@@ -117,6 +120,9 @@ fn advice(error: &Error) -> Option<&'static str> {
              overwritten, suspect eviction, a restart or a failover, and run 'leasehold doctor'",
         ),
         (ErrorKind::Lost, _) => Some("another process may hold the lock"),
+        (ErrorKind::Exhausted, _) => {
+            Some("to try again, run 'leasehold forget' or omit --max-attempts")
+        }
         (ErrorKind::Replication, _) => {
             Some("check that the replicas are connected, or lower --min-replicas")
         }

@@ -49,16 +49,18 @@ pub(crate) enum Command {
     Once(Once),
     /// Check whether jobs have run, and which have failed or are overdue
     ///
-    /// Prints one line for each job of `leasehold once`. A job is overdue if its next occurrence
-    /// has not started within the grace period. Otherwise it is running, failed or ok, according
-    /// to its last attempt. A scheduled job is listed for a year, or until `leasehold forget`.
+    /// Prints a one-line summary, and then a row for each job that is unhealthy or has a schedule.
+    /// A job is overdue if its next occurrence has not started within the grace period. Otherwise,
+    /// it is failed from an unsuccessful attempt until the next success, even while it is running
+    /// again. A scheduled job is listed for a year, or until `leasehold forget`.
     ///
     /// After a change of schedule, the old next occurrence applies until the job runs again.
     Status(Status),
     /// Show the last 20 attempts of a job, newest first
     ///
-    /// Each attempt names its program, host, PID and thread, and how it ended. The command's output
-    /// is not stored; look for it in that host's logs or cron mail.
+    /// Each attempt names its program, host, PID and thread, and how it ended: for a failure, the
+    /// exit code, signal, timeout or error. The command's output is not stored; look for it in that
+    /// host's logs or cron mail.
     History(History),
     /// Clear a job's completion and status, so that it can run again
     Forget {
@@ -118,7 +120,8 @@ pub(crate) struct Run {
 #[command(
     after_help = "Exit status: 0 if the job succeeded, now or earlier; the command's own if it \
     failed; 1 (or -E) still running elsewhere (with --nonblock or --wait); 64 usage error; \
-    69 server unavailable; 75 lock lost or occurrence missed; 128 + N interrupted by signal N."
+    69 server unavailable; 70 no attempts left; 75 lock lost or occurrence missed; \
+    128 + N interrupted by signal N."
 )]
 pub(crate) struct Once {
     #[command(flatten)]
@@ -141,6 +144,12 @@ pub(crate) struct Once {
     /// year past the next occurrence.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) keep: Option<Duration>,
+    /// Give up after this many failed attempts on all hosts, from 1 to 20 [default: unlimited]
+    ///
+    /// The count starts over at each occurrence, or without a schedule, after a success. To try
+    /// again sooner, omit this option or run `leasehold forget`.
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) max_attempts: Option<u32>,
 }
 
 /// Options shared by `run` and `once`.
@@ -295,7 +304,10 @@ pub(crate) struct List {
     failed or overdue; 3 no matching job, server unavailable, or usage error."
 )]
 pub(crate) struct Status {
-    /// Job name, or a glob pattern such as backup:* [default: all jobs]
+    /// Job name, or a glob pattern such as backup:*
+    ///
+    /// By default, all jobs are checked and counted, but those that are healthy and have no
+    /// schedule are not listed. Pass '*' to list them too.
     pub(crate) pattern: Option<String>,
     /// How late an occurrence may start before the job is overdue [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

@@ -6,19 +6,26 @@ use leasehold::{Client, ErrorKind, Job};
 use crate::args::Status;
 use crate::connection::Connection;
 use crate::failure::{CRITICAL, Failure, Result, UNKNOWN};
-use crate::output::status::{HEADERS, prometheus, row};
+use crate::output::status::{HEADERS, prometheus, row, summary};
 use crate::output::term;
-use crate::output::text::{table, to_json};
+use crate::output::text::{escape, table, to_json};
 
 pub(super) fn status(connection: &Connection, options: &Status) -> Result<u8> {
-    check(connection, options).map_err(|failure| Failure {
-        code: UNKNOWN,
-        ..failure
+    check(connection, options).or_else(|failure| match failure.message {
+        // Nagios reads only standard output.
+        Some(message) if !options.json && !options.prometheus => {
+            let _ = term::print(&format!("UNKNOWN: {}\n", escape(message)));
+            Ok(UNKNOWN)
+        }
+        message => Err(Failure {
+            code: UNKNOWN,
+            message,
+        }),
     })
 }
 
 fn check(connection: &Connection, options: &Status) -> Result<u8> {
-    let jobs = find(&connection.client()?, options)?;
+    let mut jobs = find(&connection.client()?, options)?;
     if jobs.is_empty() {
         let problem = match &options.pattern {
             Some(url) if url.contains("://") => {
@@ -30,21 +37,25 @@ fn check(connection: &Connection, options: &Status) -> Result<u8> {
         let message = format!("{problem}; a job is listed after its first attempt");
         return Err(Failure::new(UNKNOWN, message));
     }
-    let unhealthy = Vec::from_iter(jobs.iter().filter(|job| !job.state.is_healthy()));
+    let summary = summary(&jobs);
+    let is_healthy = jobs.iter().all(|job| job.state.is_healthy());
+    jobs.retain(|job| is_listed(job, options));
     if options.json {
         term::print(&to_json(&jobs))?;
     } else if options.prometheus {
         term::print(&prometheus(&jobs))?;
+    } else if !jobs.is_empty() {
+        term::print(&(summary + &table(HEADERS, jobs.iter().map(row))))?;
     } else if !options.quiet {
-        term::print(&table(HEADERS, jobs.iter().map(row)))?;
-    } else if !unhealthy.is_empty() {
-        term::print(&table(HEADERS, unhealthy.iter().copied().map(row)))?;
+        term::print(&summary)?;
     }
-    if unhealthy.is_empty() {
-        Ok(0)
-    } else {
-        Ok(CRITICAL)
-    }
+    Ok(if is_healthy { 0 } else { CRITICAL })
+}
+
+/// A healthy job without a schedule needs no watching, and a batch leaves thousands of them.
+fn is_listed(job: &JobStatus, options: &Status) -> bool {
+    let is_watched = options.pattern.is_some() || job.next_occurrence.is_some();
+    !job.state.is_healthy() || (is_watched && !options.quiet)
 }
 
 /// An exact name takes precedence over a pattern, and needs no `SCAN`.

@@ -14,7 +14,7 @@ pub(crate) fn row(attempt: &Attempt) -> [String; 5] {
         escape(&attempt.runner),
         timestamp(attempt.runner.since),
         attempt.duration.map_or("-".into(), rounded),
-        outcome(attempt.outcome),
+        outcome(attempt),
     ]
 }
 
@@ -31,16 +31,18 @@ pub(crate) fn summary(attempt: &Attempt) -> String {
     text
 }
 
-pub(super) fn outcome(outcome: AttemptOutcome) -> String {
-    match outcome {
-        AttemptOutcome::Running => "running".into(),
-        AttemptOutcome::Succeeded => "succeeded".into(),
-        AttemptOutcome::Failed {
-            exit_code: Some(code),
-        } => format!("failed (exit code {code})"),
-        AttemptOutcome::Failed { exit_code: None } => "failed".into(),
-        AttemptOutcome::Panicked => "panicked".into(),
-        AttemptOutcome::Abandoned => "abandoned".into(),
-        _ => "unknown".into(),
+/// Describes how an attempt ended, and why.
+pub(super) fn outcome(attempt: &Attempt) -> String {
+    let outcome = match attempt.outcome {
+        AttemptOutcome::Running => "running",
+        AttemptOutcome::Succeeded => "succeeded",
+        AttemptOutcome::Failed => "failed",
+        AttemptOutcome::Panicked => "panicked",
+        AttemptOutcome::Abandoned => "abandoned",
+        _ => "unknown",
+    };
+    match &attempt.reason {
+        Some(reason) => format!("{outcome} ({})", escape(reason)),
+        None => outcome.into(),
     }
 }

@@ -103,6 +103,10 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
     let permits = info
         .permits
         .map(|permits| format!("{} of {} free", permits.available, permits.total));
+    let earlier_failure = job.and_then(|job| {
+        let failure = job.last_failure.as_ref();
+        failure.filter(|failure| **failure != job.last_attempt)
+    });
     let mut rows = vec![
         ("name", Some(info.name.clone())),
         ("kind", Some(kind_name(info.kind).into())),
@@ -119,6 +123,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
             "last attempt",
             job.map(|job| attempt::summary(&job.last_attempt)),
         ),
+        ("last failure", earlier_failure.map(attempt::summary)),
         (
             "next occurrence",
             job.and_then(|job| job.next_occurrence).map(timestamp),

@@ -12,8 +12,8 @@ pub(crate) const HEADERS: [&str; 5] = [
     "NAME",
     "STATE",
     "LAST SUCCESS",
-    "LAST ATTEMPT",
     "NEXT OCCURRENCE",
+    "LAST ATTEMPT",
 ];
 
 const STATES: [JobState; 4] = [
@@ -23,16 +23,33 @@ const STATES: [JobState; 4] = [
     JobState::Overdue,
 ];
 
+/// Counts the jobs in each state, in the one line that Nagios displays.
+pub(crate) fn summary(jobs: &[JobStatus]) -> String {
+    let mut counts = Vec::new();
+    for state in STATES.into_iter().rev() {
+        match jobs.iter().filter(|job| job.state == state).count() {
+            0 => {}
+            count => counts.push(format!("{count} {state}")),
+        }
+    }
+    let is_healthy = jobs.iter().all(|job| job.state.is_healthy());
+    let level = if is_healthy { "OK" } else { "CRITICAL" };
+    format!("{level}: {}\n", counts.join(", "))
+}
+
 /// Returns a job's cells in the order of [`HEADERS`].
 pub(crate) fn row(job: &JobStatus) -> [String; 5] {
     let last = &job.last_attempt;
-    let outcome = attempt::outcome(last.outcome);
+    let mut outcome = attempt::outcome(last);
+    if let (AttemptOutcome::Running, Some(failure)) = (last.outcome, &job.last_failure) {
+        outcome += &format!("; previous attempt {}", attempt::outcome(failure));
+    }
     [
         escape(&job.name),
         state(job),
         last_success(job),
-        format!("{} {outcome}", timestamp(last.runner.since)),
         job.next_occurrence.map_or("-".into(), timestamp),
+        format!("{} {outcome}", timestamp(last.runner.since)),
     ]
 }
 

@@ -6,6 +6,7 @@
 --   {'premature', ms until the occurrence}
 --   {'missed', ms since the next occurrence}
 --   {'schedule_required'}
+--   {'exhausted', the number of unsuccessful attempts, the latest of them}
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local completion_key, history = KEYS[6], KEYS[7]
 local quarantine_marker = KEYS[8] -- only with a quarantine
@@ -18,6 +19,7 @@ local occurrence_ms = tonumber(optional(ARGV[6]))
 local next_occurrence_ms = tonumber(optional(ARGV[7]))
 local queued_us = tonumber(optional(ARGV[8])) -- when the caller first found the lock busy
 local history_retention_ms = tonumber(ARGV[9])
+local max_attempts = tonumber(optional(ARGV[10]))
 
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
@@ -57,6 +59,19 @@ if quarantine_ms then
   local refusal = check_quarantine(quarantine_marker, quarantine_ms, now_us)
   if refusal then
     return refusal
+  end
+end
+
+-- While another caller runs the job, its attempt may still succeed, so the limit applies only once
+-- the lock is available.
+if max_attempts then
+  local value = redis.call('GET', lock)
+  if not value or value == RESERVED_PREFIX .. owner then
+    local count, latest = count_failures(history, occurrence_ms)
+    if count >= max_attempts then
+      roll_back(lock, record, waiters, queue_key, wake, owner)
+      return {'exhausted', count, latest}
+    end
   end
 end
 

@@ -1,6 +1,6 @@
 -- The recent attempts of a job: a hash from owner ID to an entry. An entry starts with the fields
 -- of a holder and, with a schedule, its `occurrence` and the `next` one (Unix ms). The end of the
--- attempt appends `outcome`, the optional `exit_code` or `panicked`, and `ended` (Unix
+-- attempt appends `outcome`, the optional `reason` or `panicked`, and `ended` (Unix
 -- microseconds). Forgetting the job appends `forgotten`.
 
 -- The history holds one more, so that this many survive a rollback.
@@ -23,6 +23,34 @@ local function has_scheduled_attempt(history)
   return false
 end
 
+local function token_of(attempt)
+  return tonumber(field(attempt, 'token')) or 0
+end
+
+-- Returns the number of unforgotten attempts at `occurrence_ms` since the last success, and the
+-- latest of them. `occurrence_ms` is nil without a schedule. No attempt may be running.
+local function count_failures(history, occurrence_ms)
+  local attempts, last_success = redis.call('HGETALL', history), 0
+  for i = 2, #attempts, 2 do
+    if field(attempts[i], 'outcome') == 'succeeded' then
+      last_success = math.max(last_success, token_of(attempts[i]))
+    end
+  end
+  local count, latest = 0, nil
+  for i = 2, #attempts, 2 do
+    local attempt = attempts[i]
+    local is_same_occurrence = tonumber(field(attempt, 'occurrence')) == occurrence_ms
+    if is_same_occurrence and token_of(attempt) > last_success
+      and not field(attempt, 'forgotten') then
+      count = count + 1
+      if token_of(attempt) >= token_of(latest) then
+        latest = attempt
+      end
+    end
+  end
+  return count, latest
+end
+
 -- Adds an attempt, evicts the oldest if necessary, and retains the history for at least `ttl_ms`.
 local function begin_attempt(history, owner, attempt, ttl_ms)
   -- A retry must not evict a second attempt.
@@ -31,7 +59,7 @@ local function begin_attempt(history, owner, attempt, ttl_ms)
   if #attempts / 2 > MAX_ATTEMPTS then
     local oldest, oldest_token = nil, math.huge
     for i = 1, #attempts, 2 do
-      local token = tonumber(field(attempts[i + 1], 'token')) or 0
+      local token = token_of(attempts[i + 1])
       if token < oldest_token then
         oldest, oldest_token = attempts[i], token
       end
@@ -42,19 +70,25 @@ local function begin_attempt(history, owner, attempt, ttl_ms)
   redis.call('PEXPIRE', history, math.max(ttl_ms, redis.call('PTTL', history)))
 end
 
--- Appends the fields in `outcome` to an attempt, unless it has already ended. `retention_ms` is
--- optional.
+-- Appends the fields in `outcome` to an attempt, unless it has already ended. Only a success has a
+-- `retention_ms`.
 local function end_attempt(history, owner, outcome, retention_ms)
   -- Write even on a retry, so that WAIT covers the first request.
-  redis.call('PEXPIRE', history,
-    math.max(retention_ms or 0, MIN_HISTORY_RETENTION_MS, redis.call('PTTL', history)))
+  local ttl_ms = math.max(redis.call('PTTL', history), COMPLETION_GRACE_MS)
+  redis.call('PEXPIRE', history, ttl_ms)
   local attempt = redis.call('HGET', history, owner)
-  if attempt and not has_ended(attempt) then
-    -- A success completes the job again, so its status must show it.
-    if field(outcome, 'outcome') == 'succeeded' then
-      attempt = string.gsub(attempt, ' forgotten=1', '')
-    end
-    redis.call('HSET', history, owner,
-      attempt .. ' ' .. outcome .. ' ended=' .. format_integer(clock_us()))
+  if not attempt or has_ended(attempt) then
+    return
   end
+  if retention_ms then
+    -- A success completes the job again, so its status must show it.
+    attempt = string.gsub(attempt, ' forgotten=1', '')
+    -- The history expires with the completion, which a schedule keeps for a year.
+    ttl_ms = retention_ms + COMPLETION_GRACE_MS
+  else
+    ttl_ms = math.max(ttl_ms, MIN_HISTORY_RETENTION_MS)
+  end
+  redis.call('HSET', history, owner,
+    attempt .. ' ' .. outcome .. ' ended=' .. format_integer(clock_us()))
+  redis.call('PEXPIRE', history, ttl_ms)
 end

@@ -73,8 +73,9 @@ impl Guard {
         }
     }
 
-    /// Releases the lock after the command has exited. A successful `once` job is completed.
-    pub(super) fn finish(self, exit_code: u8) -> Result<()> {
+    /// Releases the lock after the command has exited. A `once` job is completed, unless there is a
+    /// `failure` to record.
+    pub(super) fn finish(self, failure: Option<&str>) -> Result<()> {
         match self {
             Self::Mutex(guard) => guard.unlock(),
             Self::Read(guard) => guard.unlock(),
@@ -84,8 +85,10 @@ impl Guard {
                 (write, mutex) => mutex.and(write),
             },
             Self::Semaphore(guard) => guard.release(),
-            Self::Job(run) if exit_code == 0 => run.complete(),
-            Self::Job(run) => run.fail(exit_code.into()),
+            Self::Job(run) => match failure {
+                None => run.complete(),
+                Some(reason) => run.fail(reason),
+            },
         }
     }
 
@@ -119,6 +122,9 @@ pub(super) fn job_handle(client: &Client, options: &Once) -> leasehold::Job {
         .with_options(limits(&options.job));
     if let Some(retention) = options.keep {
         once = once.with_retention(retention);
+    }
+    if let Some(max_attempts) = options.max_attempts {
+        once = once.with_max_attempts(max_attempts);
     }
     match (&options.schedule, &options.timezone, options.every) {
         (Some(cron), Some(zone), _) => once.with_cron_in(cron, zone),

@@ -30,7 +30,7 @@ use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
 use lock::{Guard, Mode};
 use progress::Progress;
-use release::{ROLLBACK_TIMEOUT, abandon, release, rollback};
+use release::{Exit, ROLLBACK_TIMEOUT, abandon, release, rollback};
 
 /// Returns the exit status of the command, unless the lock was lost.
 pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> {
@@ -70,7 +70,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     let (is_job, group) = (mode.kind() == Kind::Job, reaper.group);
     match supervise(reaper, command, guard.leases(), job, is_job, &signals) {
         Ok(Outcome::Exited(status)) => {
-            let mut code = code(status);
+            let mut exit = exit(status);
             // The work of a job that exits with 0 after a termination signal may be unfinished.
             if is_job
                 && status.success()
@@ -80,9 +80,10 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
                 report_in_background(format!(
                     "job {name:?} was interrupted by signal {signal} and is not completed"
                 ));
-                code = exit_code(signal);
+                exit.code = exit_code(signal);
+                exit.reason = format!("interrupted by signal {signal}");
             }
-            let code = release(guard, &client, job, &signals, code);
+            let code = release(guard, &client, job, &signals, exit);
             if let Some(signal) = status.signal()
                 && group == Group::Inherited
             {
@@ -101,7 +102,8 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         }
         // A command that is missing from cron's PATH must appear in the history.
         Err(failure) if is_job && failure.code != LOST => {
-            release(guard, &client, job, &signals, failure.code);
+            let (code, reason) = (failure.code, failure.message.clone().unwrap_or_default());
+            release(guard, &client, job, &signals, Exit { code, reason });
             Err(failure)
         }
         Err(failure) => {
@@ -207,9 +209,14 @@ fn export_variables(command: &mut Command, guard: &Guard) {
     }
 }
 
-fn code(status: ExitStatus) -> u8 {
-    match (status.code(), status.signal()) {
-        (Some(code), _) => u8::try_from(code).unwrap_or(u8::MAX),
-        (None, signal) => signal.map_or(u8::MAX, exit_code),
-    }
+fn exit(status: ExitStatus) -> Exit {
+    let (code, reason) = match status.signal() {
+        Some(signal) => (exit_code(signal), format!("killed by signal {signal}")),
+        None => {
+            let code = status.code().and_then(|code| u8::try_from(code).ok());
+            let code = code.unwrap_or(u8::MAX);
+            (code, format!("exit code {code}"))
+        }
+    };
+    Exit { code, reason }
 }

@@ -21,6 +21,13 @@ pub(super) const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(3);
 const EXIT_GRACE: Duration = Duration::from_millis(250);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How the command ended.
+pub(super) struct Exit {
+    pub(super) code: u8,
+    /// What a job's history records if `code` is not 0.
+    pub(super) reason: String,
+}
+
 /// Releases a lock under which no command ran. This starts no cooldown and preserves the record of
 /// a crashed predecessor.
 pub(super) fn rollback(guard: Guard, client: &Client) {
@@ -39,15 +46,22 @@ pub(super) fn abandon(guard: Guard, client: &Client) {
     client.flush(ROLLBACK_TIMEOUT);
 }
 
-/// Releases the lock after the command has exited with `code`, and returns the CLI's exit code.
-pub(super) fn release(guard: Guard, client: &Client, job: &Job, signals: &Signals, code: u8) -> u8 {
+/// Releases the lock after the command has exited, and returns the CLI's exit code.
+pub(super) fn release(
+    guard: Guard,
+    client: &Client,
+    job: &Job,
+    signals: &Signals,
+    exit: Exit,
+) -> u8 {
+    let Exit { code, reason } = exit;
     let (start, remaining) = (Instant::now(), guard.lease().remaining());
     let name = guard.lease().name().to_owned();
     let is_completion = code == 0 && matches!(guard, Guard::Job(_));
     let result = if is_completion {
         complete(guard, &name, signals)
     } else {
-        guard.finish(code)
+        guard.finish(Some(&reason))
     };
     let Err(error) = result else {
         // A release returns with a quorum, and may still be on its way to a distant Redlock node.
@@ -95,7 +109,7 @@ fn complete(guard: Guard, name: &str, signals: &Signals) -> leasehold::Result<()
     thread::scope(|scope| {
         // The completion does not depend on this thread.
         let _ = thread::Builder::new().spawn_scoped(scope, watch);
-        let result = guard.finish(0);
+        let result = guard.finish(None);
         drop(in_progress);
         result
     })
