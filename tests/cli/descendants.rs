@@ -80,7 +80,7 @@ fn hold_limit_ends_all_descendants(#[from(scripts)] cli: Cli) {
     cli.run(&format!("run job {SURVIVORS}"))
         .success()
         .stdout("");
-    run.finish().code(75);
+    run.finish().code(124);
 }
 
 #[rstest]

@@ -88,14 +88,14 @@ fn invalid_option_is_reported_by_its_flag(cli: Cli) {
         "run --io-timeout 1h",
         "run --label '\t'",
         "run --map-address a=b",
-        "run --max-hold 1ms",
+        "run --max-hold 0",
         "run --max-ttl 1m",
         "run --hold-at-least 0",
         "run --restart-quarantine --cluster redis://localhost",
         "run --min-replicas 1 --redlock redis://localhost",
         "once --ttl 1ms",
         "once --lease 1ms",
-        "once --max-hold 1ms",
+        "once --max-hold 0",
         "once --max-ttl 1ms",
         "once --keep 1ms",
     ] {
@@ -141,8 +141,8 @@ fn user_data_that_resembles_an_option_is_not_rewritten(cli: Cli) {
     cli.fails("run --lease 1ms lease_ttl -- true", 64, "\"lease_ttl\"");
     cli.fails("run job -- ./min_replicas", 127, "./min_replicas");
     cli.fails("restart_quarantine", 64, "'restart_quarantine'");
-    let run = r#"run --max-hold 1ms '": max_hold' -- true"#;
-    cli.fails(run, 64, r#""\": max_hold": --max-hold: 1ms"#);
+    let run = r#"run --lease 1ms '": lease' -- true"#;
+    cli.fails(run, 64, r#""\": lease": --lease: 1ms"#);
 }
 
 #[rstest]

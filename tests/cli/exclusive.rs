@@ -33,14 +33,18 @@ fn losing_either_lock_releases_the_other(cli: Cli, #[case] revoke: fn(&Cli) -> b
 }
 
 #[rstest]
-fn hold_limit_excludes_the_wait_for_readers(cli: Cli, #[values("lease", "max-hold")] flag: &str) {
+#[case("lease", 75)]
+#[case("max-hold", 124)]
+fn hold_limit_excludes_the_wait_for_readers(cli: Cli, #[case] flag: &str, #[case] code: i32) {
     let reader = cli.rw_lock().read().unwrap();
     let mut run = enqueue(&cli, &format!("--{flag} 3"));
     thread::sleep(secs(3));
     drop(reader);
     run.stdout.expect("up");
     assert!(cli.is_locked());
-    run.finish().code(75).stderr(contains(format!("--{flag}")));
+    run.finish()
+        .code(code)
+        .stderr(contains(format!("--{flag}")));
 }
 
 #[rstest]

@@ -60,12 +60,12 @@ fn on_lost_ignore_lets_the_command_finish(cli: Cli) {
 }
 
 #[rstest]
-fn hold_limit_terminates_a_hung_command(cli: Cli, #[values("--lease", "--max-hold")] flag: &str) {
+fn fixed_lease_terminates_a_hung_command(cli: Cli) {
     let script = format!("trap 'echo signaled' TERM; {IDLE}");
-    let mut run = cli.start(&format!("run {flag} 4"), &script);
+    let mut run = cli.start("run --lease 4", &script);
     run.stdout.expect("signaled");
     assert!(cli.is_locked());
-    run.stderr.expect(&format!("{flag} is running out"));
+    run.stderr.expect("--lease is running out");
     run.finish().code(75);
 }
 
@@ -75,7 +75,7 @@ fn command_that_is_cut_short_abandons_its_lock(cli: Cli) -> TestResult {
         !info.is_locked() && matches!(info.predecessor, Predecessor::Abandoned { .. })
     };
     let runs = ["run", "once"]
-        .map(|subcommand| cli.start(&format!("{subcommand} --max-hold 6"), &exit_on_sigterm()));
+        .map(|subcommand| cli.start(&format!("{subcommand} --lease 6"), &exit_on_sigterm()));
     for mut run in runs {
         run.finish().code(75);
     }

@@ -25,6 +25,7 @@ mod schedule_chaos;
 mod signals;
 mod status;
 mod terminal;
+mod timeout;
 
 mod prelude {
     pub(crate) use rustix::process::Signal;

@@ -16,6 +16,8 @@ const EXHAUSTED: u8 = 70;
 pub(crate) const IO_ERROR: u8 = 74;
 /// The lock was lost, or an occurrence was missed (`EX_TEMPFAIL`).
 pub(crate) const LOST: u8 = 75;
+/// The command exceeded `--max-hold`, as reported by timeout(1).
+pub(crate) const TIMED_OUT: u8 = 124;
 /// The command is not executable, by shell convention.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// The command was not found, by shell convention.

@@ -188,14 +188,17 @@ pub(crate) struct Job {
     /// Use a fixed lease that is never renewed
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["ttl", "max_hold"])]
     pub(crate) lease: Option<Duration>,
-    /// Limit the total hold time, so that a hung command loses the lock
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    /// Terminate the command after this long, and exit with 124
+    ///
+    /// The time counts from the start of the command. It and its descendants receive SIGTERM, and
+    /// SIGKILL after --kill-after, whatever --on-lost says. The lock is held until they are gone.
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub(crate) max_hold: Option<Duration>,
 
     /// Action to take if the lock is lost or about to expire
     #[arg(long, value_enum, default_value_t = OnLost::Term, value_name = "ACTION")]
     pub(crate) on_lost: OnLost,
-    /// Grace period between SIGTERM and SIGKILL when the lock is lost
+    /// Grace period between SIGTERM and SIGKILL after a timeout or a lost lock
     ///
     /// After a forwarded signal or a failed job, this applies to processes that outlive the
     /// command. There is no grace period if the lease expires while leasehold is suspended.
@@ -204,6 +207,11 @@ pub(crate) struct Job {
 }
 
 impl Job {
+    /// Returns the length of the lease, whether it is fixed or renewed.
+    pub(crate) fn lease_duration(&self) -> Duration {
+        self.lease.or(self.ttl).unwrap_or(Duration::from_secs(30))
+    }
+
     /// Returns the policy for a wait that starts now.
     pub(crate) fn wait_policy(&self) -> WaitPolicy {
         match self.wait {
@@ -214,6 +222,14 @@ impl Job {
             None if self.nonblock => WaitPolicy::NonBlocking,
             None => WaitPolicy::Forever,
         }
+    }
+}
+
+/// Rejects 0, which would end the command at once, although it disables timeout(1).
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    match parse_duration(text) {
+        Ok(Duration::ZERO) => Err("must be positive".into()),
+        result => result.map_err(|error| error.to_string()),
     }
 }
 

@@ -19,6 +19,8 @@ pub(super) enum Action {
     Forward(Received),
     /// Send SIGTERM.
     Terminate(Target),
+    /// Report the timeout, and send SIGTERM to all processes.
+    TimeOut,
     Report(Event),
     /// Sleep until an order arrives or a child exits, but no longer than this.
     Wait(Duration),
@@ -28,6 +30,7 @@ pub(super) enum Action {
 
 pub(super) struct Lifecycle {
     policy: Policy,
+    timeout_at: Option<Duration>,
     phase: Phase,
 }
 
@@ -36,16 +39,19 @@ enum Phase {
     Running,
     /// The command has exited, and has left processes behind that need no lock.
     Detached,
-    /// The command has received a termination signal. It may take as long as it holds the lock.
+    /// The command has received a termination signal. Only the timeout and the lease limit it.
     Signaled,
     /// All processes were asked to terminate.
     KillAt(Duration),
 }
 
 impl Lifecycle {
-    pub(super) fn new(policy: Policy) -> Self {
-        let phase = Phase::Running;
-        Self { policy, phase }
+    pub(super) fn new(policy: Policy, started_at: Duration) -> Self {
+        Self {
+            policy,
+            timeout_at: policy.timeout.map(|timeout| started_at + timeout),
+            phase: Phase::Running,
+        }
     }
 
     pub(super) fn obey(&mut self, order: Order, now: Duration) -> Option<Action> {
@@ -108,6 +114,12 @@ impl Lifecycle {
                 return Action::Finish(Event::Exited { wait_status });
             }
             timeout = timeout.min(kill_at - now);
+        } else if let Some(timeout_at) = self.timeout_at {
+            if timeout_at <= now {
+                self.start_grace_period(now);
+                return Action::TimeOut;
+            }
+            timeout = timeout.min(timeout_at - now);
         }
         Action::Wait(timeout)
     }
@@ -117,8 +129,12 @@ impl Lifecycle {
     }
 
     fn terminate(&mut self, target: Target, now: Duration) -> Action {
-        self.phase = Phase::KillAt(now.saturating_add(self.policy.kill_after));
+        self.start_grace_period(now);
         Action::Terminate(target)
+    }
+
+    fn start_grace_period(&mut self, now: Duration) {
+        self.phase = Phase::KillAt(now.saturating_add(self.policy.kill_after));
     }
 }
 
@@ -126,7 +142,7 @@ impl Lifecycle {
 mod tests {
     use signal_hook::consts::{SIGTERM, SIGUSR1};
 
-    use super::Action::{Finish, Forward, Report, Terminate, Wait};
+    use super::Action::{Finish, Forward, Report, Terminate, TimeOut, Wait};
     use super::*;
 
     const SUCCESS: i32 = 0;
@@ -138,11 +154,23 @@ mod tests {
 
     /// The lease expires at 30 s, and the grace period is 5 s.
     fn lifecycle(is_job: bool) -> Lifecycle {
-        Lifecycle::new(Policy {
+        Lifecycle::new(policy(is_job), ms(0))
+    }
+
+    fn policy(is_job: bool) -> Policy {
+        Policy {
             expiry: Some(ms(30_000)),
+            timeout: None,
             kill_after: ms(5000),
             is_job,
-        })
+        }
+    }
+
+    /// The command starts at 1 s, and times out at 11 s.
+    fn with_timeout() -> Lifecycle {
+        let mut policy = policy(false);
+        policy.timeout = Some(ms(10_000));
+        Lifecycle::new(policy, ms(1000))
     }
 
     fn exited(wait_status: i32) -> Action {
@@ -247,6 +275,35 @@ mod tests {
         assert_eq!(run.running_at(33_500), Wait(ms(500)));
         assert_eq!(run.outlived_at(33_999, SUCCESS), Wait(ms(1)));
         assert_eq!(run.outlived_at(34_000, SUCCESS), exited(SUCCESS));
+    }
+
+    #[test]
+    fn timeout_counts_from_the_start_and_spares_nothing() {
+        let mut run = with_timeout();
+        assert_eq!(run.running_at(10_999), Wait(ms(1)));
+        assert_eq!(run.running_at(11_000), TimeOut);
+        assert_eq!(run.running_at(11_000), Wait(CHECK_INTERVAL));
+        assert_eq!(run.outlived_at(15_999, SUCCESS), Wait(ms(1)));
+        assert_eq!(run.outlived_at(16_000, SUCCESS), exited(SUCCESS));
+    }
+
+    #[test]
+    fn timeout_ends_a_command_that_ignores_a_signal() {
+        let mut run = with_timeout();
+        run.signal(SIGTERM);
+        assert_eq!(run.running_at(11_000), TimeOut);
+        assert_eq!(run.running_at(16_000), exited(SIGKILL));
+    }
+
+    #[test]
+    fn timeout_does_not_apply_after_an_exit_or_a_stop() {
+        let mut run = with_timeout();
+        assert!(matches!(run.outlived_at(11_000, SUCCESS), Report(_)));
+        assert_eq!(run.outlived_at(12_000, SUCCESS), Wait(CHECK_INTERVAL));
+
+        let mut run = with_timeout();
+        run.stop(10_000, 12_000);
+        assert_eq!(run.running_at(11_500), Wait(ms(500)));
     }
 
     #[test]

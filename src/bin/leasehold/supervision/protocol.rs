@@ -32,7 +32,9 @@ pub(super) struct Request {
 pub(super) struct Policy {
     /// When the lease expires, unless the command may outlive it.
     pub(super) expiry: Option<Duration>,
-    /// The grace period of processes that outlive the command.
+    /// How long the command may run.
+    pub(super) timeout: Option<Duration>,
+    /// The grace period after a timeout, and that of processes that outlive the command.
     pub(super) kill_after: Duration,
     /// A command that exits by itself may leave a daemon behind. A failed job may not, because its
     /// retry would run beside it.
@@ -53,6 +55,8 @@ pub(super) enum Order {
 pub(super) enum Event {
     /// Tells `leasehold` what to kill if the reaper fails.
     Spawned { pid: i32, is_subreaper: bool },
+    /// The command has run for too long and is being terminated. The outcome follows.
+    TimedOut,
     /// The command has exited, and its descendants may live on. This is the outcome, unless it
     /// crosses an order that ends them.
     Detached { wait_status: i32 },

@@ -104,7 +104,7 @@ impl Reaper<'_> {
     /// `leasehold` is gone.
     fn serve(&mut self, policy: Policy) -> Option<Event> {
         let socket = *self.orders.get_ref();
-        let mut lifecycle = Lifecycle::new(policy);
+        let mut lifecycle = Lifecycle::new(policy, boot_time());
         let mut status = None;
         loop {
             // Read the clock first, so that an empty socket proves that no order came before `now`.
@@ -120,6 +120,10 @@ impl Reaper<'_> {
             match action {
                 Some(Action::Forward(signal)) => self.forward(signal),
                 Some(Action::Terminate(target)) => self.descendants.terminate(target, Signal::TERM),
+                Some(Action::TimeOut) => {
+                    send(socket, &Event::TimedOut).ok()?;
+                    self.descendants.terminate(Target::All, Signal::TERM);
+                }
                 Some(Action::Report(event)) => send(socket, &event).ok()?,
                 Some(Action::Wait(timeout)) => {
                     let sources = [socket, self.signals.get_read()];

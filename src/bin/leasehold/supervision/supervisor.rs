@@ -5,6 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use humantime::format_duration;
 use leasehold::Lease;
 use leasehold::crossbeam_channel::{RecvTimeoutError, never, select};
 use signal_hook::consts::SIGKILL;
@@ -20,12 +21,15 @@ use crate::failure::{Failure, LOST, Result, describe};
 use crate::output::term::{report, report_in_background};
 use crate::output::time::rounded;
 
-const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// How long the other threads get to catch up before an expiring lease terminates the command.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(crate) enum Outcome {
     Exited(ExitStatus),
+    /// The command was terminated because of `--max-hold`.
+    TimedOut {
+        reason: String,
+    },
     /// The lock was lost or about to expire while the command was running.
     LockLost,
     /// A process survived SIGKILL, so the lock must not be released.
@@ -46,6 +50,7 @@ pub(crate) fn supervise(
     let reaper = reaper.ensure_running()?;
     let policy = Policy {
         expiry: (job.on_lost != OnLost::Ignore).then(|| expiry(leases)),
+        timeout: job.max_hold,
         kill_after: job.kill_after,
         is_job,
     };
@@ -82,10 +87,17 @@ struct Supervisor<'a> {
 
 impl Supervisor<'_> {
     fn run(&mut self, command: &Command) -> Result<Outcome> {
+        let mut timed_out = None;
         loop {
             let event = self.next_event();
             match event.unwrap_or_else(|error| self.take_over(error)) {
                 Event::Spawned { pid, is_subreaper } => self.reaper.record_spawn(pid, is_subreaper),
+                Event::TimedOut => {
+                    let limit = format_duration(self.job.max_hold.unwrap_or_default());
+                    let (name, reason) = (self.lease().name(), format!("timed out after {limit}"));
+                    report_in_background(format!("the command for {name:?} {reason} (--max-hold)"));
+                    timed_out = Some(Outcome::TimedOut { reason });
+                }
                 // Another outcome follows once the reaper gets the order that this one crossed.
                 Event::Detached { .. } if self.is_stopping() => {}
                 Event::Detached { .. } if self.signals.termination().is_some() => {}
@@ -93,7 +105,8 @@ impl Supervisor<'_> {
                     return Ok(Outcome::LockLost);
                 }
                 Event::Exited { wait_status } | Event::Detached { wait_status } => {
-                    return Ok(Outcome::Exited(ExitStatus::from_raw(wait_status)));
+                    let status = ExitStatus::from_raw(wait_status);
+                    return Ok(timed_out.unwrap_or(Outcome::Exited(status)));
                 }
                 Event::Expired if self.reaper.descendants.is_none() => {
                     let message = "the lease expired before the command could start";
@@ -125,7 +138,7 @@ impl Supervisor<'_> {
         loop {
             self.extend_deadline();
             // A renewal sends no notification, and must reach the reaper well before the deadline.
-            let mut timeout = CHECK_INTERVAL.min(lease_duration(self.job) / 10);
+            let mut timeout = CHECK_INTERVAL.min(self.job.lease_duration() / 10);
             if let Some(deadline) = self.deadline {
                 match deadline.checked_sub(boot_time()) {
                     Some(remaining) => timeout = timeout.min(remaining),
@@ -243,10 +256,9 @@ impl Supervisor<'_> {
 
     /// Reports a lease that expired before this process could react.
     fn report_expiry(&self) {
-        let reason = match (self.job.lease, self.job.max_hold) {
-            (Some(_), _) => "--lease ran out",
-            (_, Some(_)) => "--max-hold ran out or it was not renewed",
-            (None, None) => "it was not renewed",
+        let reason = match self.job.lease {
+            Some(_) => "--lease ran out",
+            None => "it was not renewed",
         };
         let (name, others) = (self.lease().name(), self.warning_about_children());
         // Blocking is safe, because the command is gone.
@@ -257,10 +269,9 @@ impl Supervisor<'_> {
     }
 
     fn expiry_message(&self) -> String {
-        let reason = match (self.job.lease, self.job.max_hold) {
-            (Some(_), _) => "--lease is running out",
-            (_, Some(_)) => "--max-hold is running out or it could not be renewed",
-            (None, None) => "it could not be renewed",
+        let reason = match self.job.lease {
+            Some(_) => "--lease is running out",
+            None => "it could not be renewed",
         };
         let (name, remaining) = (self.lease().name(), rounded(self.lease().remaining()));
         let message = format!("lock {name:?} expires in {remaining} because {reason}");
@@ -286,13 +297,7 @@ fn margin(job: &Job) -> Duration {
     if job.on_lost == OnLost::Ignore {
         return Duration::ZERO;
     }
-    let lease = lease_duration(job);
+    let lease = job.lease_duration();
     let min = (lease / 10).min(Duration::from_secs(3));
     job.kill_after.clamp(min, lease / 3)
-}
-
-fn lease_duration(job: &Job) -> Duration {
-    let ttl = job.ttl.unwrap_or(DEFAULT_TTL);
-    let renewed = job.max_hold.map_or(ttl, |max| max.min(ttl));
-    job.lease.unwrap_or(renewed)
 }

@@ -14,6 +14,8 @@ use crate::locks::Kind;
 
 /// How long `--any` pauses when every lock that it could get has readers.
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The library's limit on [`LockOptions::max_hold`].
+const MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The primitive to acquire, with the options specific to it.
 #[derive(Clone, Copy)]
@@ -256,10 +258,16 @@ fn pair(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<Guard> {
 }
 
 /// Returns the options that limit the hold time.
+///
+/// The reaper enforces `--max-hold`. The library's limit only frees the lock if that fails or this
+/// process hangs, so it must not cut the grace period short. It adds one TTL for starting and
+/// killing the command, and 2% because the library deducts 1% for clock drift.
 fn limits(job: &Job) -> LockOptions {
-    match (job.lease, job.max_hold) {
+    let backstop =
+        |timeout: Duration| (timeout + job.kill_after) * 102 / 100 + job.lease_duration();
+    match (job.lease, job.max_hold.map(backstop)) {
         (Some(lease), _) => LockOptions::new().fixed_lease(lease),
-        (None, Some(max)) => LockOptions::new().max_hold(max),
-        (None, None) => LockOptions::new(),
+        (None, Some(max)) if max <= MAX_HOLD => LockOptions::new().max_hold(max),
+        (None, _) => LockOptions::new(),
     }
 }

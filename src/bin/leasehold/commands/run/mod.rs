@@ -18,7 +18,7 @@ use leasehold::inspect::LockState;
 
 use crate::args::{Job, WaitPolicy};
 use crate::connection::Connection;
-use crate::failure::{Failure, LOST, Result, UNAVAILABLE, exit_code};
+use crate::failure::{Failure, LOST, Result, TIMED_OUT, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
 use crate::output::info::summary;
 use crate::output::term::{in_background, report, report_in_background};
@@ -32,7 +32,7 @@ use lock::{Guard, Mode};
 use progress::Progress;
 use release::{Exit, ROLLBACK_TIMEOUT, abandon, release, rollback};
 
-/// Returns the exit status of the command, unless the lock was lost.
+/// Returns the exit status of the command, unless it timed out or the lock was lost.
 pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> {
     let start = SystemTime::now();
     // Install handlers first, so that a signal cannot leak the lock.
@@ -90,6 +90,16 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
                 reraise_keyboard_signal(signal);
             }
             Ok(code)
+        }
+        Ok(Outcome::TimedOut { reason }) => {
+            let code = TIMED_OUT;
+            Ok(release(
+                guard,
+                &client,
+                job,
+                &signals,
+                Exit { code, reason },
+            ))
         }
         Ok(Outcome::LockLost) => {
             abandon(guard, &client);
