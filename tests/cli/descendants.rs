@@ -42,6 +42,18 @@ fn pids(cli: &Cli) -> Vec<String> {
     pids.lines().map(String::from).collect()
 }
 
+/// Asserts that `log` lists all the work as having received `signal`, without its arguments.
+#[track_caller]
+fn assert_names_the_work(cli: &Cli, log: &str, signal: &str) {
+    let prefix = format!("sent {signal} to the command's processes: ");
+    let (_, rest) = log.split_once(&prefix).expect(log);
+    for pid in pids(cli) {
+        assert_contains_all(rest.lines().next().unwrap(), &[&format!("(PID {pid})")]);
+    }
+    assert_contains_all(rest, &["timeout (PID"]);
+    assert!(!log.contains("./work"), "{log}");
+}
+
 /// Starts the next holder, which checks for survivors as soon as it holds the lock.
 fn enqueue_successor(cli: &Cli, subcommand: &str) -> Process {
     let successor = cli.spawn(&format!("{subcommand} job {SURVIVORS}"));
@@ -80,7 +92,7 @@ fn hold_limit_ends_all_descendants(#[from(scripts)] cli: Cli) {
     cli.run(&format!("run job {SURVIVORS}"))
         .success()
         .stdout("");
-    run.finish().code(124);
+    assert_names_the_work(&cli, &stderr(run.finish().code(124)), "SIGKILL");
 }
 
 #[rstest]
@@ -92,7 +104,8 @@ fn loss_ends_all_descendants_at_a_terminal(
     let mut shell = cli.terminal(&format!("{run}; echo code $?; read line"));
     shell.stdout.expect("up");
     assert!(cli.mutex().force_unlock().unwrap());
-    shell.stdout.expect("code 75");
+    let signal = format!("SIG{}", action.to_uppercase());
+    assert_names_the_work(&cli, &shell.stdout.expect("code 75"), &signal);
     assert!(!pids(&cli).iter().any(|pid| is_alive(pid)));
 }
 
@@ -106,7 +119,23 @@ fn retry_of_a_failed_job_starts_after_its_background_steps(
     let mut retry = enqueue_successor(&cli, "once");
     run.send("3\n");
     retry.finish().success().stdout("");
-    run.finish().code(3);
+    assert_names_the_work(&cli, &stderr(run.finish().code(3)), "SIGTERM");
+}
+
+#[rstest]
+fn list_of_killed_processes_is_escaped_and_bounded(cli: Cli) {
+    cli.write_executable("a\x1b\nb", "#!/bin/sh\necho up; read line");
+    let mut run =
+        cli.spawn("once job -c 'exec 3<&0; for n in $(seq 12); do ./a??b secret <&3 & done; wait'");
+    for _ in 0..12 {
+        run.stdout.expect("up");
+    }
+    cli.sh(&format!("kill -9 $(pgrep -P $(pgrep -P {}))", run.id()))
+        .finish()
+        .success();
+    let log = stderr(run.finish().code(137));
+    assert_eq!(log.matches(r"a\u{1b}\nb (PID ").count(), 10, "{log}");
+    assert!(log.ends_with(" and 2 more\n"), "{log}");
 }
 
 #[rstest]
@@ -122,6 +151,14 @@ fn killed_cli_leaves_no_descendants(#[from(scripts)] cli: Cli, #[values(false, t
     cli.sh(&format!("kill -9 {pid}")).finish().success();
     wait_until_killed(&cli);
     assert!(cli.is_locked());
+    let output = if tty {
+        &mut run.stdout
+    } else {
+        &mut run.stderr
+    };
+    output.expect("leasehold:");
+    let log = output.expect("\n");
+    assert_names_the_work(&cli, &log, "SIGKILL");
 }
 
 #[rstest]
@@ -130,8 +167,22 @@ fn killed_reaper_leaves_no_descendants(#[from(scripts)] cli: Cli) {
     let reaper = run.stdout.expect("up");
     let mut successor = enqueue_successor(&cli, "run");
     cli.sh(&format!("kill -9 {reaper}")).finish().success();
-    run.finish().code(137).stderr(contains("lock-reaper died"));
+    let log = stderr(run.finish().code(137).stderr(contains("lock-reaper died")));
+    assert_names_the_work(&cli, &log, "SIGKILL");
     successor.finish().success().stdout("");
+}
+
+#[rstest]
+fn killed_reaper_leaves_only_the_sidecar(#[from(scripts)] cli: Cli) {
+    let run = "leasehold run job -c 'echo reaper $PPID; exec ./escape stubborn'";
+    cli.write("entry", format!("sleep 60 & echo $!; exec {run}"));
+    let mut shell = cli.terminal("sh entry; echo code $?; sleep 60");
+    let sidecar = shell.stdout.expect("reaper");
+    let reaper = shell.stdout.expect("up");
+    cli.sh(&format!("kill -9 {reaper}")).finish().success();
+    shell.stdout.expect("code 137");
+    assert!(!pids(&cli).iter().any(|pid| is_alive(pid)));
+    assert!(is_alive(&sidecar));
 }
 
 #[rstest]
@@ -216,7 +267,8 @@ fn suspended_cli_leaves_no_descendants(
     run.signal(Signal::CONT).stderr.expect(reason);
     let log = stderr(run.finish().code(75));
     assert_contains_all(&log, &["\"job\" expired", "suspended", "SIGKILL"]);
-    assert_eq!(log.lines().count(), 1, "{log}");
+    assert_names_the_work(&cli, &log, "SIGKILL");
+    assert_eq!(log.lines().count(), 2, "{log}");
     assert_eq!(cli.ok("once job -- echo ran"), "ran\n");
 }
 
@@ -301,6 +353,33 @@ fn inherited_children_are_spared(cli: Cli, #[values("exit 3", "kill -9 $PPID")] 
     run.send("input\n").finish().stdout("input\n");
 }
 
+/// The sidecar orphans a process on request, and waits until that has been reaped.
+#[rstest]
+#[case::waiting("run job -- true", "")]
+#[case::running("run other -c 'echo up; exec sleep 60'", "up")]
+#[case::watching("watch", "NAME")]
+fn orphans_are_reaped_as_pid_1(cli: Cli, #[case] args: &str, #[case] output: &str) {
+    let container = "unshare --pid --fork --mount-proc --kill-child";
+    if !cli.sh(&format!("{container} true")).wait().success() {
+        return skip("requires PID namespaces");
+    }
+    let sidecar = "until [ -e go ]; do sleep 0.1; done
+        orphan=$(setsid -f sh -c 'echo $$')
+        while [ -e /proc/$orphan ]; do sleep 0.1; done
+        touch reaped";
+    cli.write("entry", format!("({sidecar}) & exec leasehold {args}"));
+    let _guard = cli.mutex().lock().unwrap();
+    let mut run = cli.terminal(&format!("exec {container} sh entry"));
+    if output.is_empty() {
+        wait_for_queue(1, || cli.mutex().inspect());
+    } else {
+        run.stdout.expect(output);
+    }
+    cli.write("go", "");
+    eventually("the orphan is reaped", || cli.path("reaped").exists());
+    assert!(!run.has_exited());
+}
+
 /// The CLI cannot signal a process that was started through `sudo`.
 #[rstest]
 fn unkillable_process_is_reported_and_the_lease_left_to_expire(cli: Cli) {
@@ -317,7 +396,8 @@ fn unkillable_process_is_reported_and_the_lease_left_to_expire(cli: Cli) {
     "#);
     let pid = run.stdout.expect("\n");
     run.signal(Signal::TERM);
-    run.stderr.expect(&format!("failed to kill PID {pid},"));
+    run.stderr
+        .expect(&format!("failed to kill sh (PID {pid}),"));
     assert_eq!(run.wait().code(), Some(75));
     assert!(is_alive(&pid) && cli.is_locked());
     run.send("\n").finish();

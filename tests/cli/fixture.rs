@@ -54,7 +54,7 @@ impl Cli {
     /// writing and cause `ETXTBSY`.
     pub(crate) fn write_executable(&self, name: &str, contents: &str) {
         self.write("source", contents);
-        self.sh(&format!("cp source ./{name}")).finish().success();
+        self.sh(&format!("cp source './{name}'")).finish().success();
         fs::set_permissions(self.path(name), PermissionsExt::from_mode(0o755)).unwrap();
     }
 

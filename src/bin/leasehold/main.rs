@@ -28,6 +28,7 @@ fn main() -> ExitCode {
         reaper::main();
         return ExitCode::SUCCESS;
     }
+    supervision::handle::reap_orphans();
     let parsed = help::parser()
         .try_get_matches()
         .and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches)));

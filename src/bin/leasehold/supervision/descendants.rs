@@ -12,14 +12,21 @@ use std::{fs, thread};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group,
-    test_kill_process_group, wait, waitid,
+    test_kill_process_group, wait, waitid, waitpid,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::output::text::escape;
 
 /// A process that outlasts SIGKILL for this long belongs to another user or is stuck in the kernel.
 pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often SIGKILL is repeated, because a process can fork between being listed and being killed.
 pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
+/// How many processes a message names.
+const MAX_NAMES: usize = 10;
+
+/// Orders processes by age: the start time in clock ticks, and within one tick the PID.
+pub(super) type Birth = (u64, i32);
 
 /// The process group that the command runs in.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,8 +51,10 @@ pub(super) enum Target {
 /// The command and everything that it started.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Descendants {
-    /// A subreaper that has no other descendants.
+    /// A subreaper whose descendants are all the command's, unless they are older than `since`.
     pub(super) root: Option<Pid>,
+    /// Excludes older processes and their descendants, if the root has any.
+    pub(super) since: Option<Birth>,
     /// The command's process group, if it is dedicated.
     pub(super) group: Option<Pid>,
     /// The command, until it has been reaped and its PID may be reused.
@@ -56,6 +65,7 @@ impl Descendants {
     pub(super) fn new(root: Option<Pid>, group: Group, command: Pid) -> Self {
         Self {
             root,
+            since: None,
             group: (group == Group::Dedicated).then_some(command),
             command: Some(command),
         }
@@ -78,14 +88,25 @@ impl Descendants {
             return;
         }
         for process in self.list() {
-            let is_reached = match self.group {
-                Some(group) => process.group == Some(group),
-                None => self.command == Some(process.pid),
-            };
-            if !is_reached {
+            if self.is_other(&process) {
                 let _ = kill_process(process.pid, signal);
             }
         }
+    }
+
+    /// Returns whether `process` belongs to [`Target::Others`].
+    fn is_other(&self, process: &Entry) -> bool {
+        match self.group {
+            Some(group) => process.group != Some(group),
+            None => self.command != Some(process.pid),
+        }
+    }
+
+    /// Names the processes that SIGTERM is about to reach. Afterward, they may be gone.
+    pub(super) fn sigterm_notice(&self, target: Target) -> Option<String> {
+        let mut processes = self.living();
+        processes.retain(|process| target == Target::All || self.is_other(process));
+        notice("SIGTERM", &processes)
     }
 
     /// Sends a termination signal, followed by SIGCONT so that a stopped process handles it.
@@ -94,18 +115,22 @@ impl Descendants {
         self.signal(target, Signal::CONT);
     }
 
-    /// Repeats SIGKILL until all processes are gone. After [`KILL_TIMEOUT`], names the survivors.
-    pub(super) fn kill(&mut self) -> Result<(), String> {
+    /// Repeats SIGKILL until all processes are gone, and returns a message that names them. After
+    /// [`KILL_TIMEOUT`], the error names the survivors.
+    pub(super) fn kill(&mut self) -> Result<Option<String>, String> {
         let deadline = Instant::now() + KILL_TIMEOUT;
+        let mut killed = None;
         while !self.are_gone() {
             if Instant::now() >= deadline {
                 return Err(self.describe());
             }
             self.signal(Target::All, Signal::KILL);
+            // Listing them first would delay the signal. They remain as zombies until reaped.
+            killed = killed.or_else(|| notice("SIGKILL", &self.list()));
             thread::sleep(KILL_INTERVAL);
             self.reap();
         }
-        Ok(())
+        Ok(killed)
     }
 
     /// Reaps this process's exited children. Returns the command's status if it is among them.
@@ -122,9 +147,11 @@ impl Descendants {
 
     /// Returns whether all processes are gone. If there is a root, it must be this process.
     ///
-    /// A listing could not prove this, because it misses a process that forks and exits meanwhile.
+    /// A listing can miss a process, but not its ancestor among our children, which stays listed
+    /// until we reap it. Asking the kernel is still better, because `/proc` may be restricted.
     pub(super) fn are_gone(&self) -> bool {
         match (self.root, self.group) {
+            (Some(_), _) if self.since.is_some() => self.list().is_empty(),
             (Some(_), _) => is_childless(),
             (None, Some(group)) => test_kill_process_group(group) == Err(Errno::SRCH),
             (None, None) => self.command.is_none(),
@@ -133,15 +160,18 @@ impl Descendants {
 
     /// Names the remaining processes for an error message.
     fn describe(&self) -> String {
-        let living = self.list().into_iter().filter(|process| !process.is_zombie);
-        let pids: Vec<_> = living.map(|process| process.pid.to_string()).collect();
-        if !pids.is_empty() {
-            format!("PID {}", pids.join(", "))
+        if let Some(names) = names(&self.living()) {
+            names
         } else if let Some(command) = self.command {
             format!("PID {command}")
         } else {
             "a process that the command started".into()
         }
+    }
+
+    fn living(&self) -> Vec<Entry> {
+        let processes = self.list().into_iter();
+        processes.filter(|process| !process.is_zombie).collect()
     }
 
     /// Lists the processes below the root, parents first.
@@ -150,6 +180,7 @@ impl Descendants {
             return Vec::new();
         };
         let mut rest = process_table();
+        rest.retain(|process| self.since.is_none_or(|since| process.birth >= since));
         let (mut found, mut parents) = (Vec::new(), vec![root]);
         while let Some(parent) = parents.pop() {
             for child in rest.extract_if(.., |process| process.parent == Some(parent)) {
@@ -158,6 +189,21 @@ impl Descendants {
             }
         }
         found
+    }
+}
+
+fn notice(signal: &str, processes: &[Entry]) -> Option<String> {
+    names(processes).map(|names| format!("sent {signal} to the command's processes: {names}"))
+}
+
+/// Lists names and PIDs. Arguments are omitted because they may contain secrets.
+fn names(processes: &[Entry]) -> Option<String> {
+    let name = |process: &Entry| format!("{} (PID {})", escape(&process.name), process.pid);
+    let names = Vec::from_iter(processes.iter().take(MAX_NAMES).map(name)).join(", ");
+    match processes.len() {
+        0 => None,
+        1..=MAX_NAMES => Some(names),
+        count => Some(format!("{names} and {} more", count - MAX_NAMES)),
     }
 }
 
@@ -172,13 +218,42 @@ pub(super) fn become_subreaper() -> Option<Pid> {
 
 /// Returns whether this process has no children, not even zombies.
 pub(super) fn is_childless() -> bool {
+    has_zombie() == Err(Errno::CHILD)
+}
+
+fn has_zombie() -> Result<bool, Errno> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-    matches!(waitid(WaitId::All, options), Err(Errno::CHILD))
+    waitid(WaitId::All, options).map(|status| status.is_some())
+}
+
+/// Reaps this process's exited children, apart from one whose PID must remain valid.
+pub(super) fn reap_except(spared: Option<Pid>) {
+    if has_zombie() == Ok(true) {
+        for child in children().iter().filter(|child| Some(child.pid) != spared) {
+            let _ = waitpid(Some(child.pid), WaitOptions::NOHANG);
+        }
+    }
+}
+
+/// Returns when the reaper started, if this process has older children, which are not ours to kill.
+pub(super) fn cutoff(reaper: Pid) -> Option<Birth> {
+    let children = children();
+    let birth = children.iter().find(|child| child.pid == reaper)?.birth;
+    let has_older = children.iter().any(|child| child.birth < birth);
+    has_older.then_some(birth)
+}
+
+fn children() -> Vec<Entry> {
+    let mut processes = process_table();
+    processes.retain(|process| process.parent == Some(getpid()));
+    processes
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Entry {
     pid: Pid,
+    name: String,
+    birth: Birth,
     parent: Option<Pid>,
     group: Option<Pid>,
     is_zombie: bool,
@@ -199,13 +274,17 @@ fn process_table() -> Vec<Entry> {
         .collect()
 }
 
-/// Parses `PID (NAME) STATE PARENT GROUP …`, where the name may contain any byte.
+/// Parses `PID (NAME) STATE PARENT GROUP …`, where the name may contain any byte. The start time
+/// is field 22.
 fn parse_stat(pid: Pid, stat: &[u8]) -> Option<Entry> {
-    let after_name = stat.rsplit(|byte| *byte == b')').next()?;
-    let mut fields = str::from_utf8(after_name).ok()?.split_whitespace();
+    let stat = String::from_utf8_lossy(stat);
+    let (name, after_name) = stat.split_once('(')?.1.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace();
     let (state, parent, group) = (fields.next()?, fields.next()?, fields.next()?);
     Some(Entry {
         pid,
+        name: name.into(),
+        birth: (fields.nth(16)?.parse().ok()?, pid.as_raw_nonzero().get()),
         parent: parse_pid(parent),
         group: parse_pid(group),
         is_zombie: state == "Z",
@@ -226,11 +305,14 @@ mod tests {
         let pid = Pid::from_raw(7).unwrap();
         let expected = Entry {
             pid,
+            name: "\u{fffd}) Z 1 1\n".into(),
+            birth: (22, 7),
             parent: Pid::from_raw(5),
             group: None,
             is_zombie: false,
         };
-        let entry = parse_stat(pid, b"7 (\xff) Z 1 1\n) S 5 -1 6");
+        let stat = b"7 (\xff) Z 1 1\n) S 5 -1 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23";
+        let entry = parse_stat(pid, stat);
         assert_eq!(entry, Some(expected));
     }
 }

@@ -1,6 +1,5 @@
-//! Spawns the reaper, and cleans up after it if it fails.
+//! Spawns the reaper, cleans up after it if it fails, and reaps orphans.
 
-use std::env;
 use std::fs::{self, File};
 use std::io::{self, BufReader, IsTerminal, stdin};
 use std::net::Shutdown;
@@ -10,16 +9,36 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
+use std::{env, thread};
 
 use leasehold::crossbeam_channel::{Receiver, TryRecvError, unbounded};
+use parking_lot::Mutex;
 use rustix::io::{FdFlags, fcntl_setfd};
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, getpid};
 
-use super::descendants::{Descendants, Group, Target, become_subreaper, is_childless};
-use super::protocol::{Event, Order, Request, receive, send};
+use super::descendants::{self, Descendants, Group, Target, become_subreaper, is_childless};
+use super::protocol::{CHECK_INTERVAL, Event, Order, Request, receive, send};
 use super::reaper::NAME;
 use super::signals::has_nohup;
 use crate::failure::{self, Failure, UNAVAILABLE};
+
+/// The one child that [`reap_orphans`] must leave to its handle. Locking this pauses the reaping.
+static REAPER_PID: Mutex<Option<Pid>> = Mutex::new(None);
+
+/// Reaps the children that this process did not start, in the background.
+pub(crate) fn reap_orphans() {
+    // PID 1 adopts all orphans in its container, and `sidecar & exec leasehold` leaves us a child.
+    if getpid().is_init() || !is_childless() {
+        // Zombies are no reason to fail.
+        let _ = crate::thread::spawn("orphans", || {
+            loop {
+                thread::sleep(CHECK_INTERVAL);
+                let reaper = REAPER_PID.lock();
+                descendants::reap_except(*reaper);
+            }
+        });
+    }
+}
 
 /// A handle to the reaper process. Dropping it kills the command and its descendants.
 pub(crate) struct Reaper {
@@ -28,7 +47,7 @@ pub(crate) struct Reaper {
     /// Disconnects if the reaper dies.
     pub(super) events: Receiver<Event>,
     pub(crate) group: Group,
-    /// This process, if it would inherit the reaper's children and has no others.
+    /// This process, if it would inherit the reaper's children.
     heir: Option<Pid>,
     /// Set once the command has been spawned.
     pub(super) descendants: Option<Descendants>,
@@ -50,8 +69,7 @@ impl Reaper {
         } else {
             Group::Inherited
         };
-        // After `sidecar & exec leasehold`, we have children that are not ours to kill.
-        let heir = is_childless().then(become_subreaper).flatten();
+        let heir = become_subreaper();
 
         let (socket, reapers_socket) = UnixStream::pair()?;
         let mut reader = BufReader::new(socket.try_clone()?);
@@ -71,8 +89,11 @@ impl Reaper {
             // Survive a SIGKILL to this process's group.
             command.process_group(0);
         }
+        let mut pid = REAPER_PID.lock();
+        let child = command.spawn()?;
+        *pid = Some(Pid::from_child(&child));
         Ok(Self {
-            child: command.spawn()?,
+            child,
             socket,
             events,
             group,
@@ -120,17 +141,21 @@ impl Reaper {
         });
     }
 
-    /// Kills a reaper that has failed, and all its descendants. An error names the survivors.
-    pub(super) fn kill_all(&mut self) -> Result<(), String> {
+    /// Kills a reaper that has failed, and all its descendants. Returns the result of
+    /// [`Descendants::kill`].
+    pub(super) fn kill_all(&mut self) -> Result<Option<String>, String> {
+        let reaper = REAPER_PID.lock();
         // A reaper that has not replied may still have spawned the command.
         let known = self.descendants.unwrap_or_default();
-        // Without an heir, they can be found only while the reaper lives.
+        // Do not wait for the reaper's exit, which may be slow.
         known.signal(Target::All, Signal::KILL);
         let _ = self.child.kill();
+        let since = reaper.and_then(descendants::cutoff);
         // The kernel reparents a process's children before it reports its exit.
         let _ = self.child.wait();
         let mut orphans = Descendants {
             root: self.heir,
+            since,
             command: None,
             ..known
         };

@@ -57,6 +57,8 @@ pub(super) enum Event {
     Spawned { pid: i32, is_subreaper: bool },
     /// The command has run for too long and is being terminated. The outcome follows.
     TimedOut,
+    /// Tells the user which processes were signaled. Printing this could block the reaper.
+    Notice(String),
     /// The command has exited, and its descendants may live on. This is the outcome, unless it
     /// crosses an order that ends them.
     Detached { wait_status: i32 },

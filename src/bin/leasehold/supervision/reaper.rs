@@ -85,11 +85,14 @@ fn run(socket: &UnixStream) -> io::Result<Event> {
         descendants: Descendants::new(root, group, command),
     };
     let outcome = reaper.serve(policy);
-    let killed = reaper.descendants.kill();
-    Ok(match killed {
-        Ok(()) => outcome.ok_or(ErrorKind::UnexpectedEof)?,
-        Err(survivors) => Event::Unkillable { survivors },
-    })
+    match reaper.descendants.kill() {
+        Ok(Some(notice)) if send(socket, &Event::Notice(notice.clone())).is_err() => {
+            report(&notice)
+        }
+        Ok(_) => {}
+        Err(survivors) => return Ok(Event::Unkillable { survivors }),
+    }
+    outcome.ok_or(ErrorKind::UnexpectedEof.into())
 }
 
 struct Reaper<'a> {
@@ -119,10 +122,10 @@ impl Reaper<'_> {
             };
             match action {
                 Some(Action::Forward(signal)) => self.forward(signal),
-                Some(Action::Terminate(target)) => self.descendants.terminate(target, Signal::TERM),
+                Some(Action::Terminate(target)) => self.terminate(target),
                 Some(Action::TimeOut) => {
                     send(socket, &Event::TimedOut).ok()?;
-                    self.descendants.terminate(Target::All, Signal::TERM);
+                    self.terminate(Target::All);
                 }
                 Some(Action::Report(event)) => send(socket, &event).ok()?,
                 Some(Action::Wait(timeout)) => {
@@ -134,6 +137,13 @@ impl Reaper<'_> {
                 None => {}
             }
         }
+    }
+
+    fn terminate(&self, target: Target) {
+        if let Some(notice) = self.descendants.sigterm_notice(target) {
+            let _ = send(self.orders.get_ref(), &Event::Notice(notice));
+        }
+        self.descendants.terminate(target, Signal::TERM);
     }
 
     fn forward(&self, signal: Received) {

@@ -92,6 +92,7 @@ impl Supervisor<'_> {
             let event = self.next_event();
             match event.unwrap_or_else(|error| self.take_over(error)) {
                 Event::Spawned { pid, is_subreaper } => self.reaper.record_spawn(pid, is_subreaper),
+                Event::Notice(notice) => report_in_background(notice),
                 Event::TimedOut => {
                     let limit = format_duration(self.job.max_hold.unwrap_or_default());
                     let (name, reason) = (self.lease().name(), format!("timed out after {limit}"));
@@ -174,8 +175,10 @@ impl Supervisor<'_> {
 
     /// Kills everything, and returns the outcome in place of the reaper.
     fn take_over(&mut self, error: RecvTimeoutError) -> Event {
-        if let Err(survivors) = self.reaper.kill_all() {
-            return Event::Unkillable { survivors };
+        match self.reaper.kill_all() {
+            Ok(Some(notice)) => report_in_background(notice),
+            Ok(None) => {}
+            Err(survivors) => return Event::Unkillable { survivors },
         }
         if error.is_timeout() {
             return Event::Expired;
