@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::job::{self, Attempt};
 use crate::error::Result;
-use crate::protocol::AttemptOutcome;
+use crate::protocol::{AttemptOutcome, HistoryEntry};
 use crate::raw::RawLock;
 use crate::schedule::from_unix_millis;
 
@@ -45,7 +45,8 @@ pub struct JobStatus {
 pub enum JobState {
     /// The next occurrence has not started within the
     /// [grace period](crate::Job::with_grace_period), because nobody called the job or because the
-    /// last attempt is still running. A job without a schedule is never overdue.
+    /// last attempt is still running. A job without a schedule is never overdue. With
+    /// [`every`](crate::Job::every), the grace period begins one period after the last attempt did.
     Overdue,
     /// An attempt failed, panicked or was abandoned, and none has succeeded since. The job may be
     /// running again. See [`JobStatus::last_failure`].
@@ -111,7 +112,7 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
         .find(|entry| entry.outcome != AttemptOutcome::Running)
         .filter(|entry| entry.outcome != AttemptOutcome::Succeeded);
     let next = last.next_occurrence;
-    let lateness = next.and_then(|next| history.now.checked_sub(Duration::from_millis(next)));
+    let lateness = next_call(last).and_then(|due| history.now.checked_sub(due));
     let state = JobState::derive(last.outcome, last_failure.is_some(), lateness, grace_period);
     Ok(Some(JobStatus {
         name: lock.name().to_owned(),
@@ -121,6 +122,17 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
         last_failure: last_failure.map(Attempt::new),
         next_occurrence: next.map(from_unix_millis),
     }))
+}
+
+/// Returns when the call after the attempt `last` is due, since the Unix epoch.
+fn next_call(last: &HistoryEntry) -> Option<Duration> {
+    let next = Duration::from_millis(last.next_occurrence?);
+    if !last.starts_any_time {
+        return Some(next);
+    }
+    // Expect the next call at the same point in its period.
+    let occurrence = Duration::from_millis(last.occurrence?);
+    Some(next + last.holder.acquired_at().saturating_sub(occurrence))
 }
 
 #[cfg(test)]

@@ -27,6 +27,8 @@ pub(crate) const MAX_REASON_LEN: usize = 200;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunClaim {
     pub(crate) occurrence: Option<Occurrence>,
+    /// The schedule does not say when in its period the job starts.
+    pub(crate) starts_any_time: bool,
     pub(crate) history_retention: Duration,
     pub(crate) max_attempts: Option<u32>,
     /// When the caller first found the lock busy, in Unix microseconds on the server's clock.
@@ -81,6 +83,7 @@ impl Claim for RunClaim {
             .optional_arg(run.queued_at)
             .arg(millis(run.history_retention))
             .optional_arg(run.max_attempts)
+            .optional_arg(run.starts_any_time.then_some(1))
     }
 
     fn conclude(&self, reply: RunReply) -> Result<()> {
@@ -201,6 +204,7 @@ pub(crate) struct HistoryEntry {
     pub(crate) ended_at: Option<Duration>,
     pub(crate) occurrence: Option<u64>,
     pub(crate) next_occurrence: Option<u64>,
+    pub(crate) starts_any_time: bool,
     /// Whether the attempt no longer counts toward the job's status.
     pub(crate) is_forgotten: bool,
     pub(crate) holder: Holder,
@@ -215,6 +219,7 @@ impl FromRedisValue for HistoryEntry {
             ended_at: entry.number("ended").map(Duration::from_micros),
             occurrence: entry.number("occurrence"),
             next_occurrence: entry.number("next"),
+            starts_any_time: entry.get("any_time").is_some(),
             is_forgotten: entry.get("forgotten").is_some(),
             holder: Holder::decode(&entry),
         })

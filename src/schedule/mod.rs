@@ -53,6 +53,11 @@ impl Schedule {
         Ok(occurrence)
     }
 
+    /// Returns `true` for a bare period, which does not say when in the period the calls start.
+    pub(crate) fn starts_any_time(&self) -> bool {
+        matches!(self, Self::Periodic { offset, .. } if offset.is_zero())
+    }
+
     pub(crate) fn next(&self) -> Result<SystemTime> {
         Ok(from_unix_millis(self.latest(SystemTime::now())?.next))
     }

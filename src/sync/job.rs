@@ -140,6 +140,9 @@ impl Job {
     /// clock, an occurrence more than a minute ahead of the server's clock is invalid, and one
     /// whose successor is more than a minute behind it is missed.
     ///
+    /// Calls may start at any point in the period, such as 03:00 for a period of one day. The job
+    /// is therefore not [overdue](Self::status) until a whole period after its last attempt began.
+    ///
     /// `period` must be a whole number of milliseconds between 50 ms and 365 days.
     #[must_use]
     pub fn every(self, period: Duration) -> Self {
@@ -150,7 +153,8 @@ impl Job {
     /// `period`.
     ///
     /// A period of 24 hours with an offset of 3 hours means 03:00 UTC. Weekly periods start on
-    /// Thursday, as the Unix epoch did.
+    /// Thursday, as the Unix epoch did. Unless `offset` is zero, calls are due at those times, and
+    /// the job becomes overdue if none comes.
     #[must_use]
     pub fn every_with_offset(mut self, period: Duration, offset: Duration) -> Self {
         self.schedule = Some(Schedule::Periodic { period, offset });
@@ -427,6 +431,7 @@ impl Job {
         let retention = self.retention.max(min.unwrap_or_default());
         let claim = RunClaim {
             occurrence,
+            starts_any_time: schedule.is_some_and(Schedule::starts_any_time),
             history_retention: retention.max(WEEK),
             max_attempts: self.max_attempts,
             queued_at: None,

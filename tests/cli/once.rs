@@ -254,10 +254,10 @@ fn correct_schedule_does_not_warn_a_person_at_a_terminal(mut cli: Cli) {
     cli.ok(&format!("{NIGHTLY} job -- true"));
     age_attempts(&cli, secs(3600));
     let mut manual = cli.terminal(&format!("leasehold {NIGHTLY} job -- false"));
-    manual
-        .stdout
-        .expect("ago); use 'leasehold forget' to run it again");
-    manual.finish().success();
+    let output = manual.finish().success();
+    let output = String::from_utf8_lossy(&output.get_output().stdout);
+    assert_contains_all(&output, &["use 'leasehold forget' to run it again"]);
+    assert!(!output.contains("time zone"), "{output}");
 }
 
 /// Returns a nightly expression whose occurrences are many hours away in either direction.

@@ -121,10 +121,36 @@ fn job_scheduled_from_rust_has_a_next_occurrence_and_becomes_overdue(cli: Cli) -
     Ok(())
 }
 
+/// Cron starts `--every 1d` at 03:00, which must not be overdue from 00:10 until then.
+#[rstest]
+fn period_without_an_offset_is_overdue_a_period_after_the_last_call(cli: Cli) -> TestResult {
+    // Chooses a period of about a day, whose latest occurrence was about three hours ago.
+    let now = UNIX_EPOCH.elapsed()?.as_secs();
+    let period = (86_400..)
+        .find(|period| (now % period) / 3600 == 3)
+        .unwrap();
+    cli.ok(&format!("once --every {period} job -- true"));
+    backdate(&cli, secs(now % period));
+    assert_state(&cli, "ok", 0);
+    backdate(&cli, secs(now % period + 20 * 60));
+    assert_state(&cli, "overdue", 2);
+
+    // An offset says when the calls are due.
+    let job = cli.client.job("job");
+    job.forget()?;
+    let job = job.every_with_offset(secs(period), ms(1));
+    job.run(|_| Ok::<_, leasehold::Error>(()))?;
+    backdate(&cli, secs(20 * 60));
+    assert_state(&cli, "overdue", 2);
+    Ok(())
+}
+
 #[rstest]
 fn job_that_hangs_is_overdue_and_still_running(cli: Cli) {
     let _hung = cli.hold("once --every 1s");
     cli.fails("once --every 1s job -- true", 75, "still running");
+    let is_overdue = || cli.spawn("status --grace 0").wait().code() == Some(2);
+    eventually("the run has lasted a period", is_overdue);
     let table = output(&cli, "--grace 0", 2);
     assert_contains_all(&table, &["overdue (still running)"]);
 }

@@ -136,6 +136,9 @@ pub(crate) struct Once {
     #[arg(long, value_name = "ZONE", requires = "schedule")]
     pub(crate) timezone: Option<String>,
     /// Run once per period, aligned to the Unix epoch
+    ///
+    /// Calls may start at any point in the period. `leasehold status` expects the next one a
+    /// period after the last attempt began.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["schedule", "timezone"])]
     pub(crate) every: Option<Duration>,
     /// How long to retain a success, measured from its completion [default: 7d]

@@ -20,6 +20,7 @@ local next_occurrence_ms = tonumber(optional(ARGV[7]))
 local queued_us = tonumber(optional(ARGV[8])) -- when the caller first found the lock busy
 local history_retention_ms = tonumber(ARGV[9])
 local max_attempts = tonumber(optional(ARGV[10]))
+local starts_any_time = optional(ARGV[11]) ~= nil
 
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
@@ -84,6 +85,9 @@ elseif reply[1] == 'granted' then
   if occurrence_ms then
     attempt = attempt .. ' occurrence=' .. format_integer(occurrence_ms)
       .. ' next=' .. format_integer(next_occurrence_ms)
+  end
+  if starts_any_time then
+    attempt = attempt .. ' any_time=1'
   end
   begin_attempt(history, owner, attempt, ttl_ms + history_retention_ms)
 end

@@ -1,7 +1,7 @@
 -- The recent attempts of a job: a hash from owner ID to an entry. An entry starts with the fields
--- of a holder and, with a schedule, its `occurrence` and the `next` one (Unix ms). The end of the
--- attempt appends `outcome`, the optional `reason` or `panicked`, and `ended` (Unix
--- microseconds). Forgetting the job appends `forgotten`.
+-- of a holder and, with a schedule, its `occurrence`, the `next` one (Unix ms), and `any_time` if
+-- calls may start anywhere in between. The end of the attempt appends `outcome`, the optional
+-- `reason` or `panicked`, and `ended` (Unix microseconds). Forgetting the job appends `forgotten`.
 
 -- The history holds one more, so that this many survive a rollback.
 local MAX_ATTEMPTS = 20
