@@ -7,6 +7,7 @@ mod fixture;
 mod process;
 
 mod admin;
+mod alerts;
 mod any;
 mod batch;
 mod connection;

@@ -313,15 +313,16 @@ fn prometheus_output_has_every_state_and_escapes_names(cli: Cli) {
 const GUIDE: &str = include_str!("../../src/guide/jobs.md");
 
 #[rstest]
-fn promtool_accepts_the_metrics_and_the_alerts_of_the_guide(cli: Cli) {
+fn promtool_accepts_the_metrics(cli: Cli) {
     if !cli.sh("command -v promtool").wait().success() {
         return skip("requires promtool");
     }
+    cli.ok("once --every 365d retired -- true");
+    cli.ok("forget retired");
     cli.write("metrics", metrics(&cli));
-    let (_, rules) = GUIDE.split_once("```yaml\n").unwrap();
-    cli.write("rules.yml", rules.split_once("```").unwrap().0);
-    let check = "promtool check metrics < metrics && promtool check rules rules.yml";
-    cli.sh(check).finish().success().stdout(contains("2 rules"));
+    cli.sh("promtool check metrics < metrics")
+        .finish()
+        .success();
 }
 
 #[rstest]

@@ -188,6 +188,7 @@ fn only_the_doctor_and_schedules_read_the_wall_clock() -> TestResult {
     let expected = [
         "admin/doctor.rs",
         "bin/leasehold/commands/run/mod.rs",
+        "bin/leasehold/output/status.rs",
         "schedule/mod.rs",
     ];
     assert_eq!(readers, expected);

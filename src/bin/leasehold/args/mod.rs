@@ -340,6 +340,10 @@ pub(crate) struct Status {
     /// label and 0 for the others. The rest are leasehold_job_last_success_timestamp_seconds (0 if
     /// it never succeeded), leasehold_job_last_attempt_timestamp_seconds and, with a schedule,
     /// leasehold_job_next_occurrence_timestamp_seconds.
+    ///
+    /// After `leasehold forget`, a scheduled job has only leasehold_job_forgotten, which tells it
+    /// from a job whose data was lost. leasehold_status_timestamp_seconds has no label, and is the
+    /// time of this check. If the check fails or finds no job, nothing is printed.
     #[arg(long, conflicts_with = "json")]
     pub(crate) prometheus: bool,
     /// Print only jobs that are failed or overdue, so that cron sends mail only then

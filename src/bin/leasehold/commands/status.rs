@@ -25,7 +25,7 @@ pub(super) fn status(connection: &Connection, options: &Status) -> Result<u8> {
 }
 
 fn check(connection: &Connection, options: &Status) -> Result<u8> {
-    let mut jobs = find(&connection.client()?, options)?;
+    let (mut jobs, forgotten) = find(&connection.client()?, options)?;
     if jobs.is_empty() {
         let problem = match &options.pattern {
             Some(url) if url.contains("://") => {
@@ -43,7 +43,7 @@ fn check(connection: &Connection, options: &Status) -> Result<u8> {
     if options.json {
         term::print(&to_json(&jobs))?;
     } else if options.prometheus {
-        term::print(&prometheus(&jobs))?;
+        term::print(&prometheus(&jobs, &forgotten))?;
     } else if !jobs.is_empty() {
         term::print(&(summary + &table(HEADERS, jobs.iter().map(row))))?;
     } else if !options.quiet {
@@ -58,8 +58,10 @@ fn is_listed(job: &JobStatus, options: &Status) -> bool {
     !job.state.is_healthy() || (is_watched && !options.quiet)
 }
 
+/// Returns the matching jobs, and the names of those that had a schedule and were forgotten.
+///
 /// An exact name takes precedence over a pattern, and needs no `SCAN`.
-fn find(client: &Client, options: &Status) -> Result<Vec<JobStatus>> {
+fn find(client: &Client, options: &Status) -> Result<(Vec<JobStatus>, Vec<String>)> {
     let status = |job: Job| match options.grace {
         Some(grace) => job.with_grace_period(grace).status(),
         None => job.status(),
@@ -69,12 +71,16 @@ fn find(client: &Client, options: &Status) -> Result<Vec<JobStatus>> {
         match status(client.job(name)) {
             Ok(None) if is_pattern => {}
             Err(error) if is_pattern && error.kind() == ErrorKind::InvalidName => {}
-            exact => return Ok(Vec::from_iter(exact?)),
+            exact => return Ok((Vec::from_iter(exact?), Vec::new())),
         }
     }
-    let mut found = Vec::new();
+    let (mut found, mut forgotten) = (Vec::new(), Vec::new());
     for job in client.jobs(options.pattern.as_deref().unwrap_or("*"))? {
-        found.extend(status(job)?);
+        if let Some(status) = status(job.clone())? {
+            found.push(status);
+        } else if job.history()?.iter().any(|run| run.occurrence.is_some()) {
+            forgotten.push(job.name().to_owned());
+        }
     }
-    Ok(found)
+    Ok((found, forgotten))
 }

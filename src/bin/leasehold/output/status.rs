@@ -66,7 +66,7 @@ pub(super) fn last_success(job: &JobStatus) -> String {
 
 /// Formats jobs in the Prometheus text format. The label is `name`, because Prometheus reserves
 /// `job` for the scrape target.
-pub(crate) fn prometheus(jobs: &[JobStatus]) -> String {
+pub(crate) fn prometheus(jobs: &[JobStatus], forgotten: &[String]) -> String {
     let metric = "leasehold_job_state";
     let mut text = gauge(metric, "Whether the job is in this state.");
     for job in jobs {
@@ -94,7 +94,15 @@ pub(crate) fn prometheus(jobs: &[JobStatus]) -> String {
         jobs,
         |job| job.next_occurrence,
     );
-    text
+    let metric = "leasehold_job_forgotten";
+    text += &gauge(metric, "A scheduled job that was forgotten on purpose.");
+    for name in forgotten {
+        text += &format!("{metric}{{name=\"{}\"}} 1\n", label(name));
+    }
+    let metric = "leasehold_status_timestamp_seconds";
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    text += &gauge(metric, "When these metrics were collected.");
+    text + &format!("{metric} {now}\n")
 }
 
 fn gauge(metric: &str, help: &str) -> String {
