@@ -171,7 +171,7 @@ fn fencing_token_is_the_server_time_in_microseconds(env: Env) -> TestResult {
 }
 
 #[test]
-fn only_the_doctor_and_schedules_read_the_wall_clock() -> TestResult {
+fn only_diagnostics_and_schedules_read_the_wall_clock() -> TestResult {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src");
     let (mut pending, mut readers) = (vec![src.clone()], Vec::new());
     while let Some(path) = pending.pop() {
@@ -179,7 +179,9 @@ fn only_the_doctor_and_schedules_read_the_wall_clock() -> TestResult {
             pending.extend(path.read_dir()?.map(|entry| entry.unwrap().path()));
             continue;
         }
-        let code = fs::read_to_string(&path)?.replace(char::is_whitespace, "");
+        let text = fs::read_to_string(&path)?;
+        let lines = text.lines().filter(|line| !line.trim().starts_with("//"));
+        let code = String::from_iter(lines).replace(char::is_whitespace, "");
         if code.contains("SystemTime::now") || code.contains("UNIX_EPOCH.elapsed") {
             readers.push(path.strip_prefix(&src)?.display().to_string());
         }
