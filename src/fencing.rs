@@ -15,6 +15,11 @@ use std::str::FromStr;
 /// loss unless that clock is set back. They fit in a signed 64-bit column. Only tokens of the same
 /// lock are comparable.
 ///
+/// The server remembers a released lock's token until its clock is a minute past both the release
+/// and the token, or an hour on Redlock. Until then, the clock may step back by any amount. After
+/// that, a step back of more than this margin can yield a lower token, and so can a failover to a
+/// server whose clock is that far behind.
+///
 /// A [local handoff](crate::ClientBuilder::local_handoff) after an undetected loss yields a token
 /// that is lower than that of a client that acquired the lock in between.
 ///

@@ -101,7 +101,7 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
         let lock = RawLock::new(client, name, LockKind::Mutex);
         lock.lock(MutexClaim, Queueing::Server, &Wait::immediate())
     };
-    // Each name leaves a record for an hour, so a fixed one is preferred. That it is held proves
+    // Each name leaves a record for a while, so a fixed one is preferred. That it is held proves
     // nothing: the holder may be another user, or an acquire that failed halfway.
     let result = match try_lock(PROBE_NAME.into()) {
         Err(error) if error.is_busy() => try_lock(format!("{PROBE_NAME}-{}", Uuid::new_v4())),

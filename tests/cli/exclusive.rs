@@ -96,3 +96,14 @@ fn admin_commands_treat_the_pair_as_one_lock() {
         assert_eq!(cli.is_locked(), second == "-x");
     }
 }
+
+#[rstest]
+fn both_records_expire_a_minute_after_the_run(cli: Cli) {
+    cli.ok("run job -- true");
+    let keys: Vec<String> = cli.server.query("KEYS *");
+    assert_eq!(keys.len(), 2, "{keys:?}");
+    for key in keys {
+        let ttl: i64 = cli.server.query(&format!("TTL {key}"));
+        assert!((1..=60).contains(&ttl), "{key}: {ttl} s");
+    }
+}

@@ -153,21 +153,6 @@ fn standalone_keys_have_a_ttl_at_all_times() {
     assert!(is_covered());
 }
 
-#[apply(standalone_mutex)]
-fn record_is_retained_for_an_hour_after_a_release_and_a_week_after_a_crash(env: Env) -> TestResult {
-    let minutes = || env.query::<u64>("TTL {job}:lh") / 60;
-    let almost_a_week = (7 * 24 - 1) * 60;
-    let guard = env.lock.lock()?;
-    assert!(minutes() > almost_a_week);
-    guard.unlock()?;
-    assert!((58..=60).contains(&minutes()));
-    let guard = env.named("job").with_ttl(secs(3)).lock()?;
-    wait_for_renewals(&env.client, 1);
-    lose(&guard);
-    assert!(minutes() > almost_a_week);
-    Ok(())
-}
-
 #[test]
 fn standalone_job_and_rw_lock_recreate_records_with_a_ttl() -> TestResult {
     let server = Server::start()?;

@@ -15,6 +15,7 @@ mod leases;
 mod network_faults;
 mod predecessor;
 mod resource_usage;
+mod retention;
 mod server_limits;
 mod shared_value;
 mod timeouts;

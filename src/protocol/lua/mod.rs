@@ -53,7 +53,8 @@ scripts! {
     MUTEX_ROLLBACK = "mutex/rollback"
         uses [queue, mutex, mutex_handoff, mutex_ending, mutex_rollback];
     MUTEX_INSPECT = "mutex/inspect" uses [queue, list_waiters, mutex_record];
-    MUTEX_FORCE_UNLOCK = "mutex/force_unlock" uses [queue, mutex, mutex_record, mutex_handoff];
+    MUTEX_FORCE_UNLOCK = "mutex/force_unlock"
+        uses [queue, mutex, mutex_record, mutex_handoff, mutex_ending];
     MUTEX_CHECK_QUARANTINE = "mutex/check_quarantine" uses [format, quarantine];
     MUTEX_END_QUARANTINE = "mutex/end_quarantine" uses [format, quarantine];
 
@@ -65,7 +66,8 @@ scripts! {
         uses [format, queue, enqueue, ticket, mutex, mutex_ending, votes];
     REDLOCK_RELEASE = "redlock/release" uses [queue, mutex, mutex_ending, votes];
     REDLOCK_ROLLBACK = "redlock/rollback" uses [queue, mutex, mutex_ending, votes];
-    REDLOCK_FORCE_UNLOCK = "redlock/force_unlock" uses [queue, mutex, mutex_record, votes];
+    REDLOCK_FORCE_UNLOCK = "redlock/force_unlock"
+        uses [queue, mutex, mutex_record, mutex_ending, votes];
     REDLOCK_RAISE_TOKEN = "redlock/raise_token" uses [];
 
     PERMITS_ACQUIRE = "permits/acquire"

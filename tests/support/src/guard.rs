@@ -12,6 +12,7 @@ use crate::prelude::*;
 pub(super) trait Guard: Debug {
     fn lease(&self) -> &Lease;
     fn unlock(self: Box<Self>) -> Result<()>;
+    fn release_unused(self: Box<Self>) -> Result<()>;
 }
 
 macro_rules! guards {
@@ -25,6 +26,10 @@ macro_rules! guards {
                 fn unlock(self: Box<Self>) -> Result<()> {
                     leasehold::$guard::unlock(*self)
                 }
+
+                fn release_unused(self: Box<Self>) -> Result<()> {
+                    leasehold::$guard::release_unused(*self)
+                }
             }
         )*
     };
@@ -35,6 +40,10 @@ impl Guard for leasehold::SemaphorePermit {
         self.lease()
     }
 
+    fn release_unused(self: Box<Self>) -> Result<()> {
+        leasehold::SemaphorePermit::release_unused(*self)
+    }
+
     fn unlock(self: Box<Self>) -> Result<()> {
         self.release()
     }
@@ -43,6 +52,10 @@ impl Guard for leasehold::SemaphorePermit {
 impl Guard for leasehold::JobRun {
     fn lease(&self) -> &Lease {
         self.lease()
+    }
+
+    fn release_unused(self: Box<Self>) -> Result<()> {
+        leasehold::JobRun::release_unused(*self)
     }
 
     fn unlock(self: Box<Self>) -> Result<()> {
@@ -70,6 +83,10 @@ impl AnyGuard {
 
     pub fn unlock(self) -> Result<()> {
         self.0.unlock()
+    }
+
+    pub fn release_unused(self) -> Result<()> {
+        self.0.release_unused()
     }
 }
 

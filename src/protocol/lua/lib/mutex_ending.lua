@@ -4,22 +4,25 @@ local function is_last_holder(record, owner)
   return field(redis.call('HGET', record, 'holder'), 'owner') == owner
 end
 
--- Records how a critical section ended. `crash` is optional.
-local function record_ending(record, crash, cooldown_ms)
+-- Records how a critical section ended. `crash` is optional. `retain_record` must follow.
+local function record_ending(record, crash)
   -- Delete first: Redis allows that when out of memory, and then the writes that follow.
   redis.call('HDEL', record, 'holder', 'crashed')
   if crash then
     redis.call('HSET', record, 'crashed', crash)
-    redis.call('PEXPIRE', record, cooldown_ms + CRASH_RETENTION_MS)
-    return
   end
-  redis.call('PEXPIRE', record, cooldown_ms + CLEAN_RETENTION_MS)
+end
+
+-- Sets the expiry of a record that has no holder.
+local function retain_record(record, cooldown_ms, clean_retention_ms)
+  local fields = redis.call('HMGET', record, 'fencing', 'crashed')
+  local retention_ms = fields[2] and CRASH_RETENTION_MS or clean_retention_ms
+  local end_ms = clock_us() / 1000 + cooldown_ms
+  redis.call('PEXPIREAT', record, retained_until_ms(end_ms, fields[1], retention_ms))
 end
 
 -- Forgets a holder that never used the lock, so that even an expired lease is not a crash.
-local function forget_holder(record)
+local function forget_holder(record, clean_retention_ms)
   redis.call('HDEL', record, 'holder')
-  if not redis.call('HGET', record, 'crashed') then
-    redis.call('PEXPIRE', record, CLEAN_RETENTION_MS)
-  end
+  retain_record(record, 0, clean_retention_ms)
 end

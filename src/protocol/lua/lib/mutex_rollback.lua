@@ -4,7 +4,7 @@ local function roll_back(lock, record, waiters, queue_key, wake, owner)
   local queue = open_queue(waiters, queue_key, wake)
   queue.remove(owner)
   if is_last_holder(record, owner) then
-    forget_holder(record)
+    forget_holder(record, CLEAN_RETENTION_MS)
   end
 
   local value = redis.call('GET', lock)

@@ -15,26 +15,32 @@ local function permit_count(owner)
   return tonumber(string.match(owner, '^%d+'))
 end
 
--- Makes both keys outlive the last lease.
+-- Makes both keys outlive the last lease. It must follow the last change to a lease or the record.
 local function retain(state)
-  local keys = state.keys
-  local last_expiry_ms = tonumber(redis.call('ZRANGE', keys.leases, '-1', '-1', 'WITHSCORES')[2])
-  local until_ms = math.ceil(last_expiry_ms or state.now_ms) + CRASH_RETENTION_MS
-  redis.call('PEXPIREAT', keys.leases, until_ms)
-  redis.call('PEXPIREAT', keys.record, until_ms)
+  local leases, record = state.keys.leases, state.keys.record
+  local last = redis.call('ZRANGE', leases, '-1', '-1', 'WITHSCORES')
+  local owner, end_ms = last[1] or '', math.max(tonumber(last[2]) or 0, state.now_ms)
+  local fields = redis.call('HMGET', record, 'fencing', 'crashed', 'pinned', 'holder:' .. owner)
+  local token, crash, is_pinned, holder = fields[1], fields[2], fields[3], fields[4]
+  -- Only a holder of all permits can leave a crash behind, and its lease is the only one.
+  local may_crash = holder and permit_count(owner) == state.limit
+  local is_clean = not (crash or may_crash or is_pinned)
+  local retention_ms = is_clean and CLEAN_RETENTION_MS or CRASH_RETENTION_MS
+  local until_ms = retained_until_ms(end_ms, token, retention_ms)
+  redis.call('PEXPIREAT', leases, until_ms)
+  redis.call('PEXPIREAT', record, until_ms)
 end
 
--- Returns whether `owner` had a lease, and whether that was the last one.
+-- Returns whether `owner` had a lease.
 local function remove_lease(state, owner)
   local leases = state.keys.leases
   if redis.call('ZREM', leases, owner) == 0 then
-    return false, false
+    return false
   end
-  local is_last = tonumber(redis.call('ZINCRBY', leases, -permit_count(owner), 'used')) == 0
-  if is_last then
+  if tonumber(redis.call('ZINCRBY', leases, -permit_count(owner), 'used')) == 0 then
     redis.call('DEL', leases)
   end
-  return true, is_last
+  return true
 end
 
 -- Reclaims a holder's permits, and records a crash if it held all of them.

@@ -9,7 +9,6 @@ end
 local function add_lease(state, owner, expiry_ms)
   redis.call('ZADD', state.keys.leases, expiry_ms, owner)
   redis.call('ZINCRBY', state.keys.leases, permit_count(owner), 'used')
-  retain(state)
 end
 
 -- Reserves the available permits for waiters in FIFO order, and notifies them.
@@ -26,6 +25,7 @@ local function hand_off_permits(state)
     end
     queue.remove(owner)
     add_lease(state, owner, state.now_ms + queue.RESERVATION_MS)
+    retain(state)
     queue.notify(owner, waiter)
   end
 end

@@ -1,7 +1,7 @@
 -- The start of every script.
 
--- How long a record outlives its lock after a clean release: one hour.
-local CLEAN_RETENTION_MS = 3600000
+-- How long a record outlives its lock after a clean release: one minute.
+local CLEAN_RETENTION_MS = 60000
 -- How long it outlives a lease that has crashed or still could: one week.
 local CRASH_RETENTION_MS = 604800000
 
@@ -25,4 +25,12 @@ end
 local function clock_us()
   local time = redis.call('TIME')
   return tonumber(time[1]) * 1000000 + tonumber(time[2])
+end
+
+-- Returns when a record expires (Unix ms), given when its last lease ends and its fencing token.
+--
+-- Without the record, the next token is just the time, so the record must last until the clock has
+-- passed its token. The retention is then the margin for a clock that steps back later.
+local function retained_until_ms(end_ms, token, retention_ms)
+  return math.ceil(math.max(end_ms, (tonumber(token) or 0) / 1000)) + retention_ms
 end

@@ -6,6 +6,10 @@
 --   of the queue, whose order changes when a waiter's ticket arrives.
 -- - The record also has `ticket`, which belongs to the last waiter that was granted the vote.
 
+-- Replaces CLEAN_RETENTION_MS: one hour. A node that has missed a release reports a crash, and only
+-- the records of the other nodes can refute it.
+local REDLOCK_RETENTION_MS = 3600000
+
 -- Returns the attempt number if `value` is a vote for `owner`, and otherwise nil.
 local function attempt_of(value, owner)
   return tonumber(string.match(value or '', '^' .. owner .. '#(%d+)$'))

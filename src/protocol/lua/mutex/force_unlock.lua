@@ -11,5 +11,6 @@ local _, holder = read_record(record)
 if holder then
   record_expiry(record, holder)
 end
+retain_record(record, 0, CLEAN_RETENTION_MS)
 hand_off(lock, waiters, queue_key, wake)
 return 'held'

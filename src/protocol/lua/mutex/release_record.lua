@@ -6,6 +6,7 @@ local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
 
 if is_last_holder(record, owner) then
-  record_ending(record, crash, cooldown_ms)
+  record_ending(record, crash)
+  retain_record(record, cooldown_ms, CLEAN_RETENTION_MS)
 end
 return 'held'

@@ -50,10 +50,9 @@ end
 hand_off_permits(state)
 if redis.call('ZSCORE', keys.leases, owner) then
   -- The permits are reserved for the caller, or already granted to it by an earlier call.
-  -- Redis allows the first `retain` when out of memory, and then the writes that follow.
+  -- Redis allows this `retain` when out of memory, and then the writes that follow.
   retain(state)
   redis.call('ZADD', keys.leases, now_ms + ttl_ms, owner)
-  retain(state)
   -- A lease could expire before the head of the queue polls again.
   if ms_until_next_expiry(now_ms) < POLL_INTERVAL_MS then
     open_queue(keys.waiters, keys.queue).notify_head()
@@ -70,6 +69,7 @@ local last_token, crash, is_pinned = tonumber(fields[1]) or 0, fields[2], fields
 local token = math.max(math.floor(now_ms * 1000), last_token + 1)
 local holder = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity
 redis.call('HSET', keys.record, 'fencing', token, 'holder:' .. owner, holder)
+retain(state)
 if is_pinned then
   return {'granted', token, crash}
 end

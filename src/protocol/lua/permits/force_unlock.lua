@@ -12,4 +12,5 @@ for _, owner in ipairs(owners) do
   end
 end
 hand_off_permits(state)
+retain(state)
 return reply

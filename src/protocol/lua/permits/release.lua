@@ -15,13 +15,7 @@ else
   state = load_state(keys)
 end
 
-if cooldown_ms > 0 and redis.call('ZSCORE', keys.leases, owner) then
-  redis.call('ZADD', keys.leases, state.now_ms + cooldown_ms, owner)
-  open_queue(keys.waiters, keys.queue).notify_head()
-  return 'held'
-end
-
-local was_held, was_last = remove_lease(state, owner)
+local was_held = redis.call('ZSCORE', keys.leases, owner)
 -- Only a holder of all permits can leave a crash behind, or repair one.
 if was_held and permit_count(owner) == state.limit then
   if crash then
@@ -30,14 +24,13 @@ if was_held and permit_count(owner) == state.limit then
     redis.call('HDEL', keys.record, 'crashed')
   end
 end
-if was_last and not crash then
-  local fields = redis.call('HMGET', keys.record, 'crashed', 'pinned')
-  local earlier_crash, is_pinned = fields[1], fields[2]
-  if earlier_crash or is_pinned then
-    redis.call('PEXPIRE', keys.record, CRASH_RETENTION_MS)
-  else
-    redis.call('PEXPIRE', keys.record, CLEAN_RETENTION_MS)
-  end
+
+if cooldown_ms > 0 and was_held then
+  redis.call('ZADD', keys.leases, state.now_ms + cooldown_ms, owner)
+  open_queue(keys.waiters, keys.queue).notify_head()
+else
+  remove_lease(state, owner)
+  hand_off_permits(state)
 end
-hand_off_permits(state)
+retain(state)
 return was_held and 'held' or 'not_held'

@@ -9,4 +9,5 @@ local state = load_state(keys)
 open_queue(keys.waiters, keys.queue).remove(owner)
 local was_held = remove_lease(state, owner)
 hand_off_permits(state)
+retain(state)
 return was_held and 'held' or 'not_held'

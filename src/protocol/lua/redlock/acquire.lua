@@ -35,7 +35,7 @@ local is_available = is_unclaimed(value) or (stored_attempt ~= nil and stored_at
 if is_available and holder then
   if had_last_vote(record, owner) then
     -- The yield of an earlier attempt has not arrived.
-    forget_holder(record)
+    forget_holder(record, REDLOCK_RETENTION_MS)
   else
     crash = record_expiry(record, holder)
   end

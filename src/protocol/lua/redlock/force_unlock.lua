@@ -10,5 +10,6 @@ local _, holder = read_record(record)
 if holder then
   record_expiry(record, holder)
 end
+retain_record(record, 0, REDLOCK_RETENTION_MS)
 reserve(lock, open_queue(waiters, queue_key, wake))
 return 'held'

@@ -15,12 +15,12 @@ end
 local has_vote = attempt_of(value, owner) ~= nil
 -- If the vote has expired, record the ending anyway unless somebody has had a vote since.
 if has_vote or had_last_vote(record, owner) then
-  record_ending(record, crash, cooldown_ms)
+  record_ending(record, crash)
   if not crash then
     -- A node that misses this release will report a crash, which this entry refutes.
     redis.call('HSET', record, 'released', 'token=' .. token .. ' owner=' .. owner)
-    redis.call('PEXPIRE', record, cooldown_ms + CLEAN_RETENTION_MS)
   end
+  retain_record(record, cooldown_ms, REDLOCK_RETENTION_MS)
 end
 
 local queue = open_queue(waiters, queue_key, wake)

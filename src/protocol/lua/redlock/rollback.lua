@@ -6,7 +6,7 @@ local owner = ARGV[1]
 local queue = open_queue(waiters, queue_key, wake)
 leave_queue(queue, wake, owner)
 if had_last_vote(record, owner) then
-  forget_holder(record)
+  forget_holder(record, REDLOCK_RETENTION_MS)
 end
 
 local value = redis.call('GET', lock)

@@ -14,7 +14,7 @@ if stored_attempt and stored_attempt > attempt then
 end
 
 if stored_attempt then
-  forget_holder(record)
+  forget_holder(record, REDLOCK_RETENTION_MS)
 end
 if contact then
   enqueue_at(record, waiters, queue_key, owner, identity, contact, ticket_us)
