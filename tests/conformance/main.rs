@@ -11,6 +11,7 @@ mod fixture;
 mod fork;
 mod inspection;
 mod keys;
+mod leaks;
 mod leases;
 mod network_faults;
 mod predecessor;
