@@ -9,6 +9,7 @@ mod connections;
 mod host_process;
 mod lease_validity;
 mod malformed_replies;
+mod memory;
 mod notifications;
 mod refused_connections;
 mod renewal;
