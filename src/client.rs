@@ -46,8 +46,10 @@ impl Client {
     ///
     /// `url` is `redis://[user:password@]host[:port][/db]`, `rediss://…` for TLS, or
     /// `redis+unix:///path/to/socket`. As in redis-py, the query parameters `db`, `username` and
-    /// `password` are also accepted. Common ones that tune another client's connections, such as
-    /// `socket_timeout`, are ignored, and any other parameter is an error.
+    /// `password` are also accepted. Those that tune another client, such as `family` or
+    /// `socket_timeout`, are ignored. A parameter is an error if its name suggests that it selects
+    /// the server, the database, the credentials or TLS, as `database`, `auth` and `skip_verify`
+    /// do. `rediss://` accepts a few that change nothing, such as `ssl_cert_reqs=required`.
     ///
     /// # Errors
     ///

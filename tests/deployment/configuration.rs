@@ -123,11 +123,30 @@ fn query_selects_the_user_and_database() -> TestResult {
     let mut database = connect(&(server.url() + "2"));
     for base in [server.url(), server.url() + "2", socket] {
         for credentials in ["username=job&password", "user=job&pass"] {
-            let url = format!("{base}?db=2&socket_timeout=5&{credentials}=s3cret%26%2B");
+            let url = format!("{base}?db=2&family=0&protocol=3&{credentials}=s3cret%26%2B");
             let _guard = Client::open(&url)?.mutex("job").lock()?;
             assert!(exists(&mut database, "job"), "{url}");
         }
     }
+    Ok(())
+}
+
+#[rstest]
+#[case::ioredis("redis://h?family=0&connectTimeout=5&maxRetriesPerRequest=3&keepAlive=1")]
+#[case::redis_py("redis://h?socket_keepalive=1&health_check_interval=5&encoding=utf-8&protocol=3")]
+#[case::go_redis("redis://h?max_retries=3&min_idle_conns=1&pool_fifo=true&read_buffer_size=9")]
+#[case::lettuce("redis://h?timeout=10s&clientName=app&libraryName=lettuce")]
+#[case::ruby("redis://h?reconnect_attempts=3&driver=hiredis&id=app")]
+#[case::dotnet("redis://h?abortConnect=false&syncTimeout=5000&allowAdmin=true")]
+#[case::celery("rediss://h?ssl_cert_reqs=CERT_REQUIRED")]
+#[case::redundant_tls("rediss://h?ssl=True&ssl_cert_reqs=required&ssl_check_hostname=true")]
+fn harmless_parameters_of_other_clients_are_ignored(#[case] url: &str) -> TestResult {
+    let builder = Client::builder;
+    at(url).build()?;
+    builder().redlock([url]).build()?;
+    builder().cluster([url]).build()?;
+    builder().sentinel(url, [url]).build()?;
+    ConnectionManager::open(url)?;
     Ok(())
 }
 
@@ -140,7 +159,18 @@ fn query_selects_the_user_and_database() -> TestResult {
 #[case("redis://:s3cret@h?password=s3cret2", "password twice")]
 #[case("redis://a@h?username=b", "username twice")]
 #[case("redis://h?database=2", "query parameter")]
-#[case("redis://h?s3cret", "query parameter")]
+#[case("redis://h?DB=2", "query parameter")]
+#[case("redis://h?defaultDatabase=2", "query parameter")]
+#[case("redis://h?dbindex=2", "query parameter")]
+#[case("redis://h?auth[]=s3cret", "query parameter")]
+#[case("redis://h?Password=s3cret", "query parameter")]
+#[case("redis://h?port=6380", "query parameter")]
+#[case("redis://h?master_name=main", "query parameter")]
+#[case("redis://h?sentinelMasterId=main", "query parameter")]
+#[case("rediss://h?skip_verify=true", "TLS")]
+#[case("rediss://h?verifyPeer=NONE", "TLS")]
+#[case("rediss://h?ssl_ca_certs=ca.pem", "TLS")]
+#[case("rediss://h?ssl=false", "TLS")]
 #[case("redis://h?ssl=true", "TLS")]
 #[case("rediss://h?ssl_cert_reqs=none", "TLS")]
 #[case("redis://h/#insecure", "fragment")]

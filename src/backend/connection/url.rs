@@ -1,8 +1,11 @@
 //! Parses Redis URLs. Errors never quote a URL, because it may contain a password.
 //!
 //! redis-rs ignores the parts of a URL that it does not know. Other clients honor them, so two
-//! programs with the same URL could lock in different databases. Here, every part either takes
-//! effect, is known to be irrelevant to locking, or is rejected.
+//! programs with the same URL could lock in different databases. Here, a part that could select
+//! the server, the database, the credentials or TLS either takes effect or is rejected.
+//!
+//! Clients have hundreds of query parameters that tune their connections, but few words for those
+//! four things. A parameter is therefore ignored unless its name contains one of these words.
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
@@ -10,21 +13,19 @@ use crate::error::{Error, ErrorKind, Result};
 
 const NOT_A_URL: &str = "this is not a Redis URL such as redis://host:6379/";
 
-/// Query parameters that only tune the connections of another client that shares the URL.
-const IGNORED_PARAMETERS: [&str; 13] = [
-    "client_name",
-    "decode_responses",
-    "dial_timeout",
-    "health_check_interval",
-    "max_connections",
-    "pool_size",
-    "protocol",
-    "read_timeout",
-    "retry_on_timeout",
-    "socket_connect_timeout",
-    "socket_keepalive",
-    "socket_timeout",
-    "write_timeout",
+/// As in `dbindex`, `defaultDatabase`, `auth[]` or `sentinelMasterId`.
+const TARGET_WORDS: &str = "auth cred database db host master pass path port sentinel token user";
+
+/// As in `ssl_ca_certs` or `skip_verify`.
+const TLS_WORDS: &str = "cert insecure ssl tls verif";
+
+/// The values with which a TLS parameter asks for what `rediss://` does anyway.
+const TLS_DEFAULTS: [(&str, &str); 5] = [
+    ("ssl", "true"),
+    ("ssl_cert_reqs", "cert_required"),
+    ("ssl_cert_reqs", "required"),
+    ("ssl_check_hostname", "true"),
+    ("tls", "true"),
 ];
 
 pub(crate) fn parse(text: &str) -> Result<ConnectionInfo> {
@@ -78,8 +79,7 @@ pub(crate) fn parse(text: &str) -> Result<ConnectionInfo> {
             )?,
             "user" | "username" => set("username", &mut username, value.into_owned())?,
             "pass" | "password" => set("password", &mut password, value.into_owned())?,
-            name if IGNORED_PARAMETERS.contains(&name) => {}
-            name => return Err(unsupported_parameter(name)),
+            _ => check_ignorable(&name.to_lowercase(), &value.to_lowercase(), is_tls)?,
         }
     }
 
@@ -112,17 +112,22 @@ fn invalid_db() -> Error {
     invalid_url("the URL has an invalid database number")
 }
 
-/// Omits the parameter's name, which may be the rest of a password that contains `&`.
-fn unsupported_parameter(name: &str) -> Error {
-    if name.starts_with("ssl") || name.starts_with("tls") {
-        return Error::invalid("TLS cannot be configured through the URL's query parameters")
-            .suggesting(
-                "tls_roots",
-                "use rediss://, with tls_roots, tls_identity or tls_insecure if necessary",
-            );
+/// Errors omit the parameter's name, which may be the rest of a password that contains `&`.
+fn check_ignorable(name: &str, value: &str, is_tls: bool) -> Result<()> {
+    let find = |words: &'static str| words.split(' ').find(|word| name.contains(word));
+    if is_tls && TLS_DEFAULTS.contains(&(name, value)) {
+        Ok(())
+    } else if find(TLS_WORDS).is_some() {
+        let error = Error::invalid("TLS cannot be configured through the URL's query parameters");
+        let hint = "use rediss://, with tls_roots, tls_identity or tls_insecure if necessary";
+        Err(error.suggesting("tls_roots", hint))
+    } else if let Some(word) = find(TARGET_WORDS) {
+        let message = format!("the URL has an unknown query parameter with {word:?} in its name");
+        let hint = "use db, username or password, or remove it; in a password, encode & as %26";
+        Err(Error::invalid(message).with_hint(hint))
+    } else {
+        Ok(())
     }
-    Error::invalid("the URL has a query parameter other than db, username and password")
-        .with_hint("remove it; in a password, encode & as %26")
 }
 
 pub(crate) fn invalid_url(message: &str) -> Error {
