@@ -83,7 +83,7 @@ fn max_ttl_limits_fixed_leases_and_cooldowns() {
 
 #[test]
 fn options_without_an_effect_are_rejected() -> TestResult {
-    let pool = r2d2::Pool::builder().test_on_check_out(false);
+    let pool = r2d2::Pool::builder();
     let pool = pool.build(ConnectionManager::open(CLOSED[0])?)?;
     let pooled = || Client::builder().pool(pool.clone());
     pooled().build()?;
@@ -243,6 +243,9 @@ fn custom_pool_is_used() -> TestResult {
     let _exhausted = [pool.get()?, pool.get()?];
     let result = client.mutex("job").try_lock_for(ms(200));
     assert_fails(result, ErrorKind::Unavailable);
+    let builder = Client::builder().pool(pool.clone());
+    let (elapsed, _) = timed(|| assert_fails(builder.build(), ErrorKind::Unavailable));
+    assert!(elapsed < secs(10), "waited for r2d2's 30 s timeout");
     Ok(())
 }
 
@@ -259,8 +262,7 @@ fn default_and_custom_pools_reconnect_after_a_restart() -> TestResult {
     }
     server.kill()?;
     assert_fails(default.ping(), ErrorKind::Unavailable);
-    let (elapsed, _) = timed(|| assert_fails(builder.build(), ErrorKind::Unavailable));
-    assert!(elapsed < secs(10), "waited for r2d2's 30 s timeout");
+    assert_fails(builder.build()?.ping(), ErrorKind::Unavailable);
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use super::endpoint::Endpoint;
 use super::idle::{IdleSockets, Slot};
 use super::socket::Socket;
 use super::tls::Tls;
-use crate::backend::budget::{Budget, Timeouts};
+use crate::backend::budget::Budget;
 use crate::backend::failure::{Cause, Failure, Limit, is_from_replica};
 use crate::error::{Delivery, Error, Result};
 use crate::timing::{MAX_IDLE, MIN_MEANINGFUL_TIMEOUT};
@@ -22,8 +22,7 @@ const MAX_AGE: Duration = Duration::from_secs(300);
 /// [`ClientBuilder::pool`](crate::ClientBuilder::pool).
 ///
 /// Connections are established on first use and validate themselves within the caller's deadline.
-/// Build the pool with `test_on_check_out(false)`: r2d2's own validation costs a round trip and
-/// ignores that deadline.
+/// r2d2's `test_on_check_out` therefore has no effect.
 ///
 /// # Examples
 ///
@@ -32,7 +31,6 @@ const MAX_AGE: Duration = Duration::from_secs(300);
 /// let manager = leasehold::connection::ConnectionManager::open("redis://127.0.0.1:6379/")?;
 /// let pool = r2d2::Pool::builder()
 ///     .max_size(4)
-///     .test_on_check_out(false)
 ///     .min_idle(Some(0))
 ///     .build(manager)?;
 /// let client = leasehold::Client::builder().pool(pool).build()?;
@@ -87,13 +85,9 @@ impl r2d2::ManageConnection for ConnectionManager {
         Ok(ManagedConnection::new(self.clone()))
     }
 
-    fn is_valid(&self, connection: &mut ManagedConnection) -> Result<()> {
-        let timeouts = Timeouts {
-            connect: Duration::from_secs(1),
-            io: Duration::from_secs(1),
-        };
-        connection.check_out();
-        connection.ping(timeouts.budget())?;
+    /// Leaves validation to the request. A `PING` here would ignore the caller's deadline, delay
+    /// the callers behind it, and make r2d2 reconnect without a pause for as long as it fails.
+    fn is_valid(&self, _: &mut ManagedConnection) -> Result<()> {
         Ok(())
     }
 
@@ -463,6 +457,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+    use crate::backend::budget::Timeouts;
 
     /// See redis-py#1764, where clients stayed on the old server after its address was reassigned.
     #[test]

@@ -4,7 +4,9 @@
 //! reach a connection only through transactions, because a stray `SELECT` could create two holders.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use r2d2::{Builder, Pool, PooledConnection};
 
 use super::fallback;
@@ -26,9 +28,38 @@ pub(super) struct Pools {
     manager: ConnectionManager,
     reporter: Reporter,
     min_replicas: u32,
-    main: Pool<ConnectionManager>,
-    watchdog: Pool<ConnectionManager>,
-    poll: Pool<ConnectionManager>,
+    main: FairPool,
+    watchdog: FairPool,
+    poll: FairPool,
+}
+
+/// A pool that serves its callers in FIFO order.
+///
+/// In r2d2, a new caller takes a returned connection before a waiting one has woken up, and that
+/// one then goes to the back of the queue. Under load, some callers never get a connection.
+struct FairPool {
+    pool: Pool<ConnectionManager>,
+    /// Held by the one caller that waits in r2d2, where it performs no I/O. The others wait here.
+    turn: Mutex<()>,
+}
+
+impl FairPool {
+    fn new(pool: Pool<ConnectionManager>) -> Self {
+        let turn = Mutex::default();
+        Self { pool, turn }
+    }
+
+    fn get(&self, timeout: Duration) -> Option<Pooled> {
+        let start = Instant::now();
+        let Some(turn) = self.turn.try_lock_for(timeout) else {
+            // The caller ahead may merely have been preempted.
+            return self.pool.try_get();
+        };
+        let remaining = timeout.saturating_sub(start.elapsed());
+        let connection = self.pool.get_timeout(remaining);
+        MutexGuard::unlock_fair(turn);
+        connection.ok()
+    }
 }
 
 impl Pools {
@@ -43,9 +74,9 @@ impl Pools {
             timeouts: config.timeouts,
             reporter: config.reporter.clone(),
             min_replicas: config.min_replicas,
-            main,
-            watchdog: new_pool(manager.clone(), WATCHDOG_POOL_SIZE, config),
-            poll: new_pool(manager.clone(), 1, config),
+            main: FairPool::new(main),
+            watchdog: FairPool::new(new_pool(manager.clone(), WATCHDOG_POOL_SIZE, config)),
+            poll: FairPool::new(new_pool(manager.clone(), 1, config)),
             manager,
         }
     }
@@ -63,7 +94,7 @@ impl Pools {
             Route::Polls => &self.poll,
         };
         let timeout = budget.checkout_timeout();
-        let mut connection = pool.get_timeout(timeout).map_err(|_| {
+        let mut connection = pool.get(timeout).ok_or_else(|| {
             let address = self.endpoint.address();
             let limit = Limit::Total(timeout);
             let message = format!("timed out waiting for a pooled connection to {address}{limit}");
@@ -126,7 +157,6 @@ pub(super) fn pool_builder(size: u32, config: &NodeConfig) -> Builder<Connection
     Pool::builder()
         .max_size(size)
         .min_idle(Some(0))
-        .test_on_check_out(false)
         // Connections age out by themselves, and r2d2's reaper would outlive the client by 30 s.
         .idle_timeout(None)
         .max_lifetime(None)

@@ -39,7 +39,6 @@ pub(crate) fn explore(scenario: fn(Client, &str)) -> usize {
     // The pool spawns OS threads, so it is built outside the scheduler.
     let pool = r2d2::Pool::builder()
         .min_idle(Some(0))
-        .test_on_check_out(false)
         .build(ConnectionManager::open(&server.url()).unwrap())
         .unwrap();
     let admin = redis::Client::open(server.url()).unwrap();
