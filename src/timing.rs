@@ -30,6 +30,10 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to leave a node alone after a failure that would probably repeat.
 pub(crate) const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 
+/// How long to do without something optional that has failed: notifications, blocked claims, or
+/// the slot map of one cluster node.
+pub(crate) const SUSPENSION: Duration = Duration::from_secs(30);
+
 /// Missing a shorter timeout says more about the caller's deadline than about the server.
 pub(crate) const MIN_MEANINGFUL_TIMEOUT: Duration = Duration::from_millis(250);
 

@@ -8,7 +8,7 @@ use super::budget::{Budget, Timeouts};
 use super::config::NodeConfig;
 use super::failure::Failure;
 use crate::protocol::{Cleanup, Keys};
-use crate::timing::{MAX_IDLE, RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
+use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
 use crate::worker::{Inbox, Worker};
 
 /// One unresponsive node delays the cleanups on all others by this much.
@@ -137,6 +137,10 @@ impl Pending {
             match target.send_cleanup(&self.cleanup, timeouts.budget_within(REQUEST_TIMEOUT)) {
                 Ok(Progress::Done) => return false,
                 Err(failure) if failure.is_transient() => {
+                    if failure.is_turned_away {
+                        // This delays other nodes no more than an unresponsive one does.
+                        thread::sleep(RECOVERY_DELAY);
+                    }
                     failed_nodes.push(node);
                     self.due = Instant::now() + RETRY_DELAY;
                 }

@@ -13,6 +13,9 @@ pub(crate) struct Failure {
     pub(crate) error: Error,
     pub(crate) delivery: Delivery,
     pub(crate) cause: Cause,
+    /// Whether the server replied that it does not accept this connection, because it is at its
+    /// connection limit or requires a password.
+    pub(crate) is_turned_away: bool,
 }
 
 /// The causes that callers recover from in a specific way.
@@ -62,6 +65,7 @@ impl Failure {
             error,
             delivery: Delivery::NotApplied,
             cause: Cause::Other,
+            is_turned_away: false,
         }
     }
 
@@ -72,9 +76,9 @@ impl Failure {
     pub(crate) fn timed_out(address: &str, delivery: Delivery) -> Self {
         let error = Error::unavailable(format!("request to {address} timed out"));
         Self {
-            error: error.on_node(address),
             delivery,
             cause: Cause::TimedOut,
+            ..Self::not_applied(error.on_node(address))
         }
     }
 
@@ -93,12 +97,9 @@ impl Failure {
     /// Suggests the other URL scheme, if a server that has never replied behaves as if that were
     /// the problem. A TLS port hangs up on plaintext, and a plain port ignores a TLS handshake.
     pub(crate) fn with_scheme_advice(mut self, has_tls: bool) -> Self {
-        let is_reply = std::error::Error::source(&self.error)
-            .and_then(|source| source.downcast_ref::<RedisError>())
-            .is_some_and(|source| source.code().is_some());
         let advice = match self.cause {
             Cause::TimedOut if has_tls => "; if the port has no TLS, use redis://",
-            Cause::Disconnected if !has_tls && !is_reply => {
+            Cause::Disconnected if !has_tls && !self.is_turned_away => {
                 "; if the port requires TLS, use rediss://"
             }
             _ => return self,
@@ -304,6 +305,10 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
         cause,
         ..Failure::not_applied(error)
     };
+    let turned_away = |error| Failure {
+        is_turned_away: true,
+        ..rejected(Cause::Disconnected, error)
+    };
     let target = || source.redirect_node().unwrap_or_default().0.to_owned();
     let redirected = || {
         error(ErrorKind::Unsupported)
@@ -325,9 +330,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
                 .with_delivery(Delivery::MaybeApplied)
         }
         // The server closes the connection after this reply.
-        _ if mentions(&["max number of clients"]) => {
-            rejected(Cause::Disconnected, error(ErrorKind::Unavailable))
-        }
+        _ if mentions(&["max number of clients"]) => turned_away(error(ErrorKind::Unavailable)),
         _ if is_from_replica(source) => {
             let hint = "this is a replica; connect to the primary, or use sentinel()";
             rejected(
@@ -353,10 +356,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
                 "put it in the URL, as in redis://:PASSWORD@host, or use credentials_provider";
             let error = Error::new(ErrorKind::AccessDenied, message);
             // Connections that were opened before the password was set may still work.
-            rejected(
-                Cause::Disconnected,
-                error.suggesting("credentials_provider", hint),
-            )
+            turned_away(error.suggesting("credentials_provider", hint))
         }
         _ if mentions(&["without any password configured"]) => Failure::not_applied(
             error(ErrorKind::AccessDenied)

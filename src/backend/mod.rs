@@ -25,7 +25,7 @@
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
 //! | `leasehold-batch` | 4 per node | Pipelines renewals (3) and polls, or all Redlock requests (1). |
 //! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
-//! | `leasehold-listen` | 1, or 1 per Redlock node, until 20 s after the last waiter | Receives notifications. |
+//! | `leasehold-listen` | 1, or 1 per Redlock node, until 20 to 50 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
 //! | `leasehold-dial` | 1 per DNS lookup or call to a credentials provider | These have no timeout. |
 //! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |

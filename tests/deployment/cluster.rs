@@ -135,6 +135,39 @@ fn one_reachable_seed_suffices() -> TestResult {
 }
 
 #[test]
+fn dead_seed_is_not_dialed_at_every_refresh() -> TestResult {
+    let cluster = ClusterFixture::start(1, 0);
+    let dead = Proxy::to(&cluster.nodes[0].server);
+    dead.always(|_| true, Action::DisconnectBeforeRequest);
+    let seeds = [dead.url(), cluster.nodes[0].proxy.url()];
+    let client = client_with_long_timeouts(Client::builder().cluster(seeds));
+    // Listing refreshes the slot map.
+    let (elapsed, result) = timed(|| (0..10).try_for_each(|_| client.list("*").map(drop)));
+    result?;
+    // An attempt takes two connections, and is repeated after 30 s.
+    let limit = 2 * (1 + elapsed.as_secs() as usize / 30);
+    assert!((1..=limit).contains(&dead.connections_total()));
+    Ok(())
+}
+
+/// A new primary has no slots while it imports its first one, or according to an outdated map.
+#[test]
+fn redirects_to_a_node_without_slots_share_a_connection() -> TestResult {
+    let cluster = ClusterFixture::start(1, 0);
+    for code in ["ASK", "MOVED"] {
+        let target = Proxy::to(&cluster.nodes[0].server);
+        let (slot, port) = (cluster.slot("job"), target.port());
+        let redirect = reply_with(&format!("-{code} {slot} 127.0.0.1:{port}"));
+        let rule = inject(&cluster.nodes[0], "acquire", redirect);
+        let client = client_with_long_timeouts(cluster.builder());
+        (0..5).try_for_each(|_| probe(&client, "job"))?;
+        assert_eq!((rule.hits(), target.connections_total()), (5, 1), "{code}");
+        rule.remove();
+    }
+    Ok(())
+}
+
+#[test]
 fn topology_mismatch_fails_fast() {
     let standalone = Server::start().unwrap();
     let builder = Client::builder().cluster([standalone.url()]);

@@ -21,14 +21,12 @@ use crate::backend::config::NodeConfig;
 use crate::backend::connection::ConnectionManager;
 use crate::backend::failure::{Cause, Failure};
 use crate::protocol::{AcquireReply, Command};
-use crate::timing::BLOCK_TIMEOUT;
+use crate::timing::{BLOCK_TIMEOUT, SUSPENSION};
 
 /// How many claims of one client can be blocked on a node at once.
 pub(crate) const BLOCKING_POOL_SIZE: u32 = 2;
 /// Below this round-trip time, the additional commands cost more than the round trip that they save.
 const MIN_LATENCY: Duration = Duration::from_micros(400);
-/// How long to do without blocked claims after one has not worked.
-const SUSPENSION: Duration = Duration::from_secs(30);
 
 /// The connections that may block. Nothing else uses them, so nothing else is delayed.
 pub(crate) struct BlockingPool {

@@ -4,7 +4,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -12,10 +11,10 @@ use parking_lot::Mutex;
 
 use crate::backend::budget::Timeouts;
 use crate::backend::connection::{ConnectionManager, Endpoint, ManagedConnection};
-use crate::backend::failure::Failure;
+use crate::backend::failure::{Cause, Failure};
 use crate::protocol::Owner;
 use crate::telemetry::isolate;
-use crate::timing::RECOVERY_DELAY;
+use crate::timing::{RECOVERY_DELAY, SUSPENSION};
 use crate::worker::{Inbox, Worker};
 
 /// How often the listener checks whether it is still needed.
@@ -131,19 +130,36 @@ impl Drop for Notifications {
 
 /// Runs until the client is dropped or has had no waiters for [`IDLE_TIMEOUT`].
 fn run_listener(shared: &Weak<Shared>, node: usize, inbox: &Inbox<()>) {
-    while let Err(Failure { error, .. }) = listen(shared, node, inbox) {
-        if let Some(client) = shared.upgrade() {
-            client.state.lock().subscribed.remove(&node);
+    let mut delay = Duration::ZERO;
+    while let Err(failure) = listen(shared, node, inbox) {
+        if let Some(client) = shared.upgrade()
+            && client.state.lock().subscribed.remove(&node)
+        {
+            delay = Duration::ZERO;
         }
-        isolate(|| log::debug!(target: "leasehold", "subscription interrupted: {error}"));
+        isolate(|| log::debug!(target: "leasehold", "subscription interrupted: {}", failure.error));
+        delay = next_delay(delay, &failure);
+        // Dropping the client ends this wait.
+        let _ = inbox.messages.recv_timeout(delay);
         if shared
             .upgrade()
             .is_none_or(|client| inbox.exit_if(|| client.unsubscribe_if_idle(node)))
         {
             return;
         }
-        thread::sleep(RECOVERY_DELAY);
     }
+}
+
+/// Returns how long to wait after `failure`, given the `previous` delay.
+///
+/// A server that rejects the subscription or hangs up will probably do so again. An unreachable one
+/// gets no backoff: the attempts cost it nothing, and once it is back, waiters poll it ten times as
+/// often until they are subscribed.
+fn next_delay(previous: Duration, failure: &Failure) -> Duration {
+    if failure.is_transient() && failure.cause != Cause::Disconnected {
+        return RECOVERY_DELAY;
+    }
+    (2 * previous).clamp(RECOVERY_DELAY, SUSPENSION)
 }
 
 /// Returns `Ok` when the listener is no longer needed.
@@ -231,7 +247,20 @@ impl Shared {
 mod tests {
     use super::*;
     use crate::Client;
+    use crate::error::{Error, ErrorKind};
     use crate::protocol::Mode;
+
+    #[test]
+    fn delay_doubles_up_to_a_limit_unless_the_server_is_unreachable() {
+        let failure = |kind| Failure::not_applied(Error::new(kind, "failed"));
+        let mut delay = Duration::ZERO;
+        for expected in [1, 2, 4, 8, 16, 30, 30] {
+            delay = next_delay(delay, &failure(ErrorKind::AccessDenied));
+            assert_eq!(delay, Duration::from_secs(expected));
+        }
+        let unreachable = failure(ErrorKind::Unavailable);
+        assert_eq!(next_delay(delay, &unreachable), RECOVERY_DELAY);
+    }
 
     #[test]
     fn message_wakes_only_the_waiter_that_it_names() -> crate::Result<()> {

@@ -19,12 +19,17 @@ use crate::error::{Delivery, Error, Result};
 use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew, Route};
 
 const MAX_REDIRECTS: u32 = 5;
+/// How many targets of redirects keep their connections although they have no slots.
+const MAX_SLOTLESS_NODES: usize = 8;
 
 pub(crate) struct Cluster {
     pub(crate) description: Arc<str>,
     /// Any live node will do, because a cluster broadcasts messages.
     pub(crate) pubsub_endpoint: Arc<Endpoint>,
     seeds: Vec<Arc<Node>>,
+    /// The latest targets of redirects that the slot map lacks, such as a new primary that is
+    /// importing its first slot.
+    slotless: Mutex<Vec<Arc<Node>>>,
     config: NodeConfig,
     slots: RwLock<SlotMap>,
     /// Held by the thread that refreshes the slot map.
@@ -37,7 +42,7 @@ type SlotRange = (RangeInclusive<u16>, Arc<Node>);
 struct SlotMap {
     ranges: Vec<SlotRange>,
     is_current: bool,
-    /// The node to query last: the one that failed, or else the one that supplied this map.
+    /// The live node to query last: the one that failed, or else the one that supplied this map.
     suspect: Option<Arc<str>>,
 }
 
@@ -71,6 +76,7 @@ impl Cluster {
                 .into_iter()
                 .map(|seed| Arc::new(Node::new(seed, config)))
                 .collect(),
+            slotless: Mutex::default(),
             config: config.clone(),
             slots: RwLock::default(),
             refreshing: Mutex::default(),
@@ -220,7 +226,8 @@ impl Cluster {
     }
 
     fn known_nodes(&self) -> Vec<Arc<Node>> {
-        distinct([self.cached_primaries(), self.seeds.clone()].concat())
+        let slotless = self.slotless.lock().clone();
+        distinct([self.cached_primaries(), self.seeds.clone(), slotless].concat())
     }
 
     fn locate(
@@ -270,7 +277,11 @@ impl Cluster {
 
         let mut nodes = self.known_nodes();
         let suspect = self.slots.read().suspect.clone();
-        nodes.sort_by_key(|node| Some(node.address()) == suspect);
+        // A node that was down gets another chance, because all others may have an outdated map.
+        nodes.sort_by_cached_key(|node| {
+            let is_down = node.endpoint.health.is_suspended(Instant::now());
+            (is_down, Some(node.address()) == suspect)
+        });
         let request = redis::cmd("CLUSTER").arg("SLOTS").get_packed_command();
         let mut errors = Vec::new();
         for node in nodes.clone() {
@@ -287,6 +298,8 @@ impl Cluster {
                 .collect();
             if !ranges.is_empty() {
                 self.pubsub_endpoint.follow(&node.endpoint);
+                let has_slots = |node: &_| ranges.iter().any(|(_, own)| Arc::ptr_eq(own, node));
+                self.slotless.lock().retain(|node| !has_slots(node));
                 *self.slots.write() = SlotMap {
                     ranges,
                     is_current: true,
@@ -324,7 +337,15 @@ impl Cluster {
 
     fn redirect_target(&self, target: &str, source: &Node) -> Option<Arc<Node>> {
         let (host, port) = target.rsplit_once(':')?;
-        self.node_at(host, port.parse().ok()?, source, &mut self.known_nodes())
+        let mut nodes = self.known_nodes();
+        let known = nodes.len();
+        let node = self.node_at(host, port.parse().ok()?, source, &mut nodes)?;
+        if nodes.len() > known {
+            let mut slotless = self.slotless.lock();
+            slotless.insert(0, node.clone());
+            slotless.truncate(MAX_SLOTLESS_NODES);
+        }
+        Some(node)
     }
 
     /// Finds the node that `source` announced in `nodes`, or adds it.

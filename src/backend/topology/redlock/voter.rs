@@ -7,8 +7,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -22,6 +21,7 @@ use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RemoveVote,
     RequestVote, Rollback, YieldVote,
 };
+use crate::timing::RECOVERY_DELAY;
 use crate::worker::Worker;
 
 /// Receives a node's reply.
@@ -69,7 +69,8 @@ pub(super) struct Voter {
     background: BackgroundWorker<Node>,
     /// The owner IDs that still need a release or a rollback.
     owners: Mutex<HashMap<Owner, OwnerState>>,
-    has_failed: AtomicBool,
+    /// When and why the last request failed, if it did.
+    last_failure: Mutex<Option<(Instant, Failure)>>,
 }
 
 impl Voter {
@@ -81,7 +82,7 @@ impl Voter {
             blockers: Worker::new("leasehold-block").with_threads(BLOCKING_POOL_SIZE),
             background: BackgroundWorker::new(node.clone(), config),
             owners: Mutex::default(),
-            has_failed: AtomicBool::default(),
+            last_failure: Mutex::default(),
             node,
         }
     }
@@ -92,8 +93,16 @@ impl Voter {
 
     /// Returns the round-trip time, or `None` if the last request failed.
     pub(super) fn latency(&self) -> Option<Duration> {
-        let has_failed = self.has_failed.load(Ordering::Relaxed);
+        let has_failed = self.last_failure.lock().is_some();
         (!has_failed).then(|| self.node.endpoint.health.latency())
+    }
+
+    /// Returns the failure with which the node has just refused a connection, if none is open.
+    fn refusal(&self) -> Option<Failure> {
+        let (at, failure) = self.last_failure.lock().clone()?;
+        let will_repeat = failure.is_turned_away || !failure.is_transient();
+        let is_current = at.elapsed() < RECOVERY_DELAY && self.node.is_unreachable();
+        (will_repeat && is_current).then(|| failure.with_delivery(Delivery::NotApplied))
     }
 
     /// Queues `command`, as [`Batcher::submit`] does.
@@ -103,9 +112,14 @@ impl Voter {
         budget: Budget,
         report: impl Report<C::Reply>,
     ) {
+        // Locks still succeed on the other nodes, so no caller would slow down the reconnects.
+        if let Some(failure) = self.refusal() {
+            return report(Err(failure));
+        }
         let voter = self.clone();
         self.queue.submit(command, budget, move |result| {
-            voter.has_failed.store(result.is_err(), Ordering::Relaxed);
+            let failure = result.as_ref().err().cloned();
+            *voter.last_failure.lock() = failure.map(|failure| (Instant::now(), failure));
             report(result);
         });
     }
