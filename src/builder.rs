@@ -285,8 +285,8 @@ impl ClientBuilder {
     ///
     /// The provider runs on background threads, possibly concurrently. It counts against the
     /// [connect timeout](Self::connect_timeout), so cache tokens that are slow to fetch. An error
-    /// or a panic is reported as [`AccessDenied`](crate::ErrorKind::AccessDenied). The error's text
-    /// is logged, so it must not contain a secret.
+    /// or a panic is reported as [`AccessDenied`](crate::ErrorKind::AccessDenied). The text of the
+    /// error and of its sources is logged, so it must not contain a secret.
     ///
     /// While authentication fails, held locks are renewed and released over existing connections.
     ///

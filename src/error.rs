@@ -20,9 +20,12 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// The error type for lock operations.
 ///
 /// Match on [`kind`](Self::kind) to handle an error. `Display` names the lock and states what
-/// failed and why, so it can be logged alone. `Debug` adds the kind, the underlying errors and the
-/// [`hint`](Self::hint), so an error returned from `main` is readable. Neither includes
-/// credentials.
+/// failed and why, so it can be logged alone. For [`ErrorKind::InvalidOptions`], it also includes
+/// the [`hint`](Self::hint). [`source`](std::error::Error::source) never repeats what `Display`
+/// says, and is usually `None`.
+///
+/// `Debug` adds the kind, the underlying errors and the hint, so an error returned from `main` is
+/// readable. No output includes credentials.
 ///
 /// # Examples
 ///
@@ -174,7 +177,6 @@ impl Error {
     pub(crate) fn spawn_failed(source: io::Error) -> Self {
         Self::unavailable(format!("failed to spawn a thread: {source}"))
             .with_hint("raise the limit on threads or memory")
-            .with_source(source)
     }
 
     /// Reports that the lease with `fencing_token` has ended, perhaps because of `renewal_error`.
@@ -191,7 +193,6 @@ impl Error {
             }
             if let Some(error) = renewal_error {
                 inner.message += &format!("; last renewal error: {error}");
-                inner.source = Some(Arc::new(error));
             }
         })
     }
@@ -229,6 +230,7 @@ impl Error {
         self.update(|inner| inner.delivery = delivery)
     }
 
+    /// Adds a cause that the message does not mention. Reporters such as `anyhow` print both.
     pub(crate) fn with_source(self, source: impl Into<BoxError>) -> Self {
         self.update(|inner| inner.source = Some(Arc::from(source.into())))
     }
@@ -264,7 +266,11 @@ impl fmt::Display for Error {
         if let Some(option) = self.option() {
             write!(f, "{option}: ")?;
         }
-        f.write_str(self.message())
+        f.write_str(self.message())?;
+        match (self.kind(), self.hint()) {
+            (ErrorKind::InvalidOptions, Some(hint)) => write!(f, "; {hint}"),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -280,6 +286,7 @@ impl fmt::Debug for Error {
             }
         }
         self.hint()
+            .filter(|_| self.kind() != ErrorKind::InvalidOptions)
             .map_or(Ok(()), |hint| write!(f, "\nhint: {hint}"))
     }
 }
@@ -320,8 +327,7 @@ pub enum ErrorKind {
     /// this process, none of which has a timeout.
     Deadlock,
     /// The lock is no longer held, so another holder may be in the critical section. See
-    /// [`Error::loss_reason`]. If the last renewal failed, its error is the
-    /// [`source`](std::error::Error::source).
+    /// [`Error::loss_reason`]. If the last renewal failed, the message says why.
     Lost,
     /// The operation was interrupted, and there is no way to learn whether it took effect.
     ///

@@ -145,7 +145,7 @@ impl Failure {
             _ => classify_io(&source, address),
         };
         Self {
-            error: failure.error.with_source(source).on_node(address),
+            error: failure.error.on_node(address),
             ..failure
         }
     }

@@ -45,6 +45,9 @@ pub enum EventKind {
         contended: bool,
     },
     /// An attempt to acquire the lock failed because the server is unavailable, and will be retried.
+    ///
+    /// A client logs the first retry of an outage as a warning, and the others at `debug` level. An
+    /// outage ends when none of the client's acquires has been retried for 10 s.
     #[non_exhaustive]
     AcquireRetrying {
         /// How long attempts have been failing.

@@ -11,6 +11,7 @@ mod metrics;
 mod reporter;
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use log::Level;
 use parking_lot::Mutex;
@@ -20,6 +21,9 @@ pub use self::metrics::{AcquireFailures, Metrics};
 pub(crate) use self::reporter::{Reporter, isolate};
 use crate::error::{ErrorKind, Result};
 
+/// Retries of acquires that are closer together than this belong to the same outage.
+const MIN_OUTAGE_GAP: Duration = Duration::from_secs(10);
+
 pub(crate) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
 
 #[derive(Default)]
@@ -27,6 +31,16 @@ struct Counters {
     metrics: Metrics,
     /// The part of `events_dropped` that has yet to be exported.
     new_drops: u64,
+    last_retry: Option<Instant>,
+}
+
+impl Counters {
+    /// Records the retry of an acquire that has been failing for `outage`. Returns whether it is
+    /// the first of this outage, among all threads of the client.
+    fn record_retry(&mut self, outage: Duration, now: Instant) -> bool {
+        let previous = self.last_retry.replace(now);
+        previous.is_none_or(|at| now > at + outage + MIN_OUTAGE_GAP)
+    }
 }
 
 pub(crate) struct Telemetry {
@@ -104,7 +118,7 @@ fn level(event: &Event) -> Option<Level> {
     let level = match &event.kind {
         EventKind::Renewed => return None,
         EventKind::Acquired { .. } | EventKind::Released { .. } => Level::Debug,
-        // If the outage lasts, `AcquireFailed` follows.
+        // `report` makes the first retry of an outage a warning.
         EventKind::AcquireRetrying { .. } => Level::Debug,
         // The caller asked for these outcomes.
         EventKind::AcquireFailed { error, .. }
@@ -117,13 +131,19 @@ fn level(event: &Event) -> Option<Level> {
     (level <= log::max_level()).then_some(level)
 }
 
-fn report(event: &Event, _counters: &Mutex<Counters>) {
+fn report(event: &Event, counters: &Mutex<Counters>) {
     #[cfg(feature = "metrics")]
     isolate(|| {
-        let new_drops = std::mem::take(&mut _counters.lock().new_drops);
+        let new_drops = std::mem::take(&mut counters.lock().new_drops);
         export::export(&event.kind, new_drops);
     });
-    if let Some(level) = level(event) {
+    let mut level = level(event);
+    if let EventKind::AcquireRetrying { outage, .. } = event.kind
+        && counters.lock().record_retry(outage, Instant::now())
+    {
+        level = Some(Level::Warn);
+    }
+    if let Some(level) = level {
         let name = event.name();
         isolate(|| match event.fencing_token.map(|token| token.get()) {
             Some(fencing_token) => {
@@ -134,8 +154,25 @@ fn report(event: &Event, _counters: &Mutex<Counters>) {
     }
 }
 
-#[cfg(all(test, feature = "metrics"))]
+#[cfg(test)]
 mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_is_the_first_of_an_outage_only_after_a_gap() {
+        let (mut counters, start) = (Counters::default(), Instant::now());
+        let mut is_first = |at, outage| {
+            counters.record_retry(Duration::from_secs(outage), start + Duration::from_secs(at))
+        };
+        assert!(is_first(0, 0));
+        assert!(!is_first(1, 0), "another thread");
+        assert!(!is_first(61, 60), "a request with a long timeout");
+        assert!(is_first(72, 0));
+    }
+}
+
+#[cfg(all(test, feature = "metrics"))]
+mod exporter_tests {
     use metrics::{
         Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
     };

@@ -178,6 +178,14 @@ fn missing_or_malformed_url_is_explained(mut cli: Cli) {
 }
 
 #[rstest]
+fn advice_for_a_url_is_given_once_and_in_terms_of_flags(cli: Cli) {
+    let log = cli.fails("list --url 'redis://:a#secret@host'", 64, "%23");
+    assert_eq!(log.matches("%23").count(), 1, "{log}");
+    let log = cli.fails("list --url 'redis://host/?ssl=true'", 64, "--cacert");
+    assert!(!log.contains("tls_roots"), "{log}");
+}
+
+#[rstest]
 fn comma_in_a_password_is_explained_without_leaking_it(cli: Cli) {
     for list in ["--sentinel ", "--sentinel m,", "--cluster ", "--redlock "] {
         let args = format!("list {list}redis://default:12,secret,x@127.0.0.1:1");

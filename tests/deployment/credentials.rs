@@ -2,7 +2,6 @@
 
 use std::error::Error as _;
 
-use leasehold::Error;
 use leasehold::connection::{ConnectionManager, Credentials};
 use parking_lot::Mutex;
 use rstest::rstest;
@@ -80,10 +79,11 @@ fn demotion_prevents_the_fallback_and_the_loss_reports_why() -> TestResult {
     wait_until_ended(guard.lease());
     let lost = guard.check().unwrap_err();
     assert_eq!(lost.loss_reason(), Some(LossReason::Expired));
-    let source = lost.source().unwrap().downcast_ref::<Error>().unwrap();
-    assert_contains(&lost, &source.to_string());
     let error = guard.unlock().unwrap_err();
-    assert!(error.source().is_some());
+    for error in [&lost, &error] {
+        assert_contains(error, "last renewal error: ");
+        assert!(error.source().is_none(), "{error:?}");
+    }
     assert_no_secret((lost, error));
     Ok(())
 }
@@ -159,7 +159,7 @@ fn lock_survives_ten_rotations_without_leaking_a_secret() {
         for version in 1..=10 {
             set_password(&node, version);
             assert!(node.query::<u32>("CLIENT KILL USER job") > 0);
-            assert_no_secret(assert_fails(client.ping(), ErrorKind::AccessDenied).source());
+            assert_fails(client.ping(), ErrorKind::AccessDenied);
             VERSION.store(version, Ordering::SeqCst);
             wait_for_renewals(&client, 1);
         }

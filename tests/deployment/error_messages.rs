@@ -1,4 +1,8 @@
-//! An error's `Display` explains its cause, because `anyhow` and loggers print nothing else.
+//! An error's `Display` explains its cause, because loggers print nothing else. Its `source` does
+//! not repeat that cause, because `anyhow` prints both.
+
+use std::error::Error as _;
+use std::{io, iter};
 
 use leasehold::Result;
 use rstest::rstest;
@@ -10,7 +14,75 @@ use crate::helpers::*;
 fn message<T>(result: Result<T>) -> String {
     let error = result.map(drop).unwrap_err();
     assert_no_secret(&error);
+    assert!(error.source().is_none(), "{error:?}");
     error.to_string()
+}
+
+/// Formats an error and its sources as `anyhow` does.
+#[track_caller]
+fn report<T>(result: Result<T>) -> String {
+    let error = result.map(drop).unwrap_err();
+    let chain = iter::successors(Some(&error as &dyn std::error::Error), |&e| e.source());
+    let report = Vec::from_iter(chain.map(ToString::to_string)).join(": ");
+    assert_no_secret(&report);
+    report
+}
+
+#[rstest]
+fn server_error_is_reported_once(
+    #[values("ERR", "NOPERM", "MISCONF", "OOM", "LOADING", "READONLY", "BUSY")] code: &str,
+) {
+    let redis = ProxiedServer::start();
+    let reply = reply_with(&format!("-{code} the cause"));
+    redis.proxy.always(|_| true, reply);
+    let client = client_with_long_timeouts(redis.builder());
+    for report in [
+        report(probe(&client, "job")),
+        report(client.mutex("job").inspect()),
+        report(client.ping()),
+    ] {
+        assert_eq!(report.matches("the cause").count(), 1, "{report}");
+    }
+}
+
+#[test]
+fn every_cause_of_a_provider_failure_is_reported_once() {
+    #[derive(Debug)]
+    struct Sealed(io::Error);
+
+    impl std::fmt::Display for Sealed {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("the vault is sealed")
+        }
+    }
+
+    impl std::error::Error for Sealed {
+        fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+            Some(&self.0)
+        }
+    }
+
+    let provider = || Err(Sealed(io::Error::other("no key")).into());
+    let builder = Client::builder().url(CLOSED[0]);
+    let client = client_with_long_timeouts(builder.credentials_provider(provider));
+    let expected = "failed to obtain credentials: the vault is sealed: no key";
+    assert_eq!(report(client.ping()), expected);
+}
+
+#[rstest]
+#[case(Client::builder().url("redis://:s3cret#s3cret@host"), "# as %23")]
+#[case(Client::builder().url("redis://:s3cret/s3cret@host"), "/ as %2F")]
+#[case(Client::builder().url("redis://host?ssl=true"), "use rediss://")]
+#[case(Client::builder().url("rediss://host#insecure"), "remove #insecure")]
+#[case(Client::builder().url("rediss://host").tls_roots("ca.pem"), "contents of a PEM file")]
+#[case(Client::builder().redlock(["redis://a/0", "redis://a/1"]), "independent servers")]
+#[case(Client::builder().sentinel("main", [""; 0]), "SERVICE,ADDRESS")]
+#[case(Client::builder(), "call url()")]
+fn configuration_error_says_how_to_fix_it(#[case] builder: ClientBuilder, #[case] advice: &str) {
+    let error = assert_invalid(builder);
+    for text in [format!("{error:?}"), report::<()>(Err(error))] {
+        assert_eq!(text.matches(advice).count(), 1, "{text}");
+    }
 }
 
 /// Redis rejects a long command from an unauthenticated client before looking at its name.

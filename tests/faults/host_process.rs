@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::cell::{OnceCell, RefCell};
 use std::error::Error as _;
-use std::{io, iter};
+use std::io;
 
 use leasehold::ErrorKind::{Lost, Unavailable};
 use leasehold::connection::ConnectionManager;
@@ -168,9 +168,9 @@ fn locks_are_renewed_without_free_file_descriptors() {
 fn assert_spawn_fails<T>(f: impl FnOnce() -> leasehold::Result<T>) {
     let error = assert_err(without_new_threads(f), Unavailable);
     assert!(error.to_string().contains("thread"), "{error:?}");
-    let mut causes = iter::successors(error.source(), |&e| e.source());
-    let errno = causes.find_map(|e| e.downcast_ref::<io::Error>()?.raw_os_error());
-    assert_eq!(errno, Some(libc::EAGAIN), "{error:?}");
+    let cause = io::Error::from_raw_os_error(libc::EAGAIN).to_string();
+    assert!(error.to_string().contains(&cause), "{error:?}");
+    assert!(error.source().is_none(), "{error:?}");
 }
 
 #[test]

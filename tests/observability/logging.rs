@@ -138,6 +138,28 @@ fn failed_acquire_is_a_warning_unless_it_is_routine() {
     });
 }
 
+#[test]
+fn outage_causes_one_warning_however_many_calls_retry() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |redis, client| {
+        let outage = redis.proxy.always(is_acquire, loading_error());
+        let waiters = [0, 1, 2, 3].map(|i| {
+            let mutex = client.mutex(format!("a{i}"));
+            thread::spawn(move || mutex.lock_with(Wait::forever()).map(drop))
+        });
+        let retries = |i| logged(&format!("retrying lock \"a{i}\""));
+        eventually("every call retries", || (0..4).all(|i| retries(i) >= 3));
+        outage.remove();
+        waiters.into_iter().try_for_each(join_thread)?;
+
+        let log = LOG.lock();
+        let warnings = Vec::from_iter(log.iter().filter(|entry| entry.level == Warn));
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].message.contains("LOADING"), "{warnings:?}");
+        Ok(())
+    });
+}
+
 #[rstest]
 #[case::panicking(always_panic)]
 #[case::blocked(block_on_renewal_failure)]

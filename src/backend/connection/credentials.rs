@@ -1,8 +1,8 @@
 //! Credentials that change while a client is running.
 
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::{fmt, iter};
 
 use redis::ConnectionInfo;
 
@@ -50,8 +50,11 @@ impl CredentialsProvider {
         let denied = |message: &str| Error::new(ErrorKind::AccessDenied, message).with_hint(None);
         match catch_unwind(AssertUnwindSafe(&*self.0)) {
             Ok(Ok(credentials)) => Ok(credentials),
-            Ok(Err(source)) => {
-                Err(denied(&format!("failed to obtain credentials: {source}")).with_source(source))
+            Ok(Err(error)) => {
+                let causes = iter::successors(error.source(), |&cause| cause.source());
+                let causes: String = causes.map(|cause| format!(": {cause}")).collect();
+                let message = format!("failed to obtain credentials: {error}{causes}");
+                Err(denied(&message))
             }
             Err(_) => Err(denied("the credentials provider panicked")),
         }

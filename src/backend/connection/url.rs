@@ -11,7 +11,7 @@ use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
 use crate::error::{Error, ErrorKind, Result};
 
-const NOT_A_URL: &str = "this is not a Redis URL such as redis://host:6379/";
+const NOT_A_URL: &str = "this is not a Redis URL";
 
 /// As in `dbindex`, `defaultDatabase`, `auth[]` or `sentinelMasterId`.
 const TARGET_WORDS: &str = "auth cred database db host master pass path port sentinel token user";

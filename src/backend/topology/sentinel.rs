@@ -207,7 +207,7 @@ impl Sentinel {
                         permanent_errors.push(error.clone());
                     }
                     first_error.get_or_insert(error.clone());
-                    error.to_string()
+                    error.message().to_owned()
                 }
             };
             no_majority = no_majority.with_node(&sentinel.address(), report);
@@ -217,7 +217,7 @@ impl Sentinel {
             return Err(permanent_errors.swap_remove(0));
         }
         Err(match first_error {
-            Some(error) => no_majority.with_suffix(&format!(": {error}")),
+            Some(error) => no_majority.with_suffix(&format!(": {}", error.message())),
             None => no_majority,
         })
     }

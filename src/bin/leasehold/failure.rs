@@ -87,7 +87,11 @@ pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
     let problem = match (error.name(), setting) {
         (Some(name), Some(setting)) => format!("lock {name:?}: {setting}: {}", error.message()),
         (None, Some(setting)) => format!("{setting}: {}", error.message()),
-        (_, None) => error.to_string(),
+        // `Display` may end with the library's hint, which `advice` replaces.
+        (_, None) => {
+            let hint = format!("; {}", error.hint().unwrap_or_default());
+            error.to_string().trim_end_matches(&hint).to_owned()
+        }
     };
     match advice(error) {
         Some(advice) => format!("{problem}; {advice}"),

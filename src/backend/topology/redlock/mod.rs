@@ -422,8 +422,10 @@ impl Redlock {
             self.voters.len()
         );
         let error = match failures.first() {
-            Some(first) => Error::new(ErrorKind::Quorum, format!("{summary}: {}", first.error))
-                .with_hint_of(&first.error),
+            Some(first) => {
+                let message = format!("{summary}: {}", first.error.message());
+                Error::new(ErrorKind::Quorum, message).with_hint_of(&first.error)
+            }
             None => Error::new(ErrorKind::Quorum, format!("{summary} agreed in time")),
         };
         let mut combined = Failure::maybe_applied(error);
