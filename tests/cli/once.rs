@@ -101,6 +101,18 @@ fn graceful_exit_after_sigterm_leaves_the_job_to_a_waiter(cli: Cli) {
 }
 
 #[rstest]
+#[case("'curl https://user:secret@host/secret'", "curl…")]
+#[case("PGPASSWORD=secret psql", "PGPASSWORD…")]
+fn misquoted_command_reveals_no_secret(cli: Cli, #[case] command: &str, #[case] shown: &str) {
+    cli.fails(&format!("once job -- {command}"), 127, shown);
+    let history = cli.ok("history job");
+    assert!(
+        history.contains(shown) && !history.contains("secret"),
+        "{history}"
+    );
+}
+
+#[rstest]
 fn max_attempts_stops_the_retries_but_not_a_manual_rerun(cli: Cli) {
     cli.fails(
         "once --max-attempts 21 job -- true",

@@ -34,6 +34,14 @@ fn lock_is_renewed_during_the_grace_period(cli: Cli) {
 }
 
 #[rstest]
+fn next_holder_learns_that_the_work_was_cut_short(cli: Cli) {
+    cli.run("run --max-hold 0.1 --hold-at-least 1h job -- sleep 60")
+        .code(124);
+    let guard = cli.mutex().try_lock().unwrap();
+    assert!(matches!(guard.predecessor(), Predecessor::Abandoned { .. }));
+}
+
+#[rstest]
 fn command_that_exits_in_time_keeps_its_status(cli: Cli) {
     for limits in ["--max-hold 1h", "--max-hold 365d --kill-after 365d"] {
         let run = format!("run {limits} job -c 'exit 3'");

@@ -49,11 +49,20 @@ impl Command {
         self.variables.push((name.into(), value.to_string()));
     }
 
-    /// Returns the program name as the holder's label. Arguments are omitted because they may
-    /// contain secrets.
+    /// Returns the program for display. Arguments are omitted because they may contain secrets,
+    /// and a quoting mistake makes them, or a `PASSWORD=…`, part of the program's name.
+    fn display(&self) -> String {
+        let program = self.program.to_string_lossy();
+        match program.split_once([' ', '\t', '\n', '=']) {
+            Some((start, _)) if !Path::new(&self.program).exists() => format!("{start}…"),
+            _ => program.into(),
+        }
+    }
+
+    /// Returns the program's file name as the holder's label.
     pub(crate) fn label(&self) -> String {
-        let name = Path::new(&self.program).file_name().unwrap_or_default();
-        let name = name.to_string_lossy();
+        let program = self.display();
+        let name = program.rsplit('/').next().unwrap_or_default();
         let mut label: String = name.chars().filter(|c| !c.is_control()).collect();
         while label.len() > MAX_LABEL_LEN {
             label.pop();
@@ -91,8 +100,7 @@ impl Command {
 
     /// Explains an error from [`spawn`](Self::spawn).
     pub(super) fn explain(&self, error: &io::Error) -> Failure {
-        let path = Path::new(&self.program);
-        let program = path.to_string_lossy();
+        let (path, program) = (Path::new(&self.program), self.display());
         let (code, message) = match error.kind() {
             ErrorKind::NotFound if program.contains('/') && path.exists() => (
                 NOT_FOUND,

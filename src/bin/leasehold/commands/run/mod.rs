@@ -80,8 +80,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
                 report_in_background(format!(
                     "job {name:?} was interrupted by signal {signal} and is not completed"
                 ));
-                exit.code = exit_code(signal);
-                exit.reason = format!("interrupted by signal {signal}");
+                exit = Exit::new(exit_code(signal), format!("interrupted by signal {signal}"));
             }
             let code = release(guard, &client, job, &signals, exit);
             if let Some(signal) = status.signal()
@@ -91,15 +90,13 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
             }
             Ok(code)
         }
-        Ok(Outcome::TimedOut { reason }) => {
-            let code = TIMED_OUT;
-            Ok(release(
-                guard,
-                &client,
-                job,
-                &signals,
-                Exit { code, reason },
-            ))
+        Ok(Outcome::TimedOut { reason }) if is_job => {
+            let exit = Exit::new(TIMED_OUT, reason);
+            Ok(release(guard, &client, job, &signals, exit))
+        }
+        Ok(Outcome::TimedOut { .. }) => {
+            abandon(guard, &client);
+            Ok(TIMED_OUT)
         }
         Ok(Outcome::LockLost) => {
             abandon(guard, &client);
@@ -112,8 +109,8 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         }
         // A command that is missing from cron's PATH must appear in the history.
         Err(failure) if is_job && failure.code != LOST => {
-            let (code, reason) = (failure.code, failure.message.clone().unwrap_or_default());
-            release(guard, &client, job, &signals, Exit { code, reason });
+            let exit = Exit::new(failure.code, failure.message.clone().unwrap_or_default());
+            release(guard, &client, job, &signals, exit);
             Err(failure)
         }
         Err(failure) => {
@@ -220,13 +217,9 @@ fn export_variables(command: &mut Command, guard: &Guard) {
 }
 
 fn exit(status: ExitStatus) -> Exit {
-    let (code, reason) = match status.signal() {
-        Some(signal) => (exit_code(signal), format!("killed by signal {signal}")),
-        None => {
-            let code = status.code().and_then(|code| u8::try_from(code).ok());
-            let code = code.unwrap_or(u8::MAX);
-            (code, format!("exit code {code}"))
-        }
-    };
-    Exit { code, reason }
+    if let Some(signal) = status.signal() {
+        return Exit::new(exit_code(signal), format!("killed by signal {signal}"));
+    }
+    let code = status.code().unwrap_or(-1) as u8;
+    Exit::new(code, format!("exit code {code}"))
 }

@@ -23,9 +23,15 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How the command ended.
 pub(super) struct Exit {
-    pub(super) code: u8,
+    code: u8,
     /// What a job's history records if `code` is not 0.
-    pub(super) reason: String,
+    reason: String,
+}
+
+impl Exit {
+    pub(super) fn new(code: u8, reason: String) -> Self {
+        Self { code, reason }
+    }
 }
 
 /// Releases a lock under which no command ran. This starts no cooldown and preserves the record of
