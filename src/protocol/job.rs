@@ -104,7 +104,7 @@ impl Claim for RunClaim {
                     .suggesting("forget", "to remove the job's schedule, call forget()"))
             }
             RunReply::Exhausted(count, reason) => {
-                let mut message = format!("no attempts left after {count} failed");
+                let mut message = format!("no attempts left ({count} failed)");
                 if let Some(reason) = reason {
                     message += &format!("; last error: {}", printable(&reason, MAX_REASON_LEN));
                 }

@@ -514,7 +514,10 @@ impl Job {
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
     /// match client.job("report").status()? {
     ///     Some(status) if status.state.is_healthy() => {}
-    ///     Some(status) => eprintln!("the report is {}", status.state),
+    ///     Some(status) => {
+    ///         let reason = status.last_failure.and_then(|attempt| attempt.reason);
+    ///         eprintln!("the report is {}: {reason:?}", status.state);
+    ///     }
     ///     None => eprintln!("the report has never run"),
     /// }
     /// # Ok::<(), leasehold::Error>(())

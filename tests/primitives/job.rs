@@ -240,7 +240,7 @@ mod max_attempts {
         last.fail("disk full")?;
 
         let error = assert_err(call(&job), Exhausted);
-        assert!(error.message().ends_with("3 failed; last error: disk full"));
+        assert!(error.message().ends_with("(3 failed); last error: disk full"));
         assert!(!error.is_retryable());
         assert_err(job.try_run(|_| Result::Ok(())), Exhausted);
         assert_eq!(outcomes(&job), [Failed, Panicked, Abandoned]);

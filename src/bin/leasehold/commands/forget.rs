@@ -7,7 +7,7 @@ use crate::output::text::escape;
 /// Succeeds even if there was nothing to forget.
 pub(super) fn forget(connection: &Connection, name: &str) -> Result<String> {
     let outcome = if connection.client()?.job(name).forget()? {
-        "forgotten; the next caller runs the job"
+        "forgotten; it has no status, and the next call runs it"
     } else {
         "nothing to forget"
     };
