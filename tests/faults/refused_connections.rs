@@ -104,6 +104,20 @@ fn every_operation_falls_back() -> TestResult {
 }
 
 #[test]
+#[ignore = "waits five minutes for a connection to age"]
+fn acquire_uses_an_aged_connection_at_maxclients() -> TestResult {
+    let redis = ProxiedServer::start();
+    let mutex = redis.client().mutex("job");
+    mutex.lock()?.unlock()?;
+    redis.query::<()>("CONFIG SET maxclients 1");
+    thread::sleep(secs(301));
+    redis.proxy.reset_counts();
+    mutex.try_lock()?.unlock()?;
+    assert!(redis.proxy.connections_total() > 0, "it was not yet due");
+    Ok(())
+}
+
+#[test]
 fn acquire_with_a_short_timeout_does_not_close_the_last_connection() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(secs(6));
