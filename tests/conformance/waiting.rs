@@ -4,6 +4,7 @@
 //! poll come early.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 use crate::fixture::*;
 
@@ -87,22 +88,50 @@ fn dead_waiter_is_pruned(env: Env, #[values(0, 1)] position: usize) -> TestResul
     Ok(())
 }
 
+/// Counts the attempts on `job` that use the pool of a client with `pool_size(1)`, as a first
+/// attempt and the answer to a notification do. Polls have a connection of their own.
+fn watch_pooled_attempts(env: &Env) -> RuleHandle {
+    // The proxy serves each connection on its own thread.
+    let (kind, pooled) = (env.kind, OnceLock::new());
+    let is_pooled = move |request: &Request| {
+        let connection = thread::current().id();
+        kind.matches_script("acquire", "job", request)
+            && connection == *pooled.get_or_init(|| connection)
+    };
+    env.proxy().always(is_pooled, Action::DelayReply(ms(0)))
+}
+
 #[test]
 fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
     let _serial = serialize_cpu_heavy();
-    let server = Server::start()?;
-    let client = client_with_long_timeouts(Client::builder().url(&server.url()));
-    let holder = server.client().fair_mutex("job").lock()?;
+    let env = Env::start::<Standalone>(LockType::Fair);
+    let client = client_with_long_timeouts(env.builder().pool_size(1));
+    let holder = env.rival.clone().with_ttl(secs(3600)).lock()?;
+    let pooled = watch_pooled_attempts(&env);
     let mutex = client.fair_mutex("job");
     let spawn = |mutex: leasehold::FairMutex| thread::spawn(move || mutex.lock().map(drop));
     let waiters = [&mutex; 500].map(Clone::clone).map(spawn);
-    eventually("all threads wait", || {
-        mutex.inspect().unwrap().waiter_count == 500
-    });
-    let lock_another = |i| client.mutex(format!("job{i}")).lock().map(drop);
-    roughly_within(secs(19), || (0..1000).try_for_each(lock_another))?;
+    assert!(pooled.wait_hits(500, 3 * TIMEOUT));
+
+    // Polls leave the pool to other locks, which cost one attempt each.
+    for i in 0..100 {
+        let name = format!("job{i}");
+        client.mutex(&name).lock()?.unlock()?;
+        assert_eq!(env.calls("acquire", &name), 1);
+    }
+    eventually("all threads poll", || env.calls("acquire", "job") >= 1000);
+    assert_eq!(pooled.hits(), 500);
+
+    // A handoff notifies one waiter, and no script walks the queue.
+    env.query::<()>("CONFIG RESETSTAT");
     holder.unlock()?;
-    roughly_within(secs(19), || waiters.into_iter().try_for_each(join_thread))?;
+    waiters.into_iter().try_for_each(join_thread)?;
+    let calls = |command| command_calls(&mut env.connection(), command);
+    // A stalled waiter may find the queue empty, and then needs no notification.
+    assert!(calls("publish") >= 250, "{}", calls("publish"));
+    assert!(pooled.hits() <= 3 * 500, "{}", pooled.hits());
+    let (lookups, scripts) = (calls("hget"), calls("evalsha") + calls("eval"));
+    assert!(lookups < 5 * scripts, "{lookups} in {scripts} scripts");
     Ok(())
 }
 
@@ -128,45 +157,57 @@ fn expiry_wakes_a_waiter(env: Env) {
     });
 }
 
+/// A unit test of `Waiter` covers the exact delay that follows from the server's reply.
 #[rstest]
-#[case::standalone_mutex(LockType::Mutex)]
-#[case::standalone_semaphore(LockType::Permit)]
-fn end_of_a_cooldown_wakes_a_waiter(#[case] kind: LockType) {
-    let server = Server::start().unwrap();
-    let hold = |client: &Client, cooldown, duration| {
-        let work = |lease: &Lease| {
-            thread::sleep(duration);
-            Duration::from_micros(lease.fencing_token().get())
-        };
-        if kind.is_semaphore() {
-            let semaphore = client
-                .semaphore("job", 1)
-                .with_options(hold_at_least(cooldown));
-            work(semaphore.acquire().unwrap().lease())
-        } else {
-            let mutex = client.mutex("job").with_options(hold_at_least(cooldown));
-            work(mutex.lock().unwrap().lease())
-        }
-    };
-    let [holder, first, second] = [&server; 3].map(Server::client);
-    assert_wakes_after(&holder, ms(20), || _ = hold(&holder, ms(20), ms(0)));
-
-    // The second waiter last saw a full lease, which a release replaces with a short cooldown.
-    let lock = kind.of(&holder, "job");
-    let time_between_waiters = || {
-        let guard = lock.lock().unwrap();
-        thread::scope(|scope| {
-            let first = scope.spawn(|| hold(&first, ms(40), ms(10)));
-            eventually("one client waits", || lock.waiters() == 1);
-            let second = scope.spawn(|| hold(&second, ms(40), ms(10)));
-            eventually("two clients wait", || lock.waiters() == 2);
-            guard.unlock().unwrap();
-            second.join().unwrap().abs_diff(first.join().unwrap())
-        })
-    };
-    for _ in 0..8 {
-        eventually("a handoff is prompt", || time_between_waiters() < ms(70));
+#[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
+fn end_of_a_cooldown_wakes_a_waiter(#[case] env: Env) {
+    let lock = env.lock.clone().with_options(hold_at_least(ms(250)));
+    // The second attempt is neither too early, nor the poll that is due 950 ms after the first.
+    for _ in 0..3 {
+        eventually("the attempt after a refusal is granted", || {
+            env.proxy().reset_counts();
+            let (elapsed, _) = timed(|| drop(lock.lock().unwrap()));
+            env.calls("acquire", "job") == 2 && elapsed < ms(950)
+        });
     }
+}
+
+/// The waiter last saw a full lease, which a release replaces with a cooldown.
+#[rstest]
+#[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
+fn start_of_a_cooldown_notifies_the_head_of_the_queue(#[case] env: Env) -> TestResult {
+    let (hour, stop) = (secs(3600), CancellationToken::new());
+    let rival = env.rival.clone().with_ttl(hour);
+    let guard = rival.with_options(hold_at_least(hour)).lock()?;
+    let pooled = watch_pooled_attempts(&env);
+    let client = client_with_long_timeouts(env.builder().pool_size(1).cancelled_by(&stop));
+    // A fixed lease rules out a blocked claim.
+    let lock = env.kind.of(&client, "job").with_options(fixed_lease(hour));
+    let waiter = Contender::with(&lock, AcquireMethod::Blocking);
+    eventually("the waiter has subscribed and polled", || {
+        let channels: Vec<String> = env.query("PUBSUB CHANNELS");
+        !channels.is_empty() && env.calls("acquire", "job") >= 3 && env.rival.waiters() == 1
+    });
+    assert_eq!(pooled.hits(), 1);
+    guard.unlock()?;
+    assert!(pooled.wait_hits(2, TIMEOUT));
+
+    // As the head, it will ask again as soon as the cooldown ends, however short that is.
+    let request = env
+        .proxy()
+        .commands()
+        .into_iter()
+        .rev()
+        .find(|request| env.kind.matches_script("acquire", "job", request));
+    let mut replay = redis::cmd(request.as_ref().unwrap().name());
+    replay.arg(&request.unwrap().args[1..]);
+    let reply: Vec<redis::Value> = replay.query(&mut env.connection())?;
+    assert_eq!(reply[2], redis::Value::BulkString(b"head".into()));
+    stop.cancel();
+    assert_err(waiter.join(), Cancelled);
+    Ok(())
 }
 
 #[test]
