@@ -33,7 +33,8 @@ fn main() -> Result<()> {
     let mutex = Client::open(&server.url())?.mutex(LOCK);
     let stale = mutex.lock()?;
     let () = stale.transaction(redis::pipe().set("stock", 5))?;
-    mutex.force_unlock()?; // Simulates a holder that stalls past its TTL.
+    // Simulates a holder that stalls past its TTL, and has yet to notice.
+    server.client().mutex(LOCK).force_unlock()?;
 
     let mut buyers = Vec::new();
     for order in 0..8 {

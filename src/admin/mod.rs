@@ -6,6 +6,7 @@ pub(crate) mod job;
 mod list;
 mod status;
 
+use std::collections::HashSet;
 use std::num::NonZeroU32;
 
 pub(crate) use doctor::doctor;
@@ -20,27 +21,35 @@ pub use status::{JobState, JobStatus};
 
 use crate::backend::{Backend, Cause, Node};
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{self, ForceUnlock, Inspect, Ownership, SetLimit};
+use crate::protocol::{self, ForceUnlock, Inspect, Occupant, Ownership, SetLimit};
 use crate::raw::{ClientInner, RawLock};
 
 /// Revokes all current leases, and returns whether there were any.
 pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
-    let (backend, keys) = (&lock.client.backend, lock.keys()?);
+    let (backend, registry, keys) = (&lock.client.backend, &lock.client.leases, lock.keys()?);
+    // A lease that predates the snapshot is either about to be revoked or already gone.
+    let mut own = registry.all();
+    own.retain(|lease| lease.request.keys.lock == keys.lock);
+    let mut owners: HashSet<_> = own.into_iter().map(|lease| lease.owner()).collect();
     let snapshot = backend
         .inspect(&Inspect::new(&keys))
         .map_err(|failure| failure.error.for_lock(lock.name()))?;
-    let values: Vec<_> = snapshot
-        .leases
-        .into_iter()
-        .map(|lease| lease.value)
-        .collect();
-    if values.is_empty() {
-        return Ok(false);
+    let mut values = Vec::new();
+    for lease in snapshot.leases {
+        // A waiter that loses its reservation keeps its owner ID, so only holders count.
+        if let Occupant::Holder(holder) = lease.occupant {
+            owners.insert(holder.owner);
+        }
+        values.push(lease.value);
     }
-    backend
-        .force_unlock(&ForceUnlock { keys, values })
-        .map(|ownership| ownership == Ownership::Held)
-        .map_err(|failure| failure.into_write_error().for_lock(lock.name()))
+    let mut ownership = Ownership::NotHeld;
+    if !values.is_empty() {
+        ownership = backend
+            .force_unlock(&ForceUnlock { keys, values })
+            .map_err(|failure| failure.into_write_error().for_lock(lock.name()))?;
+    }
+    registry.revoke(&owners);
+    Ok(ownership == Ownership::Held)
 }
 
 pub(crate) fn set_limit(lock: &RawLock, limit: Option<NonZeroU32>) -> Result<()> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use super::deadlock::LockId;
-use super::lease::{LeaseContext, Starter};
+use super::lease::{LeaseContext, LeaseRegistry, Starter};
 use super::local_queue::LocalQueues;
 use crate::backend::{Backend, BackgroundWorker};
 use crate::clock::Clock;
@@ -28,8 +28,7 @@ pub(crate) struct ClientInner {
     pub(crate) settings: Settings,
     pub(super) starter: Starter,
     host: Arc<str>,
-    #[cfg(all(feature = "testing", unix))]
-    pub(crate) leases: super::lease::LeaseRegistry,
+    pub(crate) leases: LeaseRegistry,
 }
 
 pub(crate) struct Settings {
@@ -61,8 +60,7 @@ impl ClientHandle {
             settings,
             starter,
             host: host_name().into(),
-            #[cfg(all(feature = "testing", unix))]
-            leases: Default::default(),
+            leases: LeaseRegistry::default(),
         }))
     }
 

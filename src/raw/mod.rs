@@ -16,8 +16,9 @@
 //! only move the deadline forward. It then ends exactly once, in one of two ways:
 //!
 //! - It is *finished* by its guard, with a release or a downgrade.
-//! - It is *lost* when its deadline passes, the server denies having it, a transaction under it is
-//!   indeterminate, or its holder abandons it. Whichever thread notices first records the reason.
+//! - It is *lost* when its deadline passes, the server denies having it, its own client revokes it,
+//!   a transaction under it is indeterminate, or its holder abandons it. Whichever thread notices
+//!   first records the reason.
 //!
 //! Both signal `ended` and are final, so a late reply never revives a lease.
 //!
@@ -44,7 +45,7 @@
 //! 2. The `registrations` of a lease.
 //! 3. The local queues, the wait-for graph or the table of reentrant guards, one at a time.
 //! 4. Leaves, under which no other mutex of a lock is taken: `renewal_error`, `spawn_error`, a
-//!    `Signal`, the metrics and the thread count of a `Worker`.
+//!    `Signal`, the `LeaseRegistry`, the metrics and the thread count of a `Worker`.
 
 mod acquire;
 mod client;

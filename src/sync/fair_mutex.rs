@@ -154,7 +154,7 @@ impl FairMutex {
 
     /// Revokes the mutex from its holder. Returns `false` if there was nothing to revoke.
     ///
-    /// Live holders do not notice immediately. See [`Mutex::force_unlock`].
+    /// Holders on other clients do not notice immediately. See [`Mutex::force_unlock`].
     ///
     /// # Errors
     ///

@@ -570,7 +570,7 @@ impl Job {
 
     /// Revokes the current run. Returns `false` if there is none.
     ///
-    /// Live holders do not notice immediately. See [`Mutex::force_unlock`].
+    /// Holders on other clients do not notice immediately. See [`Mutex::force_unlock`].
     ///
     /// # Errors
     ///

@@ -243,6 +243,9 @@ impl Mutex {
     /// successor until its next renewal, up to a third of the TTL later. With a fixed lease, only
     /// [`Lease::verify`], [`Lease::extend`] and the release detect the revocation.
     ///
+    /// A holder that uses this client or a clone of it is the exception. If the call succeeds, its
+    /// guard reports the loss immediately, and the threads that wait behind it proceed.
+    ///
     /// This does not wait for [replicas](ClientBuilder::min_replicas), so a failover can undo it.
     ///
     /// # Errors

@@ -171,7 +171,7 @@ impl ReentrantMutex {
 
     /// Revokes the mutex from its holder. Returns `false` if there was nothing to revoke.
     ///
-    /// Live holders do not notice immediately. See [`Mutex::force_unlock`].
+    /// Holders on other clients do not notice immediately. See [`Mutex::force_unlock`].
     ///
     /// # Errors
     ///

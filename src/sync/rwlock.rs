@@ -243,7 +243,7 @@ impl RwLock {
     /// Revokes the lock from its writer or all of its readers. Returns `false` if there was nothing
     /// to revoke.
     ///
-    /// Live holders do not notice immediately. See [`Mutex::force_unlock`].
+    /// Holders on other clients do not notice immediately. See [`Mutex::force_unlock`].
     ///
     /// # Errors
     ///

@@ -260,7 +260,7 @@ impl Semaphore {
 
     /// Revokes the permits of all holders. Returns `false` if there was nothing to revoke.
     ///
-    /// Live holders do not notice immediately. See [`Mutex::force_unlock`].
+    /// Holders on other clients do not notice immediately. See [`Mutex::force_unlock`].
     ///
     /// # Errors
     ///

@@ -14,7 +14,7 @@ pub fn lose(lease: &Lease) {
         // If this fails, the lease expires on the server.
         let _ = backend.force_unlock(&ForceUnlock {
             keys: state.request.keys.clone(),
-            values: vec![state.acquisition.holder.owner.to_string().into()],
+            values: vec![state.owner().to_string().into()],
         });
     }
 }
@@ -22,8 +22,8 @@ pub fn lose(lease: &Lease) {
 /// Revokes every lease that `client` or one of its clones holds on a lock called `name`, of any
 /// kind. Returns `false` if there is none.
 ///
-/// The guards report the loss immediately, as with [`lose`]. After a
-/// [`force_unlock`](crate::Mutex::force_unlock), they would not notice until their next renewal.
+/// The guards report the loss immediately, as with [`lose`]. Unlike
+/// [`force_unlock`](crate::Mutex::force_unlock), this leaves the leases of other clients alone.
 ///
 /// # Examples
 ///

@@ -1,6 +1,8 @@
 //! Renewal, expiry and revocation.
 
 use leasehold::LossReason::{FixedLeaseExpired, Revoked};
+use leasehold::MutexGuard;
+use leasehold::crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::fixture::*;
 
@@ -176,6 +178,114 @@ fn force_unlock_revokes_the_holder_and_admits_a_waiter(env: Env) -> TestResult {
     assert_loss_is_final(guard);
     assert_eq!(losses(&env), (1, 0, 0));
     assert!(!env.lock.is_locked()? && !env.lock.force_unlock()?);
+    Ok(())
+}
+
+#[apply(all_combinations)]
+fn own_force_unlock_ends_the_lease_and_admits_other_threads(env: Env) -> TestResult {
+    let ttl = secs(50);
+    for options in [LockOptions::new().ttl(ttl), fixed_lease(ttl)] {
+        let client = env.builder().io_timeout(TIMEOUT).build()?;
+        let bystander = env.kind.of(&client, "other").lock()?;
+        let guard = env.kind.of(&client, "job").with_options(options).lock()?;
+        let lock = env.kind.conflicting().of(&client.clone(), "job");
+        let waiter = Contender::spawn(&lock);
+        eventually("a thread waits", || {
+            leasehold::testing::queued(&client) > 0 || env.rival.waiters() > 0
+        });
+        assert!(lock.force_unlock()?);
+        assert!(has_ended(&guard));
+        assert_lost(guard.check(), Revoked);
+        // The waiter verifies its own lease, which may have begun before `force_unlock` returned.
+        assert_eq!(abandoned_token(&waiter.join()?), env.crash_token(&guard));
+        bystander.unlock()?;
+        assert_eq!(client.metrics().lost, 1);
+        assert_loss_is_final(guard);
+    }
+    Ok(())
+}
+
+#[apply(standalone_locks)]
+fn own_force_unlock_ends_a_lease_that_the_server_has_already_lost(env: Env) -> TestResult {
+    let guard = env.named("job").with_ttl(secs(3600)).lock()?;
+    let lease = guard.lease();
+    std::mem::forget(guard);
+    env.delete_key();
+    assert!(!env.lock.force_unlock()?);
+    assert_lost(lease.check(), Revoked);
+    try_contend(&env.lock)?;
+    Ok(())
+}
+
+/// Holds the first matching request back until the returned sender is dropped.
+fn pause(env: &Env, script: &'static str) -> (Receiver<()>, Sender<()>) {
+    let ((arrive, arrived), (resume, resumed)) = (bounded(1), bounded(0));
+    let kind = env.kind;
+    let matches = move |request: &Request| {
+        kind.matches_script(script, "job", request)
+            && arrive.try_send(()).is_ok()
+            && resumed.recv().is_err()
+    };
+    env.proxy().once(matches, Action::DelayReply(ms(0)));
+    (arrived, resume)
+}
+
+#[apply(standalone_locks)]
+fn own_force_unlock_spares_a_later_acquisition(env: Env) -> TestResult {
+    let first = env.lock.lock()?;
+    let (arrived, resume) = pause(&env, "force");
+    let lock = env.lock.clone();
+    let revoker = thread::spawn(move || lock.force_unlock());
+    arrived.recv_timeout(TIMEOUT)?;
+    first.unlock()?;
+    let second = env.lock.lock()?;
+    drop(resume);
+    assert!(!join_thread(revoker)?);
+    Ok(second.unlock()?)
+}
+
+#[apply(standalone_locks)]
+fn own_force_unlock_ends_a_lease_whose_grant_is_still_in_flight(env: Env) {
+    let lock = env.named("job").with_ttl(secs(3600));
+    // After a stall, the grant has arrived first, and the lease must have ended just the same.
+    env.proxy().once(
+        move |request: &Request| env.kind.matches_script("acquire", "job", request),
+        Action::DelayReply(secs(1)),
+    );
+    thread::scope(|scope| {
+        let revoker = scope.spawn(|| {
+            eventually("the grant is revoked", || lock.force_unlock().unwrap());
+        });
+        let guard = lock.lock().unwrap();
+        revoker.join().unwrap();
+        assert_lost(guard.check(), Revoked);
+    });
+}
+
+#[rstest]
+#[case::verify(|guard: &MutexGuard| drop(guard.lease().verify()))]
+#[case::extend(|guard: &MutexGuard| drop(guard.lease().extend(TIMEOUT)))]
+#[case::transaction(|guard: &MutexGuard| drop(guard.transaction::<()>(redis::pipe().set("a", 1))))]
+fn detected_loss_admits_other_threads(#[case] detect: fn(&MutexGuard)) -> TestResult {
+    let env = Env::start::<Standalone>(LockType::Mutex);
+    let mutex = env
+        .client
+        .mutex("job")
+        .with_options(fixed_lease(secs(3600)));
+    let guard = mutex.lock()?;
+    let waiter = Contender::spawn(&env.lock);
+    env.delete_key();
+    detect(&guard);
+    waiter.join()?;
+    assert_err(guard.unlock(), Lost);
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn expiry_of_a_forgotten_guard_admits_other_threads(env: Env) -> TestResult {
+    let lock = env.named("job").with_options(fixed_lease(SHORT_TTL));
+    std::mem::forget(lock.lock()?);
+    contend_for(&env.lock, TIMEOUT)?;
     Ok(())
 }
 

@@ -140,7 +140,7 @@ fn list_and_force_unlock_see_only_the_lock(servers: impl Topology) -> TestResult
             panic!("expected one lock");
         };
         assert_eq!((&*lock.name, lock.kind), (NAME, LockKind::SharedValue));
-        assert!(value.force_unlock().unwrap());
+        assert!(client.shared_value::<u32>(NAME).force_unlock().unwrap());
     })?;
     assert_eq!(value.get()?, 7);
     Ok(())

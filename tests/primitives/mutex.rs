@@ -87,7 +87,7 @@ mod unlock {
     /// redisson#4698.
     #[test]
     fn fails_if_the_lock_was_lost() {
-        let (_server, client) = setup();
+        let (server, client) = setup();
         let check = |name, lose: &dyn Fn(&Lease)| {
             let guard = client.mutex(name).lock().unwrap();
             lose(guard.lease());
@@ -95,7 +95,9 @@ mod unlock {
         };
         check("a", &lose);
         check("b", &|_| suspend(&client, HOUR));
-        check("c", &|_| assert!(client.mutex("c").force_unlock().unwrap()));
+        check("c", &|_| {
+            assert!(server.client().mutex("c").force_unlock().unwrap())
+        });
     }
 
     #[test]

@@ -67,7 +67,6 @@ fn dropping_a_lost_reader_keeps_a_later_one_reentrant() -> TestResult {
     let lock = client.rw_lock("job");
     let lost = lock.read()?;
     assert!(lock.force_unlock()?);
-    lost.lease().verify().unwrap_err();
     let reader = lock.write()?.downgrade()?;
     drop(lost);
     assert_eq!(

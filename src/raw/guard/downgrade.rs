@@ -56,7 +56,7 @@ impl RawGuard {
         }
         let command = Downgrade {
             keys: state.request.keys.clone(),
-            writer: state.acquisition.holder.owner,
+            writer: state.owner(),
             reader: reader.clone(),
         };
         match backend.execute(&command, backend.budget()) {

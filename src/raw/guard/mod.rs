@@ -79,11 +79,11 @@ impl RawGuard {
             deadlock,
             queue_head,
         };
-        #[cfg(all(feature = "testing", unix))]
-        client.leases.register(&state);
         let watchdog = client.starter.watch(state.clone());
         let contended = state.acquisition.was_contended;
         state.emit(EventKind::Acquired { waited, contended });
+        // This may report a loss, which must be the lease's last event.
+        client.leases.register(&state);
         Self {
             lease: Lease { state },
             client: client.clone(),

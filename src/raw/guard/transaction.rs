@@ -19,7 +19,7 @@ pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipel
     let named = |error: Error| error.for_lock(leases[0].name());
     let fences = leases.iter().map(|lease| Fence {
         keys: lease.state.request.keys.clone(),
-        owner: lease.state.acquisition.holder.owner,
+        owner: lease.state.owner(),
     });
     let transaction = Transaction::new(fences.collect(), pipeline).map_err(named)?;
     let backend = first.backend()?;

@@ -4,7 +4,6 @@
 //! every clone of [`Lease`], which is the public view of it.
 
 mod predecessor;
-#[cfg(all(feature = "testing", unix))]
 mod registry;
 mod state;
 mod watchdog;
@@ -17,7 +16,6 @@ use std::time::Duration;
 use crossbeam_channel::Receiver;
 
 pub use self::predecessor::Predecessor;
-#[cfg(all(feature = "testing", unix))]
 pub(super) use self::registry::LeaseRegistry;
 pub(super) use self::state::{LeaseContext, LeaseState, Registrations};
 pub(crate) use self::watchdog::Starter;
@@ -97,7 +95,7 @@ impl Lease {
 
     /// Checks that the lock is still held, without contacting the server.
     ///
-    /// Expiry is detected immediately, and revocation at the next renewal.
+    /// Expiry is detected immediately, and revocation by another client at the next renewal.
     ///
     /// # Errors
     ///
@@ -157,7 +155,7 @@ impl Lease {
         };
         if !leases
             .iter()
-            .any(|entry| entry.owner() == Some(state.acquisition.holder.owner))
+            .any(|entry| entry.owner() == Some(state.owner()))
         {
             state.lose(LossReason::Revoked);
         }

@@ -1,27 +1,60 @@
-//! The leases of one client, which `testing::lose_by_name` searches.
+//! The leases of one client, so that it can end those that it revokes.
 
+use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
 use super::state::LeaseState;
+use crate::error::LossReason;
+use crate::protocol::Owner;
+
+/// How many revoked owner IDs are remembered. An older one is detected by its next renewal.
+const MAX_REVOKED: usize = 64;
 
 #[derive(Default)]
-pub(crate) struct LeaseRegistry(Mutex<Vec<Weak<LeaseState>>>);
+pub(crate) struct LeaseRegistry(Mutex<Registry>);
+
+#[derive(Default)]
+struct Registry {
+    leases: Vec<Weak<LeaseState>>,
+    /// Newest first. A grant or a local handoff may still be on its way to the thread that will
+    /// register it.
+    revoked: Vec<Owner>,
+}
 
 impl LeaseRegistry {
+    /// Adds a new lease, and ends it if it has already been revoked.
     pub(crate) fn register(&self, state: &Arc<LeaseState>) {
-        let mut leases = self.0.lock();
+        let mut registry = self.0.lock();
+        let leases = &mut registry.leases;
         // Leaving room for as many again keeps the amortized cost of pruning constant.
         if leases.len() == leases.capacity() {
             leases.retain(|lease| lease.strong_count() > 0);
-            let live = leases.len();
-            leases.reserve(live);
+            leases.reserve(leases.len());
         }
         leases.push(Arc::downgrade(state));
+        if registry.revoked.contains(&state.owner()) {
+            drop(registry);
+            state.lose(LossReason::Revoked);
+        }
+    }
+
+    /// Ends the leases of `owners`, which the server no longer has.
+    pub(crate) fn revoke(&self, owners: &HashSet<Owner>) {
+        let mut registry = self.0.lock();
+        registry.revoked.splice(..0, owners.iter().copied());
+        registry.revoked.truncate(MAX_REVOKED);
+        drop(registry);
+        for lease in self.all() {
+            if owners.contains(&lease.owner()) && lease.check().is_ok() {
+                lease.lose(LossReason::Revoked);
+            }
+        }
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<LeaseState>> {
-        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+        let registry = self.0.lock();
+        registry.leases.iter().filter_map(Weak::upgrade).collect()
     }
 }

@@ -10,7 +10,7 @@ use crate::backend::Backend;
 use crate::clock::{AtomicBootTime, BootTime, Clock};
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::{Ownership, Renew};
+use crate::protocol::{Owner, Ownership, Renew};
 use crate::raw::deadlock;
 use crate::raw::local_queue::QueueHead;
 use crate::raw::request::{AcquireRequest, Acquisition, deadline_after};
@@ -78,6 +78,10 @@ impl LeaseState {
         }
     }
 
+    pub(crate) fn owner(&self) -> Owner {
+        self.acquisition.holder.owner
+    }
+
     pub(crate) fn policy(&self) -> LeasePolicy {
         self.request.options.lease
     }
@@ -131,11 +135,7 @@ impl LeaseState {
     }
 
     pub(crate) fn renewal(&self, ttl: Duration) -> Renew {
-        Renew::new(
-            self.request.keys.clone(),
-            self.acquisition.holder.owner,
-            ttl,
-        )
+        Renew::new(self.request.keys.clone(), self.owner(), ttl)
     }
 
     /// Moves the deadline to `deadline` if the server has confirmed a renewal in time.
