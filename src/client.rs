@@ -115,6 +115,9 @@ impl Client {
     /// Lists the locks that have a holder or a waiter and whose names match the Redis glob
     /// `pattern`.
     ///
+    /// The callers of [`lock_any`](crate::MultiMutex::lock_any) are listed as a
+    /// [`MutexSet`](crate::inspect::LockKind::MutexSet), under the first name of their set.
+    ///
     /// Only this client's [namespace](ClientBuilder::namespace) is searched. The search uses
     /// `SCAN`, which requires the `+scan` ACL permission, and inspects every recently used lock
     /// that matches. It finds another library's lock only if leasehold has used that name recently.

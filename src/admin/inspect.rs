@@ -1,5 +1,6 @@
 //! Snapshots of a lock's holders and waiters.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::job;
@@ -93,6 +94,8 @@ pub enum LockState {
     Completed,
     /// The key holds another library's lock or unrelated data.
     Foreign,
+    /// Callers are waiting for a [set of mutexes](LockKind::MutexSet). Without any, it is `Free`.
+    Awaited,
 }
 
 /// The permit counts of a semaphore.
@@ -127,6 +130,24 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
         }),
         Err(failure) => Err(failure.error.for_lock(lock.name())),
     }
+}
+
+/// Returns the waiters for the set that starts with the mutex `first`.
+pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
+    let gate = Inspect::new(&Arc::new(first.keys()?.gate(set_id)));
+    let snapshot = first.client.backend.inspect(&gate);
+    let snapshot = snapshot.map_err(|failure| failure.error.for_lock(first.name()))?;
+    let gate = describe(first.name(), LockKind::Mutex, &snapshot);
+
+    // The holder of the gate is first in line.
+    let mut set = describe(first.name(), LockKind::MutexSet, &Snapshot::default());
+    set.waiter_count = gate.holder_count + gate.waiter_count;
+    set.waiters = [gate.holders, gate.waiters].concat();
+    set.waiters.truncate(LockInfo::MAX_LISTED);
+    if set.waiter_count > 0 {
+        set.state = LockState::Awaited;
+    }
+    Ok(set)
 }
 
 fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {

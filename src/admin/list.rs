@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::inspect::{LockInfo, inspect};
+use super::inspect::{LockInfo, inspect, inspect_set};
 use super::query;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Keys, LockKind};
@@ -11,11 +11,12 @@ use crate::raw::{ClientHandle, RawLock};
 pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>> {
     client.check_not_forked()?;
     let mut locks = Vec::new();
-    for (name, kind) in scan(client, pattern)? {
-        if client.backend.is_redlock() && kind != LockKind::Mutex {
-            continue;
-        }
-        let info = inspect(&RawLock::new(client, name, kind))?;
+    for (name, kind, set_id) in scan(client, pattern)? {
+        let info = match set_id {
+            Some(id) => inspect_set(&RawLock::new(client, name, LockKind::Mutex), &id)?,
+            None if client.backend.is_redlock() && kind != LockKind::Mutex => continue,
+            None => inspect(&RawLock::new(client, name, kind))?,
+        };
         if info.is_locked() || info.waiter_count > 0 {
             locks.push(info);
         }
@@ -32,11 +33,14 @@ pub(crate) fn job_names(client: &ClientHandle, pattern: &str) -> Result<Vec<Stri
         ));
     }
     let locks = scan(client, pattern)?.into_iter();
-    let jobs = locks.filter(|(_, kind)| *kind == LockKind::Job);
-    Ok(jobs.map(|(name, _)| name).collect())
+    let jobs = locks.filter(|(_, kind, _)| *kind == LockKind::Job);
+    Ok(jobs.map(|(name, ..)| name).collect())
 }
 
-fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<(String, LockKind)>> {
+/// A name, a kind, and the ID that tells the sets with the same first mutex apart.
+type Found = (String, LockKind, Option<String>);
+
+fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
     let (backend, namespace) = (&client.backend, &client.settings.namespace);
     let mut names = BTreeSet::new();
     for node in backend.primaries()? {
@@ -50,8 +54,11 @@ fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<(String, LockKi
                     &node,
                     &["SCAN", &cursor, "MATCH", &glob, "COUNT", "500"],
                 )?;
-                let keys = keys.iter().filter_map(|key| str::from_utf8(key).ok());
-                names.extend(keys.filter_map(|key| Keys::name_of(namespace, key)));
+                for key in keys.iter().filter_map(|key| str::from_utf8(key).ok()) {
+                    if let Some((name, kind)) = Keys::name_of(namespace, key) {
+                        names.insert((name, kind, Keys::set_id_of(key)));
+                    }
+                }
                 if cursor == "0" {
                     break;
                 }

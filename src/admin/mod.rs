@@ -11,8 +11,8 @@ use std::num::NonZeroU32;
 
 pub(crate) use doctor::doctor;
 pub use doctor::{Finding, Severity};
-pub(crate) use inspect::inspect;
 pub use inspect::{LockInfo, LockState, Permits};
+pub(crate) use inspect::{inspect, inspect_set};
 pub use job::Attempt;
 pub(crate) use list::{job_names, list};
 use redis::FromRedisValue;

@@ -29,6 +29,10 @@ pub enum LockKind {
     Job,
     /// The lock of a `SharedValue`. The value itself is not part of the lock.
     SharedValue,
+    /// The callers that wait for any one mutex of a set, in
+    /// [`MultiMutex::lock_any`](crate::MultiMutex::lock_any). It has no holders, and is named after
+    /// the first mutex in byte order.
+    MutexSet,
 }
 
 impl LockKind {
@@ -70,7 +74,7 @@ impl Keys {
             None => format!("{{{full}}}:lh"),
         };
         let (lock, base, record) = match kind {
-            LockKind::Mutex => (full, base.clone(), base),
+            LockKind::Mutex | LockKind::MutexSet => (full, base.clone(), base),
             LockKind::RwLock => suffixed(&base, "rw"),
             LockKind::Semaphore => suffixed(&base, "sem"),
             LockKind::Job => suffixed(&base, "job"),
@@ -89,21 +93,31 @@ impl Keys {
         })
     }
 
-    /// Derives the keys of the gate for a sorted, nonempty set of mutexes.
-    ///
-    /// They are auxiliary keys of the first member. No name can collide with them, an ACL that
-    /// covers the member covers them too, and a scan does not take them for a lock of their own.
-    pub(crate) fn gate(members: &[&Keys]) -> Keys {
+    /// Returns the hash that identifies a sorted set of mutexes.
+    pub(crate) fn set_id(members: &[Arc<Keys>]) -> String {
         let mut set = String::new();
         for member in members {
             set += &format!("{}:{}", member.lock.len(), member.lock);
         }
         // This is SHA-1, so all versions and platforms agree on it.
-        let digest = redis::Script::new(&set);
-        let suffix = format!("any:{}", &digest.get_hash()[..16]);
-        let (lock, base, record) = suffixed(&members[0].record, &suffix);
+        redis::Script::new(&set).get_hash()[..16].to_owned()
+    }
+
+    /// Recovers the ID of a set from one of the keys of its gate.
+    pub(crate) fn set_id_of(key: &str) -> Option<String> {
+        let (_, suffix) = key.split_once(RESERVED_INFIX)?;
+        let id = suffix.trim_start_matches("t:").strip_prefix("any:")?;
+        id.split(':').next().map(str::to_owned)
+    }
+
+    /// Derives the keys of the gate for a set of mutexes, of which this is the first.
+    ///
+    /// They are auxiliary keys of that member. No name can collide with them, and an ACL that
+    /// covers the member covers them too. To the scripts, a gate is an ordinary mutex.
+    pub(crate) fn gate(&self, set_id: &str) -> Keys {
+        let (lock, base, record) = suffixed(&self.record, &format!("any:{set_id}"));
         Keys {
-            name: members[0].name.clone(),
+            name: self.name.clone(),
             kind: LockKind::Mutex,
             lock: lock.into(),
             record,
@@ -167,6 +181,7 @@ impl Keys {
             "sem" => LockKind::Semaphore,
             "job" => LockKind::Job,
             "value" => LockKind::SharedValue,
+            "any" => LockKind::MutexSet,
             _ => LockKind::Mutex,
         };
         Some((name.to_owned(), kind))
@@ -247,13 +262,19 @@ mod tests {
 
     #[test]
     fn gate_is_stored_under_its_first_member_and_a_stable_hash() {
-        let [a, b, c] = ["a", "b", "c"].map(|name| keys("n", name, LockKind::Mutex));
-        let gate = Keys::gate(&[&a, &b]);
-        assert_eq!(&*gate.lock, "{n:a}:lh:any:b5428e44889ebabb");
-        assert_ne!(gate.lock, Keys::gate(&[&a, &c]).lock);
-        for key in gate.all() {
-            assert_eq!(hash_tag(key), Some("n:a"));
-            assert_eq!(Keys::name_of("n", key), Some(("a".into(), LockKind::Mutex)));
+        let mutex = |name| Arc::new(keys("n", name, LockKind::Mutex));
+        let id = Keys::set_id(&["a", "b"].map(mutex));
+        assert_eq!(&*mutex("a").gate(&id).lock, "{n:a}:lh:any:b5428e44889ebabb");
+        assert_ne!(id, Keys::set_id(&["a", "c"].map(mutex)));
+        for name in ["a", "{a}", "any:1"] {
+            let first = mutex(name);
+            assert_eq!(Keys::set_id_of(&first.queue), None);
+            for key in first.gate(&id).all() {
+                assert_eq!(hash_tag(key), hash_tag(&first.record));
+                let set = (name.to_owned(), LockKind::MutexSet);
+                assert_eq!(Keys::name_of("n", key), Some(set));
+                assert_eq!(Keys::set_id_of(key).as_ref(), Some(&id));
+            }
         }
     }
 

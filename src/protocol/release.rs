@@ -170,7 +170,7 @@ impl Command for Release {
     fn invocation(&self) -> Invocation {
         let keys = &self.keys;
         match (self.part, keys.kind) {
-            (Part::All, LockKind::Mutex | LockKind::SharedValue) => {
+            (Part::All, LockKind::Mutex | LockKind::MutexSet | LockKind::SharedValue) => {
                 self.invoke(&lua::MUTEX_RELEASE, &keys.all())
             }
             (Part::All, LockKind::Job) => self.invoke(&lua::JOB_RELEASE, &keys.all()),
@@ -231,7 +231,7 @@ impl Command for Rollback {
 
     fn invocation(&self) -> Invocation {
         let script = match self.keys.kind {
-            LockKind::Mutex | LockKind::SharedValue => &lua::MUTEX_ROLLBACK,
+            LockKind::Mutex | LockKind::MutexSet | LockKind::SharedValue => &lua::MUTEX_ROLLBACK,
             LockKind::Job => &lua::JOB_ROLLBACK,
             LockKind::RwLock | LockKind::Semaphore => &lua::PERMITS_ROLLBACK,
         };

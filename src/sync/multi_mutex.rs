@@ -10,10 +10,11 @@ use crossbeam_channel::Receiver;
 use redis::{FromRedisValue, Pipeline};
 
 use super::{MutexGuard, Sendable, ThreadBound};
+use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::options::LockOptions;
-use crate::protocol::LockKind;
+use crate::protocol::{Keys, LockKind};
 use crate::raw::{Lease, RawLock, RawMultiGuard, lock_any, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -155,8 +156,9 @@ impl MultiMutex {
     /// Acquires any one of the mutexes, blocking the current thread until one is available.
     ///
     /// Use this for a pool of interchangeable resources, such as GPUs or test accounts.
-    /// [`MutexGuard::name`] tells which one you got. It is the first available one in the byte
-    /// order of the names, skipping those that the current thread already holds.
+    /// [`MutexGuard::name`] tells which one you got. It is chosen at random among the available
+    /// ones, skipping those that the current thread already holds. The mutexes are tried one after
+    /// another, so each busy one that comes first costs a round trip.
     ///
     /// # Fairness
     ///
@@ -221,6 +223,21 @@ impl MultiMutex {
     pub fn lock_any_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
         self.check_count()?;
         lock_any(&self.locks, &wait.into()).map(MutexGuard::new)
+    }
+
+    /// Fetches a snapshot of the callers that wait for this set in [`lock_any`](Self::lock_any).
+    ///
+    /// Its kind is [`LockKind::MutexSet`]. These callers do not join the queues of the individual
+    /// mutexes, so [`Mutex::inspect`] does not show them.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidOptions`] unless there are 1 to 64 distinct names. Other errors are the
+    /// same as for [`Mutex::inspect`].
+    pub fn inspect_any(&self) -> Result<LockInfo> {
+        self.check_count()?;
+        let keys: Result<Vec<_>> = self.locks.iter().map(RawLock::keys).collect();
+        admin::inspect_set(&self.locks[0], &Keys::set_id(&keys?))
     }
 
     fn check_count(&self) -> Result<()> {

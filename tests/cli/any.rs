@@ -87,15 +87,62 @@ fn name_with_readers_counts_as_busy(cli: Cli) -> TestResult {
 #[rstest]
 fn nested_run_takes_another_lock_or_reports_a_deadlock(cli: Cli) {
     let nested = "run --any a,b -- leasehold run --any a,b";
-    assert_eq!(
-        cli.ok(&format!("{nested} -c 'echo $LEASEHOLD_NAME'")),
-        "b\n"
-    );
+    let print = "echo $LEASEHOLD_NAME";
+    let names = cli.ok(&format!(
+        "run --any a,b -c '{print}; leasehold run --any a,b -- printenv LEASEHOLD_NAME'"
+    ));
+    assert!(["a\nb\n", "b\na\n"].contains(&&*names), "{names}");
     cli.fails(
         &format!("{nested} -- leasehold run --any a,b -- true"),
         64,
         "deadlock",
     );
+}
+
+/// The chance that 30 uniform choices are all the same is about 1 in 10^9.
+#[rstest]
+fn first_name_is_not_preferred(cli: Cli) {
+    let choose = || cli.ok("run --any a,b -- printenv LEASEHOLD_NAME");
+    let first = choose();
+    assert!((0..30).any(|_| choose() != first));
+}
+
+#[rstest]
+fn list_and_show_name_the_runs_that_wait_for_a_set(cli: Cli) -> TestResult {
+    let guard = cli.client.multi_mutex(["a", "b"]).lock()?;
+    let run = |label| cli.spawn(&format!("--label {label} run --any b,a -- true"));
+    let waiters = || cli.json("list")[1]["waiter_count"].clone();
+    let mut first = run("first");
+    eventually("one run is listed", || waiters() == 1);
+    let mut second = run("second");
+    eventually("both runs are listed", || waiters() == 2);
+
+    // A stalled run disappears until its next poll.
+    eventually("the table names a run", || {
+        let table = cli.ok("list");
+        let set = table.lines().nth(2).unwrap_or_default();
+        set.starts_with("a ") && set.contains(" mutex-set ") && set.contains("(awaited by ")
+    });
+    eventually("show names both runs", || {
+        let text = cli.ok("show b,a");
+        text.contains("waiter        first@") && text.contains("waiter        second@")
+    });
+    guard.unlock()?;
+    first.finish().success();
+    second.finish().success();
+    eventually("nothing is listed", || cli.json("list")[0].is_null());
+    Ok(())
+}
+
+#[rstest]
+fn list_of_names_without_any_is_one_lock_and_causes_a_warning(cli: Cli) {
+    let run = |args| cli.run(&format!("run {args} -- printenv LEASEHOLD_NAME"));
+    run("a,b")
+        .success()
+        .stdout("a,b\n")
+        .stderr(contains("--any"));
+    run("--any a,b").success().stderr("");
+    run("a").success().stderr("");
 }
 
 #[rstest]

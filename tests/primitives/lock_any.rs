@@ -1,9 +1,11 @@
 //! `MultiMutex::lock_any`. Waiters queue for a gate, whose holder polls the members.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
+use leasehold::inspect::LockInfo;
 use leasehold::telemetry::{Event, EventKind};
 use leasehold::{MultiMutex, MutexGuard, Result};
+use rstest::rstest;
 
 use crate::helpers::*;
 
@@ -54,7 +56,9 @@ fn skips_busy_members_and_those_that_the_thread_holds() -> TestResult {
     set_foreign_lock(&mut server.connection(), "gpu:0", HOUR);
     let (first, second) = (gpus(&client).lock_any()?, gpus(&client).lock_any()?);
     let third = gpus(&client).try_lock_any()?;
-    assert_eq!([first.name(), second.name(), third.name()], GPUS[1..]);
+    let mut names = [first.name(), second.name(), third.name()];
+    names.sort_unstable();
+    assert_eq!(names, GPUS[1..]);
     assert_err(gpus(&client).try_lock_any(), WouldBlock);
 
     server.query::<()>("DEL gpu:0");
@@ -63,6 +67,42 @@ fn skips_busy_members_and_those_that_the_thread_holds() -> TestResult {
     assert_err(gpus(&client).lock_any(), Deadlock);
     assert_err(gpus(&client).try_lock_any(), WouldBlock);
     assert_eq!(server.proxy.count(is_acquire), 0);
+    Ok(())
+}
+
+/// The chance that 100 uniform choices miss one of four members is about 1 in 10^12.
+#[rstest]
+fn every_free_member_is_chosen(
+    #[values(Wait::immediate(), Wait::for_duration(TIMEOUT), Wait::default())] wait: Wait,
+) {
+    let (_server, client) = setup();
+    let choose = |_| {
+        gpus(&client)
+            .lock_any_with(wait.clone())
+            .unwrap()
+            .name()
+            .to_owned()
+    };
+    let chosen: BTreeSet<_> = (0..100).map(choose).collect();
+    assert!(chosen.iter().eq(GPUS), "{chosen:?}");
+}
+
+/// Each attempt costs a round trip, during which all other callers wait. A random order needs 3.7
+/// on average, a random start 12.6, and the order of the names 31.
+#[test]
+fn few_attempts_find_one_of_ten_free_members_among_forty() -> TestResult {
+    let (server, client) = setup();
+    let names = Vec::from_iter((0..40).map(|n| format!("gpu:{n:02}")));
+    for name in &names[..30] {
+        set_foreign_lock(&mut server.connection(), name, HOUR);
+    }
+    let set = client.multi_mutex(names);
+    for _ in 0..100 {
+        take(&set)?;
+    }
+    let is_for_member = |r: &Request| is_acquire(r) && !r.contains(":lh:any:");
+    let attempts = server.proxy.count(is_for_member);
+    assert!(attempts < 700, "{attempts}");
     Ok(())
 }
 
@@ -122,8 +162,12 @@ fn waits_through_a_short_outage_but_not_a_long_one() -> TestResult {
     let _guards = occupy(&server.direct_client())?;
     let member = runs_on("acquire", "gpu:0");
     let outage = server.proxy.rule(member, loading_error(), Times::N(3));
-    assert_eq!(take(&client.multi_mutex(["gpu:0", "spare"]))?, "spare");
-    assert_eq!(outage.hits(), 3);
+    set_foreign_lock(&mut server.connection(), "spare", HOUR);
+    let set = client.multi_mutex(["gpu:0", "spare"]);
+    let waiter = thread::spawn(move || take(&set));
+    assert!(outage.wait_hits(3, TIMEOUT));
+    server.query::<()>("DEL spare");
+    assert_eq!(join_thread(waiter)?, "spare");
 
     let set = gpus(&client).with_ttl(secs(5));
     let waiter = thread::spawn(move || error_kind(set.lock_any()));
@@ -138,7 +182,7 @@ fn waits_through_a_short_outage_but_not_a_long_one() -> TestResult {
 }
 
 #[test]
-fn gate_is_invisible_and_losing_it_is_not_an_error() -> TestResult {
+fn gate_emits_no_events_and_losing_it_is_not_an_error() -> TestResult {
     let server = ProxiedServer::start();
     let (sender, events) = leasehold::crossbeam_channel::unbounded();
     let observer = move |event: &Event| drop(sender.send(event.clone()));
@@ -148,8 +192,6 @@ fn gate_is_invisible_and_losing_it_is_not_an_error() -> TestResult {
     let set = gpus(&client).with_ttl(HOUR);
     let waiter = thread::spawn(move || set.lock_any()?.unlock());
     wait_for_polls(&server);
-    let listed = other.list("*")?;
-    assert!(listed.iter().map(|lock| &*lock.name).eq(GPUS), "{listed:?}");
 
     server.query::<()>(&format!("DEL {}", gate_key(&server)));
     eventually("the waiter has noticed the loss", || entries(&client) == 0);
@@ -189,7 +231,7 @@ fn gate_respects_an_acl_a_namespace_and_a_small_max_ttl() -> TestResult {
     let redlock = RedlockFixture::start(1);
     let client = redlock.builder().ttl(secs(2)).max_ttl(secs(2)).build()?;
     take(&gpus(&client))?;
-    let is_gate = |request: &Request| is_acquire(request) && !request.runs_on("acquire", "gpu:0");
+    let is_gate = |request: &Request| is_acquire(request) && request.contains(":lh:any:");
     let requests = redlock.nodes[0].proxy.commands();
     let request = requests.iter().find(|request| is_gate(request)).unwrap();
     assert!(request.args.contains(&b"2000".to_vec()), "{request:?}");
@@ -343,6 +385,52 @@ fn twenty_processes_share_four_gpus_on_cluster() {
 #[test]
 fn twenty_processes_share_four_gpus_on_redlock() {
     share_four_gpus_among_twenty_processes(Layout::Redlock);
+}
+
+#[rstest]
+fn waiters_are_listed_per_set(
+    #[values(Layout::Standalone, Layout::Cluster, Layout::Redlock)] layout: Layout,
+) -> TestResult {
+    let servers = Servers::start(layout);
+    let (client, stop) = (servers.client(), CancellationToken::new());
+    let _guards = occupy(&client)?;
+    let wait_for = |set: MultiMutex, label: &str| {
+        let set = set.with_options(LockOptions::new().label(label));
+        let wait = Wait::forever().cancelled_by(&stop);
+        thread::spawn(move || error_kind(set.lock_any_with(wait)))
+    };
+    let waiters = [
+        wait_for(gpus(&client), "all-1"),
+        wait_for(gpus(&client), "all-2"),
+        wait_for(client.multi_mutex(["gpu:1", "gpu:0"]), "two"),
+    ];
+    let labels = |set: &LockInfo| {
+        let labels = set.waiters.iter().filter_map(|w| w.label.clone());
+        Vec::from_iter(BTreeSet::from_iter(labels)).join(" ")
+    };
+    eventually("both sets are listed", || {
+        let (sets, mutexes): (Vec<_>, Vec<_>) = (client.list("gpu:*").unwrap().into_iter())
+            .partition(|lock| lock.kind == LockKind::MutexSet);
+        assert!(mutexes.iter().map(|lock| &*lock.name).eq(GPUS));
+        assert!(mutexes.iter().all(|lock| lock.waiter_count == 0));
+        for set in &sets {
+            assert_eq!((&*set.name, set.state), ("gpu:0", LockState::Awaited));
+            assert!(set.holders.is_empty() && set.fencing_token.is_none());
+        }
+        BTreeSet::from_iter(sets.iter().map(labels))
+            .iter()
+            .eq(["all-1 all-2", "two"])
+    });
+    eventually("one set is inspected", || {
+        let set = gpus(&client).inspect_any().unwrap();
+        set.waiter_count == 2 && labels(&set) == "all-1 all-2"
+    });
+
+    stop.cancel();
+    assert_eq!(waiters.map(join_thread), [Some(Cancelled); 3]);
+    eventually("no set is listed", || client.list("*").unwrap().len() == 4);
+    assert_eq!(gpus(&client).inspect_any()?.state, LockState::Free);
+    Ok(())
 }
 
 /// Passes one GPU through all `workers`. Returns their order, and how long each handoff took.

@@ -5,12 +5,13 @@
 //! by its own acquire script, so a caller that loses the gate simply keeps polling.
 //!
 //! The gate is at `{FIRST}:lh:any:HASH`, where `FIRST` is the first of the sorted names and `HASH`
-//! identifies the set.
+//! identifies the set. Its holder and its queue are what `admin` reports as the set's waiters.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam_channel::never;
+use uuid::Uuid;
 
 use super::call::Call;
 use super::deadline::Deadline;
@@ -83,9 +84,9 @@ impl Search<'_> {
 
     fn enter_gate(&self) -> Result<RawGuard> {
         let max_ttl = self.first.client.backend.config.max_ttl;
-        let keys: Vec<&Keys> = self.members.iter().map(|member| &*member.keys).collect();
+        let keys = Vec::from_iter(self.members.iter().map(|member| member.keys.clone()));
         let request = AcquireRequest {
-            keys: Arc::new(Keys::gate(&keys)),
+            keys: Arc::new(keys[0].gate(&Keys::set_id(&keys))),
             mode: Mode::Exclusive,
             options: LeaseOptions {
                 lease: LeasePolicy::Renewed {
@@ -93,7 +94,7 @@ impl Search<'_> {
                     max_hold: None,
                 },
                 hold_at_least: None,
-                label: None,
+                label: self.members[0].options.label.clone(),
             },
             is_internal: true,
         };
@@ -150,7 +151,11 @@ impl Search<'_> {
             has_waited,
             ..Turn::unqueued()
         };
-        for member in self.candidates() {
+        // In a fixed order, the busy members would gather at the front, and a broken resource that
+        // is released quickly would get every caller. A random start would still meet long runs.
+        let mut members: Vec<_> = self.candidates().collect();
+        members.sort_by_cached_key(|_| Uuid::new_v4());
+        for member in members {
             attempt.check_cancelled()?;
             match Waiter::new(client, member, MutexClaim, &attempt, &turn).run() {
                 Ok(Admission::Granted(acquisition)) => {

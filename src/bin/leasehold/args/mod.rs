@@ -72,10 +72,13 @@ pub(crate) enum Command {
     /// A lock's state is free, held, reserved (being handed off to a waiter), cooldown (released
     /// before --hold-at-least elapsed) or foreign (another library's lock, or unrelated data). A
     /// permit or a shared lock that is being handed off, for up to 3 seconds, shows as a cooldown.
+    ///
+    /// Runs that wait with --any appear as an awaited mutex-set, under the name that sorts first.
     List(List),
     /// Show a lock's holders and waiters, and a job's status
     ///
     /// Covers every kind of lock with that name, and up to 1,000 holders and 1,000 waiters of each.
+    /// Given the list of a `run --any`, it shows the runs that wait for that list.
     Show(Show),
     /// Revoke a lock from its holders
     ///
@@ -285,7 +288,8 @@ pub(crate) struct Lock {
     ///
     /// The command runs once, and finds the chosen name in LEASEHOLD_NAME. Runs that wait for the
     /// same list are served in FIFO order. A name that is held with --shared counts as busy.
-    /// The list takes up to 64 names, in any order.
+    /// The list takes up to 64 names, in any order, and the choice among the free ones is random.
+    /// Without this option, a name with a comma is a single lock, and causes a warning.
     #[arg(long, group = "kind")]
     pub(crate) any: bool,
     /// Keep the lock or permit in cooldown until this long after it was acquired

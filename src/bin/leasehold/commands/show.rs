@@ -1,12 +1,13 @@
 //! `leasehold show`: describes every lock with a given name.
 
+use leasehold::ErrorKind;
 use leasehold::inspect::{JobStatus, LockInfo, LockKind, LockState};
 use serde::Serialize;
 
 use crate::args::Show;
 use crate::connection::Connection;
 use crate::failure::Result;
-use crate::locks::{inspect_all, pair};
+use crate::locks::{inspect_all, pair, split_names};
 use crate::output::info::describe;
 use crate::output::text::to_json;
 
@@ -35,6 +36,12 @@ pub(super) fn show(connection: &Connection, options: &Show) -> Result<String> {
             _ => None,
         };
         entries.push(Entry { info, job });
+    }
+    match client.multi_mutex(split_names(&options.name)).inspect_any() {
+        Ok(info) => entries.push(Entry { info, job: None }),
+        // A valid name is not always a valid list of names.
+        Err(e) if matches!(e.kind(), ErrorKind::InvalidName | ErrorKind::InvalidOptions) => {}
+        Err(e) => return Err(e.into()),
     }
     if entries.iter().any(Entry::is_in_use) {
         entries.retain(Entry::is_in_use);

@@ -74,3 +74,8 @@ pub(crate) fn inspect_all(client: &Client, name: &str) -> Result<Vec<(Kind, Lock
     }
     Ok(locks)
 }
+
+/// Splits the list of names that `run --any` takes.
+pub(crate) fn split_names(list: &str) -> Vec<&str> {
+    list.split(',').map(str::trim).collect()
+}

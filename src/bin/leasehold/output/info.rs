@@ -19,7 +19,7 @@ pub(crate) const HEADERS: [&str; 7] = [
     "FENCING TOKEN",
 ];
 
-/// Returns the spelling that `--kind` accepts.
+/// Returns the spelling that `--kind` accepts, for the kinds that can be revoked.
 pub(crate) fn kind_name(kind: LockKind) -> &'static str {
     match kind {
         LockKind::Mutex => "mutex",
@@ -27,6 +27,7 @@ pub(crate) fn kind_name(kind: LockKind) -> &'static str {
         LockKind::Semaphore => "semaphore",
         LockKind::Job => "job",
         LockKind::SharedValue => "shared-value",
+        LockKind::MutexSet => "mutex-set",
         _ => "unknown",
     }
 }
@@ -39,6 +40,7 @@ fn state_name(state: LockState) -> &'static str {
         LockState::Cooldown => "cooldown",
         LockState::Completed => "completed",
         LockState::Foreign => "foreign",
+        LockState::Awaited => "awaited",
         _ => "unknown",
     }
 }
@@ -66,9 +68,12 @@ pub(crate) fn summary(info: &LockInfo) -> String {
 
 /// Names the oldest holder and counts the others. Falls back to the state if there is no holder.
 fn holders(info: &LockInfo) -> String {
-    let mut text = match info.holders.first() {
-        Some(oldest) => escape(oldest),
-        None => format!("({})", state_name(info.state)),
+    let mut text = match (info.holders.first(), info.waiters.first()) {
+        (Some(oldest), _) => escape(oldest),
+        (_, Some(next)) if info.state == LockState::Awaited => {
+            format!("(awaited by {})", escape(next))
+        }
+        _ => format!("({})", state_name(info.state)),
     };
     if info.holder_count > 1 {
         text += &format!(" and {} more", info.holder_count - 1);

@@ -10,7 +10,7 @@ use leasehold::{
 };
 
 use crate::args::{Job, Lock, Once, WaitPolicy};
-use crate::locks::Kind;
+use crate::locks::{Kind, split_names};
 
 /// How long `--any` pauses when every lock that it could get has readers.
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,7 +28,7 @@ impl Mode<'_> {
     /// Returns the names of the locks that would satisfy the run. There is at least one.
     pub(super) fn names(self, job: &Job) -> Vec<&str> {
         match self {
-            Self::Run(lock) if lock.any => job.name.split(',').map(str::trim).collect(),
+            Self::Run(lock) if lock.any => split_names(&job.name),
             _ => vec![&job.name],
         }
     }
@@ -150,7 +150,7 @@ fn acquire_lock(client: &Client, job: &Job, lock: Lock, policy: WaitPolicy) -> R
         let rw_lock = client.rw_lock(name).with_options(options);
         rw_lock.read_with(policy).map(Guard::Read)
     } else if lock.any {
-        let set = client.multi_mutex(Mode::Run(lock).names(job));
+        let set = client.multi_mutex(split_names(name));
         acquire_any(client, job, &set.with_options(options), policy)
     } else {
         let options = with_cooldown(LockOptions::new());

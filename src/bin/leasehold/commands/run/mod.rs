@@ -35,6 +35,10 @@ use release::{Exit, ROLLBACK_TIMEOUT, abandon, release, rollback};
 /// Returns the exit status of the command, unless it timed out or the lock was lost.
 pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> {
     let start = SystemTime::now();
+    if matches!(mode, Mode::Run(lock) if !lock.any) && job.name.contains(',') {
+        let hint = "only --any treats it as a list";
+        report(&format!("{:?} names a single lock; {hint}", job.name));
+    }
     // Install handlers first, so that a signal cannot leak the lock.
     let signals = Signals::listen().map_err(|e| {
         Failure::new(
