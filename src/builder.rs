@@ -555,7 +555,7 @@ impl ClientBuilder {
             Servers::Pool(pool) => {
                 // r2d2 does not expose its manager, so the endpoint comes from a connection.
                 let connection = pool.get_timeout(config.timeouts.connect).map_err(|error| {
-                    Error::unavailable("the pool has no free connection").with_source(error)
+                    Error::unavailable(format!("the pool has no free connection: {error}"))
                 })?;
                 standalone(Node::with_pool(
                     connection.manager().clone(),

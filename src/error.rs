@@ -21,10 +21,10 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// Match on [`kind`](Self::kind) to handle an error. `Display` names the lock and states what
 /// failed and why, so it can be logged alone. For [`ErrorKind::InvalidOptions`], it also includes
-/// the [`hint`](Self::hint). [`source`](std::error::Error::source) never repeats what `Display`
-/// says, and is usually `None`.
+/// the [`hint`](Self::hint). Since `Display` includes the cause,
+/// [`source`](std::error::Error::source) is `None`.
 ///
-/// `Debug` adds the kind, the underlying errors and the hint, so an error returned from `main` is
+/// `Debug` adds the kind, the errors of the nodes and the hint, so an error returned from `main` is
 /// readable. No output includes credentials.
 ///
 /// # Examples
@@ -54,7 +54,6 @@ struct Inner {
     loss_reason: Option<LossReason>,
     delivery: Delivery,
     nodes: Vec<NodeError>,
-    source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
 /// What the client knows about the effect of a failed request.
@@ -162,7 +161,6 @@ impl Error {
             loss_reason: None,
             delivery: Delivery::NotApplied,
             nodes: Vec::new(),
-            source: None,
         }))
     }
 
@@ -230,11 +228,6 @@ impl Error {
         self.update(|inner| inner.delivery = delivery)
     }
 
-    /// Adds a cause that the message does not mention. Reporters such as `anyhow` print both.
-    pub(crate) fn with_source(self, source: impl Into<BoxError>) -> Self {
-        self.update(|inner| inner.source = Some(Arc::from(source.into())))
-    }
-
     /// Attributes this error to `node`.
     pub(crate) fn on_node(self, node: &str) -> Self {
         let message = self.0.message.clone();
@@ -277,25 +270,19 @@ impl fmt::Display for Error {
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {self}", self.kind())?;
-        if let Some(source) = &self.0.source {
-            write!(f, "\ncaused by: {source}")?;
-        }
         for NodeError { node, message } in self.nodes() {
             if !self.message().contains(message) {
                 write!(f, "\n{node}: {message}")?;
             }
         }
-        self.hint()
-            .filter(|_| self.kind() != ErrorKind::InvalidOptions)
-            .map_or(Ok(()), |hint| write!(f, "\nhint: {hint}"))
+        match self.hint() {
+            Some(hint) if self.kind() != ErrorKind::InvalidOptions => write!(f, "\nhint: {hint}"),
+            _ => Ok(()),
+        }
     }
 }
 
-impl std::error::Error for Error {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.0.source.as_deref().map(|source| source as _)
-    }
-}
+impl std::error::Error for Error {}
 
 /// The failure of one node, as returned by [`Error::nodes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -488,17 +475,16 @@ mod tests {
     }
 
     #[test]
-    fn only_debug_shows_the_kind_causes_and_the_hint() {
+    fn only_debug_shows_the_kind_the_nodes_and_the_hint() {
         let error = Error::unavailable("failed")
             .for_lock("a")
             .on_node("host:1")
             .with_node("host:2", "down".into())
-            .with_source(io::Error::other("reset"))
             .with_hint("retry");
         assert_eq!(error.to_string(), "lock \"a\": failed");
         assert_eq!(
             format!("{error:?}"),
-            "Unavailable: lock \"a\": failed\ncaused by: reset\nhost:2: down\nhint: retry"
+            "Unavailable: lock \"a\": failed\nhost:2: down\nhint: retry"
         );
     }
 }

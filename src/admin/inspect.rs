@@ -66,9 +66,10 @@ impl LockInfo {
     /// The maximum length of [`holders`](Self::holders) and of [`waiters`](Self::waiters).
     pub const MAX_LISTED: usize = 1000;
 
-    /// Returns `true` unless the lock is free or completed.
+    /// Returns `true` unless the lock is free, completed, or a set that is merely awaited.
     pub fn is_locked(&self) -> bool {
-        !matches!(self.state, LockState::Free | LockState::Completed)
+        use LockState::*;
+        !matches!(self.state, Free | Completed | Awaited)
     }
 }
 
@@ -116,7 +117,7 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job
                 && info.state != LockState::Held
-                && let Some(completion) = job::completion(lock)?
+                && let Some(completion) = job::completion(&job::stored_history(lock)?)
             {
                 info.state = LockState::Completed;
                 info.expires_in = Some(completion.expires_in);

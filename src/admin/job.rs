@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use crate::error::Result;
 use crate::participant::Participant;
 use crate::protocol::{
-    AttemptOutcome, Command, Discard, GetCompletion, GetHistory, HistoryEntry, LockKind,
-    MAX_HISTORY, StoredCompletion, StoredHistory,
+    AttemptOutcome, Discard, GetHistory, HistoryEntry, LockKind, MAX_HISTORY, StoredCompletion,
+    StoredHistory,
 };
 use crate::raw::RawLock;
 use crate::schedule::from_unix_millis;
@@ -47,13 +47,16 @@ impl Attempt {
 }
 
 /// Returns the completion that currently keeps the job from running again, if any.
-pub(super) fn completion(lock: &RawLock) -> Result<Option<StoredCompletion>> {
-    let stored = read(lock, &GetCompletion { keys: lock.keys()? })?;
-    Ok(stored.filter(|stored| stored.occurrence.is_some() || !stored.expires_in.is_zero()))
+pub(super) fn completion(history: &StoredHistory) -> Option<&StoredCompletion> {
+    let stored = history.completion.as_ref();
+    stored.filter(|stored| stored.occurrence.is_some() || !stored.expires_in.is_zero())
 }
 
 pub(super) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
-    read(lock, &GetHistory { keys: lock.keys()? })
+    let (backend, keys) = (&lock.client.backend, lock.keys()?);
+    backend
+        .execute(&GetHistory { keys }, backend.budget())
+        .map_err(|failure| failure.error.for_lock(lock.name()))
 }
 
 pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
@@ -63,8 +66,9 @@ pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
 }
 
 pub(crate) fn forget(lock: &RawLock) -> Result<bool> {
-    let completed = completion(lock)?.map(|completion| completion.holder.fencing_token);
-    let last_attempt = stored_history(lock)?
+    let history = stored_history(lock)?;
+    let completed = completion(&history).map(|completion| completion.holder.fencing_token);
+    let last_attempt = history
         .entries
         .iter()
         .find(|entry| entry.outcome != AttemptOutcome::Running && !entry.is_forgotten)
@@ -83,11 +87,4 @@ pub(crate) fn forget(lock: &RawLock) -> Result<bool> {
             backend.budget(),
         )
         .map_err(|failure| failure.into_write_error().for_lock(lock.name()))
-}
-
-fn read<C: Command>(lock: &RawLock, command: &C) -> Result<C::Reply> {
-    let backend = &lock.client.backend;
-    backend
-        .execute(command, backend.budget())
-        .map_err(|failure| failure.error.for_lock(lock.name()))
 }

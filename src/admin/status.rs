@@ -105,12 +105,11 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
     let success = entries.find(|entry| entry.outcome == AttemptOutcome::Succeeded);
     let last_success = match success {
         Some(success) => success.ended_at,
-        None => job::completion(lock)?.map(|completion| completion.completed_at),
+        None => job::completion(&history).map(|completion| completion.completed_at),
     };
     let mut entries = history.entries.iter();
-    let last_failure = entries
-        .find(|entry| entry.outcome != AttemptOutcome::Running)
-        .filter(|entry| entry.outcome != AttemptOutcome::Succeeded);
+    let last_ended = entries.find(|entry| entry.outcome != AttemptOutcome::Running);
+    let last_failure = last_ended.filter(|entry| entry.outcome != AttemptOutcome::Succeeded);
     let next = last.next_occurrence;
     let lateness = next_call(last).and_then(|due| history.now.checked_sub(due));
     let state = JobState::derive(last.outcome, last_failure.is_some(), lateness, grace_period);

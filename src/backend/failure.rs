@@ -166,15 +166,11 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
         let error = Error::unavailable(format!("{address} does not speak the Redis protocol"));
         (Cause::Disconnected, error.with_hint("check the port"))
     } else if source.is_timeout() {
-        (
-            Cause::TimedOut,
-            Error::unavailable(format!("request to {address} timed out")),
-        )
+        let message = format!("request to {address} timed out");
+        (Cause::TimedOut, Error::unavailable(message))
     } else if source.is_connection_refusal() {
-        (
-            Cause::Other,
-            Error::unavailable(format!("{address} refused the connection")),
-        )
+        let message = format!("{address} refused the connection");
+        (Cause::Other, Error::unavailable(message))
     } else if text.contains("certificate") || text.contains("fatal alert") {
         // redis-rs has no error kind for TLS failures.
         let (problem, method, hint) = explain_tls(&text);
@@ -182,10 +178,8 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
         let error = Error::new(ErrorKind::AccessDenied, message);
         (Cause::Other, error.suggesting(method, hint))
     } else {
-        (
-            Cause::Disconnected,
-            Error::unavailable(format!("connection to {address} failed: {text}")),
-        )
+        let message = format!("connection to {address} failed: {text}");
+        (Cause::Disconnected, Error::unavailable(message))
     };
     Failure {
         cause,

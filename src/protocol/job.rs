@@ -8,7 +8,7 @@ use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, Claim};
 use super::command::{Command, millis};
-use super::entry::{Entry, escape, printable};
+use super::entry::{Entry, printable};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode};
@@ -170,20 +170,6 @@ pub enum AttemptOutcome {
 }
 
 impl AttemptOutcome {
-    pub(super) fn encode(self, reason: Option<&str>) -> String {
-        let fields = match self {
-            Self::Running => "outcome=running",
-            Self::Succeeded => "outcome=succeeded",
-            Self::Failed => "outcome=failed",
-            Self::Panicked => "outcome=failed panicked=1",
-            Self::Abandoned => "outcome=abandoned",
-        };
-        match reason {
-            Some(reason) => format!("{fields} reason={}", escape(reason)),
-            None => fields.into(),
-        }
-    }
-
     fn decode(entry: &Entry) -> Self {
         match entry.get("outcome") {
             Some("running") => Self::Running,
@@ -232,31 +218,18 @@ pub(crate) struct StoredHistory {
     pub(crate) now: Duration,
     /// Newest first.
     pub(crate) entries: Vec<HistoryEntry>,
+    pub(crate) completion: Option<StoredCompletion>,
 }
 
 impl FromRedisValue for StoredHistory {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
-        let (now, mut entries): (u64, Vec<HistoryEntry>) = from_redis_value(reply)?;
+        let (now, mut entries, completion): (_, Vec<HistoryEntry>, _) = from_redis_value(reply)?;
         entries.sort_by_key(|entry| Reverse(entry.holder.fencing_token));
-        let now = Duration::from_micros(now);
-        Ok(Self { now, entries })
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct GetCompletion {
-    pub(crate) keys: Arc<Keys>,
-}
-
-impl Command for GetCompletion {
-    type Reply = Option<StoredCompletion>;
-
-    fn keys(&self) -> &Keys {
-        &self.keys
-    }
-
-    fn invocation(&self) -> Invocation {
-        lua::JOB_GET_COMPLETION.with_keys(&[self.keys.completion()])
+        Ok(Self {
+            now: Duration::from_micros(now),
+            entries,
+            completion,
+        })
     }
 }
 
@@ -273,7 +246,8 @@ impl Command for GetHistory {
     }
 
     fn invocation(&self) -> Invocation {
-        lua::JOB_GET_HISTORY.with_keys(&[&self.keys.lock, self.keys.history()])
+        let keys = &self.keys;
+        lua::JOB_GET_HISTORY.with_keys(&[&keys.lock, keys.history(), keys.completion()])
     }
 }
 

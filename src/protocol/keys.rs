@@ -38,10 +38,7 @@ pub enum LockKind {
 impl LockKind {
     /// Whether the lock is stored as a string containing the owner ID of its sole holder.
     pub(crate) fn is_exclusive(self) -> bool {
-        matches!(
-            self,
-            LockKind::Mutex | LockKind::Job | LockKind::SharedValue
-        )
+        !matches!(self, LockKind::RwLock | LockKind::Semaphore)
     }
 }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::command::{Command, PrimaryCheck, millis};
-use super::job::{AttemptOutcome, NewCompletion};
+use super::entry::escape;
+use super::job::NewCompletion;
 use super::keys::{Keys, LockKind};
 use super::lua::{self, Script};
 use super::record::{Crash, Holder, Owner};
@@ -77,11 +78,11 @@ impl Outcome {
     /// Returns the fields that end an attempt in a job's history.
     fn encode_attempt(&self) -> String {
         match self {
-            Self::Completed(_) => AttemptOutcome::Succeeded.encode(None),
-            Self::Failed(reason, _) => AttemptOutcome::Failed.encode(reason.as_deref()),
-            Self::Clean => AttemptOutcome::Failed.encode(None),
-            Self::Crashed(Crash::Panicked(_)) => AttemptOutcome::Panicked.encode(None),
-            Self::Crashed(Crash::Expired(_)) => AttemptOutcome::Abandoned.encode(None),
+            Self::Completed(_) => "outcome=succeeded".into(),
+            Self::Failed(Some(reason), _) => format!("outcome=failed reason={}", escape(reason)),
+            Self::Failed(None, _) | Self::Clean => "outcome=failed".into(),
+            Self::Crashed(Crash::Panicked(_)) => "outcome=failed panicked=1".into(),
+            Self::Crashed(Crash::Expired(_)) => "outcome=abandoned".into(),
         }
     }
 }

@@ -70,6 +70,8 @@ impl Crontab {
     /// Parses an expression in the zone that it names, or else in `zone`, or else in local time.
     pub(crate) fn new(expression: &str, zone: Option<&str>) -> Result<Self> {
         let invalid = |message: &str| Error::invalid(message).for_option("cron");
+        let zone_option = if zone.is_some() { "timezone" } else { "cron" };
+        let unknown_zone = || Error::invalid(UNKNOWN_ZONE).for_option(zone_option);
         let fields: Vec<_> = expression.split_whitespace().collect();
         let (zone, fields, dialect) = match fields.first().and_then(|first| first.split_once('=')) {
             Some(("TZ" | "CRON_TZ", _)) if zone.is_some() => {
@@ -80,7 +82,7 @@ impl Crontab {
         };
         let cron = Box::new(parse(fields, dialect).map_err(|message| invalid(&message))?);
         let zone = match zone {
-            Some(name) => named_zone(name).ok_or_else(|| invalid(UNKNOWN_ZONE))?,
+            Some(name) => named_zone(name).ok_or_else(unknown_zone)?,
             None => local_zone().ok_or_else(|| invalid("unknown time zone in $TZ"))?,
         };
         Ok(Self { cron, zone })

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 
 use crate::error::{Error, Result};
 use crate::options::check_duration;
-use crate::wait::Wait;
 
 /// The end of the year 9999, which Lua can still represent exactly in milliseconds.
 const MAX_UNIX_MILLIS: u64 = 253_402_300_800_000;
@@ -37,20 +36,16 @@ pub(crate) struct Occurrence {
 }
 
 impl Schedule {
-    /// Returns the occurrence that a call belongs to, after waiting for it if the call is early.
-    pub(crate) fn await_occurrence(&self, wait: &Wait) -> Result<Occurrence> {
+    /// Returns the occurrence that a call belongs to, and how long the call must wait for it.
+    pub(crate) fn current(&self) -> Result<(Occurrence, Duration)> {
         let now = SystemTime::now();
         let occurrence = self.occurrence(now)?;
         // An explicit occurrence may be any distance ahead, and the server decides if it is valid.
-        if !matches!(self, Self::Explicit { .. })
-            && let Ok(early) = from_unix_millis(occurrence.time).duration_since(now)
-        {
-            wait.cancellation
-                .clone()
-                .unwrap_or_default()
-                .wait_timeout(early);
+        if matches!(self, Self::Explicit { .. }) {
+            return Ok((occurrence, Duration::ZERO));
         }
-        Ok(occurrence)
+        let early = from_unix_millis(occurrence.time).duration_since(now);
+        Ok((occurrence, early.unwrap_or_default()))
     }
 
     /// Returns `true` for a bare period, which does not say when in the period the calls start.

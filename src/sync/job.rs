@@ -264,6 +264,9 @@ impl Job {
     /// Sets how late an occurrence may start before [`status`](Self::status) reports the job as
     /// overdue.
     ///
+    /// With [`every`](Self::every), calls may start at any point in the period, so the grace period
+    /// begins one period after the last attempt did.
+    ///
     /// This does not affect when the job runs. Any duration is valid. Defaults to 10 minutes.
     #[must_use]
     pub fn with_grace_period(mut self, grace_period: Duration) -> Self {
@@ -424,7 +427,7 @@ impl Job {
         let wait = wait.into();
         let schedule = self.schedule.as_ref();
         let occurrence = schedule
-            .map(|schedule| schedule.await_occurrence(&wait))
+            .map(|schedule| self.await_occurrence(schedule, &wait))
             .transpose()
             .map_err(|error| error.for_lock(self.name()))?;
         let min = occurrence.map(|occurrence| occurrence.until_next() + YEAR);
@@ -465,6 +468,12 @@ impl Job {
             retention,
             marker: PhantomData,
         }))
+    }
+
+    fn await_occurrence(&self, schedule: &Schedule, wait: &Wait) -> Result<Occurrence> {
+        let (occurrence, early) = schedule.current()?;
+        self.raw.sleep(early, wait)?;
+        Ok(occurrence)
     }
 
     /// Returns the next scheduled time by this host's clock, or `None` if this handle has no

@@ -491,8 +491,7 @@ fn is_expected(error: &Error) -> bool {
     use ErrorKind::*;
     // No fault makes a signal a valid reason to fail.
     let interrupted = io::Error::from_raw_os_error(libc::EINTR).to_string();
-    let mut causes = iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
-    if causes.any(|cause| cause.to_string().contains(&interrupted)) {
+    if format!("{error:?}").contains(&interrupted) {
         return false;
     }
     let kind = error.kind();

@@ -223,6 +223,10 @@ fn retired_job_has_not_vanished() {
     };
     fleet.cli.ok("forget nightly");
     fleet.expect(&[]);
+    for job in fleet.cli.client.jobs("*").unwrap() {
+        job.forget().unwrap();
+    }
+    fleet.expect(&[]);
     fleet.verify();
 }
 

@@ -428,7 +428,7 @@ fn invalid_schedule_is_rejected_before_connecting(mut cli: Cli) -> TestResult {
         ("--schedule '0 0 30 2 *'", "never fires"),
         (
             "--schedule @daily --timezone Mars/Base",
-            "unknown time zone",
+            "--timezone: unknown time zone",
         ),
         ("--schedule @daily --every 1h", "cannot be used"),
         ("--timezone UTC --every 1h", "cannot be used"),

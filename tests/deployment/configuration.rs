@@ -275,7 +275,7 @@ fn holder_keeps_its_label_but_no_control_characters() -> TestResult {
         let _guard = join_thread(thread.spawn(move || labeled.lock().unwrap().into_sendable())?);
         let mutex = server.client().mutex("job");
         let holder = mutex.inspect()?.holders[0].to_string();
-        let suffix = format!("/{}/twolines and;all", std::process::id());
+        let suffix = format!("/{}/two lines  and;all", std::process::id());
         assert!(holder.starts_with(&format!("{label}@")), "{holder:?}");
         assert!(holder.ends_with(&suffix), "{holder:?}");
         mutex.force_unlock()?;

@@ -3,7 +3,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use leasehold::inspect::AttemptOutcome::{self, Abandoned, Failed, Panicked, Running, Succeeded};
 use leasehold::inspect::JobState;
-use leasehold::{Error, Job, JobRun, Result, TryRun};
+use leasehold::{CancellationToken, Error, Job, JobRun, Result, TryRun};
 
 use crate::helpers::*;
 
@@ -240,7 +240,11 @@ mod max_attempts {
         last.fail("disk full")?;
 
         let error = assert_err(call(&job), Exhausted);
-        assert!(error.message().ends_with("(3 failed); last error: disk full"));
+        assert!(
+            error
+                .message()
+                .ends_with("(3 failed); last error: disk full")
+        );
         assert!(!error.is_retryable());
         assert_err(job.try_run(|_| Result::Ok(())), Exhausted);
         assert_eq!(outcomes(&job), [Failed, Panicked, Abandoned]);
@@ -575,6 +579,28 @@ mod schedule {
         assert!(before - HOUR < time && time <= now());
         let since_epoch = time.duration_since(UNIX_EPOCH).unwrap();
         assert_eq!(since_epoch.as_millis() % HOUR.as_millis(), 7);
+    }
+
+    #[test]
+    fn wait_for_an_imminent_occurrence_is_cancelled_by_the_clients_token() -> TestResult {
+        let (server, token) = (ProxiedServer::start(), CancellationToken::new());
+        let client = Client::builder()
+            .url(&server.server.url())
+            .cancelled_by(&token)
+            .build()?;
+        token.cancel();
+        // Only a stalled attempt starts after its occurrence, or ends after it.
+        eventually("a call ends before its occurrence", || {
+            let due = now() + secs(4);
+            let offset =
+                ms((due.duration_since(UNIX_EPOCH).unwrap().as_millis() % 3_600_000) as u64);
+            assert_err(
+                call(&client.job("job").every_with_offset(HOUR, offset)),
+                Cancelled,
+            );
+            now() < due
+        });
+        Ok(())
     }
 
     /// Some servers format round Lua numbers in scientific notation.

@@ -90,7 +90,8 @@ pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
         // `Display` may end with the library's hint, which `advice` replaces.
         (_, None) => {
             let hint = format!("; {}", error.hint().unwrap_or_default());
-            error.to_string().trim_end_matches(&hint).to_owned()
+            let text = error.to_string();
+            text.strip_suffix(&hint).unwrap_or(&text).to_owned()
         }
     };
     match advice(error) {

@@ -90,7 +90,6 @@ scripts! {
     JOB_RELEASE_COMPLETION = "job/release_completion" uses [completion];
     JOB_RELEASE_HISTORY = "job/release_history" uses [format, completion, history];
     JOB_ROLLBACK = "job/rollback" uses [queue, mutex, mutex_handoff, mutex_ending, mutex_rollback];
-    JOB_GET_COMPLETION = "job/get_completion" uses [completion];
     JOB_GET_HISTORY = "job/get_history" uses [format, completion, history];
     JOB_DISCARD = "job/discard" uses [];
 }

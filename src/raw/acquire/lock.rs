@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use std::{env, fmt};
 
 use super::call::Call;
@@ -79,6 +80,13 @@ impl RawLock {
         let call = self.start(&request, wait);
         self.acquire(request, claim, queueing, &call, Arc::default())
             .map_err(|error| self.report_failure(error, &call))
+    }
+
+    /// Sleeps for `duration`, unless `wait` or the client is cancelled first.
+    pub(crate) fn sleep(&self, duration: Duration, wait: &Wait) -> Result<()> {
+        let call = self.start(&self.request(Mode::Exclusive)?, wait);
+        call.recv::<()>(&crossbeam_channel::never(), Some(Instant::now() + duration))?;
+        Ok(())
     }
 
     /// Waits in this process and then on the server. An error leaves nothing held or queued.

@@ -116,7 +116,7 @@ impl Lease {
     ///
     /// - [`ErrorKind::Lost`] if the lock is no longer held.
     /// - [`ErrorKind::LeaseTooShort`] if less time remains. The lock is still held. If the last
-    ///   renewal failed, its error is the [`source`](std::error::Error::source).
+    ///   renewal failed, the message says why.
     pub fn check_for(&self, duration: Duration) -> Result<()> {
         self.check()?;
         let remaining = self.state.remaining();
@@ -124,7 +124,7 @@ impl Lease {
             let message = format!("the lease has {remaining:?} left, but {duration:?} is required");
             let error = Error::new(ErrorKind::LeaseTooShort, message).for_lock(self.name());
             return Err(match self.state.renewal_error.lock().clone() {
-                Some(source) => error.with_source(source),
+                Some(cause) => error.with_suffix(&format!("; last renewal error: {cause}")),
                 None => error,
             });
         }

@@ -54,6 +54,8 @@ pub(crate) enum Command {
     /// it is failed from an unsuccessful attempt until the next success, even while it is running
     /// again. A scheduled job is listed for a year, or until `leasehold forget`.
     ///
+    /// With --every, the grace period begins one period after the last attempt did.
+    ///
     /// After a change of schedule, the old next occurrence applies until the job runs again.
     Status(Status),
     /// Show the last 20 attempts of a job, newest first
@@ -330,7 +332,7 @@ pub(crate) struct Status {
     /// Job name, or a glob pattern such as backup:*
     ///
     /// By default, all jobs are checked and counted, but those that are healthy and have no
-    /// schedule are not listed. Pass '*' to list them too.
+    /// schedule are not listed. Pass '*' to list them too. Each job takes one request.
     pub(crate) pattern: Option<String>,
     /// How late an occurrence may start before the job is overdue [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

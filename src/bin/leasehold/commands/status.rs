@@ -9,6 +9,7 @@ use crate::failure::{CRITICAL, Failure, Result, UNKNOWN};
 use crate::output::status::{HEADERS, prometheus, row, summary};
 use crate::output::term;
 use crate::output::text::{escape, table, to_json};
+use crate::thread::map_in_parallel;
 
 pub(super) fn status(connection: &Connection, options: &Status) -> Result<u8> {
     check(connection, options).or_else(|failure| match failure.message {
@@ -26,7 +27,8 @@ pub(super) fn status(connection: &Connection, options: &Status) -> Result<u8> {
 
 fn check(connection: &Connection, options: &Status) -> Result<u8> {
     let (mut jobs, forgotten) = find(&connection.client()?, options)?;
-    if jobs.is_empty() {
+    // The metrics must be updated even if the last job has been forgotten.
+    if jobs.is_empty() && (forgotten.is_empty() || !options.prometheus) {
         let problem = match &options.pattern {
             Some(url) if url.contains("://") => {
                 "no job has this URL as its name (try --url)".into()
@@ -62,21 +64,22 @@ fn is_listed(job: &JobStatus, options: &Status) -> bool {
 ///
 /// An exact name takes precedence over a pattern, and needs no `SCAN`.
 fn find(client: &Client, options: &Status) -> Result<(Vec<JobStatus>, Vec<String>)> {
-    let status = |job: Job| match options.grace {
-        Some(grace) => job.with_grace_period(grace).status(),
+    let status = |job: &Job| match options.grace {
+        Some(grace) => job.clone().with_grace_period(grace).status(),
         None => job.status(),
     };
     if let Some(name) = &options.pattern {
         let is_pattern = name.contains(['*', '?', '[']);
-        match status(client.job(name)) {
+        match status(&client.job(name)) {
             Ok(None) if is_pattern => {}
             Err(error) if is_pattern && error.kind() == ErrorKind::InvalidName => {}
             exact => return Ok((Vec::from_iter(exact?), Vec::new())),
         }
     }
+    let jobs = client.jobs(options.pattern.as_deref().unwrap_or("*"))?;
     let (mut found, mut forgotten) = (Vec::new(), Vec::new());
-    for job in client.jobs(options.pattern.as_deref().unwrap_or("*"))? {
-        if let Some(status) = status(job.clone())? {
+    for (job, status) in jobs.iter().zip(map_in_parallel(&jobs, status)) {
+        if let Some(status) = status? {
             found.push(status);
         } else if job.history()?.iter().any(|run| run.occurrence.is_some()) {
             forgotten.push(job.name().to_owned());

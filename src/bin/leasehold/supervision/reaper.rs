@@ -86,10 +86,12 @@ fn run(socket: &UnixStream) -> io::Result<Event> {
     };
     let outcome = reaper.serve(policy);
     match reaper.descendants.kill() {
-        Ok(Some(notice)) if send(socket, &Event::Notice(notice.clone())).is_err() => {
-            report(&notice)
+        Ok(Some(notice)) => {
+            if send(socket, &Event::Notice(notice.clone())).is_err() {
+                report(&notice);
+            }
         }
-        Ok(_) => {}
+        Ok(None) => {}
         Err(survivors) => return Ok(Event::Unkillable { survivors }),
     }
     outcome.ok_or(ErrorKind::UnexpectedEof.into())

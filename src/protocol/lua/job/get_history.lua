@@ -1,6 +1,8 @@
--- Replies with {the server's time (Unix microseconds), the attempts of a job}. The attempts are in
--- no particular order, and each has an `outcome`.
-local lock, history = KEYS[1], KEYS[2]
+-- Replies with {the server's time (Unix microseconds), the attempts of a job, its completion}.
+--
+-- The attempts are in no particular order, and each has an `outcome`. The completion is nil, or
+-- {holder, occurrence or nil, ms left, when it completed (Unix microseconds)}.
+local lock, history, completion_key = KEYS[1], KEYS[2], KEYS[3]
 
 local current_owner = redis.call('GET', lock)
 local attempts, reply = redis.call('HGETALL', history), {}
@@ -14,4 +16,10 @@ for i = 1, #attempts, 2 do
     reply[#reply + 1] = attempt .. ' outcome=abandoned'
   end
 end
-return {clock_us(), reply}
+local now_us = clock_us()
+local stored = read_completion(completion_key, math.floor(now_us / 1000))
+if not stored then
+  return {now_us, reply, false}
+end
+return {now_us, reply,
+  {stored.holder, stored.occurrence_ms or false, stored.left_ms, stored.completed_us}}

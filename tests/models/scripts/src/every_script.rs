@@ -113,8 +113,12 @@ const JOB_CALLS: &[Call] = &[
     ("job/release_completion", "completion", LATER_SUCCESS, HELD),
     ("job/release_history", "history", SUCCESS, HELD),
     ("job/acquire", JOB, SCHEDULED, r#"List([Text("completed")"#),
-    ("job/get_completion", "completion", "", "List([Text("),
-    ("job/get_history", "lock,history", "", "List([Int("),
+    (
+        "job/get_history",
+        "lock,history,completion",
+        "",
+        "List([Int(",
+    ),
     ("job/discard", "completion,history", "2,2", "Int(1)"),
 ];
 
