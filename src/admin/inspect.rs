@@ -111,8 +111,8 @@ pub struct Permits {
 }
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
-    let keys = lock.keys()?;
-    match lock.client.backend.inspect(&Inspect::new(&keys)) {
+    let (backend, keys) = (&lock.client.backend, lock.keys()?);
+    match backend.inspect(&Inspect::new(&keys), backend.budget()) {
         Ok(snapshot) => {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job
@@ -136,7 +136,8 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
 /// Returns the waiters for the set that starts with the mutex `first`.
 pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
     let gate = Inspect::new(&Arc::new(first.keys()?.gate(set_id)));
-    let snapshot = first.client.backend.inspect(&gate);
+    let backend = &first.client.backend;
+    let snapshot = backend.inspect(&gate, backend.budget());
     let snapshot = snapshot.map_err(|failure| failure.error.for_lock(first.name()))?;
     let gate = describe(first.name(), LockKind::Mutex, &snapshot);
 

@@ -71,6 +71,7 @@ use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership,
     PrimaryCheck, Renew, Snapshot, Transaction,
 };
+use crate::timing::MIN_GRACE;
 
 /// Permission to send one blocked claim.
 pub(crate) enum Blocker {
@@ -249,10 +250,10 @@ impl Backend {
             .on_primary(key, budget, |node, _| node.transact(transaction, budget))
     }
 
-    pub(crate) fn inspect(&self, inspect: &Inspect) -> Result<Snapshot, Failure> {
+    pub(crate) fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
         match &self.topology {
-            Topology::Redlock(redlock) => redlock.inspect(inspect, self.budget()),
-            _ => self.execute(inspect, self.budget()),
+            Topology::Redlock(redlock) => redlock.inspect(inspect, budget),
+            _ => self.execute(inspect, budget),
         }
     }
 
@@ -325,15 +326,18 @@ impl Backend {
         Error::new(kind, message)
     }
 
-    /// Estimates how long a request for `keys` takes. Returns zero before the first reply.
-    pub(crate) fn latency(&self, keys: &Keys) -> Duration {
-        match &self.topology {
+    /// Returns enough time for a healthy server to reply to a request for `keys`. Giving up sooner
+    /// closes the connection.
+    pub(crate) fn grace(&self, keys: &Keys) -> Duration {
+        // This is zero before the first reply.
+        let latency = match &self.topology {
             Topology::Sentinel(sentinel) => sentinel.latency(),
             Topology::Redlock(redlock) => redlock.latency(),
             other => other
                 .cached_primary(keys)
                 .map_or(Duration::ZERO, |node| node.endpoint.health.latency()),
-        }
+        };
+        MIN_GRACE + 2 * latency
     }
 
     /// Whether requests to slow Redlock nodes are still pending.

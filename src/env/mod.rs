@@ -187,8 +187,10 @@ fn missing_feature(name: &'static str, feature: &str) -> Error {
     Error::new(crate::ErrorKind::Unsupported, message).for_option(name)
 }
 
-#[cfg(all(test, not(feature = "tls")))]
+#[cfg(test)]
 mod tests {
+    #![cfg(not(feature = "tls"))]
+
     use crate::{ClientBuilder, ErrorKind};
 
     #[test]

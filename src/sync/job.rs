@@ -704,12 +704,7 @@ impl JobRun {
     ///
     /// The lock is then excluded from deadlock detection. See [`Sendable`] for an example.
     pub fn into_sendable(self) -> Sendable<Self> {
-        let Self {
-            raw,
-            occurrence,
-            retention,
-            ..
-        } = self;
+        let (raw, occurrence, retention) = (self.raw, self.occurrence, self.retention);
         raw.unbind();
         Sendable::new(vec![raw.lease().clone()], move || Self {
             raw,

@@ -162,7 +162,8 @@ impl MultiMutex {
     ///
     /// # Fairness
     ///
-    /// Callers that wait for the same set of names are served in FIFO order. The first in line
+    /// A caller waits if it finds every mutex busy, or others already waiting. Callers that wait
+    /// for the same set of names are served one at a time, in FIFO order. The first in line
     /// polls the mutexes every 100 ms, plus 10 ms for each one beyond ten. A waiter that crashes
     /// delays the others by up to four seconds.
     ///

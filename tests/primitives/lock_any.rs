@@ -87,7 +87,7 @@ fn every_free_member_is_chosen(
     assert!(chosen.iter().eq(GPUS), "{chosen:?}");
 }
 
-/// Each attempt costs a round trip, during which all other callers wait. A random order needs 3.7
+/// Each attempt costs a round trip. A random order needs 3.7
 /// on average, a random start 12.6, and the order of the names 31.
 #[test]
 fn few_attempts_find_one_of_ten_free_members_among_forty() -> TestResult {
@@ -103,6 +103,24 @@ fn few_attempts_find_one_of_ten_free_members_among_forty() -> TestResult {
     let is_for_member = |r: &Request| is_acquire(r) && !r.contains(":lh:any:");
     let attempts = server.proxy.count(is_for_member);
     assert!(attempts < 700, "{attempts}");
+    Ok(())
+}
+
+/// At the gate, callers would scan one at a time, however many members are free.
+#[test]
+fn callers_do_not_queue_while_members_are_free() -> TestResult {
+    let (server, client) = setup();
+    let _busy = server.direct_client().mutex(GPUS[0]).lock()?;
+    let callers = [(); 3]
+        .map(|()| gpus(&client))
+        .map(|gpus| thread::spawn(move || gpus.lock_any_with(TIMEOUT).unwrap().into_sendable()));
+    let _guards = callers.map(join_thread);
+    assert_eq!(
+        server
+            .proxy
+            .count(|r| is_acquire(r) && r.contains(":lh:any:")),
+        0
+    );
     Ok(())
 }
 
@@ -223,14 +241,25 @@ fn gate_respects_an_acl_a_namespace_and_a_small_max_ttl() -> TestResult {
     let acl = guide.lines().find(|line| line.starts_with("ACL SETUSER"));
     server.query::<()>(acl.unwrap());
     let builder = || server.builder_as("locks", "PASSWORD");
-    take(&gpus(&builder().namespace("billing").build()?))?;
+    // Only a caller that finds every member busy goes to the gate.
+    let wait_for = |set: MultiMutex| -> TestResult {
+        let guard = set.lock()?.into_sendable();
+        let waiter = set.clone();
+        let waiter = thread::spawn(move || take(&waiter));
+        let is_at_gate = || set.inspect_any().unwrap().waiter_count == 1;
+        eventually("the caller is at the gate", is_at_gate);
+        drop(guard);
+        join_thread(waiter)?;
+        Ok(())
+    };
+    wait_for(gpus(&builder().namespace("billing").build()?))?;
     for names in [["billing:a", "billing:b"], ["billing:{a}", "billing:{b}"]] {
-        take(&builder().build()?.multi_mutex(names))?;
+        wait_for(builder().build()?.multi_mutex(names))?;
     }
 
     let redlock = RedlockFixture::start(1);
     let client = redlock.builder().ttl(secs(2)).max_ttl(secs(2)).build()?;
-    take(&gpus(&client))?;
+    wait_for(gpus(&client))?;
     let is_gate = |request: &Request| is_acquire(request) && request.contains(":lh:any:");
     let requests = redlock.nodes[0].proxy.commands();
     let request = requests.iter().find(|request| is_gate(request)).unwrap();

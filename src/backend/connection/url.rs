@@ -13,19 +13,20 @@ use crate::error::{Error, ErrorKind, Result};
 
 const NOT_A_URL: &str = "this is not a Redis URL";
 
-/// As in `dbindex`, `defaultDatabase`, `auth[]` or `sentinelMasterId`.
-const TARGET_WORDS: &str = "auth cred database db host master pass path port sentinel token user";
+/// As in `defaultDatabase`, `auth[]` or `sentinelMasterId`. `db` counts only at either end of a
+/// name, because of `readBufferSize`.
+const TARGET_WORDS: &str = "addr auth cluster cred database host index master pass path port pwd select sentinel service \
+     token user";
 
-/// As in `ssl_ca_certs` or `skip_verify`.
-const TLS_WORDS: &str = "cert insecure ssl tls verif";
+/// As in `ssl_ca_certs`, `skip_verify` or `scheme=tls`.
+const TLS_WORDS: &str = "cert scheme secure ssl tls verif";
 
 /// The values with which a TLS parameter asks for what `rediss://` does anyway.
-const TLS_DEFAULTS: [(&str, &str); 5] = [
-    ("ssl", "true"),
+const TLS_DEFAULTS: [(&str, &str); 4] = [
+    ("skip_verify", "false"),
     ("ssl_cert_reqs", "cert_required"),
     ("ssl_cert_reqs", "required"),
     ("ssl_check_hostname", "true"),
-    ("tls", "true"),
 ];
 
 pub(crate) fn parse(text: &str) -> Result<ConnectionInfo> {
@@ -115,14 +116,18 @@ fn invalid_db() -> Error {
 /// Errors omit the parameter's name, which may be the rest of a password that contains `&`.
 fn check_ignorable(name: &str, value: &str, is_tls: bool) -> Result<()> {
     let find = |words: &'static str| words.split(' ').find(|word| name.contains(word));
-    if is_tls && TLS_DEFAULTS.contains(&(name, value)) {
+    let db = (name.starts_with("db") || name.ends_with("db")).then_some("db");
+    // Some clients separate parameters with `;`, so a value with `=` may hide any of them.
+    let nested = value.contains('=').then_some("=");
+    let repeats_scheme = matches!(name, "ssl" | "tls") && value == is_tls.to_string();
+    if repeats_scheme || (is_tls && TLS_DEFAULTS.contains(&(name, value))) {
         Ok(())
     } else if find(TLS_WORDS).is_some() {
         let error = Error::invalid("TLS cannot be configured through the URL's query parameters");
         let hint = "use rediss://, with tls_roots, tls_identity or tls_insecure if necessary";
         Err(error.suggesting("tls_roots", hint))
-    } else if let Some(word) = find(TARGET_WORDS) {
-        let message = format!("the URL has an unknown query parameter with {word:?} in its name");
+    } else if let Some(word) = find(TARGET_WORDS).or(db).or(nested) {
+        let message = format!("the URL has an unknown query parameter that contains {word:?}");
         let hint = "use db, username or password, or remove it; in a password, encode & as %26";
         Err(Error::invalid(message).with_hint(hint))
     } else {

@@ -4,6 +4,9 @@
 //! only its holder polls the members. The gate provides order, not safety: every member is granted
 //! by its own acquire script, so a caller that loses the gate simply keeps polling.
 //!
+//! The gate admits one caller at a time, which would limit the rate of a set that has free members.
+//! While nobody is at the gate, a caller therefore tries each member once before it queues.
+//!
 //! The gate is at `{FIRST}:lh:any:HASH`, where `FIRST` is the first of the sorted names and `HASH`
 //! identifies the set. Its holder and its queue are what `admin` reports as the set's waiters.
 
@@ -20,7 +23,7 @@ use super::wait_state::{Action, Setback, WaitState};
 use super::waiter::Waiter;
 use crate::error::{Error, Result};
 use crate::options::{LeaseOptions, LeasePolicy};
-use crate::protocol::{Keys, Mode, MutexClaim};
+use crate::protocol::{Inspect, Keys, Mode, MutexClaim};
 use crate::raw::deadlock::{self, Deadlock};
 use crate::raw::guard::RawGuard;
 use crate::raw::local_queue::Turn;
@@ -66,8 +69,18 @@ impl Search<'_> {
         if call.deadline.is_immediate {
             return self.poll(false);
         }
-        let gate = self.enter_gate()?;
-        let result = self.poll(gate.lease().state.acquisition.was_contended);
+        let keys = Vec::from_iter(self.members.iter().map(|member| member.keys.clone()));
+        let gate = Arc::new(keys[0].gate(&Keys::set_id(&keys)));
+        let has_time = || !call.deadline.has_passed(Instant::now());
+        let has_waited = match self.try_unless_awaited(&gate) {
+            Ok(Some(guard)) => return Ok(guard),
+            Ok(None) if has_time() => true,
+            Ok(None) => return Err(self.busy_error()),
+            Err(error) if error.is_retryable() && has_time() => false,
+            Err(error) => return Err(error),
+        };
+        let gate = self.enter_gate(gate)?;
+        let result = self.poll(has_waited);
         // If this fails, the gate is released in the background or expires.
         let _ = gate.rollback_by(Some(Instant::now() + FINAL_REQUEST_TIMEOUT));
         result
@@ -82,11 +95,22 @@ impl Search<'_> {
         })
     }
 
-    fn enter_gate(&self) -> Result<RawGuard> {
+    /// Tries each member once, unless that would overtake a caller at the `gate`.
+    fn try_unless_awaited(&self, gate: &Arc<Keys>) -> Result<Option<RawGuard>> {
+        let backend = &self.first.client.backend;
+        let budget = self.call.cap(backend.budget(), backend.grace(gate));
+        let gate = backend.inspect(&Inspect::new(gate), budget)?;
+        if gate.leases.is_empty() && gate.waiter_count == 0 {
+            self.try_each(false)
+        } else {
+            Ok(None)
+        }
+    }
+
+    fn enter_gate(&self, keys: Arc<Keys>) -> Result<RawGuard> {
         let max_ttl = self.first.client.backend.config.max_ttl;
-        let keys = Vec::from_iter(self.members.iter().map(|member| member.keys.clone()));
         let request = AcquireRequest {
-            keys: Arc::new(keys[0].gate(&Keys::set_id(&keys))),
+            keys,
             mode: Mode::Exclusive,
             options: LeaseOptions {
                 lease: LeasePolicy::Renewed {

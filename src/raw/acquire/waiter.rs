@@ -18,7 +18,7 @@ use crate::raw::deadlock;
 use crate::raw::local_queue::{Outage, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::telemetry::{Event, EventKind};
-use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK, MIN_GRACE};
+use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK};
 
 pub(super) struct Waiter<'a, C> {
     client: &'a ClientInner,
@@ -368,9 +368,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
             .cap(timeouts.budget_within(max_round_trip), self.grace())
     }
 
-    /// Returns enough time for a healthy server to reply. Giving up sooner closes the connection.
     fn grace(&self) -> Duration {
-        MIN_GRACE + 2 * self.client.backend.latency(&self.request.keys)
+        self.client.backend.grace(&self.request.keys)
     }
 
     /// During an outage, the rollback is unlikely to succeed in the foreground. A cancelled

@@ -148,7 +148,8 @@ impl Lease {
         self.check()?;
         let state = &self.state;
         let inspect = Inspect::new(&state.request.keys);
-        let leases = match state.backend()?.inspect(&inspect) {
+        let backend = state.backend()?;
+        let leases = match backend.inspect(&inspect, backend.budget()) {
             Ok(snapshot) => snapshot.leases,
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => Vec::new(),
             Err(failure) => return Err(failure.error.for_lock(self.name())),
