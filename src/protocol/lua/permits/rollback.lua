@@ -9,5 +9,8 @@ local state = load_state(keys)
 open_queue(keys.waiters, keys.queue).remove(owner)
 local was_held = remove_lease(state, owner)
 hand_off_permits(state)
-retain(state)
+-- A waiter that gives up must not touch the leases, because the holder's transaction watches them.
+if was_held or redis.call('EXISTS', keys.leases) == 0 then
+  retain(state)
+end
 return was_held and 'held' or 'not_held'
