@@ -111,8 +111,8 @@ pub(crate) enum Command {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit status: the command's own; 128 + N if killed by signal N; 1 (or -E) lock \
-    busy; 64 usage error; 69 server unavailable; 75 lock lost; 126 command not executable; \
-    127 command not found."
+    busy; 64 usage error; 69 server unavailable; 75 lock lost; 124 timed out; \
+    126 command not executable; 127 command not found."
 )]
 pub(crate) struct Run {
     #[command(flatten)]
@@ -126,7 +126,7 @@ pub(crate) struct Run {
     after_help = "Exit status: 0 if the job succeeded, now or earlier; the command's own if it \
     failed; 1 (or -E) still running elsewhere (with --nonblock or --wait); 64 usage error; \
     69 server unavailable; 70 no attempts left; 75 lock lost or occurrence missed; \
-    128 + N interrupted by signal N."
+    124 timed out; 128 + N interrupted by signal N."
 )]
 pub(crate) struct Once {
     #[command(flatten)]
