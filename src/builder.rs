@@ -281,7 +281,8 @@ impl ClientBuilder {
     /// Calls `provider` for the credentials of each new connection, overriding the URL's password.
     ///
     /// Use this for rotating passwords, and for IAM or Microsoft Entra tokens. Sentinels are not
-    /// affected: they use the credentials in their own URLs.
+    /// affected: they use the credentials in their own URLs. To rotate a password while locks are
+    /// held, add the new one on the server, update the clients, and then remove the old one.
     ///
     /// The provider runs on background threads, possibly concurrently. It counts against the
     /// [connect timeout](Self::connect_timeout), so cache tokens that are slow to fetch. An error
@@ -396,6 +397,9 @@ impl ClientBuilder {
     ///
     /// Must be between 1 ms and 60 seconds. Defaults to 2 seconds. The
     /// [fast handoff](crate::guide::performance#fast-handoff) needs more than 1.1 seconds.
+    ///
+    /// The timeout applies to each read and write on the socket, so a reply that arrives in many
+    /// pieces can take longer. Over TLS, a signal that interrupts the wait restarts the timeout.
     pub fn io_timeout(mut self, timeout: Duration) -> Self {
         self.io_timeout = Some(timeout);
         self
@@ -404,6 +408,9 @@ impl ClientBuilder {
     /// Sets the timeout for establishing a connection, including DNS, TLS and authentication.
     ///
     /// Must be between 1 ms and 60 seconds. Defaults to 1 second.
+    ///
+    /// If a host name has several addresses, an unresponsive one can use up the timeout before the
+    /// others are tried. Connecting to a Unix socket has no timeout.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = Some(timeout);
         self

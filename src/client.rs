@@ -101,6 +101,10 @@ impl Client {
     /// This is unnecessary while the servers are healthy. After a transient failure, a release
     /// continues in the background, as it does on a Redlock node that lags more than 100 ms behind
     /// the quorum. If the process exits first, those leases linger until they expire.
+    ///
+    /// A lease is also left to expire if the server rejects its release, as after an ACL change, or
+    /// if 16,384 releases are already pending. Retries end after ten minutes, or after
+    /// [`max_ttl`](ClientBuilder::max_ttl) on Redlock or with a restart quarantine.
     pub fn flush(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         while self.inner.background.has_pending() || self.inner.backend.has_pending() {

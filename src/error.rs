@@ -346,6 +346,9 @@ pub enum ErrorKind {
     /// JSON. The stored data was left unchanged.
     InvalidData,
     /// The lock name is empty, longer than 1,024 bytes, or reserved.
+    ///
+    /// leasehold derives its own keys from the name, so a name must not contain `:lh:` or end in
+    /// `:lh`. It may contain `}` only if it has a Redis Cluster hash tag, as in `lock:{stock}`.
     InvalidName,
     /// An option or argument is out of range, or conflicts with another.
     InvalidOptions,

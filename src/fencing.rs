@@ -20,8 +20,12 @@ use std::str::FromStr;
 /// that, a step back of more than this margin can yield a lower token, and so can a failover to a
 /// server whose clock is that far behind.
 ///
-/// A [local handoff](crate::ClientBuilder::local_handoff) after an undetected loss yields a token
-/// that is lower than that of a client that acquired the lock in between.
+/// Redlock rounds the clock down to 10 ms. If its nodes lose a lock's keys within 10 ms of an
+/// acquisition, the next token can therefore be the same or lower.
+///
+/// A thread can pass a mutex [directly](crate::ClientBuilder::local_handoff) to another thread
+/// without contacting the server. If the lock has been lost unnoticed and another client has
+/// acquired it, that thread's token is the lower one, so its writes are correctly rejected.
 ///
 /// # Examples
 ///

@@ -71,9 +71,9 @@
 //! The crate requires Rust 1.88. Before Rust 1.95, hold back a dependency of r2d2 that does not
 //! declare its minimum version: `cargo update scheduled-thread-pool --precise 0.2.7`.
 //!
-//! It is tested on x86-64 Linux. For macOS and Windows it is only type-checked, without the `tls`
-//! feature. The `testing` module requires Unix. On platforms other than Linux and macOS,
-//! lease deadlines may not account for system suspend.
+//! It is tested on x86-64 Linux. For macOS and Windows it is only type-checked, on Windows without
+//! the `tls` feature. The `testing` module and the CLI require Unix. On platforms other than Linux
+//! and macOS, lease deadlines may not account for system suspend.
 //!
 //! [`LockInfo`]: inspect::LockInfo
 //! [`Finding`]: inspect::Finding

@@ -83,7 +83,7 @@ pub enum TryRun<T> {
 impl Client {
     /// Creates a handle to the [`Job`] called `name`, without contacting Redis.
     ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
     pub fn job(&self, name: impl Into<String>) -> Job {
         Job {

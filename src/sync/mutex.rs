@@ -78,7 +78,7 @@ pub struct Mutex {
 impl Client {
     /// Creates a handle to the [`Mutex`] called `name`, without contacting Redis.
     ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
     pub fn mutex(&self, name: impl Into<String>) -> Mutex {
         Mutex {
@@ -112,7 +112,8 @@ impl Mutex {
     ///
     /// - [`ErrorKind::Deadlock`] if the current thread already holds the lock, or if waiting would
     ///   complete a cycle of this process's threads, none of which has a timeout. Deadlocks between
-    ///   processes are not detected.
+    ///   processes are not detected, nor between clients that spell the server's address
+    ///   differently.
     /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for one TTL, clamped to between 5
     ///   and 60 seconds. To outlast any outage, pass [`Wait::forever`] to
     ///   [`lock_with`](Self::lock_with). A restart quarantine does not count as an outage.

@@ -59,7 +59,7 @@ pub struct ReentrantMutex {
 impl Client {
     /// Creates a handle to the [`ReentrantMutex`] called `name`, without contacting Redis.
     ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
     pub fn reentrant_mutex(&self, name: impl Into<String>) -> ReentrantMutex {
         ReentrantMutex {

@@ -69,7 +69,7 @@ pub struct RwLock {
 impl Client {
     /// Creates a handle to the [`RwLock`] called `name`, without contacting Redis.
     ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
     pub fn rw_lock(&self, name: impl Into<String>) -> RwLock {
         RwLock {

@@ -54,6 +54,9 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// With [`LockOptions::hold_at_least`], each permit stays in use for a minimum time. That time
 /// starts when the acquire returns, and applies even if the holder releases earlier or crashes.
 ///
+/// To change the rate, call [`set_permits`](Self::set_permits). Passing a new number to
+/// [`Client::semaphore`] is not enough, because a busy limiter keeps the total that Redis stores.
+///
 /// ```
 /// # let server = leasehold::testing::Server::start()?;
 /// # let client = server.client();
@@ -79,7 +82,7 @@ pub struct Semaphore {
 impl Client {
     /// Creates a handle to the [`Semaphore`] called `name`, without contacting Redis.
     ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
     pub fn semaphore(&self, name: impl Into<String>, permits: u32) -> Semaphore {
         Semaphore {

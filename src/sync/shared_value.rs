@@ -77,7 +77,7 @@ pub struct SharedValue<T> {
 impl Client {
     /// Creates a handle to the [`SharedValue`] called `name`, without contacting Redis.
     ///
-    /// The name and options are checked against their [limits](crate::guide::limits) on use.
+    /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     pub fn shared_value<T>(&self, name: impl Into<String>) -> SharedValue<T> {
         let name = name.into();
         SharedValue {

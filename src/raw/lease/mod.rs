@@ -49,6 +49,28 @@ use crate::telemetry::EventKind;
 /// guard.unlock()?;
 /// # Ok::<(), leasehold::Error>(())
 /// ```
+///
+/// Most guards must stay on the thread that acquired them. To let workers check the lock, share the
+/// lease instead, by reference or as a clone:
+///
+/// ```no_run
+/// use leasehold::{Lease, Mutex, Result};
+///
+/// fn settle(mutex: &Mutex) -> Result<()> {
+///     let guard = mutex.lock()?;
+///     let lease = guard.lease();
+///     std::thread::scope(|scope| scope.spawn(|| work(lease)).join().unwrap())?;
+///     guard.unlock()
+/// }
+///
+/// fn work(lease: &Lease) -> Result<()> {
+///     for batch in 0..10 {
+///         lease.check()?;
+///         println!("writing batch {batch} with token {}", lease.fencing_token());
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone)]
 pub struct Lease {
     pub(crate) state: Arc<LeaseState>,
