@@ -60,9 +60,12 @@ fn acquire_that_its_release_overtakes_is_rolled_back() -> TestResult {
     assert!(stuck.wait_hit(TIMEOUT));
 
     let guard = mutex.lock()?;
-    for _ in 0..MAX_BACKLOG {
-        mutex.is_locked()?;
-    }
+    // Concurrent requests are pipelined, which keeps this well below the timeout under load.
+    thread::scope(|scope| {
+        for _ in 0..64 {
+            scope.spawn(|| (0..MAX_BACKLOG / 64).for_each(|_| assert!(mutex.is_locked().unwrap())));
+        }
+    });
     guard.unlock()?;
 
     let acquires = slow.watch(|request: &Request| request.runs("acquire"));
