@@ -144,6 +144,24 @@ fn claim_clears_the_wakeup_and_tells_the_new_head() -> TestResult {
 }
 
 #[test]
+fn claim_without_a_block_clears_its_wakeup() -> TestResult {
+    let redis = ProxiedServer::start();
+    let mutex = redis.direct_client().mutex("job");
+    let cooling = mutex.clone().with_options(hold_at_least(LONG_TTL));
+    cooling.lock()?.unlock()?;
+    // Nobody blocks during a cooldown, so nothing consumes the wakeup.
+    let waiter = spawn_waiter(&remote_client(&redis));
+    eventually("the waiter may block", || {
+        let entries: Vec<String> = redis.query("HVALS {job}:lh:waiters");
+        entries.iter().any(|entry| entry.contains("blocks="))
+    });
+    mutex.force_unlock()?;
+    join_thread(waiter)?;
+    assert!(!redis.exists(WAKE_KEY));
+    Ok(())
+}
+
+#[test]
 fn expiry_counts_from_the_request_but_a_cooldown_from_the_reply() -> TestResult {
     let redis = ProxiedServer::start();
     let (holder, client) = (hold_job(&redis), remote_client(&redis));

@@ -93,7 +93,7 @@ fn mutex_format_is_stable() -> TestResult {
             "string a[] ID",
             "hash {a}:lh[fencing] MICROS",
             &format!("hash {{a}}:lh[holder] owner=ID {identity}"),
-            "zset {a}:lh:queue[ID] MILLIS",
+            "zset {a}:lh:queue[ID] MICROS",
             &format!("hash {{a}}:lh:waiters[ID] polled=MILLIS channel=leasehold:ID {identity}"),
         ],
     );

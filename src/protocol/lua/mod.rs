@@ -7,9 +7,9 @@
 //! that it needs, each after those that it uses itself. `lib/prelude.lua` is always included.
 //! Tables are costly too, which is why the exclusive lock passes its keys one by one.
 //!
-//! The scripts convert numbers explicitly, because some other servers embed Lua 5.4. They must also
-//! renew and release on a server that is out of memory, which accepts any write once the script
-//! has made one that cannot allocate.
+//! Outside of arithmetic, the scripts convert numbers explicitly, because some other servers embed
+//! Lua 5.4. They must also renew and release on a server that is out of memory, which accepts any
+//! write once the script has made one that cannot allocate.
 //!
 //! The tests compile this file too, so it depends only on `std`.
 

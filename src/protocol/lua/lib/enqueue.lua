@@ -4,13 +4,13 @@ local POLL_INTERVAL_MS = 1000
 -- Enqueues a waiter or records its poll. Returns its place: 'head', 'behind', or 'unqueued' if it
 -- has no `contact`, which is the entry that says how to notify it.
 local function enqueue(waiters, queue_key, owner, identity, contact)
-  local QUEUE_TTL_MS = 60000 -- every poll extends it
+  local QUEUE_TTL_MS = '60000' -- every poll extends it; a number would be formatted on each use
   if not contact then
     return 'unqueued'
   end
-  -- The fractional part orders arrivals within one millisecond.
-  local now_ms = clock_us() / 1000
-  local is_new = redis.call('ZADD', queue_key, 'NX', now_ms, owner) == 1
+  local now_us = clock_us()
+  local now_ms = now_us / 1000
+  local is_new = redis.call('ZADD', queue_key, 'NX', now_us, owner) == 1
   local poll = 'polled=' .. format_integer(now_ms)
   redis.call('HSET', waiters, owner, poll .. ' ' .. contact .. ' ' .. identity)
   redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
@@ -18,7 +18,7 @@ local function enqueue(waiters, queue_key, owner, identity, contact)
 
   -- The common case under contention: if even the head has only just arrived, nobody is dead.
   local head = redis.call('ZRANGE', queue_key, '0', '0', 'WITHSCORES')
-  if now_ms - tonumber(head[2]) < POLL_INTERVAL_MS then
+  if now_ms - tonumber(head[2]) / 1000 < POLL_INTERVAL_MS then
     return head[1] == owner and 'head' or 'behind'
   end
 

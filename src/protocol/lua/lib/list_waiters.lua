@@ -6,12 +6,12 @@ local function list_waiters(waiters, queue_key, now_ms)
   local count, listed = 0, {}
   local arrivals = redis.call('ZRANGE', queue_key, 0, -1, 'WITHSCORES')
   for i = 1, #arrivals, 2 do
-    local owner, arrival_ms = arrivals[i], tonumber(arrivals[i + 1])
+    local owner, arrival_us = arrivals[i], tonumber(arrivals[i + 1])
     local waiter = redis.call('HGET', waiters, owner)
     if queue.is_live(waiter, now_ms) then
       count = count + 1
       if count <= MAX_LISTED_WAITERS then
-        listed[count] = {owner, math.floor(arrival_ms), waiter}
+        listed[count] = {owner, math.floor(arrival_us / 1000), waiter}
       end
     end
   end

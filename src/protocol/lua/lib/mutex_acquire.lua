@@ -22,12 +22,13 @@ local function acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, id
   end
 
   -- The lock is free, reserved for the caller, or already granted to it by an earlier call.
-  local now_us = clock_us()
-  local token = grant(lock, record, value, owner, ttl_ms, identity, last_token, now_us)
+  local token = grant(lock, record, value, owner, ttl_ms, identity, last_token, clock_us())
   if value then
-    -- The caller may not have consumed its wakeup.
-    redis.call('DEL', wake)
-    alert_head(open_queue(waiters, queue_key, wake), ttl_ms, now_us)
+    if contact and string.find(contact, ' blocks=', 1, true) then
+      -- The caller may not have consumed its wakeup.
+      redis.call('DEL', wake)
+    end
+    alert_head(waiters, queue_key, wake, ttl_ms)
   end
   if crash then
     return {'granted', token, crash}

@@ -13,16 +13,17 @@ local function record_ending(record, crash)
   end
 end
 
--- Sets the expiry of a record that has no holder.
-local function retain_record(record, cooldown_ms, clean_retention_ms)
-  local fields = redis.call('HMGET', record, 'fencing', 'crashed')
-  local retention_ms = fields[2] and CRASH_RETENTION_MS or clean_retention_ms
-  local end_ms = clock_us() / 1000 + cooldown_ms
-  redis.call('PEXPIREAT', record, retained_until_ms(end_ms, fields[1], retention_ms))
+-- Sets the expiry of a record that has no holder. `crash` is the one that it stores, if any, and
+-- `end_ms` is when the lock becomes available (Unix ms).
+local function retain_record(record, crash, end_ms, clean_retention_ms)
+  local token = redis.call('HGET', record, 'fencing')
+  local retention_ms = crash and CRASH_RETENTION_MS or clean_retention_ms
+  redis.call('PEXPIREAT', record, retained_until_ms(end_ms, token, retention_ms))
 end
 
 -- Forgets a holder that never used the lock, so that even an expired lease is not a crash.
 local function forget_holder(record, clean_retention_ms)
   redis.call('HDEL', record, 'holder')
-  retain_record(record, 0, clean_retention_ms)
+  local crash = redis.call('HGET', record, 'crashed')
+  retain_record(record, crash, clock_us() / 1000, clean_retention_ms)
 end

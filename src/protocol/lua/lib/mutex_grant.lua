@@ -21,14 +21,22 @@ local function grant(lock, record, value, owner, ttl_ms, identity, last_token, n
 end
 
 -- Tells the head of the queue what it must know about a lease that has just been granted.
-local function alert_head(queue, ttl_ms, now_us)
+local function alert_head(waiters, queue_key, wake, ttl_ms)
   -- How long a BLPOP can delay a claim. Nothing would end it if the lease expired meanwhile.
   local MAX_BLOCK_MS = 1100
 
   if ttl_ms < POLL_INTERVAL_MS then
     -- The lease could expire before the head of the queue polls again.
-    queue.notify_head()
+    open_queue(waiters, queue_key, wake).notify_head()
   elseif ttl_ms > MAX_BLOCK_MS then
-    queue.announce_next(now_us / 1000)
+    -- The head can send its claim before the lock is released. That only saves a round trip, so it
+    -- is not worth a search for the first live waiter.
+    local owner = redis.call('ZRANGE', queue_key, '0', '0')[1]
+    local waiter = owner and redis.call('HGET', waiters, owner)
+    if field(waiter, 'blocks') then
+      -- A stale element would end the block at once.
+      redis.call('DEL', wake)
+      redis.pcall('PUBLISH', field(waiter, 'channel'), 'next ' .. owner)
+    end
   end
 end

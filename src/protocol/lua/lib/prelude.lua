@@ -18,13 +18,16 @@ local function field(entry, name)
   if not entry then
     return nil
   end
-  return string.match(' ' .. entry, ' ' .. name .. '=([^ ]*)')
+  -- A plain search is much cheaper than trying a pattern at every position.
+  local _, start = string.find(' ' .. entry, ' ' .. name .. '=', 1, true)
+  return start and string.match(entry, '^[^ ]*', start)
 end
 
 -- Returns the server's Unix time in microseconds.
 local function clock_us()
   local time = redis.call('TIME')
-  return tonumber(time[1]) * 1000000 + tonumber(time[2])
+  -- `tonumber` would parse each string twice.
+  return time[1] * 1000000 + time[2]
 end
 
 -- Returns when a record expires (Unix ms), given when its last lease ends and its fencing token.

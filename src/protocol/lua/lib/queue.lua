@@ -1,6 +1,7 @@
 -- The FIFO wait queue, which consists of up to three keys:
 --
--- queue_key  sorted set: owner IDs, scored by arrival time (ms)
+-- queue_key  sorted set: owner IDs, scored by arrival time (Unix microseconds). Integers are
+--            cheaper than fractions, which Redis parses again for every comparison.
 -- waiters    hash: owner ID to an entry with `polled` (ms), `channel`, the identity, and `blocks`
 --            if the waiter may send its claim in advance, behind a BLPOP
 -- wake       list: at most one element, which ends that BLPOP. Only exclusive locks have it.
@@ -64,14 +65,6 @@ local function open_queue(waiters, queue_key, wake)
   function queue.notify(owner, waiter)
     queue.unblock(owner, waiter)
     redis.pcall('PUBLISH', field(waiter, 'channel'), owner)
-  end
-
-  -- Tells the head that it is next, so that it sends its claim before the lock is released.
-  function queue.announce_next(now_ms)
-    local owner, waiter = queue.first(now_ms)
-    if field(waiter, 'blocks') then
-      redis.pcall('PUBLISH', field(waiter, 'channel'), 'next ' .. owner)
-    end
   end
 
   -- Makes the head poll now, so that it learns when the lock becomes available.

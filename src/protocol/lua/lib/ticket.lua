@@ -4,16 +4,12 @@
 -- A waiter that has this node's vote is not in the queue, but returns to it if it yields. Its
 -- ticket is therefore kept in `record`, or a node with a slow clock would put a newcomer first.
 local function enqueue_at(record, waiters, queue_key, owner, identity, contact, ticket_us)
-  local function position_us(score_ms)
-    return score_ms and math.floor(tonumber(score_ms) * 1000 + 0.5)
-  end
-
-  ticket_us = ticket_us or position_us(redis.call('ZSCORE', queue_key, owner))
+  ticket_us = ticket_us or tonumber(redis.call('ZSCORE', queue_key, owner))
   if not ticket_us then
-    local last_us = position_us(redis.call('ZRANGE', queue_key, '-1', '-1', 'WITHSCORES')[2])
+    local last_us = tonumber(redis.call('ZRANGE', queue_key, '-1', '-1', 'WITHSCORES')[2])
     local granted_us = tonumber(redis.call('HGET', record, 'ticket'))
     ticket_us = math.max(clock_us(), (last_us or 0) + 1, (granted_us or 0) + 1)
   end
-  redis.call('ZADD', queue_key, ticket_us / 1000, owner)
+  redis.call('ZADD', queue_key, ticket_us, owner)
   return enqueue(waiters, queue_key, owner, identity, contact), ticket_us
 end

@@ -68,6 +68,6 @@ if ticket_us then
 end
 if queue then
   leave_queue(queue, wake, owner)
-  alert_head(queue, ttl_ms, now_us)
+  alert_head(waiters, queue_key, wake, ttl_ms)
 end
 return {'granted', token, crash, released}

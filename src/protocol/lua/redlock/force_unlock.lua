@@ -6,10 +6,10 @@ if redis.call('GET', lock) ~= expected_value then
   return 'not_held'
 end
 redis.call('DEL', lock)
-local _, holder = read_record(record)
+local _, holder, crash = read_record(record)
 if holder then
-  record_expiry(record, holder)
+  crash = record_expiry(record, holder)
 end
-retain_record(record, 0, REDLOCK_RETENTION_MS)
+retain_record(record, crash, clock_us() / 1000, REDLOCK_RETENTION_MS)
 reserve(lock, open_queue(waiters, queue_key, wake))
 return 'held'
