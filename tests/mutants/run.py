@@ -9,8 +9,12 @@ import tomllib
 from pathlib import Path
 
 
-def passes(mutant):
-    command = ["cargo", "test", *mutant.get("cargo_test", "--workspace --test primitives").split()]
+def selection_of(mutant):
+    return mutant.get("cargo_test", "--workspace --test primitives")
+
+
+def passes(selection):
+    command = ["cargo", "test", *selection.split()]
     subprocess.run([*command, "--quiet", "--no-run"], check=True)
     # That test edits the scripts itself, so it can fail for a harmless mutant.
     command += ["--quiet", "--", "--skip=injected_bugs_are_detected"]
@@ -29,18 +33,25 @@ if not mutants:
     sys.exit("no mutant matches")
 
 for mutant in mutants:
-    name, file = mutant["name"], Path(mutant["file"])
+    if Path(mutant["file"]).read_text().count(mutant["old"]) != 1:
+        sys.exit(f"out of date: {mutant['name']}")
+if args.check:
+    sys.exit()
+
+for selection in dict.fromkeys(map(selection_of, mutants)):
+    if not passes(selection):
+        sys.exit(f"the tests fail without a mutant: cargo test {selection}")
+
+missed = 0
+for mutant in mutants:
+    file = Path(mutant["file"])
     source = file.read_text()
-    if source.count(mutant["old"]) != 1:
-        sys.exit(f"out of date: {name}")
-    if args.check:
-        continue
-    if not passes(mutant):
-        sys.exit(f"the tests fail without the mutant: {name}")
     try:
         file.write_text(source.replace(mutant["old"], mutant["new"]))
-        if passes(mutant):
-            sys.exit(f"missed: {name}")
+        is_missed = passes(selection_of(mutant))
     finally:
         file.write_text(source)
-    print(f"caught: {name}", flush=True)
+    missed += is_missed
+    print(f"{'missed' if is_missed else 'caught'}: {mutant['name']}", flush=True)
+if missed:
+    sys.exit(f"missed {missed} of {len(mutants)} mutants")
