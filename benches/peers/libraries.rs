@@ -36,6 +36,16 @@ pub(crate) struct Config {
 }
 
 impl Config {
+    /// Returns leasehold's `Mutex`, which the summaries compare with the peers.
+    pub(crate) fn mutex() -> &'static Self {
+        &CONFIGS[0]
+    }
+
+    /// Returns the part of the label that all configurations of a peer share.
+    pub(crate) fn library(&self) -> &'static str {
+        self.label.split(',').next().unwrap_or(self.label)
+    }
+
     pub(crate) fn is_peer(&self) -> bool {
         matches!(self.role, Role::DefaultPeer | Role::TunedPeer)
     }
@@ -45,8 +55,8 @@ impl Config {
     }
 }
 
-const STANDALONE: &[Scenario] = &[Uncontended, Handoff, Contended, Saturated, Idle];
-const REDLOCK: &[Scenario] = &[RedlockUncontended, RedlockContended];
+const STANDALONE: &[Scenario] = &[Uncontended, NewNames, Handoff, Contended, Saturated, Idle];
+const REDLOCK: &[Scenario] = &[RedlockUncontended, RedlockNewNames, RedlockContended];
 const FAULTS: &[Scenario] = &[RedlockKilled, RedlockFrozen, RedlockDistant];
 
 pub(crate) const CONFIGS: &[Config] = &[
@@ -93,7 +103,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::Limit,
         toolchain: Toolchain::Leasehold,
         wait_signal: WaitSignal::Command("blpop"),
-        scenarios: &[STANDALONE, &[LongHold]],
+        scenarios: &[&[Uncontended, Handoff, Contended, LongHold, Saturated, Idle]],
     },
     Config {
         id: "rslock-default",
@@ -109,7 +119,11 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::TunedPeer,
         toolchain: Toolchain::Rust,
         wait_signal: WaitSignal::Command("set"),
-        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads, RedlockThreads]],
+        scenarios: &[
+            STANDALONE,
+            REDLOCK,
+            &[LongHold, Threads, RedlockKilled, RedlockThreads],
+        ],
     },
     Config {
         id: "rslock-spin",
@@ -142,7 +156,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         toolchain: Toolchain::Go,
         wait_signal: WaitSignal::Command("set"),
         // Failing fast makes no difference with one node.
-        scenarios: &[REDLOCK],
+        scenarios: &[REDLOCK, &[RedlockKilled]],
     },
     Config {
         id: "rueidislock",

@@ -2,6 +2,7 @@
 
 mod builtin;
 mod chart;
+mod cost;
 mod interop;
 mod libraries;
 mod link;
@@ -31,17 +32,19 @@ use worker::Launcher;
 const USAGE: &str = "\
 Usage: cargo bench -p leasehold-benches --bench peers -- [OPTIONS]
 
-Without options, runs the full benchmark with `--save results`.
+Without options, runs the benchmark over a simulated network with `--save results`.
+With only --loopback, runs it over loopback with `--save loopback`.
 
+  --loopback          Short for `--delay 0 --seconds 1 --warmup 150`
   --delay MS          Add this to every round trip; 0 connects over plain loopback [default: 1]
   --libraries A,B     Select configurations by prefix, such as leasehold,blpop,rslock-1ms
   --scenarios A,B     Select scenarios by prefix, such as handoff,redlock
   --peers-in A,B      Skip the peers in all other scenarios
   --rounds N          Repeat each measurement this many times [default: 3]
-  --seconds S         Set the length of a contended round [default: 5]
+  --seconds S         Set the length of a contended round [default: 2]
   --warmup SECONDS    Set the length of the JVM warm-up [default: 45]
   --quick             Run one short round without the JVM warm-up
-  --save NAME         Write NAME.md and NAME.svg, relative to benches/peers
+  --save NAME         Write NAME.md and, with a delay, NAME.svg, relative to benches/peers
   --render NAME       Rewrite those files from the saved raw results instead of benchmarking
   --interop           Check mutual exclusion across libraries instead of benchmarking
 
@@ -52,8 +55,16 @@ executable as built from the other version, and pass `--libraries leasehold,base
 const REPLY_TIMEOUT: Duration = Duration::from_secs(7);
 /// The number of failures after which a configuration skips a scenario.
 const MAX_FAILURES: usize = 2;
+/// The scenarios that loopback skips by default, because they would only repeat the other results.
+const NETWORK_ONLY: [Scenario; 4] = [
+    Scenario::LongHold,
+    Scenario::Idle,
+    Scenario::RedlockKilled,
+    Scenario::RedlockFrozen,
+];
 
 struct Options {
+    args: Vec<String>,
     delay: Duration,
     libraries: Vec<&'static str>,
     scenarios: Vec<&'static str>,
@@ -71,14 +82,19 @@ impl Options {
             .iter()
             .filter(|config| has_baseline || config.toolchain != Toolchain::Baseline);
         let mut options = Self {
+            args: args.iter().map(|&arg| arg.into()).collect(),
             delay: Duration::from_millis(1),
             libraries: configs.map(|config| config.id).collect(),
             scenarios: Scenario::ALL.map(Scenario::id).into(),
             peer_scenarios: Scenario::ALL.map(Scenario::id).into(),
             rounds: 3,
-            contended: Duration::from_secs(5),
+            contended: Duration::from_secs(2),
             warmup: Duration::from_secs(45),
-            save: args.is_empty().then(|| "results".into()),
+            save: match args {
+                [] => Some("results".into()),
+                ["--loopback"] => Some("loopback".into()),
+                _ => None,
+            },
         };
         let mut words = args.iter().copied();
         while let Some(flag) = words.next() {
@@ -92,6 +108,11 @@ impl Options {
                 "--seconds" => options.contended = seconds(value()?)?,
                 "--warmup" => options.warmup = seconds(value()?)?,
                 "--save" => options.save = Some(value()?.into()),
+                "--loopback" => {
+                    options.delay = Duration::ZERO;
+                    options.contended = Duration::from_secs(1);
+                    options.warmup = Duration::from_secs(150);
+                }
                 "--quick" => {
                     options.rounds = 1;
                     options.contended = Duration::from_millis(300);
@@ -103,11 +124,15 @@ impl Options {
         if options.contended.is_zero() {
             return Err("--seconds must be positive".into());
         }
-        // This scenario exposes CPU cost, which a delay hides.
-        if !options.delay.is_zero() && !args.contains(&"--scenarios") {
-            options
-                .scenarios
-                .retain(|&id| id != Scenario::Saturated.id());
+        if !args.contains(&"--scenarios") {
+            let skipped: &[Scenario] = if options.delay.is_zero() {
+                &NETWORK_ONLY
+            } else {
+                // This scenario exposes CPU cost, which a delay hides.
+                &[Scenario::Saturated]
+            };
+            let is_skipped = |id| skipped.iter().any(|scenario| scenario.id() == id);
+            options.scenarios.retain(|&id| !is_skipped(id));
         }
         // Distance is a multiple of the delay.
         if options.delay.is_zero() {
@@ -189,9 +214,11 @@ fn render(name: &str) -> Result<()> {
         .map_err(|error| format!("failed to read {}: {error}", path.display()))?;
     let results = serde_json::from_str(&json)?;
     let dir = toolchain::source_dir();
-    let markdown = report::render(&results) + "\n" + include_str!("method.md");
-    fs::write(dir.join(format!("{name}.md")), markdown)?;
-    fs::write(dir.join(format!("{name}.svg")), chart::render(&results)?)?;
+    fs::write(dir.join(format!("{name}.md")), report::render(&results))?;
+    // The README's chart describes a network.
+    if !results.delay.is_zero() {
+        fs::write(dir.join(format!("{name}.svg")), chart::render(&results)?)?;
+    }
     Ok(())
 }
 
@@ -203,7 +230,11 @@ fn benchmark(options: &Options) -> Result<Results> {
         Some(Relay::start()?)
     };
     let probe = Link::new(relay.as_ref(), &nodes[..1], None)?;
-    let mut results = Results::default();
+    let mut results = Results {
+        args: options.args.clone(),
+        delay: options.delay,
+        ..Results::default()
+    };
     results.setup.push(report::machine(&nodes[0].url())?);
 
     let mut launcher = Launcher::new(REPLY_TIMEOUT);

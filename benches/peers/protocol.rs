@@ -12,7 +12,8 @@
 //! | `run NAME END PAUSE HOLD...` | Locks repeatedly until `END`, at least once | An empty line |
 //! | `samples` | | The start and end of each acquire and release in the last run |
 //!
-//! `run` cycles through the hold times and sleeps for `PAUSE` after each release. All times are in
+//! `run` cycles through the hold times and sleeps for `PAUSE` after each release. If `NAME` ends
+//! with a colon, it appends a counter, so that every lock has a new name. All times are in
 //! nanoseconds, and timestamps come from `CLOCK_MONOTONIC`. On failure, a worker replies with
 //! `error MESSAGE` and disconnects.
 
@@ -72,10 +73,15 @@ fn serve_thread<G>(
             ["run", name, end, pause, holds @ ..] => {
                 let (end, pause) = (end.parse()?, Duration::from_nanos(pause.parse()?));
                 samples.clear();
-                for hold in holds.iter().cycle() {
+                for (count, hold) in holds.iter().cycle().enumerate() {
                     let hold = Duration::from_nanos(hold.parse()?);
+                    let name = if name.ends_with(':') {
+                        format!("{name}{count}")
+                    } else {
+                        (*name).to_owned()
+                    };
                     let started = now();
-                    let guard = lock(name)?;
+                    let guard = lock(&name)?;
                     let acquired = now();
                     sleep(hold);
                     let releasing = now();

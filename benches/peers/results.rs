@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,10 @@ use crate::scenarios::{Measurement, Metric, Scenario};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Results {
+    /// The command line arguments of the run.
+    pub(crate) args: Vec<String>,
+    /// The time that the relay added to every round trip, or zero on loopback.
+    pub(crate) delay: Duration,
     /// Describes the machine, the versions and the options.
     pub(crate) setup: Vec<String>,
     /// The times of `PING`s throughout the run, in milliseconds.
@@ -32,6 +37,25 @@ pub(crate) struct Record {
 pub(crate) struct Series(BTreeMap<usize, f64>);
 
 impl Results {
+    /// Describes the path between the clients and the servers.
+    pub(crate) fn network(&self) -> String {
+        let round_trip = quantile(&self.round_trips, 0.5);
+        if self.delay.is_zero() {
+            format!("loopback with a {round_trip:.2} ms round trip")
+        } else {
+            format!("a simulated network with a {round_trip:.1} ms round trip")
+        }
+    }
+
+    pub(crate) fn median(
+        &self,
+        config: &Config,
+        scenario: Scenario,
+        metric: Metric,
+    ) -> Option<f64> {
+        Some(self.series(config.id, scenario, metric).spread()?.median)
+    }
+
     pub(crate) fn records(&self, id: &str, scenario: Scenario) -> impl Iterator<Item = &Record> {
         let records = self.records.iter();
         records.filter(move |record| record.config == id && record.scenario == scenario)

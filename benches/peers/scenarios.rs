@@ -12,6 +12,7 @@ use leasehold::Client;
 use leasehold::testing::Server;
 use serde::{Deserialize, Serialize};
 
+use crate::cost::{self, Meter};
 use crate::libraries::{Config, WaitSignal};
 use crate::link::{Link, Relay};
 use crate::protocol::Result;
@@ -27,6 +28,7 @@ const MIN_HANDOFFS: usize = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Scenario {
     Uncontended,
+    NewNames,
     Handoff,
     Contended,
     LongHold,
@@ -34,6 +36,7 @@ pub(crate) enum Scenario {
     Saturated,
     Idle,
     RedlockUncontended,
+    RedlockNewNames,
     RedlockContended,
     RedlockKilled,
     RedlockFrozen,
@@ -42,8 +45,9 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Uncontended,
+        Self::NewNames,
         Self::Handoff,
         Self::Contended,
         Self::LongHold,
@@ -51,6 +55,7 @@ impl Scenario {
         Self::Saturated,
         Self::Idle,
         Self::RedlockUncontended,
+        Self::RedlockNewNames,
         Self::RedlockContended,
         Self::RedlockKilled,
         Self::RedlockFrozen,
@@ -61,6 +66,7 @@ impl Scenario {
     pub(crate) fn id(self) -> &'static str {
         match self {
             Self::Uncontended => "uncontended",
+            Self::NewNames => "new-names",
             Self::Handoff => "handoff",
             Self::Contended => "contended",
             Self::LongHold => "long-hold",
@@ -68,6 +74,7 @@ impl Scenario {
             Self::Saturated => "saturated",
             Self::Idle => "idle",
             Self::RedlockUncontended => "redlock-uncontended",
+            Self::RedlockNewNames => "redlock-new-names",
             Self::RedlockContended => "redlock-contended",
             Self::RedlockKilled => "redlock-killed",
             Self::RedlockFrozen => "redlock-frozen",
@@ -80,6 +87,8 @@ impl Scenario {
     pub(crate) fn duration(self, contended: Duration) -> Duration {
         match self {
             Self::Uncontended | Self::RedlockUncontended => Duration::from_millis(300),
+            // python-redis-lock's leftovers expire after a second, and must still be there.
+            Self::NewNames | Self::RedlockNewNames => Duration::from_millis(700),
             Self::Handoff => Duration::from_millis(700),
             Self::Idle => Duration::from_secs(2),
             _ => contended,
@@ -108,12 +117,24 @@ pub(crate) enum Metric {
     HandoffLatency,
     RequestsPerLock,
     CommandsPerLock,
+    /// In microseconds.
+    ServerCpuPerLock,
+    BytesLeftPerLock,
+    KeysLeftPerLock,
+    /// In seconds.
+    Retention,
     Requests,
     Commands,
     ServerCpu,
 }
 
-/// All times are in milliseconds.
+impl Metric {
+    pub(crate) fn higher_is_better(self) -> bool {
+        matches!(self, Self::Throughput | Self::Fairness)
+    }
+}
+
+/// Times are in milliseconds, unless the metric says otherwise.
 pub(crate) type Measurement = BTreeMap<Metric, f64>;
 
 /// One configuration of a library, with its workers.
@@ -133,6 +154,7 @@ struct Group {
     workers: Vec<Worker>,
     threads_per_client: usize,
     link: Link,
+    meter: Meter,
 }
 
 impl Subject {
@@ -143,10 +165,7 @@ impl Subject {
     ) -> Result<Self> {
         let server = Server::start()?;
         let group = |servers, threads_per_client| -> Result<Group> {
-            Ok(Group::new(
-                Link::new(relay, servers, None)?,
-                threads_per_client,
-            ))
+            Group::new(relay, servers, None, threads_per_client)
         };
         Ok(Self {
             config,
@@ -196,6 +215,7 @@ impl Subject {
             Scenario::Threads => &mut self.threads,
             Scenario::RedlockThreads => &mut self.redlock_threads,
             Scenario::RedlockUncontended
+            | Scenario::RedlockNewNames
             | Scenario::RedlockContended
             | Scenario::RedlockKilled
             | Scenario::RedlockFrozen
@@ -217,6 +237,7 @@ impl Subject {
         let millis = Duration::from_millis;
         match scenario {
             Scenario::Uncontended | Scenario::RedlockUncontended => group.distinct(1, duration),
+            Scenario::NewNames | Scenario::RedlockNewNames => group.new_names(duration),
             Scenario::Contended | Scenario::Threads | Scenario::RedlockContended => {
                 group.contended(duration, millis(1))
             }
@@ -243,7 +264,8 @@ impl Subject {
     ) -> Result<Measurement> {
         let nodes = start_nodes()?;
         let distant = (scenario == Scenario::RedlockDistant).then_some(node);
-        let mut group = Group::new(Link::new(self.relay.as_ref(), &nodes, distant)?, 1);
+        let mut group = Group::new(self.relay.as_ref(), &nodes, distant, 1)?;
+        group.meter.exclude(node);
         group.prepare(launcher, self.config)?;
         let hold = Duration::from_millis(1);
         // Open the connections that only waiters use, so that the fault affects those too.
@@ -295,10 +317,8 @@ impl Subject {
         self.standalone.workers[0].call("unlock")?;
         workload::finish(&mut self.standalone.workers[1..])?;
 
-        let increase = |field| match (before.get::<f64>(field), after.get::<f64>(field)) {
-            (Some(before), Some(after)) => Ok(after - before),
-            _ => Err(format!("INFO does not report {field}")),
-        };
+        let increase =
+            |name| -> Result<f64> { Ok(cost::field(&after, name)? - cost::field(&before, name)?) };
         // The counter includes one of the INFO commands.
         let commands = increase("total_commands_processed")? - 1.0;
         let cpu = increase("used_cpu_user")? + increase("used_cpu_sys")?;
@@ -359,12 +379,18 @@ impl Subject {
 }
 
 impl Group {
-    fn new(link: Link, threads_per_client: usize) -> Self {
-        Self {
+    fn new(
+        relay: Option<&Arc<Relay>>,
+        servers: &[Server],
+        distant: Option<usize>,
+        threads_per_client: usize,
+    ) -> Result<Self> {
+        Ok(Self {
             workers: Vec::new(),
             threads_per_client,
-            link,
-        }
+            link: Link::new(relay, servers, distant)?,
+            meter: Meter::connect(servers)?,
+        })
     }
 
     /// Spawns any missing workers.
@@ -383,21 +409,46 @@ impl Group {
 
     /// Has `count` workers each acquire and release a lock of their own, without pausing.
     fn distinct(&mut self, count: usize, duration: Duration) -> Result<Measurement> {
-        self.link.take_traffic();
-        let (workers, zero) = (&mut self.workers[..count], Duration::ZERO);
-        let history = workload::record(workers, unique_name, duration, zero, zero)?;
-        let mut measurement = self.rates(&history, duration);
-        let samples = history.samples.iter();
-        let latencies: Vec<_> = samples.map(|s| elapsed(s.started, s.released)).collect();
-        measurement.extend(summarize(&latencies));
+        let zero = Duration::ZERO;
+        let (history, mut measurement) = self.metered(duration, |workers| {
+            workload::record(
+                &mut workers[..count],
+                |_| unique_name(),
+                duration,
+                zero,
+                zero,
+            )
+        })?;
+        measurement.extend(summarize_cycles(&history));
+        Ok(measurement)
+    }
+
+    /// Has every worker acquire and release locks without pausing, each under a new name.
+    fn new_names(&mut self, duration: Duration) -> Result<Measurement> {
+        let (prefix, zero) = (unique_name(), Duration::ZERO);
+        let name = |worker| format!("{prefix}:{worker}:");
+        let (history, mut measurement) = self.metered(duration, |workers| {
+            workload::record(workers, name, duration, zero, zero)
+        })?;
+        measurement.extend(summarize_cycles(&history));
+
+        // Some libraries finish a release in the background.
+        sleep(Duration::from_millis(20));
+        let leftovers = self.meter.take_leftovers(&prefix)?;
+        let locks = history.samples.len() as f64;
+        measurement.extend([
+            (Metric::BytesLeftPerLock, leftovers.bytes / locks),
+            (Metric::KeysLeftPerLock, leftovers.keys / locks),
+            (Metric::Retention, leftovers.retention),
+        ]);
         Ok(measurement)
     }
 
     /// Has the workers spend `work` inside one critical section and as long outside it.
     fn contended(&mut self, duration: Duration, work: Duration) -> Result<Measurement> {
-        self.link.take_traffic();
-        let history = workload::run(&mut self.workers, duration, work, work)?;
-        let mut measurement = self.rates(&history, duration);
+        let (history, mut measurement) = self.metered(duration, |workers| {
+            workload::run(workers, duration, work, work)
+        })?;
         let History { samples, counts } = history;
         let mean = f64::from(counts.iter().sum::<u32>().max(1)) / CLIENTS as f64;
         let fewest = f64::from(counts.into_iter().min().unwrap_or(0));
@@ -414,16 +465,28 @@ impl Group {
         Ok(measurement)
     }
 
-    /// Returns the throughput and requests of the run that has just finished.
-    fn rates(&self, history: &History, duration: Duration) -> Measurement {
+    /// Calls `run`, and measures its throughput and the load on the servers.
+    fn metered(
+        &mut self,
+        duration: Duration,
+        run: impl FnOnce(&mut [Worker]) -> Result<History>,
+    ) -> Result<(History, Measurement)> {
+        self.link.take_traffic();
+        let cpu_before = self.meter.cpu_time()?;
+        let history = run(&mut self.workers)?;
+        let cpu = self.meter.cpu_time()? - cpu_before;
+
+        let locks = history.samples.len() as f64;
         let throughput = f64::from(history.counts.iter().sum::<u32>()) / duration.as_secs_f64();
-        let mut measurement = Measurement::from([(Metric::Throughput, throughput)]);
+        let mut measurement = Measurement::from([
+            (Metric::Throughput, throughput),
+            (Metric::ServerCpuPerLock, cpu * 1e6 / locks),
+        ]);
         if let Some(traffic) = self.link.take_traffic() {
-            let locks = history.samples.len() as f64;
             measurement.insert(Metric::RequestsPerLock, traffic.requests / locks);
             measurement.insert(Metric::CommandsPerLock, traffic.commands / locks);
         }
-        measurement
+        Ok((history, measurement))
     }
 }
 
@@ -438,6 +501,13 @@ pub(crate) fn start_nodes() -> Result<[Server; NODES]> {
 /// Returns the milliseconds between two timestamps.
 fn elapsed(from: u64, to: u64) -> f64 {
     (to - from) as f64 / 1e6
+}
+
+/// Summarizes the times from the start of an acquire to the end of its release.
+fn summarize_cycles(history: &History) -> Measurement {
+    let samples = history.samples.iter();
+    let latencies: Vec<_> = samples.map(|s| elapsed(s.started, s.released)).collect();
+    summarize(&latencies)
 }
 
 fn summarize(latencies: &[f64]) -> Measurement {

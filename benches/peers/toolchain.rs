@@ -32,7 +32,11 @@ impl Toolchain {
             Self::Leasehold => concat!(
                 "echo leasehold ",
                 env!("CARGO_PKG_VERSION"),
-                " $(git describe --always --dirty); rustc --version"
+                // Saving results does not make the next run's version dirty.
+                r#" $(git describe --always)$(
+                    git diff --quiet HEAD -- :/ ':(top,exclude)*.md' ':(top,exclude)*.svg' ||
+                    echo -dirty)
+                rustc --version"#
             ),
             Self::Baseline => {
                 r##"test -x "$LEASEHOLD_BASELINE"; echo Baseline: "${LEASEHOLD_BASELINE##*/}""##
@@ -100,6 +104,16 @@ impl Toolchain {
         let mut command = Command::new(program);
         command.args(args).current_dir(out);
         Ok(command)
+    }
+
+    pub(crate) fn language(self) -> &'static str {
+        match self {
+            Self::Leasehold | Self::Baseline | Self::Rust => "Rust",
+            Self::Go => "Go",
+            Self::Java => "Java",
+            Self::Python => "Python",
+            Self::Node => "JavaScript",
+        }
     }
 
     fn out_dir(self) -> PathBuf {

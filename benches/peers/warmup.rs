@@ -11,8 +11,9 @@ use crate::worker::Launcher;
 /// The number of cycles in each of the two windows that are compared.
 const WINDOW: usize = 3;
 /// One cycle, with durations in milliseconds. `Saturated` exercises the wakeup path the most.
-const CYCLE: [(Scenario, u64); 5] = [
-    (Scenario::Uncontended, 400),
+const CYCLE: [(Scenario, u64); 6] = [
+    (Scenario::Uncontended, 200),
+    (Scenario::NewNames, 300),
     (Scenario::Saturated, 700),
     (Scenario::Contended, 150),
     (Scenario::RedlockUncontended, 400),

@@ -35,7 +35,7 @@ pub(crate) fn run(
     pause: Duration,
 ) -> Result<History> {
     let name = unique_name();
-    let history = record(workers, || name.clone(), duration, hold, pause)?;
+    let history = record(workers, |_| name.clone(), duration, hold, pause)?;
     let samples = &history.samples;
     if let Some([first, second]) = samples.windows(2).find(|s| s[1].acquired < s[0].releasing) {
         let (first, second) = (workers[first.worker].id, workers[second.worker].id);
@@ -44,22 +44,22 @@ pub(crate) fn run(
     Ok(history)
 }
 
-/// Has each worker repeatedly acquire the lock that `name` returns for it. Hold times vary by ±50%
-/// around `hold`.
+/// Has each worker repeatedly acquire the lock that `name` returns for its index. Hold times vary
+/// by ±50% around `hold`.
 pub(crate) fn record(
     workers: &mut [Worker],
-    name: impl Fn() -> String,
+    name: impl Fn(usize) -> String,
     duration: Duration,
     hold: Duration,
     pause: Duration,
 ) -> Result<History> {
     let [length, hold, pause] = [duration, hold, pause].map(|time| time.as_nanos() as u64);
     let end = now() + length;
-    for worker in &mut *workers {
+    for (index, worker) in workers.iter_mut().enumerate() {
         // Mirrored pairs give every worker the same mean.
         let offsets = (0..32).map(|_| fastrand::u64(..=hold / 2));
         let holds = join(offsets.flat_map(|offset| [hold - offset, hold + offset]));
-        worker.send(&format!("run {} {end} {pause} {holds}", name()))?;
+        worker.send(&format!("run {} {end} {pause} {holds}", name(index)))?;
     }
     sleep(duration);
     finish(workers)?;

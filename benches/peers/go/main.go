@@ -124,8 +124,12 @@ func main() {
 			samples = samples[:0]
 			for i := 0; i == 0 || now() < end; i++ {
 				hold := parse(holds[i%len(holds)])
+				name := words[1]
+				if strings.HasSuffix(name, ":") {
+					name += strconv.Itoa(i)
+				}
 				started := now()
-				unlock = lock(words[1])
+				unlock = lock(name)
 				acquired := now()
 				sleep(hold)
 				releasing := now()

@@ -27,8 +27,9 @@ async function acquire(name) {
 async function run(name, end, pause, ...holds) {
   const samples = [];
   for (let i = 0; i === 0 || now() < BigInt(end); i += 1) {
+    const lockName = name.endsWith(':') ? name + i : name;
     const started = now();
-    const lock = await acquire(name);
+    const lock = await acquire(lockName);
     const acquired = now();
     await sleep(holds[i % holds.length]);
     const releasing = now();

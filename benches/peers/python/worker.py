@@ -25,9 +25,10 @@ def acquire(name):
 
 def run(name, end, pause, *holds):
     samples = []
-    for hold in cycle(holds):
+    for count, hold in enumerate(cycle(holds)):
+        lock_name = f"{name}{count}" if name.endswith(":") else name
         started = now()
-        lock = acquire(name)
+        lock = acquire(lock_name)
         acquired = now()
         if hold:
             sleep(hold / 1e9)

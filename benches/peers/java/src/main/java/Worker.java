@@ -100,8 +100,9 @@ public final class Worker {
     private void run(String name, long end, long pause, long[] holds) {
         samples = LongStream.builder();
         for (int i = 0; i == 0 || System.nanoTime() < end; i++) {
+            String lockName = name.endsWith(":") ? name + i : name;
             long started = System.nanoTime();
-            RLock lock = acquire(name);
+            RLock lock = acquire(lockName);
             long acquired = System.nanoTime();
             sleep(holds[i % holds.length]);
             long releasing = System.nanoTime();
