@@ -143,6 +143,33 @@ fn claim_clears_the_wakeup_and_tells_the_new_head() -> TestResult {
     Ok(join_thread(second)?)
 }
 
+#[rstest]
+#[case::head_may_block(" blocks=shared", false)]
+#[case::nobody_blocks("", true)]
+fn claim_clears_a_stale_wakeup_only_for_a_head_that_may_block(
+    #[case] blocks: &str,
+    #[case] is_left: bool,
+) -> TestResult {
+    let redis = ProxiedServer::start();
+    let holder = hold_job(&redis);
+    // A waiter with a fixed lease never blocks.
+    let mutex = redis.direct_client().mutex("job");
+    let mutex = mutex.with_options(fixed_lease(LONG_TTL));
+    let first = thread::spawn(move || mutex.lock().map(|guard| guard.into_sendable()));
+    eventually("the first waiter is queued", || queue_len(&redis) == 1);
+    // A real head would consume the element. This one stays live but never responds.
+    let entry = format!("polled=1e15 channel=nobody{blocks}");
+    let mut enqueue = redis::pipe();
+    enqueue.zadd("{job}:lh:queue", "head", "9e15");
+    enqueue.hset("{job}:lh:waiters", "head", entry);
+    enqueue.rpush(WAKE_KEY, "stale");
+    enqueue.exec(&mut redis.connection())?;
+    holder.unlock()?;
+    let _guard = join_thread(first)?;
+    assert_eq!(redis.exists(WAKE_KEY), is_left);
+    Ok(())
+}
+
 #[test]
 fn claim_without_a_block_clears_its_wakeup() -> TestResult {
     let redis = ProxiedServer::start();
