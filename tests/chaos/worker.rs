@@ -7,10 +7,10 @@
 //! - `finish` lets every thread make more progress. The process then takes turns with the other
 //!   workers on the locks in `QUEUES`, and exits.
 
+use std::io;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
-use std::{io, iter};
 
 use leasehold::{Error, Result};
 use redis::pipe;
