@@ -47,6 +47,19 @@ fn unacknowledged_acquire_is_rolled_back() -> TestResult {
     Ok(())
 }
 
+/// All polls of a client share one connection, which a `WAIT` would block.
+#[test]
+fn polls_do_not_wait_for_replicas() -> TestResult {
+    let (servers, client) = start();
+    let guard = servers.node.direct_client().mutex("job").lock()?;
+    let waiter = thread::spawn(move || client.mutex("job").lock().map(drop));
+    let polls = || servers.proxy().count(is_acquire);
+    eventually("the waiter polls", || polls() >= 5);
+    assert_eq!(servers.proxy().count(named("WAIT")), 0);
+    guard.unlock()?;
+    Ok(join_thread(waiter)?)
+}
+
 /// A release hands the lock over without waiting for replicas, so the waiter has to.
 #[test]
 fn unacknowledged_handoff_is_rolled_back() -> TestResult {

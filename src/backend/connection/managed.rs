@@ -459,6 +459,18 @@ mod tests {
     use super::*;
     use crate::backend::budget::Timeouts;
 
+    #[test]
+    fn only_a_short_timeout_says_nothing_about_other_connections() {
+        let failure = |cause| Failure {
+            cause,
+            ..Failure::maybe_applied(Error::unavailable("failed"))
+        };
+        let (short, long) = (MIN_MEANINGFUL_TIMEOUT / 2, MIN_MEANINGFUL_TIMEOUT);
+        assert!(!is_suspicious(&failure(Cause::TimedOut), short));
+        assert!(is_suspicious(&failure(Cause::TimedOut), long));
+        assert!(is_suspicious(&failure(Cause::Disconnected), short));
+    }
+
     /// See redis-py#1764, where clients stayed on the old server after its address was reassigned.
     #[test]
     fn connection_is_unusable_after_max_age() {

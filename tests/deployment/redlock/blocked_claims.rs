@@ -61,6 +61,20 @@ fn release_grants_the_lock_without_another_attempt(
     Ok(())
 }
 
+/// The offer makes every release push to a wake key, which is wasted unless a quorum is distant.
+#[test]
+fn client_does_not_offer_to_block_before_it_has_measured_the_links() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = rotated_client(&redlock, 0);
+    let _guard = client.mutex("job").lock()?;
+    let proxy = &redlock.nodes[0].proxy;
+    eventually("the attempt arrives", || proxy.count(is_acquire) > 0);
+    let requests = proxy.commands();
+    let first = requests.iter().find(|request| is_acquire(request)).unwrap();
+    assert!(first.contains("channel=") && !first.contains("blocks="));
+    Ok(())
+}
+
 #[test]
 fn frozen_node_does_not_hold_up_blocked_claims() -> TestResult {
     let redlock = RedlockFixture::start(3);
