@@ -118,8 +118,8 @@ def build(candidates, count):
     return candidates[:count], sorted(suites, key=lambda s: rank.get(s["target"]["name"], len(rank)))
 
 
-def run(suite, tests, ids, patience):
-    """Runs tests until one fails, or none ends for `patience` seconds.
+def run(suite, tests, ids, timeout):
+    """Runs tests until one fails, or none ends for `timeout` seconds.
 
     Returns the tests that passed, one that did not or None, and the mutants that were reached.
     """
@@ -141,7 +141,7 @@ def run(suite, tests, ids, patience):
         threading.Thread(target=read, daemon=True).start()
         while pending and not failed:
             try:
-                test, result = results.get(timeout=patience)
+                test, result = results.get(timeout=timeout)
             except queue.Empty:
                 test, result = None, "FAILED"
             if result == "FAILED":
@@ -158,10 +158,10 @@ def culprits(suite, test, ids):
     if run(suite, [test], [], 600)[1]:
         print(f"fails without a mutant: {test}", flush=True)
         return []
-    patience = 30 + 5 * (time.monotonic() - start)
+    timeout = 30 + 5 * (time.monotonic() - start)
     with ThreadPoolExecutor(16) as pool:
         for _ in range(2):
-            failures = pool.map(lambda id: run(suite, [test], [id], patience)[1], ids)
+            failures = pool.map(lambda id: run(suite, [test], [id], timeout)[1], ids)
             ids = [id for id, failed in zip(ids, failures) if failed]
     return ids
 

@@ -1,6 +1,6 @@
 //! Explains why `leasehold once` skipped a job.
 //!
-//! Cron mails any output, so a skip is silent unless it suggests that the job runs less often than
+//! Cron mails any output, so a skip is quiet unless it suggests that the job runs less often than
 //! its owner believes.
 
 use std::io::{IsTerminal, stderr};
