@@ -1,0 +1,131 @@
+use super::*;
+
+const KEY: &str = "{job}:lh:job:history";
+
+fn reasons(job: &Job) -> Vec<String> {
+    let history = job.history().unwrap().into_iter();
+    history.filter_map(|attempt| attempt.reason).collect()
+}
+
+#[test]
+fn reason_is_the_start_of_the_alternate_format_on_one_line() -> TestResult {
+    let (_server, job) = setup_job();
+    begin(&job).fail(Chain("a\n\x1b outcome=succeeded %20"))?;
+    begin(&job).fail(format!("a{}", "é".repeat(1000)))?;
+    let truncated = format!("a{}", "é".repeat(99));
+    assert_eq!(
+        reasons(&job),
+        [&truncated, "failed: a   outcome=succeeded %20"]
+    );
+    assert_eq!(outcomes(&job), [Failed, Failed]);
+    Ok(())
+}
+
+/// Like `anyhow::Error`, shows its cause only in the alternate format.
+struct Chain(&'static str);
+
+impl std::fmt::Display for Chain {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("failed")?;
+        if f.alternate() {
+            write!(f, ": {}", self.0)?;
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn label_defaults_to_the_name_of_the_program() -> TestResult {
+    let (_server, job) = setup_job();
+    drop(begin(&job));
+    drop(begin(
+        &job.clone().with_options(LockOptions::new().label("web")),
+    ));
+    let program = std::env::current_exe()?;
+    let labels = job
+        .history()?
+        .into_iter()
+        .map(|attempt| attempt.runner.label.unwrap());
+    assert_eq!(
+        Vec::from_iter(labels),
+        ["web", program.file_name().unwrap().to_str().unwrap()]
+    );
+    Ok(())
+}
+
+#[test]
+fn expires_with_the_completion_of_an_unscheduled_job() -> TestResult {
+    let (server, job) = setup_job();
+    let job = job.with_retention(HOUR);
+    begin(&job).fail("disk full")?;
+    assert!(server.ttl(KEY) > WEEK - HOUR);
+    assert!(call(&job)?);
+    let release = server.last_request("release");
+    server.replay(&release);
+    let completion = server.ttl("{job}:lh:job:completion");
+    assert!(completion > HOUR - TIMEOUT && server.ttl(KEY).abs_diff(completion) < TIMEOUT);
+
+    // A late copy of that release does not shorten the record of a later failure.
+    job.forget()?;
+    begin(&job).fail("disk full")?;
+    server.replay(&release);
+    assert!(server.ttl(KEY) > WEEK - HOUR);
+    Ok(())
+}
+
+/// ShedLock#4.
+#[test]
+fn records_every_outcome_and_expires() -> TestResult {
+    let ((server, job), time) = (setup_job(), now());
+    let job = between(&job, time, time + HOUR);
+    let mut expected = Vec::new();
+    let mut assert_recorded = |outcome| {
+        expected.insert(0, outcome);
+        assert_eq!(outcomes(&job), expected);
+        assert_eq!(keys_without_ttl(&mut server.connection()), [""; 0]);
+        assert!(server.ttl(KEY).abs_diff(YEAR + HOUR) < secs(120));
+    };
+    let revoked = begin(&job);
+    assert!(job.force_unlock()?);
+    assert_err(revoked.complete(), Lost);
+    assert_recorded(Abandoned);
+
+    begin(&job).fail("disk full")?;
+    assert_recorded(Failed);
+
+    let result: TestResult<Option<()>> = job.run(|_| Err("job failed".into()));
+    assert_eq!(result.unwrap_err().to_string(), "job failed");
+    assert_recorded(Failed);
+    assert_eq!(reasons(&job), ["job failed", "disk full"]);
+
+    let panics = || job.run::<(), Error>(|_| resume_unwind(Box::new(())));
+    catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
+    assert_recorded(Panicked);
+
+    let run = begin(&job);
+    let runner = job.inspect()?.holders.remove(0);
+    thread::sleep(ms(20));
+    run.complete()?;
+    assert_recorded(Succeeded);
+    let last = job.history()?.remove(0);
+    assert_eq!((last.occurrence, last.runner), (Some(time), runner));
+    assert!((ms(20)..=time.elapsed()?).contains(&last.duration.unwrap()));
+    Ok(())
+}
+
+#[test]
+fn keeps_twenty_attempts_despite_retries_and_rollbacks() -> TestResult {
+    let (server, job) = setup_job();
+    (0..30).try_for_each(|code| begin(&job).fail(code))?;
+    let expected: Vec<_> = (10..30).rev().map(|code| code.to_string()).collect();
+    assert_eq!(reasons(&job), expected);
+
+    let disconnect = server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
+    let run = begin(&job);
+    server.replay(&server.last_request("acquire"));
+    run.release_unused()?;
+    assert_eq!(disconnect.hits(), 1);
+    assert_eq!(reasons(&job), expected);
+    assert_eq!(server.query::<u32>(&format!("HLEN {KEY}")), 20);
+    Ok(())
+}
