@@ -145,12 +145,18 @@ impl Lease {
         if remaining < duration {
             let message = format!("the lease has {remaining:?} left, but {duration:?} is required");
             let error = Error::new(ErrorKind::LeaseTooShort, message).for_lock(self.name());
-            return Err(match self.state.renewal_error.lock().clone() {
+            return Err(match self.renewal_error() {
                 Some(cause) => error.with_suffix(&format!("; last renewal error: {cause}")),
                 None => error,
             });
         }
         Ok(())
+    }
+
+    /// Returns the error of the last renewal, if it failed. Only the CLI needs it.
+    #[doc(hidden)]
+    pub fn renewal_error(&self) -> Option<Error> {
+        self.state.renewal_error.lock().clone()
     }
 
     /// Returns how long the lease lasts without another renewal, or zero if the lock is not held.

@@ -278,10 +278,8 @@ impl Supervisor<'_> {
         };
         let (name, remaining) = (self.lease().name(), rounded(self.lease().remaining()));
         let message = format!("lock {name:?} expires in {remaining} because {reason}");
-        let error = self.lease().check_for(margin(self.job)).err();
-        // The second clause, if any, is the error of the last renewal.
-        match error.as_ref().and_then(|e| e.message().split_once("; ")) {
-            Some((_, cause)) => format!("{message}; {cause}"),
+        match self.lease().renewal_error() {
+            Some(error) => format!("{message}; last renewal error: {error}"),
             None => message,
         }
     }
