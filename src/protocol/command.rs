@@ -14,9 +14,6 @@ use crate::signal::Signal;
 pub(crate) trait Command: Clone + Send + 'static {
     type Reply: FromRedisValue + Send;
 
-    /// Whether the command frees a lock. If it times out, the next ones are deferred for a moment.
-    const IS_CLEANUP: bool = false;
-
     fn keys(&self) -> &Keys;
 
     fn invocation(&self) -> Invocation;
@@ -66,6 +63,9 @@ pub(crate) trait Command: Clone + Send + 'static {
 pub(crate) enum Route {
     /// The main pool.
     Main,
+    /// The main pool, ahead of other callers, for commands that free a lock. If one times out, the
+    /// next ones are deferred for a moment.
+    Cleanups,
     /// The connections that batch renewals, so that these never queue behind acquires.
     Renewals,
     /// The connection that batches the polls of all waiters.

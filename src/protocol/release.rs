@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::command::{Command, PrimaryCheck, millis};
+use super::command::{Command, PrimaryCheck, Route, millis};
 use super::entry::escape;
 use super::job::NewCompletion;
 use super::keys::{Keys, LockKind};
@@ -162,8 +162,6 @@ impl Release {
 impl Command for Release {
     type Reply = Ownership;
 
-    const IS_CLEANUP: bool = true;
-
     fn keys(&self) -> &Keys {
         &self.keys
     }
@@ -185,6 +183,10 @@ impl Command for Release {
             (Part::Record, _) => self.invoke(&lua::MUTEX_RELEASE_RECORD, &[&keys.record]),
             (Part::Lock, _) => self.invoke(&lua::MUTEX_RELEASE_KEY, &[&keys.lock]),
         }
+    }
+
+    fn route(&self) -> Route {
+        Route::Cleanups
     }
 
     fn is_blind(&self) -> bool {
@@ -224,8 +226,6 @@ pub(crate) struct Rollback {
 impl Command for Rollback {
     type Reply = Ownership;
 
-    const IS_CLEANUP: bool = true;
-
     fn keys(&self) -> &Keys {
         &self.keys
     }
@@ -237,6 +237,10 @@ impl Command for Rollback {
             LockKind::RwLock | LockKind::Semaphore => &lua::PERMITS_ROLLBACK,
         };
         script.with_keys(&self.keys.all()).arg(self.owner)
+    }
+
+    fn route(&self) -> Route {
+        Route::Cleanups
     }
 
     fn is_blind(&self) -> bool {

@@ -3,8 +3,8 @@
 use std::os::unix::thread::JoinHandleExt;
 use std::thread::JoinHandle;
 
-use leasehold::Error;
 use leasehold::connection::{ConnectionManager, ManagedConnection};
+use leasehold::{Error, Mutex};
 use r2d2::{CustomizeConnection, Pool, PooledConnection};
 
 use crate::util::*;
@@ -92,4 +92,24 @@ fn caller_that_waits_for_a_connection_delays_no_timeout_or_renewal() -> TestResu
     drop(connection);
     join_thread(waiter);
     Ok(guard.unlock()?)
+}
+
+#[test]
+fn release_overtakes_the_callers_that_wait_for_a_connection() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(Client::builder().url(&redis.proxy.url()).pool_size(1));
+    let guard = client.mutex("held").lock()?;
+    redis.proxy.set_latency(ms(200));
+    let inspect = |mutex: Mutex| thread::spawn(move || mutex.is_locked().unwrap());
+    let callers = Vec::from_iter((0..100).map(|_| inspect(client.mutex("other"))));
+    let served = || redis.proxy.count(|request| request.contains("{other}"));
+    eventually("the callers queue", || served() > 2);
+
+    guard.unlock()?;
+    assert!(served() < callers.len());
+    redis.proxy.set_latency(Duration::ZERO);
+    for caller in callers {
+        join_thread(caller);
+    }
+    Ok(())
 }

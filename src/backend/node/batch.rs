@@ -62,7 +62,7 @@ impl Batcher {
     pub(super) fn new(route: Route, pools: Arc<Pools>) -> Self {
         let worker = Worker::new("leasehold-batch");
         let worker = match route {
-            Route::Main => worker.with_capacity(MAX_BACKLOG),
+            Route::Main | Route::Cleanups => worker.with_capacity(MAX_BACKLOG),
             Route::Renewals => worker.with_threads(WATCHDOG_POOL_SIZE),
             Route::Polls => worker,
         };

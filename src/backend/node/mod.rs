@@ -210,7 +210,7 @@ impl Node {
         let connection = self.pools.checkout(route, budget)?;
         // A busy pool or a shortened timeout says nothing about the node. Neither should a dead
         // connection that some other request ran into keep a release from being sent.
-        let tests_health = C::IS_CLEANUP && budget.has_full_io_timeout();
+        let tests_health = route == Route::Cleanups && budget.has_full_io_timeout();
         let result = self.execute_on(connection, addressing, command, budget);
         if tests_health && matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
             self.endpoint.health.record_timeout();

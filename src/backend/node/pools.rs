@@ -4,9 +4,9 @@
 //! reach a connection only through transactions, because a stray `SELECT` could create two holders.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::FairMutex;
 use r2d2::{Builder, Pool, PooledConnection};
 
 use super::fallback;
@@ -33,32 +33,36 @@ pub(super) struct Pools {
     poll: FairPool,
 }
 
-/// A pool that serves its callers in FIFO order.
+/// A pool that serves its callers in FIFO order, except that cleanups go first.
 ///
 /// In r2d2, a new caller takes a returned connection before a waiting one has woken up, and that
 /// one then goes to the back of the queue. Under load, some callers never get a connection.
 struct FairPool {
     pool: Pool<ConnectionManager>,
     /// Held by the one caller that waits in r2d2, where it performs no I/O. The others wait here.
-    turn: Mutex<()>,
+    turn: FairMutex<()>,
+    /// Admits one caller at a time to `turn`. Cleanups skip it, so an overload delays acquires,
+    /// which can be retried, rather than the releases that others wait for. They cannot starve the
+    /// rest, because each cleanup follows an acquire.
+    backlog: FairMutex<()>,
 }
 
 impl FairPool {
     fn new(pool: Pool<ConnectionManager>) -> Self {
-        let turn = Mutex::default();
-        Self { pool, turn }
+        Self {
+            pool,
+            turn: FairMutex::default(),
+            backlog: FairMutex::default(),
+        }
     }
 
-    fn get(&self, timeout: Duration) -> Option<Pooled> {
-        let start = Instant::now();
-        let Some(turn) = self.turn.try_lock_for(timeout) else {
-            // The caller ahead may merely have been preempted.
-            return self.pool.try_get();
-        };
-        let remaining = timeout.saturating_sub(start.elapsed());
-        let connection = self.pool.get_timeout(remaining);
-        MutexGuard::unlock_fair(turn);
-        connection.ok()
+    /// A caller whose turn has not come by `deadline` still takes an idle connection, because the
+    /// one ahead may merely have been preempted.
+    fn get(&self, route: Route, deadline: Instant) -> Option<Pooled> {
+        let _backlog = (route != Route::Cleanups).then(|| self.backlog.try_lock_until(deadline));
+        let _turn = self.turn.try_lock_until(deadline);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        self.pool.get_timeout(remaining).ok()
     }
 }
 
@@ -89,12 +93,12 @@ impl Pools {
     /// Checks out a connection, which may not be open yet.
     pub(super) fn checkout(&self, route: Route, budget: Budget) -> Result<Pooled, Failure> {
         let pool = match route {
-            Route::Main => &self.main,
+            Route::Main | Route::Cleanups => &self.main,
             Route::Renewals => &self.watchdog,
             Route::Polls => &self.poll,
         };
         let timeout = budget.checkout_timeout();
-        let mut connection = pool.get(timeout).ok_or_else(|| {
+        let mut connection = pool.get(route, Instant::now() + timeout).ok_or_else(|| {
             let address = self.endpoint.address();
             let limit = Limit::Total(timeout);
             let message = format!("timed out waiting for a pooled connection to {address}{limit}");

@@ -11,7 +11,7 @@ pub mod thread;
 
 pub use channel::{Receiver, Select, SelectedOperation, Sender, bounded, never, unbounded};
 pub use crossbeam_channel::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
-pub use mutex::Mutex;
+pub use mutex::{Mutex, Mutex as FairMutex};
 pub use shuttle_parking_lot_impl::{MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use ::std::time::{Duration, Instant};

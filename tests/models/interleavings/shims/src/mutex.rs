@@ -1,4 +1,4 @@
-//! Adds `try_lock_for` to shuttle's `parking_lot::Mutex`.
+//! Adds timeouts to shuttle's `parking_lot::Mutex`.
 
 use ::std::ops::Deref;
 use ::std::time::{Duration, Instant};
@@ -15,6 +15,10 @@ impl<T> Mutex<T> {
 
     pub fn try_lock_for(&self, timeout: Duration) -> Option<MutexGuard<'_, T>> {
         crate::wait(Instant::now().checked_add(timeout), || self.0.try_lock())
+    }
+
+    pub fn try_lock_until(&self, deadline: Instant) -> Option<MutexGuard<'_, T>> {
+        crate::wait(Some(deadline), || self.0.try_lock())
     }
 }
 
