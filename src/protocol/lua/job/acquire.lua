@@ -56,11 +56,9 @@ if next_occurrence_ms and now_ms - next_occurrence_ms > MAX_SKEW_MS then
   return {'missed', now_ms - next_occurrence_ms}
 end
 
-if quarantine_ms then
-  local refusal = check_quarantine(quarantine_marker, quarantine_ms, now_us)
-  if refusal then
-    return refusal
-  end
+local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine_ms, clock_us())
+if refusal then
+  return refusal
 end
 
 -- While another caller runs the job, its attempt may still succeed, so the limit applies only once

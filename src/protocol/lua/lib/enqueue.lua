@@ -8,9 +8,8 @@ local function enqueue(waiters, queue_key, owner, identity, contact)
   if not contact then
     return 'unqueued'
   end
-  local now_us = clock_us()
-  local now_ms = now_us / 1000
-  local is_new = redis.call('ZADD', queue_key, 'NX', now_us, owner) == 1
+  local now_ms = clock_us() / 1000
+  local is_new = redis.call('ZADD', queue_key, 'NX', clock_us(), owner) == 1
   local poll = 'polled=' .. format_integer(now_ms)
   redis.call('HSET', waiters, owner, poll .. ' ' .. contact .. ' ' .. identity)
   redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
@@ -25,9 +24,9 @@ local function enqueue(waiters, queue_key, owner, identity, contact)
   -- Every dead waiter is ahead of the head or behind a live waiter, so polls prune them all.
   local queue = open_queue(waiters, queue_key)
   if not is_new then
-    queue.first(now_ms, redis.call('ZSCORE', queue_key, owner))
+    queue.first(redis.call('ZSCORE', queue_key, owner))
   end
-  if queue.first(now_ms) == owner then
+  if queue.first() == owner then
     return 'head'
   end
   return 'behind'

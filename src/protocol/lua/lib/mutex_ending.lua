@@ -14,8 +14,9 @@ local function record_ending(record, crash)
 end
 
 -- Sets the expiry of a record that has no holder. `crash` is the one that it stores, if any, and
--- `end_ms` is when the lock becomes available (Unix ms).
-local function retain_record(record, crash, end_ms, clean_retention_ms)
+-- the lock becomes available after `cooldown_ms`.
+local function retain_record(record, crash, cooldown_ms, clean_retention_ms)
+  local end_ms = clock_us() / 1000 + cooldown_ms
   local token = redis.call('HGET', record, 'fencing')
   local retention_ms = crash and CRASH_RETENTION_MS or clean_retention_ms
   redis.call('PEXPIREAT', record, retained_until_ms(end_ms, token, retention_ms))
@@ -25,5 +26,5 @@ end
 local function forget_holder(record, clean_retention_ms)
   redis.call('HDEL', record, 'holder')
   local crash = redis.call('HGET', record, 'crashed')
-  retain_record(record, crash, clock_us() / 1000, clean_retention_ms)
+  retain_record(record, crash, 0, clean_retention_ms)
 end

@@ -33,9 +33,12 @@ local function alert_head(waiters, queue_key, wake, ttl_ms)
     -- is not worth a search for the first live waiter.
     local owner = redis.call('ZRANGE', queue_key, '0', '0')[1]
     local waiter = owner and redis.call('HGET', waiters, owner)
-    if field(waiter, 'blocks') then
-      -- A stale element would end the block at once.
+    local blocks = field(waiter, 'blocks')
+    if blocks == 'shared' then
+      -- An earlier waiter's element would end the block at once.
       redis.call('DEL', wake)
+    end
+    if blocks then
       redis.pcall('PUBLISH', field(waiter, 'channel'), 'next ' .. owner)
     end
   end

@@ -6,11 +6,10 @@ local function release(lock, record, waiters, queue_key, wake, owner, crash, coo
     -- This is a retry.
     return 'held'
   end
-  local now_ms = clock_us() / 1000
   -- If the lease has expired, record the ending anyway unless somebody has acquired the lock since.
   if value == owner or is_last_holder(record, owner) then
     record_ending(record, crash)
-    retain_record(record, crash, now_ms + cooldown_ms, CLEAN_RETENTION_MS)
+    retain_record(record, crash, cooldown_ms, CLEAN_RETENTION_MS)
   end
   if value ~= owner then
     return 'not_held'
@@ -19,7 +18,7 @@ local function release(lock, record, waiters, queue_key, wake, owner, crash, coo
   if cooldown_ms > 0 then
     redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', cooldown_ms)
     open_queue(waiters, queue_key, wake).notify_head()
-  elseif not hand_off(lock, waiters, queue_key, wake, now_ms) then
+  elseif not hand_off(lock, waiters, queue_key, wake) then
     redis.call('DEL', lock)
   end
   return 'held'

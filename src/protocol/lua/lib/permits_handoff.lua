@@ -19,7 +19,7 @@ local function hand_off_permits(state)
   end
   local queue = open_queue(state.keys.waiters, state.keys.queue)
   for _ = 1, MAX_HANDOFFS do
-    local owner, waiter = queue.first(state.now_ms)
+    local owner, waiter = queue.first()
     if not owner or not fits(state, owner) then
       return
     end

@@ -23,11 +23,15 @@ local function field(entry, name)
   return start and string.match(entry, '^[^ ]*', start)
 end
 
--- Returns the server's Unix time in microseconds.
+-- Returns the server's Unix time in microseconds, which is read once per script.
+local script_time_us
 local function clock_us()
-  local time = redis.call('TIME')
-  -- `tonumber` would parse each string twice.
-  return time[1] * 1000000 + time[2]
+  if not script_time_us then
+    local time = redis.call('TIME')
+    -- `tonumber` would parse each string twice.
+    script_time_us = time[1] * 1000000 + time[2]
+  end
+  return script_time_us
 end
 
 -- Returns when a record expires (Unix ms), given when its last lease ends and its fencing token.

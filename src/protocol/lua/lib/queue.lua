@@ -16,10 +16,10 @@ local function open_queue(waiters, queue_key, wake)
   queue.RESERVATION_MS = 3000
 
   -- Whether a waiter has polled recently.
-  function queue.is_live(waiter, now_ms)
+  function queue.is_live(waiter)
     local WAITER_TIMEOUT_MS = 3000
     local polled_ms = tonumber(field(waiter, 'polled'))
-    return polled_ms ~= nil and polled_ms + WAITER_TIMEOUT_MS > now_ms
+    return polled_ms ~= nil and polled_ms + WAITER_TIMEOUT_MS > clock_us() / 1000
   end
 
   function queue.remove(owner)
@@ -28,8 +28,8 @@ local function open_queue(waiters, queue_key, wake)
   end
 
   -- Returns the owner ID and the entry of the first live waiter, or nil. Prunes the dead waiters
-  -- that it passes. Starts behind `after_score`, if any. Reads the clock unless given `now_ms`.
-  function queue.first(now_ms, after_score)
+  -- that it passes. Starts behind `after_score`, if any.
+  function queue.first(after_score)
     while true do
       local owner
       if after_score then
@@ -42,8 +42,7 @@ local function open_queue(waiters, queue_key, wake)
         return nil
       end
       local waiter = redis.call('HGET', waiters, owner)
-      now_ms = now_ms or clock_us() / 1000
-      if queue.is_live(waiter, now_ms) then
+      if queue.is_live(waiter) then
         return owner, waiter
       end
       queue.remove(owner)

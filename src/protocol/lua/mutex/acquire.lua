@@ -11,10 +11,8 @@ local identity = ARGV[3]
 local contact = optional(ARGV[4])
 local quarantine_ms = tonumber(optional(ARGV[5]))
 
-if quarantine_ms then
-  local refusal = check_quarantine(quarantine_marker, quarantine_ms, clock_us())
-  if refusal then
-    return refusal
-  end
+local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine_ms, clock_us())
+if refusal then
+  return refusal
 end
 return acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact)

@@ -11,6 +11,6 @@ local _, holder, crash = read_record(record)
 if holder then
   crash = record_expiry(record, holder)
 end
-retain_record(record, crash, clock_us() / 1000, CLEAN_RETENTION_MS)
+retain_record(record, crash, 0, CLEAN_RETENTION_MS)
 hand_off(lock, waiters, queue_key, wake)
 return 'held'

@@ -4,7 +4,7 @@
 -- limit}, where a lease is {the lock's value, ms left, holder or nil}. The limit is always nil.
 local lock, record, waiters, queue_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 
-local waiter_count, listed = list_waiters(waiters, queue_key, clock_us() / 1000)
+local waiter_count, listed = list_waiters(waiters, queue_key)
 local token, holder, crash, released = read_record(record)
 local value, left_ms = redis.call('GET', lock), redis.call('PTTL', lock)
 if left_ms == -1 then

@@ -7,6 +7,6 @@ local cooldown_ms = tonumber(optional(ARGV[3])) or 0
 
 if is_last_holder(record, owner) then
   record_ending(record, crash)
-  retain_record(record, crash, clock_us() / 1000 + cooldown_ms, CLEAN_RETENTION_MS)
+  retain_record(record, crash, cooldown_ms, CLEAN_RETENTION_MS)
 end
 return 'held'

@@ -29,11 +29,9 @@ local function ms_until_next_expiry(now_ms)
   return math.ceil((tonumber(lease[2]) or now_ms) - now_ms)
 end
 
-if quarantine_ms then
-  local refusal = check_quarantine(quarantine_marker, quarantine_ms, clock_us())
-  if refusal then
-    return refusal
-  end
+local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine_ms, clock_us())
+if refusal then
+  return refusal
 end
 
 local state = load_state(keys)

@@ -5,7 +5,7 @@
 local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEYS[4]}
 
 local now_ms = clock_us() / 1000
-local waiter_count, listed = list_waiters(keys.waiters, keys.queue, now_ms)
+local waiter_count, listed = list_waiters(keys.waiters, keys.queue)
 local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed', 'limit', 'pinned')
 local token, crash, limit, is_pinned = fields[1], fields[2], tonumber(fields[3]), fields[4]
 

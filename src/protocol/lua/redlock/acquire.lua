@@ -18,8 +18,7 @@ local ticket_us = tonumber(ARGV[7]) -- omitted until the first attempt has faile
 -- increasing after data loss all the same.
 local TOKEN_STEP_US = 10000
 
-local now_us = clock_us()
-local refusal = check_quarantine(quarantine_marker, quarantine_ms, now_us)
+local refusal = check_quarantine(quarantine_marker, quarantine_ms, clock_us())
 if refusal then
   return refusal
 end
@@ -48,7 +47,7 @@ if value ~= vote and (queue or not is_available) then
   if contact then
     place, position_us = enqueue_at(record, waiters, queue_key, owner, identity, contact, ticket_us)
   end
-  local first = is_available and queue.first(now_us / 1000)
+  local first = is_available and queue.first()
   if not is_available or (first and first ~= owner) then
     if is_available then
       reserve(lock, queue, value, owner)
@@ -61,7 +60,7 @@ if value ~= vote and (queue or not is_available) then
   end
 end
 
-local token_us = now_us - now_us % TOKEN_STEP_US
+local token_us = clock_us() - clock_us() % TOKEN_STEP_US
 local token = grant(lock, record, value, vote, ttl_ms, identity, last_token, token_us)
 if ticket_us then
   redis.call('HSET', record, 'ticket', ARGV[7])

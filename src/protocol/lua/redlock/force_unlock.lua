@@ -10,6 +10,6 @@ local _, holder, crash = read_record(record)
 if holder then
   crash = record_expiry(record, holder)
 end
-retain_record(record, crash, clock_us() / 1000, REDLOCK_RETENTION_MS)
+retain_record(record, crash, 0, REDLOCK_RETENTION_MS)
 reserve(lock, open_queue(waiters, queue_key, wake))
 return 'held'

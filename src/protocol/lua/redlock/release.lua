@@ -20,7 +20,7 @@ if has_vote or had_last_vote(record, owner) then
     -- A node that misses this release will report a crash, which this entry refutes.
     redis.call('HSET', record, 'released', 'token=' .. token .. ' owner=' .. owner)
   end
-  retain_record(record, crash, clock_us() / 1000 + cooldown_ms, REDLOCK_RETENTION_MS)
+  retain_record(record, crash, cooldown_ms, REDLOCK_RETENTION_MS)
 end
 
 local queue = open_queue(waiters, queue_key, wake)

@@ -145,7 +145,7 @@ fn tokens_require_that_a_raise_never_lowers() {
 
 #[test]
 fn tokens_require_the_clock_after_data_loss() {
-    with_mutation(Tokens, 0, "now_us - now_us % TOKEN_STEP_US", "0");
+    with_mutation(Tokens, 0, "clock_us() - clock_us() % TOKEN_STEP_US", "0");
 }
 
 #[test]
