@@ -272,3 +272,34 @@ fn reservation_is_distinguished_from_a_foreign_lock() -> TestResult {
     }
     Ok(())
 }
+
+/// Redis 7.2.4 converts a round Lua number to scientific notation, which is not an integer.
+#[test]
+fn round_tokens_and_expiries_remain_integers() -> TestResult {
+    const ROUND: u64 = 8_000_000_000_000_000;
+    const MINUTE_US: u64 = 60_000_000;
+    let (server, client) = setup();
+    let (mutex, rw_lock) = (client.mutex("a"), client.rw_lock("a"));
+    for token in [ROUND, ROUND - MINUTE_US] {
+        store(&server, "{a}:lh", "fencing", &(token - 32).to_string());
+        mutex.lock()?.unlock()?;
+        assert_eq!(mutex.inspect()?.fencing_token, Some(token.into()));
+
+        store(
+            &server,
+            "{a}:lh:rw:record",
+            "fencing",
+            &(token - 1).to_string(),
+        );
+        rw_lock.write()?.unlock()?;
+        assert_eq!(rw_lock.inspect()?.fencing_token, Some(token.into()));
+    }
+
+    server.query::<()>("SET b owner PX 60000");
+    let raise = redis::Script::new(script_source("redlock/raise_token"));
+    let mut call = raise.key(&["b", "{b}:lh"]);
+    call.arg(("owner", ROUND))
+        .invoke::<()>(&mut server.connection())?;
+    assert_eq!(server.query::<u64>("HGET {b}:lh fencing"), ROUND);
+    Ok(())
+}

@@ -43,7 +43,7 @@ macro_rules! scripts {
 
 scripts! {
     MUTEX_ACQUIRE = "mutex/acquire" uses [
-        format, quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_grant,
+        quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_grant,
         mutex_acquire
     ];
     MUTEX_RENEW = "mutex/renew" uses [];
@@ -55,15 +55,15 @@ scripts! {
     MUTEX_INSPECT = "mutex/inspect" uses [queue, list_waiters, mutex_record];
     MUTEX_FORCE_UNLOCK = "mutex/force_unlock"
         uses [queue, mutex, mutex_record, mutex_handoff, mutex_ending];
-    MUTEX_CHECK_QUARANTINE = "mutex/check_quarantine" uses [format, quarantine];
-    MUTEX_END_QUARANTINE = "mutex/end_quarantine" uses [format, quarantine];
+    MUTEX_CHECK_QUARANTINE = "mutex/check_quarantine" uses [quarantine];
+    MUTEX_END_QUARANTINE = "mutex/end_quarantine" uses [quarantine];
 
     REDLOCK_ACQUIRE = "redlock/acquire" uses [
-        format, quarantine, queue, enqueue, ticket, mutex, mutex_record, mutex_ending, mutex_grant,
+        quarantine, queue, enqueue, ticket, mutex, mutex_record, mutex_ending, mutex_grant,
         votes
     ];
     REDLOCK_YIELD = "redlock/yield"
-        uses [format, queue, enqueue, ticket, mutex, mutex_ending, votes];
+        uses [queue, enqueue, ticket, mutex, mutex_ending, votes];
     REDLOCK_RELEASE = "redlock/release" uses [queue, mutex, mutex_ending, votes];
     REDLOCK_ROLLBACK = "redlock/rollback" uses [queue, mutex, mutex_ending, votes];
     REDLOCK_FORCE_UNLOCK = "redlock/force_unlock"
@@ -71,7 +71,7 @@ scripts! {
     REDLOCK_RAISE_TOKEN = "redlock/raise_token" uses [];
 
     PERMITS_ACQUIRE = "permits/acquire"
-        uses [format, quarantine, queue, enqueue, permits, permits_handoff];
+        uses [quarantine, queue, enqueue, permits, permits_handoff];
     PERMITS_RENEW = "permits/renew" uses [permits];
     PERMITS_RELEASE = "permits/release" uses [queue, permits, permits_handoff];
     PERMITS_ROLLBACK = "permits/rollback" uses [queue, permits, permits_handoff];
@@ -81,15 +81,15 @@ scripts! {
     PERMITS_SET_LIMIT = "permits/set_limit" uses [queue, permits, permits_handoff];
 
     JOB_ACQUIRE = "job/acquire" uses [
-        format, quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_grant,
+        quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_grant,
         mutex_acquire, mutex_ending, mutex_rollback, completion, history
     ];
     JOB_RELEASE = "job/release" uses [
-        format, queue, mutex, mutex_handoff, mutex_ending, mutex_release, completion, history
+        queue, mutex, mutex_handoff, mutex_ending, mutex_release, completion, history
     ];
     JOB_RELEASE_COMPLETION = "job/release_completion" uses [completion];
-    JOB_RELEASE_HISTORY = "job/release_history" uses [format, completion, history];
+    JOB_RELEASE_HISTORY = "job/release_history" uses [completion, history];
     JOB_ROLLBACK = "job/rollback" uses [queue, mutex, mutex_handoff, mutex_ending, mutex_rollback];
-    JOB_GET_HISTORY = "job/get_history" uses [format, completion, history];
+    JOB_GET_HISTORY = "job/get_history" uses [completion, history];
     JOB_DISCARD = "job/discard" uses [];
 }

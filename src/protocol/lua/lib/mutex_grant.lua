@@ -15,7 +15,8 @@ local function grant(lock, record, value, owner, ttl_ms, identity, last_token, n
 
   -- Deriving tokens from the clock keeps them increasing across data loss and failover.
   local token = math.max(now_us, (tonumber(last_token) or 0) + TOKEN_GAP)
-  redis.call('HSET', record, 'fencing', token, 'holder', 'owner=' .. owner .. ' ' .. identity)
+  local holder = 'owner=' .. owner .. ' ' .. identity
+  redis.call('HSET', record, 'fencing', format_integer(token), 'holder', holder)
   redis.call('PEXPIRE', record, ttl_ms + CRASH_RETENTION_MS)
   return token
 end

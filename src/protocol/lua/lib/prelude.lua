@@ -23,6 +23,12 @@ local function field(entry, name)
   return start and string.match(entry, '^[^ ]*', start)
 end
 
+-- Formats a large number as an integer. Lua 5.1's own conversion keeps only 14 digits, and Redis
+-- 7.2.4 passes a round number to commands in scientific notation.
+local function format_integer(number)
+  return string.format('%.0f', number)
+end
+
 -- Returns the server's Unix time in microseconds, which is read once per script.
 local script_time_us
 local function clock_us()
@@ -39,5 +45,5 @@ end
 -- Without the record, the next token is just the time, so the record must last until the clock has
 -- passed its token. The retention is then the margin for a clock that steps back later.
 local function retained_until_ms(end_ms, token, retention_ms)
-  return math.ceil(math.max(end_ms, (tonumber(token) or 0) / 1000)) + retention_ms
+  return format_integer(math.ceil(math.max(end_ms, (tonumber(token) or 0) / 1000)) + retention_ms)
 end

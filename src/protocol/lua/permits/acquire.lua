@@ -66,7 +66,7 @@ local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed', 'pinned')
 local last_token, crash, is_pinned = tonumber(fields[1]) or 0, fields[2], fields[3]
 local token = math.max(math.floor(now_ms * 1000), last_token + 1)
 local holder = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity
-redis.call('HSET', keys.record, 'fencing', token, 'holder:' .. owner, holder)
+redis.call('HSET', keys.record, 'fencing', format_integer(token), 'holder:' .. owner, holder)
 retain(state)
 if is_pinned then
   return {'granted', token, crash}

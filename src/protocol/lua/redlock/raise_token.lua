@@ -10,7 +10,7 @@ end
 -- A delayed request must not lower the token.
 local stored_token = tonumber(redis.call('HGET', record, 'fencing')) or 0
 if stored_token < token then
-  redis.call('HSET', record, 'fencing', token)
+  redis.call('HSET', record, 'fencing', format_integer(token))
   redis.call('PEXPIRE', record, redis.call('PTTL', lock) + CRASH_RETENTION_MS)
 end
 return 'held'
