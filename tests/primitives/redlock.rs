@@ -40,6 +40,22 @@ fn highest_fencing_token_is_propagated_to_a_quorum() -> TestResult {
 }
 
 #[test]
+fn inspect_reports_the_highest_fencing_token_of_a_quorum() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let mutex = redlock.client().mutex("job");
+    redlock.set_partitioned(2, true);
+    // Either node may reply last.
+    redlock.nodes[1].proxy.set_latency(ms(50));
+    for tokens in [[9, 5], [5, 9]] {
+        for (node, token) in redlock.nodes.iter().zip(tokens) {
+            node.query::<()>(&format!("HSET {{job}}:lh fencing {token}"));
+        }
+        assert_eq!(mutex.inspect()?.fencing_token, Some(9.into()));
+    }
+    Ok(())
+}
+
+#[test]
 fn late_propagation_does_not_lower_the_fencing_token() -> TestResult {
     let server = Server::start()?;
     let script = redis::Script::new(script_source("redlock/raise_token"));

@@ -270,6 +270,7 @@ impl Redlock {
                 },
             };
             snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
+            snapshot.fencing_token = snapshots.iter().filter_map(|s| s.fencing_token).max();
             return Ok(snapshot);
         }
         Err(self.no_quorum(failures))
