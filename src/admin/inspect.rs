@@ -112,7 +112,7 @@ pub struct Permits {
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
-    match backend.inspect(&Inspect::new(&keys), backend.budget()) {
+    match backend.inspect(&Inspect(keys.clone()), backend.budget()) {
         Ok(snapshot) => {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job
@@ -135,7 +135,7 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
 
 /// Returns the waiters for the set that starts with the mutex `first`.
 pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
-    let gate = Inspect::new(&Arc::new(first.keys()?.gate(set_id)));
+    let gate = Inspect(Arc::new(first.keys()?.gate(set_id)));
     let backend = &first.client.backend;
     let snapshot = backend.inspect(&gate, backend.budget());
     let snapshot = snapshot.map_err(|failure| failure.error.for_lock(first.name()))?;

@@ -32,7 +32,7 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     own.retain(|lease| lease.request.keys.lock == keys.lock);
     let mut owners: HashSet<_> = own.into_iter().map(|lease| lease.owner()).collect();
     let snapshot = backend
-        .inspect(&Inspect::new(&keys), backend.budget())
+        .inspect(&Inspect(keys.clone()), backend.budget())
         .map_err(|failure| failure.error.for_lock(lock.name()))?;
     let mut values = Vec::new();
     for lease in snapshot.leases {

@@ -11,25 +11,17 @@ use super::reply::{Ownership, Snapshot};
 use super::script::Invocation;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Inspect {
-    pub(crate) keys: Arc<Keys>,
-}
-
-impl Inspect {
-    pub(crate) fn new(keys: &Arc<Keys>) -> Self {
-        Self { keys: keys.clone() }
-    }
-}
+pub(crate) struct Inspect(pub(crate) Arc<Keys>);
 
 impl Command for Inspect {
     type Reply = Snapshot;
 
     fn keys(&self) -> &Keys {
-        &self.keys
+        &self.0
     }
 
     fn invocation(&self) -> Invocation {
-        by_kind(&self.keys, &lua::MUTEX_INSPECT, &lua::PERMITS_INSPECT).with_keys(&self.keys.all())
+        by_kind(&self.0, &lua::MUTEX_INSPECT, &lua::PERMITS_INSPECT).with_keys(&self.0.all())
     }
 }
 

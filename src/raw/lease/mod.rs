@@ -175,7 +175,7 @@ impl Lease {
     pub fn verify(&self) -> Result<()> {
         self.check()?;
         let state = &self.state;
-        let inspect = Inspect::new(&state.request.keys);
+        let inspect = Inspect(state.request.keys.clone());
         let backend = state.backend()?;
         let leases = match backend.inspect(&inspect, backend.budget()) {
             Ok(snapshot) => snapshot.leases,
