@@ -4,8 +4,8 @@
 Building and testing each mutant separately takes ten minutes per survivor. This script instead
 compiles them all into one build, where an environment variable enables any subset, and runs the
 suite once with all survivors enabled. When a test fails, it is rerun with each mutant alone. A
-mutant is caught if the test then fails twice, and passes without any mutant. One mutant can hide
-another, so the result is a lower bound. Doctests are not run.
+mutant is caught if the test then reaches it and fails twice, the second time with nothing else
+running, and passes without any mutant. One mutant can hide another. Doctests are not run.
 
 It edits the working tree during the build, and restores it.
 """
@@ -159,11 +159,15 @@ def culprits(suite, test, ids):
         print(f"fails without a mutant: {test}", flush=True)
         return []
     timeout = 30 + 5 * (time.monotonic() - start)
+
+    def is_caught(id):
+        _, failed, reached = run(suite, [test], [id], timeout)
+        return failed and id in reached
+
     with ThreadPoolExecutor(16) as pool:
-        for _ in range(2):
-            failures = pool.map(lambda id: run(suite, [test], [id], timeout)[1], ids)
-            ids = [id for id, failed in zip(ids, failures) if failed]
-    return ids
+        suspects = [id for id, caught in zip(ids, pool.map(is_caught, ids)) if caught]
+    # The load of the other runs may have caused a failure.
+    return list(filter(is_caught, suspects))
 
 
 def test_all(suite, survivors):
