@@ -40,7 +40,7 @@ const PANELS: [Panel; 3] = [
         logarithmic: true,
     },
     Panel {
-        title: "Uncontended: server CPU",
+        title: "New names: server CPU",
         subtitle: "µs per lock, lower is better",
         scenario: NewNames,
         metric: ServerCpuPerLock,
@@ -73,7 +73,7 @@ pub(crate) fn render(results: &Results) -> Result<String> {
         let title = format!("Eight clients, one server, {}", results.network());
         root.draw_text(&title, &font(true), (0, 12))?;
         let subtitle = "Contended: all clients share one lock and hold it for 1 ms. \
-            Uncontended: every lock has a new name.";
+            New names: every lock has its own name.";
         root.draw_text(subtitle, &font(false), (0, 33))?;
         for (row, config) in rows.iter().enumerate() {
             let (y, style) = (row_center(row), font(config.role == Role::Leasehold));
@@ -84,8 +84,8 @@ pub(crate) fn render(results: &Results) -> Result<String> {
             let (_, area) = root.split_horizontally(PANELS_X + PANEL_WIDTH * index);
             draw_panel(&area, results, &rows, panel)?;
         }
-        let rule = "Medians. Each peer is shown in its fastest configuration, \
-            and in any other that halves its longest wait.";
+        let rule = "Medians. Each peer uses its fastest contended configuration, \
+            and any other that halves its longest wait.";
         root.draw_text(rule, &font(false), (0, height - 12))?;
         root.present()?;
     }

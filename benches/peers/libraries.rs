@@ -147,7 +147,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::TunedPeer,
         toolchain: Toolchain::Go,
         wait_signal: WaitSignal::Command("set"),
-        scenarios: &[STANDALONE, REDLOCK, &[LongHold]],
+        scenarios: &[STANDALONE, REDLOCK, &[LongHold, RedlockKilled]],
     },
     Config {
         id: "redsync-1ms-failfast-1p",

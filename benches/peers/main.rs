@@ -35,14 +35,14 @@ Usage: cargo bench -p leasehold-benches --bench peers -- [OPTIONS]
 Without options, runs the benchmark over a simulated network with `--save results`.
 With only --loopback, runs it over loopback with `--save loopback`.
 
-  --loopback          Short for `--delay 0 --seconds 1 --warmup 150`
+  --loopback          Short for `--delay 0 --seconds 1`
   --delay MS          Add this to every round trip; 0 connects over plain loopback [default: 1]
   --libraries A,B     Select configurations by prefix, such as leasehold,blpop,rslock-1ms
   --scenarios A,B     Select scenarios by prefix, such as handoff,redlock
   --peers-in A,B      Skip the peers in all other scenarios
   --rounds N          Repeat each measurement this many times [default: 3]
   --seconds S         Set the length of a contended round [default: 2]
-  --warmup SECONDS    Set the length of the JVM warm-up [default: 45]
+  --warmup SECONDS    Set the length of the JVM warm-up [default: 180]
   --quick             Run one short round without the JVM warm-up
   --save NAME         Write NAME.md and, with a delay, NAME.svg, relative to benches/peers
   --render NAME       Rewrite those files from the saved raw results instead of benchmarking
@@ -89,7 +89,7 @@ impl Options {
             peer_scenarios: Scenario::ALL.map(Scenario::id).into(),
             rounds: 3,
             contended: Duration::from_secs(2),
-            warmup: Duration::from_secs(45),
+            warmup: Duration::from_secs(180),
             save: match args {
                 [] => Some("results".into()),
                 ["--loopback"] => Some("loopback".into()),
@@ -111,7 +111,6 @@ impl Options {
                 "--loopback" => {
                     options.delay = Duration::ZERO;
                     options.contended = Duration::from_secs(1);
-                    options.warmup = Duration::from_secs(150);
                 }
                 "--quick" => {
                     options.rounds = 1;

@@ -44,7 +44,8 @@ const SUMMARIES: [Summary; 3] = [
     },
     Summary {
         title: "### One contended lock",
-        introduction: "Eight clients compete for one lock, and hold it for 1 ms.",
+        introduction: "Eight clients compete for one lock, and hold it for 1 ms. Bare `BLPOP` is not a usable lock, but shows\n\
+            the limit for any handoff that goes through the server.",
         columns: &[
             ("Locks/s", Contended, Throughput),
             ("Longest wait (ms)", Contended, LongestWait),
@@ -54,7 +55,8 @@ const SUMMARIES: [Summary; 3] = [
     },
     Summary {
         title: "### Redlock",
-        introduction: "The same two workloads on three nodes. CPU time and memory are totals for all nodes.",
+        introduction: "The same two workloads on three nodes. CPU time and memory are totals for all nodes. The nodes share\n\
+            this machine's cores with the clients, so CPU time limits these results, and losing a node can raise them.",
         columns: &[
             ("New names: locks/s", RedlockNewNames, Throughput),
             (
@@ -66,7 +68,11 @@ const SUMMARIES: [Summary; 3] = [
             ("Left for (s)", RedlockNewNames, Retention),
             ("Contended: locks/s", RedlockContended, Throughput),
             ("Longest wait (ms)", RedlockContended, LongestWait),
-            ("Locks/s with a node down", RedlockKilled, Throughput),
+            (
+                "Contended, one node down: locks/s",
+                RedlockKilled,
+                Throughput,
+            ),
         ],
     },
 ];
@@ -97,6 +103,9 @@ pub(crate) fn machine(url: &str) -> Result<String> {
 pub(crate) fn render(results: &Results) -> String {
     let mut out = introduction(results);
     out += "\n## Summary\n\nEach row is one configuration of a library, and each value is the median of the rounds.\n";
+    if results.records.iter().any(|record| record.error.is_some()) {
+        out += "A † means that some rounds [failed](#failures), so the value may come from only one.\n";
+    }
     for summary in &SUMMARIES {
         let table = summary_table(results, summary);
         out += &section(summary.title, summary.introduction, table);
@@ -105,7 +114,7 @@ pub(crate) fn render(results: &Results) -> String {
         "## Where leasehold is slower",
         "These are all the measurements in which a peer's median beats that of leasehold's `Mutex` by more\n\
         than 5%, in speed or in cost. Each row names the best peer for that measurement. The factor says how\n\
-        many times worse leasehold is, and is missing where either value is zero.",
+        many times worse leasehold's median is, and is missing where either value is zero.",
         losses(results),
     );
     out += &section("## Setup", &command(results), setup(results));
@@ -117,6 +126,7 @@ pub(crate) fn render(results: &Results) -> String {
     out += "\n## All results\n\nEach cell shows the median of the rounds and their range, unless they agree.\n";
     out += "Ratios are computed within each round, before rounding.\n";
     out += "The best peer is the configuration with the best median for that measurement.\n";
+    out += "\"× limit\" divides by bare `BLPOP`, and \"× healthy\" by the same library on three healthy nodes.\n";
     for scenario in Scenario::ALL {
         let title = format!("### `{}`", scenario.id());
         out += &section(&title, description(scenario), details(results, scenario));
