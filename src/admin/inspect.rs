@@ -49,7 +49,7 @@ pub struct LockInfo {
     /// The permits of a semaphore that is in use or has an explicit limit.
     pub permits: Option<Permits>,
     /// The most recent fencing token that the server issued, unless the lock has been idle for
-    /// longer than its [retention](crate::guide::operations#memory).
+    /// longer than its [retention](crate::guide::limits#released-locks-use-memory).
     pub fencing_token: Option<FencingToken>,
     /// The time until the last lease, the cooldown or the completion expires.
     #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::duration"))]
