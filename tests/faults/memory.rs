@@ -44,9 +44,11 @@ fn memory_levels_off_at_a_thousand_new_names_a_second() -> TestResult {
         let bytes = memory.saturating_sub(empty);
         println!("{period:2}0 s: {total} names, {keys} keys, {bytes} bytes");
         totals.push(total);
-        // Redis removes expired keys gradually, so allow 80 seconds' worth.
+        // `DBSIZE` includes expired keys, which Redis removes at its own pace. `KEYS` does not.
+        let unexpired = server.query::<Vec<String>>("KEYS *").len();
+        assert!(unexpired <= total - totals[period.saturating_sub(7)] + 1);
+        // Those expired keys still use memory, so allow 80 seconds' worth.
         max_recent = max_recent.max(total - totals[period.saturating_sub(8)]);
-        assert!(keys <= max_recent + 1);
         if period <= 5 {
             bytes_per_name = bytes / keys;
         } else {
