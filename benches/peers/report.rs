@@ -294,8 +294,12 @@ fn median(
     scenario: Scenario,
     metric: Metric,
 ) -> Option<String> {
-    let spread = results.series(config.id, scenario, metric).spread()?;
-    Some(spread.round(spread.median) + failure_mark(results, config, scenario))
+    let mark = failure_mark(results, config, scenario);
+    match results.series(config.id, scenario, metric).spread() {
+        Some(spread) => Some(spread.round(spread.median) + mark),
+        None if mark.is_empty() => None,
+        None => Some(format!("failed{mark}")),
+    }
 }
 
 fn losses(results: &Results) -> String {
