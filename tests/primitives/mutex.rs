@@ -171,7 +171,8 @@ mod panic {
         let other = server.client().mutex("job");
         assert_eq!(other.inspect()?.predecessor, Predecessor::Clean);
         drop_while_panicking(lock(&client)?);
-        assert!((WEEK - HOUR..=WEEK).contains(&server.ttl("{job}:lh")));
+        // Expiry times are rounded up.
+        assert!((WEEK - HOUR..=WEEK + ms(1)).contains(&server.ttl("{job}:lh")));
 
         // Neither the earlier panic nor failed attempts hide the latest one.
         let guard = lock(&client)?;
