@@ -168,9 +168,13 @@ fn standby_that_dies_is_not_reported_as_a_crashed_holder(
     let redlock = RedlockFixture::start(3);
     let standby = Standby::start(&redlock, restarted)?;
     // The standby dies between two polls, so neither an attempt nor a rollback arrives anymore.
-    let proxy = &standby.proxies[restarted];
-    let yields = proxy.always(is_yield, Action::DelayReply(ms(0)));
-    assert!(yields.wait_hit(TIMEOUT));
+    // Dropping its attempts first keeps it from winning another vote while the links are cut.
+    let attempts = standby.proxies[restarted].always(is_acquire, Action::DropRequest);
+    assert!(attempts.wait_hit(TIMEOUT));
+    eventually("its last vote is yielded", || {
+        let value: Option<String> = redlock.nodes[restarted].query("GET job");
+        value.is_none_or(|value| value.starts_with("reserved"))
+    });
     standby.proxies.iter().for_each(Proxy::partition);
     standby.token.cancel();
     join_thread(standby.thread).unwrap_err();
