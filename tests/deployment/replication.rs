@@ -47,6 +47,28 @@ fn unacknowledged_acquire_is_rolled_back() -> TestResult {
     Ok(())
 }
 
+/// A request may overrun its deadline by two round trips, so a `WAIT` must not count as one.
+#[test]
+fn waiting_for_replicas_does_not_extend_later_timeouts() -> TestResult {
+    let (servers, client) = start();
+    servers.replica.pause()?;
+    let proxy = servers.proxy();
+    // Without replies to the rollbacks, the last two replies are both to `WAIT`.
+    let is_rollback = |request: &Request| request.runs("rollback");
+    let rollbacks = proxy.always(is_rollback, Action::DropRequest);
+    let callers = ["a", "b"].map(|name| {
+        let mutex = client.mutex(name);
+        thread::spawn(move || assert!(mutex.try_lock().is_err()))
+    });
+    assert!(rollbacks.wait_hits(2, TIMEOUT));
+
+    proxy.black_hole(true);
+    let (elapsed, _) = timed(|| client.mutex("c").try_lock_for(ms(100)).unwrap_err());
+    assert_in_time(elapsed, ms(100), "a timed acquire");
+    callers.into_iter().for_each(join_thread);
+    Ok(())
+}
+
 /// All polls of a client share one connection, which a `WAIT` would block.
 #[test]
 fn polls_do_not_wait_for_replicas() -> TestResult {

@@ -292,12 +292,12 @@ impl ManagedConnection {
         requests.iter().map(read).collect()
     }
 
-    /// Like [`send_batch`](Self::send_batch), for a blocking command and the one behind it.
-    pub(crate) fn send_blocking(
+    /// Like [`send_batch`](Self::send_batch), for a blocking command and any behind it.
+    pub(crate) fn send_blocking<const N: usize>(
         &mut self,
-        requests: [Vec<u8>; 2],
+        requests: [Vec<u8>; N],
         budget: Budget,
-    ) -> [Result<Value, Failure>; 2] {
+    ) -> [Result<Value, Failure>; N] {
         let mut fatal = self.write(&requests.concat(), budget).err();
         if let Some(open) = &mut self.open {
             // The time until the reply says nothing about the link.

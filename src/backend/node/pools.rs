@@ -131,9 +131,8 @@ impl Pools {
             .arg(required)
             .arg(timeout)
             .get_packed_command();
-        let reply = connection
-            .send_follow_up(&wait, budget)
-            .map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))?;
+        let [reply] = connection.send_blocking([wait], budget);
+        let reply = reply.map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))?;
         let acknowledged: u32 = redis::from_redis_value(reply).unwrap_or(0);
         if acknowledged >= required {
             return Ok(());
