@@ -14,6 +14,20 @@ fn acquire_requires_a_quorum() -> TestResult {
 }
 
 #[test]
+fn distant_nodes_grant_the_lock() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let mutex = client_with_long_timeouts(redlock.builder()).mutex("job");
+    for node in &redlock.nodes {
+        node.proxy.set_latency(ms(200));
+    }
+    // The second round uses the measured latency.
+    for _ in 0..2 {
+        mutex.try_lock_for(TIMEOUT)?.unlock()?;
+    }
+    Ok(())
+}
+
+#[test]
 fn restarted_nodes_are_quarantined() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let client = redlock.client();

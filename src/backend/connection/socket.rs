@@ -209,3 +209,26 @@ impl Write for Resuming<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn interrupted_call_is_repeated_until_the_deadline_and_once_after_it() -> io::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let mut stream: Box<dyn Stream> = Box::new(TcpStream::connect(listener.local_addr()?)?);
+        let mut resume = |timeout, interruptions| {
+            let mut errors = (0..interruptions).map(|_| io::ErrorKind::Interrupted.into());
+            let result =
+                Resuming(&mut stream, timeout).resume(|_| errors.next().map_or(Ok(()), Err));
+            result.map_err(|error| error.kind())
+        };
+        assert_eq!(resume(Duration::from_secs(3600), 5), Ok(()));
+        assert_eq!(resume(Duration::ZERO, 1), Ok(()));
+        assert_eq!(resume(Duration::ZERO, 2), Err(io::ErrorKind::TimedOut));
+        Ok(())
+    }
+}
