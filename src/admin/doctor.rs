@@ -43,7 +43,7 @@ pub struct Finding {
 )]
 #[non_exhaustive]
 pub enum Severity {
-    /// Locks can be lost, be granted twice, or not be acquired at all.
+    /// The configuration can lose locks, grant them twice, or make acquires fail.
     Unsafe,
     /// Worth fixing, but not by itself a threat to mutual exclusion.
     Advisory,

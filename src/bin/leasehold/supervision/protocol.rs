@@ -30,7 +30,7 @@ pub(super) struct Request {
 /// When the reaper ends the command and its descendants without being told to.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Policy {
-    /// When the lease expires, unless the command may outlive it.
+    /// When the lease expires, or `None` if the command may outlive it (`--on-lost ignore`).
     pub(super) expiry: Option<Duration>,
     /// How long the command may run.
     pub(super) timeout: Option<Duration>,

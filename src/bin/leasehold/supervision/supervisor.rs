@@ -38,7 +38,7 @@ pub(crate) enum Outcome {
 
 /// Runs `command` until it has exited and its descendants are gone, unless they may live on.
 ///
-/// Returns an error if the command was not spawned, with [`LOST`] if the lease expired first.
+/// Fails if the command was not spawned. The exit code is [`LOST`] if the lease expired first.
 pub(crate) fn supervise(
     reaper: Reaper,
     command: Command,
