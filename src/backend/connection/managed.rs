@@ -272,11 +272,7 @@ impl ManagedConnection {
     }
 
     /// Sends a request on the same socket as the previous one.
-    pub(crate) fn send_follow_up(
-        &mut self,
-        request: &[u8],
-        budget: Budget,
-    ) -> Result<Value, Failure> {
+    fn send_follow_up(&mut self, request: &[u8], budget: Budget) -> Result<Value, Failure> {
         self.write(request, budget)?;
         self.read()
     }
