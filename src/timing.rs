@@ -37,7 +37,9 @@ pub(crate) const SUSPENSION: Duration = Duration::from_secs(30);
 /// Missing a shorter timeout says more about the caller's deadline than about the server.
 pub(crate) const MIN_MEANINGFUL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A confirmed release is retried for one TTL, but no longer than this. A fixed lease may be hours.
+/// The longest time for which a confirmed release is retried.
+///
+/// Retries normally end after one TTL, but a fixed lease can last for hours.
 pub(crate) const MAX_CONFIRM_TIME: Duration = Duration::from_secs(5 * 60);
 
 /// How far a request may run past the caller's deadline, in addition to two measured round trips.

@@ -39,7 +39,8 @@ pub enum Predecessor {
     /// the lock has been idle for an hour.
     #[non_exhaustive]
     Abandoned {
-        /// A lower bound for the holder's fencing token, which is higher after a local handoff.
+        /// The fencing token that the server issued to the holder's process. A thread that received
+        /// the lock by local handoff had a larger one.
         fencing_token: FencingToken,
         /// The holder's process. Its [`thread`](Participant::thread) is `None`.
         holder: Participant,

@@ -42,7 +42,7 @@ pub(super) struct Candidate<O> {
     waits: bool,
     /// The caller's position in every queue. It affects only order, never safety.
     ticket: Option<u64>,
-    /// The number of the current attempt, from 1.
+    /// The number of the current attempt, starting at 1.
     attempt: u32,
     votes: Vec<Option<Vote<O>>>,
     /// How long each node's vote is worth waiting for, once a quorum has replied.
