@@ -109,6 +109,9 @@ mod tests {
         let capped = |at| budget(hour).capped_at(at).deadline();
         assert_eq!(capped(now + hour), now + hour);
         assert_eq!(capped(now + 200 * hour), now + 100 * hour);
-        assert!(budget(hour).capped_at(now).io_timeout().is_zero());
+        let spent = budget(hour).capped_at(now);
+        assert!(spent.io_timeout().is_zero());
+        assert!(spent.connect_timeout().is_zero());
+        assert!(spent.checkout_timeout().is_zero());
     }
 }

@@ -132,3 +132,49 @@ impl Call {
 fn cancelled() -> Error {
     Error::new(ErrorKind::Cancelled, "the wait was cancelled")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Client;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn client(max_wait: Duration) -> Client {
+        let builder = Client::builder().url("redis://127.0.0.1/");
+        builder.max_wait(max_wait).build().unwrap()
+    }
+
+    fn start(client: &Client, wait: Wait) -> Call {
+        Call::start(&wait, &client.inner.settings, LeasePolicy::Fixed(HOUR))
+    }
+
+    #[test]
+    fn deadline_is_the_timeout_or_max_wait_whichever_is_first() {
+        let client = client(2 * HOUR);
+        for (wait, timeout) in [
+            (Wait::for_duration(HOUR), HOUR),
+            (Wait::for_duration(3 * HOUR), 2 * HOUR),
+            (Wait::default(), 2 * HOUR),
+        ] {
+            let deadline = start(&client, wait).deadline;
+            let expected = Some(deadline.started_at + timeout);
+            assert_eq!((deadline.at, deadline.cutoff), (expected, expected));
+        }
+        let at = Instant::now() + HOUR;
+        let deadline = start(&client, Wait::until(at)).deadline;
+        assert_eq!((deadline.at, deadline.cutoff), (Some(at), Some(at)));
+    }
+
+    #[test]
+    fn request_is_cut_short_one_grace_period_after_a_nonzero_timeout() {
+        let (client, now) = (client(100 * HOUR), Instant::now());
+        let timeouts = client.inner.backend.config.timeouts;
+        let budget = timeouts.budget_until(now + 10 * HOUR, Duration::MAX);
+        let end = |wait| start(&client, wait).cap(budget, HOUR).deadline();
+        assert_eq!(end(Wait::until(now + 2 * HOUR)), now + 3 * HOUR);
+        assert_eq!(end(Wait::until(now + 20 * HOUR)), budget.deadline());
+        assert_eq!(end(Wait::for_duration(Duration::ZERO)), budget.deadline());
+        assert_eq!(end(Wait::immediate()), budget.deadline());
+    }
+}

@@ -46,3 +46,23 @@ impl Deadline {
         self.at.into_iter().chain(outage_ends).min()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A thread in the local queue sleeps until this time.
+    #[test]
+    fn wait_ends_at_the_timeout_or_the_outage_limit_whichever_is_first() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let deadline = Deadline {
+            at: Some(at(8)),
+            ..Deadline::without_timeout(start, Duration::from_secs(5))
+        };
+        assert_eq!(deadline.during_outage(at(1), true), Some(at(6)));
+        assert_eq!(deadline.during_outage(at(4), true), Some(at(8)));
+        assert!(!deadline.has_passed(at(8) - Duration::from_nanos(1)));
+        assert!(deadline.has_passed(at(8)));
+    }
+}

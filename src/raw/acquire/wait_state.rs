@@ -174,6 +174,18 @@ mod tests {
     }
 
     #[test]
+    fn no_pause_outlasts_a_short_timeout() {
+        let contention = [(1, Busy, Pause(39 * MS)), (40, Busy, GiveUp(Reason::Busy))];
+        check(Some(40), false, &contention);
+        let outage = [
+            (0, Rejected, Pause(25 * MS)),
+            (25, Indeterminate, Restart(15 * MS)),
+            (40, Indeterminate, GiveUp(Reason::Unavailable)),
+        ];
+        check(Some(40), false, &outage);
+    }
+
+    #[test]
     fn one_attempt_never_waits() {
         check(None, true, &[(0, Busy, GiveUp(Reason::Busy))]);
         check(

@@ -429,7 +429,8 @@ mod tests {
     use crate::protocol::LockKind;
     use crate::protocol::MutexClaim;
     use crate::raw::RawLock;
-    use crate::{Client, Wait};
+    use crate::timing::{MIN_GRACE, POLL_INTERVAL};
+    use crate::{CancellationToken, Client, Wait};
 
     #[test]
     fn expiry_shortens_the_delay_only_if_it_is_known() -> Result<()> {
@@ -454,6 +455,63 @@ mod tests {
             assert_eq!(waiter.time_until_expiry(), expected);
         }
         Ok(())
+    }
+
+    /// Runs `test` on a waiter that has not contacted the server.
+    fn with_waiter(wait: Wait, test: impl FnOnce(Waiter<'_, MutexClaim>)) -> Result<()> {
+        let client = Client::open("redis://127.0.0.1/")?;
+        let lock = RawLock::new(&client.inner, "a".into(), LockKind::Mutex);
+        let request = lock.request(Mode::Exclusive)?;
+        let (call, turn) = (lock.start(&request, &wait), Turn::unqueued());
+        test(Waiter::new(
+            &client.inner,
+            &request,
+            MutexClaim,
+            &call,
+            &turn,
+        ));
+        Ok(())
+    }
+
+    #[test]
+    fn rollback_gets_extra_time_unless_an_outage_ended_the_wait() -> Result<()> {
+        with_waiter(Wait::default(), |mut waiter| {
+            assert_eq!(waiter.rollback_timeout(false), FINAL_REQUEST_TIMEOUT);
+            waiter.last_error = Some(Error::unavailable("outage"));
+            assert_eq!(waiter.rollback_timeout(false), MIN_GRACE);
+            assert_eq!(waiter.rollback_timeout(true), FINAL_REQUEST_TIMEOUT);
+        })
+    }
+
+    #[test]
+    fn request_gets_only_the_grace_period_after_the_timeout() -> Result<()> {
+        with_waiter(Duration::from_nanos(1).into(), |waiter| {
+            let budget = waiter.budget(Duration::MAX);
+            assert!(budget.io_timeout() <= MIN_GRACE + Duration::from_nanos(1));
+        })
+    }
+
+    #[test]
+    fn pause_ends_at_the_delay_or_the_expiry_whichever_is_first() -> Result<()> {
+        let (ms, token) = (Duration::from_millis, CancellationToken::new());
+        with_waiter(Wait::immediate().cancelled_by(&token), |mut waiter| {
+            waiter.last_busy = Some(Busy {
+                occupant: Some(Occupant::Anonymous),
+                is_head: true,
+                expires_in: ms(7),
+                server_time: None,
+            });
+            assert_eq!(waiter.shorten(ms(3)), ms(3));
+            assert_eq!(waiter.shorten(POLL_INTERVAL), ms(8));
+
+            // The cancellation turns a pause that would hang into a failure.
+            std::thread::spawn(move || {
+                std::thread::sleep(Duration::from_secs(60));
+                token.cancel();
+            });
+            let day = Duration::from_secs(86_400);
+            assert!(matches!(waiter.wait_for_next_attempt(day), Ok(None)));
+        })
     }
 
     #[test]
