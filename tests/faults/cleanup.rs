@@ -113,14 +113,13 @@ fn delayed_release_does_not_extend_the_cooldown() -> TestResult {
         .mutex("job")
         .with_options(hold_at_least(secs(60)))
         .lock()?;
-    let start = Instant::now();
     // Each attempt takes at least a second.
     redis.proxy.rule(is_release, DropRequest, Times::N(5));
     assert_err(guard.unlock(), Unavailable);
     assert!(client.flush(TIMEOUT));
     assert!(redis.query::<String>("GET job").starts_with("cooldown"));
-    let end = start.elapsed() + redis.ttl("job");
-    assert!(end < secs(63), "{end:?}");
+    let cooldown = redis.ttl("job");
+    assert!(cooldown <= secs(60 - 5), "{cooldown:?}");
     Ok(())
 }
 
@@ -308,11 +307,13 @@ fn rollback_is_repeated_in_case_the_acquire_arrives_late() -> TestResult {
     Ok(())
 }
 
+/// The process may exit right after the error, so the call gives its rollback 500 ms before it
+/// leaves it to the background worker. Here the reply never comes, so it must use all of that time.
 #[test]
-fn cancelled_or_rejected_call_waits_for_a_slow_rollback() {
+fn cancelled_or_rejected_call_waits_for_its_rollback() {
     let redis = ProxiedServer::start();
     let _holder = hold_job(&redis);
-    let delay = redis.proxy.always(is_rollback, DelayRequest(ms(300)));
+    redis.proxy.always(is_rollback, DropReply);
     let token = CancellationToken::new();
     let client = client_with_long_timeouts(redis.builder().cancelled_by(&token));
     let waiter = spawn_waiter(&client);
@@ -320,14 +321,14 @@ fn cancelled_or_rejected_call_waits_for_a_slow_rollback() {
     let start = Instant::now();
     token.cancel();
     assert_err(join_thread(waiter), Cancelled);
-    // The call may leave its rollback to the background worker only after 500 ms.
-    let (timed_out, is_dequeued) = (start.elapsed() >= ms(500), queue_len(&redis) == 0);
-    assert!(client.flush(TIMEOUT));
-    assert!(timed_out || (is_dequeued && delay.hits() == 1));
+    assert!(start.elapsed() >= ms(500), "{:?}", start.elapsed());
+    eventually("the waiter is dequeued", || queue_len(&redis) == 0);
 
     // The server has replied, so it is likely to answer the rollback too.
     redis.proxy.always(is_acquire, reply_with("+malformed"));
-    let (elapsed, result) = timed(|| redis.client().mutex("other").try_lock());
+    let client = client_with_long_timeouts(redis.builder());
+    let (elapsed, result) = timed(|| client.mutex("other").try_lock());
     assert_err(result, Script);
-    assert!(elapsed >= ms(500) || !redis.exists("other"));
+    assert!(elapsed >= ms(500), "{elapsed:?}");
+    wait_until_free(&redis, "other");
 }

@@ -58,17 +58,22 @@ fn try_lock_acquires_all_or_nothing() -> TestResult {
 /// The process may exit right after the error, before any background cleanup runs.
 #[test]
 fn rolls_back_before_reporting_a_timeout() {
-    let (server, client) = setup();
-    let mut connection = server.connection();
-    set_foreign_lock(&mut connection, "c", HOUR);
-    server
-        .proxy
-        .always(is_rollback, Action::DelayRequest(ms(40)));
-    let (elapsed, result) = timed(|| client.multi_mutex(NAMES).try_lock_for(secs(2)));
-    let held: usize = query(&mut connection, "EXISTS a b");
+    let server = ProxiedServer::start();
+    let multi = client_with_long_timeouts(server.builder()).multi_mutex(NAMES);
+    set_foreign_lock(&mut server.connection(), "c", HOUR);
+    let (proxy, is_first_rollback) = (&server.proxy, runs_on("rollback", "a"));
+
+    // A zero timeout does not cut requests short, so even a slow rollback finishes.
+    let delay = proxy.once(is_first_rollback.clone(), Action::DelayRequest(ms(200)));
+    assert_err(multi.try_lock_for(Duration::ZERO), TimedOut);
+    assert_eq!((locked(&server), delay.hits()), (vec!["c"], 1));
+
+    // Otherwise, the call gives up on a rollback only 500 ms after its timeout.
+    proxy.once(is_first_rollback, Action::DropReply);
+    let (elapsed, result) = timed(|| multi.try_lock_for(secs(2)));
     assert_err(result, TimedOut);
-    // The call may give up on the rollback only after a grace period of 500 ms.
-    assert!(held == 0 || elapsed >= ms(2500), "gave up at {elapsed:?}");
+    assert!(elapsed >= ms(2500), "gave up after {elapsed:?}");
+    eventually("the locks are rolled back", || locked(&server) == ["c"]);
 }
 
 #[test]

@@ -61,8 +61,7 @@ impl Signals {
             for origin in signals.forever() {
                 let number = origin.signal;
                 let now = Instant::now();
-                let is_duplicate =
-                    last.is_some_and(|(last, at)| last == number && now - at < DEBOUNCE_WINDOW);
+                let is_duplicate = is_duplicate(last, number, now);
                 last = Some((number, now));
                 let signal = Received {
                     number,
@@ -84,6 +83,11 @@ impl Signals {
             termination,
         })
     }
+}
+
+/// Returns whether signal `number` repeats the `last` one within the debounce window.
+fn is_duplicate(last: Option<(i32, Instant)>, number: i32, now: Instant) -> bool {
+    last.is_some_and(|(last, at)| last == number && now - at < DEBOUNCE_WINDOW)
 }
 
 /// Returns the forwarded signals that are not ignored. Handling an ignored signal would keep the
@@ -128,5 +132,20 @@ pub(crate) fn reraise_keyboard_signal(signal: i32) {
     // PID 1 cannot kill itself with a signal.
     if KEYBOARD.contains(&signal) && std::process::id() != 1 {
         let _ = emulate_default_handler(signal);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_signal_within_the_window_is_a_duplicate() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let last = Some((SIGTERM, start));
+        assert!(is_duplicate(last, SIGTERM, start + ms(99)));
+        assert!(!is_duplicate(last, SIGTERM, start + ms(100)));
+        assert!(!is_duplicate(last, SIGINT, start));
+        assert!(!is_duplicate(None, SIGTERM, start));
     }
 }
