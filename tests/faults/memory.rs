@@ -70,6 +70,8 @@ fn memory_levels_off_at_a_thousand_new_names_a_second() -> TestResult {
 #[ignore = "a measurement for the guide"]
 fn memory_per_name_on_a_redlock_node() {
     const NAMES: usize = 50_000;
+    /// The figure in `src/guide/limits.md`.
+    const DOCUMENTED_BYTES: usize = 380;
     let redlock = Redlock::start();
     let server = &redlock.node().server;
     let client = client_with_long_timeouts(Client::builder().redlock([server.url()]));
@@ -82,5 +84,8 @@ fn memory_per_name_on_a_redlock_node() {
     });
     let (memory, keys) = usage(server);
     assert_eq!(keys - other_keys, NAMES);
-    println!("{} bytes per name on each node", (memory - empty) / NAMES);
+    let bytes = (memory - empty) / NAMES;
+    println!("{bytes} bytes per name on each node");
+    // The exact size depends on the server's version and allocator.
+    assert!(bytes.abs_diff(DOCUMENTED_BYTES) <= DOCUMENTED_BYTES / 5);
 }
