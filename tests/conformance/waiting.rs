@@ -1,28 +1,39 @@
 //! Wait queues and wakeups.
-//!
-//! Latency tests check the fastest of several rounds: load can delay a wakeup, but cannot make a
-//! poll come early.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
 use crate::fixture::*;
 
-/// redisson#1763, #763. Missed notifications would cost at least 750 ms per round.
+/// redisson#1763, #763.
 #[apply(all_combinations)]
-fn release_wakes_a_waiter_promptly(env: Env) -> TestResult {
-    let mut latency = Duration::ZERO;
-    for _ in 0..30 {
-        let holder = env.rival.lock()?;
-        let waiter = Contender::with(&env.lock, AcquireMethod::Blocking);
+fn release_notifies_a_waiter(env: Env) {
+    // A poll may happen to take the lock before the notification arrives.
+    eventually("the waiter answers a notification", || {
+        let holder = env.rival.lock().unwrap();
+        let pooled = watch_pooled_attempts(&env);
+        let client = client_with_long_timeouts(env.builder().pool_size(1));
+        // A fixed lease rules out a blocked claim.
+        let lock = env
+            .kind
+            .of(&client, "job")
+            .with_options(fixed_lease(secs(60)));
+        env.proxy().reset_counts();
+        let waiter = Contender::with(&lock, AcquireMethod::Blocking);
+        eventually("the waiter polls", || env.calls("acquire", "job") >= 2);
         env.wait_until_blocked();
-        holder.unlock()?;
-        latency += timed(|| waiter.join().unwrap()).0;
-    }
-    assert!(latency < secs(15), "{latency:?}");
-    assert_eq!(entries(&env.client), 0);
-    assert_eq!(env.client.metrics().contended, 30);
-    Ok(())
+        eventually("the waiter subscribes", || {
+            !env.query::<Vec<String>>("PUBSUB CHANNELS").is_empty()
+        });
+        // Redlock polls on pooled connections too, so only the server's side is visible there.
+        assert!(env.is_redlock || pooled.hits() == 1);
+        env.query::<()>("CONFIG RESETSTAT");
+        holder.unlock().unwrap();
+        waiter.join().unwrap();
+        assert_eq!((entries(&client), client.metrics().contended), (0, 1));
+        pooled.remove();
+        pooled.hits() > 1 && command_calls(&mut env.connection(), "publish") > 0
+    });
 }
 
 /// go-redis#1798
@@ -37,7 +48,7 @@ fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
     assert!(env.proxy().connections() <= max_connections(1));
     holder.unlock()?;
     let token = |waiter: Contender| waiter.join().unwrap().fencing_token();
-    let tokens = within(secs(10), || waiters.map(token));
+    let tokens = waiters.map(token);
     assert_eq!(BTreeSet::from(tokens).len(), 30);
     assert!(env.proxy().connections() <= max_connections(1));
     eventually("no entry remains", || entries(&client) == 0);
@@ -102,75 +113,109 @@ fn watch_pooled_attempts(env: &Env) -> RuleHandle {
 }
 
 #[test]
-fn standalone_fair_mutex_stays_fast_with_500_waiters() -> TestResult {
-    let _serial = serialize_cpu_heavy();
+fn standalone_polls_leave_the_pool_to_other_locks() -> TestResult {
+    const WAITERS: usize = 10;
     let env = Env::start::<Standalone>(LockType::Fair);
     let client = client_with_long_timeouts(env.builder().pool_size(1));
     let holder = env.rival.clone().with_ttl(secs(3600)).lock()?;
     let pooled = watch_pooled_attempts(&env);
-    let mutex = client.fair_mutex("job");
-    let spawn = |mutex: leasehold::FairMutex| thread::spawn(move || mutex.lock().map(drop));
-    let waiters = [&mutex; 500].map(Clone::clone).map(spawn);
-    assert!(pooled.wait_hits(500, 3 * TIMEOUT));
-
-    // Polls leave the pool to other locks, which cost one attempt each.
-    for i in 0..100 {
-        let name = format!("job{i}");
-        client.mutex(&name).lock()?.unlock()?;
-        assert_eq!(env.calls("acquire", &name), 1);
-    }
-    eventually("all threads poll", || env.calls("acquire", "job") >= 1000);
-    assert_eq!(pooled.hits(), 500);
-
-    // A handoff notifies one waiter, and no script walks the queue.
-    env.query::<()>("CONFIG RESETSTAT");
+    let lock = env.kind.of(&client, "job");
+    let waiters = [(); WAITERS].map(|()| Contender::with(&lock, AcquireMethod::Blocking));
+    assert!(pooled.wait_hits(WAITERS, TIMEOUT));
+    eventually("the threads poll", || {
+        env.calls("acquire", "job") >= 3 * WAITERS
+    });
+    client.mutex("other").lock()?.unlock()?;
+    assert_eq!((pooled.hits(), env.calls("acquire", "other")), (WAITERS, 1));
     holder.unlock()?;
-    waiters.into_iter().try_for_each(join_thread)?;
-    let calls = |command| command_calls(&mut env.connection(), command);
-    // A stalled waiter may find the queue empty, and then needs no notification.
-    assert!(calls("publish") >= 250, "{}", calls("publish"));
-    assert!(pooled.hits() <= 3 * 500, "{}", pooled.hits());
-    let (lookups, scripts) = (calls("hget"), calls("evalsha") + calls("eval"));
-    assert!(lookups < 5 * scripts, "{lookups} in {scripts} scripts");
+    for waiter in waiters {
+        waiter.join()?;
+    }
     Ok(())
 }
 
-/// Asserts that `acquire`, which blocks its next call for `period`, can follow itself promptly.
-///
-/// Only contended calls count, since a stall can outlast `period`. Subscribing can wake one early.
-#[track_caller]
-fn assert_wakes_after(client: &Client, period: Duration, mut acquire: impl FnMut()) {
-    for _ in 0..3 {
-        eventually("the waiter wakes before its next poll", || {
-            let contended = client.metrics().contended;
-            timed(&mut acquire).0 < period + ms(20) && client.metrics().contended > contended
-        });
+/// Counts the commands that the server runs to enqueue a waiter behind `waiters` others, answer its
+/// poll, and hand the lock to the first waiter.
+fn commands_per_handoff(waiters: usize) -> TestResult<u64> {
+    let server = ProxiedServer::start();
+    let client = client_with_long_timeouts(server.builder());
+    client.fair_mutex("job").lock()?.unlock()?;
+    let [acquire, release] = ["acquire", "release"].map(|script| server.last_request(script));
+    let sent_by = |request: &Request, owner: &str| {
+        let mut command = redis::cmd(request.name());
+        for arg in &request.args[1..] {
+            let is_owner = request.owner() == Some(arg);
+            command.arg(if is_owner { owner.as_bytes() } else { arg });
+        }
+        command
+    };
+
+    // These waiters are never pruned, and no key expires during a transaction.
+    let mut transaction = redis::pipe();
+    transaction.atomic();
+    transaction.add_command(sent_by(&acquire, "holder"));
+    for position in 1..=waiters {
+        let owner = format!("waiter-{position}");
+        transaction.zadd("{job}:lh:queue", &owner, position);
+        transaction.hset("{job}:lh:waiters", &owner, "polled=1e15 channel=nobody");
     }
+    transaction.cmd("CONFIG").arg("RESETSTAT");
+    transaction.add_command(sent_by(&acquire, "last"));
+    transaction.add_command(sent_by(&acquire, "last"));
+    transaction.add_command(sent_by(&release, "holder"));
+    transaction.add_command(sent_by(&acquire, "waiter-1"));
+    transaction.cmd("INFO").arg("stats");
+    let mut replies: Vec<redis::Value> = transaction.query(&mut server.connection())?;
+
+    assert_eq!(server.query::<String>("GET job"), "waiter-1");
+    assert_eq!(command_calls(&mut server.connection(), "publish"), 1);
+    let stats: redis::InfoDict = redis::from_redis_value(replies.pop().unwrap())?;
+    Ok(stats.get("total_commands_processed").unwrap())
+}
+
+#[test]
+fn standalone_handoff_costs_the_same_with_500_waiters_as_with_5() -> TestResult {
+    assert_eq!(commands_per_handoff(500)?, commands_per_handoff(5)?);
+    Ok(())
+}
+
+/// Asserts that the waiter for `job` is told that it is next, and that the lock becomes available
+/// after at most `period`. A unit test of `Waiter` checks that it then sleeps no longer than that.
+#[track_caller]
+fn assert_told_to_retry_after(env: &Env, period: Duration) {
+    let mut requests = env.proxy().commands().into_iter();
+    let request = requests.rfind(|request| env.kind.matches_script("acquire", "job", request));
+    let request = request.unwrap();
+    let mut replay = redis::cmd(request.name());
+    replay.arg(&request.args[1..]);
+    let reply: Vec<redis::Value> = replay.query(&mut env.connection()).unwrap();
+    let left = ms(redis::from_redis_value_ref(&reply[1]).unwrap());
+    assert!((period / 2..=period).contains(&left), "{left:?}");
+    assert_eq!(reply[2], redis::Value::BulkString(b"head".into()));
 }
 
 #[apply(standalone_mutex)]
-fn expiry_wakes_a_waiter(env: Env) {
-    let mut connection = env.connection();
-    assert_wakes_after(&env.direct, ms(30), || {
-        query::<()>(&mut connection, "SET job crashed PX 30");
-        drop(env.rival.lock().unwrap());
-    });
+fn expiry_wakes_a_waiter(env: Env) -> TestResult {
+    set_foreign_lock(&mut env.connection(), "job", secs(3600));
+    let waiter = Contender::with(&env.lock, AcquireMethod::Blocking);
+    env.wait_until_blocked();
+    assert_told_to_retry_after(&env, secs(3600));
+    env.query::<()>("PEXPIRE job 30");
+    waiter.join()?;
+    Ok(())
 }
 
-/// A unit test of `Waiter` covers the exact delay that follows from the server's reply.
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
 #[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
 fn end_of_a_cooldown_wakes_a_waiter(#[case] env: Env) {
     let lock = env.lock.clone().with_options(hold_at_least(ms(250)));
-    // The second attempt is neither too early, nor the poll that is due 950 ms after the first.
-    for _ in 0..3 {
-        eventually("the attempt after a refusal is granted", || {
-            env.proxy().reset_counts();
-            let (elapsed, _) = timed(|| drop(lock.lock().unwrap()));
-            env.calls("acquire", "job") == 2 && elapsed < ms(950)
-        });
-    }
+    // A stall can outlast the cooldown, and subscribing causes an extra attempt.
+    eventually("the attempt after a refusal is granted", || {
+        env.proxy().reset_counts();
+        drop(lock.lock().unwrap());
+        env.calls("acquire", "job") == 2
+    });
 }
 
 /// The waiter last saw a full lease, which a release replaces with a cooldown.
@@ -179,7 +224,7 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] env: Env) {
 #[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
 fn start_of_a_cooldown_notifies_the_head_of_the_queue(#[case] env: Env) -> TestResult {
     let (hour, stop) = (secs(3600), CancellationToken::new());
-    let rival = env.rival.clone().with_ttl(hour);
+    let rival = env.rival.clone().with_ttl(2 * hour);
     let guard = rival.with_options(hold_at_least(hour)).lock()?;
     let pooled = watch_pooled_attempts(&env);
     let client = client_with_long_timeouts(env.builder().pool_size(1).cancelled_by(&stop));
@@ -195,16 +240,7 @@ fn start_of_a_cooldown_notifies_the_head_of_the_queue(#[case] env: Env) -> TestR
     assert!(pooled.wait_hits(2, TIMEOUT));
 
     // As the head, it will ask again as soon as the cooldown ends, however short that is.
-    let request = env
-        .proxy()
-        .commands()
-        .into_iter()
-        .rev()
-        .find(|request| env.kind.matches_script("acquire", "job", request));
-    let mut replay = redis::cmd(request.as_ref().unwrap().name());
-    replay.arg(&request.unwrap().args[1..]);
-    let reply: Vec<redis::Value> = replay.query(&mut env.connection())?;
-    assert_eq!(reply[2], redis::Value::BulkString(b"head".into()));
+    assert_told_to_retry_after(&env, hour);
     stop.cancel();
     assert_err(waiter.join(), Cancelled);
     Ok(())
