@@ -9,8 +9,8 @@ const STUBBORN: &str =
 #[track_caller]
 fn assert_no_survivors(run: &mut Process) {
     run.wait();
-    let (elapsed, _) = timed(|| run.finish());
-    assert!(elapsed < secs(5), "the command survived for {elapsed:?}");
+    // A survivor would keep the output open.
+    let _ = run.finish();
 }
 
 #[rstest]
@@ -27,7 +27,9 @@ fn no_signal_leaves_survivors(cli: Cli, #[values("run", "once")] subcommand: &st
             _ => true,
         };
         println!("signal {signal}");
-        let mut run = cli.start(&format!("{subcommand} --namespace {signal}"), STUBBORN);
+        // The reaper must not wait for the grace period.
+        let args = format!("{subcommand} --namespace {signal} --kill-after 1h");
+        let mut run = cli.start(&args, STUBBORN);
         let kill = format!("kill -{signal} {}", run.stdout.expect("\n"));
         // Rust's stack overflow handler swallows the first SIGSEGV or SIGBUS.
         eventually("the CLI dies", || {

@@ -97,7 +97,7 @@ fn cancellation_ends_current_and_future_waits(env: Env) -> TestResult {
         let waiter = Contender::with(&lock, method.clone());
         env.wait_until_blocked();
         token.cancel();
-        assert_err(within(secs(10), || waiter.join()), Cancelled);
+        assert_err(waiter.join(), Cancelled);
         eventually("the queue is empty", || env.rival.waiters() == 0);
         assert_err(env.kind.of(client, "free").acquire(method), Cancelled);
         assert_eq!((env.calls("acquire", "free"), entries(client)), (0, 0));

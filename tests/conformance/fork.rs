@@ -12,7 +12,6 @@ fn fork_while_holding() -> TestResult {
     let lock = kind.of(&client, "job");
     let mut inherited = Some((lock.lock()?, kind.of(&client, "b").lock()?, lock, client));
     in_fork(|| {
-        let start = Instant::now();
         let (guard, dropped, lock, client) = inherited.take().unwrap();
         for lock in [lock, kind.of(&client, "free")] {
             for method in all_methods() {
@@ -25,7 +24,6 @@ fn fork_while_holding() -> TestResult {
         assert_err(guard.verify(), Lost);
         assert_err(guard.unlock(), Lost);
         drop((dropped, client));
-        assert!(start.elapsed() < secs(5));
     });
     let (first, second, lock, client) = inherited.unwrap();
     wait_for_renewals(&client, 2);

@@ -39,7 +39,9 @@ fn foreign_data_is_a_key_conflict(env: Env) -> TestResult {
     for command in foreign_data(env.kind) {
         assert_preserved(&env, &key, command, || {
             for method in all_methods() {
-                let error = assert_err(within(secs(5), || env.lock.acquire(method)), KeyConflict);
+                env.proxy().reset_counts();
+                let error = assert_err(env.lock.acquire(method), KeyConflict);
+                assert_eq!(env.calls("acquire", "job"), 1, "retried");
                 assert!(error.to_string().contains(&key) && !error.is_retryable());
                 // The key may be another library's lock.
                 assert!(!format!("{error} {:?}", error.hint()).contains("remove"));
@@ -81,10 +83,10 @@ fn foreign_data_in_the_record_or_queue_is_a_key_conflict(env: Env) {
 #[apply(standalone_mutex)]
 fn wait_fails_when_the_key_becomes_persistent(env: Env) {
     assert_preserved(&env, "job", "SET KEY foreign PX 60000", || {
-        let waiter = Contender::spawn(&env.lock);
+        let waiter = Contender::with(&env.lock, AcquireMethod::With(Wait::forever()));
         env.wait_until_blocked();
         env.query::<()>("PERSIST job");
-        assert_err(within(secs(10), || waiter.join()), KeyConflict);
+        assert_err(waiter.join(), KeyConflict);
     });
 }
 

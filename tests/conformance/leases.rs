@@ -109,11 +109,14 @@ fn renewal_stops_at_max_hold(env: Env) -> TestResult {
         .with_options(max_hold(limit));
     let start = Instant::now();
     let guard = lock.lock()?;
-    within(limit + secs(2), || {
-        wait_until_ended(&guard);
-        assert!(start.elapsed() > SHORT_TTL && env.client.metrics().renewals >= 1);
-        contend_for(&env.rival, TIMEOUT)
-    })?;
+    let acquired = Instant::now();
+    eventually("the lease ends", || {
+        let allowed = limit.saturating_sub(acquired.elapsed());
+        assert!(guard.remaining() <= allowed, "renewed beyond the limit");
+        has_ended(&guard)
+    });
+    assert!(start.elapsed() > SHORT_TTL && env.client.metrics().renewals >= 1);
+    contend_for(&env.rival, TIMEOUT)?;
     assert_loss_is_final(guard);
     assert_eq!(losses(&env), (1, 0, 0));
     Ok(())

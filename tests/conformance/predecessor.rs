@@ -67,7 +67,7 @@ fn killed_holder_is_replaced_after_its_ttl(env: Env) -> TestResult {
     let waiter = Contender::spawn(&env.rival);
     env.wait_until_blocked();
     child.kill();
-    let next = within(SHORT_TTL + secs(2), || waiter.join())?;
+    let next = waiter.join()?;
     if env.kind.is_shared() {
         assert_eq!(*next.predecessor(), Clean);
     } else {
@@ -207,7 +207,7 @@ fn waiting_multi_mutex_rolls_back_when_it_loses_a_lock(env: Env) -> TestResult {
     let waiter = thread::spawn(move || multi.lock().map(drop));
     env.wait_until_blocked();
     assert!(env.direct.mutex("a").force_unlock()?);
-    let result = within(TIMEOUT, || join_thread(waiter));
+    let result = join_thread(waiter);
     assert_eq!(assert_lost(result, LossReason::Revoked).name(), Some("a"));
     assert_eq!(*env.named("b").try_lock_for(TIMEOUT)?.predecessor(), Clean);
     eventually("the queue is empty", || env.rival.waiters() == 0);

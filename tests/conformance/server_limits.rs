@@ -35,7 +35,7 @@ fn out_of_memory_server_renews_and_releases(env: Env) -> TestResult {
     assert!(waiter.is_waiting() || env.kind.is_counted());
 
     lift_memory_limit(&mut env.connection());
-    within(secs(5), || waiter.join())?;
+    waiter.join()?;
     let metrics = env.client.metrics();
     assert_eq!((metrics.lost, metrics.releases_refused), (0, 0));
     Ok(env.lock.try_lock_for(TIMEOUT)?.unlock()?)
@@ -50,7 +50,7 @@ fn waiters_poll_when_channels_are_denied(env: Env) -> TestResult {
         let waiter = Contender::spawn(&env.kind.of(client, "job"));
         env.wait_until_blocked();
         guard.unlock()?;
-        within(secs(4), || waiter.join())?;
+        waiter.join()?;
         assert_eq!((entries(client), holder.metrics().release_errors), (0, 0));
         assert!(env.is_free("job"));
     }

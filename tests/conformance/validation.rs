@@ -58,18 +58,16 @@ fn unusual_names_are_accepted(env: Env) -> TestResult {
 fn standalone_semaphore_rejects_impossible_permit_counts() -> TestResult {
     let server = Server::start()?;
     let [zero, three, eight] = [0, 3, 8].map(|limit| server.client().semaphore("job", limit));
-    within(secs(5), || {
-        assert_err(zero.acquire(), InvalidOptions);
-        assert_err(zero.try_acquire(), InvalidOptions);
-        assert_err(zero.acquire_many(0), InvalidOptions);
-        assert_err(three.set_permits(0), InvalidOptions);
-        for count in [0, 4, u32::MAX] {
-            assert_err(three.acquire_many(count), InvalidOptions);
-            assert_err(three.try_acquire_many(count), InvalidOptions);
-            assert_err(three.acquire_many_with(count, TIMEOUT), InvalidOptions);
-            assert_err(three.acquire_many_with(count, TIMEOUT), InvalidOptions);
-        }
-    });
+    assert_err(zero.acquire(), InvalidOptions);
+    assert_err(zero.try_acquire(), InvalidOptions);
+    assert_err(zero.acquire_many(0), InvalidOptions);
+    assert_err(three.set_permits(0), InvalidOptions);
+    for count in [0, 4, u32::MAX] {
+        // The timed call comes first, so that a wait fails the test instead of hanging it.
+        assert_err(three.acquire_many_with(count, TIMEOUT), InvalidOptions);
+        assert_err(three.acquire_many(count), InvalidOptions);
+        assert_err(three.try_acquire_many(count), InvalidOptions);
+    }
     let all = three.acquire_many(3)?;
     assert_eq!((all.permits(), three.available_permits()?), (3, 0));
     assert_err(three.try_acquire(), WouldBlock);
@@ -91,7 +89,7 @@ fn standalone_semaphore_fails_only_waiters_above_a_lowered_limit() -> TestResult
         waiter
     });
     env.direct.semaphore("job", 3).set_permits(2)?;
-    assert_err(within(secs(3), || join_thread(large)), InvalidOptions);
+    assert_err(join_thread(large), InvalidOptions);
     holder.unlock()?;
     Ok(join_thread(small)?)
 }

@@ -243,6 +243,8 @@ fn unix_socket_is_supported() -> TestResult {
 fn custom_pool_is_used() -> TestResult {
     let server = Server::start()?;
     let pool = r2d2::Pool::builder().max_size(2).min_idle(Some(0));
+    // The client must apply its own timeouts instead of this one.
+    let pool = pool.connection_timeout(secs(3600));
     let pool = pool.build(ConnectionManager::open(&server.url())?)?;
     let client = Client::builder().pool(pool.clone()).build()?;
     let cycle = |i| client.mutex(format!("job:{}", i % 5)).lock()?.unlock();
@@ -251,8 +253,8 @@ fn custom_pool_is_used() -> TestResult {
     let result = client.mutex("job").try_lock_for(ms(200));
     assert_fails(result, ErrorKind::Unavailable);
     let builder = Client::builder().pool(pool.clone());
-    let (elapsed, _) = timed(|| assert_fails(builder.build(), ErrorKind::Unavailable));
-    assert!(elapsed < secs(10), "waited for r2d2's 30 s timeout");
+    let result = join_thread(thread::spawn(|| builder.build()));
+    assert_fails(result, ErrorKind::Unavailable);
     Ok(())
 }
 

@@ -106,15 +106,14 @@ fn hung_provider_blocks_neither_renewals_nor_callers() -> TestResult {
     static GATE: Mutex<()> = Mutex::new(());
     let node = ProxiedServer::start();
     let builder = authenticated(&node).credentials_provider(|| {
-        drop(GATE.try_lock_for(secs(60)));
+        drop(GATE.lock());
         Ok(Credentials::new("s3cret0"))
     });
     let client = builder.clone().ttl(secs(6)).build()?;
     let guard = client.mutex("job").lock()?;
     let _closed = GATE.lock();
-    let (elapsed, result) = timed(|| builder.build()?.ping());
+    let result = join_thread(thread::spawn(|| builder.build()?.ping()));
     assert_fails(result, ErrorKind::Unavailable);
-    assert!(elapsed < secs(10), "{elapsed:?}");
     wait_for_renewals(&client, 1);
     Ok(guard.unlock()?)
 }

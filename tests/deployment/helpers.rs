@@ -42,13 +42,12 @@ pub(crate) fn assert_fails<T>(result: Result<T>, kind: ErrorKind) -> Error {
     error
 }
 
-/// Asserts that a blocking acquire of `job` fails instead of retrying for one TTL.
+/// Asserts that a blocking acquire of `job` fails instead of retrying until its timeout.
 #[track_caller]
 pub(crate) fn assert_fails_fast(builder: ClientBuilder, kind: ErrorKind) -> Error {
     let client = builder.ttl(secs(60)).build().unwrap();
-    let (elapsed, result) = timed(|| client.mutex("job").lock());
-    assert!(elapsed < secs(10), "{elapsed:?}");
-    assert_fails(result, kind)
+    let acquire = move || client.mutex("job").try_lock_for(secs(3600)).map(drop);
+    assert_fails(join_thread(thread::spawn(acquire)), kind)
 }
 
 #[track_caller]

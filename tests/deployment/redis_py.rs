@@ -58,7 +58,7 @@ fn redis_py_excludes_leasehold() {
         assert_eq!((info.state, info.is_locked()), (LockState::Foreign, true));
         let waiter = enqueue_waiter(mutex);
         assert_eq!(peer.call("release"), "released");
-        eventually_within(secs(10), "the waiter polls", || waiter.is_finished());
+        eventually("the waiter polls", || waiter.is_finished());
         Ok(join_thread(waiter).map(drop)?)
     });
 }

@@ -208,8 +208,10 @@ fn renewals_need_a_majority() -> TestResult {
     guards.extend((1..60).map(lock));
 
     fixture.set_unresponsive(2);
-    let (elapsed, ()) = timed(|| guards.into_iter().for_each(|g| wait_until_ended(g.lease())));
-    assert!(elapsed < TIMEOUT, "{elapsed:?}");
+    eventually("every lease ends", || {
+        guards.iter().all(|guard| has_ended(guard.lease()))
+    });
+    drop(guards);
     let error = assert_fails(probe(&client, "other"), ErrorKind::Unavailable);
     assert_contains(error, "sentinels");
     fixture.set_unresponsive(0);

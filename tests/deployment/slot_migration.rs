@@ -77,8 +77,9 @@ fn holders_and_waiters_follow_the_slot() -> TestResult {
             let waiter = enqueue_waiter(kind.of(&other, name));
             Slot { name, ..slot }.migrate(kind, || ());
             wait_for_renewals(&holder, 2);
-            let (elapsed, _) = timed(|| assert_handoff(guard, waiter).unwrap());
-            assert!(elapsed < secs(3), "{elapsed:?}");
+            // The lock was released on the new node, and did not merely expire there.
+            let next = assert_handoff(guard, waiter)?;
+            assert_eq!(*next.predecessor(), Predecessor::Clean);
             Ok(kind.of(&other, name).try_lock()?.unlock()?)
         })
     })

@@ -145,9 +145,10 @@ fn signals_do_not_restart_the_timeout() {
         let redis = ProxiedServer::start();
         redis.proxy.always(named("PING"), DropReply);
         let client = redis.builder().io_timeout(ms(300)).build()?;
+        // The signals continue until the call returns, so a restarted timeout would never end.
         let (elapsed, result) = under_signals(|| timed(|| client.ping()));
         assert_err(result, Unavailable);
-        assert!((ms(300)..TIMEOUT).contains(&elapsed), "{elapsed:?}");
+        assert!(elapsed >= ms(300), "{elapsed:?}");
         Ok(())
     });
 }

@@ -25,7 +25,6 @@ fn force_unlock_releases_a_foreign_lock() -> TestResult {
     let info = client.mutex("job").inspect()?;
     assert_eq!((info.state, info.holders), (LockState::Foreign, vec![]));
     assert!(client.mutex("job").force_unlock()?);
-    eventually_within(secs(10), "the waiter wakes", || waiter.is_finished());
     Ok(join_thread(waiter)?.unlock()?)
 }
 

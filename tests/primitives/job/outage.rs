@@ -38,16 +38,17 @@ fn before_first_contact_is_outlasted_only_with_a_schedule() -> TestResult {
 fn ends_a_wait_at_its_timeout_or_the_next_occurrence() {
     let (server, job) = setup_job();
     server.server.kill().unwrap();
-    let hourly = between(&job, now(), now() + HOUR);
-    let start = Instant::now();
-    assert_err(hourly.begin(Wait::immediate()), Unavailable);
-    assert_err(hourly.begin(ms(300)), Unavailable);
-    let next = now() + ms(300);
-    assert_err(
-        between(&job, next - HOUR, next).begin(Wait::default()),
-        Unavailable,
-    );
-    assert!(now() >= next && start.elapsed() < TIMEOUT);
+    let waits = thread::spawn(move || {
+        let hourly = between(&job, now(), now() + HOUR);
+        assert_err(hourly.begin(Wait::immediate()), Unavailable);
+        assert_err(hourly.begin(ms(300)), Unavailable);
+        let next = now() + ms(300);
+        let ending = between(&job, next - HOUR, next);
+        assert_err(ending.begin(Wait::default()), Unavailable);
+        assert!(now() >= next);
+    });
+    eventually("the waits end", || waits.is_finished());
+    join_thread(waits);
 }
 
 #[test]
