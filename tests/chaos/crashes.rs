@@ -10,10 +10,14 @@ use crate::worker::Workload;
 
 #[rstest]
 #[case::mutex(Workload::Mutex)]
-#[case::reentrant_mutex(Workload::Reentrant)] // redisson#3712, #7251
-#[case::fair_mutex(Workload::Fair)] // redisson#1104
-#[case::rwlock(Workload::RwLock)] // redisson#891, #1604, #4217
-#[case::semaphore(Workload::Semaphore)] // redisson#2045, #5066
+// See <https://github.com/redisson/redisson/issues/3712>.
+#[case::reentrant_mutex(Workload::Reentrant)]
+// See <https://github.com/redisson/redisson/issues/1104>.
+#[case::fair_mutex(Workload::Fair)]
+// See <https://github.com/redisson/redisson/issues/891>.
+#[case::rwlock(Workload::RwLock)]
+// See <https://github.com/redisson/redisson/issues/2045>.
+#[case::semaphore(Workload::Semaphore)]
 fn history_is_linearizable(#[case] workload: Workload) {
     use Fault::*;
     let mut harness = Harness::start(Topology::Standalone, &[workload; 3], ms(10));

@@ -169,7 +169,7 @@ fn assert_rejected(cli: &Cli, flags: &str, code: i32, text: &str) {
     assert!(!error.contains('_'), "Rust identifier in: {error}");
 }
 
-/// envoyproxy/ratelimit#328
+/// See <https://github.com/envoyproxy/ratelimit/issues/328>.
 #[test]
 fn client_certificate_comes_from_flags_or_variables() {
     let (mut cli, ca) = with_certificates();

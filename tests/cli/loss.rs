@@ -1,6 +1,7 @@
 //! Lost locks and failed releases. The command is terminated before its lease expires.
 //!
-//! Related bugs: consul#9788 signals too late, and `etcdctl lock` does not detect a loss.
+//! `consul lock` signals too late, and `etcdctl lock` does not detect a loss.
+//! See <https://github.com/hashicorp/consul/issues/9788>.
 
 use crate::prelude::*;
 

@@ -344,7 +344,7 @@ fn timezone_flag_overrides_local_time(mut cli: Cli) {
     assert_contains_all(&cli.ok(once), &["T18:30:00Z\n"]);
 }
 
-/// See woodpecker#6688.
+/// See <https://github.com/woodpecker-ci/woodpecker/issues/6688>.
 #[rstest]
 fn time_zones_work_without_tzdata(cli: Cli) {
     let unshare = r#"unshare -rm sh -c 'mount -t tmpfs none /usr/share && exec "$@"' sh"#;

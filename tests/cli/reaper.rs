@@ -1,4 +1,4 @@
-//! However the CLI dies, the command does not outlive it (wpmgr#576).
+//! However the CLI dies, the command does not outlive it.
 
 use crate::prelude::*;
 

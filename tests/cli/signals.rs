@@ -1,7 +1,9 @@
 //! Signals cancel the acquire, or are forwarded to the command's process group.
 //!
-//! Related bugs: consul#4439, #1155, #2022 and #9788 ignored Ctrl-C while waiting, started the
-//! command after SIGTERM, or killed only the shell. `etcdctl lock` does not forward signals.
+//! Bugs in `consul lock` ignored Ctrl-C while waiting, started the command after SIGTERM, or killed
+//! only the shell. `etcdctl lock` does not forward signals.
+//! See <https://github.com/hashicorp/consul/issues/4439> and
+//! <https://github.com/hashicorp/consul/issues/1155>.
 
 use crate::prelude::*;
 

@@ -8,7 +8,7 @@ use leasehold::BusyAsNone;
 
 use crate::fixture::*;
 
-/// redis-py#621
+/// See <https://github.com/redis/redis-py/issues/621>.
 #[apply(all_combinations)]
 fn clients_exclude_each_other(env: Env) -> TestResult {
     for (first, second) in [(&env.lock, &env.rival), (&env.rival, &env.lock)] {

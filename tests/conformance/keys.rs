@@ -122,7 +122,7 @@ fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<(
     Ok(())
 }
 
-/// redis-py#554, #818
+/// See <https://github.com/redis/redis-py/issues/554>.
 #[test]
 fn standalone_keys_have_a_ttl_at_all_times() {
     let server = ProxiedServer::start();

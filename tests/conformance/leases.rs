@@ -24,7 +24,7 @@ fn losses(env: &Env) -> (u64, u64, u64) {
     (m.lost, m.overrun_leases, m.releases_refused)
 }
 
-/// redisson#7272, #7251
+/// See <https://github.com/redisson/redisson/issues/7272>.
 #[apply(all_combinations)]
 fn watchdog_renews_until_release(env: Env) -> TestResult {
     let guard = env.named("job").with_ttl(SHORT_TTL).lock()?;
@@ -122,7 +122,7 @@ fn renewal_stops_at_max_hold(env: Env) -> TestResult {
     Ok(())
 }
 
-/// redisson#3712, redis-semaphore#175
+/// See <https://github.com/redisson/redisson/issues/3712>.
 #[apply(all_combinations)]
 fn watchdog_detects_a_deleted_key(env: Env) -> TestResult {
     let lock = env.named("job").with_ttl(SHORT_TTL);

@@ -128,7 +128,7 @@ fn call_every_script(s: Scenario) -> TestResult {
     Ok(())
 }
 
-/// redisson#5358, #1966, #4109, #4822
+/// See <https://github.com/redisson/redisson/issues/5358>.
 #[apply(all_combinations)]
 fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
     run(&env, "acquire", &FAULTS, |s| {
@@ -160,7 +160,8 @@ fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
     });
 }
 
-/// redisson#5066, DistributedLock#191
+/// See <https://github.com/redisson/redisson/issues/5066> and
+/// <https://github.com/madelson/DistributedLock/issues/191>.
 #[apply(all_combinations)]
 fn repeated_release_does_not_affect_the_next_holder(env: Env) {
     let faults = [DisconnectBeforeReply, DuplicateRequest, DropReply];
@@ -175,7 +176,7 @@ fn repeated_release_does_not_affect_the_next_holder(env: Env) {
     });
 }
 
-/// redisson#2790, #2801, #543
+/// See <https://github.com/redisson/redisson/issues/2790>.
 #[apply(all_combinations)]
 fn deadline_holds_when_the_server_is_unresponsive(env: Env) -> TestResult {
     for phase in ["before connecting", "while connected"] {
@@ -202,7 +203,8 @@ fn deadline_holds_when_the_server_is_unresponsive(env: Env) -> TestResult {
     Ok(env.rival.try_lock_for(TIMEOUT)?.unlock()?)
 }
 
-/// lettuce#2082: after a firewall dropped the pooled connections, each one cost a timeout.
+/// In Lettuce, after a firewall dropped the pooled connections, each one cost a timeout.
+/// See <https://github.com/redis/lettuce/issues/2082>.
 #[apply(standalone_mutex)]
 fn one_timeout_evicts_all_dead_connections(env: Env) -> TestResult {
     let client = env.builder().pool_size(8).io_timeout(secs(5)).build()?;

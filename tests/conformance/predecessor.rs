@@ -57,7 +57,7 @@ fn unlock_while_unwinding_counts_as_a_panic(env: Env) -> TestResult {
     Ok(())
 }
 
-/// redis-semaphore#13, redis-py#554
+/// See <https://github.com/redis/redis-py/issues/554>.
 #[apply(all_combinations)]
 fn killed_holder_is_replaced_after_its_ttl(env: Env) -> TestResult {
     let mut child = env.spawn(hold_lock);

@@ -118,7 +118,7 @@ fn assert_churn_leaves_only_records(env: &Env, names: usize) -> TestResult {
     Ok(())
 }
 
-/// redisson#2575, #3577, #4064, #7264
+/// See <https://github.com/redisson/redisson/issues/2575>.
 #[apply(all_combinations)]
 fn dropped_clients_leave_only_expiring_records(env: Env) -> TestResult {
     assert_churn_leaves_only_records(&env, 10)

@@ -57,7 +57,8 @@ fn waiters_poll_when_channels_are_denied(env: Env) -> TestResult {
     Ok(())
 }
 
-/// redlock-rb#148, symfony#59795
+/// See <https://github.com/leandromoreira/redlock-rb/issues/148> and
+/// <https://github.com/symfony/symfony/issues/59795>.
 #[apply(all_combinations)]
 fn scripts_are_reloaded_after_a_flush(env: Env) -> TestResult {
     let flush = || env.query::<()>("SCRIPT FLUSH");

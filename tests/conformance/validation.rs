@@ -2,7 +2,8 @@
 
 use crate::fixture::*;
 
-/// phpredis#640, redis#6800, python-redis-lock#73
+/// See <https://github.com/phpredis/phpredis/issues/640> and
+/// <https://github.com/ionelmc/python-redis-lock/issues/73>.
 #[apply(all_combinations)]
 fn invalid_names_and_options_are_rejected_without_io(env: Env) {
     for name in ["", "a}b", "{}x", "x:lh:y", &"x".repeat(1025)] {
@@ -94,7 +95,7 @@ fn standalone_semaphore_fails_only_waiters_above_a_lowered_limit() -> TestResult
     Ok(join_thread(small)?)
 }
 
-/// DistributedLock#78
+/// See <https://github.com/madelson/DistributedLock/issues/78>.
 #[test]
 fn standalone_semaphore_prefers_the_stored_limit() -> TestResult {
     let server = Server::start()?;

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use crate::fixture::*;
 
-/// redisson#1763, #763.
+/// See <https://github.com/redisson/redisson/issues/1763>.
 #[apply(all_combinations)]
 fn release_notifies_a_waiter(env: Env) {
     // A poll may happen to take the lock before the notification arrives.
@@ -36,7 +36,7 @@ fn release_notifies_a_waiter(env: Env) {
     });
 }
 
-/// go-redis#1798
+/// See <https://github.com/redis/go-redis/issues/1798>.
 #[apply(all_combinations)]
 fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
     let client = client_with_long_timeouts(env.builder().pool_size(1));
@@ -56,7 +56,7 @@ fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
     Ok(())
 }
 
-/// redislock#21
+/// See <https://github.com/bsm/redislock/issues/21>.
 #[apply(all_combinations)]
 fn wait_can_outlast_the_ttl(env: Env) -> TestResult {
     let client = env.builder().ttl(SHORT_TTL).build()?;

@@ -1,7 +1,8 @@
 //! Failover behind an address that follows the primary, as with ElastiCache or HAProxy.
 //!
 //! Existing connections still lead to the demoted primary, which keeps delivering notifications.
-//! See redisson#1845 and envoyproxy/ratelimit#1191.
+//! See <https://github.com/redisson/redisson/issues/1845> and
+//! <https://github.com/envoyproxy/ratelimit/issues/1191>.
 
 use leasehold::Result;
 use rstest::rstest;

@@ -19,7 +19,7 @@ fn authenticated(node: &ProxiedServer) -> ClientBuilder {
     node.builder_as("job", "s3cret0").ttl(secs(3))
 }
 
-/// See envoyproxy/ratelimit#1224.
+/// See <https://github.com/envoyproxy/ratelimit/issues/1224>.
 #[test]
 fn held_locks_share_one_connection_after_a_password_change() -> TestResult {
     let node = ProxiedServer::start();

@@ -10,7 +10,7 @@ fn map_to(builder: ClientBuilder, host: &'static str, port: u16) -> Client {
     builder.build().unwrap()
 }
 
-/// See redis-rs#1963.
+/// See <https://github.com/redis-rs/redis-rs/issues/1963>.
 #[test]
 fn tls_cluster_that_announces_ip_addresses_is_verified_by_name() -> TestResult {
     let ca = CertificateAuthority::generate();
@@ -56,7 +56,7 @@ fn mapping_and_provider_apply_to_the_primary_but_not_to_sentinels() -> TestResul
     Ok(())
 }
 
-/// See bullmq#2215.
+/// See <https://github.com/taskforcesh/bullmq/issues/2215>.
 #[test]
 fn evicted_lock_mentions_eviction_and_doctor() {
     let node = ProxiedServer::with_args(["--maxmemory-policy", "volatile-lru"]);
@@ -81,7 +81,7 @@ fn compile_slow_network() -> TestResult<(tempfile::TempDir, std::path::PathBuf)>
     Ok((directory, library))
 }
 
-/// See redsync#83.
+/// See <https://github.com/go-redsync/redsync/issues/83>.
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {

@@ -277,7 +277,7 @@ fn denied_wait_command_is_unsupported() {
     }
 }
 
-/// See alturkovic/distributed-lock#37.
+/// See <https://github.com/alturkovic/distributed-lock/issues/37>.
 #[test]
 fn replica_is_read_only_until_promoted() -> TestResult {
     let (servers, primary) = start();

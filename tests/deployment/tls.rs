@@ -53,7 +53,7 @@ fn untrusted_certificate_fails_fast() {
     }
 }
 
-/// See heroku/roadmap#148.
+/// See <https://github.com/heroku/roadmap/issues/148>.
 #[test]
 fn ca_certificate_on_the_server_needs_insecure_mode() -> TestResult {
     let ca = CertificateAuthority::generate();

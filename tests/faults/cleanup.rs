@@ -52,7 +52,7 @@ fn acquire_is_rolled_back_even_if_its_retry_cannot_connect() -> TestResult {
     Ok(())
 }
 
-/// redisson#4109, #5358.
+/// See <https://github.com/redisson/redisson/issues/4109>.
 #[test]
 fn cleanup_is_retried_until_confirmed_and_outlives_the_client() -> TestResult {
     let (redis, client) = setup();

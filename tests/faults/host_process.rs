@@ -31,7 +31,8 @@ fn holder() -> TestResult {
     Ok(())
 }
 
-/// RedLock.net#93, redis-semaphore#24, redisson#4698.
+/// See <https://github.com/samcook/RedLock.net/issues/93> and
+/// <https://github.com/redisson/redisson/issues/4698>.
 #[test]
 fn process_paused_past_its_ttl_has_lost_the_lock() {
     let redis = ProxiedServer::start();

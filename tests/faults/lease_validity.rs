@@ -123,7 +123,7 @@ fn concurrent_extends_agree_with_the_server() -> TestResult {
     Ok(())
 }
 
-/// redisson#3712, redis-semaphore#175.
+/// See <https://github.com/redisson/redisson/issues/3712>.
 #[rstest]
 #[case::deleted(&["DEL job"], "none")]
 #[case::renamed(&["RENAME job other"], "none")]

@@ -15,7 +15,7 @@ fn wait_for_subscriber(server: &Server) -> String {
     channels.remove(0)
 }
 
-/// redisson#763, #3891.
+/// See <https://github.com/redisson/redisson/issues/763>.
 #[test]
 fn closed_subscription_is_restored() -> TestResult {
     let redis = ProxiedServer::start();
@@ -112,7 +112,8 @@ fn spurious_notifications_neither_grant_the_lock_nor_extend_the_wait() -> TestRe
     Ok(holder.unlock()?)
 }
 
-/// go-redis#1798, consul#7523.
+/// See <https://github.com/redis/go-redis/issues/1798> and
+/// <https://github.com/hashicorp/consul/issues/7523>.
 #[test]
 fn only_one_of_many_waiting_threads_polls() -> TestResult {
     let redis = ProxiedServer::start();

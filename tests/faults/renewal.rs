@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use crate::util::*;
 
-/// redisson#775, #2515, #3194.
+/// See <https://github.com/redisson/redisson/issues/775>.
 #[test]
 fn failed_renewals_are_retried() {
     let errors = [
@@ -60,7 +60,7 @@ fn lock_survives_an_outage_of_half_its_ttl(#[values(2, 6)] io_timeout: u64) -> T
     Ok(guard.unlock()?)
 }
 
-/// redisson#6483, #6962.
+/// See <https://github.com/redisson/redisson/issues/6483>.
 #[test]
 fn unanswered_renewals_do_not_affect_other_locks() -> TestResult {
     let redis = ProxiedServer::start();

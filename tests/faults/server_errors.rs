@@ -159,7 +159,7 @@ fn restart_without_persistence_revokes_locks_and_admits_waiters() -> TestResult 
     Ok(())
 }
 
-/// ioredis#358.
+/// See <https://github.com/redis/ioredis/issues/358>.
 #[test]
 fn holders_and_waiters_survive_a_restart_with_a_slow_load() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -180,7 +180,7 @@ fn holders_and_waiters_survive_a_restart_with_a_slow_load() -> TestResult {
     Ok(guard.unlock()?)
 }
 
-/// redisson#3334.
+/// See <https://github.com/redisson/redisson/issues/3334>.
 #[test]
 fn holders_and_waiters_survive_a_slow_script() -> TestResult {
     let redis = ProxiedServer::with_args(["--lua-time-limit", "50"]);
@@ -203,7 +203,8 @@ fn holders_and_waiters_survive_a_slow_script() -> TestResult {
     Ok(guard.unlock()?)
 }
 
-/// kue#203: the rejection arrived as the reply to `AUTH`, and was reported as a wrong password.
+/// In Kue, the rejection arrived as the reply to `AUTH`, and was reported as a wrong password.
+/// See <https://github.com/Automattic/kue/issues/203>.
 #[rstest]
 fn waiter_survives_maxclients(#[values("", PASSWORD)] password: &str) -> TestResult {
     let server = Server::start_with(["--requirepass", password])?;

@@ -71,7 +71,7 @@ fn unresponsive_nodes(server: &Server) -> [Proxy; 4] {
     nodes
 }
 
-/// redisson#543, #2790, #2801.
+/// See <https://github.com/redisson/redisson/issues/543>.
 #[rstest]
 #[case::killed(Fault::Killed)]
 #[case::paused(Fault::Paused)]

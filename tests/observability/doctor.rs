@@ -55,7 +55,8 @@ fn reports_high_latency() {
     assert!(findings.iter().any(|f| f.message.contains("is slow")));
 }
 
-/// redis-py#552: a proxy disconnected on unsupported commands, and the network was blamed.
+/// With redis-py, a proxy disconnected on unsupported commands, and the network was blamed.
+/// See <https://github.com/redis/redis-py/issues/552>.
 #[test]
 fn names_the_command_that_a_proxy_rejects() -> TestResult {
     let (redis, client) = healthy_server();

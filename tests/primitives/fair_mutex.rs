@@ -15,7 +15,7 @@ fn take_turn(client: &Client) -> FencingToken {
     guard.fencing_token()
 }
 
-/// python-redis-lock#58.
+/// See <https://github.com/ionelmc/python-redis-lock/issues/58>.
 #[test]
 fn is_fifo_across_clients_and_cannot_be_barged() -> TestResult {
     let (server, client) = setup();
@@ -54,7 +54,8 @@ fn queue_survives_a_foreign_lock() -> TestResult {
     Ok(())
 }
 
-/// consul#7523, rueidis#602.
+/// See <https://github.com/hashicorp/consul/issues/7523> and
+/// <https://github.com/redis/rueidis/issues/602>.
 #[test]
 fn waiters_poll_slowly_and_a_release_wakes_only_one() -> TestResult {
     const WAITERS: usize = 20;
@@ -78,7 +79,8 @@ fn waiters_poll_slowly_and_a_release_wakes_only_one() -> TestResult {
     Ok(())
 }
 
-/// redisson#1104, #2099, #4929, #6150. A 3 s reservation for each would add up to 36 s.
+/// A 3 s reservation for each killed waiter would add up to 36 s.
+/// See <https://github.com/redisson/redisson/issues/1104>.
 #[test]
 fn killed_waiters_do_not_each_delay_the_queue() -> TestResult {
     let (server, client) = setup();
@@ -106,7 +108,7 @@ fn killed_waiter_stops_being_counted() -> TestResult {
     Ok(())
 }
 
-/// redisson#4929, #6150.
+/// See <https://github.com/redisson/redisson/issues/4929>.
 #[test]
 fn paused_waiter_is_skipped_and_requeues() -> TestResult {
     let (server, client) = setup();
@@ -125,7 +127,7 @@ fn paused_waiter_is_skipped_and_requeues() -> TestResult {
     Ok(())
 }
 
-/// redisson#4595, #5019.
+/// See <https://github.com/redisson/redisson/issues/4595>.
 #[test]
 fn cancelled_waiter_passes_on_its_reservation() -> TestResult {
     let ((server, client), token) = (setup(), CancellationToken::new());
@@ -143,7 +145,7 @@ fn cancelled_waiter_passes_on_its_reservation() -> TestResult {
     Ok(join_thread(next)?.unlock()?)
 }
 
-/// redisson#3829, #4153, #5989.
+/// See <https://github.com/redisson/redisson/issues/3829>.
 #[test]
 fn waiters_make_progress_while_keys_are_deleted() -> TestResult {
     const METADATA: &str = "{job}:lh {job}:lh:queue {job}:lh:waiters";

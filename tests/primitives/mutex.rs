@@ -83,7 +83,7 @@ mod leader_election {
 mod unlock {
     use super::*;
 
-    /// redisson#4698.
+    /// See <https://github.com/redisson/redisson/issues/4698>.
     #[test]
     fn fails_if_the_lock_was_lost() {
         let (server, client) = setup();

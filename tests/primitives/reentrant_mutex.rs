@@ -59,7 +59,7 @@ fn does_not_nest_with_other_mutex_types_or_clients() -> TestResult {
     Ok(())
 }
 
-/// redisson#2515, #3712.
+/// See <https://github.com/redisson/redisson/issues/2515>.
 #[test]
 fn lost_lock_cannot_be_reentered_until_every_guard_is_dropped() -> TestResult {
     let (server, client) = setup();

@@ -101,7 +101,7 @@ fn reader_skips_a_killed_queued_writer_without_a_release() -> TestResult {
     Ok(first.unlock()?)
 }
 
-/// redisson#1604, #5462, #7098.
+/// See <https://github.com/redisson/redisson/issues/1604>.
 #[test]
 fn killed_reader_expires_while_another_is_renewed() -> TestResult {
     let (server, client) = setup();

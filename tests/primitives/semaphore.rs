@@ -101,7 +101,8 @@ fn waiting_for_an_own_permit_is_not_a_deadlock() -> TestResult {
     })
 }
 
-/// redisson#2045, #5066, dv/redis-semaphore#13, #64.
+/// See <https://github.com/redisson/redisson/issues/2045> and
+/// <https://github.com/dv/redis-semaphore/issues/13>.
 #[test]
 fn permits_of_a_killed_holder_expire_while_another_is_renewed() -> TestResult {
     let (server, client) = setup();

@@ -467,7 +467,8 @@ mod tests {
         assert!(is_suspicious(&failure(Cause::Disconnected), short));
     }
 
-    /// See redis-py#1764, where clients stayed on the old server after its address was reassigned.
+    /// Clients of redis-py stayed on the old server after its address was reassigned.
+    /// See <https://github.com/redis/redis-py/issues/1764>.
     #[test]
     fn connection_is_unusable_after_max_age() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

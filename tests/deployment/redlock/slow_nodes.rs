@@ -129,7 +129,8 @@ fn timeout_is_honored(#[values(0..1, 1..2, 1..3, 0..3)] slow: Range<usize>) -> T
     Ok(())
 }
 
-/// See redsync#37, #71 and #80, node-redlock#296, and the `redlock` crate.
+/// See <https://github.com/go-redsync/redsync/issues/37> and
+/// <https://github.com/mike-marcacci/node-redlock/issues/296>.
 #[test]
 fn lease_expires_on_the_client_before_any_node() -> TestResult {
     let (redlock, client) = start(3);

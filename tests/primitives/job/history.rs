@@ -73,7 +73,7 @@ fn expires_with_the_completion_of_an_unscheduled_job() -> TestResult {
     Ok(())
 }
 
-/// ShedLock#4.
+/// See <https://github.com/lukas-krecan/ShedLock/issues/4>.
 #[test]
 fn records_every_outcome_and_expires() -> TestResult {
     let ((server, job), time) = (setup_job(), now());

@@ -11,7 +11,7 @@ fn starts_at_completion() -> TestResult {
     Ok(())
 }
 
-/// ShedLock#1502.
+/// See <https://github.com/lukas-krecan/ShedLock/issues/1502>.
 #[test]
 fn waiters_accept_an_expired_completion() -> TestResult {
     let (server, job) = setup_job();

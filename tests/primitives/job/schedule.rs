@@ -1,6 +1,6 @@
 use super::*;
 
-/// celery-once#110.
+/// See <https://github.com/cameronmaske/celery-once/issues/110>.
 #[test]
 fn late_rerun_does_not_suppress_the_next_occurrence() -> TestResult {
     let ((_server, job), now) = (setup_job(), now());
