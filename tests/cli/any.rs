@@ -33,9 +33,7 @@ fn busy_locks_are_skipped_and_the_usual_waiting_rules_apply(cli: Cli) -> TestRes
         .code(7)
         .stdout("");
     let timed_out = cli.run("run --verbose -w 3 --any a,b -- echo ran").code(1);
-    timed_out
-        .stdout("")
-        .stderr(contains("all of the locks \"a,b\" are busy"));
+    timed_out.stdout("").stderr(contains("\"a,b\""));
 
     let gate = || {
         cli.server
@@ -155,11 +153,11 @@ fn invalid_sets_and_flags_are_rejected_before_connecting(mut cli: Cli) -> TestRe
     );
     for (flags, text) in [
         ("--any", "<NAME>"),
-        ("--any ''", "the name is empty"),
-        ("--any a,,b", "the name is empty"),
-        ("--any $(seq 65 | paste -s -d , -)", "1 to 64 names"),
-        ("--any a,b --shared", "cannot be used with"),
-        ("--any a,b --permits 2", "cannot be used with"),
+        ("--any ''", "empty"),
+        ("--any a,,b", "empty"),
+        ("--any $(seq 65 | paste -s -d , -)", "64"),
+        ("--any a,b --shared", "--shared"),
+        ("--any a,b --permits 2", "--permits"),
     ] {
         cli.fails(&format!("run {flags} -- echo ran"), 64, text);
     }

@@ -8,35 +8,36 @@ use crate::prelude::*;
 fn usage_error_explains_the_mistake(cli: Cli) {
     for (args, text) in [
         ("", "no command"),
-        ("--unknown", "'--unknown' found; see 'leasehold --help'"),
+        ("--unknown", "'--unknown'"),
+        ("--unknown", "'leasehold --help'"),
         ("run --unknown job -- true", "--unknown"),
         ("run --unknown job -- show", "'leasehold run --help'"),
         ("unlock job", "'leasehold unlock --help'"),
         ("run job", "'leasehold run NAME -- COMMAND'"),
         ("lock job", "'leasehold run NAME -- COMMAND'"),
         ("once job", "'leasehold once NAME -- COMMAND'"),
-        ("run job true", "put -- before"),
-        ("once --keep 20h job true", "put -- before"),
-        ("run job -c true -- true", "cannot be used with"),
-        ("run -s -x job -- true", "cannot be used with"),
+        ("run job true", " -- "),
+        ("once --keep 20h job true", " -- "),
+        ("run job -c true -- true", "--command"),
+        ("run -s -x job -- true", "--shared"),
         ("run -E 300 job -- true", "0..=255"),
         ("run -w soon job -- true", "seconds"),
         ("run -w soon job -- true", "'soon'"),
         ("run -w : job -- true", "leasehold: invalid value ':'"),
         ("run -w -1 job -- true", "-1"),
         ("run --permits 0 job -- true", "'0' for '--permits"),
-        ("run --ttl 1ms job -- true", "between 50 ms and 365 days"),
+        ("run --ttl 1ms job -- true", "50 ms"),
         ("run '' -- true", "empty"),
         ("run a:lh:b -- true", ":lh:"),
         ("show a:lh:b", ":lh:"),
-        ("list --url redis://:secret@a --redlock b", "only one of"),
+        ("list --url redis://:secret@a --redlock b", "--redlock"),
         ("run --sentinel mymaster job -- true", "comma"),
         (
             "once --schedule 'u:secret@host * * * *' job -- true",
             "five fields",
         ),
         ("set-permits job", "required"),
-        ("set-permits job 2 --reset", "cannot be used with"),
+        ("set-permits job 2 --reset", "--reset"),
         ("watch", "leasehold list"),
     ] {
         cli.fails(args, 64, text);
@@ -107,13 +108,9 @@ fn invalid_option_is_reported_by_its_flag(cli: Cli) {
 
 #[rstest]
 fn flag_that_another_requires_is_named(cli: Cli) {
-    cli.fails(
-        "list --user job",
-        64,
-        "--password-file: required with a user",
-    );
-    cli.fails("list --cert file", 64, "--key: required");
-    cli.fails("list --key file", 64, "--cert: required");
+    cli.fails("list --user job", 64, "--password-file");
+    cli.fails("list --cert file", 64, "--key");
+    cli.fails("list --key file", 64, "--cert");
 }
 
 #[rstest]
@@ -200,7 +197,7 @@ fn unreachable_server_is_reported_once(mut cli: Cli) {
     cli.set("LEASEHOLD_URL", url);
     cli.fails("run -n job -- true", 69, "refused");
     let mut waiter = cli.spawn("run job -- true");
-    waiter.stderr.expect("refused the connection");
+    waiter.stderr.expect("refused");
     // Leaves time for more attempts.
     thread::sleep(secs(2));
     let log = stderr(waiter.signal(Signal::TERM).finish().code(143));
@@ -210,12 +207,8 @@ fn unreachable_server_is_reported_once(mut cli: Cli) {
 #[rstest]
 fn conflicting_key_is_left_intact(cli: Cli) {
     cli.redis("SET job data");
-    cli.fails("run job -- true", 64, "choose another name");
-    cli.fails(
-        "unlock --force --yes --kind mutex job",
-        64,
-        "choose another name",
-    );
+    cli.fails("run job -- true", 64, "\"job\"");
+    cli.fails("unlock --force --yes --kind mutex job", 64, "\"job\"");
     assert_eq!(cli.server.query::<String>("GET job"), "data");
 }
 

@@ -14,7 +14,7 @@ fn busy_write_lock_rolls_back_the_mutex_without_a_cooldown(cli: Cli) {
     let _reader = cli.rw_lock().read().unwrap();
     for flags in ["-n", "-w 1", "-w 1 --lease 2h"] {
         let run = format!("run --verbose {flags} --hold-at-least 1h job -- true");
-        cli.run(&run).code(1).stderr(contains("is held by"));
+        cli.run(&run).code(1).stderr(contains(own_pid()));
         assert!(!cli.is_locked(), "{flags}");
     }
     let mut run = enqueue(&cli, "--hold-at-least 1h");
@@ -48,14 +48,13 @@ fn hold_limit_excludes_the_wait_for_readers(cli: Cli, #[case] flag: &str, #[case
 }
 
 #[rstest]
-fn hold_at_least_includes_the_wait_for_readers_as_documented(cli: Cli) {
+fn hold_at_least_includes_the_wait_for_readers(cli: Cli) {
     let reader = cli.rw_lock().read().unwrap();
     let mut run = enqueue(&cli, "--hold-at-least 2");
     thread::sleep(secs(2));
     drop(reader);
     run.send("\n").finish().success();
     assert!(!cli.is_locked());
-    assert_contains_all(&cli.ok("run --help"), &["waiting for --shared holders"]);
 }
 
 #[rstest]

@@ -159,6 +159,11 @@ pub(crate) fn wait_for_queue(length: u64, inspect: impl Fn() -> leasehold::Resul
     eventually("the waiters are queued", is_queued);
 }
 
+/// Returns the part of a holder's label that identifies the test process.
+pub(crate) fn own_pid() -> String {
+    format!("/{}/", std::process::id())
+}
+
 /// Whether the process exists and is not a zombie.
 pub(crate) fn is_alive(pid: &str) -> bool {
     assert!(pid.parse::<u32>().is_ok(), "{pid:?} is not a PID");

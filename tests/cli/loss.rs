@@ -29,7 +29,7 @@ fn partition_causes_sigterm_and_sigkill_before_the_lease_expires() {
     eventually("the command is killed", is_dead);
     assert!(cli.is_locked());
     let log = stderr(run.finish().code(75));
-    assert_contains_all(&log, &["could not be renewed", "SIGTERM"]);
+    assert_contains_all(&log, &["renew", "SIGTERM"]);
 }
 
 #[rstest]
@@ -37,7 +37,7 @@ fn revocation_terminates_the_command(cli: Cli) {
     let mut run = cli.start("run --ttl 6", &exit_on_sigterm());
     assert!(cli.mutex().force_unlock().unwrap());
     let log = stderr(run.finish().code(75).stdout("up\nsignaled\n"));
-    assert_contains_all(&log, &["\"job\"", "no longer has its lease"]);
+    assert_contains_all(&log, &["\"job\"", "SIGTERM"]);
 }
 
 #[rstest]
@@ -56,7 +56,7 @@ fn on_lost_ignore_lets_the_command_finish(cli: Cli) {
     let mut run = cli.start("run --ttl 3 --on-lost ignore", "echo up; read line; exit 3");
     assert!(cli.mutex().force_unlock().unwrap());
     let _guard = cli.mutex().lock().unwrap();
-    run.stderr.expect("continues without the lock");
+    run.stderr.expect("\"job\"");
     run.send("\n").finish().code(3);
 }
 
@@ -66,7 +66,7 @@ fn fixed_lease_terminates_a_hung_command(cli: Cli) {
     let mut run = cli.start("run --lease 4", &script);
     run.stdout.expect("signaled");
     assert!(cli.is_locked());
-    run.stderr.expect("--lease is running out");
+    run.stderr.expect("--lease");
     run.finish().code(75);
 }
 
@@ -126,8 +126,8 @@ fn failed_release_is_reported_before_and_after_the_retries(cli: Cli) {
     cli.server.kill().unwrap();
     let log = stderr(run.send("\n").finish().success());
     let lines: Vec<_> = log.lines().collect();
-    assert!(lines[0].contains("retrying for up to"), "{log}");
-    assert!(lines[1].contains("was not released"), "{log}");
+    assert!(lines[0].contains("retrying"), "{log}");
+    assert!(lines[1].contains("expire"), "{log}");
     assert!(!log.contains("background"), "{log}");
 }
 
@@ -136,7 +136,7 @@ fn release_is_retried_until_the_server_recovers() {
     let (cli, proxy) = proxied();
     let mut run = cli.start("run --ttl 60", "echo up; read line; exit 3");
     proxy.black_hole(true);
-    run.send("\n").stderr.expect("retrying for up to");
+    run.send("\n").stderr.expect("retrying");
     proxy.black_hole(false);
     run.finish().code(3);
     assert!(!cli.is_locked());

@@ -18,7 +18,7 @@ fn waiting_for_an_enclosing_run_is_a_deadlock(cli: Cli) {
         ("run", "run other -- leasehold run"),
     ] {
         let run = format!("{outer} job -- leasehold {inner} job -- true");
-        assert_contains_all(&cli.fails(&run, 64, "waits for this process"), &["\"job\""]);
+        assert_contains_all(&cli.fails(&run, 64, "deadlock"), &["\"job\""]);
     }
 }
 

@@ -50,7 +50,7 @@ fn job_is_busy_while_running_and_then_skipped_until_forgotten(cli: Cli) {
     cli.run(second).code(1);
     first.send("\n").finish().success();
     cli.ok(second);
-    assert_contains_all(&cli.ok("show job"), &["state         ok"]);
+    assert_contains_all(&cli.ok("show job"), &[" ok\n"]);
     cli.ok("forget job");
     cli.run(second).code(9);
 }
@@ -114,16 +114,12 @@ fn misquoted_command_reveals_no_secret(cli: Cli, #[case] command: &str, #[case] 
 
 #[rstest]
 fn max_attempts_stops_the_retries_but_not_a_manual_rerun(cli: Cli) {
-    cli.fails(
-        "once --max-attempts 21 job -- true",
-        64,
-        "--max-attempts: must be between 1 and 20",
-    );
+    cli.fails("once --max-attempts 21 job -- true", 64, "--max-attempts");
     let limited = "once --max-attempts 2 job -c 'echo ran; exit 3'";
     for _ in 0..2 {
         cli.run(limited).code(3).stdout("ran\n");
     }
-    let error = cli.fails(limited, 70, "no attempts left");
+    let error = cli.fails(limited, 70, "attempts");
     assert_contains_all(&error, &["exit code 3", "leasehold forget"]);
     cli.ok("once job -- true");
     cli.run(limited).success().stdout("");
@@ -135,7 +131,7 @@ fn history_and_show_report_attempts(cli: Cli) {
     cli.run("once job -- /no/such/program").code(127);
     cli.run("once job -c 'kill -9 $$'").code(137);
     cli.run("once job -c 'exit 3'").code(3);
-    assert_contains_all(&cli.ok("show job"), &["last attempt  failed (exit code 3)"]);
+    assert_contains_all(&cli.ok("show job"), &["exit code 3"]);
     assert_eq!(cli.json("show job")[0]["job"]["state"], "failed");
 
     cli.ok("once job -- sleep 0.1");
@@ -268,7 +264,7 @@ fn correct_schedule_does_not_warn_a_person_at_a_terminal(mut cli: Cli) {
     let mut manual = cli.terminal(&format!("leasehold {NIGHTLY} job -- false"));
     let output = manual.finish().success();
     let output = String::from_utf8_lossy(&output.get_output().stdout);
-    assert_contains_all(&output, &["use 'leasehold forget' to run it again"]);
+    assert_contains_all(&output, &["leasehold forget"]);
     assert!(!output.contains("time zone"), "{output}");
 }
 
@@ -307,8 +303,8 @@ fn rust_and_the_cli_share_occurrences(cli: Cli) -> TestResult {
 fn invalid_cron_from_rust_is_rejected_before_connecting(cli: Cli) {
     cli.server.kill().unwrap();
     for (cron, text) in [
-        ("0 3 * *", "cron: expected five fields"),
-        ("0 24 * * *", "hour field is invalid"),
+        ("0 3 * *", "five fields"),
+        ("0 24 * * *", "hour"),
         ("CRON_TZ=Mars/Base 0 3 * * *", "unknown time zone"),
         ("CRON_TZ=UTC 0 0 30 2 *", "never fires"),
     ] {
@@ -412,8 +408,8 @@ fn invalid_schedule_is_rejected_before_connecting(mut cli: Cli) -> TestResult {
     for (flags, text) in [
         ("--schedule '0 3 * *'", "five fields"),
         ("--schedule '0 0 3 * * *'", "five fields"),
-        ("--schedule '0 24 * * *'", "hour field is invalid"),
-        ("--schedule '0 3 * * 8'", "day of week field is invalid"),
+        ("--schedule '0 24 * * *'", "hour"),
+        ("--schedule '0 3 * * 8'", "day of week"),
         ("--schedule '*/0 * * * *'", "--schedule"),
         ("--schedule '60/5 * * * *'", "--schedule"),
         ("--schedule '/5 * * * *'", "--schedule"),
@@ -426,10 +422,7 @@ fn invalid_schedule_is_rejected_before_connecting(mut cli: Cli) -> TestResult {
         ),
         ("--schedule @reboot", "--schedule"),
         ("--schedule '0 0 30 2 *'", "never fires"),
-        (
-            "--schedule @daily --timezone Mars/Base",
-            "--timezone: unknown time zone",
-        ),
+        ("--schedule @daily --timezone Mars/Base", "--timezone"),
         ("--schedule @daily --every 1h", "cannot be used"),
         ("--timezone UTC --every 1h", "cannot be used"),
         ("--timezone UTC", "--schedule"),

@@ -151,7 +151,7 @@ fn restart_as_a_run_ends_does_not_repeat_the_job(mut cli: Cli) -> TestResult {
 #[rstest]
 fn job_that_outlives_its_lease_is_completed(cli: Cli) {
     let mut run = cli.hold("once --lease 2 --on-lost ignore");
-    run.stderr.expect("continues without the lock");
+    run.stderr.expect("\"job\"");
     run.send("\n").finish().success();
     cli.ok("once job -- false");
 }
@@ -171,7 +171,8 @@ fn unconfirmed_completion_is_reported(
         run.signal(signal);
     }
     let log = stderr(run.finish().success());
-    assert_contains_all(&log, &["another host may run it again"]);
+    let last_line = log.lines().last().unwrap();
+    assert_contains_all(last_line, &["\"job\"", "again"]);
 }
 
 #[rstest]

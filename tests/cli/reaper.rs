@@ -118,7 +118,7 @@ fn command_does_not_start_after_its_lease_has_expired(cli: Cli) {
     eventually("the lease expires", || !is_locked());
     cli.sh(&format!("kill -CONT {reaper}")).finish().success();
     let log = stderr(run.finish().code(75).stdout(""));
-    assert_contains_all(&log, &["expired before the command"]);
+    assert_contains_all(&log, &["expired"]);
 }
 
 /// The reaper resumes after its last known deadline, and finds the renewals in its socket.

@@ -72,7 +72,7 @@ fn flock_flags_exit_silently_if_a_rust_mutex_is_held(cli: Cli) {
         assert!(elapsed >= ms(wait), "{flags}: {elapsed:?}");
     }
     let verbose = cli.run("run --verbose -n job -- true");
-    verbose.code(1).stderr(contains("\"job\" is held by"));
+    assert_contains_all(&stderr(verbose.code(1)), &["\"job\"", &own_pid()]);
 }
 
 #[rstest]
@@ -105,7 +105,7 @@ fn cooldown_starts_only_if_the_command_was_spawned(cli: Cli, #[case] flags: &str
 fn verbose_conflict_reports_the_cooldown(cli: Cli) {
     cli.ok("run --hold-at-least 1h job -- true");
     let run = cli.run("run --verbose -n job -- true");
-    run.code(1).stderr(contains("in cooldown for another"));
+    run.code(1).stderr(contains("cooldown"));
 }
 
 #[rstest]

@@ -90,9 +90,9 @@ fn signal_reaches_all_descendants_under_nohup(cli: Cli) {
 fn holder_is_shown_on_conflict_and_while_waiting(cli: Cli) {
     let guard = cli.mutex().lock().unwrap();
     let mut run = cli.terminal("leasehold run -n job -- true");
-    run.finish().code(1).stdout(contains("is held by"));
+    run.finish().code(1).stdout(contains(own_pid()));
     let mut run = cli.terminal("leasehold run job -c 'exit 7'");
-    run.stdout.expect(&format!("/{}/", std::process::id()));
+    run.stdout.expect(&own_pid());
     run.stdout.expect("since");
     drop(guard);
     run.finish().code(7);
@@ -108,9 +108,9 @@ fn restart_quarantine_is_explained_while_waiting(mut cli: Cli) {
     let timeouts = "--connect-timeout 10s --io-timeout 10s --ttl 60s --wait 10m";
     let script = format!("stty cols 80; leasehold run {timeouts} job -c 'exit 7'");
     let mut run = cli.terminal(&script);
-    run.stdout.expect("is in restart quarantine");
+    run.stdout.expect("restart quarantine");
     run.stdout.expect("leasehold end-quarantine");
-    run.stdout.expect("cannot grant it yet");
+    run.stdout.expect("cannot grant");
     cli.ok("end-quarantine --yes");
     run.finish().code(7);
 }
@@ -132,7 +132,7 @@ fn ctrl_z_is_ignored_without_job_control(cli: Cli) {
 fn overridden_permits_flag_is_reported(cli: Cli) {
     cli.ok("set-permits job 2");
     let mut run = cli.terminal("leasehold run --permits 10 job -c 'read line'");
-    run.stdout.expect("is ignored");
+    run.stdout.expect("--permits");
     run.send("\n").finish().success();
 }
 

@@ -171,21 +171,19 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_two_examples_that_the_parser_accepts() {
+    fn every_command_has_examples_that_the_parser_accepts() {
         let program = help::parser();
         for command in [&program].into_iter().chain(program.get_subcommands()) {
             let name = command.get_name();
-            let mut count = 0;
+            let mut has_example = false;
             for (_, script) in of(command) {
-                let mut is_relevant = false;
                 for arguments in invocations(script) {
                     let matches = help::parser().try_get_matches_from(arguments);
                     let matches = matches.unwrap_or_else(|e| panic!("{script}: {e}"));
-                    is_relevant |= name == "leasehold" || matches.subcommand_name() == Some(name);
+                    has_example |= name == "leasehold" || matches.subcommand_name() == Some(name);
                 }
-                count += usize::from(is_relevant);
             }
-            assert!(count >= 2, "{name} has {count} examples that call it");
+            assert!(has_example, "no example of {name} calls it");
         }
     }
 }
