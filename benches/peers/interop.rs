@@ -10,8 +10,10 @@ use crate::toolchain::Toolchain;
 use crate::worker::Launcher;
 use crate::workload;
 
-const LIBRARIES: [(Toolchain, &str); 6] = [
+const LIBRARIES: [(Toolchain, &str); 8] = [
     (Toolchain::Leasehold, "leasehold"),
+    (Toolchain::Rust, "rslock-default"),
+    (Toolchain::Rust, "redlock"),
     (Toolchain::Python, "redis-py"),
     (Toolchain::Node, "redis-semaphore"),
     (Toolchain::Node, "node-redlock"),
@@ -25,12 +27,18 @@ const HOLD: Duration = Duration::from_micros(500);
 const PAUSE: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(crate) fn check() -> Result<()> {
+/// Has leasehold contend for one lock with the libraries that match the comma-separated `prefixes`.
+/// An empty prefix matches all of them.
+pub(crate) fn check(prefixes: &str) -> Result<()> {
+    let mut ids = LIBRARIES.map(|(_, id)| id).to_vec();
+    crate::select(&mut ids, &format!("leasehold,{prefixes}"))?;
     let server = Server::start()?;
     let mut launcher = Launcher::new(TIMEOUT);
     let mut workers = Vec::new();
     for (toolchain, id) in LIBRARIES.repeat(2) {
-        workers.extend(launcher.spawn(toolchain, id, &[server.url()], 1)?);
+        if ids.contains(&id) {
+            workers.extend(launcher.spawn(toolchain, id, &[server.url()], 1)?);
+        }
     }
     let (start, mut totals) = (Instant::now(), BTreeMap::new());
     while start.elapsed() < TIMEOUT {

@@ -46,7 +46,7 @@ With only --loopback, runs it over loopback with `--save loopback`.
   --quick             Run one short round without the JVM warm-up
   --save NAME         Write NAME.md and, with a delay, NAME.svg, relative to benches/peers
   --render NAME       Rewrite those files from the saved raw results instead of benchmarking
-  --interop           Check mutual exclusion across libraries instead of benchmarking
+  --interop [A,B]     Check mutual exclusion with all or some libraries instead of benchmarking
 
 To compare two versions of leasehold, set LEASEHOLD_BASELINE to the absolute path of this
 executable as built from the other version, and pass `--libraries leasehold,baseline`.";
@@ -173,7 +173,8 @@ fn main() -> ExitCode {
             Ok(())
         }
         ["--worker", ports, id, urls @ ..] => builtin::serve(ports, id, urls),
-        ["--interop"] => interop::check(),
+        ["--interop"] => interop::check(""),
+        ["--interop", prefixes] => interop::check(prefixes),
         ["--render", name] => render(name),
         args => Options::parse(args).and_then(|options| run(&options)),
     };

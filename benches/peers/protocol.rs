@@ -1,4 +1,4 @@
-//! The worker side of the line protocol, shared by the leasehold and rslock workers.
+//! The worker side of the line protocol, shared by the workers that are written in Rust.
 //!
 //! A worker receives the arguments `PORT LIBRARY URL...`, creates one client, connects to the
 //! harness on `PORT`, and serves commands until the connection closes. Several URLs select Redlock.

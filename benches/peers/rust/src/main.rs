@@ -1,4 +1,5 @@
-//! The rslock worker. It is a separate package to keep tokio out of the workspace.
+//! The worker for rslock and for the `redlock` crate, which only the interoperability check uses.
+//! It is a separate package to keep tokio out of the workspace.
 
 #[path = "../../protocol.rs"]
 mod protocol;
@@ -12,6 +13,9 @@ fn main() -> protocol::Result<()> {
     let [_, ports, library, urls @ ..] = &args[..] else {
         return Err("usage: rslock-worker PORT LIBRARY URL...".into());
     };
+    if library == "redlock" {
+        return serve_redlock(ports, urls);
+    }
     // This flavor drives the connection on the calling thread, which avoids cross-thread wakeups.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -28,6 +32,19 @@ fn main() -> protocol::Result<()> {
         |name| Ok(runtime.block_on(manager.acquire(name, TTL))?),
         |guard| {
             runtime.block_on(guard.release());
+            Ok(())
+        },
+    )
+}
+
+fn serve_redlock(ports: &str, urls: &[String]) -> protocol::Result<()> {
+    let manager = redlock::RedLock::new(urls.to_vec());
+    let ttl_ms = TTL.as_millis().try_into()?;
+    protocol::serve(
+        ports,
+        |name| Ok(manager.acquire(name.as_bytes(), ttl_ms)?),
+        |guard| {
+            drop(guard);
             Ok(())
         },
     )
