@@ -5,7 +5,6 @@ use std::collections::{BTreeSet, VecDeque};
 use leasehold::inspect::LockInfo;
 use leasehold::telemetry::{Event, EventKind};
 use leasehold::{MultiMutex, MutexGuard, Result};
-use rstest::rstest;
 
 use crate::helpers::*;
 
@@ -71,10 +70,13 @@ fn skips_busy_members_and_those_that_the_thread_holds() -> TestResult {
 }
 
 /// The chance that 100 uniform choices miss one of four members is about 1 in 10^12.
-#[rstest]
-fn every_free_member_is_chosen(
-    #[values(Wait::immediate(), Wait::for_duration(TIMEOUT), Wait::default())] wait: Wait,
-) {
+#[test]
+fn every_free_member_is_chosen() {
+    let waits = [Wait::immediate(), TIMEOUT.into(), Wait::default()];
+    for_each(waits, assert_every_free_member_is_chosen);
+}
+
+fn assert_every_free_member_is_chosen(wait: Wait) {
     let (_server, client) = setup();
     let choose = |_| {
         gpus(&client)
@@ -351,7 +353,6 @@ fn next_grant(workers: &[Child]) -> (usize, String) {
 }
 
 fn share_four_gpus_among_twenty_processes(layout: Layout) {
-    let _serial = serialize_cpu_heavy();
     let servers = Servers::start(layout);
     let mut workers = servers.spawn_workers(20);
     let mut waiting = VecDeque::from_iter(0..workers.len());
@@ -416,10 +417,12 @@ fn twenty_processes_share_four_gpus_on_redlock() {
     share_four_gpus_among_twenty_processes(Layout::Redlock);
 }
 
-#[rstest]
-fn waiters_are_listed_per_set(
-    #[values(Layout::Standalone, Layout::Cluster, Layout::Redlock)] layout: Layout,
-) -> TestResult {
+#[test]
+fn waiters_are_listed_per_set() {
+    for_each(LAYOUTS, |layout| list_waiters(layout).unwrap());
+}
+
+fn list_waiters(layout: Layout) -> TestResult {
     let servers = Servers::start(layout);
     let (client, stop) = (servers.client(), CancellationToken::new());
     let _guards = occupy(&client)?;
@@ -482,8 +485,7 @@ fn pass_one_gpu(servers: &Servers, workers: &mut [Child]) -> (Vec<usize>, Vec<Du
 /// would get one round in 5040 right.
 #[test]
 fn waiters_are_served_in_order() {
-    for layout in LAYOUTS {
-        let _serial = serialize_cpu_heavy();
+    for_each(LAYOUTS, |layout| {
         let servers = Servers::start(layout);
         let mut workers = servers.spawn_workers(7);
         let is_good_round = |_| {
@@ -492,7 +494,7 @@ fn waiters_are_served_in_order() {
             order.is_sorted()
         };
         assert!((0..10).any(is_good_round), "{layout:?}");
-    }
+    });
 }
 
 #[test]
