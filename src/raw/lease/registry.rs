@@ -43,8 +43,9 @@ impl LeaseRegistry {
     /// Ends the leases of `owners`, which the server no longer has.
     pub(crate) fn revoke(&self, owners: &HashSet<Owner>) {
         let mut registry = self.0.lock();
-        registry.revoked.splice(..0, owners.iter().copied());
-        registry.revoked.truncate(MAX_REVOKED);
+        let mut revoked = Vec::with_capacity(MAX_REVOKED);
+        revoked.extend(owners.iter().chain(&registry.revoked).take(MAX_REVOKED));
+        registry.revoked = revoked;
         drop(registry);
         for lease in self.all() {
             if owners.contains(&lease.owner()) && lease.check().is_ok() {
