@@ -80,7 +80,8 @@ fn batch_survives_a_kill_and_reports_the_item_that_always_fails(cli: Cli) {
     }
     for mut survivor in survivors {
         assert!(!survivor.wait(TIMEOUT).unwrap().success());
-        assert_contains_all(&survivor.stderr(), &["the batch is incomplete"]);
+        let has_reported = || survivor.stderr().contains("the batch is incomplete");
+        eventually("the last output is read", has_reported);
     }
 
     let calls: Vec<(String, u32)> = cli.server.query("HGETALL calls");
