@@ -69,38 +69,34 @@ use_redis_py() {
 # Selects a separate target directory, so that the build does not wait for Cargo's lock.
 use_scratch_target() { export CARGO_TARGET_DIR=$target/ci/$1; }
 
-# Runs apt-get as root, with up-to-date package lists.
-apt_get() {
+# Installs system packages that cannot be used from a private prefix. This needs root.
+apt_install() {
     local apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qq)
-    have apt-get || fail "this step needs: apt-get $*"
+    have apt-get || fail "this step needs the package $*"
     [ "$EUID" -eq 0 ] || apt=(sudo -n "${apt[@]}")
     "${apt[@]}" update
-    "${apt[@]}" "$@"
+    "${apt[@]}" install -y --no-install-recommends "$@"
 }
 
-# Installs system packages that cannot be used from a private prefix.
-apt_install() { apt_get install -y --no-install-recommends "$@"; }
-
-# Unpacks a Debian package under target/ without starting its service, and adds it to PATH.
+# Unpacks a Debian package under target/, without root, and adds it to PATH.
 use_deb() {
-    local prefix=$target/ci/tools/$1.deb
+    local prefix=$target/ci/tools/$1.deb state=$target/ci/apt
     if [ ! -d "$prefix/usr" ]; then
-        mkdir -p "$prefix"
-        (cd "$prefix" && apt_get download "$1" && dpkg --extract ./*.deb .)
+        mkdir -p "$prefix" "$state/lists/partial"
+        printf '%s\n' "Dir::State::Lists \"$state/lists\";" "Dir::Cache \"$state\";" \
+            '#clear APT::Update;' >"$state/conf" # The system's update hooks need root.
+        apt-get -c "$state/conf" -qq update
+        (cd "$prefix" && apt-get -c "$state/conf" -qq download "$1" && dpkg --extract ./*.deb .)
     fi
     export PATH=$prefix/usr/bin:$prefix/usr/sbin:$PATH
 }
 
 use_promtool() { have promtool || use_deb prometheus; }
 
-# Usage: run_from_readme COMMAND
-# Runs one of the README's commands, with any server on PATH hidden.
-run_from_readme() {
-    local commands dirs dir mirror path=
-    commands=$(sed -n '/<!-- commands: begin/,/<!-- commands: end/{/^[^<`]/p}' README.md)
-    grep -qxF "$1" <<<"$commands" || fail "the README's commands must include '$1'"
-    [ "$(wc -l <<<"$commands")" -eq 2 ] || fail "each of the README's commands needs a step"
-
+# Usage: without_server COMMAND
+# Runs a command as a new user would, with any server on PATH hidden.
+without_server() {
+    local dirs dir mirror path=
     # Replaces each directory that contains a server with a mirror that lacks it.
     rm -rf "$target/ci/path" && mkdir "$target/ci/path"
     IFS=: read -ra dirs <<<"$PATH"
@@ -116,7 +112,16 @@ run_from_readme() {
     PATH=$path bash -xc "$1"
 }
 
-# Usage: run_tests SUITE [FILTER...]
+# Usage: run_from_readme COMMAND
+run_from_readme() {
+    local commands
+    commands=$(sed -n '/<!-- commands: begin/,/<!-- commands: end/{/^[^<`]/p}' README.md)
+    grep -qxF "$1" <<<"$commands" || fail "the README's commands must include '$1'"
+    [ "$(wc -l <<<"$commands")" -eq 2 ] || fail "each of the README's commands needs a step"
+    without_server "$1"
+}
+
+# Usage: run_tests BINARY [FILTER...]
 # Fails if any filter matches no tests. `--workspace` keeps the features of dependencies the same in
 # every step, so they are compiled once.
 run_tests() {

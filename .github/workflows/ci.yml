@@ -43,12 +43,12 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.step }}
-      - if: matrix.step != 'test'
+      - if: matrix.step != 'ignored'
         run: .ci/run ${{ matrix.step }}
       # Some CLI tests need root, to switch users and to create namespaces.
-      - if: matrix.step == 'test'
+      - if: matrix.step == 'ignored'
         run: |
-          sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run test
+          sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run ignored
           sudo chown -R "$USER" target ~/.cargo # Lets the cache action prune and save them.
 
   macos:
@@ -92,7 +92,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - name: Choose a seed
         run: echo "LEASEHOLD_SEED=$SRANDOM" | tee -a "$GITHUB_ENV" "$GITHUB_STEP_SUMMARY"
-      - run: "cargo test --locked --workspace --test chaos -- soak:: --include-ignored --nocapture"
+      - run: "cargo test --locked --workspace --test suites -- soak:: --include-ignored --nocapture"
       - run: tests/fuzz/run 120
 
   nightly-release:

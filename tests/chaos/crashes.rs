@@ -4,9 +4,9 @@
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::deployment::{Topology, wait_until};
-use crate::harness::{Fault, Harness};
-use crate::worker::Workload;
+use crate::chaos::deployment::{Topology, wait_until};
+use crate::chaos::harness::{Fault, Harness};
+use crate::chaos::worker::Workload;
 
 #[rstest]
 #[case::mutex(Workload::Mutex)]

@@ -8,12 +8,12 @@ use fastrand::Rng;
 use tempfile::TempDir;
 use test_support::prelude::*;
 
-use crate::checker::check;
-use crate::deployment::{Deployment, RECOVERY_TIMEOUT, Topology, retry, try_connect};
-use crate::history::{Damage, History, Journal, Loss, Operation, now};
-use crate::resource::Resource;
-use crate::signals;
-use crate::worker::{self, Config, LOCKS, TTL, Workload};
+use crate::chaos::checker::check;
+use crate::chaos::deployment::{Deployment, RECOVERY_TIMEOUT, Topology, retry, try_connect};
+use crate::chaos::history::{Damage, History, Journal, Loss, Operation, now};
+use crate::chaos::resource::Resource;
+use crate::chaos::signals;
+use crate::chaos::worker::{self, Config, LOCKS, TTL, Workload};
 
 /// The first worker connects directly, and the others through the proxies. The last one is never
 /// killed, so that its client accumulates any state that leaks.

@@ -11,11 +11,11 @@ use std::env;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::deployment::Topology;
-use crate::harness::Fault::{self, *};
-use crate::harness::{Harness, clock_file, set_clock_offset};
-use crate::history::SignalHandling;
-use crate::worker::Workload::{Blocking, Job, Mixed, RwLock, Semaphore, Transaction};
+use crate::chaos::deployment::Topology;
+use crate::chaos::harness::Fault::{self, *};
+use crate::chaos::harness::{Harness, clock_file, set_clock_offset};
+use crate::chaos::history::SignalHandling;
+use crate::chaos::worker::Workload::{Blocking, Job, Mixed, RwLock, Semaphore, Transaction};
 
 const TICK: Duration = ms(500);
 /// The round-trip time of the proxies without a fault. Claims are not blocked on a faster link.

@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGCHLD, SIGWINCH};
 use test_support::prelude::*;
 
-use crate::deployment::Endpoints;
-use crate::harness::WORKERS;
-use crate::history::{Commit, Journal, Mode, Operation, SignalHandling, micros, now};
-use crate::resource::ResourceClient;
+use crate::chaos::deployment::Endpoints;
+use crate::chaos::harness::WORKERS;
+use crate::chaos::history::{Commit, Journal, Mode, Operation, SignalHandling, micros, now};
+use crate::chaos::resource::ResourceClient;
 
 pub(crate) const TTL: Duration = secs(1);
 /// The lock with a TTL that is long enough for blocked claims.

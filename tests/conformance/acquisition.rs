@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use leasehold::BusyAsNone;
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 /// See <https://github.com/redis/redis-py/issues/621>.
 #[apply(all_combinations)]

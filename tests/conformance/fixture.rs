@@ -55,6 +55,19 @@ fn all_combinations(#[case] env: Env) {}
 #[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
 fn standalone_locks(#[case] env: Env) {}
 
+// For behavior that only the scripts decide. Only Redlock changes those, and the three mutexes
+// share theirs.
+#[template]
+#[rstest]
+#[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[case::standalone_rw_lock_write(Env::start::<Standalone>(LockType::Write))]
+#[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
+#[case::standalone_job(Env::start::<Standalone>(LockType::Job))]
+#[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
+#[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
+#[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
+fn all_scripts(#[case] env: Env) {}
+
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]

@@ -1,6 +1,6 @@
 //! A forked child cannot affect the locks that it inherits.
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 #[test]
 #[ignore = "child process entry point"]

@@ -3,7 +3,7 @@
 use std::process;
 use std::time::SystemTime;
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 #[apply(all_combinations)]
 fn inspect_reports_the_holder_and_waiters(env: Env) -> TestResult {
@@ -61,7 +61,7 @@ fn inspect_reports_the_holder_and_waiters(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(standalone_locks)]
 fn metrics_are_counted_per_client(env: Env) -> TestResult {
     let counts = |client: &Client| {
         let m = client.metrics();

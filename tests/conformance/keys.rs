@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::{Just, Strategy, any, prop, prop_oneof};
 use proptest::test_runner::{Config, TestRunner};
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 /// Returns commands that store something other than a lock at `KEY`.
 fn foreign_data(kind: LockType) -> impl Iterator<Item = &'static str> {
@@ -33,7 +33,7 @@ fn assert_preserved<T>(env: &Env, key: &str, command: &str, test: impl FnOnce() 
     run("DEL KEY");
 }
 
-#[apply(all_combinations)]
+#[apply(all_scripts)]
 fn foreign_data_is_a_key_conflict(env: Env) -> TestResult {
     let key = env.kind.key("job");
     for command in foreign_data(env.kind) {
@@ -55,7 +55,7 @@ fn foreign_data_is_a_key_conflict(env: Env) -> TestResult {
     Ok(env.lock.try_lock()?.unlock()?)
 }
 
-#[apply(all_combinations)]
+#[apply(all_scripts)]
 fn foreign_data_revokes_the_holder(env: Env) -> TestResult {
     for command in foreign_data(env.kind) {
         for detect in [AnyGuard::unlock, |guard: AnyGuard| guard.verify()] {

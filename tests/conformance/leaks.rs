@@ -6,7 +6,7 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::Range;
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 const COOLDOWN: Duration = secs(5);
 

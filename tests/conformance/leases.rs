@@ -4,7 +4,7 @@ use leasehold::LossReason::{FixedLeaseExpired, Revoked};
 use leasehold::MutexGuard;
 use leasehold::crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 #[track_caller]
 fn assert_loss_is_final(guard: AnyGuard) {

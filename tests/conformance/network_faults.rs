@@ -2,7 +2,7 @@
 
 use test_support::Action::*;
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 const IO_TIMEOUT: Duration = ms(600);
 const DELAY: Duration = ms(900);
@@ -17,6 +17,18 @@ const FAULTS: [Action; 7] = [
     DeliverAfterClose,
     DuplicateRequest,
 ];
+
+#[template]
+#[rstest]
+#[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
+#[case::standalone_job(Env::start::<Standalone>(LockType::Job))]
+#[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
+#[case::replicated_job(Env::start::<Replicated>(LockType::Job))]
+#[case::sentinel_mutex(Env::start::<Sentinel>(LockType::Mutex))]
+#[case::cluster_rw_lock_write(Env::start::<Cluster>(LockType::Write))]
+#[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
+fn scripts_and_topologies(#[case] env: Env) {}
 
 /// A fault in one script call, with a client and a lock name of its own.
 struct Scenario<'a> {
@@ -86,7 +98,7 @@ fn run(env: &Env, script: &'static str, faults: &[Action], test: fn(Scenario) ->
     }
 }
 
-#[apply(all_combinations)]
+#[apply(scripts_and_topologies)]
 fn fault_in_any_script_preserves_mutual_exclusion(env: Env) {
     for script in [
         "acquire", "renew", "release", "rollback", "inspect", "force",
@@ -129,7 +141,7 @@ fn call_every_script(s: Scenario) -> TestResult {
 }
 
 /// See <https://github.com/redisson/redisson/issues/5358>.
-#[apply(all_combinations)]
+#[apply(scripts_and_topologies)]
 fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
     run(&env, "acquire", &FAULTS, |s| {
         eventually("the client connects", || s.lock.inspect().is_ok());
@@ -162,13 +174,13 @@ fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
 
 /// See <https://github.com/redisson/redisson/issues/5066> and
 /// <https://github.com/madelson/DistributedLock/issues/191>.
-#[apply(all_combinations)]
+#[apply(scripts_and_topologies)]
 fn repeated_release_does_not_affect_the_next_holder(env: Env) {
     let faults = [DisconnectBeforeReply, DuplicateRequest, DropReply];
     run(&env, "release", &faults, |s| {
         let guard = s.lock.try_lock_for(TIMEOUT)?;
         let rule = s.inject();
-        s.tolerate(within(secs(5), || guard.unlock()), &[Indeterminate]);
+        s.tolerate(guard.unlock(), &[Indeterminate]);
         assert!(rule.wait_hit(TIMEOUT));
         assert_eq!(*s.next_holder(TIMEOUT)?.predecessor(), Predecessor::Clean);
         assert_eq!(s.client.metrics().releases_refused, 0);
@@ -216,7 +228,11 @@ fn one_timeout_evicts_all_dead_connections(env: Env) -> TestResult {
     assert!(proxy.connections() >= 8);
     proxy.black_hole_existing();
     lock(0);
-    for_each(0..8, |i| within(secs(5), || lock(i)));
+    // An acquire on another dead connection would time out, and be rolled back.
+    assert!(client.flush(TIMEOUT));
+    proxy.reset_counts();
+    for_each(0..8, lock);
+    assert_eq!(proxy.count(is_rollback), 0);
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use leasehold::Predecessor::{Clean, Panicked};
 use leasehold::inspect::LockInfo;
 use leasehold::testing::queued;
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 #[test]
 #[ignore = "child process entry point"]
@@ -18,7 +18,7 @@ fn hold_lock() -> TestResult {
     Ok(guard.unlock()?)
 }
 
-#[apply(all_combinations)]
+#[apply(all_scripts)]
 fn first_use_and_release_are_clean(env: Env) -> TestResult {
     assert_eq!(*env.named("new").try_lock()?.predecessor(), Clean);
     let mut child = env.spawn(hold_lock);
@@ -83,7 +83,7 @@ fn killed_holder_is_replaced_after_its_ttl(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(all_scripts)]
 fn eviction_does_not_hide_the_holder(env: Env) -> TestResult {
     let evicted = env.lock.lock()?;
     env.delete_key();
@@ -106,7 +106,7 @@ fn eviction_does_not_hide_a_panic(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(all_scripts)]
 fn killed_waiter_does_not_hide_a_panic(env: Env) -> TestResult {
     let guard = env.rival.lock()?;
     let token = (!env.rival.kind.is_shared()).then(|| guard.fencing_token().get());

@@ -1,6 +1,6 @@
 //! Round trips, and leaks of local entries, threads, connections, channels and keys.
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 #[apply(all_combinations)]
 fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestResult {

@@ -1,6 +1,6 @@
 //! How long the record of a lock outlives it.
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 const MINUTE: Duration = secs(60);
 const HOUR: Duration = secs(3600);
@@ -25,7 +25,7 @@ fn assert_record_expires_in(env: &Env, expected: Duration) {
     assert!(range.contains(&ttl), "{ttl:?} instead of {expected:?}");
 }
 
-#[apply(all_combinations)]
+#[apply(all_scripts)]
 fn record_expires_soon_after_a_release_or_a_rollback(env: Env) -> TestResult {
     for end in [AnyGuard::unlock, AnyGuard::release_unused] {
         end(env.lock.lock()?)?;
@@ -34,7 +34,7 @@ fn record_expires_soon_after_a_release_or_a_rollback(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(all_scripts)]
 fn record_outlives_a_token_that_is_ahead_of_the_clock(env: Env) -> TestResult {
     for end in [AnyGuard::unlock, AnyGuard::release_unused] {
         env.lock.lock()?.unlock()?;

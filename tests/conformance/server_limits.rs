@@ -1,6 +1,6 @@
 //! Servers that are out of memory, deny Pub/Sub or lose their script cache.
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 #[apply(all_combinations)]
 fn out_of_memory_server_rejects_acquisitions(env: Env) -> TestResult {

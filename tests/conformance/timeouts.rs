@@ -3,7 +3,7 @@
 //! `acquisition.rs` covers a wait in the server's queue, for every lock type and method. How soon
 //! after the timeout a wait ends is decided in `src/raw/acquire`, whose unit tests need no clock.
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 /// Shorter than any poll interval.
 const SHORT_WAIT: Duration = ms(40);

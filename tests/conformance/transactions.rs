@@ -6,7 +6,7 @@ use test_support::Action::{
     DelayReply, DelayRequest, DisconnectBeforeReply, DisconnectBeforeRequest,
 };
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 /// In a cluster of two, this hash tag belongs to node 0.
 const LOCK: &str = "{b}lock";

@@ -1,10 +1,10 @@
 //! Lock names, options and semaphore limits.
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 /// See <https://github.com/phpredis/phpredis/issues/640> and
 /// <https://github.com/ionelmc/python-redis-lock/issues/73>.
-#[apply(all_combinations)]
+#[apply(standalone_locks)]
 fn invalid_names_and_options_are_rejected_without_io(env: Env) {
     for name in ["", "a}b", "{}x", "x:lh:y", &"x".repeat(1025)] {
         let lock = env.named(name);

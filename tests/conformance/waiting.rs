@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-use crate::fixture::*;
+use crate::conformance::fixture::*;
 
 /// See <https://github.com/redisson/redisson/issues/1763>.
 #[apply(all_combinations)]

@@ -3,7 +3,7 @@
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 const GUIDE: &str = include_str!("../../src/guide/servers.md");
 

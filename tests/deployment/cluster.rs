@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use leasehold::testing::entries;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 /// Returns the nodes that store `key`. Uses `KEYS`, because `EXISTS` would be redirected.
 pub(crate) fn nodes_with(cluster: &ClusterFixture, key: &str) -> Vec<usize> {

@@ -4,7 +4,7 @@ use leasehold::connection::{ConnectionManager, Credentials};
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 const YEAR: Duration = secs(365 * 86_400);
 

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn set_password(node: &ProxiedServer, version: usize) {
     let rules = format!("on resetpass >s3cret{version} ~* &* +@all");

@@ -8,7 +8,7 @@ use rstest::rstest;
 use tempfile::TempDir;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 const LOCKED: &str = "locked";
 

@@ -8,7 +8,7 @@ use leasehold::Result;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 #[track_caller]
 fn message<T>(result: Result<T>) -> String {

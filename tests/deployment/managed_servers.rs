@@ -3,7 +3,7 @@
 use leasehold::connection::Credentials;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn map_to(builder: ClientBuilder, host: &'static str, port: u16) -> Client {
     let builder = builder.address_mapping(move |_, _| (host.into(), port));

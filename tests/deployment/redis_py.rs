@@ -7,7 +7,7 @@ use std::process::{self, Command, Stdio};
 
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn python(source: &str) -> Command {
     let program = std::env::var_os("LEASEHOLD_PYTHON").unwrap_or("python3".into());

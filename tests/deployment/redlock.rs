@@ -18,7 +18,7 @@ use leasehold::testing::entries;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn start(nodes: usize) -> (RedlockFixture, Client) {
     let redlock = RedlockFixture::start(nodes);

@@ -4,7 +4,7 @@ use leasehold::testing::entries;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn start() -> (Replicated, Client) {
     let servers = Replicated::start();

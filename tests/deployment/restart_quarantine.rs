@@ -3,7 +3,7 @@
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn backdate_marker(node: &ProxiedServer, by: Duration) -> TestResult {
     eventually("the node has a marker", || node.exists(MARKER));

@@ -3,7 +3,7 @@
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn request_failover(fixture: &SentinelFixture) {
     fixture.sentinels[0].query::<()>(&format!("SENTINEL FAILOVER {SERVICE_NAME}"));

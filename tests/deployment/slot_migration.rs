@@ -4,8 +4,8 @@ use leasehold::inspect::AttemptOutcome;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::cluster::nodes_with;
-use crate::helpers::*;
+use crate::deployment::cluster::nodes_with;
+use crate::deployment::helpers::*;
 
 /// The keys that have already moved to the target node.
 #[derive(Clone, Copy, Debug)]

@@ -12,7 +12,7 @@ use rustix::process::{Pid, getpgid};
 use tempfile::TempDir;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 const SERVER_BIN: &str = "LEASEHOLD_SERVER_BIN";
 const INSTALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/server");

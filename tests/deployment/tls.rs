@@ -2,7 +2,7 @@
 
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn start(require_client_cert: bool) -> (CertificateAuthority, TlsServer) {
     let ca = CertificateAuthority::generate();

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Sender, channel};
 use leasehold::ErrorKind::{Cancelled, TimedOut};
 use parking_lot::Mutex;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 const WAKE_KEY: &str = "{job}:lh:wake";
 

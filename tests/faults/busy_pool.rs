@@ -7,7 +7,7 @@ use leasehold::connection::{ConnectionManager, ManagedConnection};
 use leasehold::{Error, Mutex};
 use r2d2::{CustomizeConnection, Pool, PooledConnection};
 
-use crate::util::*;
+use crate::faults::util::*;
 
 /// Lets a pool create only one connection. An attempt at a second shows that a caller is waiting.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use leasehold::ErrorKind::{Cancelled, Lost, Script, Unavailable, Unsupported};
 
-use crate::util::*;
+use crate::faults::util::*;
 
 const IO_TIMEOUT: Duration = secs(1);
 

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use leasehold::ErrorKind::{Indeterminate, Lost};
 use rstest_reuse::{apply, template};
 
-use crate::util::*;
+use crate::faults::util::*;
 
 /// Connections are validated after one second of idle time.
 const IDLE: Duration = ms(1100);
@@ -19,6 +19,11 @@ const IDLE: Duration = ms(1100);
 fn topologies<T: Topology>(#[case] _topology: PhantomData<T>) {}
 
 fn proxied_lock(servers: &impl Topology, kind: LockType) -> AnyLock {
+    kind.of(&client_with_long_timeouts(servers.builder()), "job")
+}
+
+/// Returns a lock whose requests time out well within the test.
+fn impatient_lock(servers: &impl Topology, kind: LockType) -> AnyLock {
     kind.of(&servers.builder().ttl(secs(60)).build().unwrap(), "job")
 }
 
@@ -28,7 +33,7 @@ fn script(kind: LockType, name: &'static str) -> impl Fn(&Request) -> bool {
 
 #[apply(topologies)]
 fn unlock_on_a_stale_connection_reports_the_loss<T: Topology>(#[case] _topology: PhantomData<T>) {
-    for_each_lock_type::<T>(|servers, kind| {
+    for_each_script_set::<T>(|servers, kind| {
         let guard = proxied_lock(servers, kind).lock().unwrap();
         servers.proxy().disconnect_all();
         let rival = kind.conflicting().of(&servers.direct_client(), "job");
@@ -45,7 +50,7 @@ fn unlock_on_a_stale_connection_reports_the_loss<T: Topology>(#[case] _topology:
 #[case::sentinel(PhantomData::<Sentinel>)]
 #[case::cluster(PhantomData::<Cluster>)]
 fn fifo_survives_a_server_idle_timeout<T: Topology>(#[case] _topology: PhantomData<T>) {
-    for_each_lock_type::<T>(|servers, kind| {
+    for_each_script_set::<T>(|servers, kind| {
         let raw = || servers.connection();
         query::<()>(&mut raw(), "CONFIG SET timeout 2");
         let lock = kind.conflicting().of(&servers.direct_client(), "job");
@@ -72,7 +77,7 @@ fn fifo_survives_a_server_idle_timeout<T: Topology>(#[case] _topology: PhantomDa
 
 #[apply(topologies)]
 fn try_lock_reconnects_once<T: Topology>(#[case] _topology: PhantomData<T>) {
-    for_each_lock_type::<T>(|servers, kind| {
+    for_each_script_set::<T>(|servers, kind| {
         let (acquire, action) = (script(kind, "acquire"), Action::DisconnectBeforeRequest);
         let fault = servers.proxy().once(acquire, action);
         let guard = proxied_lock(servers, kind).try_lock().unwrap();
@@ -99,7 +104,7 @@ fn stale_sentinel_connection_does_not_fail_try_lock() -> TestResult {
 
 #[apply(topologies)]
 fn interrupted_unlocks_are_indeterminate<T: Topology>(#[case] _topology: PhantomData<T>) {
-    for_each_lock_type::<T>(|servers, kind| {
+    for_each_script_set::<T>(|servers, kind| {
         let (lock, proxy) = (proxied_lock(servers, kind), servers.proxy());
         let guard = lock.lock().unwrap();
         proxy.once(script(kind, "force"), DisconnectBeforeReply);
@@ -132,7 +137,7 @@ fn interrupted_forget_is_indeterminate() -> TestResult {
 
 #[apply(topologies)]
 fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
-    for_each_lock_type::<T>(|servers, kind| {
+    for_each_script_set::<T>(|servers, kind| {
         // Only the acquire script is cached.
         query::<()>(&mut servers.connection(), "SCRIPT FLUSH");
         let direct = servers.direct_client();
@@ -143,7 +148,7 @@ fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
             partitioned.fetch_or(is_acquire, Ordering::SeqCst) || is_acquire
         };
         servers.proxy().always(from_acquire_on, DropReply);
-        assert_err(proxied_lock(servers, kind).try_lock(), T::OUTAGE_ERROR);
+        assert_err(impatient_lock(servers, kind).try_lock(), T::OUTAGE_ERROR);
         eventually("the grant is rolled back", || kind.is_free(servers, "job"));
         let info = kind.of(&direct, "job").inspect().unwrap();
         assert!(info.fencing_token.is_some(), "the lock was never granted");
@@ -152,9 +157,9 @@ fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
 
 #[apply(topologies)]
 fn background_release_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
-    for_each_lock_type::<T>(|servers, kind| {
+    for_each_script_set::<T>(|servers, kind| {
         query::<()>(&mut servers.connection(), "SCRIPT FLUSH");
-        let guard = proxied_lock(servers, kind).lock().unwrap();
+        let guard = impatient_lock(servers, kind).lock().unwrap();
         servers.proxy().once(script(kind, "release"), DropRequest);
         servers.proxy().always(any_request, DropReply);
         assert_err(guard.unlock(), T::OUTAGE_ERROR);
@@ -183,7 +188,7 @@ fn timed_out_waits_keep_their_connections_on_a_slow_link(#[values(10, 250)] time
     let link = &redis.proxy;
     link.set_latency(ms(100));
     let _holder = hold_job(&redis);
-    let mutex = redis.client().mutex("job");
+    let mutex = client_with_long_timeouts(redis.builder()).mutex("job");
     assert_err(mutex.try_lock(), ErrorKind::WouldBlock);
     // A stall of the machine can cost a connection, so look for a series of waits without one.
     eventually("four waits in a row reuse their connections", || {

@@ -10,7 +10,7 @@ use leasehold::connection::ConnectionManager;
 use leasehold::telemetry::Event;
 use rustix::process::Resource;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 /// Acquires `job` with the given TTL in seconds, and then follows the parent's instruction.
 #[test]

@@ -2,7 +2,7 @@
 
 use leasehold::ErrorKind::{LeaseTooShort, Lost, TimedOut, Unavailable};
 
-use crate::util::*;
+use crate::faults::util::*;
 
 #[track_caller]
 fn assert_server_outlasts(redis: &ProxiedServer, lease: &Lease, margin: Duration) {

@@ -2,7 +2,7 @@
 
 use leasehold::ErrorKind::{Script, Unavailable};
 
-use crate::util::*;
+use crate::faults::util::*;
 
 const REPLIES: &[&[u8]] = &[
     b"$-1\r\n",

@@ -2,7 +2,7 @@
 
 use redis::Commands;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 /// Returns the name of the subscribed channel.
 #[track_caller]

@@ -4,7 +4,7 @@
 
 use leasehold::connection::ConnectionManager;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 const MAX_CLIENTS: &str = "-ERR max number of clients reached";
 

@@ -2,7 +2,7 @@
 
 use leasehold::connection::Credentials;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 #[derive(Clone, Copy, Debug)]
 enum Refusal {

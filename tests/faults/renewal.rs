@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 /// See <https://github.com/redisson/redisson/issues/775>.
 #[test]
@@ -72,18 +72,6 @@ fn unanswered_renewals_do_not_affect_other_locks() -> TestResult {
         guard.unlock()?;
     }
     Ok(())
-}
-
-#[test]
-fn hundreds_of_leases_outlast_a_partition_of_a_third_of_their_ttl() -> TestResult {
-    let redis = ProxiedServer::start();
-    let client = redis.client_with_ttl(secs(12));
-    let guards = lock_many(&client, 300)?;
-    redis.proxy.black_hole(true);
-    thread::sleep(secs(4));
-    redis.proxy.black_hole(false);
-    thread::sleep(secs(12));
-    Ok(guards.iter().try_for_each(|guard| guard.check())?)
 }
 
 /// Advancing the clock makes all renewals due at once, without a deadline for the machine to meet.

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 #[derive(Clone, Copy, Debug)]
 enum Deployment {

@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use leasehold::Error;
 use leasehold::ErrorKind::*;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 const PASSWORD: &str = "s3cret";
 

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 
 use leasehold::ErrorKind::Unavailable;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 static SIGNALS: AtomicUsize = AtomicUsize::new(0);
 

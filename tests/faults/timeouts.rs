@@ -6,7 +6,7 @@ use leasehold::Error;
 use leasehold::ErrorKind::{Cancelled, TimedOut, Unavailable};
 use leasehold::connection::ConnectionManager;
 
-use crate::util::*;
+use crate::faults::util::*;
 
 const SHORT_WAIT: Duration = ms(400);
 const LONG_WAIT: Duration = secs(3);

@@ -33,7 +33,7 @@ SWITCH = """{ static IS_ON: std::sync::OnceLock<bool> = std::sync::OnceLock::new
     std::env::var("MUTANTS").is_ok_and(|ids| ids.split(',').any(|id| id == "ID"))
 }) }"""
 # The fast suites come first, because they catch most mutants.
-ORDER = ["leasehold", "primitives", "faults", "observability", "deployment", "conformance"]
+ORDER = ["leasehold", "primitives", "suites"]
 RESULT = re.compile(r"^test (\S+)(?: - should panic)? \.\.\. (ok|FAILED|ignored)")
 
 

@@ -27,7 +27,8 @@ fn cancelled() -> Wait {
 
 #[test]
 fn failed_acquires_are_counted_by_reason() {
-    for_each_lock_type::<Standalone>(|servers, kind| {
+    for_each(LockType::ALL, |kind| {
+        let servers = Standalone::start();
         let client = client_with_long_timeouts(servers.builder());
         let lock = kind.of(&client, "job");
         let rival = kind.conflicting().of(&servers.direct_client(), "job");

@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use test_support::secs;
 
-use crate::history::{Commit, Damage, History, Loss, Mode, Operation, Time, micros};
-use crate::worker::{PERMITS, TTL, is_queue, ttl_of};
+use crate::chaos::history::{Commit, Damage, History, Loss, Mode, Operation, Time, micros};
+use crate::chaos::worker::{PERMITS, TTL, is_queue, ttl_of};
 
 const MAX_UNCHECKED_PERCENT: usize = 10;
 /// How much time between faults may pass without a success. An abandoned lease, a reservation and

@@ -5,11 +5,11 @@ use test_support::secs;
 
 use super::Violation::{self, *};
 use super::{MAX_STALL, check};
-use crate::history::Commit::{self, *};
-use crate::history::Damage::{self, *};
-use crate::history::Mode::{self, *};
-use crate::history::{History, Loss, Operation, Time, micros};
-use crate::worker::{BLOCKING_LOCK, TTL};
+use crate::chaos::history::Commit::{self, *};
+use crate::chaos::history::Damage::{self, *};
+use crate::chaos::history::Mode::{self, *};
+use crate::chaos::history::{History, Loss, Operation, Time, micros};
+use crate::chaos::worker::{BLOCKING_LOCK, TTL};
 
 /// A guard that is granted at `start` and released at `end`.
 fn op(lock: &str, start: Time, end: Time) -> Operation {

@@ -7,7 +7,7 @@ use test_support::prelude::*;
 
 use super::node::{Node, admin};
 use super::{Deployment, NEVER_DOWN_MS, Topology, try_connect, wait_until};
-use crate::history::{Damage, Loss, now};
+use crate::chaos::history::{Damage, Loss, now};
 
 /// How long a primary keeps accepting writes that its replica will never receive.
 const REPLICATION_OUTAGE: Duration = ms(300);

@@ -20,8 +20,8 @@ use test_support::prelude::*;
 
 use self::node::Node;
 pub(crate) use self::node::{RECOVERY_TIMEOUT, retry, try_connect, wait_until};
-use crate::history::{Damage, Loss, micros, now};
-use crate::worker::{LOCKS, TTL};
+use crate::chaos::history::{Damage, Loss, micros, now};
+use crate::chaos::worker::{LOCKS, TTL};
 
 /// The server writes before it replies, which is enough to survive `SIGKILL`.
 const DURABLE: &str = "--appendonly yes --appendfsync no --auto-aof-rewrite-min-size 2mb";

@@ -9,7 +9,7 @@ use test_support::prelude::*;
 
 use super::node::Node;
 use super::{Deployment, Topology, retry, try_connect};
-use crate::worker::TTL;
+use crate::chaos::worker::TTL;
 
 /// What each Redlock node adds to the round-trip time of its proxy.
 const REDLOCK_DISTANCES: [Duration; 5] = [ms(0), ms(3), ms(18), ms(1), ms(8)];

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use redis::{FromRedisValue, InfoDict, RedisResult};
 use test_support::prelude::*;
 
-use crate::worker::COUNTER;
+use crate::chaos::worker::COUNTER;
 
 /// Allows for several failed elections, and for a sentinel's 30 s in TILT mode.
 pub(crate) const RECOVERY_TIMEOUT: Duration = secs(180);

@@ -6,7 +6,7 @@ use rstest::rstest;
 use test_support::prelude::*;
 
 use super::waiters::*;
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 fn blocks(node: &ProxiedServer) -> usize {
     node.proxy.count(named("BLPOP"))

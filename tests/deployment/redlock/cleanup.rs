@@ -5,7 +5,7 @@ use rstest::rstest;
 use test_support::prelude::*;
 
 use super::{start, wait_for_copies};
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 #[test]
 fn node_whose_reply_was_lost_is_not_rolled_back_under_the_holder() -> TestResult {

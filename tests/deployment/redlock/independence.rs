@@ -4,7 +4,7 @@ use leasehold::inspect::Severity;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 #[rstest]
 #[case::databases("redis://host/0", "redis://host/1")]

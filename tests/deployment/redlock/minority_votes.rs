@@ -5,7 +5,7 @@ use test_support::prelude::*;
 
 use super::waiters::*;
 use super::{start, wait_for_copies};
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 /// Leaves the vote of a holder that could not reach `node` when it released the lock.
 fn leave_stale_vote(redlock: &RedlockFixture, node: usize) -> TestResult {

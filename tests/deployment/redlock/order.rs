@@ -5,7 +5,7 @@ use rstest::rstest;
 use test_support::prelude::*;
 
 use super::waiters::*;
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 #[test]
 fn waiters_are_served_in_order_whatever_the_order_of_their_urls() -> TestResult {

@@ -5,7 +5,7 @@ use test_support::prelude::*;
 
 use super::waiters::*;
 use super::{start, wait_for_copies};
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 #[test]
 fn uncontended_lock_takes_one_attempt_also_after_contention() -> TestResult {

@@ -7,7 +7,7 @@ use rstest::rstest;
 use test_support::prelude::*;
 
 use super::{black_hole, start, wait_for_copies};
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 /// Lets a request to an unresponsive node take a minute, which is the maximum.
 fn with_longest_timeouts(builder: ClientBuilder) -> ClientBuilder {

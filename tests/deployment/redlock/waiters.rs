@@ -5,7 +5,7 @@ use std::thread::JoinHandle;
 
 use test_support::prelude::*;
 
-use crate::helpers::*;
+use crate::deployment::helpers::*;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {

@@ -65,7 +65,7 @@ pub mod prelude {
 /// The return type of tests that use `?`.
 pub type TestResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Reports that a test cannot run in this environment: `return skip("requires root")`.
+/// Reports that a test cannot run in this environment: `return skip("requires promtool")`.
 ///
 /// # Panics
 ///

@@ -14,9 +14,12 @@ pub fn for_each<C: Debug + Send>(cases: impl IntoIterator<Item = C>, test: impl 
     });
 }
 
-/// Runs `test` on fresh servers for each lock type that the topology supports.
-pub fn for_each_lock_type<T: Topology>(test: fn(&T, LockType)) {
-    let is_supported = |kind: &LockType| !T::IS_REDLOCK || kind.lock_kind() == LockKind::Mutex;
-    let kinds = LockType::ALL.into_iter().filter(is_supported);
-    for_each(kinds, |kind| test(&T::with_args([]), kind));
+/// Runs `test` on fresh servers for each set of scripts that the topology supports.
+pub fn for_each_script_set<T: Topology>(test: fn(&T, LockType)) {
+    let kinds: &[_] = if T::IS_REDLOCK {
+        &[LockType::Mutex]
+    } else {
+        &[LockType::Mutex, LockType::Permit, LockType::Job]
+    };
+    for_each(kinds, |kind| test(&T::start(), *kind));
 }

@@ -184,6 +184,13 @@ impl Proxy {
         self.shared.update(|state| state.black_hole = on);
     }
 
+    /// Removes every fault, so that new connections work.
+    pub(crate) fn heal(&self) {
+        self.shared.update(|state| state.rules.clear());
+        self.black_hole(false);
+        self.refuse(false);
+    }
+
     /// Adds `round_trip` to the latency of every connection, half in each direction. Data that
     /// arrives while earlier data is being delayed waits for that first.
     pub fn set_latency(&self, round_trip: Duration) {

@@ -19,7 +19,9 @@ impl RedlockFixture {
 
     /// Starts nodes that are still in restart quarantine.
     pub fn quarantined(count: usize) -> RedlockFixture {
-        let nodes = (0..count).map(|_| ProxiedServer::start()).collect();
+        let nodes = (0..count)
+            .map(|_| ProxiedServer::redlock_node([]))
+            .collect();
         RedlockFixture { nodes }
     }
 

@@ -74,11 +74,16 @@ impl Request {
     }
 }
 
-/// Preloads scripts, so that their first call takes a single round trip.
-pub(crate) fn load_scripts(connection: &mut Connection) {
+/// Preloads the scripts with these prefixes, so that their first call takes one round trip.
+pub(crate) fn load_scripts(connection: &mut Connection, prefixes: &[&str]) {
     let mut load = redis::pipe();
     for script in lua::ALL {
-        load.cmd("SCRIPT").arg("LOAD").arg(script.source).ignore();
+        if prefixes
+            .iter()
+            .any(|prefix| script.name.starts_with(prefix))
+        {
+            load.cmd("SCRIPT").arg("LOAD").arg(script.source).ignore();
+        }
     }
     load.exec(connection).expect("failed to load the scripts");
 }

@@ -1,24 +1,59 @@
 //! The standard fixture: a server behind a fault-injecting proxy.
 
 use leasehold::testing::suspend;
+use parking_lot::{FairMutex, FairMutexGuard};
 use redis::FromRedisValue;
 
 use crate::prelude::*;
 
+/// How long a server outlives its test, which is enough for a rollback and its repetition.
+const LINGER: Duration = ms(1500);
+
 /// A server behind a [`Proxy`], with the Lua scripts preloaded.
 #[derive(Debug)]
 pub struct ProxiedServer {
-    // Declared first, so that its connections close before the server is killed.
-    pub proxy: Proxy,
-    pub server: Server,
+    pub proxy: Arc<Proxy>,
+    pub server: Arc<Server>,
+}
+
+/// Lets the test's clients finish their cleanups. They would otherwise retry for minutes, at the
+/// expense of all later tests.
+impl Drop for ProxiedServer {
+    fn drop(&mut self) {
+        let (proxy, server) = (self.proxy.clone(), self.server.clone());
+        thread::spawn(move || {
+            proxy.heal();
+            let _ = server.resume();
+            thread::sleep(LINGER);
+            drop((proxy, server));
+        });
+    }
+}
+
+/// Limits how many servers start at once. A burst of them would stall the tests that are running.
+fn wait_for_startup_slot() -> FairMutexGuard<'static, ()> {
+    static SLOTS: [FairMutex<()>; 4] = [const { FairMutex::new(()) }; 4];
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    SLOTS[NEXT.fetch_add(1, Ordering::Relaxed) % SLOTS.len()].lock()
 }
 
 impl ProxiedServer {
     /// Starts a server with extra arguments.
     pub fn with_args<'a>(args: impl IntoIterator<Item = &'a str>) -> ProxiedServer {
-        let server = Server::start_with(args).unwrap();
-        load_scripts(&mut server.connection());
-        let proxy = Proxy::to(&server);
+        ProxiedServer::with_scripts(args, &["mutex/", "permits/", "job/"])
+    }
+
+    /// Starts a server for use as a Redlock node.
+    pub fn redlock_node<'a>(args: impl IntoIterator<Item = &'a str>) -> ProxiedServer {
+        ProxiedServer::with_scripts(args, &["redlock/", "mutex/renew", "mutex/inspect"])
+    }
+
+    /// Compiling a script takes long enough that a server loads only those that it needs.
+    fn with_scripts<'a>(args: impl IntoIterator<Item = &'a str>, prefixes: &[&str]) -> Self {
+        let _slot = wait_for_startup_slot();
+        let server = Arc::new(Server::start_with(args).unwrap());
+        load_scripts(&mut server.connection(), prefixes);
+        let proxy = Arc::new(Proxy::to(&server));
         ProxiedServer { proxy, server }
     }
 

@@ -11,6 +11,7 @@ use crate::prelude::*;
 pub const TIMEOUT: Duration = secs(20);
 
 const POLL_INTERVAL: Duration = ms(2);
+const MAX_POLL_INTERVAL: Duration = ms(50);
 const STALL_PROBE_INTERVAL: Duration = ms(20);
 const MAX_OVERRUN: Duration = secs(1);
 
@@ -44,7 +45,8 @@ pub fn eventually_within(
             start.elapsed() < timeout,
             "timed out after {timeout:?} waiting until {description}"
         );
-        thread::sleep(POLL_INTERVAL);
+        // A check can cost a connection, so a long wait checks less often.
+        thread::sleep((start.elapsed() / 8).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
     }
 }
 
@@ -54,14 +56,6 @@ pub fn timed<T>(f: impl FnOnce() -> T) -> (Duration, T) {
     let start = Instant::now();
     let result = f();
     (start.elapsed(), result)
-}
-
-/// Asserts that `f` returns in less than `limit`, which must leave room for a loaded machine.
-#[track_caller]
-pub fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
-    let (elapsed, result) = timed(f);
-    assert!(elapsed < limit, "took {elapsed:?}");
-    result
 }
 
 /// Asserts that `f` overruns `limit` by no more than [`assert_in_time`] tolerates. Use it for a

@@ -220,7 +220,7 @@ impl Topology for Redlock {
     const OUTAGE_ERROR: ErrorKind = ErrorKind::Quorum;
 
     fn with_args<const N: usize>(args: [&str; N]) -> Redlock {
-        let node = ProxiedServer::with_args(args);
+        let node = ProxiedServer::redlock_node(args);
         let builder = Client::builder().redlock([node.server.url()]);
         builder.build().unwrap().end_quarantine().unwrap();
         Redlock(node)
