@@ -358,11 +358,9 @@ fn inherited_children_are_spared(cli: Cli, #[values("exit 3", "kill -9 $PPID")] 
 #[case::waiting("run job -- true", "")]
 #[case::running("run other -c 'echo up; exec sleep 60'", "up")]
 #[case::watching("watch", "NAME")]
+#[ignore = "requires root"]
 fn orphans_are_reaped_as_pid_1(cli: Cli, #[case] args: &str, #[case] output: &str) {
     let container = "unshare --pid --fork --mount-proc --kill-child";
-    if !cli.sh(&format!("{container} true")).wait().success() {
-        return skip("requires PID namespaces");
-    }
     let sidecar = "until [ -e go ]; do sleep 0.1; done
         orphan=$(setsid -f sh -c 'echo $$')
         while [ -e /proc/$orphan ]; do sleep 0.1; done
@@ -382,10 +380,8 @@ fn orphans_are_reaped_as_pid_1(cli: Cli, #[case] args: &str, #[case] output: &st
 
 /// The CLI cannot signal a process that was started through `sudo`.
 #[rstest]
+#[ignore = "requires root"]
 fn unkillable_process_is_reported_and_the_lease_left_to_expire(cli: Cli) {
-    if !rustix::process::geteuid().is_root() {
-        return skip("requires root");
-    }
     let mut run = cli.sh(r#"
         chgrp 65534 . && chmod 750 .
         install "$(command -v leasehold)" .
