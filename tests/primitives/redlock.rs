@@ -88,6 +88,8 @@ fn only_the_first_release_waits_for_an_unresponsive_quorum() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let client = redlock.client();
     let (first, second) = (client.mutex("a").lock()?, client.mutex("b").lock()?);
+    // A vote that is still outstanding would delay that node's release by another timeout.
+    assert!(client.flush(TIMEOUT));
     redlock.nodes[0].server.pause()?;
     redlock.nodes[1].server.pause()?;
     first.unlock().unwrap_err();
