@@ -136,6 +136,7 @@ impl Pending {
         } else if !failed_nodes.contains(&node) {
             match target.send_cleanup(&self.cleanup, timeouts.budget_within(REQUEST_TIMEOUT)) {
                 Ok(Progress::Done) => return false,
+                // A node that demands a password turns away every cleanup, so do not dial for each.
                 Err(failure) if failure.is_transient() || failure.is_turned_away => {
                     if failure.is_turned_away {
                         // This delays other nodes no more than an unresponsive one does.

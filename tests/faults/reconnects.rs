@@ -43,6 +43,25 @@ fn release_is_retried_once_a_second_at_the_connection_limit() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn deferred_release_outlasts_a_demand_for_a_password() -> TestResult {
+    let redis = ProxiedServer::start();
+    let guard = redis.client_with_ttl(LONG_TTL).mutex("job").lock()?;
+    let outage = redis.proxy.always(any_request, DisconnectBeforeRequest);
+    assert_err(guard.unlock(), ErrorKind::Unavailable);
+    let mut admin = redis.connection();
+    query::<()>(&mut admin, "CONFIG SET requirepass secret");
+    outage.remove();
+    redis.proxy.reset_counts();
+    eventually("three attempts fail", || {
+        redis.proxy.connections_total() >= 6
+    });
+    assert!(exists(&mut admin, "job"));
+    query::<()>(&mut admin, "ACL SETUSER default nopass");
+    eventually("the lock is released", || !exists(&mut admin, "job"));
+    Ok(())
+}
+
 /// By default, r2d2 validates a connection at checkout, and replaces it until one passes.
 #[test]
 fn custom_pool_connects_once_with_a_wrong_password() -> TestResult {

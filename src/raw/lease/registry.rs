@@ -43,6 +43,7 @@ impl LeaseRegistry {
     /// Ends the leases of `owners`, which the server no longer has.
     pub(crate) fn revoke(&self, owners: &HashSet<Owner>) {
         let mut registry = self.0.lock();
+        // The list has its final size from the start, so memory use does not creep up.
         let mut revoked = Vec::with_capacity(MAX_REVOKED);
         revoked.extend(owners.iter().chain(&registry.revoked).take(MAX_REVOKED));
         registry.revoked = revoked;
