@@ -16,8 +16,8 @@ fn usage_error_explains_the_mistake(cli: Cli) {
         ("run job", "'leasehold run NAME -- COMMAND'"),
         ("lock job", "'leasehold run NAME -- COMMAND'"),
         ("once job", "'leasehold once NAME -- COMMAND'"),
-        ("run job true", " -- "),
-        ("once --keep 20h job true", " -- "),
+        ("run job true", "put --"),
+        ("once --keep 20h job true", "put --"),
         ("run job -c true -- true", "--command"),
         ("run -s -x job -- true", "--shared"),
         ("run -E 300 job -- true", "0..=255"),
@@ -207,8 +207,8 @@ fn unreachable_server_is_reported_once(mut cli: Cli) {
 #[rstest]
 fn conflicting_key_is_left_intact(cli: Cli) {
     cli.redis("SET job data");
-    cli.fails("run job -- true", 64, "\"job\"");
-    cli.fails("unlock --force --yes --kind mutex job", 64, "\"job\"");
+    cli.fails("run job -- true", 64, "another name");
+    cli.fails("unlock --force --yes --kind mutex job", 64, "another name");
     assert_eq!(cli.server.query::<String>("GET job"), "data");
 }
 

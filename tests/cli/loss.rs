@@ -37,7 +37,7 @@ fn revocation_terminates_the_command(cli: Cli) {
     let mut run = cli.start("run --ttl 6", &exit_on_sigterm());
     assert!(cli.mutex().force_unlock().unwrap());
     let log = stderr(run.finish().code(75).stdout("up\nsignaled\n"));
-    assert_contains_all(&log, &["\"job\"", "SIGTERM"]);
+    assert_contains_all(&log, &["\"job\"", "no longer"]);
 }
 
 #[rstest]
@@ -56,7 +56,7 @@ fn on_lost_ignore_lets_the_command_finish(cli: Cli) {
     let mut run = cli.start("run --ttl 3 --on-lost ignore", "echo up; read line; exit 3");
     assert!(cli.mutex().force_unlock().unwrap());
     let _guard = cli.mutex().lock().unwrap();
-    run.stderr.expect("\"job\"");
+    run.stderr.expect("without the lock");
     run.send("\n").finish().code(3);
 }
 

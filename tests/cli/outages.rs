@@ -151,7 +151,7 @@ fn restart_as_a_run_ends_does_not_repeat_the_job(mut cli: Cli) -> TestResult {
 #[rstest]
 fn job_that_outlives_its_lease_is_completed(cli: Cli) {
     let mut run = cli.hold("once --lease 2 --on-lost ignore");
-    run.stderr.expect("\"job\"");
+    run.stderr.expect("without the lock");
     run.send("\n").finish().success();
     cli.ok("once job -- false");
 }

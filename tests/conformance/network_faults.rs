@@ -18,6 +18,8 @@ const FAULTS: [Action; 7] = [
     DuplicateRequest,
 ];
 
+// Each case injects dozens of faults, so these pair every set of scripts and every topology with
+// something, instead of with everything.
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
@@ -62,6 +64,8 @@ impl Scenario<'_> {
     /// Asserts that another client acquires the lock, and keeps it while stale messages arrive.
     fn next_holder(&self, timeout: Duration) -> TestResult<Lease> {
         let rival = self.rival(&self.env.direct);
+        // An acquire that arrives after its rollback keeps the lock until the rollback is repeated,
+        // which needs a machine that can complete a round trip within `IO_TIMEOUT`.
         let guard = rival.try_lock_for(timeout)?;
         thread::sleep(DELAY);
         guard.verify()?;

@@ -47,7 +47,9 @@ pub(crate) fn assert_fails<T>(result: Result<T>, kind: ErrorKind) -> Error {
 pub(crate) fn assert_fails_fast(builder: ClientBuilder, kind: ErrorKind) -> Error {
     let client = builder.ttl(secs(60)).build().unwrap();
     let acquire = move || client.mutex("job").try_lock_for(secs(3600)).map(drop);
-    assert_fails(join_thread(thread::spawn(acquire)), kind)
+    let call = thread::spawn(acquire);
+    eventually("the call fails", || call.is_finished());
+    assert_fails(join_thread(call), kind)
 }
 
 #[track_caller]

@@ -430,7 +430,7 @@ mod tests {
     use crate::protocol::MutexClaim;
     use crate::raw::RawLock;
     use crate::timing::{MIN_GRACE, POLL_INTERVAL};
-    use crate::{CancellationToken, Client, Wait};
+    use crate::{Client, Wait};
 
     #[test]
     fn expiry_shortens_the_delay_only_if_it_is_known() -> Result<()> {
@@ -493,8 +493,8 @@ mod tests {
 
     #[test]
     fn pause_ends_at_the_delay_or_the_expiry_whichever_is_first() -> Result<()> {
-        let (ms, token) = (Duration::from_millis, CancellationToken::new());
-        with_waiter(Wait::immediate().cancelled_by(&token), |mut waiter| {
+        let ms = Duration::from_millis;
+        with_waiter(Wait::immediate(), |mut waiter| {
             waiter.last_busy = Some(Busy {
                 occupant: Some(Occupant::Anonymous),
                 is_head: true,
@@ -504,11 +504,7 @@ mod tests {
             assert_eq!(waiter.shorten(ms(3)), ms(3));
             assert_eq!(waiter.shorten(POLL_INTERVAL), ms(8));
 
-            // The cancellation turns a pause that would hang into a failure.
-            std::thread::spawn(move || {
-                std::thread::sleep(Duration::from_secs(60));
-                token.cancel();
-            });
+            // This would hang if the pause ignored the expiry.
             let day = Duration::from_secs(86_400);
             assert!(matches!(waiter.wait_for_next_attempt(day), Ok(None)));
         })

@@ -14,12 +14,13 @@ pub fn for_each<C: Debug + Send>(cases: impl IntoIterator<Item = C>, test: impl 
     });
 }
 
-/// Runs `test` on fresh servers for each set of scripts that the topology supports.
+/// Runs `test` on fresh servers for each set of scripts that the topology supports. A write
+/// lock stands for all locks that count permits.
 pub fn for_each_script_set<T: Topology>(test: fn(&T, LockType)) {
     let kinds: &[_] = if T::IS_REDLOCK {
         &[LockType::Mutex]
     } else {
-        &[LockType::Mutex, LockType::Permit, LockType::Job]
+        &[LockType::Mutex, LockType::Write, LockType::Job]
     };
     for_each(kinds, |kind| test(&T::start(), *kind));
 }
