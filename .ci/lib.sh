@@ -129,7 +129,7 @@ run_tests() {
     shift
     tests=$("${command[@]}" --list | sed -n 's/: test$//p')
     for filter; do
-        grep -qF "$filter" <<<"$tests" || fail "no test matches '$filter'"
+        [[ $filter == --* ]] || grep -qF "$filter" <<<"$tests" || fail "no test matches '$filter'"
     done
     "${command[@]}" "$@" | tee "$target/ci/tests.log"
     grep -q '^test result: ok\. [1-9]' "$target/ci/tests.log" || fail "no tests ran"

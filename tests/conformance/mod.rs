@@ -1,9 +1,9 @@
 //! Behavior that every lock type must have on every topology.
 //!
 //! A test applies a template from [`fixture`], which runs it once per combination on fresh servers.
-//! Filter by topology, lock type or both: `cluster`, `fair_mutex`, `cluster_job`. Each
-//! topology is minimal: one shard, one sentinel or one Redlock node. Failovers and other multi-node
-//! behavior belong in the `deployment` suite.
+//! Each case is named after its topology and lock type, so a filter such as `cluster_job` selects
+//! it. Each topology is minimal: one shard, one sentinel or one Redlock node. Failovers and other
+//! multi-node behavior belong in the `deployment` suite.
 
 mod acquisition;
 mod fixture;
