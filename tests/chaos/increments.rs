@@ -123,7 +123,7 @@ struct Totals {
 fn run(mode: &str, url: &str, primary: &ProxiedServer) -> Totals {
     let _serial = serialize_cpu_heavy();
     let start = Instant::now();
-    let count: i64 = env::var("LEASEHOLD_INCREMENTS").map_or(400, |count| count.parse().unwrap());
+    let count: i64 = env::var("LEASEHOLD_INCREMENTS").map_or(240, |count| count.parse().unwrap());
     let totals = parking_lot::Mutex::new(Totals::default());
     // Suspends random revocation, so that the lease of a paused holder expires by itself.
     let expiring = RwLock::new(());

@@ -10,6 +10,7 @@ mod admin;
 mod alerts;
 mod any;
 mod batch;
+mod chaos;
 mod connection;
 #[cfg(target_os = "linux")]
 mod descendants;
@@ -22,7 +23,6 @@ mod once;
 mod outages;
 mod reaper;
 mod run;
-mod schedule_chaos;
 mod signals;
 mod status;
 mod terminal;
