@@ -76,14 +76,19 @@ pub fn suspend(client: &Client, duration: Duration) {
 
 /// Returns whether `condition` becomes true within [`TIMEOUT`].
 fn poll_until(mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + TIMEOUT;
+    let start = Instant::now();
     while !condition() {
-        if Instant::now() >= deadline {
+        if start.elapsed() >= TIMEOUT {
             return false;
         }
-        thread::sleep(Duration::from_micros(500));
+        thread::sleep(poll_interval(start));
     }
     true
+}
+
+/// Grows with the time since `start`, so that polling does not slow a busy machine down further.
+fn poll_interval(start: Instant) -> Duration {
+    (start.elapsed() / 4).clamp(Duration::from_millis(1), Duration::from_millis(50))
 }
 
 fn unavailable(message: String) -> Error {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::launch::Process;
-use super::{TIMEOUT, unavailable};
+use super::{TIMEOUT, poll_interval, unavailable};
 use crate::Result;
 
 const SOCKET: &str = "s";
@@ -79,12 +79,12 @@ pub(super) fn launch(
         Process::start(program, &server_args, &dir.0, File::create(&log)?)
     };
     let mut process = spawn().map_err(|error| start_error(&format!("failed to start: {error}")))?;
-    let deadline = Instant::now() + TIMEOUT;
+    let start = Instant::now();
     while !is_ready(port, dir) {
-        if process.wait_for_exit(Duration::from_millis(1)) {
+        if process.wait_for_exit(poll_interval(start)) {
             return Err(start_error("exited during startup"));
         }
-        if Instant::now() >= deadline {
+        if start.elapsed() >= TIMEOUT {
             return Err(start_error(&format!("was not ready within {TIMEOUT:?}")));
         }
     }

@@ -296,7 +296,7 @@ impl Child {
             if status.is_some() || Instant::now() >= deadline {
                 return status;
             }
-            thread::sleep(ms(2));
+            thread::sleep(ms(10));
         }
     }
 
