@@ -22,6 +22,8 @@ const TICK: Duration = ms(500);
 const BASE_LATENCY: Duration = ms(2);
 /// The time from the recovery from one data loss to the next loss.
 const LOSS_INTERVAL: Duration = secs(9);
+/// Losses are also this many operations apart, or they would excuse too much on a slow machine.
+const OPERATIONS_PER_LOSS: usize = 250;
 /// A run must have more accepted fenced writes than this.
 const WRITE_FLOOR: usize = 50;
 /// How long a run may continue past its planned end to close a coverage gap.
@@ -66,6 +68,7 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
     let required = [&faults, losses].concat();
     let mut upcoming_losses = losses.iter().cycle();
     let (start, mut next_loss) = (Instant::now(), secs(3));
+    let mut operations_at_next_loss = 0;
     let (mut responsive, mut overtime) = (Duration::ZERO, None);
     for round in 0.. {
         harness.rng.shuffle(&mut faults);
@@ -80,9 +83,11 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
                 }
             }
             let step = Instant::now();
-            if start.elapsed() >= next_loss {
+            if start.elapsed() >= next_loss && harness.operations().len() >= operations_at_next_loss
+            {
                 harness.inject(*upcoming_losses.next().unwrap());
                 next_loss = start.elapsed() + LOSS_INTERVAL;
+                operations_at_next_loss = harness.operations().len() + OPERATIONS_PER_LOSS;
             }
             let pause = ms(harness.rng.u64(150..600));
             let is_responsive = harness.idle(pause);
