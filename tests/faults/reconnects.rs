@@ -51,6 +51,7 @@ fn deferred_release_outlasts_a_demand_for_a_password() -> TestResult {
     assert_err(guard.unlock(), ErrorKind::Unavailable);
     let mut admin = redis.connection();
     query::<()>(&mut admin, "CONFIG SET requirepass secret");
+    redis.proxy.disconnect_all();
     outage.remove();
     redis.proxy.reset_counts();
     eventually("three attempts fail", || {
