@@ -65,7 +65,7 @@ fn assert_no_waiter_remains(env: &Env, holder: AnyGuard) -> TestResult {
 }
 
 /// The timeout spans several polls, each of which restarted it in python-redis-lock.
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn timed_wait_ends_at_its_deadline(env: Env) -> TestResult {
     let timeout = secs(3);
     let holder = env.rival.lock()?;
@@ -105,7 +105,7 @@ fn cancellation_ends_current_and_future_waits(env: Env) -> TestResult {
     assert_no_waiter_remains(&env, holder)
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn fencing_tokens_increase_across_clients_and_threads(env: Env) -> TestResult {
     let mut tokens = Vec::new();
     for client in [&env.client, &env.direct].repeat(2) {

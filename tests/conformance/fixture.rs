@@ -43,6 +43,20 @@ pub(crate) const SHORT_TTL: Duration = ms(2400);
 #[case::redlock_fair_mutex(Env::start::<Redlock>(LockType::Fair))]
 fn all_combinations(#[case] env: Env) {}
 
+// The basic operations run on all of those. The rest needs each type and each topology only once.
+#[template]
+#[rstest]
+#[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[case::standalone_reentrant_mutex(Env::start::<Standalone>(LockType::Reentrant))]
+#[case::standalone_fair_mutex(Env::start::<Standalone>(LockType::Fair))]
+#[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
+#[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
+#[case::replicated_job(Env::start::<Replicated>(LockType::Job))]
+#[case::sentinel_semaphore(Env::start::<Sentinel>(LockType::Permit))]
+#[case::cluster_rw_lock_write(Env::start::<Cluster>(LockType::Write))]
+#[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
+fn each_type_and_topology(#[case] env: Env) {}
+
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]

@@ -36,7 +36,7 @@ fn fork_while_holding() -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn inherited_clients_and_guards_are_inert(env: Env) -> TestResult {
     let _busy = env.rival.kind.of(&env.direct, "busy").lock()?;
     env.spawn(fork_while_holding).assert_success(secs(60));

@@ -48,7 +48,7 @@ fn watchdog_renews_until_release(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
     let guard = env
         .named("job")
@@ -75,7 +75,7 @@ fn fixed_lease_expires_without_renewal(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn extend_moves_the_deadline_of_a_fixed_lease_only(env: Env) -> TestResult {
     let guard = env
         .named("job")
@@ -100,7 +100,7 @@ fn extend_moves_the_deadline_of_a_fixed_lease_only(env: Env) -> TestResult {
     Ok(renewed.verify()?)
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn renewal_stops_at_max_hold(env: Env) -> TestResult {
     let limit = SHORT_TTL * 4 / 3;
     let lock = env
@@ -123,7 +123,7 @@ fn renewal_stops_at_max_hold(env: Env) -> TestResult {
 }
 
 /// See <https://github.com/redisson/redisson/issues/3712>.
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn watchdog_detects_a_deleted_key(env: Env) -> TestResult {
     let lock = env.named("job").with_ttl(SHORT_TTL);
     let guard = lock.lock()?;
@@ -146,7 +146,7 @@ fn watchdog_detects_a_deleted_key(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn verify_and_unlock_detect_a_deleted_key(env: Env) -> TestResult {
     let revoked_guard = || env.lock.lock().inspect(|_| env.delete_key());
     let guard = revoked_guard()?;
@@ -184,7 +184,7 @@ fn force_unlock_revokes_the_holder_and_admits_a_waiter(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn own_force_unlock_ends_the_lease_and_admits_other_threads(env: Env) -> TestResult {
     let ttl = secs(50);
     for options in [LockOptions::new().ttl(ttl), fixed_lease(ttl)] {
@@ -292,7 +292,7 @@ fn expiry_of_a_forgotten_guard_admits_other_threads(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn suspension_and_injected_loss_end_the_lease(env: Env) -> TestResult {
     let guard = env.lock.lock()?;
     suspend(&env.client, secs(31));

@@ -193,7 +193,7 @@ fn repeated_release_does_not_affect_the_next_holder(env: Env) {
 }
 
 /// See <https://github.com/redisson/redisson/issues/2790>.
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn deadline_holds_when_the_server_is_unresponsive(env: Env) -> TestResult {
     for phase in ["before connecting", "while connected"] {
         env.proxy().black_hole(true);

@@ -30,7 +30,7 @@ fn first_use_and_release_are_clean(env: Env) -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn panic_releases_the_lock_and_is_reported_to_the_next_holder(env: Env) -> TestResult {
     let guard = env.lock.lock()?;
     let (lease, token) = (guard.lease(), env.crash_token(&guard));
@@ -260,7 +260,7 @@ fn redlock_mutex_reports_a_crash_to_the_next_holder_only() -> TestResult {
     Ok(())
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn abandoned_lock_is_freed_and_reported_as_a_crash(env: Env) -> TestResult {
     let guard = env.lock.lock()?;
     let token = guard.fencing_token().get();

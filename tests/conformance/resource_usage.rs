@@ -119,7 +119,7 @@ fn assert_churn_leaves_only_records(env: &Env, names: usize) -> TestResult {
 }
 
 /// See <https://github.com/redisson/redisson/issues/2575>.
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn dropped_clients_leave_only_expiring_records(env: Env) -> TestResult {
     assert_churn_leaves_only_records(&env, 10)
 }

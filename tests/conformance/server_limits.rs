@@ -2,7 +2,7 @@
 
 use crate::conformance::fixture::*;
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn out_of_memory_server_rejects_acquisitions(env: Env) -> TestResult {
     env.named("known").lock()?.unlock()?;
     env.query::<()>("CONFIG SET maxmemory 1");
@@ -19,7 +19,7 @@ fn out_of_memory_server_rejects_acquisitions(env: Env) -> TestResult {
     Ok(env.lock.try_lock_for(TIMEOUT)?.unlock()?)
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn out_of_memory_server_renews_and_releases(env: Env) -> TestResult {
     let guard = env.named("job").with_ttl(SHORT_TTL).lock()?;
     let dropped = env.named("dropped").with_ttl(SHORT_TTL).lock()?;
@@ -41,7 +41,7 @@ fn out_of_memory_server_renews_and_releases(env: Env) -> TestResult {
     Ok(env.lock.try_lock_for(TIMEOUT)?.unlock()?)
 }
 
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn waiters_poll_when_channels_are_denied(env: Env) -> TestResult {
     env.query::<()>("ACL SETUSER restricted reset on >secret ~* resetchannels +@all");
     let holder = env.restricted.clone().build()?;
@@ -59,7 +59,7 @@ fn waiters_poll_when_channels_are_denied(env: Env) -> TestResult {
 
 /// See <https://github.com/leandromoreira/redlock-rb/issues/148> and
 /// <https://github.com/symfony/symfony/issues/59795>.
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn scripts_are_reloaded_after_a_flush(env: Env) -> TestResult {
     let flush = || env.query::<()>("SCRIPT FLUSH");
     flush();

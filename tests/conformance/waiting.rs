@@ -37,7 +37,7 @@ fn release_notifies_a_waiter(env: Env) {
 }
 
 /// See <https://github.com/redis/go-redis/issues/1798>.
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
     let client = client_with_long_timeouts(env.builder().pool_size(1));
     let holder = env.rival.lock()?;
@@ -57,7 +57,7 @@ fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
 }
 
 /// See <https://github.com/bsm/redislock/issues/21>.
-#[apply(all_combinations)]
+#[apply(each_type_and_topology)]
 fn wait_can_outlast_the_ttl(env: Env) -> TestResult {
     let client = env.builder().ttl(SHORT_TTL).build()?;
     let holder = env.rival.clone().with_ttl(SHORT_TTL).lock()?;
