@@ -243,12 +243,12 @@ fn only_a_release_works_without_a_majority() -> TestResult {
 }
 
 #[test]
-fn unresponsive_sentinel_costs_half_an_io_timeout() -> TestResult {
+fn unresponsive_sentinels_cost_one_io_timeout() -> TestResult {
     let fixture = Monitored::start();
     let client = fixture.builder(SERVICE_NAME).io_timeout(secs(3)).build()?;
     fixture.set_unresponsive(3);
     let (elapsed, result) = timed(|| client.ping());
-    assert_in_time(elapsed, 3 * ms(1500), "ping");
+    assert_in_time(elapsed, secs(3), "ping");
     assert_fails(result, ErrorKind::Unavailable);
     Ok(())
 }
@@ -294,6 +294,46 @@ fn unknown_service_fails_fast() {
     let fixture = Monitored::start();
     let error = assert_fails_fast(fixture.builder("typo"), ErrorKind::InvalidOptions);
     assert_contains(error, "\"typo\"");
+}
+
+#[rstest]
+fn discovery_does_not_wait_for_a_minority(#[values(0, 1, 2)] frozen: usize) -> TestResult {
+    let fixture = Monitored::start();
+    let builder = fixture.builder(SERVICE_NAME).ttl(secs(3600));
+    let client = builder.io_timeout(secs(60)).build()?;
+    fixture.sentinels[frozen].pause()?;
+    let cycle = thread::spawn(move || probe(&client, "job"));
+    eventually("the lock is released", || cycle.is_finished());
+    Ok(join_thread(cycle)?)
+}
+
+#[test]
+#[ignore = "measures throughput"]
+fn slow_or_frozen_sentinel_costs_little_throughput() -> TestResult {
+    let fixture = Monitored::start();
+    let throughput = || -> TestResult<f64> {
+        let client = fixture.builder(SERVICE_NAME).ttl(secs(2)).build()?;
+        let (held, start) = (client.mutex("held").lock()?, Instant::now());
+        let mut cycles = 0.0;
+        while start.elapsed() < secs(4) {
+            client.mutex("job").lock()?.unlock()?;
+            cycles += 1.0;
+        }
+        held.unlock()?;
+        Ok(cycles)
+    };
+    for (index, proxy) in fixture.proxies.iter().enumerate() {
+        let healthy = throughput()?;
+        proxy.set_latency(ms(600));
+        let slow = throughput()? / healthy;
+        proxy.set_latency(ms(0));
+        fixture.sentinels[index].pause()?;
+        let frozen = throughput()? / healthy;
+        fixture.sentinels[index].resume()?;
+        println!("sentinel {index}: {slow:.2} if slow, {frozen:.2} if frozen");
+        assert!(slow >= 0.8 && frozen >= 0.8);
+    }
+    Ok(())
 }
 
 #[test]

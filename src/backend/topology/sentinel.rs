@@ -4,8 +4,9 @@
 //! could stall a renewal past its deadline, and a partitioned one could keep naming an old primary.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crossbeam_channel::unbounded;
 use parking_lot::Mutex;
 
 use crate::backend::budget::Budget;
@@ -16,6 +17,8 @@ use crate::backend::node::Node;
 use crate::clock::{BootTime, Clock};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{Command, PrimaryCheck};
+use crate::timing::RETRY_DELAY;
+use crate::worker::{Worker, recv_parked};
 
 /// How long the sentinels' answer counts as [`PrimaryCheck::Recent`].
 const MAX_DISCOVERY_AGE: Duration = Duration::from_millis(500);
@@ -26,18 +29,25 @@ pub(crate) struct Sentinel {
     service: String,
     address_mapping: AddressMapping,
     clock: Clock,
-    discovery: Mutex<Discovery>,
+    sentinels: Vec<Monitor>,
+    /// When the last successful discovery began. Held by the thread that runs one.
+    confirmed_at: Mutex<Option<BootTime>>,
     /// When the primary last failed, which invalidates earlier answers.
     failed_at: Mutex<Option<BootTime>>,
-    /// The total round-trip time of the sentinels that last agreed on the primary.
+    /// The round-trip time of the slowest sentinel among those that last agreed on the primary.
     discovery_latency: Mutex<Duration>,
 }
 
-struct Discovery {
-    /// Responsive sentinels come first.
-    sentinels: Vec<Arc<Node>>,
-    confirmed_at: Option<BootTime>,
+/// One sentinel, and the thread that queries it.
+struct Monitor {
+    node: Arc<Node>,
+    worker: Worker<Query>,
 }
+
+type Query = Box<dyn FnOnce() + Send>;
+
+/// The host and port of the primary, according to one sentinel.
+type Answer = Result<(String, u16)>;
 
 impl Sentinel {
     /// `service` is the service name, or a URL with that name as its host.
@@ -96,17 +106,18 @@ impl Sentinel {
             credentials: None,
             ..config.clone()
         };
-        let node = |endpoint| Arc::new(Node::new(endpoint, &sentinel_config));
+        let monitor = |endpoint| Monitor {
+            node: Arc::new(Node::new(endpoint, &sentinel_config)),
+            worker: Worker::new("leasehold-query"),
+        };
         Ok(Self {
             primary: Arc::new(Node::new(primary.undiscovered(), config)),
             address_mapping: config.address_mapping.clone(),
             description: description.into(),
             service,
             clock: Clock::default(),
-            discovery: Mutex::new(Discovery {
-                sentinels: endpoints.into_iter().map(node).collect(),
-                confirmed_at: None,
-            }),
+            sentinels: endpoints.into_iter().map(monitor).collect(),
+            confirmed_at: Mutex::default(),
             failed_at: Mutex::default(),
             discovery_latency: Mutex::default(),
         })
@@ -161,82 +172,132 @@ impl Sentinel {
         result.map_err(Failure::not_applied)
     }
 
-    /// Queries sentinels until a majority agree on the primary, unless they did within `max_age`.
+    /// Finds the primary, unless a majority of the sentinels has agreed on it within `max_age`.
     fn discover(&self, max_age: Duration, budget: Budget) -> Result<()> {
         let called_at = self.clock.now();
         let timeout = budget.io_timeout();
-        let Some(mut discovery) = self.discovery.try_lock_for(timeout) else {
+        let Some(mut confirmed_at) = self.confirmed_at.try_lock_for(timeout) else {
             let message = format!("timed out waiting for the sentinels{}", Limit::Io(timeout));
             return Err(Error::unavailable(message));
         };
         let now = self.clock.now();
         let failed_at = *self.failed_at.lock();
-        if let Some(at) = discovery.confirmed_at
+        if let Some(at) = *confirmed_at
             && (at >= called_at || now.since(at) < max_age)
             && failed_at.is_none_or(|failed_at| at > failed_at)
         {
             return Ok(());
         }
+        let (host, port) = self.find_majority(budget)?;
+        let (host, port) = self.address_mapping.apply(&host, port)?;
+        self.primary.endpoint.move_to(&host, port);
+        *confirmed_at = Some(now);
+        Ok(())
+    }
 
-        let majority = discovery.sentinels.len() / 2 + 1;
-        let (mut votes, mut permanent_errors) = (Vec::new(), Vec::new());
-        let mut first_error = None;
-        let mut no_majority =
-            Error::unavailable("no majority of the sentinels agrees on a primary");
-        let mut latency = Duration::ZERO;
-        for sentinel in discovery.sentinels.clone() {
-            let report = match self.query_primary(&sentinel, budget.half()) {
-                Ok(vote) => {
-                    latency += sentinel.endpoint.health.latency();
-                    votes.push(vote.clone());
-                    let (host, port) = &vote;
-                    if votes.iter().filter(|other| **other == vote).count() >= majority {
-                        let (host, port) = self.address_mapping.apply(host, *port)?;
-                        self.primary.endpoint.move_to(&host, port);
-                        discovery.confirmed_at = Some(now);
-                        *self.discovery_latency.lock() = latency;
-                        return Ok(());
-                    }
-                    format!("names {host}:{port}")
+    /// Asks all sentinels at once, and returns as soon as a majority agree.
+    fn find_majority(&self, budget: Budget) -> Answer {
+        let (sender, replies) = unbounded();
+        let ask = |index: usize| {
+            let (sender, service) = (sender.clone(), self.service.clone());
+            let node = self.sentinels[index].node.clone();
+            self.sentinels[index].submit(Box::new(move || {
+                let _ = sender.send((index, query_primary(&node, &service, budget)));
+            }));
+        };
+        (0..self.sentinels.len()).for_each(ask);
+
+        let mut answers: Vec<Option<Answer>> = vec![None; self.sentinels.len()];
+        while answers.iter().any(Option::is_none) && !budget.remaining().is_zero() {
+            let pause = budget.capped_at(Instant::now() + RETRY_DELAY);
+            if let Some((index, answer)) = recv_parked(&replies, Some(pause.deadline())) {
+                answers[index] = Some(answer);
+                if let Some(Ok(primary)) = &answers[index]
+                    && self.has_majority(primary, &answers)
+                {
+                    return Ok(primary.clone());
+                }
+            } else {
+                // During a failover, those that disagree may agree before the others have answered.
+                let has_named_one = |index: &usize| matches!(answers[*index], Some(Ok(_)));
+                (0..answers.len()).filter(has_named_one).for_each(ask);
+            }
+        }
+        Err(self.no_majority(answers))
+    }
+
+    /// Returns whether a majority have named `primary`, and if so, records how long that takes.
+    fn has_majority(&self, primary: &(String, u16), answers: &[Option<Answer>]) -> bool {
+        let mut latencies = Vec::new();
+        for (sentinel, answer) in self.sentinels.iter().zip(answers) {
+            if matches!(answer, Some(Ok(other)) if other == primary) {
+                latencies.push(sentinel.node.endpoint.health.latency());
+            }
+        }
+        let has_majority = latencies.len() > self.sentinels.len() / 2;
+        if has_majority {
+            *self.discovery_latency.lock() = latencies.into_iter().max().unwrap_or_default();
+        }
+        has_majority
+    }
+
+    fn no_majority(&self, answers: Vec<Option<Answer>>) -> Error {
+        let mut summary = Error::unavailable("no majority of the sentinels agrees on a primary");
+        let mut errors = Vec::new();
+        for (sentinel, answer) in self.sentinels.iter().zip(answers) {
+            let address = sentinel.node.address();
+            let timed_out = || Err(Failure::timed_out(&address, Delivery::NotApplied).error);
+            match answer.unwrap_or_else(timed_out) {
+                Ok((host, port)) => {
+                    summary = summary.with_node(&address, format!("names {host}:{port}"))
                 }
                 Err(error) => {
-                    discovery
-                        .sentinels
-                        .sort_by_key(|other| Arc::ptr_eq(other, &sentinel));
-                    if !error.is_retryable() {
-                        permanent_errors.push(error.clone());
-                    }
-                    first_error.get_or_insert(error.clone());
-                    error.message().to_owned()
+                    summary = summary.with_node(&address, error.message().to_owned());
+                    errors.push(error);
                 }
-            };
-            no_majority = no_majority.with_node(&sentinel.address(), report);
+            }
         }
         // Retrying does not fix a wrong service name or password.
-        if permanent_errors.len() >= majority {
-            return Err(permanent_errors.swap_remove(0));
+        let permanent = Vec::from_iter(errors.iter().filter(|error| !error.is_retryable()));
+        if permanent.len() > self.sentinels.len() / 2 {
+            return permanent[0].clone();
         }
-        Err(match first_error {
-            Some(error) => no_majority.with_suffix(&format!(": {}", error.message())),
-            None => no_majority,
-        })
+        match errors.first() {
+            Some(error) => summary.with_suffix(&format!(": {}", error.message())),
+            None => summary,
+        }
     }
+}
 
-    fn query_primary(&self, sentinel: &Node, budget: Budget) -> Result<(String, u16)> {
-        let request = redis::cmd("SENTINEL")
-            .arg("GET-MASTER-ADDR-BY-NAME")
-            .arg(&self.service)
-            .get_packed_command();
-        redis::from_redis_value(sentinel.query(&request, budget)?).map_err(|_| {
-            let address = sentinel.address();
-            Error::invalid(format!(
-                "{address} does not monitor a service named {:?}",
-                self.service
-            ))
-            .on_node(&address)
-            .with_hint("use the name from the sentinels' configuration")
-        })
+impl Monitor {
+    /// Runs `query` on this sentinel's thread, unless a later one replaces it while it waits.
+    fn submit(&self, query: Query) {
+        let started = self.worker.start(|inbox| {
+            while let Some(query) = recv_parked(&inbox.messages, None) {
+                inbox.messages.try_iter().last().unwrap_or(query)();
+            }
+        });
+        match started {
+            Ok(()) => drop(self.worker.sender().send(query)),
+            // A process that has run out of threads must still renew its leases.
+            Err(_) => query(),
+        }
     }
+}
+
+fn query_primary(sentinel: &Node, service: &str, budget: Budget) -> Answer {
+    let request = redis::cmd("SENTINEL")
+        .arg("GET-MASTER-ADDR-BY-NAME")
+        .arg(service)
+        .get_packed_command();
+    redis::from_redis_value(sentinel.query(&request, budget)?).map_err(|_| {
+        let address = sentinel.address();
+        Error::invalid(format!(
+            "{address} does not monitor a service named {service:?}"
+        ))
+        .on_node(&address)
+        .with_hint("use the name from the sentinels' configuration")
+    })
 }
 
 /// Adds the default Sentinel port if `url` has none.
@@ -281,7 +342,7 @@ mod tests {
     fn confirmed() -> Sentinel {
         let closed = ["127.0.0.1:1".to_owned()];
         let sentinel = Sentinel::new("service", &closed, &Tls::default(), &config()).unwrap();
-        sentinel.discovery.lock().confirmed_at = Some(sentinel.clock.now());
+        *sentinel.confirmed_at.lock() = Some(sentinel.clock.now());
         sentinel
     }
 
@@ -323,7 +384,7 @@ mod tests {
     #[test]
     fn wait_for_a_concurrent_discovery_times_out() {
         let sentinel = confirmed();
-        let _in_progress = sentinel.discovery.lock();
+        let _in_progress = sentinel.confirmed_at.lock();
         assert!(sentinel.discover(Duration::MAX, TIMEOUTS.budget()).is_err());
     }
 }
