@@ -121,6 +121,14 @@ impl Failure {
         self.error.with_delivery(self.delivery)
     }
 
+    /// Stores the error as the cause of an outage. Any earlier one is more informative than a
+    /// timeout, because the last attempts before a deadline get very little time.
+    pub(crate) fn record_in(&self, cause: &mut Option<Error>) {
+        if self.cause != Cause::TimedOut || cause.is_none() {
+            *cause = Some(self.error.clone());
+        }
+    }
+
     /// Whether the same request may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
         self.error.is_retryable()

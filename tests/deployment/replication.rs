@@ -47,6 +47,19 @@ fn unacknowledged_acquire_is_rolled_back() -> TestResult {
     Ok(())
 }
 
+/// The last attempts before the deadline have so little time that their requests time out.
+#[test]
+fn loss_is_blamed_on_the_replica_that_caused_it() -> TestResult {
+    let (servers, client) = start();
+    let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
+    servers.replica.pause()?;
+    eventually("a renewal fails", || client.metrics().renewal_failures > 0);
+    wait_until_ended(guard.lease());
+    let error = assert_fails(guard.check(), ErrorKind::Lost);
+    assert_contains(error, "0 of the 1 required replicas");
+    Ok(())
+}
+
 /// A request may overrun its deadline by two round trips, so a `WAIT` must not count as one.
 #[test]
 fn waiting_for_replicas_does_not_extend_later_timeouts() -> TestResult {

@@ -132,8 +132,12 @@ impl Pools {
             .arg(timeout)
             .get_packed_command();
         let [reply] = connection.send_blocking([wait], budget);
-        let reply = reply.map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))?;
-        let acknowledged: u32 = redis::from_redis_value(reply).unwrap_or(0);
+        let acknowledged: u32 = match reply {
+            Ok(count) => redis::from_redis_value(count).unwrap_or(0),
+            // The primary has just replied, and checks the timeout of `WAIT` only now and then.
+            Err(failure) if failure.cause == Cause::TimedOut => 0,
+            Err(failure) => return Err(failure.with_delivery(Delivery::MaybeApplied)),
+        };
         if acknowledged >= required {
             return Ok(());
         }

@@ -185,10 +185,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         if failure.cause == Cause::Quarantined {
             self.state.quarantined_at = Some(Instant::now());
         }
-        // The first failure of an outage is more informative than the timeouts that follow.
-        if failure.cause != Cause::TimedOut || self.last_error.is_none() {
-            self.last_error = Some(failure.error);
-        }
+        failure.record_in(&mut self.last_error);
         Ok(match (failure.delivery, failure.cause) {
             (Delivery::NotApplied, _) => Setback::Rejected,
             (Delivery::MaybeApplied, Cause::Disconnected) => Setback::Disconnected,

@@ -40,7 +40,7 @@ pub(crate) struct LeaseState {
     acquired_at: BootTime,
     /// The server's lease lasts at least until then.
     pub(crate) deadline: Arc<AtomicBootTime>,
-    /// The error of the latest renewal, if it failed.
+    /// Why renewals are failing, if they are.
     pub(crate) renewal_error: Mutex<Option<Error>>,
     end_reason: OnceLock<LossReason>,
     pub(crate) ended: Arc<Signal>,

@@ -77,13 +77,11 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
         let event = match renew(lease, stop) {
             Ok(()) => {
                 failures = 0;
-                *lease.renewal_error.lock() = None;
                 EventKind::Renewed
             }
             Err(error) if error.is_lost() || stop.is_sent() => return,
             Err(error) => {
                 failures += 1;
-                *lease.renewal_error.lock() = Some(error.clone());
                 EventKind::RenewalFailed(error)
             }
         };
@@ -122,7 +120,11 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
         withdrawn: Some(stop.clone()),
         ..lease.renewal(ttl)
     };
-    lease.accept_renewal(backend.renew(&renew, budget)?, deadline)
+    let reply = backend.renew(&renew, budget);
+    let ownership = reply.inspect_err(|f| f.record_in(&mut lease.renewal_error.lock()))?;
+    lease.accept_renewal(ownership, deadline)?;
+    *lease.renewal_error.lock() = None;
+    Ok(())
 }
 
 /// Returns a timeout that leaves room for several attempts before the lease expires.
