@@ -41,7 +41,7 @@
 //! | Watchdog pool | 3 per node | Batches of renewals |
 //! | Poll pool | 1 per node | Batches of polls |
 //! | Blocking pool | 2 per node | Claims that wait on the server, behind a `BLPOP` |
-//! | Subscription | 1, or 1 per Redlock node | Notifications |
+//! | Subscription | 1 per node | Notifications |
 
 mod background;
 mod budget;
@@ -91,25 +91,13 @@ pub(crate) struct Backend {
 
 impl Backend {
     pub(crate) fn new(topology: Topology, config: NodeConfig) -> Self {
-        let (description, pubsub) = match &topology {
-            Topology::Standalone(node) => (node.address(), vec![node.endpoint.clone()]),
-            Topology::Sentinel(sentinel) => (
-                sentinel.description.clone(),
-                vec![sentinel.primary.endpoint.clone()],
-            ),
-            Topology::Cluster(cluster) => (
-                cluster.description.clone(),
-                vec![cluster.pubsub_endpoint.clone()],
-            ),
-            Topology::Redlock(redlock) => {
-                let endpoints = redlock
-                    .nodes()
-                    .into_iter()
-                    .map(|node| node.endpoint.clone());
-                (redlock.description.clone(), endpoints.collect())
-            }
+        let description = match &topology {
+            Topology::Standalone(node) => node.address(),
+            Topology::Sentinel(sentinel) => sentinel.description.clone(),
+            Topology::Cluster(cluster) => cluster.description.clone(),
+            Topology::Redlock(redlock) => redlock.description.clone(),
         };
-        let subscription = Subscription::new(pubsub, config.timeouts);
+        let subscription = Subscription::new(config.timeouts);
         Self {
             topology,
             config,
@@ -190,6 +178,20 @@ impl Backend {
             }
         }
         Ok(reply)
+    }
+
+    /// Subscribes to notifications on the nodes that store `keys`, in the background.
+    pub(crate) fn listen(&self, keys: &Keys) {
+        for node in self.topology.cached_nodes(keys) {
+            node.listener.listen(&self.subscription);
+        }
+    }
+
+    /// Whether notifications arrive from the node that stores `keys`, or from a majority of them.
+    pub(crate) fn is_subscribed(&self, keys: &Keys) -> bool {
+        let nodes = self.topology.cached_nodes(keys);
+        let subscribed = nodes.iter().filter(|node| node.listener.is_subscribed());
+        subscribed.count() > nodes.len() / 2
     }
 
     /// Whether a waiter for `keys` should send its claim in advance. See `node/blocking.rs`.
@@ -307,11 +309,7 @@ impl Backend {
 
     /// Records that a renewal has held up a release for a full I/O timeout.
     pub(crate) fn record_timeout(&self, keys: &Keys) {
-        let nodes = match &self.topology {
-            Topology::Redlock(redlock) => redlock.nodes(),
-            other => Vec::from_iter(other.cached_primary(keys)),
-        };
-        for node in nodes {
+        for node in self.topology.cached_nodes(keys) {
             node.endpoint.health.record_timeout();
         }
     }

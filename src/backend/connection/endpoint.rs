@@ -90,14 +90,6 @@ impl Endpoint {
         Endpoint::from_info(info.set_addr(addr)).with_credentials(self.credentials.clone())
     }
 
-    /// Points this endpoint at the current address of `other`.
-    pub(crate) fn follow(&self, other: &Endpoint) {
-        let addr = other.info.lock().addr().clone();
-        if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } = addr {
-            self.move_to(&host, port);
-        }
-    }
-
     /// Points this endpoint at a new primary, invalidating its connections if the address changed.
     pub(crate) fn move_to(&self, host: &str, port: u16) {
         let mut info = self.info.lock();

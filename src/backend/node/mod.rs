@@ -32,8 +32,10 @@ pub(crate) use self::pubsub::{Notifications, Subscription, Wakeup};
 pub(super) use self::reply::resolve_retry;
 pub(crate) use self::transaction::Commit;
 
+use self::batch::Batcher;
 use self::blocking::BlockingPool;
 use self::pools::{Pooled, Pools, new_pool};
+use self::pubsub::Listener;
 use self::reply::parse_reply;
 use super::budget::Budget;
 use super::config::NodeConfig;
@@ -51,6 +53,7 @@ pub(crate) struct Node {
     pub(super) blocking: Arc<BlockingPool>,
     pub(super) renewals: Batcher,
     polls: Batcher,
+    pub(super) listener: Listener,
 }
 
 /// How a request reaches a node.
@@ -95,6 +98,7 @@ impl Node {
             blocking: Arc::new(BlockingPool::new(pools.clone(), config)),
             renewals: Batcher::new(Route::Renewals, pools.clone()),
             polls: Batcher::new(Route::Polls, pools.clone()),
+            listener: Listener::new(pools.endpoint.clone()),
             pools,
         }
     }

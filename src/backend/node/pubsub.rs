@@ -2,11 +2,12 @@
 //!
 //! A notification is only a hint to poll, so it can safely be lost, delayed or duplicated.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use parking_lot::Mutex;
 
 use crate::backend::budget::Timeouts;
@@ -19,31 +20,37 @@ use crate::worker::{Inbox, Worker};
 
 /// How often the listener checks whether it is still needed.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
-/// The listener exits after this long without waiters.
+/// The listener exits after this long without a waiter on its node.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The listener sends a `PING` after this long without a message, in case the socket is half-open.
 const PING_INTERVAL: Duration = Duration::from_secs(8);
 
-/// A client's subscription to its notification channel, on one node or on every Redlock node.
+/// A client's notification channel, and the waiters that it serves.
 pub(crate) struct Subscription {
-    /// One for each endpoint. They take their work from `shared` instead of a queue.
-    listeners: Vec<Worker<()>>,
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    endpoints: Vec<Arc<Endpoint>>,
     timeouts: Timeouts,
     channel: Arc<str>,
-    state: Mutex<State>,
+    waiters: Mutex<HashMap<Owner, Sender<Wakeup>>>,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    /// The indices of the endpoints on which the subscription is active.
-    subscribed: HashSet<usize>,
-    waiters: HashMap<Owner, Sender<Wakeup>>,
-    last_waiter: Option<Instant>,
+/// The thread that subscribes to the channel on one node.
+///
+/// A cluster broadcasts messages, so any node would do. Listening on the one that stores the lock
+/// keeps the failure of another from delaying the waiter.
+pub(crate) struct Listener {
+    /// It has no queue to serve, but notices when the node is dropped.
+    worker: Worker<()>,
+    state: Arc<ListenerState>,
+}
+
+struct ListenerState {
+    endpoint: Arc<Endpoint>,
+    is_subscribed: AtomicBool,
+    /// When a waiter last asked for notifications, which each does at every poll.
+    needed_at: Mutex<Instant>,
 }
 
 /// Why a waiter was woken. Each reason supersedes the ones above it.
@@ -66,14 +73,12 @@ pub(crate) struct Notifications {
 }
 
 impl Subscription {
-    pub(crate) fn new(endpoints: Vec<Arc<Endpoint>>, timeouts: Timeouts) -> Subscription {
+    pub(crate) fn new(timeouts: Timeouts) -> Subscription {
         Subscription {
-            listeners: Vec::from_iter(endpoints.iter().map(|_| Worker::new("leasehold-listen"))),
             shared: Arc::new(Shared {
-                endpoints,
                 timeouts,
                 channel: format!("leasehold:{}", uuid::Uuid::new_v4().simple()).into(),
-                state: Mutex::default(),
+                waiters: Mutex::default(),
             }),
         }
     }
@@ -86,11 +91,7 @@ impl Subscription {
     /// Registers a waiter. Call this before sending `owner` to the server, or a wakeup may be lost.
     pub(crate) fn register(&self, owner: Owner) -> Notifications {
         let (sender, receiver) = unbounded();
-        self.shared
-            .state
-            .lock()
-            .waiters
-            .insert(owner, sender.clone());
+        self.shared.waiters.lock().insert(owner, sender.clone());
         Notifications {
             receiver,
             sender,
@@ -102,49 +103,75 @@ impl Subscription {
     /// Returns the number of registered waiters.
     #[cfg(all(feature = "testing", unix))]
     pub(crate) fn waiting(&self) -> usize {
-        self.shared.state.lock().waiters.len()
-    }
-
-    /// Whether the subscription is active on its node, or on a majority of them.
-    pub(crate) fn is_subscribed(&self) -> bool {
-        self.shared.state.lock().subscribed.len() > self.listeners.len() / 2
-    }
-
-    /// Spawns the listeners that are not running.
-    pub(crate) fn listen(&self) {
-        for (node, listener) in self.listeners.iter().enumerate() {
-            let shared = Arc::downgrade(&self.shared);
-            // If the spawn fails, waiters fall back to polling.
-            let _ = listener.start(move |inbox| run_listener(&shared, node, &inbox));
-        }
+        self.shared.waiters.lock().len()
     }
 }
 
 impl Drop for Notifications {
     fn drop(&mut self) {
-        let mut state = self.shared.state.lock();
-        state.waiters.remove(&self.owner);
-        state.last_waiter = Some(Instant::now());
+        self.shared.waiters.lock().remove(&self.owner);
     }
 }
 
-/// Runs until the client is dropped or has had no waiters for [`IDLE_TIMEOUT`].
-fn run_listener(shared: &Weak<Shared>, node: usize, inbox: &Inbox<()>) {
+impl Listener {
+    pub(super) fn new(endpoint: Arc<Endpoint>) -> Self {
+        Self {
+            worker: Worker::new("leasehold-listen"),
+            state: Arc::new(ListenerState {
+                endpoint,
+                is_subscribed: AtomicBool::new(false),
+                needed_at: Mutex::new(Instant::now()),
+            }),
+        }
+    }
+
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.state.is_subscribed.load(Ordering::Acquire)
+    }
+
+    /// Spawns the thread, or keeps it from exiting for another [`IDLE_TIMEOUT`].
+    pub(crate) fn listen(&self, subscription: &Subscription) {
+        *self.state.needed_at.lock() = Instant::now();
+        let (shared, state) = (Arc::downgrade(&subscription.shared), self.state.clone());
+        // If the spawn fails, waiters fall back to polling.
+        let _ = self
+            .worker
+            .start(move |inbox| run_listener(&shared, &state, &inbox));
+    }
+}
+
+impl ListenerState {
+    fn subscribe(&self, client: &Shared) -> Result<ManagedConnection, Failure> {
+        let mut connection = ManagedConnection::new(ConnectionManager::new(self.endpoint.clone()));
+        let subscribe = redis::cmd("SUBSCRIBE")
+            .arg(&*client.channel)
+            .get_packed_command();
+        connection.send(&subscribe, client.timeouts.budget())?;
+        self.is_subscribed.store(true, Ordering::Release);
+        Ok(connection)
+    }
+
+    /// Marks an idle subscription as inactive, and returns whether it was idle.
+    fn unsubscribe_if_idle(&self) -> bool {
+        let is_idle = self.needed_at.lock().elapsed() > IDLE_TIMEOUT;
+        if is_idle {
+            self.is_subscribed.store(false, Ordering::Release);
+        }
+        is_idle
+    }
+}
+
+/// Runs until the client or the node is dropped, or no waiter has needed it for [`IDLE_TIMEOUT`].
+fn run_listener(shared: &Weak<Shared>, state: &ListenerState, inbox: &Inbox<()>) {
     let mut delay = Duration::ZERO;
-    while let Err(failure) = listen(shared, node, inbox) {
-        if let Some(client) = shared.upgrade()
-            && client.state.lock().subscribed.remove(&node)
-        {
+    while let Err(failure) = listen(shared, state, inbox) {
+        if state.is_subscribed.swap(false, Ordering::AcqRel) {
             delay = Duration::ZERO;
         }
         isolate(|| log::debug!(target: "leasehold", "subscription interrupted: {}", failure.error));
         delay = next_delay(delay, &failure);
-        // Dropping the client ends this wait.
-        let _ = inbox.messages.recv_timeout(delay);
-        if shared
-            .upgrade()
-            .is_none_or(|client| inbox.exit_if(|| client.unsubscribe_if_idle(node)))
-        {
+        let is_dropped = inbox.messages.recv_timeout(delay) == Err(RecvTimeoutError::Disconnected);
+        if is_dropped || inbox.exit_if(|| state.unsubscribe_if_idle()) {
             return;
         }
     }
@@ -163,11 +190,11 @@ fn next_delay(previous: Duration, failure: &Failure) -> Duration {
 }
 
 /// Returns `Ok` when the listener is no longer needed.
-fn listen(shared: &Weak<Shared>, node: usize, inbox: &Inbox<()>) -> Result<(), Failure> {
+fn listen(shared: &Weak<Shared>, state: &ListenerState, inbox: &Inbox<()>) -> Result<(), Failure> {
     let Some(client) = shared.upgrade() else {
         return Ok(());
     };
-    let mut connection = client.subscribe(node)?;
+    let mut connection = state.subscribe(&client)?;
     client.wake_all();
     let timeouts = client.timeouts;
     drop(client);
@@ -187,10 +214,10 @@ fn listen(shared: &Weak<Shared>, node: usize, inbox: &Inbox<()>) -> Result<(), F
                 last_message = Instant::now();
                 client.notify(&message.get_payload::<String>().unwrap_or_default());
             }
-            None if inbox.exit_if(|| client.unsubscribe_if_idle(node)) => return Ok(()),
+            None if inbox.exit_if(|| state.unsubscribe_if_idle()) => return Ok(()),
             // Subscribe on a new connection before closing the old one.
             None if !connection.is_usable(Instant::now()) => {
-                connection = client.subscribe(node)?;
+                connection = state.subscribe(&client)?;
                 last_message = Instant::now();
             }
             None => {}
@@ -199,21 +226,10 @@ fn listen(shared: &Weak<Shared>, node: usize, inbox: &Inbox<()>) -> Result<(), F
 }
 
 impl Shared {
-    fn subscribe(&self, node: usize) -> Result<ManagedConnection, Failure> {
-        let manager = ConnectionManager::new(self.endpoints[node].clone());
-        let mut connection = ManagedConnection::new(manager);
-        let subscribe = redis::cmd("SUBSCRIBE")
-            .arg(&*self.channel)
-            .get_packed_command();
-        connection.send(&subscribe, self.timeouts.budget())?;
-        self.state.lock().subscribed.insert(node);
-        Ok(connection)
-    }
-
     /// Wakes all waiters in case they missed a notification. Their polls are batched so that they
     /// cannot exhaust the pool.
     fn wake_all(&self) {
-        for waiter in self.state.lock().waiters.values() {
+        for waiter in self.waiters.lock().values() {
             let _ = waiter.send(Wakeup::Resubscribed);
         }
     }
@@ -225,21 +241,10 @@ impl Shared {
             None => (Wakeup::Notified, message),
         };
         if let Some(owner) = Owner::parse(owner)
-            && let Some(waiter) = self.state.lock().waiters.get(&owner)
+            && let Some(waiter) = self.waiters.lock().get(&owner)
         {
             let _ = waiter.send(wakeup);
         }
-    }
-
-    /// Marks an idle subscription as inactive, and returns whether it was idle.
-    fn unsubscribe_if_idle(&self, node: usize) -> bool {
-        let mut state = self.state.lock();
-        let is_idle = state.waiters.is_empty()
-            && state.last_waiter.is_none_or(|t| t.elapsed() > IDLE_TIMEOUT);
-        if is_idle {
-            state.subscribed.remove(&node);
-        }
-        is_idle
     }
 }
 

@@ -24,8 +24,6 @@ const MAX_SLOTLESS_NODES: usize = 8;
 
 pub(crate) struct Cluster {
     pub(crate) description: Arc<str>,
-    /// Any live node will do, because a cluster broadcasts messages.
-    pub(crate) pubsub_endpoint: Arc<Endpoint>,
     seeds: Vec<Arc<Node>>,
     /// The latest targets of redirects that the slot map lacks, such as a new primary that is
     /// importing its first slot.
@@ -64,14 +62,11 @@ impl Cluster {
                 "the cluster's URLs mix redis:// and rediss://",
             ));
         }
-        let first = urls
-            .first()
-            .ok_or_else(|| Error::invalid("no cluster node was specified"))?;
+        if seeds.is_empty() {
+            return Err(Error::invalid("no cluster node was specified"));
+        }
         Ok(Self {
             description: format!("cluster {}", join_addresses(&seeds)).into(),
-            pubsub_endpoint: Arc::new(
-                Endpoint::parse(first, tls)?.with_credentials(config.credentials.clone()),
-            ),
             seeds: seeds
                 .into_iter()
                 .map(|seed| Arc::new(Node::new(seed, config)))
@@ -297,7 +292,6 @@ impl Cluster {
                 .filter_map(|entry| self.parse_range(entry, &node, &mut nodes))
                 .collect();
             if !ranges.is_empty() {
-                self.pubsub_endpoint.follow(&node.endpoint);
                 let has_slots = |node: &_| ranges.iter().any(|(_, own)| Arc::ptr_eq(own, node));
                 self.slotless.lock().retain(|node| !has_slots(node));
                 *self.slots.write() = SlotMap {

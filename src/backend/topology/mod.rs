@@ -62,6 +62,14 @@ impl Topology {
         }
     }
 
+    /// Returns the nodes that last stored `keys`, without any I/O.
+    pub(super) fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>> {
+        match self {
+            Self::Redlock(redlock) => redlock.nodes(),
+            _ => Vec::from_iter(self.cached_primary(keys)),
+        }
+    }
+
     /// Returns the primary that last served `keys`, without any I/O. Redlock has none.
     pub(super) fn cached_primary(&self, keys: &Keys) -> Option<Arc<Node>> {
         match self {

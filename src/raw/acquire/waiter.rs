@@ -263,7 +263,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
     fn shorten(&self, mut delay: Duration) -> Duration {
         delay = delay.min(self.time_until_expiry().unwrap_or(delay));
-        if !self.client.backend.subscription.is_subscribed() && self.last_error.is_none() {
+        if !self.client.backend.is_subscribed(&self.request.keys) && self.last_error.is_none() {
             delay = delay.min(FAST_POLL_INTERVAL);
         }
         delay
@@ -271,10 +271,10 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     /// Waits for a wakeup, and returns the most important one that has arrived.
     fn recv(&self, until: Instant) -> Result<Option<Wakeup>> {
-        let Some((subscription, notifications)) = &self.queue else {
+        let Some((_, notifications)) = &self.queue else {
             return self.call.recv(&crossbeam_channel::never(), Some(until));
         };
-        subscription.listen();
+        self.client.backend.listen(&self.request.keys);
         let first = self.call.recv(&notifications.receiver, Some(until))?;
         Ok(first.max(notifications.receiver.try_iter().max()))
     }
@@ -303,7 +303,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         // refuses subscriptions may be a proxy, which would hang up on `BLPOP`.
         let is_ready = self.command.may_block
             && self.last_error.is_none()
-            && backend.subscription.is_subscribed();
+            && backend.is_subscribed(&self.request.keys);
         if !is_ready || !self.may_block() {
             return false;
         }
