@@ -5,13 +5,20 @@ use parking_lot::Mutex;
 
 use crate::protocol::{self, Result};
 
+/// The library's default. A Redlock client with more threads gets one connection for each.
+const DEFAULT_POOL_SIZE: u32 = 8;
+
 pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     if id == "blpop" {
         return serve_token(ports, urls[0]);
     }
     let client = match urls {
         [url] => Client::open(url)?,
-        _ => Client::builder().redlock(urls.iter().copied()).build()?,
+        _ => {
+            let threads = ports.split(',').count().try_into()?;
+            let builder = Client::builder().redlock(urls.iter().copied());
+            builder.pool_size(DEFAULT_POOL_SIZE.max(threads)).build()?
+        }
     };
     if id.ends_with("-fair") {
         let lock = |name: &str| Ok(client.fair_mutex(name).lock()?);

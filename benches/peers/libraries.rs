@@ -57,6 +57,7 @@ impl Config {
 
 const STANDALONE: &[Scenario] = &[Uncontended, NewNames, Handoff, Contended, Saturated, Idle];
 const REDLOCK: &[Scenario] = &[RedlockUncontended, RedlockNewNames, RedlockContended];
+const REDLOCK_THREADS: &[Scenario] = &[RedlockThreads, RedlockFarFew, RedlockFarMany];
 const FAULTS: &[Scenario] = &[RedlockKilled, RedlockFrozen, RedlockDistant];
 
 pub(crate) const CONFIGS: &[Config] = &[
@@ -70,7 +71,8 @@ pub(crate) const CONFIGS: &[Config] = &[
             STANDALONE,
             REDLOCK,
             FAULTS,
-            &[LongHold, Threads, RedlockThreads],
+            REDLOCK_THREADS,
+            &[LongHold, Threads],
         ],
     },
     Config {
@@ -87,7 +89,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::Baseline("leasehold"),
         toolchain: Toolchain::Baseline,
         wait_signal: WaitSignal::Queue,
-        scenarios: &[STANDALONE, REDLOCK, &[LongHold, Threads, RedlockThreads]],
+        scenarios: &[STANDALONE, REDLOCK, REDLOCK_THREADS, &[LongHold, Threads]],
     },
     Config {
         id: "baseline-fair",
@@ -122,7 +124,8 @@ pub(crate) const CONFIGS: &[Config] = &[
         scenarios: &[
             STANDALONE,
             REDLOCK,
-            &[LongHold, Threads, RedlockKilled, RedlockThreads],
+            REDLOCK_THREADS,
+            &[LongHold, Threads, RedlockKilled],
         ],
     },
     Config {

@@ -26,8 +26,6 @@ use crate::protocol::{Result, now};
 /// The epoll token of the timer. Connection `id` has `2 * id` for its client and `2 * id + 1` for
 /// its server. IDs start at 1 and are never reused, so a stale event is harmless.
 const TIMER: u64 = 0;
-/// How many times longer the delay to a distant server is.
-const DISTANT: u32 = 10;
 
 /// One group of clients' path to its servers.
 pub(crate) struct Link {
@@ -50,11 +48,11 @@ pub(crate) struct Traffic {
 
 impl Link {
     /// Connects through `relay`, or directly over loopback if there is none. The relay multiplies
-    /// its delay for the server at index `distant`.
+    /// its delay by the `distance` of each server's index.
     pub(crate) fn new(
         relay: Option<&Arc<Relay>>,
         servers: &[Server],
-        distant: Option<usize>,
+        distance: impl Fn(usize) -> u32,
     ) -> Result<Self> {
         let Some(relay) = relay else {
             return Ok(Self {
@@ -64,7 +62,7 @@ impl Link {
         };
         let (mut urls, counters) = (Vec::new(), Arc::<Counters>::default());
         for (index, server) in servers.iter().enumerate() {
-            let distance = if distant == Some(index) { DISTANT } else { 1 };
+            let distance = distance(index);
             let listener = TcpListener::bind("127.0.0.1:0")?;
             urls.push(format!("redis://{}/", listener.local_addr()?));
             let (relay, counters, port) = (relay.clone(), counters.clone(), server.port());

@@ -135,9 +135,14 @@ impl Options {
         }
         // Distance is a multiple of the delay.
         if options.delay.is_zero() {
+            let distant = [
+                Scenario::RedlockDistant,
+                Scenario::RedlockFarFew,
+                Scenario::RedlockFarMany,
+            ];
             options
                 .scenarios
-                .retain(|&id| id != Scenario::RedlockDistant.id());
+                .retain(|id| !distant.map(Scenario::id).contains(id));
         }
         Ok(options)
     }
@@ -229,7 +234,7 @@ fn benchmark(options: &Options) -> Result<Results> {
     } else {
         Some(Relay::start()?)
     };
-    let probe = Link::new(relay.as_ref(), &nodes[..1], None)?;
+    let probe = Link::new(relay.as_ref(), &nodes[..1], |_| 1)?;
     let mut results = Results {
         args: options.args.clone(),
         delay: options.delay,

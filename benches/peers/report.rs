@@ -201,6 +201,8 @@ fn description(scenario: Scenario) -> &'static str {
         RedlockThreads => {
             "Sixteen threads that share one client lock distinct names on three nodes."
         }
+        RedlockFarFew => "Four such threads, with twenty times the delay to every node.",
+        RedlockFarMany => "Sixteen such threads, with twenty times the delay to every node.",
     }
 }
 
@@ -247,7 +249,7 @@ fn columns(scenario: Scenario) -> &'static [Column] {
             Value(LongestWait),
             Value(HandoffLatency),
         ],
-        RedlockThreads => &[
+        RedlockThreads | RedlockFarFew | RedlockFarMany => &[
             Value(Throughput),
             VsBestPeer(Throughput),
             Value(Latency),

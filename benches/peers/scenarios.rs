@@ -22,6 +22,10 @@ use crate::workload::{self, History, unique_name};
 
 const CLIENTS: usize = 8;
 const DISTINCT_THREADS: usize = 16;
+const FEW_THREADS: usize = 4;
+/// How many times longer the delay is to one distant node, and to each of three far ones.
+const DISTANT: u32 = 10;
+const FAR: u32 = 20;
 const NODES: usize = 3;
 const MIN_HANDOFFS: usize = 5;
 
@@ -42,10 +46,12 @@ pub(crate) enum Scenario {
     RedlockFrozen,
     RedlockDistant,
     RedlockThreads,
+    RedlockFarFew,
+    RedlockFarMany,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Uncontended,
         Self::NewNames,
         Self::Handoff,
@@ -61,6 +67,8 @@ impl Scenario {
         Self::RedlockFrozen,
         Self::RedlockDistant,
         Self::RedlockThreads,
+        Self::RedlockFarFew,
+        Self::RedlockFarMany,
     ];
 
     pub(crate) fn id(self) -> &'static str {
@@ -80,6 +88,8 @@ impl Scenario {
             Self::RedlockFrozen => "redlock-frozen",
             Self::RedlockDistant => "redlock-distant",
             Self::RedlockThreads => "redlock-threads",
+            Self::RedlockFarFew => "redlock-far-4",
+            Self::RedlockFarMany => "redlock-far-16",
         }
     }
 
@@ -144,6 +154,8 @@ pub(crate) struct Subject {
     threads: Group,
     redlock: Group,
     redlock_threads: Group,
+    far_few: Group,
+    far_many: Group,
     relay: Option<Arc<Relay>>,
     /// A dedicated server keeps other libraries' keys and keepalives out of the results.
     server: Server,
@@ -165,14 +177,17 @@ impl Subject {
     ) -> Result<Self> {
         let server = Server::start()?;
         let group = |servers, threads_per_client| -> Result<Group> {
-            Group::new(relay, servers, None, threads_per_client)
+            Group::new(relay, servers, |_| 1, threads_per_client)
         };
+        let far = |threads| Group::new(relay, redlock_nodes, |_| FAR, threads);
         Ok(Self {
             config,
             standalone: group(slice::from_ref(&server), 1)?,
             threads: group(slice::from_ref(&server), CLIENTS)?,
             redlock: group(redlock_nodes, 1)?,
             redlock_threads: group(redlock_nodes, DISTINCT_THREADS)?,
+            far_few: far(FEW_THREADS)?,
+            far_many: far(DISTINCT_THREADS)?,
             relay: relay.cloned(),
             server,
         })
@@ -214,6 +229,8 @@ impl Subject {
         match scenario {
             Scenario::Threads => &mut self.threads,
             Scenario::RedlockThreads => &mut self.redlock_threads,
+            Scenario::RedlockFarFew => &mut self.far_few,
+            Scenario::RedlockFarMany => &mut self.far_many,
             Scenario::RedlockUncontended
             | Scenario::RedlockNewNames
             | Scenario::RedlockContended
@@ -249,7 +266,9 @@ impl Subject {
                 let node = round.map_or(0, |round| (round - 1) % NODES);
                 self.degraded(launcher, scenario, duration, node)
             }
-            Scenario::RedlockThreads => group.distinct(DISTINCT_THREADS, duration),
+            Scenario::RedlockThreads | Scenario::RedlockFarFew | Scenario::RedlockFarMany => {
+                group.distinct(group.threads_per_client, duration)
+            }
         }
     }
 
@@ -263,8 +282,9 @@ impl Subject {
         node: usize,
     ) -> Result<Measurement> {
         let nodes = start_nodes()?;
-        let distant = (scenario == Scenario::RedlockDistant).then_some(node);
-        let mut group = Group::new(self.relay.as_ref(), &nodes, distant, 1)?;
+        let is_distant = |index| scenario == Scenario::RedlockDistant && index == node;
+        let distance = |index| if is_distant(index) { DISTANT } else { 1 };
+        let mut group = Group::new(self.relay.as_ref(), &nodes, distance, 1)?;
         group.meter.exclude(node);
         group.prepare(launcher, self.config)?;
         let hold = Duration::from_millis(1);
@@ -382,13 +402,13 @@ impl Group {
     fn new(
         relay: Option<&Arc<Relay>>,
         servers: &[Server],
-        distant: Option<usize>,
+        distance: impl Fn(usize) -> u32,
         threads_per_client: usize,
     ) -> Result<Self> {
         Ok(Self {
             workers: Vec::new(),
             threads_per_client,
-            link: Link::new(relay, servers, distant)?,
+            link: Link::new(relay, servers, distance)?,
             meter: Meter::connect(servers)?,
         })
     }
