@@ -24,6 +24,18 @@ pub(crate) const MAX_BLOCK: Duration = BLOCK_TIMEOUT.saturating_add(Duration::fr
 /// An acquire may arrive after its rollback, so the rollback is repeated after this delay.
 pub(crate) const ROLLBACK_REPEAT_DELAY: Duration = Duration::from_millis(1250);
 
+/// How long it can take until a client knows of a replica's promotion. A sentinel notices it within
+/// a second, and the client caches the sentinels' answer for half a second.
+pub(crate) const FAILOVER_DELAY: Duration = Duration::from_secs(2);
+
+/// How long a Redlock holder waits before it first asks for missing votes. Most locks are released
+/// sooner, and most late votes have arrived by then.
+pub(crate) const RESTORE_DELAY: Duration = Duration::from_secs(1);
+
+/// How often in a row the holder asks, and the longest pause in between.
+pub(crate) const RESTORE_ROUNDS: usize = 5;
+pub(crate) const MAX_RESTORE_PAUSE: Duration = Duration::from_millis(200);
+
 /// The pause before repeating a request that has to get through, such as a release.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -71,6 +83,8 @@ const _: () = {
     assert!(POLL_INTERVAL.as_millis() + MAX_BLOCK.as_millis() < RESERVATION.as_millis());
     // The second rollback follows a claim that was still blocked during the first.
     assert!(MAX_BLOCK.as_millis() < ROLLBACK_REPEAT_DELAY.as_millis());
+    // So does the repetition that is meant for a new primary.
+    assert!(ROLLBACK_REPEAT_DELAY.as_millis() < FAILOVER_DELAY.as_millis());
     // After an outage, a late outcome usually arrives before the next acquire.
     assert!(RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
 };

@@ -44,8 +44,13 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     }
     let mut ownership = Ownership::NotHeld;
     if !values.is_empty() {
+        let command = ForceUnlock {
+            keys,
+            values,
+            fencing_token: snapshot.fencing_token.unwrap_or(0.into()),
+        };
         ownership = backend
-            .force_unlock(&ForceUnlock { keys, values })
+            .force_unlock(&command)
             .map_err(|failure| failure.into_write_error().for_lock(lock.name()))?;
     }
     registry.revoke(&owners);

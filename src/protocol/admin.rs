@@ -9,6 +9,7 @@ use super::keys::Keys;
 use super::lua;
 use super::reply::{Ownership, Snapshot};
 use super::script::Invocation;
+use crate::fencing::FencingToken;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Inspect(pub(crate) Arc<Keys>);
@@ -30,6 +31,8 @@ impl Command for Inspect {
 pub(crate) struct ForceUnlock {
     pub(crate) keys: Arc<Keys>,
     pub(crate) values: Vec<Vec<u8>>,
+    /// The latest token. Redlock's nodes restore no vote of a holder up to this one.
+    pub(crate) fencing_token: FencingToken,
 }
 
 impl Command for ForceUnlock {
@@ -81,6 +84,7 @@ mod tests {
         let unlock = ForceUnlock {
             keys: keys(),
             values: Vec::new(),
+            fencing_token: 0.into(),
         };
         assert!(unlock.is_ambiguous_after_retry(&NotHeld));
         assert!(!unlock.is_ambiguous_after_retry(&Held));

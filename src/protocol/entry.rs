@@ -2,7 +2,7 @@
 //!
 //! An entry is a list of `name=value` fields, separated by spaces and in any order. Two entries can
 //! be joined by concatenation. Readers ignore fields that they do not know, so a later version can
-//! add some. `field` in `lua/lib/prelude.lua` is the scripts' reader.
+//! add some. `field` in `lua/lib/common.lua` is the scripts' reader.
 
 use std::str::FromStr;
 use std::sync::Arc;

@@ -130,6 +130,7 @@ impl Command for RevokeVote {
         lua::REDLOCK_FORCE_UNLOCK
             .with_keys(&self.0.keys.all())
             .arg(&self.0.values)
+            .arg(self.0.fencing_token.get())
     }
 
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {

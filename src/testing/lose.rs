@@ -15,6 +15,7 @@ pub fn lose(lease: &Lease) {
         let _ = backend.force_unlock(&ForceUnlock {
             keys: state.request.keys.clone(),
             values: vec![state.owner().to_string().into()],
+            fencing_token: lease.fencing_token(),
         });
     }
 }

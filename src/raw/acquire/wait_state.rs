@@ -95,7 +95,9 @@ impl WaitState {
                 Action::RestartNow
             }
             // A request cut short by the caller's deadline is not evidence of an outage.
-            Setback::Indeterminate if self.was_busy && self.expired(now) == Some(Reason::Busy) => {
+            Setback::Indeterminate | Setback::Rejected
+                if self.was_busy && self.expired(now) == Some(Reason::Busy) =>
+            {
                 Action::GiveUp(Reason::Busy)
             }
             Setback::Rejected | Setback::Indeterminate | Setback::Disconnected => {
@@ -262,11 +264,13 @@ mod tests {
 
     #[test]
     fn request_cut_short_by_the_deadline_is_a_timeout() {
-        let steps = [
-            (0, Busy, Pause(POLL_INTERVAL)),
-            (1510, Indeterminate, GiveUp(Reason::Busy)),
-        ];
-        check(Some(1500), false, &steps);
+        for setback in [Indeterminate, Rejected] {
+            let steps = [
+                (0, Busy, Pause(POLL_INTERVAL)),
+                (1510, setback, GiveUp(Reason::Busy)),
+            ];
+            check(Some(1500), false, &steps);
+        }
     }
 
     #[test]

@@ -63,18 +63,17 @@ end
 
 -- While another caller runs the job, its attempt may still succeed, so the limit applies only once
 -- the lock is available.
-if max_attempts then
-  local value = redis.call('GET', lock)
-  if not value or value == RESERVED_PREFIX .. owner then
-    local count, latest = count_failures(history, occurrence_ms)
-    if count >= max_attempts then
-      roll_back(lock, record, waiters, queue_key, wake, owner)
-      return {'exhausted', count, latest}
-    end
+local value = redis.call('GET', lock)
+if max_attempts and (not value or value == RESERVED_PREFIX .. owner) then
+  local count, latest = count_failures(history, occurrence_ms)
+  if count >= max_attempts then
+    roll_back(lock, record, waiters, queue_key, wake, owner)
+    return {'exhausted', count, latest}
   end
 end
 
-local reply = acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact)
+local reply =
+  acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact)
 if reply[1] == 'busy' then
   reply[#reply + 1] = now_us
 elseif reply[1] == 'granted' then

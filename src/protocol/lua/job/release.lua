@@ -16,7 +16,8 @@ local has_succeeded = completion.holder ~= nil
 local is_retry = has_ended(redis.call('HGET', history, owner))
 -- A completion counts after the lease has expired if nobody has acquired the lock since.
 local may_be_late = has_succeeded and is_last_holder(record, owner)
-local ownership = release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms)
+local value = redis.call('GET', lock)
+local ownership = release(lock, record, waiters, queue_key, wake, value, owner, crash, cooldown_ms)
 if ownership == 'not_held' and not is_retry and not may_be_late then
   return 'not_held'
 end

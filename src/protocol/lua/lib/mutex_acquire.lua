@@ -1,9 +1,8 @@
--- Acquires an exclusive lock, or joins its queue if there is a `contact`. Returns the reply of
--- mutex/acquire.lua.
-local function acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact)
+-- Acquires an exclusive lock, or joins its queue if there is a `contact`. `value` is the lock's
+-- current value. Returns the reply of mutex/acquire.lua.
+local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity,
+    contact)
   local last_token, holder, crash = read_record(record)
-  -- Always call GET: a user whose ACL denies it could neither renew nor release the lock.
-  local value = redis.call('GET', lock)
   if not value then
     if holder then
       crash = record_expiry(record, holder)

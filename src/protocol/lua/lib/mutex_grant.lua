@@ -1,8 +1,5 @@
 -- Stores `owner` as the holder, and returns its fencing token. `value` is the lock's current value.
 local function grant(lock, record, value, owner, ttl_ms, identity, last_token, now_us)
-  -- The distance between fencing tokens. Each local handoff takes one of the tokens in between.
-  local TOKEN_GAP = 32
-
   if value == owner then
     -- A repeated call may arrive late, and must not shorten a lease that has been extended.
     ttl_ms = math.max(ttl_ms, redis.call('PTTL', lock))

@@ -1,10 +1,6 @@
 -- Reserves the lock for the first waiter and notifies it. Returns the lock's new value, or nil if
 -- nobody is waiting.
 local function hand_off(lock, waiters, queue_key, wake)
-  -- Most locks are uncontended.
-  if redis.call('EXISTS', queue_key) == 0 then
-    return nil
-  end
   local queue = open_queue(waiters, queue_key, wake)
   local owner, waiter = queue.first()
   if not owner then

@@ -4,7 +4,8 @@ local function read_record(record)
   local fields = redis.call('HMGET', record, 'fencing', 'holder', 'crashed', 'released')
   local token, holder = fields[1], fields[2]
   if holder then
-    holder = 'token=' .. (token or '0') .. ' ' .. holder
+    -- A restored vote has a token of its own, which comes first and therefore applies.
+    holder = holder .. ' token=' .. (token or '0')
   end
   return token, holder, fields[3], fields[4]
 end

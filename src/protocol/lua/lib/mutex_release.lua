@@ -1,7 +1,6 @@
 -- Releases an exclusive lock, and either starts its cooldown or hands it off to the first waiter.
--- `crash` is optional. Returns 'held' or 'not_held'.
-local function release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms)
-  local value = redis.call('GET', lock)
+-- `value` is the lock's current value, and `crash` is optional. Returns 'held' or 'not_held'.
+local function release(lock, record, waiters, queue_key, wake, value, owner, crash, cooldown_ms)
   if value == COOLDOWN_PREFIX .. owner then
     -- This is a retry.
     return 'held'

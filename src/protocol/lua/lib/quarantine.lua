@@ -1,7 +1,7 @@
 -- Returns the error reply 'QUARANTINE <seconds left>', or nil if the node may grant locks.
 --
 -- A restarted or flushed node may have lost leases, so it grants nothing until they have expired.
--- The marker is an entry with the node's `run_id`, and `since` (ms), when that was first seen.
+-- The marker is an entry that begins with `since` (ms) and the `run_id` that was first seen then.
 local function check_quarantine(marker, quarantine_ms, now_us)
   local MARKER_TTL_MS = 31622400000 -- one year
   local now_ms = math.floor(now_us / 1000)
@@ -10,11 +10,10 @@ local function check_quarantine(marker, quarantine_ms, now_us)
   local position = string.find(info, 'run_id:', 1, true)
   local run_id = string.match(info, '^run_id:(%x+)', position)
 
-  local entry = redis.call('GET', marker)
-  local since_ms = tonumber(field(entry, 'since'))
-  if not since_ms or field(entry, 'run_id') ~= run_id then
+  local since_ms, seen = string.match(redis.call('GET', marker) or '', '^since=(%d+) run_id=(%x+)')
+  if not since_ms or seen ~= run_id then
     since_ms = now_ms
-    entry = 'since=' .. format_integer(since_ms) .. ' run_id=' .. run_id
+    local entry = 'since=' .. format_integer(since_ms) .. ' run_id=' .. run_id
     redis.call('SET', marker, entry, 'PX', MARKER_TTL_MS)
   elseif redis.call('PTTL', marker) < MARKER_TTL_MS / 2 then
     redis.call('PEXPIRE', marker, MARKER_TTL_MS)

@@ -4,11 +4,8 @@
 --   the vote of a later attempt, which a holder may count on.
 -- - A waiter stays in the queue while the lock is reserved for it. The reservation follows the head
 --   of the queue, whose order changes when a waiter's ticket arrives.
--- - The record also has `ticket`, which belongs to the last waiter that was granted the vote.
-
--- Replaces CLEAN_RETENTION_MS: one hour. A node that has missed a release reports a crash, and only
--- the records of the other nodes can refute it.
-local REDLOCK_RETENTION_MS = 3600000
+-- - The record also has `ticket`, which belongs to the last waiter that was granted the vote, and
+--   the entries `released` and `revoked`, for the latest holders that ended in those ways.
 
 -- Returns the attempt number if `value` is a vote for `owner`, and otherwise nil.
 local function attempt_of(value, owner)

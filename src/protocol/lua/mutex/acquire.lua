@@ -6,13 +6,22 @@
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local quarantine_marker = KEYS[6] -- only with a quarantine
 local owner = ARGV[1]
-local ttl_ms = tonumber(ARGV[2])
+local ttl_ms = ARGV[2]
 local identity = ARGV[3]
-local contact = optional(ARGV[4])
-local quarantine_ms = tonumber(optional(ARGV[5]))
 
-local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine_ms, clock_us())
-if refusal then
-  return refusal
+-- Always call GET: a user whose ACL denies it could neither renew nor release the lock.
+local value = redis.call('GET', lock)
+local is_uncontended = not value and not quarantine_marker and redis.call('EXISTS', queue_key) == 0
+if is_uncontended then
+  local past = redis.call('HMGET', record, 'fencing', 'holder', 'crashed')
+  local time = redis.call('TIME')
+  local token = time[1] * 1000000 + time[2]
+  if not past[2] and not past[3] and token >= (tonumber(past[1]) or 0) + TOKEN_GAP then
+    -- Joining the digits is much cheaper than formatting the number.
+    local digits = time[1] .. string.sub('00000' .. time[2], -6)
+    redis.call('SET', lock, owner, 'PX', ttl_ms)
+    redis.call('HSET', record, 'fencing', digits, 'holder', 'owner=' .. owner .. ' ' .. identity)
+    redis.call('PEXPIRE', record, string.format('%.0f', ttl_ms + CRASH_RETENTION_MS))
+    return {'granted', token}
+  end
 end
-return acquire(lock, record, waiters, queue_key, wake, owner, ttl_ms, identity, contact)

@@ -1,7 +1,17 @@
 -- Releases an exclusive lock. Replies with 'held' or 'not_held'.
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local owner = ARGV[1]
-local crash = optional(ARGV[2])
-local cooldown_ms = tonumber(optional(ARGV[3])) or 0
+local is_plain = not ARGV[2] -- neither a crash nor a cooldown
 
-return release(lock, record, waiters, queue_key, wake, owner, crash, cooldown_ms)
+local value = redis.call('GET', lock)
+local is_uncontended = is_plain and value == owner and redis.call('EXISTS', queue_key) == 0
+if is_uncontended then
+  local token = tonumber(redis.call('HGET', record, 'fencing')) or 0
+  local time = redis.call('TIME')
+  if token <= time[1] * 1000000 + time[2] then
+    redis.call('DEL', lock)
+    redis.call('HDEL', record, 'holder', 'crashed')
+    redis.call('PEXPIRE', record, CLEAN_RETENTION_MS)
+    return 'held'
+  end
+end

@@ -7,10 +7,7 @@ local token = tonumber(ARGV[2])
 if redis.call('GET', lock) ~= vote then
   return 'not_held'
 end
--- A delayed request must not lower the token.
-local stored_token = tonumber(redis.call('HGET', record, 'fencing')) or 0
-if stored_token < token then
-  redis.call('HSET', record, 'fencing', format_integer(token))
+if raise_token(record, token) then
   redis.call('PEXPIRE', record, redis.call('PTTL', lock) + CRASH_RETENTION_MS)
 end
 return 'held'

@@ -2,35 +2,22 @@
 -- reserves the lock for the first waiter. Replies with 'held' or 'not_held'.
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local owner = ARGV[1]
-local crash = optional(ARGV[2])
-local cooldown_ms = tonumber(optional(ARGV[3])) or 0
+local is_plain = ARGV[2] == 'none' and ARGV[3] == 'none' -- neither a crash nor a cooldown
 local token = ARGV[4]
 
 local value = redis.call('GET', lock)
-if value == COOLDOWN_PREFIX .. owner then
-  -- This is a retry.
-  return 'held'
-end
-
-local has_vote = attempt_of(value, owner) ~= nil
--- If the vote has expired, record the ending anyway unless somebody has had a vote since.
-if has_vote or had_last_vote(record, owner) then
-  record_ending(record, crash)
-  if not crash then
-    -- A node that misses this release will report a crash, which this entry refutes.
-    redis.call('HSET', record, 'released', 'token=' .. token .. ' owner=' .. owner)
+local is_uncontended = is_plain and redis.call('EXISTS', queue_key) == 0
+if is_uncontended and string.find(value or '', owner .. '#', 1, true) == 1 then
+  local past = redis.call('HMGET', record, 'fencing', 'released')
+  local time = redis.call('TIME')
+  -- Tokens have 16 digits, so these entries are ordered by their tokens.
+  local released = 'token=' .. token .. ' owner=' .. owner
+  if (tonumber(past[1]) or 0) <= time[1] * 1000000 + time[2] and (past[2] or '') < released then
+    -- Delete first: Redis allows that when out of memory, and then the writes that follow.
+    redis.call('DEL', lock)
+    redis.call('HDEL', record, 'holder', 'crashed')
+    redis.call('HSET', record, 'released', released)
+    redis.call('PEXPIRE', record, REDLOCK_RETENTION_MS)
+    return 'held'
   end
-  retain_record(record, crash, cooldown_ms, REDLOCK_RETENTION_MS)
 end
-
-local queue = open_queue(waiters, queue_key, wake)
-if not has_vote then
-  leave_queue(queue, wake, owner)
-end
-if has_vote and cooldown_ms > 0 then
-  redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', cooldown_ms)
-  queue.notify_head()
-elseif has_vote or is_unclaimed(value) then
-  reserve(lock, queue, value)
-end
-return has_vote and 'held' or 'not_held'

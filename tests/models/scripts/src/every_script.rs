@@ -80,7 +80,13 @@ const REDLOCK_CALLS: &[Call] = &[
     ("redlock/acquire", QUARANTINED, WAITER, GRANTED),
     ("redlock/rollback", LOCK, "c", HELD),
     ("redlock/acquire", QUARANTINED, WAITER, GRANTED),
-    ("redlock/force_unlock", LOCK, "c#1", HELD),
+    ("redlock/force_unlock", LOCK, "c#1,1890000000000100", HELD),
+    (
+        "redlock/restore",
+        QUARANTINED,
+        "d#2,500,me,1890000000000200,9000",
+        HELD,
+    ),
 ];
 
 const PERMIT_CALLS: &[Call] = &[

@@ -12,6 +12,7 @@ mod candidate;
 #[path = "../../../../src/raw/acquire/deadline.rs"]
 mod deadline;
 mod every_script;
+mod fast_paths;
 #[allow(dead_code)]
 #[path = "../../../../src/protocol/lua/mod.rs"]
 mod lua;

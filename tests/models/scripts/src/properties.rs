@@ -105,6 +105,30 @@ fn duplicate_release_does_not_affect_the_next_holder() {
     assert_eq!(release("second"), "held");
 }
 
+/// The simulation of Redlock finds this schedule only in one of thousands of seeds.
+#[test]
+fn late_release_does_not_hide_a_later_holder_from_a_restoration() {
+    let server = Server::new();
+    let keys = ["lock", "record", "waiters", "queue", "wake", "marker"];
+    let run = |script: &str, args: &str| {
+        let args = Vec::from_iter(args.split(',').map(String::from));
+        let reply = server.eval_on(script, &keys, &args).unwrap();
+        reply.status().unwrap().to_owned()
+    };
+    for (owner, token) in [("third", 3), ("first", 1)] {
+        assert_eq!(
+            run("redlock/acquire", &format!("{owner},500,me,none,0,1")),
+            "granted"
+        );
+        assert_eq!(
+            run("redlock/release", &format!("{owner},none,none,{token}")),
+            "held"
+        );
+    }
+    assert_eq!(run("redlock/restore", "second#1,500,me,2,0"), "not_held");
+    assert_eq!(run("redlock/restore", "fourth#1,500,me,4,0"), "held");
+}
+
 /// Negative controls: each injected bug must cause the expected violation, not just any failure.
 #[test]
 fn injected_bugs_are_detected() {

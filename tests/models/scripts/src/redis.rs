@@ -35,7 +35,7 @@ impl Reply {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Value {
     Text(String),
     Hash(BTreeMap<String, String>),
@@ -67,6 +67,13 @@ impl Redis {
     pub(crate) fn get(&self, key: &str) -> Option<&Value> {
         let (value, expiry) = self.keys.get(key)?;
         expiry.is_none_or(|at| at > self.now()).then_some(value)
+    }
+
+    /// Returns the keys that have not expired, with their values and expiry times.
+    pub(crate) fn dump(&self) -> BTreeMap<String, (Value, Option<i64>)> {
+        let mut keys = self.keys.clone();
+        keys.retain(|key, _| self.get(key).is_some());
+        keys
     }
 
     pub(crate) fn key_without_ttl(&self) -> Option<&str> {

@@ -12,6 +12,8 @@ use crate::redis::Reply;
 
 /// This is shorter than the poll interval, so a missed notification is a violation.
 const MAX_IDLE: Duration = Duration::from_millis(700);
+/// The delay before the first request for missing votes, all further rounds, and some latency.
+const MAX_RESTORE_TIME: Duration = Duration::from_millis(2000);
 /// How many requests a waiter may send to a node during one critical section: a few to join the
 /// queue and to block, and then an attempt and a yield for each poll.
 const REQUEST_BURST: f64 = 10.0;
@@ -19,7 +21,7 @@ const REQUESTS_PER_SECOND: f64 = 2.5;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Property {
-    /// At most one client has a valid lease.
+    /// At most one client has a valid lease, unless an operator has taken one away.
     Exclusion,
     /// A vote that a holder counts on stays until its lease ends, unless the node restarts. This
     /// fails long before `Exclusion` does, which also takes a competitor at the right moment.
@@ -27,6 +29,11 @@ pub(super) enum Property {
     /// Each holder's fencing token is larger than the one before. A node never lowers its token,
     /// and confirms a raise only while it votes for that owner.
     Tokens,
+    /// A node that has revoked a holder, or seen it or a later one release the lock, never restores
+    /// that holder's vote. Neither does a node that is in quarantine.
+    Finality,
+    /// In the calm, a holder has the vote of every healthy node after a short time.
+    Redundancy,
     /// No vote remains once a client has finished its cleanups.
     Cleanup,
     /// In the calm, every waiter is served and the lock does not sit idle.
@@ -66,6 +73,12 @@ struct State {
     /// The client of each owner ID that has been released or rolled back.
     ended: BTreeMap<String, usize>,
     excused: BTreeSet<(usize, String)>,
+    /// The fencing token of each owner ID that has held the lock.
+    tokens: BTreeMap<String, i64>,
+    /// The owner IDs whose vote each node has released or revoked since its last restart.
+    endings: BTreeSet<(usize, String)>,
+    /// The owner IDs from which an operator has taken a vote.
+    disturbed: BTreeSet<String>,
     violation: Option<Violation>,
 }
 
@@ -87,8 +100,16 @@ impl Checks {
     pub(super) fn on_acquire(&self, world: &World, client: usize, grant: &Grant, sent_at: Instant) {
         world.trace(format_args!("{client} holds {}", grant.vote));
         let state = &mut *self.0.borrow_mut();
+        let owner = owner_of(&grant.vote);
+        state.tokens.insert(owner.into(), grant.token);
+        if state.disturbed.contains(owner) {
+            // Its successor may have learned of its own grant first.
+            state.waiters.remove(&client);
+            return;
+        }
         if let Some(other) = &state.holder
             && other.is_valid(world)
+            && !state.disturbed.contains(&other.owner)
         {
             let message = format!("{client} and {} both hold the lock", other.client);
             state.fail(Property::Exclusion, message);
@@ -109,7 +130,7 @@ impl Checks {
         }
         state.holder = Some(Holder {
             client,
-            owner: owner_of(&grant.vote).into(),
+            owner: owner.into(),
             acquired_at: world.now(),
             confirmed_at: sent_at,
             nodes: grant.nodes.clone(),
@@ -117,7 +138,14 @@ impl Checks {
         });
     }
 
-    pub(super) fn on_renew(&self, client: usize, nodes: Vec<usize>, sent_at: Instant) {
+    pub(super) fn on_renew(
+        &self,
+        world: &World,
+        client: usize,
+        nodes: Vec<usize>,
+        sent_at: Instant,
+    ) {
+        world.trace(format_args!("{client} has renewed on {nodes:?}"));
         let holder = &mut self.0.borrow_mut().holder;
         if let Some(holder) = holder.as_mut().filter(|holder| holder.client == client) {
             (holder.nodes, holder.confirmed_at) = (nodes, sent_at);
@@ -134,6 +162,38 @@ impl Checks {
 
     pub(super) fn on_cleanup(&self, client: usize, owner: &str) {
         self.0.borrow_mut().ended.insert(owner.into(), client);
+    }
+
+    pub(super) fn on_revoke(&self, node: usize, owner: &str) {
+        self.on_delete(owner);
+        self.0.borrow_mut().endings.insert((node, owner.into()));
+    }
+
+    pub(super) fn on_delete(&self, owner: &str) {
+        self.0.borrow_mut().disturbed.insert(owner.into());
+    }
+
+    pub(super) fn on_restart(&self, node: usize) {
+        self.0.borrow_mut().endings.retain(|(id, _)| *id != node);
+    }
+
+    /// Records that `node` has stored a vote that it did not have.
+    pub(super) fn on_restore(&self, world: &World, node: usize, request: &Request) {
+        let state = &mut *self.0.borrow_mut();
+        let (owner, token) = (request.owner(), request.args[3].parse::<i64>().unwrap());
+        let is_final = |(id, other): &&(usize, String)| {
+            let is_later = state.tokens.get(other).is_some_and(|other| *other > token);
+            *id == node && (other == owner || is_later)
+        };
+        if let Some((_, other)) = state.endings.iter().find(is_final) {
+            let message = format!("{node} restores {owner} after the end of {other}");
+            state.fail(Property::Finality, message);
+        }
+        let restarted_at = world.nodes[node].restarted_at.get();
+        if restarted_at.is_some_and(|at| world.now() < at + world.scenario.ttl) {
+            let message = format!("{node} restores {owner} just after a restart");
+            state.fail(Property::Finality, message);
+        }
     }
 
     /// Allows a vote to remain until it expires, because it can appear after the last cleanup.
@@ -181,6 +241,9 @@ impl Checks {
             let message = format!("{node} confirms a token without voting for its owner");
             state.fail(Property::Tokens, message);
         }
+        if request.script == "redlock/release" && reply.status() == Some("held") {
+            state.endings.insert((node, request.owner().into()));
+        }
         // The holder may count on any node that confirms a renewal.
         if request.script == "mutex/renew"
             && reply.status() == Some("held")
@@ -221,10 +284,20 @@ impl State {
             && holder.is_valid(world)
             && holder.nodes.contains(&id)
             && node.restarted_at.get() < Some(holder.confirmed_at)
+            && !self.disturbed.contains(&holder.owner)
             && owner.as_deref() != Some(&holder.owner)
         {
             let message = format!("{} has lost the vote of {id}", holder.owner);
             return Err((Property::Votes, message));
+        }
+        if let Some(holder) = &self.holder
+            && holder.acquired_at >= world.start + world.scenario.calm()
+            && world.now() > holder.acquired_at + MAX_RESTORE_TIME
+            && node.health.get() == Health::Up
+            && owner.as_deref() != Some(&holder.owner)
+        {
+            let message = format!("{} still lacks the vote of {id}", holder.owner);
+            return Err((Property::Redundancy, message));
         }
         if let Some(owner) = owner
             && let Some(&client) = self.ended.get(&*owner)

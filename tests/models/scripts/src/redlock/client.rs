@@ -1,6 +1,7 @@
 //! A client's workload, and its acquire loop, which mirrors `raw/acquire/waiter.rs`.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,10 @@ use super::voter::{Report, Voter, rollback};
 use super::world::World;
 use crate::deadline::Deadline;
 use crate::redis::Reply;
-use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK, MIN_GRACE};
+use crate::timing::{
+    FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK, MAX_RESTORE_PAUSE, MIN_GRACE,
+    RESTORE_DELAY, RESTORE_ROUNDS,
+};
 use crate::wait_state::{Action, Setback, WaitState};
 
 /// The most calls that a client makes during the storm, and again during the calm.
@@ -117,43 +121,87 @@ impl Client {
         self.wakeup.set(None);
     }
 
-    /// Renews the lease until the work is done or a renewal fails, and then releases the lock.
-    async fn hold(&self, world: &World<'_>, grant: Grant, sent_at: Instant) {
+    /// Renews the lease until the work is done or the lease ends, and then releases the lock.
+    async fn hold(&self, world: &World<'_>, mut grant: Grant, sent_at: Instant) {
         let (random, ttl) = (&world.random, world.scenario.ttl);
         world.checks.on_acquire(world, self.id, &grant, sent_at);
+        // After a local handoff, the holder's token is one that no node has stored.
+        grant.token += random.pick(&[0, 1]);
         // A long hold in the storm gives delayed requests time to do harm.
         let longest = if world.strikes(30) {
-            400 * MS
+            random.pick(&[400, 400, 2500]) * MS
         } else {
             random.pick(&[2, 2, 2, 2, 2, 20, 20, 100, 100, 2500]) * MS
         };
         let done_at = world.now() + random.duration(MS..longest);
+        let mut valid_until = sent_at + ttl * 99 / 100;
         // An early renewal stands for `verify` or `extend`.
         let mut renew_at = sent_at + random.pick(&[Duration::ZERO, ttl / 3]);
-        while renew_at < done_at {
-            world.wait_for(renew_at, || None::<()>).await;
-            let renew = Request {
-                script: "mutex/renew",
-                args: vec![grant.vote.clone(), ttl.as_millis().to_string()],
-            };
-            let (sent_at, deadline) = (world.now(), world.now() + ttl / 6);
-            let send = |voter: &Rc<Voter>, ballot| {
-                voter.bypass(world, renew.clone(), false, deadline, ballot);
-            };
-            // A holder whose renewal fails may use what is left of its lease.
-            if let Some(nodes) = tally(world, self, Vec::new(), deadline, send).await {
-                world.checks.on_renew(self.id, nodes, sent_at);
+        let mut rounds = plan_restores(world, world.now() + RESTORE_DELAY);
+        loop {
+            let round = rounds.front().filter(|at| **at < renew_at).copied();
+            let wake_at = round.unwrap_or(renew_at).min(done_at).min(valid_until);
+            world.wait_for(wake_at, || None::<()>).await;
+            if world.now() >= done_at.min(valid_until) {
+                break;
             }
-            renew_at = sent_at + ttl / 3;
+            if round.is_some() {
+                rounds.pop_front();
+                self.restore_votes(world, &grant, valid_until - world.now());
+                continue;
+            }
+            // A holder whose renewal fails may use what is left of its lease.
+            let sent_at = world.now();
+            if let Some(nodes) = self.renew(world, &grant).await
+                && world.now() < valid_until
+            {
+                world.checks.on_renew(world, self.id, nodes, sent_at);
+                valid_until = sent_at + ttl * 99 / 100;
+                rounds = plan_restores(world, world.now());
+            }
+            // Frequent renewals in the storm stand for a short TTL.
+            renew_at = sent_at + if world.strikes(50) { ttl / 30 } else { ttl / 3 };
         }
-        world.wait_for(done_at, || None::<()>).await;
         world.checks.on_leave(world, self.id);
-        let (none, token) = (|| "none".into(), grant.token.to_string());
+        let (owner, token) = (self.owner(), grant.token.to_string());
+        let crash = if world.strikes(20) {
+            format!("cause=panicked token={token} owner={}", grant.vote)
+        } else {
+            "none".into()
+        };
         let release = Request {
             script: "redlock/release",
-            args: vec![self.owner(), none(), none(), token],
+            args: vec![owner, crash, "none".into(), token],
         };
         self.clean_up(world, release, ttl / 6).await;
+    }
+
+    /// Returns a quorum that has confirmed the renewal, if any.
+    async fn renew(&self, world: &World<'_>, grant: &Grant) -> Option<Vec<usize>> {
+        let ttl = world.scenario.ttl;
+        let renew = Request {
+            script: "mutex/renew",
+            args: vec![grant.vote.clone(), ttl.as_millis().to_string()],
+        };
+        let deadline = world.now() + ttl / 6;
+        let send = |voter: &Rc<Voter>, ballot| voter.renew(world, renew.clone(), deadline, ballot);
+        tally(world, self, Vec::new(), deadline, send).await
+    }
+
+    fn restore_votes(&self, world: &World, grant: &Grant, remaining: Duration) {
+        let restore = Request {
+            script: "redlock/restore",
+            args: vec![
+                grant.vote.clone(),
+                (remaining.as_millis() + 1).to_string(),
+                format!("pid={}", self.id),
+                grant.token.to_string(),
+                world.scenario.quarantine().as_millis().to_string(),
+            ],
+        };
+        for voter in self.voters.iter().filter(|_| !world.breaks(Rule::Restore)) {
+            voter.restore_vote(world, restore.clone());
+        }
     }
 
     /// Sends a release or a rollback to every node, and waits for a quorum to reply.
@@ -166,6 +214,16 @@ impl Client {
         world.checks.on_cleanup(self.id, cleanup.owner());
         tally(world, self, Vec::new(), world.now() + timeout, send).await;
     }
+}
+
+/// Mirrors `raw/lease/restore.rs`.
+fn plan_restores(world: &World, mut at: Instant) -> VecDeque<Instant> {
+    let mut rounds = VecDeque::new();
+    for _ in 0..RESTORE_ROUNDS {
+        rounds.push_back(at);
+        at += world.random.duration(Duration::ZERO..MAX_RESTORE_PAUSE);
+    }
+    rounds
 }
 
 struct Waiter<'a> {
@@ -275,11 +333,13 @@ impl<'a> Waiter<'a> {
     }
 
     fn grace(&self) -> Duration {
-        let latencies = self.client.voters.iter().map(|voter| voter.round_trip());
-        let mut known = Vec::from_iter(latencies.filter(|latency| !latency.is_zero()));
-        known.sort_unstable();
-        known.truncate(self.world.scenario.quorum());
-        MIN_GRACE + 2 * known.pop().unwrap_or_default()
+        let voters = || self.client.voters.iter();
+        let mut healthy = Vec::from_iter(voters().filter_map(|voter| voter.latency()));
+        healthy.retain(|latency| !latency.is_zero());
+        healthy.sort_unstable();
+        let latency = healthy.get(self.world.scenario.quorum() - 1).copied();
+        let slowest = voters().map(|voter| voter.round_trip()).max();
+        MIN_GRACE + 2 * latency.or(slowest).unwrap_or_default()
     }
 }
 

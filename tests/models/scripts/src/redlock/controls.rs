@@ -46,14 +46,14 @@ fn with_mutation(property: Property, first: u64, old: &str, new: &str) {
 #[test]
 fn yield_must_spare_a_later_attempt() {
     let old = "stored_attempt > attempt then\n  return 'ok'";
-    with_mutation(Votes, 0, old, "false then\n  return 'ok'");
+    with_mutation(Votes, 5, old, "false then\n  return 'ok'");
 }
 
 #[test]
 fn attempt_must_replace_the_vote_of_an_earlier_one() {
     let old = "local is_available = is_unclaimed(value) or";
     let new = format!("if stored_attempt then vote = value end\n{old}");
-    with_mutation(Votes, 154, old, &new);
+    with_mutation(Votes, 305, old, &new);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn attempt_must_spare_the_vote_of_a_later_one() {
 
 #[test]
 fn yielded_attempt_must_never_win() {
-    without_rule(Votes, 249, Rule::YieldedAttemptNeverWins);
+    without_rule(Votes, 264, Rule::YieldedAttemptNeverWins);
 }
 
 #[test]
@@ -73,27 +73,27 @@ fn renewal_must_match_the_attempt() {
     let old = "if redis.call('GET', lock) ~= owner then";
     let new =
         "if string.match(redis.call('GET', lock) or '', '^%w+#') ~= owner:match('^%w+#') then";
-    with_mutation(Votes, 537, old, new);
+    with_mutation(Votes, 856, old, new);
 }
 
 #[test]
 fn release_must_end_the_owner_id() {
-    without_rule(Votes, 0, Rule::ReleaseEndsOwner);
+    without_rule(Votes, 3, Rule::ReleaseEndsOwner);
 }
 
 #[test]
 fn rollback_must_end_the_owner_id() {
-    without_rule(Votes, 20, Rule::RollbackEndsOwner);
+    without_rule(Votes, 28, Rule::RollbackEndsOwner);
 }
 
 #[test]
 fn rollback_must_wait_until_the_owner_id_ends() {
-    without_rule(Votes, 0, Rule::RollbackAwaitsTheEnd);
+    without_rule(Votes, 2, Rule::RollbackAwaitsTheEnd);
 }
 
 #[test]
 fn progress_requires_the_ticket() {
-    without_rule(Progress, 16, Rule::Ticket);
+    without_rule(Progress, 24, Rule::Ticket);
 }
 
 #[test]
@@ -109,27 +109,27 @@ fn fairness_requires_a_position_behind_the_last_waiter() {
 
 #[test]
 fn fairness_requires_a_position_behind_the_waiter_that_has_the_vote() {
-    with_mutation(Fairness, 46, "(granted_us or 0) + 1", "0");
+    with_mutation(Fairness, 1125, "(granted_us or 0) + 1", "0");
 }
 
 #[test]
 fn cost_requires_that_a_yield_does_not_notify_its_sender() {
-    with_mutation(Cost, 10, "if owner == caller then", "if false then");
+    with_mutation(Cost, 24, "if owner == caller then", "if false then");
 }
 
 #[test]
 fn exclusion_requires_the_quarantine() {
-    with_mutation(Exclusion, 44, "if left_ms > 0 then", "if false then");
+    with_mutation(Exclusion, 142, "if left_ms > 0 then", "if false then");
 }
 
 #[test]
 fn exclusion_requires_the_quarantine_after_restoring_a_snapshot() {
-    with_mutation(Exclusion, 176, " or field(entry, 'run_id') ~= run_id", "");
+    with_mutation(Exclusion, 188, " or seen ~= run_id", "");
 }
 
 #[test]
 fn tokens_require_the_second_round() {
-    without_rule(Tokens, 0, Rule::TokenAgreement);
+    without_rule(Tokens, 5, Rule::TokenAgreement);
 }
 
 #[test]
@@ -140,25 +140,72 @@ fn tokens_require_a_raise_to_match_the_vote() {
 
 #[test]
 fn tokens_require_that_a_raise_never_lowers() {
-    with_mutation(Tokens, 0, "if stored_token < token then", "if true then");
+    with_mutation(Tokens, 1, "if stored_token < token then", "if true then");
 }
 
 #[test]
 fn tokens_require_the_clock_after_data_loss() {
-    with_mutation(Tokens, 0, "clock_us() - clock_us() % TOKEN_STEP_US", "0");
+    with_mutation(Tokens, 4, "clock_us() - clock_us() % TOKEN_STEP_US", "0");
 }
 
 #[test]
 fn cleanup_requires_a_rollback_on_every_node() {
-    without_rule(Cleanup, 0, Rule::RollbackOnEveryNode);
+    without_rule(Cleanup, 2, Rule::RollbackOnEveryNode);
 }
 
 #[test]
 fn cleanup_requires_a_release_on_every_node() {
-    without_rule(Cleanup, 0, Rule::ReleaseOnEveryNode);
+    without_rule(Cleanup, 17, Rule::ReleaseOnEveryNode);
 }
 
 #[test]
 fn cleanup_requires_repetition() {
-    without_rule(Cleanup, 0, Rule::CleanupIsRepeated);
+    without_rule(Cleanup, 7, Rule::CleanupIsRepeated);
+}
+
+#[test]
+fn redundancy_requires_restoring_votes() {
+    without_rule(Redundancy, 244, Rule::Restore);
+}
+
+#[test]
+fn cleanup_requires_tracking_a_restoration() {
+    without_rule(Cleanup, 661, Rule::RestoreIsTracked);
+}
+
+#[test]
+fn restore_must_spare_another_vote() {
+    let old = "if not is_unclaimed(value) and owner_of(value) ~= owner then";
+    with_mutation(Votes, 284, old, "if false then");
+}
+
+#[test]
+fn restore_must_respect_the_quarantine() {
+    let old = "  return refusal\nend\n\nlocal value = redis.call('GET', lock)\nif value == vote";
+    with_mutation(Finality, 4, old, &old.replace("return refusal", ""));
+}
+
+#[test]
+fn restore_must_not_follow_a_release() {
+    with_mutation(Finality, 0, "ends_lease(released) or ", "");
+}
+
+#[test]
+fn restore_must_not_follow_a_panic() {
+    with_mutation(Finality, 630, "ends_lease(panicked) or ", "");
+}
+
+#[test]
+fn restore_must_not_undo_force_unlock() {
+    with_mutation(Finality, 23, " or ends_lease(revoked)", "");
+}
+
+#[test]
+fn restore_must_recognize_its_own_revocation_by_the_owner_id() {
+    with_mutation(Finality, 255, "field(entry, 'owner') == owner or ", "");
+}
+
+#[test]
+fn restore_must_not_hide_a_later_holder() {
+    with_mutation(Finality, 0, " or token_in(entry) >= token", "");
 }

@@ -7,13 +7,14 @@
 //! `LEASEHOLD_SEEDS=10000` runs more seeds, starting at `LEASEHOLD_FIRST_SEED` or at 0.
 //! `LEASEHOLD_SEED=7` runs one and prints its events.
 //!
-//! Not simulated: clock jumps and drift, cooldowns, `force_unlock`, and several threads per client.
+//! Not simulated: clock jumps and drift, cooldowns, and several threads per client.
 
 mod checks;
 mod client;
 mod controls;
 mod election;
 mod node;
+mod operator;
 mod scenario;
 mod voter;
 mod world;
@@ -42,6 +43,10 @@ enum Rule {
     ReleaseOnEveryNode,
     /// A cleanup is repeated if it fails, or if an attempt may arrive after it.
     CleanupIsRepeated,
+    /// A holder asks for the votes that it lacks.
+    Restore,
+    /// What such a request may have stored is cleaned up like any vote.
+    RestoreIsTracked,
 }
 
 fn variable(name: &str) -> Option<u64> {

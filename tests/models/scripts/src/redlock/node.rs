@@ -25,6 +25,10 @@ impl Request {
     pub(super) fn owner(&self) -> &str {
         owner_of(&self.args[0])
     }
+
+    pub(super) fn attempt(&self) -> Option<u32> {
+        self.args[0].split_once('#')?.1.parse().ok()
+    }
 }
 
 pub(super) fn owner_of(vote: &str) -> &str {
@@ -173,22 +177,50 @@ impl Node {
         self.redis.replace(redis);
         self.blocked.take();
         self.restarted_at.set(Some(world.now()));
+        world.checks.on_restart(self.id);
         if let Some(owner) = self.voted_for(world) {
             world.checks.excuse(self.id, &owner);
         }
     }
 
-    /// Returns the owner ID that has this node's vote.
-    pub(super) fn voted_for(&self, world: &World) -> Option<Ref<'_, str>> {
-        self.set_clock(world);
-        let owner = Ref::filter_map(self.redis.borrow(), |redis| match redis.get("lock")? {
-            Value::Text(value) => Some(value.split_once('#')?.0),
-            _ => None,
-        });
-        owner.ok()
+    /// Runs `redlock/force_unlock`.
+    pub(super) fn revoke(&self, world: &World, request: &Request) {
+        if self.health.get() == Health::Up {
+            let reply = self.eval(world, request.script, KEYS, &request.args);
+            world.trace(format_args!("operator > {} {request:?} {reply:?}", self.id));
+            if reply.unwrap().status() == Some("held") {
+                world.checks.on_revoke(self.id, request.owner());
+            }
+            self.publish(world);
+            self.unblock(world, |_| false);
+        }
     }
 
-    fn stored_token(&self) -> Option<i64> {
+    pub(super) fn delete_lock(&self, world: &World) {
+        let Some(owner) = self.voted_for(world).map(|owner| owner.to_owned()) else {
+            return;
+        };
+        world.trace(format_args!("the key on {} is deleted", self.id));
+        self.redis.borrow_mut().call("DEL", &["lock"]).unwrap();
+        world.checks.on_delete(&owner);
+    }
+
+    /// Returns this node's vote, as `OWNER#ATTEMPT`.
+    pub(super) fn vote(&self, world: &World) -> Option<Ref<'_, str>> {
+        self.set_clock(world);
+        let vote = Ref::filter_map(self.redis.borrow(), |redis| match redis.get("lock")? {
+            Value::Text(value) if value.contains('#') => Some(value.as_str()),
+            _ => None,
+        });
+        vote.ok()
+    }
+
+    /// Returns the owner ID that has this node's vote.
+    pub(super) fn voted_for(&self, world: &World) -> Option<Ref<'_, str>> {
+        Some(Ref::map(self.vote(world)?, owner_of))
+    }
+
+    pub(super) fn stored_token(&self) -> Option<i64> {
         match self.redis.borrow().get("record")? {
             Value::Hash(record) => record.get("fencing")?.parse().ok(),
             _ => None,
@@ -231,6 +263,7 @@ impl Node {
         for request in &exchange.pipeline.requests {
             let Request { script, args } = request;
             let token = self.stored_token();
+            let had_vote = self.vote(world).is_some_and(|vote| *vote == args[0]);
             let result = self.eval(world, script, KEYS, args);
             if self.stored_token() < token {
                 let message = format!("{script} lowers the token on {id}");
@@ -242,6 +275,9 @@ impl Node {
             }
             if let Ok(reply) = &result {
                 world.checks.on_executed(world, client, id, request, reply);
+                if *script == "redlock/restore" && reply.status() == Some("held") && !had_vote {
+                    world.checks.on_restore(world, id, request);
+                }
             }
             outcomes.push(result.map_err(|error| {
                 assert!(error.starts_with("QUARANTINE"), "{script}: {error}");

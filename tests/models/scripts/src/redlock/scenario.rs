@@ -82,6 +82,8 @@ pub(super) struct Scenario {
     pub(super) faults: Faults,
     pub(super) restarts: usize,
     pub(super) crashes: usize,
+    /// How often an operator frees the lock, or deletes its key on some nodes.
+    pub(super) interventions: usize,
 }
 
 impl Scenario {
@@ -113,6 +115,7 @@ impl Scenario {
             },
             restarts: random.pick(&[0, 0, 0, 1, 2]),
             crashes: random.pick(&[0, 0, 1]),
+            interventions: random.pick(&[0, 0, 1, 4]),
         }
     }
 

@@ -32,6 +32,8 @@ struct OwnerState {
     trace: Trace,
     pending: u32,
     is_blocked: bool,
+    /// The attempt for which the node votes, according to its latest reply.
+    vote: Option<u32>,
 }
 
 /// A request that has not been sent, with its deadline.
@@ -155,7 +157,43 @@ impl Voter {
         }
     }
 
-    /// Sends an attempt or a yield, and records what it leaves on the node.
+    /// Sends a renewal, and notes whether the node has the vote.
+    pub(super) fn renew(
+        self: &Rc<Self>,
+        world: &World,
+        request: Request,
+        deadline: Instant,
+        report: impl Report,
+    ) {
+        let (voter, owner) = (Rc::downgrade(self), request.owner().to_owned());
+        let attempt = request.attempt();
+        self.bypass(world, request, false, deadline, move |world, outcome| {
+            if let (Ok(reply), Some(voter)) = (&outcome, voter.upgrade())
+                && let Some(state) = voter.owners.borrow_mut().get_mut(&owner)
+            {
+                state.vote = attempt.filter(|_| reply.status() == Some("held"));
+            }
+            report(world, outcome);
+        });
+    }
+
+    /// Asks the node to restore a holder's vote, unless it has it or may be about to grant it.
+    pub(super) fn restore_vote(self: &Rc<Self>, world: &World, request: Request) {
+        let lacks_vote = |state: &OwnerState| state.vote != request.attempt() && state.pending == 0;
+        let owners = self.owners.borrow();
+        if !owners.get(request.owner()).is_some_and(lacks_vote) {
+            return;
+        }
+        drop(owners);
+        let deadline = world.now() + IO_TIMEOUT;
+        if world.breaks(Rule::RestoreIsTracked) {
+            self.bypass(world, request, false, deadline, |_, _| {});
+        } else {
+            self.send_tracked(world, request, false, deadline, |_, _| {});
+        }
+    }
+
+    /// Sends an attempt, a yield or a restoration, and records what it leaves on the node.
     pub(super) fn send_tracked(
         self: &Rc<Self>,
         world: &World,
@@ -167,15 +205,21 @@ impl Voter {
         world.checks.on_request(world, self.client, self.node);
         let blocks = may_block && self.latency().is_some();
         let (voter, owner) = (self.clone(), request.owner().to_owned());
-        let joins_queue = request.args[3] != "none";
+        let joins_queue = request.script != "redlock/restore" && request.args[3] != "none";
+        let attempt = request.attempt().or_else(|| request.args[5].parse().ok());
         let mut owners = self.owners.borrow_mut();
         let state = owners.entry(owner.clone()).or_default();
         state.pending += 1;
         state.is_blocked |= blocks;
         drop(owners);
         let report = move |world: &World, outcome: Outcome| {
+            let status = outcome.as_ref().ok().and_then(Reply::status);
+            let vote = attempt.filter(|_| matches!(status, Some("granted" | "held")));
+            if let Some(state) = voter.owners.borrow_mut().get_mut(&owner) {
+                state.vote = state.vote.max(vote);
+            }
             let trace = match &outcome {
-                Ok(reply) if joins_queue || reply.status() == Some("granted") => Trace::Stored,
+                Ok(_) if joins_queue || vote.is_some() => Trace::Stored,
                 Err(Failure::MaybeApplied) => Trace::Indeterminate,
                 _ => Trace::Nothing,
             };

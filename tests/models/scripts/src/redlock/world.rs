@@ -12,6 +12,7 @@ use super::Rule;
 use super::checks::{Checks, Property, Violation};
 use super::client::Client;
 use super::node::Node;
+use super::operator;
 use super::scenario::{Health, MS, Random, Scenario};
 use crate::server::Server;
 
@@ -98,6 +99,9 @@ impl<'a> World<'a> {
         for _ in 0..scenario.crashes {
             let client = random.below(scenario.clients);
             self.after(during_storm(), move |w| w.clients[client].crash(w));
+        }
+        for _ in 0..scenario.interventions {
+            self.after(during_storm(), operator::intervene);
         }
         for (node, &health) in scenario.health.iter().enumerate() {
             self.after(during_storm(), move |w| w.nodes[node].health.set(health));

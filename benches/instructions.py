@@ -1,0 +1,157 @@
+#!/usr/bin/env python3
+"""Counts the server's instructions per lock and unlock with callgrind, for two versions of the scripts.
+
+Usage: benches/instructions.py REVISION
+
+Compares the working tree with REVISION. Needs valgrind, and runs $LEASEHOLD_SERVER_BIN, which must
+be a redis-server binary rather than a wrapper.
+"""
+
+import os
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import uuid
+from pathlib import Path
+
+CYCLES = 300
+LUA = "src/protocol/lua"
+IDENTITY = "host=worker-1 pid=12345 thread=main"
+CONTACT = f"channel=leasehold:{uuid.uuid4().hex}"
+
+
+def assemble(revision, name):
+    """Concatenates a script's files as the macro in mod.rs does."""
+
+    def read(path):
+        if revision is None:
+            return Path(LUA, path).read_text()
+        return subprocess.check_output(["git", "show", f"{revision}:{LUA}/{path}"], text=True)
+
+    definition = re.search(rf'= ("{name}".*?);', read("mod.rs"), re.S)[1]
+    source = read("lib/prelude.lua")
+    for script, libraries in re.findall(r'"([\w/]+)"\s+uses \[(.*?)\]', definition, re.S):
+        for library in re.findall(r"[\w/]+", libraries):
+            source += read(f"lib/{library}.lua")
+        source += read(f"{script}.lua")
+    return source
+
+
+class Server:
+    def __init__(self, directory):
+        self.directory = Path(directory)
+        self.process = subprocess.Popen(
+            ["valgrind", "-q", "--tool=callgrind", "--callgrind-out-file=out"]
+            + [os.environ.get("LEASEHOLD_SERVER_BIN", "redis-server")]
+            + ["--port", "0", "--unixsocket", "socket", "--save", "", "--hz", "1"],
+            cwd=directory,
+            stdout=subprocess.DEVNULL,
+        )
+        connection = socket.socket(socket.AF_UNIX)
+        while connection.connect_ex(f"{directory}/socket") != 0:
+            assert self.process.poll() is None, "the server has exited"
+            time.sleep(0.1)
+        self.stream = connection.makefile("rwb")
+
+    def call(self, *arguments):
+        self.stream.write(b"*%d\r\n" % len(arguments))
+        for argument in map(str, arguments):
+            self.stream.write(f"${len(argument.encode())}\r\n{argument}\r\n".encode())
+        self.stream.flush()
+        return self.read()
+
+    def read(self):
+        line = self.stream.readline().decode().strip()
+        kind, text = line[0], line[1:]
+        assert kind != "-", text
+        if kind == "*":
+            return [self.read() for _ in range(int(text))]
+        if kind == "$":
+            return None if text == "-1" else self.stream.read(int(text) + 2)[:-2].decode()
+        return text
+
+    def count(self):
+        """Returns the number of instructions since the last call."""
+        subprocess.run(["callgrind_control", "--dump", str(self.process.pid)], capture_output=True)
+        (dump,) = self.directory.glob("out.*")
+        instructions = int(re.search(r"^summary: (\d+)", dump.read_text(), re.M)[1])
+        dump.unlink()
+        return instructions
+
+
+class Mutex:
+    """Sends the requests of a client to a standalone server, or to one Redlock node."""
+
+    def __init__(self, server, revision, directory):
+        self.server, self.is_redlock = server, directory == "redlock"
+        names = ["acquire", "release"] + ["yield"] * self.is_redlock
+        sources = {name: assemble(revision, f"{directory}/{name}") for name in names}
+        self.scripts = {name: server.call("SCRIPT", "LOAD", sources[name]) for name in names}
+
+    def run(self, script, name, *arguments):
+        keys = [name] + [f"{{{name}}}:lh{end}" for end in ["", ":waiters", ":queue", ":wake"]]
+        if self.is_redlock and script != "release":
+            keys.append("leasehold:lh:boot")
+        return self.server.call("EVALSHA", self.scripts[script], len(keys), *keys, *arguments)
+
+    def acquire(self, name, owner, *attempt, script="acquire"):
+        redlock = [0, *attempt] if self.is_redlock else []
+        return self.run(script, name, owner, 30000, IDENTITY, CONTACT, *redlock)
+
+    def release(self, name, owner, grant):
+        assert grant[0] == "granted", grant
+        redlock = ["none", "none", grant[1]] if self.is_redlock else []
+        assert self.run("release", name, owner, *redlock) == "held"
+
+    def uncontended(self, names):
+        for name in names:
+            owner = uuid.uuid4().hex
+            self.release(name, owner, self.acquire(name, owner, 1))
+
+    def contended(self):
+        """Each holder joins the queue, and claims the lock after its predecessor's release."""
+        holder = uuid.uuid4().hex
+        grant = self.acquire("contended", holder, 1)
+        for _ in range(CYCLES):
+            waiter = uuid.uuid4().hex
+            ticket = self.acquire("contended", waiter, 1)[5:]
+            if self.is_redlock:
+                self.acquire("contended", waiter, 1, *ticket, script="yield")
+            self.release("contended", holder, grant)
+            holder, grant = waiter, self.acquire("contended", waiter, 2, *ticket)
+        self.release("contended", holder, grant)
+
+
+WORKLOADS = {
+    "new name": lambda mutex: mutex.uncontended(f"order:{i}" for i in range(CYCLES)),
+    "reused name": lambda mutex: mutex.uncontended(["order"] * CYCLES),
+    "contended": Mutex.contended,
+}
+
+
+def measure(server, revision, directory, workload):
+    server.call("FLUSHALL")
+    server.call("SCRIPT", "FLUSH")
+    mutex = Mutex(server, revision, directory)
+    mutex.uncontended(["warm-up"] * 50)
+    server.count()
+    workload(mutex)
+    return server.count() // CYCLES
+
+
+if len(sys.argv) != 2:
+    sys.exit(__doc__)
+os.chdir(Path(__file__).resolve().parents[1])
+with tempfile.TemporaryDirectory() as scratch:
+    server = Server(scratch)
+    try:
+        for directory in ["mutex", "redlock"]:
+            for title, workload in WORKLOADS.items():
+                old, new = (measure(server, r, directory, workload) for r in [sys.argv[1], None])
+                print(f"{directory:8} {title:12} {old:9,} {new:9,} {new / old:.3f}", flush=True)
+    finally:
+        server.process.kill()
+        server.process.wait()

@@ -1,0 +1,44 @@
+-- The functions that nearly every script needs.
+
+-- Returns an optional argument, or nil if the client omitted it.
+local function optional(argument)
+  if argument == 'none' then
+    return nil
+  end
+  return argument
+end
+
+-- Returns the value of one field in an entry of the form 'name=value name=value', or nil.
+local function field(entry, name)
+  if not entry then
+    return nil
+  end
+  -- A plain search is much cheaper than trying a pattern at every position.
+  local _, start = string.find(' ' .. entry, ' ' .. name .. '=', 1, true)
+  return start and string.match(entry, '^[^ ]*', start)
+end
+
+-- Formats a large number as an integer. Lua 5.1's own conversion keeps only 14 digits, and Redis
+-- 7.2.4 passes a round number to commands in scientific notation.
+local function format_integer(number)
+  return string.format('%.0f', number)
+end
+
+-- Returns the server's Unix time in microseconds, which is read once per script.
+local script_time_us
+local function clock_us()
+  if not script_time_us then
+    local time = redis.call('TIME')
+    -- `tonumber` would parse each string twice.
+    script_time_us = time[1] * 1000000 + time[2]
+  end
+  return script_time_us
+end
+
+-- Returns when a record expires (Unix ms), given when its last lease ends and its fencing token.
+--
+-- Without the record, the next token is just the time, so the record must last until the clock has
+-- passed its token. The retention is then the margin for a clock that steps back later.
+local function retained_until_ms(end_ms, token, retention_ms)
+  return format_integer(math.ceil(math.max(end_ms, (tonumber(token) or 0) / 1000)) + retention_ms)
+end

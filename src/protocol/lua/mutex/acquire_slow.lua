@@ -1,0 +1,10 @@
+-- Continues acquire.lua in every case that its fast path does not handle.
+local contact = optional(ARGV[4])
+local quarantine_ms = optional(ARGV[5])
+
+local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine_ms, clock_us())
+if refusal then
+  return refusal
+end
+ttl_ms = tonumber(ttl_ms)
+return acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact)
