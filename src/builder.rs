@@ -386,8 +386,8 @@ impl ClientBuilder {
     /// Sets the maximum number of connections per node for acquires and releases.
     ///
     /// Releases get a connection first, and other requests in FIFO order. A thread that waits for a
-    /// lock does not occupy one. Must be between 1 and 1,000. Defaults to 8. Redlock pipelines
-    /// these requests over one connection per node instead.
+    /// lock does not occupy one. Must be between 1 and 1,000. Defaults to 8. On Redlock, each
+    /// connection in use also has a thread, and further requests are pipelined.
     pub fn pool_size(mut self, connections: u32) -> Self {
         self.pool_size = Some(connections);
         self

@@ -1,5 +1,6 @@
 //! The background worker, which retries releases and rollbacks until they are confirmed.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -17,20 +18,22 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 /// Further cleanups are dropped, and their leases expire.
 const MAX_PENDING: usize = 16_384;
+/// The most cleanups in one pipeline.
+const MAX_PIPELINE: usize = 256;
 
 /// Where a worker sends its commands: a whole backend, or one Redlock node.
 pub(crate) trait CleanupTarget: Send + Sync + 'static {
     /// Returns the address of the node that serves `keys`, without any I/O.
     fn node_address(&self, keys: &Keys) -> Arc<str>;
 
-    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure>;
-}
+    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure>;
 
-/// What a confirmed cleanup has achieved.
-pub(crate) enum Progress {
-    Done,
-    /// The acquire may still arrive.
-    NeedsRepeat,
+    /// Pipelines `cleanups` to a node that has just confirmed one. Returns how many succeeded before
+    /// the first failure.
+    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize;
+
+    /// Returns when to send `cleanup` a second time, unless one confirmation settles it.
+    fn repeat_after(&self, cleanup: &Cleanup) -> Option<Duration>;
 }
 
 pub(crate) struct BackgroundWorker<T> {
@@ -107,50 +110,86 @@ fn run(target: &impl CleanupTarget, timeouts: Timeouts, inbox: &Inbox<Pending>) 
         }
 
         let now = Instant::now();
-        let mut failed_nodes = Vec::new();
-        cleanups.retain_mut(|cleanup| {
-            cleanup.due > now || cleanup.attempt(target, timeouts, &mut failed_nodes)
-        });
-        if !failed_nodes.is_empty() {
-            thread::sleep(RETRY_DELAY);
-            // A cleanup that keeps failing must not starve the others.
-            cleanups.sort_by_key(|cleanup| cleanup.due);
+        let mut by_node = BTreeMap::<_, VecDeque<_>>::new();
+        for pending in cleanups.extract_if(.., |pending| pending.is_ready(now)) {
+            let node = target.node_address(pending.cleanup.keys());
+            by_node.entry(node).or_default().push_back(pending);
         }
+        for due in by_node.into_values() {
+            cleanups.extend(send_all(target, timeouts, due));
+        }
+        cleanups.retain(|pending| now < pending.expires_at);
     }
 }
 
+/// Sends the cleanups that are `due` on one node, and returns those that must be sent again.
+///
+/// One cleanup goes first, which locates the node and shows that it works. Others then follow in a
+/// pipeline. If one of those fails, for example because of a redirect, it is the next to go first.
+fn send_all(
+    target: &impl CleanupTarget,
+    timeouts: Timeouts,
+    mut due: VecDeque<Pending>,
+) -> Vec<Pending> {
+    let budget = || timeouts.budget_within(REQUEST_TIMEOUT);
+    let mut later = Vec::new();
+    while let Some(first) = due.pop_front() {
+        match target.send_cleanup(&first.cleanup, budget()) {
+            Ok(()) if due.is_empty() => later.extend(first.confirm(target)),
+            Ok(()) => {
+                later.extend(first.confirm(target));
+                let batch = due.iter().take(MAX_PIPELINE).map(|next| &next.cleanup);
+                let confirmed = target.pipeline_cleanups(&Vec::from_iter(batch), budget());
+                later.extend(
+                    due.drain(..confirmed)
+                        .filter_map(|next| next.confirm(target)),
+                );
+            }
+            Err(failure) if failure.is_transient() || failure.is_turned_away => {
+                // A node that turns one cleanup away does so with all, so do not dial for each. The
+                // pause delays other nodes no more than an unresponsive one does.
+                thread::sleep(if failure.is_turned_away {
+                    RECOVERY_DELAY
+                } else {
+                    RETRY_DELAY
+                });
+                // A cleanup that keeps failing must not starve the others.
+                due.push_back(first);
+                break;
+            }
+            Err(_) => later.extend(first.repeat_once(ROLLBACK_REPEAT_DELAY)),
+        }
+    }
+    later.extend(due);
+    later
+}
+
 impl Pending {
-    /// Returns whether the cleanup needs another attempt. Skips nodes that failed in this round.
-    fn attempt(
-        &mut self,
-        target: &impl CleanupTarget,
-        timeouts: Timeouts,
-        failed_nodes: &mut Vec<Arc<str>>,
-    ) -> bool {
+    /// Whether the cleanup can be sent now. Joins the watchdog if that has finished.
+    fn is_ready(&mut self, now: Instant) -> bool {
         if let Some(watchdog) = self.watchdog.take_if(|thread| thread.is_finished()) {
             let _ = watchdog.join();
         }
-        let node = target.node_address(self.cleanup.keys());
         if self.watchdog.is_some() {
-            self.due = Instant::now() + RETRY_DELAY;
-        } else if !failed_nodes.contains(&node) {
-            match target.send_cleanup(&self.cleanup, timeouts.budget_within(REQUEST_TIMEOUT)) {
-                Ok(Progress::Done) => return false,
-                // A node that demands a password turns away every cleanup, so do not dial for each.
-                Err(failure) if failure.is_transient() || failure.is_turned_away => {
-                    if failure.is_turned_away {
-                        // This delays other nodes no more than an unresponsive one does.
-                        thread::sleep(RECOVERY_DELAY);
-                    }
-                    failed_nodes.push(node);
-                    self.due = Instant::now() + RETRY_DELAY;
-                }
-                _ => {
-                    self.due = Instant::now() + ROLLBACK_REPEAT_DELAY;
-                    return !std::mem::replace(&mut self.is_repeat, true);
-                }
-            }
+            self.due = now + RETRY_DELAY;
         }
-        Instant::now() < self.expires_at
+        self.due <= now
+    }
+
+    /// Returns the cleanup if it must be repeated although it has succeeded.
+    fn confirm(self, target: &impl CleanupTarget) -> Option<Self> {
+        let delay = target.repeat_after(&self.cleanup)?;
+        self.repeat_once(delay)
+    }
+
+    fn repeat_once(self, delay: Duration) -> Option<Self> {
+        let due = Instant::now() + delay;
+        (!self.is_repeat).then(|| Self {
+            due,
+            // The repetition is attempted even if the first one came at the last moment.
+            expires_at: self.expires_at.max(due + REQUEST_TIMEOUT),
+            is_repeat: true,
+            ..self
+        })
     }
 }

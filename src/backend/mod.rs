@@ -23,9 +23,10 @@
 //! | `leasehold-pool` | 1 | r2d2 grows its pools on a thread. |
 //! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
-//! | `leasehold-batch` | 4 per node | Pipelines renewals (3) and polls, or all Redlock requests (1). |
+//! | `leasehold-batch` | 4 per node, or up to 3 + `pool_size` per Redlock node | Pipelines renewals (3), and polls or Redlock's other requests. |
+//! | `leasehold-query` | 1 per sentinel | Asks for the primary, so that a slow sentinel delays nobody. |
 //! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
-//! | `leasehold-listen` | 1, or 1 per Redlock node, until 20 to 50 s after the last waiter | Receives notifications. |
+//! | `leasehold-listen` | 1 per node, until 20 to 50 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
 //! | `leasehold-dial` | 1 per DNS lookup or call to a credentials provider | These have no timeout. |
 //! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |
@@ -64,14 +65,14 @@ pub(crate) use node::{Commit, Node, Notifications, Subscription, Wakeup};
 pub use topology::TopologyKind;
 pub(crate) use topology::{Cluster, Election, Redlock, Sentinel, Topology};
 
-use self::background::{CleanupTarget, Progress};
+use self::background::CleanupTarget;
 use self::node::BlockingConnection;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership,
-    PrimaryCheck, Renew, Snapshot, Transaction,
+    Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Holder, Inspect, Keys, Ownership,
+    PrimaryCheck, Renew, RestoreVote, Snapshot, Transaction,
 };
-use crate::timing::MIN_GRACE;
+use crate::timing::{FAILOVER_DELAY, MIN_GRACE, MIN_MEANINGFUL_TIMEOUT, ROLLBACK_REPEAT_DELAY};
 
 /// Permission to send one blocked claim.
 pub(crate) enum Blocker {
@@ -226,6 +227,20 @@ impl Backend {
         }
     }
 
+    /// Asks the Redlock nodes that lack the vote of `holder` to store it for the `remaining` lease.
+    pub(crate) fn restore_votes(&self, keys: &Arc<Keys>, holder: &Holder, remaining: Duration) {
+        if let (Topology::Redlock(redlock), Some(quarantine)) =
+            (&self.topology, self.config.quarantine())
+        {
+            redlock.restore_votes(&RestoreVote {
+                keys: keys.clone(),
+                holder: holder.clone(),
+                remaining,
+                quarantine,
+            });
+        }
+    }
+
     /// Sends a release or a rollback. A rollback reports `Held` whether or not it finds the lock.
     pub(crate) fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         match (&self.topology, cleanup) {
@@ -338,6 +353,13 @@ impl Backend {
         MIN_GRACE + 2 * latency
     }
 
+    /// Whether a reply that took `elapsed` may have come from a primary that was replaced while it
+    /// stalled. The request must then be repeated after [`FAILOVER_DELAY`].
+    pub(crate) fn may_have_failed_over(&self, keys: &Keys, elapsed: Duration) -> bool {
+        matches!(self.topology, Topology::Sentinel(_) | Topology::Cluster(_))
+            && elapsed > MIN_MEANINGFUL_TIMEOUT + self.grace(keys)
+    }
+
     /// Whether requests to slow Redlock nodes are still pending.
     pub(crate) fn has_pending(&self) -> bool {
         matches!(&self.topology, Topology::Redlock(redlock) if redlock.has_pending())
@@ -352,13 +374,31 @@ impl CleanupTarget for Backend {
         }
     }
 
-    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure> {
-        self.clean_up(cleanup, budget)?;
-        Ok(match cleanup {
-            // Redlock repeats it only on the nodes that need that.
-            Cleanup::Rollback(_) if !self.is_redlock() => Progress::NeedsRepeat,
-            // A release follows a grant, so no acquire can still be in flight.
-            _ => Progress::Done,
-        })
+    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
+        self.clean_up(cleanup, budget).map(drop)
+    }
+
+    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {
+        if let Topology::Redlock(redlock) = &self.topology {
+            // Each voter pipelines them, and continues by itself if they fail.
+            cleanups
+                .iter()
+                .for_each(|cleanup| redlock.begin_cleanup(cleanup));
+            return cleanups.len();
+        }
+        let scripts = cleanups.iter().map(|cleanup| cleanup.invocation());
+        let node = self.topology.cached_primary(cleanups[0].keys());
+        node.map_or(0, |node| node.pipeline(scripts, budget))
+    }
+
+    fn repeat_after(&self, cleanup: &Cleanup) -> Option<Duration> {
+        match (&self.topology, cleanup) {
+            // The failure that deferred the cleanup may have been the start of a failover.
+            (Topology::Sentinel(_) | Topology::Cluster(_), _) => Some(FAILOVER_DELAY),
+            (Topology::Standalone(_), Cleanup::Rollback(_)) => Some(ROLLBACK_REPEAT_DELAY),
+            // A release follows a grant, so no acquire can still be in flight. Redlock repeats a
+            // cleanup only on the nodes that need that.
+            (Topology::Standalone(_) | Topology::Redlock(_), _) => None,
+        }
     }
 }

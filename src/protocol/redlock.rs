@@ -1,13 +1,14 @@
 //! The commands that ask a Redlock node for its vote, and give it back.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::acquire::{Acquire, Claim, NoReply, WakeKey};
+use super::acquire::{Acquire, Claim, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
-use super::command::Command;
+use super::command::{Command, millis};
 use super::keys::Keys;
 use super::lua::{self, Script};
-use super::record::Owner;
+use super::record::{Holder, Owner};
 use super::release::Cleanup;
 use super::reply::{AcquireReply, Ownership};
 use super::script::Invocation;
@@ -112,6 +113,41 @@ impl Command for RemoveVote {
 
     fn on_key_conflict(&self) -> Option<Ownership> {
         Some(Ownership::NotHeld)
+    }
+}
+
+/// Restores the vote of a holder on a node that lacks it.
+#[derive(Clone, Debug)]
+pub(crate) struct RestoreVote {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) holder: Holder,
+    /// What is left of the lease.
+    pub(crate) remaining: Duration,
+    pub(crate) quarantine: Duration,
+}
+
+impl Command for RestoreVote {
+    type Reply = Ownership;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        let mut keys = self.keys.all();
+        keys.push(QUARANTINE_KEY);
+        lua::REDLOCK_RESTORE
+            .with_keys(&keys)
+            .arg(self.holder.owner)
+            .arg(millis(self.remaining))
+            .arg(self.holder.identity.encode())
+            .arg(self.holder.fencing_token.get())
+            .arg(millis(self.quarantine))
+    }
+
+    /// A late copy could take the vote again after a rollback.
+    fn is_retry_safe(&self) -> bool {
+        false
     }
 }
 

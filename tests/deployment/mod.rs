@@ -14,6 +14,7 @@ mod helpers;
 mod managed_servers;
 mod redis_py;
 mod redlock;
+mod redundancy;
 mod replication;
 mod restart_quarantine;
 mod sentinel;

@@ -46,11 +46,22 @@ fn node_that_lost_data_does_not_vote(#[case] save: bool, #[case] wipe: fn(&Serve
     if save {
         node.query::<()>("SAVE");
     }
-    redlock.set_partitioned(0, true);
+    // Node 0 never votes for the holder.
+    let unreachable = inject(
+        &redlock.nodes[0],
+        "acquire",
+        Action::DisconnectBeforeRequest,
+    );
+    inject(
+        &redlock.nodes[0],
+        "restore",
+        Action::DisconnectBeforeRequest,
+    );
     let guard = redlock.client().mutex("job").lock()?;
+    assert!(unreachable.wait_hit(TIMEOUT));
     wipe(&node.server);
     assert_eq!((node.exists(MARKER), node.exists("job")), (save, false));
-    redlock.set_partitioned(0, false);
+    unreachable.remove();
 
     // Without the quarantine, nodes 0 and 2 would grant the lock a second time. A new client has no
     // stale connection that would keep node 2 from voting anyway.

@@ -112,6 +112,47 @@ fn resumed_former_primary_is_not_used() -> TestResult {
     Ok(())
 }
 
+/// The frozen primary confirms both requests after its replica has been promoted.
+#[rstest]
+fn release_and_completion_during_a_failover_reach_the_new_primary(
+    #[values(0, 1)] min_replicas: u32,
+) -> TestResult {
+    let fixture = SentinelFixture::start();
+    let [old, new] = &fixture.servers;
+    let builder = fixture.builder().min_replicas(min_replicas);
+    let builder = builder.io_timeout(secs(60)).connect_timeout(secs(60));
+    let client = builder.ttl(secs(3600)).build()?;
+    let guard = client.mutex("released").lock()?.into_sendable();
+    let (job, (complete, completion_due)) = (client.job("job"), crossbeam_channel::bounded(0));
+    let completion = thread::spawn(move || {
+        let run = job.begin(Wait::default())?.unwrap();
+        completion_due.iter().count();
+        run.complete()
+    });
+    complete.send(())?;
+    wait_for_sync(old);
+
+    old.pause()?;
+    drop(complete);
+    let release = thread::spawn(|| guard.unlock());
+    fixture.wait_for_failover();
+    old.resume()?;
+    // A sentinel may demote the old primary first, in which case the release is deferred.
+    let _ = join_thread(release);
+    join_thread(completion)?;
+    assert!(
+        fixture
+            .builder()
+            .build()?
+            .job("job")
+            .begin(ms(0))?
+            .is_none()
+    );
+    assert!(client.flush(TIMEOUT));
+    assert!(!new.query::<bool>("EXISTS released"));
+    Ok(())
+}
+
 /// A busy client last queries the sentinels just before they agree on the new primary.
 #[test]
 fn restarted_former_primary_is_not_used() -> TestResult {
@@ -253,6 +294,46 @@ fn unresponsive_sentinels_cost_one_io_timeout() -> TestResult {
     Ok(())
 }
 
+#[rstest]
+fn discovery_does_not_wait_for_a_minority(#[values(0, 1, 2)] frozen: usize) -> TestResult {
+    let fixture = Monitored::start();
+    let builder = fixture.builder(SERVICE_NAME).ttl(secs(3600));
+    let client = builder.io_timeout(secs(60)).build()?;
+    fixture.sentinels[frozen].pause()?;
+    let cycle = thread::spawn(move || probe(&client, "job"));
+    eventually("the lock is released", || cycle.is_finished());
+    Ok(join_thread(cycle)?)
+}
+
+#[test]
+#[ignore = "measures throughput"]
+fn slow_or_frozen_sentinel_costs_little_throughput() -> TestResult {
+    let fixture = Monitored::start();
+    let throughput = || -> TestResult<f64> {
+        let client = fixture.builder(SERVICE_NAME).ttl(secs(2)).build()?;
+        let (held, start) = (client.mutex("held").lock()?, Instant::now());
+        let mut cycles = 0.0;
+        while start.elapsed() < secs(4) {
+            client.mutex("job").lock()?.unlock()?;
+            cycles += 1.0;
+        }
+        held.unlock()?;
+        Ok(cycles)
+    };
+    for (index, proxy) in fixture.proxies.iter().enumerate() {
+        let healthy = throughput()?;
+        proxy.set_latency(ms(600));
+        let slow = throughput()? / healthy;
+        proxy.set_latency(ms(0));
+        fixture.sentinels[index].pause()?;
+        let frozen = throughput()? / healthy;
+        fixture.sentinels[index].resume()?;
+        println!("sentinel {index}: {slow:.2} if slow, {frozen:.2} if frozen");
+        assert!(slow >= 0.8 && frozen >= 0.8);
+    }
+    Ok(())
+}
+
 #[test]
 fn service_name_is_never_dialed() -> TestResult {
     let decoy = ProxiedServer::start();
@@ -294,46 +375,6 @@ fn unknown_service_fails_fast() {
     let fixture = Monitored::start();
     let error = assert_fails_fast(fixture.builder("typo"), ErrorKind::InvalidOptions);
     assert_contains(error, "\"typo\"");
-}
-
-#[rstest]
-fn discovery_does_not_wait_for_a_minority(#[values(0, 1, 2)] frozen: usize) -> TestResult {
-    let fixture = Monitored::start();
-    let builder = fixture.builder(SERVICE_NAME).ttl(secs(3600));
-    let client = builder.io_timeout(secs(60)).build()?;
-    fixture.sentinels[frozen].pause()?;
-    let cycle = thread::spawn(move || probe(&client, "job"));
-    eventually("the lock is released", || cycle.is_finished());
-    Ok(join_thread(cycle)?)
-}
-
-#[test]
-#[ignore = "measures throughput"]
-fn slow_or_frozen_sentinel_costs_little_throughput() -> TestResult {
-    let fixture = Monitored::start();
-    let throughput = || -> TestResult<f64> {
-        let client = fixture.builder(SERVICE_NAME).ttl(secs(2)).build()?;
-        let (held, start) = (client.mutex("held").lock()?, Instant::now());
-        let mut cycles = 0.0;
-        while start.elapsed() < secs(4) {
-            client.mutex("job").lock()?.unlock()?;
-            cycles += 1.0;
-        }
-        held.unlock()?;
-        Ok(cycles)
-    };
-    for (index, proxy) in fixture.proxies.iter().enumerate() {
-        let healthy = throughput()?;
-        proxy.set_latency(ms(600));
-        let slow = throughput()? / healthy;
-        proxy.set_latency(ms(0));
-        fixture.sentinels[index].pause()?;
-        let frozen = throughput()? / healthy;
-        fixture.sentinels[index].resume()?;
-        println!("sentinel {index}: {slow:.2} if slow, {frozen:.2} if frozen");
-        assert!(slow >= 0.8 && frozen >= 0.8);
-    }
-    Ok(())
 }
 
 #[test]

@@ -23,26 +23,23 @@ use crate::signal::Signal;
 use crate::timing::MIN_MEANINGFUL_TIMEOUT;
 use crate::worker::{Inbox, Worker, recv_parked};
 
-/// Redlock does not wait for a slow node, so its backlog needs a limit. Further requests fail.
-const MAX_BACKLOG: usize = 4096;
-
 /// One script call, and the function that receives its result.
 struct Entry {
     invocation: Invocation,
     budget: Budget,
     is_retry_safe: bool,
     is_blind: bool,
+    /// The delivery of an earlier copy, whose connection broke.
+    earlier: Delivery,
     /// Sent once the caller no longer wants the request to be sent.
     withdrawn: Option<Arc<Signal>>,
-    report: Box<dyn FnOnce(Result<Reply, Failure>) + Send>,
+    report: Box<dyn FnOnce(Delivery, Result<Reply, Failure>) + Send>,
 }
 
 struct Reply {
     value: Value,
     /// The result of the `WAIT` that followed the batch.
     replicated: Result<(), Failure>,
-    /// The delivery of an earlier copy, whose connection broke.
-    earlier: Delivery,
 }
 
 /// The queue of one kind of request to one node. It has a thread per connection.
@@ -60,18 +57,17 @@ struct Pipeliner {
 
 impl Batcher {
     pub(super) fn new(route: Route, pools: Arc<Pools>) -> Self {
-        let worker = Worker::new("leasehold-batch");
-        let worker = match route {
-            Route::Main | Route::Cleanups => worker.with_capacity(MAX_BACKLOG),
-            Route::Renewals => worker.with_threads(WATCHDOG_POOL_SIZE),
-            Route::Polls => worker,
+        let threads = match route {
+            Route::Renewals => WATCHDOG_POOL_SIZE,
+            Route::Main | Route::Cleanups | Route::Polls => 1,
         };
+        let worker = Worker::new("leasehold-batch").with_threads(threads);
         let pipeliner = Pipeliner { route, pools };
         Self { worker, pipeliner }
     }
 
     /// Adds `command` to the next batch, and passes the result to `report`. That happens on
-    /// another thread, unless the backlog is full or no thread can be spawned.
+    /// another thread, unless no thread can be spawned.
     pub(crate) fn submit<C: Command>(
         &self,
         command: C,
@@ -84,23 +80,21 @@ impl Batcher {
             budget,
             is_retry_safe: command.is_retry_safe(),
             is_blind: command.is_blind(),
+            earlier: Delivery::NotApplied,
             withdrawn: command.withdrawn(),
-            report: Box::new(move |result| report(parse_batched(&endpoint, &command, result))),
+            report: Box::new(move |earlier, result| {
+                let result = parse_batched(&endpoint, &command, result);
+                report(resolve_retry(&endpoint, &command, earlier, result));
+            }),
         };
         let pipeliner = self.pipeliner.clone();
         let run = move |inbox: Inbox<Entry>| pipeliner.run(&inbox.messages);
         if self.worker.start(run).is_err() {
             // A process that has run out of threads must still renew its leases.
             self.pipeliner.serve(entry, &crossbeam_channel::never());
-        } else if let Err(full) = self.worker.sender().try_send(entry) {
-            let failure = self.pipeliner.expired();
-            (full.into_inner().report)(Err(failure.with_delivery(Delivery::NotApplied)));
+        } else {
+            let _ = self.worker.sender().send(entry);
         }
-    }
-
-    /// Whether any request is waiting for the next batch.
-    pub(crate) fn has_backlog(&self) -> bool {
-        !self.worker.sender().is_empty()
     }
 }
 
@@ -121,20 +115,18 @@ impl Pipeliner {
 
         // A connection may have been closed while it was idle, so a new one gets a second attempt.
         let mut retries = Vec::new();
-        let mut earlier = Delivery::NotApplied;
-        for (entry, result) in self.attempt(connection, batch) {
+        for (mut entry, result) in self.attempt(connection, batch) {
             match result {
                 Err(failure) if entry.can_retry(&failure) => {
-                    earlier = earlier.max(failure.delivery);
+                    entry.earlier = failure.delivery;
                     retries.push(entry);
                 }
-                result => (entry.report)(result),
+                result => entry.finish(result),
             }
         }
         let Some(first) = retries.first() else { return };
         for (entry, result) in self.attempt(self.connect(first.budget), retries) {
-            let result = result.map(|reply| Reply { earlier, ..reply });
-            (entry.report)(result.map_err(|failure| failure.after(earlier)));
+            entry.finish(result);
         }
     }
 
@@ -207,7 +199,6 @@ impl Pipeliner {
         let reply = |value| Reply {
             value,
             replicated: replicated.clone(),
-            earlier: Delivery::NotApplied,
         };
         results
             .into_iter()
@@ -220,13 +211,10 @@ impl Pipeliner {
     fn discard_unwanted(&self, batch: Vec<Entry>) -> Vec<Entry> {
         let (wanted, unwanted) = batch.into_iter().partition::<Vec<_>, _>(Entry::is_wanted);
         for entry in unwanted {
-            (entry.report)(Err(self.expired()));
+            let address = self.pools.endpoint.address();
+            entry.finish(Err(Failure::timed_out(&address, Delivery::NotApplied)));
         }
         wanted
-    }
-
-    fn expired(&self) -> Failure {
-        Failure::timed_out(&self.pools.endpoint.address(), Delivery::MaybeApplied)
     }
 }
 
@@ -239,8 +227,7 @@ fn parse_batched<C: Command>(
         Ok(batched) => batched,
         Err(failure) => return parse_reply(endpoint, command, Err(failure)),
     };
-    let reply = parse_reply(endpoint, command, Ok(batched.value));
-    let reply = resolve_retry(endpoint, command, batched.earlier, reply)?;
+    let reply = parse_reply(endpoint, command, Ok(batched.value))?;
     if command.needs_replication(&reply) {
         batched.replicated?;
     }
@@ -260,6 +247,10 @@ fn shared_timeout(
 }
 
 impl Entry {
+    fn finish(self, result: Result<Reply, Failure>) {
+        (self.report)(self.earlier, result);
+    }
+
     fn is_wanted(&self) -> bool {
         let is_withdrawn = self
             .withdrawn

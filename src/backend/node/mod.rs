@@ -5,7 +5,7 @@
 //! others take a different path:
 //!
 //! - Renewals, the polls of waiters and all requests to a Redlock node are pipelined by the
-//!   threads in `batch`.
+//!   threads in `batch`. On Redlock, `ordered` chooses among several of them.
 //! - The claim of the next waiter may wait on the server, on a connection from `blocking`.
 //! - Notifications arrive through `pubsub`.
 //!
@@ -14,6 +14,7 @@
 mod batch;
 mod blocking;
 mod fallback;
+mod ordered;
 mod pools;
 mod pubsub;
 mod reply;
@@ -26,8 +27,8 @@ use crossbeam_channel::bounded;
 use r2d2::Pool;
 use redis::Value;
 
-pub(super) use self::batch::Batcher;
 pub(super) use self::blocking::{BLOCKING_POOL_SIZE, BlockingConnection};
+pub(super) use self::ordered::OrderedQueues;
 pub(crate) use self::pubsub::{Notifications, Subscription, Wakeup};
 pub(super) use self::reply::resolve_retry;
 pub(crate) use self::transaction::Commit;
@@ -44,7 +45,7 @@ use super::failure::{Cause, Failure, Limit};
 use crate::error::Delivery;
 #[cfg(feature = "serde")]
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{Command, Route, Transaction};
+use crate::protocol::{Command, Invocation, Route, Transaction};
 
 /// The connections to one server.
 pub(crate) struct Node {
@@ -269,9 +270,23 @@ impl Node {
         })
     }
 
-    /// Returns a new queue whose requests share one connection of the main pool at a time.
-    pub(super) fn ordered_queue(&self) -> Batcher {
-        Batcher::new(Route::Main, self.pools.clone())
+    /// Returns `count` new queues, each of which uses one connection of the main pool at a time.
+    pub(super) fn ordered_queues(&self, count: u32) -> OrderedQueues {
+        OrderedQueues::new(self.pools.clone(), count)
+    }
+
+    /// Pipelines idempotent scripts, and returns how many succeeded before the first failure.
+    pub(super) fn pipeline(
+        &self,
+        scripts: impl Iterator<Item = Invocation>,
+        budget: Budget,
+    ) -> usize {
+        let requests = Vec::from_iter(scripts.map(|script| script.evalsha()));
+        let replies = self.run_idempotent(Route::Cleanups, budget, |connection| {
+            Ok(connection.send_batch(&requests, budget))
+        });
+        let replies = replies.unwrap_or_default();
+        replies.iter().take_while(|reply| reply.is_ok()).count()
     }
 
     fn run_script<C: Command>(

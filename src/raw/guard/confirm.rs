@@ -7,7 +7,7 @@ use super::{Ending, RawGuard};
 use crate::backend::Failure;
 use crate::error::{Delivery, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Outcome, Ownership};
-use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
+use crate::timing::{FAILOVER_DELAY, MAX_CONFIRM_TIME, RETRY_DELAY};
 
 impl RawGuard {
     /// Releases the lock with an outcome that is costly to lose. It is retried on this thread,
@@ -31,7 +31,7 @@ impl RawGuard {
         let ending = if unjoined.is_some() {
             self.defer(command, unjoined, self.unresponsive())
         } else {
-            let reply = self.send_until(&command, give_up_at);
+            let reply = self.send_confirmed(&command, give_up_at);
             self.conclude(command, reply)
         };
         let Err(lost) = ended else {
@@ -42,6 +42,21 @@ impl RawGuard {
             return Err(lost);
         }
         self.result_of(ending)
+    }
+
+    /// Sends `command` until it is confirmed, and once more if that may have been the work of a
+    /// primary that is being replaced.
+    fn send_confirmed(&self, command: &Cleanup, give_up_at: Instant) -> Result<Ownership, Failure> {
+        let (backend, sent_at) = (&self.client.backend, Instant::now());
+        let ownership = self.send_until(command, give_up_at)?;
+        if !backend.may_have_failed_over(command.keys(), sent_at.elapsed()) {
+            return Ok(ownership);
+        }
+        thread::sleep(FAILOVER_DELAY);
+        backend.clean_up(command, backend.budget()).or_else(|_| {
+            self.client.background.submit(command.clone(), None);
+            Ok(ownership)
+        })
     }
 
     /// Repeats `command` until the server gives a definite answer or `give_up_at` passes.

@@ -159,7 +159,11 @@ impl RawGuard {
             // No time is left, or the server is known to be unresponsive.
             return self.defer(command, None, self.unresponsive());
         };
-        let reply = self.client.backend.clean_up(&command, budget);
+        let (backend, sent_at) = (&self.client.backend, Instant::now());
+        let reply = backend.clean_up(&command, budget);
+        if reply.is_ok() && backend.may_have_failed_over(command.keys(), sent_at.elapsed()) {
+            self.client.background.submit(command.clone(), None);
+        }
         self.conclude(command, reply)
     }
 

@@ -5,6 +5,7 @@
 
 mod predecessor;
 mod registry;
+mod restore;
 mod state;
 mod watchdog;
 

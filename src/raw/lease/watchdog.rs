@@ -4,6 +4,7 @@
 //! client's [`Starter`] spawns watchdogs only for locks that are still held a moment later.
 
 use std::convert::Infallible;
+use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 
+use super::restore::Restorer;
 use super::state::LeaseState;
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
@@ -63,12 +65,13 @@ impl Watchdog {
 
 fn run(lease: &LeaseState, stop: &Arc<Signal>) {
     let mut failures = 0;
+    let mut restorer = Restorer::new(lease);
     while lease.check().is_ok() {
         let delay = match failures {
             0 => time_until_due(lease),
             _ => backoff(lease.policy().ttl(), failures, lease.remaining()),
         };
-        if stop.receiver.recv_timeout(delay.min(MAX_SLEEP)) != Err(RecvTimeoutError::Timeout) {
+        if sleep(delay.min(MAX_SLEEP), stop, restorer.as_mut()).is_break() {
             return;
         }
         if lease.reason_at_deadline() != LossReason::Expired || !time_until_due(lease).is_zero() {
@@ -89,6 +92,23 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
             lease.context.telemetry.emit_deferred(event);
         }
     }
+}
+
+/// Waits for `delay`, unless the watchdog is stopped. Restores missing Redlock votes meanwhile.
+fn sleep(mut delay: Duration, stop: &Signal, restorer: Option<&mut Restorer>) -> ControlFlow<()> {
+    let wait = |timeout| match stop.receiver.recv_timeout(timeout) {
+        Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(()),
+        _ => ControlFlow::Break(()),
+    };
+    if let Some(restorer) = restorer {
+        let until = Instant::now() + delay;
+        while let Some(pause) = restorer.time_until_due().filter(|pause| *pause < delay) {
+            wait(pause)?;
+            restorer.run_round();
+            delay = until.saturating_duration_since(Instant::now());
+        }
+    }
+    wait(delay)
 }
 
 /// A lease is renewed after a third of its TTL. One that cannot be renewed is due at its deadline.

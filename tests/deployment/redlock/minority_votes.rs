@@ -104,7 +104,8 @@ fn cooldown_on_a_quorum_is_not_outvoted() {
     assert_served_in_order(waiters);
 }
 
-/// A waiter that wins the vote of one node, while a leader holds the other two.
+/// A waiter that wins the vote of one node, while a leader holds the other two and cannot
+/// restore the third.
 struct Standby {
     leader: AnyGuard,
     proxies: Vec<Proxy>,
@@ -115,6 +116,11 @@ struct Standby {
 impl Standby {
     fn start(redlock: &RedlockFixture, restarted: usize) -> TestResult<Standby> {
         let leader = hold(redlock);
+        inject(
+            &redlock.nodes[restarted],
+            "restore",
+            Action::DisconnectBeforeRequest,
+        );
         redlock.nodes[restarted].server.restart()?;
         redlock.client().end_quarantine()?;
         let ((proxies, builder), token) = (private_links(redlock), CancellationToken::new());

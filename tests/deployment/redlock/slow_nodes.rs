@@ -83,6 +83,102 @@ fn acquire_that_its_release_overtakes_is_rolled_back() -> TestResult {
 }
 
 #[test]
+fn request_does_not_wait_for_that_of_another_lock() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = with_longest_timeouts(redlock.builder()).build()?;
+    let withhold = |n: &ProxiedServer| {
+        n.proxy
+            .once(runs_on("acquire", "stuck"), Action::DropRequest)
+    };
+    let withheld = Vec::from_iter(redlock.nodes.iter().map(withhold));
+    let mutex = client.mutex("stuck");
+    let stuck = thread::spawn(move || mutex.lock().map(drop));
+    assert!(withheld.iter().all(|rule| rule.wait_hit(TIMEOUT)));
+
+    client.mutex("job").try_lock_for(TIMEOUT)?.unlock()?;
+    assert!(!stuck.is_finished());
+    redlock
+        .nodes
+        .iter()
+        .for_each(|node| node.proxy.disconnect_all());
+    Ok(join_thread(stuck)?)
+}
+
+/// The cleanups that have piled up must not take a round trip each.
+#[test]
+fn thawed_node_is_cleaned_up_in_few_round_trips() -> TestResult {
+    const NAMES: usize = 500;
+    let (redlock, client) = start(3);
+    let frozen = &redlock.nodes[2];
+    let names = (0..NAMES).map(|name| format!("job:{name}"));
+    let lock = |name| {
+        client
+            .mutex(name)
+            .with_options(fixed_lease(secs(60)))
+            .lock()
+    };
+    let guards = names.map(lock).collect::<Result<Vec<_>>>()?;
+    let votes = || frozen.query::<Vec<String>>("KEYS job:*").len();
+    eventually("the node has every vote", || votes() == NAMES);
+
+    redlock.set_partitioned(2, true);
+    drop(guards);
+    frozen.proxy.reset_counts();
+    redlock.set_partitioned(2, false);
+    assert!(client.flush(TIMEOUT));
+    assert_eq!(votes(), 0);
+    // The proxy may receive a long pipeline in several parts.
+    let round_trips = frozen.proxy.round_trips();
+    assert!(round_trips < NAMES / 2, "{round_trips}");
+    Ok(())
+}
+
+#[test]
+fn request_that_was_never_sent_needs_no_cleanup() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = with_longest_timeouts(redlock.builder()).build()?;
+    let (mutex, slow) = (client.mutex("job"), &redlock.nodes[2]);
+    let stuck = inject_once(slow, "inspect", Action::DropRequest);
+    mutex.is_locked()?;
+    assert!(stuck.wait_hit(TIMEOUT));
+    // The attempt waits behind that request until its caller's deadline has passed.
+    let guard = mutex.try_lock_for(secs(2))?;
+    thread::sleep(secs(3));
+    slow.proxy.disconnect_all();
+    eventually("the inspection is retried", || {
+        slow.proxy.count(is_admin) == 2
+    });
+    guard.unlock()?;
+    assert!(client.flush(TIMEOUT));
+    assert_eq!(slow.proxy.count(is_acquire), 0);
+    assert_eq!(slow.proxy.count(is_rollback), 0);
+    Ok(())
+}
+
+/// The quorum needs the distant node, so the grace period after a deadline must allow for it.
+#[test]
+fn short_wait_for_a_busy_lock_times_out_although_a_near_node_is_down() -> TestResult {
+    let (redlock, holder) = start(3);
+    let _guard = holder.mutex("job").lock()?.into_sendable();
+    wait_for_copies(&redlock, 3);
+    redlock.nodes[2].proxy.set_latency(ms(500));
+    let client = redlock.client();
+    for _ in 0..2 {
+        probe(&client, "warm-up")?;
+        assert!(client.flush(TIMEOUT));
+    }
+    redlock.nodes[0].server.kill()?;
+    probe(&client, "warm-up")?;
+    for timeout in [1, 10, 40].map(ms) {
+        assert_fails(
+            client.mutex("job").try_lock_for(timeout),
+            ErrorKind::TimedOut,
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn unresponsive_majority_is_an_outage_even_if_the_lock_is_held() -> TestResult {
     let (redlock, holder) = start(5);
     let builder = with_longest_timeouts(redlock.builder());

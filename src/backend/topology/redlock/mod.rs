@@ -17,6 +17,13 @@
 //! `candidate` makes these decisions, `election` feeds it the votes, and each `voter` talks to one
 //! node.
 //!
+//! # Missing votes
+//!
+//! A holder may have won with a bare majority, and a node that restarts forgets its vote. So that
+//! the lock survives the next failure, the watchdog asks such nodes to *restore* the vote. That
+//! never extends the lease. A restored vote counts only when a later renewal finds it, so the holder
+//! has a majority at every moment. `redlock/restore.lua` says when a node refuses.
+//!
 //! # Safety
 //!
 //! No delayed request may remove a vote that a holder counts on. That includes a vote whose reply
@@ -34,6 +41,7 @@ mod election;
 mod voter;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, bounded};
@@ -50,7 +58,7 @@ use crate::backend::node::{Node, Notifications};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Grant, Inspect, Keys, LockKind,
-    Ownership, RaiseToken, Renew, RequestVote, RevokeVote, Snapshot, YieldVote,
+    Ownership, RaiseToken, Renew, RequestVote, RestoreVote, RevokeVote, Snapshot, YieldVote,
 };
 use crate::worker::recv_parked;
 
@@ -62,6 +70,12 @@ type Votes<R> = Receiver<Result<R, Failure>>;
 
 /// Casts one node's vote.
 type Ballot<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
+
+/// A count in which the nodes that failed would have decided whether the lock is held.
+struct Undecided {
+    replies: usize,
+    failures: Vec<Failure>,
+}
 
 pub(crate) struct Redlock {
     pub(crate) description: Arc<str>,
@@ -194,10 +208,15 @@ impl Redlock {
     }
 
     pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
-        let votes = self.ask_all(|voter, ballot| {
-            voter.node.renewals.submit(renew.clone(), budget, ballot);
-        });
+        let votes = self.ask_all(|voter, ballot| voter.renew(renew.clone(), budget, ballot));
         self.tally(0, &votes, budget)
+    }
+
+    /// Asks the nodes that lack the holder's vote to restore it, without waiting for their replies.
+    pub(crate) fn restore_votes(&self, command: &RestoreVote) {
+        for voter in &self.voters {
+            voter.restore_vote(command);
+        }
     }
 
     /// Sends a release or a rollback to every node. Waits for a quorum, and briefly for the other
@@ -207,11 +226,17 @@ impl Redlock {
         let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
         // Disconnects when the last node that granted has replied.
         let (outstanding, finished) = bounded::<()>(0);
+        let has_lost_a_vote = &Arc::new(AtomicBool::new(false));
         let votes = self.ask_all(move |voter, ballot| {
+            let (had_vote, has_lost_a_vote) =
+                (voter.has_vote(cleanup.owner()), has_lost_a_vote.clone());
             let awaited = voter
                 .is_worth_awaiting(cleanup)
                 .then(|| outstanding.clone());
             voter.clean_up(cleanup.clone(), move |vote| {
+                if had_vote && matches!(vote, Ok(Ownership::NotHeld)) {
+                    has_lost_a_vote.store(true, Ordering::Relaxed);
+                }
                 // A rollback succeeds whether or not it finds the lock.
                 match vote {
                     Ok(_) if is_rollback => ballot(Ok(Ownership::Held)),
@@ -220,10 +245,30 @@ impl Redlock {
                 drop(awaited);
             });
         });
-        let ownership = self.tally(0, &votes, budget)?;
+        let ownership = match self.count(0, &votes, budget) {
+            Ok(ownership) => ownership,
+            Err(Undecided { replies, failures }) => {
+                let failure = self.no_quorum(failures);
+                let is_suspect = has_lost_a_vote.load(Ordering::Relaxed)
+                    || failure.error.kind() != ErrorKind::Quorum;
+                if replies < self.quorum() || is_suspect {
+                    return Err(failure);
+                }
+                // The holder had won with the vote of a node that has failed since. The lock is
+                // free on a quorum, and nothing suggests that it was lost.
+                Ownership::Held
+            }
+        };
         let grace = budget.capped_at(Instant::now() + MAX_OPTIONAL_WAIT);
         recv_parked(&finished, Some(grace.deadline()));
         Ok(ownership)
+    }
+
+    /// Like [`clean_up`](Self::clean_up), without waiting for any node.
+    pub(crate) fn begin_cleanup(&self, cleanup: &Cleanup) {
+        for voter in &self.voters {
+            voter.clean_up(cleanup.clone(), drop);
+        }
     }
 
     pub(crate) fn force_unlock(
@@ -315,20 +360,16 @@ impl Redlock {
             && nodes().filter(is_failing).count() > self.minority()
     }
 
-    /// Estimates the round-trip time of the slowest node in the fastest quorum.
+    /// Estimates the round-trip time of the slowest node in the fastest healthy quorum. If there is
+    /// no such quorum, any node may be needed.
     pub(crate) fn latency(&self) -> Duration {
-        let latencies = self
-            .voters
-            .iter()
-            .map(|voter| voter.node.endpoint.health.latency());
+        let mut healthy = Vec::from_iter(self.voters.iter().filter_map(|voter| voter.latency()));
         // A node that has never replied has a latency of zero.
-        let mut known: Vec<_> = latencies.filter(|latency| !latency.is_zero()).collect();
-        known.sort_unstable();
-        known
-            .into_iter()
-            .take(self.quorum())
-            .max()
-            .unwrap_or_default()
+        healthy.retain(|latency| !latency.is_zero());
+        healthy.sort_unstable();
+        let latency = healthy.get(self.quorum() - 1).copied();
+        let all = self.voters.iter().map(|v| v.node.endpoint.health.latency());
+        latency.or_else(|| all.max()).unwrap_or_default()
     }
 
     fn quorum(&self) -> usize {
@@ -369,15 +410,28 @@ impl Redlock {
         votes
     }
 
-    /// Counts `votes`, in addition to `held` nodes that are known to hold the lock.
+    /// Returns what a quorum says about a lock, given `held` nodes that are known to hold it.
     fn tally(
+        &self,
+        held: usize,
+        votes: &Votes<Ownership>,
+        budget: Budget,
+    ) -> Result<Ownership, Failure> {
+        self.count(held, votes, budget)
+            .map_err(|split| self.no_quorum(split.failures))
+    }
+
+    /// Counts `votes` until the outcome is certain, or too many nodes have failed.
+    fn count(
         &self,
         mut held: usize,
         votes: &Votes<Ownership>,
         budget: Budget,
-    ) -> Result<Ownership, Failure> {
+    ) -> Result<Ownership, Undecided> {
         let (mut not_held, mut failures) = (0, Vec::new());
         while held < self.quorum()
+            && not_held <= self.minority()
+            && failures.len() < self.quorum()
             && let Some(vote) = recv_parked(votes, Some(budget.deadline() + REPORT_GRACE))
         {
             match vote {
@@ -385,18 +439,17 @@ impl Redlock {
                 Ok(Ownership::NotHeld) => not_held += 1,
                 Err(failure) => failures.push(failure),
             }
-            if not_held > self.minority() {
-                return Ok(Ownership::NotHeld);
-            }
-            let outstanding = self.voters.len() - held - not_held - failures.len();
-            if held + outstanding < self.quorum() && not_held + outstanding <= self.minority() {
-                break;
-            }
         }
         if held >= self.quorum() {
-            return Ok(Ownership::Held);
+            Ok(Ownership::Held)
+        } else if not_held > self.minority() {
+            Ok(Ownership::NotHeld)
+        } else {
+            Err(Undecided {
+                replies: held + not_held,
+                failures,
+            })
         }
-        Err(self.no_quorum(failures))
     }
 
     fn no_quorum(&self, failures: Vec<Failure>) -> Failure {

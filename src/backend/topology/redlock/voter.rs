@@ -1,9 +1,9 @@
 //! One Redlock node, and the requests that are on their way to it.
 //!
-//! Requests share one ordered queue, whose backlog is sent as one pipeline. They therefore reach
-//! the node in order even when the caller has moved on with the votes of other nodes. A cleanup can
-//! still overtake a blocked claim, or a request whose script was not cached. That request then
-//! finds its owner ID gone, and is rolled back. Renewals have a queue of their own.
+//! The requests of one lock share an ordered queue. They therefore reach the node in order even
+//! when the caller has moved on with the votes of other nodes. A cleanup can still overtake a
+//! blocked claim, or a request whose script was not cached. That request then finds its owner ID
+//! gone, and is rolled back. Renewals have a queue of their own.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::backend::background::{BackgroundWorker, CleanupTarget, Progress};
+use crate::backend::background::{BackgroundWorker, CleanupTarget};
 use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
-use crate::backend::node::{BLOCKING_POOL_SIZE, Batcher, BlockingConnection, Node};
+use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node, OrderedQueues};
 use crate::error::Delivery;
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RemoveVote,
-    RequestVote, Rollback, YieldVote,
+    Renew, RequestVote, RestoreVote, Rollback, YieldVote,
 };
-use crate::timing::RECOVERY_DELAY;
+use crate::timing::{RECOVERY_DELAY, ROLLBACK_REPEAT_DELAY};
 use crate::worker::Worker;
 
 /// Receives a node's reply.
@@ -57,20 +57,39 @@ struct OwnerState {
     pending: u32,
     /// Whether one of them is a blocked claim, which a cleanup can overtake.
     is_blocked: bool,
+    /// The attempt for which the node votes, according to its latest reply.
+    vote: Option<u32>,
+}
+
+/// The result of the most recent request that has one. Results arrive out of order, and the timeout
+/// of an old connection must not hide that a newer one works.
+#[derive(Default)]
+struct LatestResult {
+    submitted_at: Option<Instant>,
+    /// When and why the request failed, if it did.
+    failure: Option<(Instant, Failure)>,
+}
+
+impl LatestResult {
+    fn record(&mut self, submitted_at: Instant, failure: Option<&Failure>) {
+        if Some(submitted_at) >= self.submitted_at {
+            self.submitted_at = Some(submitted_at);
+            self.failure = failure.map(|failure| (Instant::now(), failure.clone()));
+        }
+    }
 }
 
 /// Every outstanding request holds a reference to its voter.
 pub(super) struct Voter {
     pub(super) node: Arc<Node>,
     timeouts: Timeouts,
-    queue: Batcher,
+    queues: OrderedQueues,
     /// The threads that wait for the replies to blocked claims.
     blockers: Worker<Box<dyn FnOnce() + Send>>,
     background: BackgroundWorker<Node>,
     /// The owner IDs that still need a release or a rollback.
     owners: Mutex<HashMap<Owner, OwnerState>>,
-    /// When and why the last request failed, if it did.
-    last_failure: Mutex<Option<(Instant, Failure)>>,
+    latest: Mutex<LatestResult>,
 }
 
 impl Voter {
@@ -78,11 +97,11 @@ impl Voter {
         let node = Arc::new(node);
         Self {
             timeouts: config.timeouts,
-            queue: node.ordered_queue(),
+            queues: node.ordered_queues(config.pool_size),
             blockers: Worker::new("leasehold-block").with_threads(BLOCKING_POOL_SIZE),
             background: BackgroundWorker::new(node.clone(), config),
             owners: Mutex::default(),
-            last_failure: Mutex::default(),
+            latest: Mutex::default(),
             node,
         }
     }
@@ -93,19 +112,19 @@ impl Voter {
 
     /// Returns the round-trip time, or `None` if the last request failed.
     pub(super) fn latency(&self) -> Option<Duration> {
-        let has_failed = self.last_failure.lock().is_some();
+        let has_failed = self.latest.lock().failure.is_some();
         (!has_failed).then(|| self.node.endpoint.health.latency())
     }
 
     /// Returns the failure with which the node has just refused a connection, if none is open.
     fn refusal(&self) -> Option<Failure> {
-        let (at, failure) = self.last_failure.lock().clone()?;
+        let (at, failure) = self.latest.lock().failure.clone()?;
         let will_repeat = failure.is_turned_away || !failure.is_transient();
         let is_current = at.elapsed() < RECOVERY_DELAY && self.node.is_unreachable();
         (will_repeat && is_current).then(|| failure.with_delivery(Delivery::NotApplied))
     }
 
-    /// Queues `command`, as [`Batcher::submit`] does.
+    /// Queues `command`, as [`OrderedQueues::submit`] does.
     pub(super) fn submit<C: Command>(
         self: &Arc<Self>,
         command: C,
@@ -116,10 +135,12 @@ impl Voter {
         if let Some(failure) = self.refusal() {
             return report(Err(failure));
         }
-        let voter = self.clone();
-        self.queue.submit(command, budget, move |result| {
-            let failure = result.as_ref().err().cloned();
-            *voter.last_failure.lock() = failure.map(|failure| (Instant::now(), failure));
+        let (voter, submitted_at) = (self.clone(), Instant::now());
+        self.queues.submit(command, budget, move |result| {
+            voter
+                .latest
+                .lock()
+                .record(submitted_at, result.as_ref().err());
             report(result);
         });
     }
@@ -134,11 +155,13 @@ impl Voter {
         report: impl Report<AcquireReply<NoReply>>,
     ) {
         let connection = may_block.then(|| self.prepare_to_block()).flatten();
-        let settle = self.track(&request.acquire, connection.is_some());
-        let joins_queue = request.acquire.channel.is_some();
+        let Acquire { keys, owner, .. } = &request.acquire;
+        let settle = self.track(keys, *owner, connection.is_some());
+        let (joins_queue, attempt) = (request.acquire.channel.is_some(), request.attempt);
         let report = move |result: Result<AcquireReply<NoReply>, Failure>| {
             let is_granted = matches!(result, Ok(AcquireReply::Granted(_)));
-            settle(Trace::of(&result, joins_queue || is_granted));
+            let trace = Trace::of(&result, joins_queue || is_granted);
+            settle(trace, is_granted.then_some(attempt));
             report(result);
         };
         match connection {
@@ -153,10 +176,50 @@ impl Voter {
 
     /// Sends a yield without waiting for it. If it fails, the next attempt or the cleanup yields.
     pub(super) fn yield_vote<C: Claim>(self: &Arc<Self>, command: YieldVote<C>) {
-        let settle = self.track(&command.0.acquire, false);
-        let joins_queue = command.0.acquire.channel.is_some();
-        let report = move |result| settle(Trace::of(&result, joins_queue));
+        let acquire = &command.0.acquire;
+        let settle = self.track(&acquire.keys, acquire.owner, false);
+        let joins_queue = acquire.channel.is_some();
+        let report = move |result| settle(Trace::of(&result, joins_queue), None);
         self.submit(command, self.timeouts.budget(), report);
+    }
+
+    /// Sends a renewal, and notes whether the node has the vote, even if the reply comes too late
+    /// for the caller.
+    pub(super) fn renew(
+        self: &Arc<Self>,
+        renew: Renew,
+        budget: Budget,
+        report: impl Report<Ownership>,
+    ) {
+        let (voter, owner) = (Arc::downgrade(self), renew.owner);
+        self.node.renewals.submit(renew, budget, move |result| {
+            if let (Ok(ownership), Some(voter)) = (&result, voter.upgrade())
+                && let Some(state) = voter.owners.lock().get_mut(&owner.without_attempt())
+            {
+                state.vote = owner.attempt.filter(|_| *ownership == Ownership::Held);
+            }
+            report(result);
+        });
+    }
+
+    /// Asks the node to restore a holder's vote, unless it has it or may be about to grant it.
+    ///
+    /// Only the watchdog calls this. It is joined before the cleanup begins, so the cleanup follows
+    /// this request in the queue.
+    pub(super) fn restore_vote(self: &Arc<Self>, command: &RestoreVote) {
+        let (owner, attempt) = (
+            command.holder.owner.without_attempt(),
+            command.holder.owner.attempt,
+        );
+        let lacks_vote = |state: &OwnerState| state.vote != attempt && state.pending == 0;
+        if !self.owners.lock().get(&owner).is_some_and(lacks_vote) {
+            return;
+        }
+        let settle = self.track(&command.keys, owner, false);
+        self.submit(command.clone(), self.timeouts.budget(), move |result| {
+            let is_held = matches!(result, Ok(Ownership::Held));
+            settle(Trace::of(&result, is_held), attempt.filter(|_| is_held));
+        });
     }
 
     /// Returns a connection for a blocked claim. A thread is free whenever a connection is.
@@ -190,20 +253,23 @@ impl Voter {
         self.node.execute(request, budget)
     }
 
-    /// Records that a request is about to be sent. The returned function records what it has left.
-    fn track<C>(
+    /// Records that a request is about to be sent. The returned function records what it has left,
+    /// and the attempt for which it has won the vote.
+    fn track(
         self: &Arc<Self>,
-        acquire: &Acquire<C>,
+        keys: &Arc<Keys>,
+        owner: Owner,
         is_blocked: bool,
-    ) -> impl FnOnce(Trace) + Send + use<C> {
-        let (voter, keys, owner) = (self.clone(), acquire.keys.clone(), acquire.owner);
+    ) -> impl FnOnce(Trace, Option<u32>) + Send + use<> {
+        let (voter, keys) = (self.clone(), keys.clone());
         let mut owners = self.owners.lock();
         let state = owners.entry(owner).or_default();
         state.pending += 1;
         state.is_blocked |= is_blocked;
-        move |trace| {
+        move |trace, vote| {
             if let Some(state) = voter.owners.lock().get_mut(&owner) {
                 state.trace = state.trace.max(trace);
+                state.vote = state.vote.max(vote);
                 state.pending -= 1;
                 if is_blocked {
                     state.is_blocked = false;
@@ -218,11 +284,20 @@ impl Voter {
         }
     }
 
+    /// Whether the node's latest reply says that it votes for the attempt with which `holder` won.
+    pub(super) fn has_vote(&self, holder: Owner) -> bool {
+        let owners = self.owners.lock();
+        owners
+            .get(&holder.without_attempt())
+            .is_some_and(|state| state.vote == holder.attempt)
+    }
+
     /// Whether `cleanup` is needed here and likely to be confirmed soon.
     pub(super) fn is_worth_awaiting(&self, cleanup: &Cleanup) -> bool {
         let owner = cleanup.owner().without_attempt();
         let state = self.owners.lock().get(&owner).copied().unwrap_or_default();
-        let is_expected = state.pending > 0 && !self.queue.has_backlog();
+        // A node that is still busy with other requests has fallen behind the quorum.
+        let is_expected = state.pending > 0 && self.queues.outstanding() <= state.pending as usize;
         self.latency().is_some() && (state.trace == Trace::Stored || is_expected)
     }
 
@@ -245,6 +320,11 @@ impl Voter {
         }
     }
 
+    /// Sends `cleanup`, given the `trace` that its owner ID is known to have left.
+    ///
+    /// The reply removes the owner ID from `owners`. By then, the requests ahead of it in the queue
+    /// have added their traces, so the entry tells whether to continue in the background. Where no
+    /// such request matters, [`clean_up`](Self::clean_up) has already removed the entry.
     fn send_cleanup(
         self: &Arc<Self>,
         cleanup: Cleanup,
@@ -277,9 +357,37 @@ impl CleanupTarget for Node {
         self.address()
     }
 
-    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<Progress, Failure> {
-        self.execute(&RemoveVote(cleanup.clone()), budget)?;
-        // Even if this has removed a vote, another attempt may still be on its way.
-        Ok(Progress::NeedsRepeat)
+    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
+        self.execute(&RemoveVote(cleanup.clone()), budget).map(drop)
+    }
+
+    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {
+        let script = |cleanup: &&Cleanup| RemoveVote(Cleanup::clone(cleanup)).invocation();
+        self.pipeline(cleanups.iter().map(script), budget)
+    }
+
+    /// Even if a cleanup has removed a vote, another attempt may still be on its way.
+    fn repeat_after(&self, _: &Cleanup) -> Option<Duration> {
+        Some(ROLLBACK_REPEAT_DELAY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn result_of_an_older_request_is_ignored() {
+        let (mut latest, old) = (LatestResult::default(), Instant::now());
+        let (new, timeout) = (
+            old + RECOVERY_DELAY,
+            Failure::timed_out("a", Delivery::MaybeApplied),
+        );
+        latest.record(new, None);
+        latest.record(old, Some(&timeout));
+        assert!(latest.failure.is_none());
+        latest.record(new, Some(&timeout));
+        latest.record(old, None);
+        assert!(latest.failure.is_some());
     }
 }

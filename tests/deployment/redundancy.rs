@@ -1,0 +1,139 @@
+//! Each topology with redundancy hides the failure of one server, whichever it is.
+
+use rstest::rstest;
+use test_support::prelude::*;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Killed,
+    Frozen,
+    Slow,
+}
+
+impl Fault {
+    fn apply(self, server: &Server, proxy: &Proxy) {
+        match self {
+            Fault::Killed => server.kill().unwrap(),
+            Fault::Frozen => server.pause().unwrap(),
+            Fault::Slow => proxy.set_latency(ms(600)),
+        }
+    }
+}
+
+/// The names of the lock that is held throughout, of the one that two clients contend for, and of
+/// one that every client uses on another thread, and that the failure may affect.
+type Names = [String; 3];
+
+/// Calls `fail` under load. The holder must keep its lock, and both contenders must get turns.
+fn assert_hidden(builder: ClientBuilder, names: Names, fail: impl FnOnce()) -> TestResult {
+    let ([held, contended, other], token) = (&names, CancellationToken::new());
+    let builder = builder.ttl(secs(6)).cancelled_by(&token);
+    let clients = [(); 3].map(|()| builder.clone().build().unwrap());
+    let turns = [(); 2].map(|()| AtomicUsize::new(0));
+    let guard = clients[2].mutex(held).lock()?;
+
+    let contend = |index: usize| loop {
+        let guard = match clients[index].mutex(contended).lock() {
+            Err(error) if error.kind() == ErrorKind::Cancelled => return,
+            result => result.unwrap(),
+        };
+        thread::sleep(ms(20));
+        guard.unlock().unwrap();
+        turns[index].fetch_add(1, Ordering::SeqCst);
+    };
+    let wait_for_turns = || {
+        let before = turns.each_ref().map(|turns| turns.load(Ordering::SeqCst));
+        // A failure that cost each turn a timeout or a poll interval would exceed the limit.
+        eventually("both contenders make progress", || {
+            (0..2).all(|index| turns[index].load(Ordering::SeqCst) > before[index] + 25)
+        });
+    };
+    thread::scope(|scope| {
+        let _stop = Cancel(&token);
+        scope.spawn(|| for_each(0..2, contend));
+        for client in &clients {
+            scope.spawn(|| {
+                while !token.is_cancelled() {
+                    drop(client.mutex(other).try_lock());
+                    thread::sleep(ms(100));
+                }
+            });
+        }
+        eventually("the contenders start", || {
+            turns.iter().all(|turns| turns.load(Ordering::SeqCst) > 1)
+        });
+        fail();
+        let renewals = clients[2].metrics().renewals;
+        wait_for_turns();
+        // Without these, the lease would have expired.
+        eventually("the lease is renewed", || {
+            clients[2].metrics().renewals > renewals + 2
+        });
+    });
+    guard.lease().verify()?;
+    Ok(guard.unlock()?)
+}
+
+/// Stops the workers even if an assertion fails.
+struct Cancel<'a>(&'a CancellationToken);
+
+impl Drop for Cancel<'_> {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
+
+fn names() -> Names {
+    ["held", "contended", "other"].map(String::from)
+}
+
+#[rstest]
+fn redlock_hides_a_node(
+    #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
+    #[values(0, 1, 2)] node: usize,
+) -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let node = &redlock.nodes[node];
+    assert_hidden(redlock.builder(), names(), || {
+        fault.apply(&node.server, &node.proxy)
+    })
+}
+
+#[rstest]
+fn sentinel_hides_a_sentinel(
+    #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
+    #[values(0, 1, 2)] index: usize,
+) -> TestResult {
+    let fixture = SentinelFixture::start();
+    let (sentinel, proxy) = (&fixture.sentinels[index], &fixture.proxies[index]);
+    assert_hidden(fixture.builder(), names(), || fault.apply(sentinel, proxy))
+}
+
+/// Without `min_replicas`, no request goes to the replica or waits for it, so it cannot be slow.
+#[rstest]
+fn sentinel_hides_the_replica(
+    #[values(Server::kill, Server::pause)] fault: fn(&Server) -> leasehold::Result<()>,
+) -> TestResult {
+    let fixture = SentinelFixture::start();
+    assert_hidden(fixture.builder(), names(), || {
+        fault(&fixture.servers[1]).unwrap()
+    })
+}
+
+#[rstest]
+fn cluster_confines_the_failure_of_a_primary_to_its_own_locks(
+    #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
+    #[values(0, 1, 2)] failed: usize,
+) -> TestResult {
+    let cluster = ClusterFixture::start(3, 0);
+    for node in &cluster.nodes {
+        node.query::<()>("CONFIG SET cluster-require-full-coverage no");
+        // A stalled node must not conclude that it is cut off from the others.
+        node.query::<()>("CONFIG SET cluster-node-timeout 60000");
+    }
+    let names = [1, 2, 0].map(|offset| cluster.name_on("job", (failed + offset) % 3));
+    let node = &cluster.nodes[failed];
+    assert_hidden(cluster.builder(), names, || {
+        fault.apply(&node.server, &node.proxy)
+    })
+}
