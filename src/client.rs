@@ -100,7 +100,8 @@ impl Client {
     ///
     /// This is unnecessary while the servers are healthy. After a transient failure, a release
     /// continues in the background, as it does on a Redlock node that lags more than 100 ms behind
-    /// the quorum. If the process exits first, those leases linger until they expire.
+    /// the quorum. With Sentinel or Cluster, a release that follows a stall of the primary is
+    /// repeated two seconds later, in case of a failover. If the process exits first, those leases linger until they expire.
     ///
     /// A lease is also left to expire if the server rejects its release, as after an ACL change, or
     /// if 16,384 releases are already pending. Retries end after ten minutes, or after

@@ -135,9 +135,11 @@ fn send_all(
     let mut later = Vec::new();
     while let Some(first) = due.pop_front() {
         match target.send_cleanup(&first.cleanup, budget()) {
-            Ok(()) if due.is_empty() => later.extend(first.confirm(target)),
             Ok(()) => {
                 later.extend(first.confirm(target));
+                if due.is_empty() {
+                    break;
+                }
                 let batch = due.iter().take(MAX_PIPELINE).map(|next| &next.cleanup);
                 let confirmed = target.pipeline_cleanups(&Vec::from_iter(batch), budget());
                 later.extend(

@@ -72,7 +72,7 @@ use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Holder, Inspect, Keys, Ownership,
     PrimaryCheck, Renew, RestoreVote, Snapshot, Transaction,
 };
-use crate::timing::{FAILOVER_DELAY, MIN_GRACE, MIN_MEANINGFUL_TIMEOUT, ROLLBACK_REPEAT_DELAY};
+use crate::timing::{FAILOVER_DELAY, MIN_GRACE, ROLLBACK_REPEAT_DELAY};
 
 /// Permission to send one blocked claim.
 pub(crate) enum Blocker {
@@ -353,11 +353,12 @@ impl Backend {
         MIN_GRACE + 2 * latency
     }
 
-    /// Whether a reply that took `elapsed` may have come from a primary that was replaced while it
-    /// stalled. The request must then be repeated after [`FAILOVER_DELAY`].
-    pub(crate) fn may_have_failed_over(&self, keys: &Keys, elapsed: Duration) -> bool {
+    /// Whether the primary of `keys` may have been replaced while it stalled. A request that it has
+    /// just confirmed must then be repeated after [`FAILOVER_DELAY`].
+    pub(crate) fn may_have_failed_over(&self, keys: &Keys) -> bool {
+        let has_stalled = |node: Arc<Node>| node.endpoint.health.has_just_stalled(Instant::now());
         matches!(self.topology, Topology::Sentinel(_) | Topology::Cluster(_))
-            && elapsed > MIN_MEANINGFUL_TIMEOUT + self.grace(keys)
+            && self.topology.cached_primary(keys).is_some_and(has_stalled)
     }
 
     /// Whether requests to slow Redlock nodes are still pending.
@@ -386,7 +387,11 @@ impl CleanupTarget for Backend {
                 .for_each(|cleanup| redlock.begin_cleanup(cleanup));
             return cleanups.len();
         }
-        let scripts = cleanups.iter().map(|cleanup| cleanup.invocation());
+        // A completion has to wait for replicas, which a pipeline does not.
+        let scripts = cleanups.iter().map_while(|cleanup| match cleanup {
+            Cleanup::Release(release) => (!release.is_completion()).then(|| release.invocation()),
+            Cleanup::Rollback(rollback) => Some(rollback.invocation()),
+        });
         let node = self.topology.cached_primary(cleanups[0].keys());
         node.map_or(0, |node| node.pipeline(scripts, budget))
     }

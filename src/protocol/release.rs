@@ -31,13 +31,6 @@ impl Cleanup {
         let (Self::Release(Release { owner, .. }) | Self::Rollback(Rollback { owner, .. })) = self;
         *owner
     }
-
-    pub(crate) fn invocation(&self) -> Invocation {
-        match self {
-            Self::Release(release) => release.invocation(),
-            Self::Rollback(rollback) => rollback.invocation(),
-        }
-    }
 }
 
 /// Releases a lock and hands it off to the head of the queue.

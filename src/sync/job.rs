@@ -655,6 +655,9 @@ impl JobRun {
     /// Marks the job as completed and releases the lock.
     ///
     /// During an outage, this blocks and retries for one TTL, or five minutes if that is shorter.
+    /// With Sentinel or Cluster, a completion that follows a stall of the primary is repeated two
+    /// seconds later, in case of a failover.
+    ///
     /// The completion counts even if the lease has expired, as long as no other run has begun since.
     ///
     /// # Errors

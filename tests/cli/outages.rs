@@ -53,14 +53,34 @@ fn assert_survives_an_outage(flags: &str, duration: Duration) {
     });
 }
 
-fn assert_survives_a_failover(flags: &str, down_after_ms: u64) {
-    let (mut cli, fixture) = (cli(), SentinelFixture::start());
+fn start_sentinels(cli: &mut Cli) -> SentinelFixture {
+    let fixture = SentinelFixture::start();
     let mut addresses = SERVICE_NAME.to_owned();
     for sentinel in &fixture.sentinels {
         addresses += &format!(",127.0.0.1:{}", sentinel.port());
     }
     cli.env.remove("LEASEHOLD_URL");
     cli.set("LEASEHOLD_SENTINEL", addresses);
+    fixture
+}
+
+#[rstest]
+fn release_during_a_failover_reaches_the_new_primary_before_the_exit(mut cli: Cli) {
+    let fixture = start_sentinels(&mut cli);
+    let [old, new] = &fixture.servers;
+    let mut run = cli.hold("run --io-timeout 60 --ttl 1h");
+    wait_for_sync(old);
+    old.pause().unwrap();
+    run.send("\n");
+    fixture.wait_for_failover();
+    old.resume().unwrap();
+    run.finish().success();
+    assert_eq!(new.query::<u8>("EXISTS job {job}:lh:rw"), 0);
+}
+
+fn assert_survives_a_failover(flags: &str, down_after_ms: u64) {
+    let mut cli = cli();
+    let fixture = start_sentinels(&mut cli);
     let client = fixture.builder().build().unwrap();
     assert_standby_finishes(&mut cli, &client, flags, || {
         wait_for_sync(&fixture.servers[0]);

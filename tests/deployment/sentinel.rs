@@ -112,7 +112,7 @@ fn resumed_former_primary_is_not_used() -> TestResult {
     Ok(())
 }
 
-/// The frozen primary confirms both requests after its replica has been promoted.
+/// The frozen primary confirms these requests after its replica has been promoted.
 #[rstest]
 fn release_and_completion_during_a_failover_reach_the_new_primary(
     #[values(0, 1)] min_replicas: u32,
@@ -122,7 +122,8 @@ fn release_and_completion_during_a_failover_reach_the_new_primary(
     let builder = fixture.builder().min_replicas(min_replicas);
     let builder = builder.io_timeout(secs(60)).connect_timeout(secs(60));
     let client = builder.ttl(secs(3600)).build()?;
-    let guard = client.mutex("released").lock()?.into_sendable();
+    let lock = |name| client.mutex(name).lock().unwrap().into_sendable();
+    let guards = ["first", "second", "third"].map(lock);
     let (job, (complete, completion_due)) = (client.job("job"), crossbeam_channel::bounded(0));
     let completion = thread::spawn(move || {
         let run = job.begin(Wait::default())?.unwrap();
@@ -134,11 +135,10 @@ fn release_and_completion_during_a_failover_reach_the_new_primary(
 
     old.pause()?;
     drop(complete);
-    let release = thread::spawn(|| guard.unlock());
+    let release = thread::spawn(|| drop(guards));
     fixture.wait_for_failover();
     old.resume()?;
-    // A sentinel may demote the old primary first, in which case the release is deferred.
-    let _ = join_thread(release);
+    join_thread(release);
     join_thread(completion)?;
     assert!(
         fixture
@@ -149,7 +149,7 @@ fn release_and_completion_during_a_failover_reach_the_new_primary(
             .is_none()
     );
     assert!(client.flush(TIMEOUT));
-    assert!(!new.query::<bool>("EXISTS released"));
+    assert_eq!(new.query::<u8>("EXISTS first second third"), 0);
     Ok(())
 }
 
@@ -310,14 +310,13 @@ fn discovery_does_not_wait_for_a_minority(#[values(0, 1, 2)] frozen: usize) -> T
 fn slow_or_frozen_sentinel_costs_little_throughput() -> TestResult {
     let fixture = Monitored::start();
     let throughput = || -> TestResult<f64> {
-        let client = fixture.builder(SERVICE_NAME).ttl(secs(2)).build()?;
-        let (held, start) = (client.mutex("held").lock()?, Instant::now());
+        let client = fixture.builder(SERVICE_NAME).build()?;
+        let start = Instant::now();
         let mut cycles = 0.0;
         while start.elapsed() < secs(4) {
             client.mutex("job").lock()?.unlock()?;
             cycles += 1.0;
         }
-        held.unlock()?;
         Ok(cycles)
     };
     for (index, proxy) in fixture.proxies.iter().enumerate() {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::error::Error;
-use crate::timing::{RECOVERY_DELAY, SUSPENSION};
+use crate::timing::{FAILOVER_DELAY, MIN_MEANINGFUL_TIMEOUT, RECOVERY_DELAY, SUSPENSION};
 
 #[derive(Debug, Default)]
 pub(crate) struct Health(Mutex<State>);
@@ -14,6 +14,8 @@ pub(crate) struct Health(Mutex<State>);
 struct State {
     /// When a release last used up its full timeout, unless the node has replied since.
     timed_out_at: Option<Instant>,
+    /// When a request last timed out, or took much longer than usual.
+    stalled_at: Option<Instant>,
     /// The last two round-trip times.
     round_trips: [Option<Duration>; 2],
     refusal: Option<Refusal>,
@@ -32,13 +34,25 @@ impl Health {
     pub(super) fn record_reply(&self, round_trip: Option<Duration>) {
         let mut state = self.0.lock();
         state.timed_out_at = None;
+        if let (Some(time), Some(usual)) = (round_trip, state.round_trips[0])
+            && time > MIN_MEANINGFUL_TIMEOUT + 2 * usual
+        {
+            state.stalled_at = Some(Instant::now());
+        }
         if round_trip.is_some() {
             state.round_trips = [round_trip, state.round_trips[0]];
         }
     }
 
     pub(crate) fn record_timeout(&self) {
-        self.0.lock().timed_out_at = Some(Instant::now());
+        let (mut state, now) = (self.0.lock(), Some(Instant::now()));
+        (state.timed_out_at, state.stalled_at) = (now, now);
+    }
+
+    /// Whether the node has stalled so recently that the client would not know of a failover yet.
+    pub(crate) fn has_just_stalled(&self, now: Instant) -> bool {
+        let stalled_at = self.0.lock().stalled_at;
+        stalled_at.is_some_and(|at| now < at + FAILOVER_DELAY)
     }
 
     pub(super) fn clear_timeout(&self) {
@@ -143,6 +157,16 @@ mod tests {
         assert!(health.has_timed_out());
         health.record_reply(None);
         assert!(!health.is_unresponsive(before) && !health.has_timed_out());
+    }
+
+    #[test]
+    fn only_an_unusually_slow_reply_is_a_stall() {
+        let (health, start) = (Health::default(), Instant::now());
+        for (millis, is_stall) in [(400, false), (1000, false), (20, false), (300, true)] {
+            health.record_reply(Some(Duration::from_millis(millis)));
+            assert_eq!(health.has_just_stalled(start), is_stall, "{millis}");
+        }
+        assert!(!health.has_just_stalled(Instant::now() + FAILOVER_DELAY));
     }
 
     #[test]

@@ -161,7 +161,7 @@ impl ListenerState {
     }
 }
 
-/// Runs until the client or the node is dropped, or no waiter has needed it for [`IDLE_TIMEOUT`].
+/// Runs until the client is dropped, or no waiter has needed this node for [`IDLE_TIMEOUT`].
 fn run_listener(shared: &Weak<Shared>, state: &ListenerState, inbox: &Inbox<()>) {
     let mut delay = Duration::ZERO;
     while let Err(failure) = listen(shared, state, inbox) {

@@ -29,7 +29,7 @@ pub(crate) struct Sentinel {
     service: String,
     address_mapping: AddressMapping,
     clock: Clock,
-    sentinels: Vec<Monitor>,
+    sentinels: Vec<SentinelNode>,
     /// When the last successful discovery began. Held by the thread that runs one.
     confirmed_at: Mutex<Option<BootTime>>,
     /// When the primary last failed, which invalidates earlier answers.
@@ -39,7 +39,7 @@ pub(crate) struct Sentinel {
 }
 
 /// One sentinel, and the thread that queries it.
-struct Monitor {
+struct SentinelNode {
     node: Arc<Node>,
     worker: Worker<Query>,
 }
@@ -106,7 +106,7 @@ impl Sentinel {
             credentials: None,
             ..config.clone()
         };
-        let monitor = |endpoint| Monitor {
+        let monitor = |endpoint| SentinelNode {
             node: Arc::new(Node::new(endpoint, &sentinel_config)),
             worker: Worker::new("leasehold-query"),
         };
@@ -213,8 +213,9 @@ impl Sentinel {
             if let Some((index, answer)) = recv_parked(&replies, Some(pause.deadline())) {
                 answers[index] = Some(answer);
                 if let Some(Ok(primary)) = &answers[index]
-                    && self.has_majority(primary, &answers)
+                    && let Some(latency) = self.majority_latency(primary, &answers)
                 {
+                    *self.discovery_latency.lock() = latency;
                     return Ok(primary.clone());
                 }
             } else {
@@ -226,8 +227,12 @@ impl Sentinel {
         Err(self.no_majority(answers))
     }
 
-    /// Returns whether a majority have named `primary`, and if so, records how long that takes.
-    fn has_majority(&self, primary: &(String, u16), answers: &[Option<Answer>]) -> bool {
+    /// Returns the latency of the slowest sentinel that has named `primary`, if they are a majority.
+    fn majority_latency(
+        &self,
+        primary: &(String, u16),
+        answers: &[Option<Answer>],
+    ) -> Option<Duration> {
         let mut latencies = Vec::new();
         for (sentinel, answer) in self.sentinels.iter().zip(answers) {
             if matches!(answer, Some(Ok(other)) if other == primary) {
@@ -235,10 +240,7 @@ impl Sentinel {
             }
         }
         let has_majority = latencies.len() > self.sentinels.len() / 2;
-        if has_majority {
-            *self.discovery_latency.lock() = latencies.into_iter().max().unwrap_or_default();
-        }
-        has_majority
+        latencies.into_iter().max().filter(|_| has_majority)
     }
 
     fn no_majority(&self, answers: Vec<Option<Answer>>) -> Error {
@@ -269,7 +271,7 @@ impl Sentinel {
     }
 }
 
-impl Monitor {
+impl SentinelNode {
     /// Runs `query` on this sentinel's thread, unless a later one replaces it while it waits.
     fn submit(&self, query: Query) {
         let started = self.worker.start(|inbox| {

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Ending, RawGuard};
-use crate::backend::Failure;
+use crate::backend::{Cause, Failure};
 use crate::error::{Delivery, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Outcome, Ownership};
 use crate::timing::{FAILOVER_DELAY, MAX_CONFIRM_TIME, RETRY_DELAY};
@@ -47,16 +47,18 @@ impl RawGuard {
     /// Sends `command` until it is confirmed, and once more if that may have been the work of a
     /// primary that is being replaced.
     fn send_confirmed(&self, command: &Cleanup, give_up_at: Instant) -> Result<Ownership, Failure> {
-        let (backend, sent_at) = (&self.client.backend, Instant::now());
+        let backend = &self.client.backend;
         let ownership = self.send_until(command, give_up_at)?;
-        if !backend.may_have_failed_over(command.keys(), sent_at.elapsed()) {
+        if !backend.may_have_failed_over(command.keys()) {
             return Ok(ownership);
         }
         thread::sleep(FAILOVER_DELAY);
-        backend.clean_up(command, backend.budget()).or_else(|_| {
-            self.client.background.submit(command.clone(), None);
-            Ok(ownership)
-        })
+        match backend.clean_up(command, backend.budget()) {
+            // A migrating slot cannot tell whether this is a retry, but its primary has not changed.
+            Err(failure) if failure.cause == Cause::Migrating => Ok(ownership),
+            Err(_) => self.send_until(command, give_up_at),
+            reply => reply,
+        }
     }
 
     /// Repeats `command` until the server gives a definite answer or `give_up_at` passes.

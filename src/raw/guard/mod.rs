@@ -159,9 +159,8 @@ impl RawGuard {
             // No time is left, or the server is known to be unresponsive.
             return self.defer(command, None, self.unresponsive());
         };
-        let (backend, sent_at) = (&self.client.backend, Instant::now());
-        let reply = backend.clean_up(&command, budget);
-        if reply.is_ok() && backend.may_have_failed_over(command.keys(), sent_at.elapsed()) {
+        let reply = self.client.backend.clean_up(&command, budget);
+        if reply.is_ok() && self.client.backend.may_have_failed_over(command.keys()) {
             self.client.background.submit(command.clone(), None);
         }
         self.conclude(command, reply)

@@ -9,8 +9,8 @@ use super::state::LeaseState;
 use crate::clock::BootTime;
 use crate::timing::{MAX_RESTORE_PAUSE, RESTORE_DELAY, RESTORE_ROUNDS};
 
-/// Runs a few rounds a moment after the acquire, and again whenever the lease has been extended.
-/// A round sends nothing if every node has the vote.
+/// Runs a few rounds a moment after the acquire, and again once the watchdog notices that the
+/// lease has been renewed or extended. A round sends nothing if every node has the vote.
 pub(super) struct Restorer<'a> {
     lease: &'a LeaseState,
     /// The deadline of the lease when `rounds` was planned.

@@ -140,8 +140,12 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
         withdrawn: Some(stop.clone()),
         ..lease.renewal(ttl)
     };
-    let reply = backend.renew(&renew, budget);
-    let ownership = reply.inspect_err(|f| f.record_in(&mut lease.renewal_error.lock()))?;
+    let ownership = backend.renew(&renew, budget).inspect_err(|failure| {
+        // A renewal that was withdrawn has not failed.
+        if !stop.is_sent() {
+            failure.record_in(&mut lease.renewal_error.lock());
+        }
+    })?;
     lease.accept_renewal(ownership, deadline)?;
     *lease.renewal_error.lock() = None;
     Ok(())

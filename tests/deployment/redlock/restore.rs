@@ -79,13 +79,30 @@ fn release_succeeds_although_a_node_dies_before_the_vote_is_restored() -> TestRe
 }
 
 #[test]
+fn release_fails_if_a_node_is_down_and_another_has_lost_the_vote() -> TestResult {
+    let (redlock, client) = start(3);
+    let guard = client
+        .mutex("job")
+        .with_options(fixed_lease(secs(60)))
+        .lock()?;
+    wait_for_copies(&redlock, 3);
+    redlock.nodes[1].query::<()>("SET job other PX 600000");
+    redlock.nodes[0].server.kill()?;
+    assert_fails(guard.lease().extend(secs(60)), ErrorKind::Quorum);
+    assert_fails(guard.unlock(), ErrorKind::Quorum);
+    Ok(())
+}
+
+#[test]
 fn restored_vote_of_a_fixed_lease_ends_with_the_lease() -> TestResult {
     let (redlock, client) = start(3);
     let mutex = client.mutex("job").with_options(fixed_lease(secs(60)));
     let guard = win_narrowly(&redlock, &mutex);
     let remaining = guard.lease().remaining();
     wait_for_all_votes(&redlock, "job");
-    assert!(redlock.nodes[2].ttl("job") <= remaining);
+    let request = redlock.nodes[2].last_request("restore");
+    let left_ms = str::from_utf8(&request.args[request.args.len() - 4])?.parse()?;
+    assert!(ms(left_ms) <= remaining);
     assert!(guard.lease().remaining() <= remaining);
     assert_eq!(redlock.nodes[0].proxy.count(is_renewal), 0);
     assert_eq!(redlock.nodes[0].proxy.count(is_restore), 0);
@@ -111,8 +128,13 @@ fn vote_that_has_expired_on_one_node_is_not_a_crash() -> TestResult {
     let node = &redlock.nodes[2];
     // Its reply to the renewal comes after the quorum's.
     inject(node, "renew", Action::DelayReply(ms(100)));
+    let withheld = inject(node, "restore", Action::DisconnectBeforeRequest);
     node.query::<()>("DEL job");
     assert_fails(probe(&redlock.client(), "job"), ErrorKind::WouldBlock);
+    eventually("the node records a crash", || {
+        node.query("HEXISTS {job}:lh crashed")
+    });
+    withheld.remove();
     wait_for_all_votes(&redlock, "job");
     assert!(!node.query::<bool>("HEXISTS {job}:lh crashed"));
     Ok(guard.unlock()?)
@@ -172,6 +194,20 @@ fn delayed_request_does_not_undo_force_unlock() -> TestResult {
     assert!(mutex.force_unlock()?);
     assert_refused_everywhere(&redlock, &request);
     assert_fails(guard.lease().extend(secs(60)), ErrorKind::Lost);
+    Ok(())
+}
+
+#[test]
+fn node_that_never_had_the_vote_refuses_it_after_force_unlock() -> TestResult {
+    let (redlock, client) = start(3);
+    let node = &redlock.nodes[2];
+    let withheld = inject(node, "restore", Action::DisconnectBeforeRequest);
+    let _guard = win_narrowly(&redlock, &client.mutex("job"));
+    assert!(withheld.wait_hit(TIMEOUT));
+    let operator = redlock.client();
+    assert!(operator.mutex("job").force_unlock()? && operator.flush(TIMEOUT));
+    assert_refused_everywhere(&redlock, &node.first_request("restore", "job"));
+    assert!(keys_without_ttl(&mut node.connection()).is_empty());
     Ok(())
 }
 

@@ -228,8 +228,10 @@ impl Redlock {
         let (outstanding, finished) = bounded::<()>(0);
         let has_lost_a_vote = &Arc::new(AtomicBool::new(false));
         let votes = self.ask_all(move |voter, ballot| {
-            let (had_vote, has_lost_a_vote) =
-                (voter.has_vote(cleanup.owner()), has_lost_a_vote.clone());
+            let (had_vote, has_lost_a_vote) = (
+                voter.has_voted_for(cleanup.owner()),
+                has_lost_a_vote.clone(),
+            );
             let awaited = voter
                 .is_worth_awaiting(cleanup)
                 .then(|| outstanding.clone());
@@ -418,7 +420,7 @@ impl Redlock {
         budget: Budget,
     ) -> Result<Ownership, Failure> {
         self.count(held, votes, budget)
-            .map_err(|split| self.no_quorum(split.failures))
+            .map_err(|undecided| self.no_quorum(undecided.failures))
     }
 
     /// Counts `votes` until the outcome is certain, or too many nodes have failed.

@@ -57,8 +57,10 @@ struct OwnerState {
     pending: u32,
     /// Whether one of them is a blocked claim, which a cleanup can overtake.
     is_blocked: bool,
-    /// The attempt for which the node votes, according to its latest reply.
+    /// The latest attempt for which the node has voted.
     vote: Option<u32>,
+    /// Whether a renewal has since found that vote missing.
+    is_missing: bool,
 }
 
 /// The result of the most recent request that has one. Results arrive out of order, and the timeout
@@ -196,7 +198,10 @@ impl Voter {
             if let (Ok(ownership), Some(voter)) = (&result, voter.upgrade())
                 && let Some(state) = voter.owners.lock().get_mut(&owner.without_attempt())
             {
-                state.vote = owner.attempt.filter(|_| *ownership == Ownership::Held);
+                state.is_missing = *ownership == Ownership::NotHeld;
+                if !state.is_missing {
+                    state.vote = owner.attempt;
+                }
             }
             report(result);
         });
@@ -211,7 +216,8 @@ impl Voter {
             command.holder.owner.without_attempt(),
             command.holder.owner.attempt,
         );
-        let lacks_vote = |state: &OwnerState| state.vote != attempt && state.pending == 0;
+        let lacks_vote =
+            |state: &OwnerState| (state.vote != attempt || state.is_missing) && state.pending == 0;
         if !self.owners.lock().get(&owner).is_some_and(lacks_vote) {
             return;
         }
@@ -270,6 +276,7 @@ impl Voter {
             if let Some(state) = voter.owners.lock().get_mut(&owner) {
                 state.trace = state.trace.max(trace);
                 state.vote = state.vote.max(vote);
+                state.is_missing &= vote.is_none();
                 state.pending -= 1;
                 if is_blocked {
                     state.is_blocked = false;
@@ -284,8 +291,8 @@ impl Voter {
         }
     }
 
-    /// Whether the node's latest reply says that it votes for the attempt with which `holder` won.
-    pub(super) fn has_vote(&self, holder: Owner) -> bool {
+    /// Whether the node has ever voted for the attempt with which `holder` won.
+    pub(super) fn has_voted_for(&self, holder: Owner) -> bool {
         let owners = self.owners.lock();
         owners
             .get(&holder.without_attempt())

@@ -3,20 +3,26 @@ local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4
 local expected_value = ARGV[1]
 local token = ARGV[2] -- the largest one that a quorum has stored
 
-if redis.call('GET', lock) ~= expected_value then
-  return 'not_held'
+local is_held = redis.call('GET', lock) == expected_value
+if is_held then
+  redis.call('DEL', lock)
 end
-redis.call('DEL', lock)
-local _, holder, crash = read_record(record)
-if holder then
-  crash = record_expiry(record, holder)
-end
+-- A crash cannot tell restore.lua that this was deliberate, because a partition leaves one too. A
+-- node that lacks the vote needs the entry as well, because it is the one that the holder asks.
 local owner = owner_of(expected_value)
 if owner then
-  -- A crash cannot tell restore.lua that this was deliberate, because a partition leaves one too.
   record_latest(record, 'revoked', owner, token)
   raise_token(record, tonumber(token))
 end
-retain_record(record, crash, 0, REDLOCK_RETENTION_MS)
+local _, holder, crash = read_record(record)
+if is_held and holder then
+  crash = record_expiry(record, holder)
+end
+if is_held or redis.call('PTTL', record) == -1 then
+  retain_record(record, crash, 0, REDLOCK_RETENTION_MS)
+end
+if not is_held then
+  return 'not_held'
+end
 reserve(lock, open_queue(waiters, queue_key, wake))
 return 'held'

@@ -3,9 +3,9 @@
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local quarantine_marker = KEYS[6]
 local vote = ARGV[1]
-local left_ms = tonumber(ARGV[2])
+local left_ms = ARGV[2]
 local identity = ARGV[3]
-local token = tonumber(ARGV[4])
+local token = ARGV[4]
 local quarantine_ms = tonumber(ARGV[5])
 
 local refusal = check_quarantine(quarantine_marker, quarantine_ms, clock_us())
@@ -26,7 +26,7 @@ end
 -- Whether `entry` names this holder or a later one. A delayed request must neither undo
 -- `force_unlock` nor hide that somebody else has held the lock in between.
 local function ends_lease(entry)
-  return field(entry, 'owner') == owner or token_in(entry) >= token
+  return field(entry, 'owner') == owner or token_in(entry) >= tonumber(token)
 end
 
 local _, holder, crash, released = read_record(record)
@@ -42,9 +42,9 @@ elseif owner_of(field(crash, 'owner')) == owner then
   -- Only the vote has expired, not the lease.
   redis.call('HDEL', record, 'crashed')
 end
-redis.call('SET', lock, vote, 'PX', ARGV[2])
-redis.call('HSET', record, 'holder', 'token=' .. ARGV[4] .. ' owner=' .. vote .. ' ' .. identity)
-raise_token(record, token)
+redis.call('SET', lock, vote, 'PX', left_ms)
+redis.call('HSET', record, 'holder', 'token=' .. token .. ' owner=' .. vote .. ' ' .. identity)
+raise_token(record, tonumber(token))
 redis.call('PEXPIRE', record, format_integer(left_ms + CRASH_RETENTION_MS))
 leave_queue(open_queue(waiters, queue_key, wake), wake, owner)
 return 'held'

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
+use leasehold::connection::TopologyKind;
 use leasehold::crossbeam_channel::{Receiver, after, bounded, select};
 use leasehold::{Client, ErrorKind};
 
@@ -70,8 +71,12 @@ pub(super) fn release(
         guard.finish(Some(&reason))
     };
     let Err(error) = result else {
-        // A release returns with a quorum, and may still be on its way to a distant Redlock node.
-        client.flush(EXIT_GRACE);
+        client.flush(match client.topology() {
+            // A release returns with a quorum, and may still be on its way to a distant node.
+            TopologyKind::Redlock => EXIT_GRACE,
+            // After a stall, a release is repeated in case the primary has been replaced.
+            _ => ROLLBACK_TIMEOUT,
+        });
         return code;
     };
     if error.is_lost() || error.kind() == ErrorKind::Indeterminate {

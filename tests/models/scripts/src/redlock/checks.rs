@@ -165,7 +165,6 @@ impl Checks {
     }
 
     pub(super) fn on_revoke(&self, node: usize, owner: &str) {
-        self.on_delete(owner);
         self.0.borrow_mut().endings.insert((node, owner.into()));
     }
 

@@ -207,5 +207,5 @@ fn restore_must_recognize_its_own_revocation_by_the_owner_id() {
 
 #[test]
 fn restore_must_not_hide_a_later_holder() {
-    with_mutation(Finality, 0, " or token_in(entry) >= token", "");
+    with_mutation(Finality, 0, " or token_in(entry) >= tonumber(token)", "");
 }

@@ -188,8 +188,9 @@ impl Node {
         if self.health.get() == Health::Up {
             let reply = self.eval(world, request.script, KEYS, &request.args);
             world.trace(format_args!("operator > {} {request:?} {reply:?}", self.id));
+            world.checks.on_revoke(self.id, request.owner());
             if reply.unwrap().status() == Some("held") {
-                world.checks.on_revoke(self.id, request.owner());
+                world.checks.on_delete(request.owner());
             }
             self.publish(world);
             self.unblock(world, |_| false);
