@@ -87,10 +87,7 @@ extern crate interleaved as std;
 
 mod admin;
 mod backend;
-mod builder;
 mod client;
-mod clock;
-mod env;
 mod error;
 mod fencing;
 #[cfg(fuzzing)]
@@ -102,17 +99,14 @@ mod participant;
 mod protocol;
 mod raw;
 mod schedule;
-#[cfg(feature = "serde")]
-mod seconds;
-mod signal;
 mod sync;
 pub mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 #[cfg_attr(docsrs, doc(cfg(feature = "testing")))]
 pub mod testing;
 mod timing;
+mod util;
 mod wait;
-mod worker;
 
 pub mod guide;
 
@@ -140,9 +134,7 @@ pub mod inspect {
     pub use crate::protocol::{AttemptOutcome, LockKind};
 }
 
-pub use builder::ClientBuilder;
-pub use client::Client;
-pub use env::parse_duration;
+pub use client::{Client, ClientBuilder, parse_duration};
 pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Result};
 pub use fencing::FencingToken;
 pub use options::LockOptions;

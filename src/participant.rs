@@ -22,7 +22,10 @@ pub struct Participant {
     /// When it acquired the lock or joined the queue, on the server's clock.
     ///
     /// For a holder on Redlock, this is rounded down to 10 ms.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
+    #[cfg_attr(
+        feature = "serde",
+        serde(serialize_with = "crate::util::seconds::timestamp")
+    )]
     pub since: SystemTime,
     /// The number of semaphore permits, or 1 for other locks.
     pub permits: u32,

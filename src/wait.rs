@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 
-use crate::signal::Signal;
+use crate::util::signal::Signal;
 
 /// Specifies how long an acquire may block and how it can be cancelled.
 ///

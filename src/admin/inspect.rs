@@ -52,7 +52,10 @@ pub struct LockInfo {
     /// longer than its [retention](crate::guide::limits#released-locks-use-memory).
     pub fencing_token: Option<FencingToken>,
     /// The time until the last lease, the cooldown or the completion expires.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::duration"))]
+    #[cfg_attr(
+        feature = "serde",
+        serde(serialize_with = "crate::util::seconds::duration")
+    )]
     pub expires_in: Option<Duration>,
     /// The first 60 characters of a [foreign](LockState::Foreign) lock's value, unless that looks
     /// like a JSON object, array or string.

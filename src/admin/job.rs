@@ -17,13 +17,19 @@ use crate::schedule::from_unix_millis;
 #[non_exhaustive]
 pub struct Attempt {
     /// The scheduled time, if the caller had a schedule.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
+    #[cfg_attr(
+        feature = "serde",
+        serde(serialize_with = "crate::util::seconds::timestamp")
+    )]
     pub occurrence: Option<SystemTime>,
     /// The thread that ran the job. Its [`since`](Participant::since) is the start of the run, and
     /// its [`label`](Participant::label) defaults to the name of the program.
     pub runner: Participant,
     /// How long the run took, unless the server has not seen it end.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::duration"))]
+    #[cfg_attr(
+        feature = "serde",
+        serde(serialize_with = "crate::util::seconds::duration")
+    )]
     pub duration: Option<Duration>,
     /// How the run ended.
     pub outcome: AttemptOutcome,

@@ -21,7 +21,10 @@ pub struct JobStatus {
     /// The state of the job.
     pub state: JobState,
     /// When the job last completed, by the server's clock.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
+    #[cfg_attr(
+        feature = "serde",
+        serde(serialize_with = "crate::util::seconds::timestamp")
+    )]
     pub last_success: Option<SystemTime>,
     /// The most recent attempt, which may still be running.
     pub last_attempt: Attempt,
@@ -30,7 +33,10 @@ pub struct JobStatus {
     pub last_failure: Option<Attempt>,
     /// The occurrence after that of the last attempt, if the job has a schedule. It is in the past
     /// if the job is late.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::seconds::timestamp"))]
+    #[cfg_attr(
+        feature = "serde",
+        serde(serialize_with = "crate::util::seconds::timestamp")
+    )]
     pub next_occurrence: Option<SystemTime>,
 }
 

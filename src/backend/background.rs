@@ -10,7 +10,7 @@ use super::config::NodeConfig;
 use super::failure::Failure;
 use crate::protocol::{Cleanup, Keys};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
-use crate::worker::{Inbox, Worker};
+use crate::util::worker::{Inbox, Worker};
 
 /// One unresponsive node delays the cleanups on all others by this much.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use redis::FromRedisValue;
 use super::keys::Keys;
 use super::lua::Script;
 use super::script::Invocation;
-use crate::signal::Signal;
+use crate::util::signal::Signal;
 
 /// One atomic operation on one lock.
 pub(crate) trait Command: Clone + Send + 'static {

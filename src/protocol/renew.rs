@@ -9,7 +9,7 @@ use super::lua;
 use super::record::Owner;
 use super::reply::Ownership;
 use super::script::Invocation;
-use crate::signal::Signal;
+use crate::util::signal::Signal;
 
 /// Makes a lease last at least `ttl` from the arrival of the command. It never shortens a lease,
 /// so a late or repeated copy is harmless.

@@ -9,11 +9,11 @@ use super::deadlock::LockId;
 use super::lease::{LeaseContext, LeaseRegistry, Starter};
 use super::local_queue::LocalQueues;
 use crate::backend::{Backend, BackgroundWorker};
-use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LeaseOptions, MAX_LABEL_LEN};
 use crate::protocol::{Identity, Keys, printable};
 use crate::telemetry::Telemetry;
+use crate::util::clock::Clock;
 use crate::wait::CancellationToken;
 
 /// A shared reference to a client. Locks and guards hold one, so they can outlive the `Client`.

@@ -9,8 +9,8 @@ use std::thread::{self, ThreadId};
 
 use parking_lot::Mutex;
 
-use crate::clock::{AtomicBootTime, BootTime};
 use crate::protocol::Mode;
+use crate::util::clock::{AtomicBootTime, BootTime};
 
 /// Identifies a lock across all clients in this process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

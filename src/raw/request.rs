@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::BootTime;
 use crate::options::LeaseOptions;
 use crate::protocol::{Crash, Grant, Holder, Identity, Keys, Mode, Owner};
+use crate::util::clock::BootTime;
 
 /// Which lock to acquire, and how to hold it.
 #[derive(Clone, Debug)]

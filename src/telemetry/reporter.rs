@@ -6,7 +6,7 @@ use std::sync::Arc;
 use log::{Level, max_level};
 
 use crate::error::Result;
-use crate::worker::Worker;
+use crate::util::worker::Worker;
 
 const MAX_BUFFERED_CALLS: usize = 4096;
 

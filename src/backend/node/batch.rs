@@ -19,9 +19,9 @@ use crate::backend::connection::Endpoint;
 use crate::backend::failure::{Cause, Failure};
 use crate::error::Delivery;
 use crate::protocol::{Command, Invocation, Route};
-use crate::signal::Signal;
 use crate::timing::MIN_MEANINGFUL_TIMEOUT;
-use crate::worker::{Inbox, Worker, recv_parked};
+use crate::util::signal::Signal;
+use crate::util::worker::{Inbox, Worker, recv_parked};
 
 /// One script call, and the function that receives its result.
 struct Entry {

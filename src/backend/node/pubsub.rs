@@ -16,7 +16,7 @@ use crate::backend::failure::{Cause, Failure};
 use crate::protocol::Owner;
 use crate::telemetry::isolate;
 use crate::timing::{RECOVERY_DELAY, SUSPENSION};
-use crate::worker::{Inbox, Worker};
+use crate::util::worker::{Inbox, Worker};
 
 /// How often the listener checks whether it is still needed.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);

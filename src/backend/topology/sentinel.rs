@@ -14,11 +14,11 @@ use crate::backend::config::{AddressMapping, NodeConfig};
 use crate::backend::connection::{Endpoint, Tls, invalid_url, join_addresses, parse_voters};
 use crate::backend::failure::{Cause, Failure, Limit};
 use crate::backend::node::Node;
-use crate::clock::{BootTime, Clock};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{Command, PrimaryCheck};
 use crate::timing::RETRY_DELAY;
-use crate::worker::{Worker, recv_parked};
+use crate::util::clock::{BootTime, Clock};
+use crate::util::worker::{Worker, recv_parked};
 
 /// How long the sentinels' answer counts as [`PrimaryCheck::Recent`].
 const MAX_DISCOVERY_AGE: Duration = Duration::from_millis(500);

@@ -7,13 +7,13 @@ use crossbeam_channel::{Receiver, Select};
 
 use super::deadline::Deadline;
 use crate::backend::Budget;
-use crate::clock::BootTime;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Mode;
 use crate::raw::client::Settings;
 use crate::raw::deadlock::{self, Deadlock, LockId, Waiting};
-use crate::signal::Signal;
+use crate::util::clock::BootTime;
+use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
 
 pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";

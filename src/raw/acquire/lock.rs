@@ -18,8 +18,8 @@ use crate::raw::guard::RawGuard;
 use crate::raw::guard::reentrant::ReentrantGuard;
 use crate::raw::local_queue::Turn;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
-use crate::signal::Signal;
 use crate::telemetry::{Event, EventKind};
+use crate::util::signal::Signal;
 use crate::wait::Wait;
 
 /// A named lock and its options. Creating a handle is infallible, so an invalid name or option is

@@ -12,8 +12,8 @@ use crate::protocol::{Mode, MutexClaim};
 use crate::raw::guard::RawGuard;
 use crate::raw::lease::Lease;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
-use crate::signal::Signal;
 use crate::timing::FINAL_REQUEST_TIMEOUT;
+use crate::util::signal::Signal;
 use crate::wait::Wait;
 
 #[derive(Debug, Default)]

@@ -24,8 +24,8 @@ use super::request::{AcquireRequest, Acquisition};
 use crate::backend::{Budget, Failure};
 use crate::error::{Delivery, Error, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Ownership, Release, Rollback};
-use crate::signal::Signal;
 use crate::telemetry::EventKind;
+use crate::util::signal::Signal;
 
 pub(crate) struct RawGuard {
     lease: Lease,

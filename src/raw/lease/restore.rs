@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::state::LeaseState;
-use crate::clock::BootTime;
 use crate::timing::{MAX_RESTORE_PAUSE, RESTORE_DELAY, RESTORE_ROUNDS};
+use crate::util::clock::BootTime;
 
 /// Runs a few rounds a moment after the acquire, and again once the watchdog notices that the
 /// lease has been renewed or extended. A round sends nothing if every node has the vote.

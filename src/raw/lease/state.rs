@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 
 use super::predecessor::Predecessor;
 use crate::backend::Backend;
-use crate::clock::{AtomicBootTime, BootTime, Clock};
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{Owner, Ownership, Renew};
 use crate::raw::deadlock;
 use crate::raw::local_queue::QueueHead;
 use crate::raw::request::{AcquireRequest, Acquisition, deadline_after};
-use crate::signal::Signal;
 use crate::telemetry::{Event, EventKind, Telemetry};
+use crate::util::clock::{AtomicBootTime, BootTime, Clock};
+use crate::util::signal::Signal;
 
 /// The part of a client that a lease needs. It keeps no connection open.
 pub(crate) struct LeaseContext {

@@ -18,9 +18,9 @@ use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Renew;
 use crate::raw::request::deadline_after;
-use crate::signal::Signal;
 use crate::telemetry::{EventKind, Telemetry};
-use crate::worker::Worker;
+use crate::util::signal::Signal;
+use crate::util::worker::Worker;
 
 const SPAWN_DELAY: Duration = Duration::from_millis(5);
 /// Timers stop while the machine is suspended but leases do not, so sleeps are capped.

@@ -60,7 +60,7 @@ use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Grant, Inspect, Keys, LockKind,
     Ownership, RaiseToken, Renew, RequestVote, RestoreVote, RevokeVote, Snapshot, YieldVote,
 };
-use crate::worker::recv_parked;
+use crate::util::worker::recv_parked;
 
 /// The time after a deadline in which workers can still report why they failed.
 const REPORT_GRACE: Duration = Duration::from_millis(10);

@@ -22,7 +22,7 @@ use crate::protocol::{
     Renew, RequestVote, RestoreVote, Rollback, YieldVote,
 };
 use crate::timing::{RECOVERY_DELAY, ROLLBACK_REPEAT_DELAY};
-use crate::worker::Worker;
+use crate::util::worker::Worker;
 
 /// Receives a node's reply.
 pub(super) trait Report<R>: FnOnce(Result<R, Failure>) + Send + 'static {}

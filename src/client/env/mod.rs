@@ -16,7 +16,7 @@ use std::path::PathBuf;
 pub use self::duration::parse_duration;
 use self::files::Input;
 use crate::backend::Credentials;
-use crate::builder::ClientBuilder;
+use crate::client::builder::ClientBuilder;
 use crate::error::{Error, Result};
 
 /// Mutually exclusive variables that select the topology.

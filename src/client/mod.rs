@@ -1,11 +1,15 @@
-//! The entry point to all locks.
+//! The entry point to all locks, and its configuration in code (`builder`) or in variables (`env`).
+
+mod builder;
+mod env;
 
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
+pub use self::builder::ClientBuilder;
+pub use self::env::parse_duration;
 use crate::admin::{self, Finding, LockInfo};
 use crate::backend::TopologyKind;
-use crate::builder::ClientBuilder;
 use crate::error::Result;
 use crate::raw::ClientHandle;
 use crate::telemetry::Metrics;

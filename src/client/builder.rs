@@ -12,7 +12,7 @@ use crate::backend::{
     Endpoint, Node, NodeConfig, Redlock, Scheduler, Sentinel, Timeouts, Tls, Topology,
 };
 use crate::client::Client;
-use crate::env::Variables;
+use crate::client::env::Variables;
 use crate::error::{Error, Result};
 use crate::options::{LeaseOptions, LeasePolicy, check_duration, check_text};
 use crate::raw::{ClientHandle, Settings, Starter};

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Serialize, Serializer};
 
-pub(super) fn duration<S: Serializer>(
+pub(crate) fn duration<S: Serializer>(
     duration: &Option<Duration>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
@@ -14,7 +14,7 @@ pub(super) fn duration<S: Serializer>(
 }
 
 /// Serializes a `SystemTime`, or an optional one, as Unix time.
-pub(super) fn timestamp<S: Serializer>(
+pub(crate) fn timestamp<S: Serializer>(
     time: &(impl Into<Option<SystemTime>> + Copy),
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
