@@ -181,7 +181,7 @@ impl AttemptOutcome {
     }
 }
 
-/// One attempt, as described in `lib/history.lua`.
+/// One attempt, as described in `lib/job/history.lua`.
 #[derive(Clone, Debug)]
 pub(crate) struct HistoryEntry {
     pub(crate) outcome: AttemptOutcome,

@@ -78,16 +78,21 @@ impl Invocation {
 mod tests {
     use std::collections::BTreeSet;
     use std::fs;
+    use std::path::PathBuf;
 
     use crate::protocol::lua;
 
     /// Returns the source of each file in `lua/lib`.
     fn shared_files() -> Vec<String> {
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/protocol/lua/lib");
-        let files = fs::read_dir(directory).unwrap();
-        let sources = Vec::from_iter(files.map(|file| fs::read_to_string(file?.path())));
-        assert!(!sources.is_empty());
-        sources.into_iter().map(Result::unwrap).collect()
+        let root = concat!(env!("CARGO_MANIFEST_DIR"), "/src/protocol/lua/lib");
+        let (mut paths, mut sources) = (vec![PathBuf::from(root)], Vec::new());
+        while let Some(path) = paths.pop() {
+            match fs::read_dir(&path) {
+                Ok(entries) => paths.extend(entries.map(|entry| entry.unwrap().path())),
+                Err(_) => sources.push(fs::read_to_string(path).unwrap()),
+            }
+        }
+        sources
     }
 
     /// Returns the identifiers and keywords of `source`, without comments, strings and members.

@@ -1,6 +1,7 @@
 //! The source of every script, assembled at compile time.
 //!
 //! - `lib` holds constants and functions. They take parameters and never read `KEYS` or `ARGV`.
+//!   It has a directory for each kind of lock, and one for the wait queue that they share.
 //! - `mutex`, `redlock`, `permits` and `job` hold the scripts. Each names its inputs at the top.
 //!
 //! Lua defines a script's functions again on every call, so a script lists only the files of `lib`
@@ -29,16 +30,16 @@ pub(crate) struct Script {
 }
 
 macro_rules! scripts {
-    ($($id:ident = $name:literal uses [$($lib:ident),*]
-        $(then $slow:literal uses [$($slow_lib:ident),*])?;)*) => {
+    ($($id:ident = $name:literal uses [$($($lib:ident)/+),*]
+        $(then $slow:literal uses [$($($slow_lib:ident)/+),*])?;)*) => {
         $(pub(crate) static $id: Script = Script {
             name: $name,
             source: concat!(
                 include_str!("lib/prelude.lua"),
-                $(include_str!(concat!("lib/", stringify!($lib), ".lua")),)*
+                $(include_str!(concat!("lib", $("/", stringify!($lib),)+ ".lua")),)*
                 include_str!(concat!($name, ".lua")),
                 $(
-                    $(include_str!(concat!("lib/", stringify!($slow_lib), ".lua")),)*
+                    $(include_str!(concat!("lib", $("/", stringify!($slow_lib),)+ ".lua")),)*
                     include_str!(concat!($slow, ".lua")),
                 )?
             ),
@@ -52,66 +53,84 @@ macro_rules! scripts {
 
 scripts! {
     MUTEX_ACQUIRE = "mutex/acquire" uses [] then "mutex/acquire_slow" uses [
-        common, quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_grant,
-        mutex_acquire
+        common, quarantine, queue/operations, queue/enqueue, mutex/values, mutex/record,
+        mutex/handoff, mutex/grant, mutex/acquire
     ];
     MUTEX_RENEW = "mutex/renew" uses [];
     MUTEX_RELEASE = "mutex/release" uses [] then "mutex/release_slow" uses [
-        common, queue, mutex, mutex_handoff, mutex_ending, mutex_release
+        common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
     ];
-    MUTEX_RELEASE_RECORD = "mutex/release_record" uses [common, mutex_ending];
-    MUTEX_RELEASE_KEY = "mutex/release_key" uses [common, mutex];
+    MUTEX_RELEASE_RECORD = "mutex/release_record" uses [common, mutex/ending];
+    MUTEX_RELEASE_KEY = "mutex/release_key" uses [common, mutex/values];
     MUTEX_ROLLBACK = "mutex/rollback" uses [
-        common, queue, mutex, mutex_handoff, mutex_ending, mutex_rollback
+        common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/rollback
     ];
-    MUTEX_INSPECT = "mutex/inspect" uses [common, queue, list_waiters, mutex_record];
+    MUTEX_INSPECT = "mutex/inspect" uses [common, queue/operations, queue/list, mutex/record];
     MUTEX_FORCE_UNLOCK = "mutex/force_unlock" uses [
-        common, queue, mutex, mutex_record, mutex_handoff, mutex_ending
+        common, queue/operations, mutex/values, mutex/record, mutex/handoff, mutex/ending
     ];
     MUTEX_CHECK_QUARANTINE = "mutex/check_quarantine" uses [common, quarantine];
     MUTEX_END_QUARANTINE = "mutex/end_quarantine" uses [common, quarantine];
 
     REDLOCK_ACQUIRE = "redlock/acquire" uses [common, quarantine] then "redlock/acquire_slow" uses [
-        queue, enqueue, ticket, mutex, mutex_record, mutex_ending, mutex_grant, votes
+        queue/operations, queue/enqueue, redlock/ticket, mutex/values, mutex/record, mutex/ending,
+        mutex/grant, redlock/votes
     ];
     REDLOCK_YIELD = "redlock/yield" uses [
-        common, queue, enqueue, ticket, mutex, mutex_ending, votes
+        common, queue/operations, queue/enqueue, redlock/ticket, mutex/values, mutex/ending,
+        redlock/votes
     ];
     REDLOCK_RELEASE = "redlock/release" uses [] then "redlock/release_slow" uses [
-        common, queue, mutex, mutex_ending, votes, token
+        common, queue/operations, mutex/values, mutex/ending, redlock/votes, redlock/token
     ];
-    REDLOCK_ROLLBACK = "redlock/rollback" uses [common, queue, mutex, mutex_ending, votes];
+    REDLOCK_ROLLBACK = "redlock/rollback" uses [
+        common, queue/operations, mutex/values, mutex/ending, redlock/votes
+    ];
     REDLOCK_FORCE_UNLOCK = "redlock/force_unlock" uses [
-        common, queue, mutex, mutex_record, mutex_ending, votes, token
+        common, queue/operations, mutex/values, mutex/record, mutex/ending, redlock/votes,
+        redlock/token
     ];
-    REDLOCK_RAISE_TOKEN = "redlock/raise_token" uses [common, token];
+    REDLOCK_RAISE_TOKEN = "redlock/raise_token" uses [common, redlock/token];
     REDLOCK_RESTORE = "redlock/restore" uses [
-        common, quarantine, queue, mutex, mutex_record, votes, token
+        common, quarantine, queue/operations, mutex/values, mutex/record, redlock/votes,
+        redlock/token
     ];
 
     PERMITS_ACQUIRE = "permits/acquire" uses [
-        common, quarantine, queue, enqueue, permits, permits_handoff
+        common, quarantine, queue/operations, queue/enqueue, permits/leases, permits/handoff
     ];
-    PERMITS_RENEW = "permits/renew" uses [common, permits];
-    PERMITS_RELEASE = "permits/release" uses [common, queue, permits, permits_handoff];
-    PERMITS_ROLLBACK = "permits/rollback" uses [common, queue, permits, permits_handoff];
-    PERMITS_DOWNGRADE = "permits/downgrade" uses [common, queue, permits, permits_handoff];
-    PERMITS_INSPECT = "permits/inspect" uses [common, queue, list_waiters, permits];
-    PERMITS_FORCE_UNLOCK = "permits/force_unlock" uses [common, queue, permits, permits_handoff];
-    PERMITS_SET_LIMIT = "permits/set_limit" uses [common, queue, permits, permits_handoff];
+    PERMITS_RENEW = "permits/renew" uses [common, permits/leases];
+    PERMITS_RELEASE = "permits/release" uses [
+        common, queue/operations, permits/leases, permits/handoff
+    ];
+    PERMITS_ROLLBACK = "permits/rollback" uses [
+        common, queue/operations, permits/leases, permits/handoff
+    ];
+    PERMITS_DOWNGRADE = "permits/downgrade" uses [
+        common, queue/operations, permits/leases, permits/handoff
+    ];
+    PERMITS_INSPECT = "permits/inspect" uses [common, queue/operations, queue/list, permits/leases];
+    PERMITS_FORCE_UNLOCK = "permits/force_unlock" uses [
+        common, queue/operations, permits/leases, permits/handoff
+    ];
+    PERMITS_SET_LIMIT = "permits/set_limit" uses [
+        common, queue/operations, permits/leases, permits/handoff
+    ];
 
     JOB_ACQUIRE = "job/acquire" uses [
-        common, quarantine, queue, enqueue, mutex, mutex_record, mutex_handoff, mutex_grant,
-        mutex_acquire, mutex_ending, mutex_rollback, completion, history
+        common, quarantine, queue/operations, queue/enqueue, mutex/values, mutex/record,
+        mutex/handoff, mutex/grant, mutex/acquire, mutex/ending, mutex/rollback, job/completion,
+        job/history
     ];
     JOB_RELEASE = "job/release" uses [
-        common, queue, mutex, mutex_handoff, mutex_ending, mutex_release, completion, history
+        common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release,
+        job/completion, job/history
     ];
-    JOB_RELEASE_COMPLETION = "job/release_completion" uses [common, completion];
-    JOB_RELEASE_HISTORY = "job/release_history" uses [common, completion, history];
+    JOB_RELEASE_COMPLETION = "job/release_completion" uses [common, job/completion];
+    JOB_RELEASE_HISTORY = "job/release_history" uses [common, job/completion, job/history];
     JOB_ROLLBACK = "job/rollback" uses [
-        common, queue, mutex, mutex_handoff, mutex_ending, mutex_rollback
+        common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/rollback
     ];
-    JOB_GET_HISTORY = "job/get_history" uses [common, completion, history];
+    JOB_GET_HISTORY = "job/get_history" uses [common, job/completion, job/history];
     JOB_DISCARD = "job/discard" uses [common];
 }
