@@ -63,7 +63,7 @@ pub(crate) use connection::{CredentialsProvider, Endpoint, Tls};
 pub(crate) use failure::{Cause, Failure};
 pub(crate) use node::{Commit, Node, Notifications, Subscription, Wakeup};
 pub use topology::TopologyKind;
-pub(crate) use topology::{Cluster, Election, Redlock, Sentinel, Topology};
+pub(crate) use topology::{Cluster, Redlock, Sentinel, Topology, VoteCollector};
 
 use self::background::CleanupTarget;
 use self::node::BlockingConnection;
@@ -141,21 +141,21 @@ impl Backend {
     }
 
     /// Returns the state that Redlock keeps between the attempts of one call.
-    pub(crate) fn election(&self, waits: bool) -> Option<Election> {
-        self.is_redlock().then(|| Election::new(waits))
+    pub(crate) fn vote_collector(&self, waits: bool) -> Option<VoteCollector> {
+        self.is_redlock().then(|| VoteCollector::new(waits))
     }
 
     /// Makes one attempt. With a `blocker`, the server first waits for the lock to be released.
     pub(crate) fn acquire<C: Claim>(
         &self,
         acquire: &Acquire<C>,
-        election: Option<&mut Election>,
+        collector: Option<&mut VoteCollector>,
         notifications: Option<&Notifications>,
         blocker: Option<Blocker>,
         budget: Budget,
     ) -> Result<AcquireReply<C::Reply>, Failure> {
-        if let (Topology::Redlock(redlock), Some(election)) = (&self.topology, election) {
-            return redlock.acquire(acquire, election, notifications, blocker.is_some(), budget);
+        if let (Topology::Redlock(redlock), Some(collector)) = (&self.topology, collector) {
+            return redlock.acquire(acquire, collector, notifications, blocker.is_some(), budget);
         }
         if let (Some(Blocker::Primary(connection)), Some(wake_key)) = (blocker, &acquire.keys.wake)
         {

@@ -114,7 +114,7 @@ impl Claim for RunClaim {
     }
 
     fn on_busy(&mut self, busy: &Busy) {
-        self.queued_at = self.queued_at.or(busy.server_time);
+        self.queued_at = self.queued_at.or(busy.queued_at);
     }
 }
 

@@ -73,9 +73,9 @@ pub(crate) struct Busy {
     pub(crate) expires_in: Duration,
     /// Whether the caller is now at the head of the queue.
     pub(crate) is_head: bool,
-    /// For a job, the server's time in Unix microseconds. On Redlock, the caller's position in this
-    /// node's queue, which is such a time too.
-    pub(crate) server_time: Option<u64>,
+    /// When the caller was queued, in Unix microseconds on the server's clock. Only the scripts of
+    /// jobs and Redlock report it. Redlock orders its queue by this time.
+    pub(crate) queued_at: Option<u64>,
 }
 
 /// What keeps a lock, or some of its permits, from being free.
@@ -141,7 +141,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     &from_redis_value::<Vec<u8>>(next())?,
                     from_redis_value(next())?,
                 )),
-                server_time: from_redis_value(next())?,
+                queued_at: from_redis_value(next())?,
             })),
             _ => from_redis_value(value).map(Self::Done),
         }

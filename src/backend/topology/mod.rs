@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 pub(crate) use self::cluster::Cluster;
 pub(super) use self::redlock::unsupported;
-pub(crate) use self::redlock::{Election, Redlock};
+pub(crate) use self::redlock::{Redlock, VoteCollector};
 pub(crate) use self::sentinel::Sentinel;
 use super::budget::Budget;
 use super::failure::Failure;

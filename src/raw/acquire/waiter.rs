@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::call::{CONTENDED_LOCALLY, Call};
 use super::wait_state::{Action, Reason, Setback, WaitState};
 use crate::backend::{
-    Blocker, Budget, Cause, Election, Failure, Notifications, Subscription, Wakeup,
+    Blocker, Budget, Cause, Failure, Notifications, Subscription, VoteCollector, Wakeup,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
@@ -28,7 +28,7 @@ pub(super) struct Waiter<'a, C> {
     command: Acquire<C>,
     state: WaitState,
     /// `None` except on Redlock.
-    election: Option<Election>,
+    collector: Option<VoteCollector>,
     /// `None` if the caller does not wait.
     queue: Option<(&'a Subscription, Notifications)>,
     /// Whether the server may have queued or granted the current owner ID.
@@ -79,7 +79,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 claim,
             },
             state,
-            election: client.backend.election(subscription.is_some()),
+            collector: client.backend.vote_collector(subscription.is_some()),
             queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
             delivery: Delivery::NotApplied,
             block: Block::Unused,
@@ -127,9 +127,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 Err(failure) => self.on_failure(failure)?,
             };
             match self
-                .election
+                .collector
                 .as_ref()
-                .and_then(|election| election.retry_in)
+                .and_then(|collector| collector.retry_in)
             {
                 // Nobody has won a split vote, so even a caller that does not wait tries again.
                 Some(pause) if !self.call.deadline.has_passed(Instant::now()) => {
@@ -152,9 +152,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
         };
         let blocks = blocker.is_some();
         let notifications = self.queue.as_ref().map(|(_, notifications)| notifications);
-        let (backend, election) = (&self.client.backend, self.election.as_mut());
+        let (backend, collector) = (&self.client.backend, self.collector.as_mut());
         // A block is never interrupted, so that its claim does not run after the rollback.
-        let reply = backend.acquire(&self.command, election, notifications, blocker, budget);
+        let reply = backend.acquire(&self.command, collector, notifications, blocker, budget);
         if blocks && let Err(cancelled) = self.call.check_cancelled() {
             if let Err(failure) = reply {
                 // The claim may still arrive, which the rollback has to know.
@@ -167,7 +167,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     fn on_busy(&mut self, busy: Busy) -> Result<()> {
         // A minority of Redlock nodes may have granted the lock.
-        if self.queue.is_some() || self.election.is_some() {
+        if self.queue.is_some() || self.collector.is_some() {
             self.delivery = Delivery::MaybeApplied;
         }
         self.last_error = None;
@@ -447,7 +447,7 @@ mod tests {
                 occupant,
                 is_head,
                 expires_in: Duration::from_millis(7),
-                server_time: None,
+                queued_at: None,
             });
             assert_eq!(waiter.time_until_expiry(), expected);
         }
@@ -496,7 +496,7 @@ mod tests {
                 occupant: Some(Occupant::Anonymous),
                 is_head: true,
                 expires_in: ms(7),
-                server_time: None,
+                queued_at: None,
             });
             assert_eq!(waiter.shorten(ms(3)), ms(3));
             assert_eq!(waiter.shorten(POLL_INTERVAL), ms(8));

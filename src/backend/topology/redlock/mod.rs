@@ -14,7 +14,7 @@
 //!    first waiter. A split vote therefore resolves in favor of the earliest ticket.
 //! 4. The caller waits for a notification from any node, or for its next poll.
 //!
-//! `candidate` makes these decisions, `election` feeds it the votes, and each `voter` talks to one
+//! The `decider` makes these decisions, the `collector` feeds it the votes, and each `voter` talks to one
 //! node.
 //!
 //! # Missing votes
@@ -36,8 +36,8 @@
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
-mod candidate;
-mod election;
+mod collector;
+mod decider;
 mod voter;
 
 use std::sync::Arc;
@@ -46,9 +46,9 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, bounded};
 
-use self::candidate::{Decision, MAX_OPTIONAL_WAIT};
-pub(crate) use self::election::Election;
-use self::election::reconcile;
+pub(crate) use self::collector::VoteCollector;
+use self::collector::reconcile;
+use self::decider::{Decision, MAX_OPTIONAL_WAIT};
 use self::voter::Voter;
 use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::config::NodeConfig;
@@ -68,8 +68,8 @@ const REPORT_GRACE: Duration = Duration::from_millis(10);
 /// The replies to one request.
 type Votes<R> = Receiver<Result<R, Failure>>;
 
-/// Casts one node's vote.
-type Ballot<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
+/// Receives one node's reply.
+type OnReply<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
 
 /// A count in which the nodes that failed would have decided whether the lock is held.
 struct Undecided {
@@ -104,50 +104,50 @@ impl Redlock {
     pub(crate) fn acquire<C: Claim>(
         &self,
         acquire: &Acquire<C>,
-        election: &mut Election,
+        collector: &mut VoteCollector,
         notifications: Option<&Notifications>,
         blocks: bool,
         budget: Budget,
     ) -> Result<AcquireReply<C::Reply>, Failure> {
         check_supported(&acquire.keys)?;
-        let (attempt, ticket) = election.begin(self.voters.iter().map(|voter| voter.latency()));
+        let (attempt, ticket) = collector.begin(self.voters.iter().map(|voter| voter.latency()));
         let mut request = RequestVote {
             acquire: acquire.clone(),
             attempt,
             ticket,
         };
         for (node, voter) in self.voters.iter().enumerate() {
-            let ballot = election.ballot(attempt, node, blocks, notifications);
-            voter.request_vote(request.clone(), blocks, budget, ballot);
+            let on_reply = collector.on_reply(attempt, node, blocks, notifications);
+            voter.request_vote(request.clone(), blocks, budget, on_reply);
         }
         // The release that ends a block sends notifications too, which say nothing new.
         let interrupts = notifications.filter(|_| !blocks);
-        match election.wait(interrupts, budget.deadline()) {
+        match collector.wait(interrupts, budget.deadline()) {
             Decision::Won => {
-                let grants = election.ballots().grants.clone();
+                let grants = collector.replies().grants.clone();
                 self.agree_on_token(&request, &grants, budget)
                     .map(AcquireReply::Granted)
             }
             Decision::Lost(nodes) => {
-                request.ticket = election.ballots().candidate.ticket();
+                request.ticket = collector.replies().decider.ticket();
                 // The rollback of a caller that gives up now serves as its yield.
-                if notifications.is_some() || election.retry_in.is_some() {
+                if notifications.is_some() || collector.retry_in.is_some() {
                     for node in nodes {
                         self.voters[node].yield_vote(YieldVote(request.clone()));
                     }
                 }
-                Ok(AcquireReply::Busy(election.ballots().busy(self.quorum())))
+                Ok(AcquireReply::Busy(collector.replies().busy(self.quorum())))
             }
-            Decision::NoQuorum | Decision::Pending(_) => Err(self.explain(election, budget)),
+            Decision::NoQuorum | Decision::Pending(_) => Err(self.explain(collector, budget)),
         }
     }
 
     /// Returns the failure of an attempt to which too few nodes have replied.
-    fn explain(&self, election: &Election, budget: Budget) -> Failure {
-        let ballots = election.ballots();
-        let mut failures = ballots.failures.clone();
-        let mut reachable = ballots.replies();
-        for node in ballots.candidate.missing() {
+    fn explain(&self, collector: &VoteCollector, budget: Budget) -> Failure {
+        let replies = collector.replies();
+        let mut failures = replies.failures.clone();
+        let mut reachable = replies.count();
+        for node in replies.decider.missing() {
             if budget.remaining().is_zero() {
                 let address = self.voters[node].node.address();
                 failures.push(Failure::timed_out(&address, Delivery::MaybeApplied));
@@ -193,8 +193,8 @@ impl Redlock {
             .collect();
         let others = (0..self.voters.len())
             .filter(|node| issuers.len() < self.quorum() && !issuers.contains(node));
-        let votes = self.ask(others, |voter, ballot| {
-            voter.submit(raise.clone(), budget, ballot);
+        let votes = self.ask(others, |voter, on_reply| {
+            voter.submit(raise.clone(), budget, on_reply);
         });
         match self.tally(issuers.len(), &votes, budget)? {
             Ownership::Held => Ok(Grant {
@@ -208,7 +208,7 @@ impl Redlock {
     }
 
     pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
-        let votes = self.ask_all(|voter, ballot| voter.renew(renew.clone(), budget, ballot));
+        let votes = self.ask_all(|voter, on_reply| voter.renew(renew.clone(), budget, on_reply));
         self.tally(0, &votes, budget)
     }
 
@@ -227,7 +227,7 @@ impl Redlock {
         // Disconnects when the last node that granted has replied.
         let (outstanding, finished) = bounded::<()>(0);
         let has_lost_a_vote = &Arc::new(AtomicBool::new(false));
-        let votes = self.ask_all(move |voter, ballot| {
+        let votes = self.ask_all(move |voter, on_reply| {
             let (had_vote, has_lost_a_vote) = (
                 voter.has_voted_for(cleanup.owner()),
                 has_lost_a_vote.clone(),
@@ -241,8 +241,8 @@ impl Redlock {
                 }
                 // A rollback succeeds whether or not it finds the lock.
                 match vote {
-                    Ok(_) if is_rollback => ballot(Ok(Ownership::Held)),
-                    vote => ballot(vote),
+                    Ok(_) if is_rollback => on_reply(Ok(Ownership::Held)),
+                    vote => on_reply(vote),
                 }
                 drop(awaited);
             });
@@ -389,17 +389,17 @@ impl Redlock {
         budget: Budget,
     ) -> Result<Votes<C::Reply>, Failure> {
         check_supported(command.keys())?;
-        Ok(self.ask_all(|voter, ballot| voter.submit(command.clone(), budget, ballot)))
+        Ok(self.ask_all(|voter, on_reply| voter.submit(command.clone(), budget, on_reply)))
     }
 
-    fn ask_all<R: Send + 'static>(&self, send: impl Fn(&Arc<Voter>, Ballot<R>)) -> Votes<R> {
+    fn ask_all<R: Send + 'static>(&self, send: impl Fn(&Arc<Voter>, OnReply<R>)) -> Votes<R> {
         self.ask(0..self.voters.len(), send)
     }
 
     fn ask<R: Send + 'static>(
         &self,
         nodes: impl Iterator<Item = usize>,
-        send: impl Fn(&Arc<Voter>, Ballot<R>),
+        send: impl Fn(&Arc<Voter>, OnReply<R>),
     ) -> Votes<R> {
         let (sender, votes) = bounded(self.voters.len());
         for node in nodes {

@@ -4,13 +4,35 @@ local attempt = tonumber(ARGV[6])
 ttl_ms = tonumber(ttl_ms)
 
 local last_token, holder, crash, released = read_record(record)
-local stored_attempt = attempt_of(value, owner)
-if stored_attempt and stored_attempt > attempt then
-  return {'busy', redis.call('PTTL', lock), 'unqueued', value, holder}
+local queue = has_queue and open_queue(waiters, queue_key, wake)
+local place, queued_us = 'unqueued', false
+
+local function join_queue()
+  if contact then
+    place, queued_us = enqueue_at(record, waiters, queue_key, owner, identity, contact, ticket_us)
+  end
 end
 
-local is_available = is_unclaimed(value) or (stored_attempt ~= nil and stored_attempt < attempt)
-if is_available and holder then
+local function refuse(occupant)
+  local left_ms = redis.call('PTTL', lock)
+  if left_ms == -1 then
+    return {err = 'WRONGTYPE the key has no expiry'}
+  end
+  return {'busy', left_ms, place, occupant, holder, queued_us}
+end
+
+local stored_attempt = attempt_of(value, owner)
+if stored_attempt and stored_attempt > attempt then
+  -- This request was delayed.
+  return refuse(value)
+end
+if not stored_attempt and not is_unclaimed(value) then
+  join_queue()
+  return refuse(value)
+end
+
+-- The vote is available, unless this is a duplicate of the request that won it.
+if holder and value ~= vote then
   if had_last_vote(record, owner) then
     -- The yield of an earlier attempt has not arrived.
     forget_holder(record, REDLOCK_RETENTION_MS)
@@ -19,23 +41,12 @@ if is_available and holder then
   end
   holder = false
 end
-
-local queue = has_queue and open_queue(waiters, queue_key, wake)
-local place, position_us = 'unqueued', false
-if value ~= vote and (queue or not is_available) then
-  if contact then
-    place, position_us = enqueue_at(record, waiters, queue_key, owner, identity, contact, ticket_us)
-  end
-  local first = is_available and queue.first()
-  if not is_available or (first and first ~= owner) then
-    if is_available then
-      reserve(lock, queue, value, owner)
-    end
-    local left_ms = redis.call('PTTL', lock)
-    if left_ms == -1 then
-      return {err = 'WRONGTYPE the key has no expiry'}
-    end
-    return {'busy', left_ms, place, redis.call('GET', lock), holder, position_us}
+if queue and value ~= vote then
+  join_queue()
+  local first = queue.first()
+  if first and first ~= owner then
+    reserve(lock, queue, value, owner)
+    return refuse(RESERVED_PREFIX .. first)
   end
 end
 

@@ -6,11 +6,11 @@
 #![cfg(test)]
 
 #[allow(dead_code)]
-#[path = "../../../../src/backend/topology/redlock/candidate.rs"]
-mod candidate;
-#[allow(dead_code)]
 #[path = "../../../../src/raw/acquire/deadline.rs"]
 mod deadline;
+#[allow(dead_code)]
+#[path = "../../../../src/backend/topology/redlock/decider.rs"]
+mod decider;
 mod every_script;
 mod fast_paths;
 #[allow(dead_code)]

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::election::Grant;
+use super::collector::Grant;
 use super::node::{Request, owner_of};
 use super::scenario::Health;
 use super::world::World;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::Rule;
-use super::election::{Busy, Election, Grant, Verdict, tally};
+use super::collector::{Busy, Grant, Verdict, VoteCollector, tally};
 use super::node::{Outcome, Request};
 use super::scenario::{MS, Scenario};
 use super::voter::{Report, Voter, rollback};
@@ -184,7 +184,8 @@ impl Client {
             args: vec![grant.vote.clone(), ttl.as_millis().to_string()],
         };
         let deadline = world.now() + ttl / 6;
-        let send = |voter: &Rc<Voter>, ballot| voter.renew(world, renew.clone(), deadline, ballot);
+        let send =
+            |voter: &Rc<Voter>, on_reply| voter.renew(world, renew.clone(), deadline, on_reply);
         tally(world, self, Vec::new(), deadline, send).await
     }
 
@@ -206,9 +207,9 @@ impl Client {
 
     /// Sends a release or a rollback to every node, and waits for a quorum to reply.
     async fn clean_up(&self, world: &World<'_>, cleanup: Request, timeout: Duration) {
-        let send = |voter: &Rc<Voter>, ballot: Box<dyn Report>| {
+        let send = |voter: &Rc<Voter>, on_reply: Box<dyn Report>| {
             voter.clean_up(world, cleanup.clone(), |world, outcome: Outcome| {
-                ballot(world, outcome.map(|_| Reply::Text("held".into())));
+                on_reply(world, outcome.map(|_| Reply::Text("held".into())));
             });
         };
         world.checks.on_cleanup(self.id, cleanup.owner());
@@ -231,7 +232,7 @@ struct Waiter<'a> {
     client: &'a Rc<Client>,
     deadline: Deadline,
     state: WaitState,
-    election: Election<'a>,
+    collector: VoteCollector<'a>,
     has_blocked: bool,
 }
 
@@ -242,7 +243,7 @@ impl<'a> Waiter<'a> {
             client,
             deadline,
             state: WaitState::new(deadline),
-            election: Election::new(world, client, !deadline.is_immediate),
+            collector: VoteCollector::new(world, client, !deadline.is_immediate),
             has_blocked: false,
         }
     }
@@ -252,14 +253,14 @@ impl<'a> Waiter<'a> {
         let (world, mut blocks) = (self.world, false);
         loop {
             let (sent_at, deadline) = (world.now(), world.now() + self.timeout());
-            self.election.may_block = self.may_block();
+            self.collector.may_block = self.may_block();
             self.has_blocked |= blocks;
-            let busy = match self.election.acquire(blocks, deadline).await {
+            let busy = match self.collector.acquire(blocks, deadline).await {
                 Verdict::Granted(grant) => return Some((grant, sent_at)),
                 Verdict::Busy(busy) => Some(busy),
                 Verdict::NoQuorum => None,
             };
-            blocks = match self.election.retry_in() {
+            blocks = match self.collector.retry_in() {
                 Some(pause) => {
                     world.sleep(pause).await;
                     false
@@ -267,8 +268,8 @@ impl<'a> Waiter<'a> {
                 None => self.prepare_retry(busy).await?,
             };
             if world.breaks(Rule::YieldedAttemptNeverWins)
-                && self.election.has_late_quorum()
-                && let Verdict::Granted(grant) = self.election.agree_on_token(deadline).await
+                && self.collector.has_late_quorum()
+                && let Verdict::Granted(grant) = self.collector.agree_on_token(deadline).await
             {
                 return Some((grant, sent_at));
             }
@@ -305,7 +306,7 @@ impl<'a> Waiter<'a> {
         } else {
             recv().await
         };
-        let is_ready = busy.is_some() && self.election.may_block;
+        let is_ready = busy.is_some() && self.collector.may_block;
         while wakeup == Some(Wakeup::Next) && !(is_ready && self.may_block()) {
             wakeup = recv().await;
         }

@@ -51,14 +51,14 @@ fn yield_must_spare_a_later_attempt() {
 
 #[test]
 fn attempt_must_replace_the_vote_of_an_earlier_one() {
-    let old = "local is_available = is_unclaimed(value) or";
+    let old = "if holder and value ~= vote then";
     let new = format!("if stored_attempt then vote = value end\n{old}");
     with_mutation(Votes, 305, old, &new);
 }
 
 #[test]
 fn attempt_must_spare_the_vote_of_a_later_one() {
-    let old = "if stored_attempt and stored_attempt > attempt then\n  return {'busy'";
+    let old = "if stored_attempt and stored_attempt > attempt then\n  -- This request was delayed.";
     let new = format!("stored_attempt = stored_attempt and 0\n{old}");
     with_mutation(Votes, 10, old, &new);
 }

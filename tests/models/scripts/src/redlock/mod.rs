@@ -1,7 +1,7 @@
 //! A deterministic simulation of Redlock in virtual time.
 //!
-//! It runs the real scripts, `Candidate` and `WaitState`. The code between those performs I/O, so
-//! `client`, `election` and `voter` mirror it, and must change when it does. A seed determines the
+//! It runs the real scripts, `Decider` and `WaitState`. The code between those performs I/O, so
+//! `client`, `collector` and `voter` mirror it, and must change when it does. A seed determines the
 //! whole run: `scenario` lists what it varies, and `checks` lists the properties.
 //!
 //! `LEASEHOLD_SEEDS=10000` runs more seeds, starting at `LEASEHOLD_FIRST_SEED` or at 0.
@@ -11,8 +11,8 @@
 
 mod checks;
 mod client;
+mod collector;
 mod controls;
-mod election;
 mod node;
 mod operator;
 mod scenario;

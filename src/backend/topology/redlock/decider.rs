@@ -29,7 +29,7 @@ pub(super) enum Decision {
     Pending(Option<Instant>),
     /// A quorum has granted this attempt.
     Won,
-    /// Yield on these nodes. Then wait in the queue, or try again if [`Candidate::may_retry`].
+    /// Yield on these nodes. Then wait in the queue, or try again if [`Decider::may_retry`].
     Lost(Vec<usize>),
     /// Too few nodes have replied. Roll back, which also leaves the queue.
     NoQuorum,
@@ -37,7 +37,7 @@ pub(super) enum Decision {
 
 /// Lasts for one call, even if that continues under a new owner ID.
 #[derive(Debug)]
-pub(super) struct Candidate<O> {
+pub(super) struct Decider<O> {
     /// Whether the caller joins the queue.
     waits: bool,
     /// The caller's position in every queue. It affects only order, never safety.
@@ -53,7 +53,7 @@ pub(super) struct Candidate<O> {
     is_lost: bool,
 }
 
-impl<O: PartialEq> Candidate<O> {
+impl<O: PartialEq> Decider<O> {
     pub(super) fn new(waits: bool) -> Self {
         Self {
             waits,
@@ -233,66 +233,66 @@ mod tests {
     }
 
     /// Begins an attempt on links of 1, 1 and 60 ms, and records the votes of the first nodes.
-    fn attempt(candidate: &mut Candidate<char>, votes: &[Vote<char>]) -> u32 {
-        let number = candidate.begin([1, 1, 60].map(|ms| Some(ms * MS)).into_iter());
+    fn attempt(decider: &mut Decider<char>, votes: &[Vote<char>]) -> u32 {
+        let number = decider.begin([1, 1, 60].map(|ms| Some(ms * MS)).into_iter());
         for (node, vote) in votes.iter().enumerate() {
-            assert!(candidate.record(number, node, vote.clone()));
+            assert!(decider.record(number, node, vote.clone()));
         }
         number
     }
 
     #[test]
     fn first_attempt_takes_the_largest_position_and_tells_every_node() {
-        let (mut candidate, now) = (Candidate::new(true), Instant::now());
-        attempt(&mut candidate, &[refused('a', 7), refused('a', 5)]);
-        assert_eq!(candidate.decide(now, false), Lost(vec![0, 1, 2]));
-        attempt(&mut candidate, &[refused('a', 9), refused('a', 9), Granted]);
-        assert_eq!(candidate.decide(now, false), Lost(vec![2]));
-        assert_eq!(candidate.ticket(), Some(7));
+        let (mut decider, now) = (Decider::new(true), Instant::now());
+        attempt(&mut decider, &[refused('a', 7), refused('a', 5)]);
+        assert_eq!(decider.decide(now, false), Lost(vec![0, 1, 2]));
+        attempt(&mut decider, &[refused('a', 9), refused('a', 9), Granted]);
+        assert_eq!(decider.decide(now, false), Lost(vec![2]));
+        assert_eq!(decider.ticket(), Some(7));
     }
 
     #[test]
     fn deciding_vote_is_awaited_until_it_is_overdue_or_a_notification_arrives() {
-        let (mut candidate, now) = (Candidate::new(true), Instant::now());
+        let (mut decider, now) = (Decider::new(true), Instant::now());
         let due = now + 140 * MS;
         for (at, is_notified) in [(due, false), (now, true)] {
-            attempt(&mut candidate, &[Granted, refused('a', 1)]);
-            assert_eq!(candidate.decide(now, false), Pending(Some(due)));
-            assert!(matches!(candidate.decide(at, is_notified), Lost(_)));
+            attempt(&mut decider, &[Granted, refused('a', 1)]);
+            assert_eq!(decider.decide(now, false), Pending(Some(due)));
+            assert!(matches!(decider.decide(at, is_notified), Lost(_)));
         }
     }
 
     #[test]
     fn waiter_does_not_keep_a_vote_while_it_waits_for_failed_nodes() {
-        let (mut candidate, now) = (Candidate::<char>::new(true), Instant::now());
-        let number = candidate.begin([Some(MS), None, None].into_iter());
-        candidate.record(number, 0, Granted);
+        let (mut decider, now) = (Decider::<char>::new(true), Instant::now());
+        let number = decider.begin([Some(MS), None, None].into_iter());
+        decider.record(number, 0, Granted);
         let due = now + MAX_OPTIONAL_WAIT;
-        assert_eq!(candidate.decide(now, false), Pending(Some(due)));
-        assert_eq!(candidate.decide(due, false), NoQuorum);
+        assert_eq!(decider.decide(now, false), Pending(Some(due)));
+        assert_eq!(decider.decide(due, false), NoQuorum);
     }
 
     #[test]
     fn late_vote_never_wins_but_asks_for_another_attempt() {
-        let (mut candidate, now) = (Candidate::new(true), Instant::now());
-        let first = attempt(&mut candidate, &[Granted, refused('a', 1)]);
-        assert!(matches!(candidate.decide_now(now), Lost(_)) && !candidate.has_late_quorum());
-        assert!(candidate.record(first, 2, Granted) && candidate.has_late_quorum());
-        assert_ne!(candidate.decide(now, false), Won);
+        let (mut decider, now) = (Decider::new(true), Instant::now());
+        let first = attempt(&mut decider, &[Granted, refused('a', 1)]);
+        assert!(matches!(decider.decide_now(now), Lost(_)) && !decider.has_late_quorum());
+        assert!(decider.record(first, 2, Granted) && decider.has_late_quorum());
+        assert_ne!(decider.decide(now, false), Won);
 
-        attempt(&mut candidate, &[Granted]);
-        assert!(!candidate.record(first, 2, Granted));
-        assert_eq!(candidate.decide(now, false), Pending(None));
-        assert_eq!(candidate.decide_now(now), NoQuorum);
+        attempt(&mut decider, &[Granted]);
+        assert!(!decider.record(first, 2, Granted));
+        assert_eq!(decider.decide(now, false), Pending(None));
+        assert_eq!(decider.decide_now(now), NoQuorum);
     }
 
     #[test]
     fn one_attempt_retries_only_a_split_vote_and_not_forever() {
-        let (mut candidate, now) = (Candidate::new(false), Instant::now());
+        let (mut decider, now) = (Decider::new(false), Instant::now());
         let mut retries = |votes: &[Vote<char>]| {
-            attempt(&mut candidate, votes);
-            assert!(matches!(candidate.decide(now, false), Lost(_)));
-            candidate.may_retry()
+            attempt(&mut decider, votes);
+            assert!(matches!(decider.decide(now, false), Lost(_)));
+            decider.may_retry()
         };
         assert!(!retries(&[Granted, refused('a', 1), refused('a', 1)]));
         assert!(!retries(&[Failed, refused('a', 1), refused('b', 1)]));

@@ -1,4 +1,4 @@
-//! Mirrors `redlock/election.rs` and `redlock/mod.rs`: the requests that go to all nodes.
+//! Mirrors `redlock/collector.rs` and `redlock/mod.rs`: the requests that go to all nodes.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use super::client::{Client, Wakeup};
 use super::node::{Outcome, Request};
 use super::voter::{IO_TIMEOUT, Report, Voter};
 use super::world::World;
-use crate::candidate::{Candidate, Decision, Vote};
+use crate::decider::{Decider, Decision, Vote};
 use crate::redis::Reply;
 
 pub(super) struct Grant {
@@ -35,15 +35,15 @@ pub(super) enum Verdict {
 }
 
 /// The replies to the current attempt.
-struct Ballots {
+struct Replies {
     /// An occupant is a vote, or `None` for any reservation.
-    candidate: Candidate<Option<String>>,
+    decider: Decider<Option<String>>,
     grants: Vec<(usize, i64)>,
     /// The time left, and whether the caller is the head of the queue.
     refusals: Vec<(Duration, bool)>,
 }
 
-impl Ballots {
+impl Replies {
     /// Returns whether this reply would have won the attempt, had it come in time.
     fn record(&mut self, attempt: u32, node: usize, outcome: Outcome) -> bool {
         let fields = match outcome {
@@ -60,7 +60,7 @@ impl Ballots {
             }
             _ => Vote::Granted,
         };
-        if !self.candidate.record(attempt, node, vote.clone()) {
+        if !self.decider.record(attempt, node, vote.clone()) {
             return false;
         }
         let number = || fields[1].int().unwrap();
@@ -73,7 +73,7 @@ impl Ballots {
             }
             Vote::Failed => {}
         }
-        self.candidate.has_late_quorum()
+        self.decider.has_late_quorum()
     }
 
     fn busy(&mut self, quorum: usize) -> Busy {
@@ -83,15 +83,15 @@ impl Ballots {
         Busy {
             expires_in: expiries.take(needed).max().unwrap_or_default(),
             is_head: self.refusals.iter().filter(|(_, head)| *head).count() >= needed,
-            is_held: matches!(self.candidate.occupant(), Some(Some(_))),
+            is_held: matches!(self.decider.occupant(), Some(Some(_))),
         }
     }
 }
 
-pub(super) struct Election<'a> {
+pub(super) struct VoteCollector<'a> {
     world: &'a World<'a>,
     client: &'a Rc<Client>,
-    ballots: Rc<RefCell<Ballots>>,
+    replies: Rc<RefCell<Replies>>,
     waits: bool,
     attempt: u32,
     round_trip: Duration,
@@ -99,17 +99,17 @@ pub(super) struct Election<'a> {
     pub(super) may_block: bool,
 }
 
-impl<'a> Election<'a> {
+impl<'a> VoteCollector<'a> {
     pub(super) fn new(world: &'a World<'a>, client: &'a Rc<Client>, waits: bool) -> Self {
-        let ballots = Ballots {
-            candidate: Candidate::new(waits),
+        let replies = Replies {
+            decider: Decider::new(waits),
             grants: Vec::new(),
             refusals: Vec::new(),
         };
         Self {
             world,
             client,
-            ballots: Rc::new(RefCell::new(ballots)),
+            replies: Rc::new(RefCell::new(replies)),
             waits,
             attempt: 0,
             round_trip: Duration::ZERO,
@@ -118,13 +118,13 @@ impl<'a> Election<'a> {
     }
 
     pub(super) fn retry_in(&self) -> Option<Duration> {
-        let may_retry = self.ballots.borrow().candidate.may_retry();
+        let may_retry = self.replies.borrow().decider.may_retry();
         let pauses = Duration::ZERO..3 * self.round_trip;
         may_retry.then(|| self.world.random.duration(pauses))
     }
 
     pub(super) fn has_late_quorum(&self) -> bool {
-        self.ballots.borrow().candidate.has_late_quorum()
+        self.replies.borrow().decider.has_late_quorum()
     }
 
     /// Makes one attempt.
@@ -133,7 +133,13 @@ impl<'a> Election<'a> {
         self.begin();
         for (node, voter) in voters.iter().enumerate() {
             let request = self.request("redlock/acquire");
-            voter.send_tracked(world, request, blocks, deadline, self.ballot(node, blocks));
+            voter.send_tracked(
+                world,
+                request,
+                blocks,
+                deadline,
+                self.on_reply(node, blocks),
+            );
         }
         match self.wait(blocks, deadline).await {
             Decision::Won => self.agree_on_token(deadline).await,
@@ -145,18 +151,18 @@ impl<'a> Election<'a> {
                         voters[node].send_tracked(world, request, false, deadline, |_, _| {});
                     }
                 }
-                Verdict::Busy(self.ballots.borrow_mut().busy(world.scenario.quorum()))
+                Verdict::Busy(self.replies.borrow_mut().busy(world.scenario.quorum()))
             }
             Decision::NoQuorum | Decision::Pending(_) => Verdict::NoQuorum,
         }
     }
 
     fn begin(&mut self) {
-        let mut ballots = self.ballots.borrow_mut();
-        ballots.grants.clear();
-        ballots.refusals.clear();
+        let mut replies = self.replies.borrow_mut();
+        replies.grants.clear();
+        replies.refusals.clear();
         let latencies = self.client.voters.iter().map(|voter| voter.latency());
-        self.attempt = ballots.candidate.begin(latencies);
+        self.attempt = replies.decider.begin(latencies);
     }
 
     fn request(&self, script: &'static str) -> Request {
@@ -166,7 +172,7 @@ impl<'a> Election<'a> {
             (true, false) => format!("channel={id}"),
             (true, true) => format!("channel={id} blocks=own"),
         };
-        let ticket = self.ballots.borrow().candidate.ticket();
+        let ticket = self.replies.borrow().decider.ticket();
         let ticket = ticket.filter(|_| !self.world.breaks(Rule::Ticket));
         let args = vec![
             self.client.owner(),
@@ -180,14 +186,14 @@ impl<'a> Election<'a> {
         Request { script, args }
     }
 
-    fn ballot(&self, node: usize, blocks: bool) -> impl Report + use<> {
-        let (ballots, attempt, waits) = (self.ballots.clone(), self.attempt, self.waits);
+    fn on_reply(&self, node: usize, blocks: bool) -> impl Report + use<> {
+        let (replies, attempt, waits) = (self.replies.clone(), self.attempt, self.waits);
         let (client, owner) = (self.client.id, self.client.owner());
         move |world: &World, outcome: Outcome| {
-            let mut ballots = ballots.borrow_mut();
+            let mut replies = replies.borrow_mut();
             let is_granted = matches!(&outcome, Ok(reply) if reply.status() == Some("granted"));
-            let is_stray = blocks && is_granted && ballots.candidate.has_lost(attempt);
-            let has_late_quorum = ballots.record(attempt, node, outcome);
+            let is_stray = blocks && is_granted && replies.decider.has_lost(attempt);
+            let has_late_quorum = replies.record(attempt, node, outcome);
             if (is_stray || has_late_quorum) && waits {
                 world.clients[client].notify(world, &owner, Wakeup::Notified);
             }
@@ -198,8 +204,8 @@ impl<'a> Election<'a> {
         let (world, start) = (self.world, self.world.now());
         let decide = || {
             let is_notified = !blocks && self.client.wakeup.get().is_some();
-            let candidate = &mut self.ballots.borrow_mut().candidate;
-            match candidate.decide(world.now(), is_notified) {
+            let decider = &mut self.replies.borrow_mut().decider;
+            match decider.decide(world.now(), is_notified) {
                 Decision::Pending(due) => {
                     world.wake_at(due.unwrap_or(deadline));
                     None
@@ -209,12 +215,12 @@ impl<'a> Election<'a> {
         };
         let decision = world.wait_for(deadline, decide).await;
         self.round_trip = world.now() - start;
-        decision.unwrap_or_else(|| self.ballots.borrow_mut().candidate.decide_now(world.now()))
+        decision.unwrap_or_else(|| self.replies.borrow_mut().decider.decide_now(world.now()))
     }
 
     /// Stores the highest fencing token on a quorum.
     pub(super) async fn agree_on_token(&self, deadline: Instant) -> Verdict {
-        let (world, grants) = (self.world, self.ballots.borrow().grants.clone());
+        let (world, grants) = (self.world, self.replies.borrow().grants.clone());
         let token = grants.iter().map(|(_, token)| *token).max().unwrap();
         let vote = format!("{}#{}", self.client.owner(), self.attempt);
         let issuers = grants.iter().filter(|grant| grant.1 == token);
@@ -224,8 +230,8 @@ impl<'a> Election<'a> {
                 script: "redlock/raise_token",
                 args: vec![vote.clone(), token.to_string()],
             };
-            let send = |voter: &Rc<Voter>, ballot| {
-                voter.submit(world, raise.clone(), deadline, ballot);
+            let send = |voter: &Rc<Voter>, on_reply| {
+                voter.submit(world, raise.clone(), deadline, on_reply);
             };
             let raised = tally(world, self.client, issuers, deadline, send).await;
             if raised.is_none() {
@@ -249,14 +255,14 @@ pub(super) async fn tally(
     let votes = Rc::new(RefCell::new((held.clone(), 0)));
     for node in (0..nodes).filter(|node| !held.contains(node)) {
         let votes = votes.clone();
-        let ballot = move |_: &World, outcome: Outcome| {
+        let on_reply = move |_: &World, outcome: Outcome| {
             let (held, others) = &mut *votes.borrow_mut();
             match outcome {
                 Ok(reply) if reply.status() == Some("held") => held.push(node),
                 _ => *others += 1,
             }
         };
-        send(&client.voters[node], Box::new(ballot));
+        send(&client.voters[node], Box::new(on_reply));
     }
     let decide = || {
         let (held, others) = &*votes.borrow();

@@ -7,14 +7,14 @@ use crossbeam_channel::{Receiver, Select, Sender, bounded};
 use parking_lot::{Mutex, MutexGuard};
 use uuid::Uuid;
 
-use super::candidate::{Candidate, Decision, Vote};
+use super::decider::{Decider, Decision, Vote};
 use crate::backend::failure::Failure;
 use crate::backend::node::{Notifications, Wakeup};
 use crate::protocol::{AcquireReply, Busy, Grant, NoReply, Occupant, PastHolders};
 
 /// What Redlock remembers between the attempts of one call.
-pub(crate) struct Election {
-    ballots: Arc<Mutex<Ballots>>,
+pub(crate) struct VoteCollector {
+    replies: Arc<Mutex<Replies>>,
     /// Signaled whenever a vote arrives.
     arrivals: (Sender<()>, Receiver<()>),
     /// When a caller that does not wait should try again, because nobody has won the last attempt.
@@ -22,31 +22,31 @@ pub(crate) struct Election {
 }
 
 /// The replies to the current attempt.
-pub(super) struct Ballots {
-    pub(super) candidate: Candidate<Option<Occupant>>,
+pub(super) struct Replies {
+    pub(super) decider: Decider<Option<Occupant>>,
     pub(super) grants: Vec<(usize, Grant)>,
     refusals: Vec<Busy>,
     pub(super) failures: Vec<Failure>,
 }
 
-impl Election {
+impl VoteCollector {
     /// `waits` is whether the caller joins the queue.
     pub(crate) fn new(waits: bool) -> Self {
-        let ballots = Ballots {
-            candidate: Candidate::new(waits),
+        let replies = Replies {
+            decider: Decider::new(waits),
             grants: Vec::new(),
             refusals: Vec::new(),
             failures: Vec::new(),
         };
         Self {
-            ballots: Arc::new(Mutex::new(ballots)),
+            replies: Arc::new(Mutex::new(replies)),
             arrivals: bounded(1),
             retry_in: None,
         }
     }
 
-    pub(super) fn ballots(&self) -> MutexGuard<'_, Ballots> {
-        self.ballots.lock()
+    pub(super) fn replies(&self) -> MutexGuard<'_, Replies> {
+        self.replies.lock()
     }
 
     /// Begins an attempt, and returns its number and the ticket.
@@ -54,33 +54,30 @@ impl Election {
         &self,
         latencies: impl Iterator<Item = Option<Duration>>,
     ) -> (u32, Option<u64>) {
-        let mut ballots = self.ballots();
-        ballots.grants.clear();
-        ballots.refusals.clear();
-        ballots.failures.clear();
-        (
-            ballots.candidate.begin(latencies),
-            ballots.candidate.ticket(),
-        )
+        let mut replies = self.replies();
+        replies.grants.clear();
+        replies.refusals.clear();
+        replies.failures.clear();
+        (replies.decider.begin(latencies), replies.decider.ticket())
     }
 
-    /// Returns the function that casts one node's vote on `attempt`.
-    pub(super) fn ballot(
+    /// Returns the function that records one node's reply to `attempt`.
+    pub(super) fn on_reply(
         &self,
         attempt: u32,
         node: usize,
         blocks: bool,
         notifications: Option<&Notifications>,
     ) -> impl FnOnce(Result<AcquireReply<NoReply>, Failure>) + Send + use<> {
-        let (ballots, arrived) = (self.ballots.clone(), self.arrivals.0.clone());
+        let (replies, arrived) = (self.replies.clone(), self.arrivals.0.clone());
         let wakeups = notifications.map(|notifications| notifications.sender.clone());
         move |reply| {
-            let mut ballots = ballots.lock();
+            let mut replies = replies.lock();
             // A yield can overtake a blocked claim. The next attempt then yields in its place.
             let is_granted = matches!(reply, Ok(AcquireReply::Granted(_)));
-            let is_stray = blocks && is_granted && ballots.candidate.has_lost(attempt);
-            let has_late_quorum = ballots.record(attempt, node, reply);
-            drop(ballots);
+            let is_stray = blocks && is_granted && replies.decider.has_lost(attempt);
+            let has_late_quorum = replies.record(attempt, node, reply);
+            drop(replies);
             if (is_stray || has_late_quorum)
                 && let Some(wakeups) = wakeups
             {
@@ -101,7 +98,7 @@ impl Election {
         let decision = self.decide(interrupts.map(|n| &n.receiver), deadline);
         // Competitors keep splitting the vote unless their pauses differ by more than a round trip.
         let pause = || 3 * start.elapsed() * u32::from(Uuid::new_v4().as_bytes()[0]) / 255;
-        let may_retry = self.ballots().candidate.may_retry();
+        let may_retry = self.replies().decider.may_retry();
         self.retry_in = may_retry.then(pause);
         decision
     }
@@ -110,11 +107,11 @@ impl Election {
         loop {
             let now = Instant::now();
             if now >= deadline {
-                return self.ballots().candidate.decide_now(now);
+                return self.replies().decider.decide_now(now);
             }
             // The waiter consumes the notification, after the yield.
             let is_notified = wakeups.is_some_and(|wakeups| !wakeups.is_empty());
-            let due = match self.ballots().candidate.decide(now, is_notified) {
+            let due = match self.replies().decider.decide(now, is_notified) {
                 Decision::Pending(due) => due,
                 decision => return decision,
             };
@@ -131,7 +128,7 @@ impl Election {
     }
 }
 
-impl Ballots {
+impl Replies {
     /// Returns whether this reply would have won the attempt, had it come in time.
     fn record(
         &mut self,
@@ -143,12 +140,12 @@ impl Ballots {
             Ok(AcquireReply::Granted(_)) => Vote::Granted,
             Ok(AcquireReply::Busy(busy)) => Vote::Refused {
                 occupant: busy.occupant.clone().map(Occupant::without_token),
-                position: busy.server_time,
+                position: busy.queued_at,
             },
             Ok(AcquireReply::Done(reply)) => match *reply {},
             Err(_) => Vote::Failed,
         };
-        if !self.candidate.record(attempt, node, vote) {
+        if !self.decider.record(attempt, node, vote) {
             return false;
         }
         match reply {
@@ -156,7 +153,7 @@ impl Ballots {
             Ok(AcquireReply::Busy(busy)) => self.refusals.push(busy),
             Err(failure) => self.failures.push(failure),
         }
-        self.candidate.has_late_quorum()
+        self.decider.has_late_quorum()
     }
 
     /// Combines the refusals into the reply that a single node would give.
@@ -165,15 +162,15 @@ impl Ballots {
         let mut expiries = Vec::from_iter(self.refusals.iter().map(|busy| busy.expires_in));
         expiries.sort_unstable();
         Busy {
-            occupant: self.candidate.occupant().cloned().flatten(),
+            occupant: self.decider.occupant().cloned().flatten(),
             expires_in: expiries.into_iter().take(needed).max().unwrap_or_default(),
             is_head: self.refusals.iter().filter(|busy| busy.is_head).count() >= needed,
-            server_time: None,
+            queued_at: None,
         }
     }
 
     /// Returns the number of nodes that have granted or refused.
-    pub(super) fn replies(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.grants.len() + self.refusals.len()
     }
 }
