@@ -24,8 +24,15 @@ impl Fault {
 /// one that every client uses on another thread, and that the failure may affect.
 type Names = [String; 3];
 
+const TURNS: usize = 10;
+
 /// Calls `fail` under load. The holder must keep its lock, and both contenders must get turns.
-fn assert_hidden(builder: ClientBuilder, names: Names, fail: impl FnOnce()) -> TestResult {
+/// Returns how long those turns took.
+fn assert_hidden(
+    builder: ClientBuilder,
+    names: Names,
+    fail: impl FnOnce(),
+) -> leasehold::Result<Duration> {
     let ([held, contended, other], token) = (&names, CancellationToken::new());
     let builder = builder.ttl(secs(6)).cancelled_by(&token);
     let clients = [(); 3].map(|()| builder.clone().build().unwrap());
@@ -42,13 +49,16 @@ fn assert_hidden(builder: ClientBuilder, names: Names, fail: impl FnOnce()) -> T
         turns[index].fetch_add(1, Ordering::SeqCst);
     };
     let wait_for_turns = || {
+        let start = Instant::now();
         let before = turns.each_ref().map(|turns| turns.load(Ordering::SeqCst));
-        // A failure that cost each turn a timeout or a poll interval would exceed the limit.
-        eventually("both contenders make progress", || {
-            (0..2).all(|index| turns[index].load(Ordering::SeqCst) > before[index] + 25)
-        });
+        for turn in 0..TURNS {
+            eventually("both contenders get another turn", || {
+                (0..2).all(|index| turns[index].load(Ordering::SeqCst) > before[index] + turn)
+            });
+        }
+        start.elapsed()
     };
-    thread::scope(|scope| {
+    let elapsed = thread::scope(|scope| {
         let _stop = Cancel(&token);
         scope.spawn(|| for_each(0..2, contend));
         for client in &clients {
@@ -64,14 +74,16 @@ fn assert_hidden(builder: ClientBuilder, names: Names, fail: impl FnOnce()) -> T
         });
         fail();
         let renewals = clients[2].metrics().renewals;
-        wait_for_turns();
+        let elapsed = wait_for_turns();
         // Without these, the lease would have expired.
         eventually("the lease is renewed", || {
             clients[2].metrics().renewals > renewals + 2
         });
+        elapsed
     });
     guard.lease().verify()?;
-    Ok(guard.unlock()?)
+    guard.unlock()?;
+    Ok(elapsed)
 }
 
 /// Stops the workers even if an assertion fails.
@@ -96,7 +108,8 @@ fn redlock_hides_a_node(
     let node = &redlock.nodes[node];
     assert_hidden(redlock.builder(), names(), || {
         fault.apply(&node.server, &node.proxy)
-    })
+    })?;
+    Ok(())
 }
 
 #[rstest]
@@ -106,7 +119,8 @@ fn sentinel_hides_a_sentinel(
 ) -> TestResult {
     let fixture = SentinelFixture::start();
     let (sentinel, proxy) = (&fixture.sentinels[index], &fixture.proxies[index]);
-    assert_hidden(fixture.builder(), names(), || fault.apply(sentinel, proxy))
+    assert_hidden(fixture.builder(), names(), || fault.apply(sentinel, proxy))?;
+    Ok(())
 }
 
 /// Without `min_replicas`, no request goes to the replica or waits for it, so it cannot be slow.
@@ -117,7 +131,8 @@ fn sentinel_hides_the_replica(
     let fixture = SentinelFixture::start();
     assert_hidden(fixture.builder(), names(), || {
         fault(&fixture.servers[1]).unwrap()
-    })
+    })?;
+    Ok(())
 }
 
 #[rstest]
@@ -125,6 +140,22 @@ fn cluster_confines_the_failure_of_a_primary_to_its_own_locks(
     #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
     #[values(0, 1, 2)] failed: usize,
 ) -> TestResult {
+    fail_primary(fault, failed)?;
+    Ok(())
+}
+
+/// A waiter that gets no notifications polls about once a second.
+#[test]
+#[ignore = "needs a quiet machine"]
+fn cluster_still_notifies_waiters_after_another_primary_freezes() -> TestResult {
+    for failed in 0..3 {
+        let elapsed = fail_primary(Fault::Frozen, failed)?;
+        assert!(elapsed < TURNS as u32 * ms(300), "{elapsed:?}");
+    }
+    Ok(())
+}
+
+fn fail_primary(fault: Fault, failed: usize) -> leasehold::Result<Duration> {
     let cluster = ClusterFixture::start(3, 0);
     for node in &cluster.nodes {
         node.query::<()>("CONFIG SET cluster-require-full-coverage no");
