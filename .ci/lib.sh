@@ -45,6 +45,22 @@ use_server() {
     "$LEASEHOLD_SERVER_BIN" --version | grep -F "v=${1#*=} " || fail "the server is not $1"
 }
 
+# conda-forge has no Redis 6.0, so this builds the sources of Debian 11's package.
+use_redis_6_0() {
+    local prefix=$target/ci/tools/redis-6.0.16
+    local sha256=8bea58a468bb67bedc92d8c2e44c170e42e6ea02527cbc5d233e92e8d78d1b99
+    if [ ! -x "$prefix/src/redis-server" ]; then
+        mkdir -p "$prefix"
+        curl -fsS -o "$prefix.tar.gz" \
+            http://deb.debian.org/debian/pool/main/r/redis/redis_6.0.16.orig.tar.gz
+        sha256sum --check --quiet <<<"$sha256  $prefix.tar.gz"
+        tar -xzf "$prefix.tar.gz" -C "$prefix" --strip-components=1
+        make -s -C "$prefix/src" -j "$(nproc)" redis-server MALLOC=libc OPTIMIZATION=-O1 \
+            >"$prefix.log" 2>&1 || fail "failed to build Redis 6.0; see $prefix.log"
+    fi
+    export LEASEHOLD_SERVER_BIN=$prefix/src/redis-server
+}
+
 use_default_server() { use_server "$default_server"; }
 
 # Usage: use_rust VERSION [PACKAGE...]

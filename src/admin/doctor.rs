@@ -212,12 +212,12 @@ impl NodeChecks<'_> {
         if version
             .split('.')
             .map(|part| part.parse().unwrap_or(0))
-            .lt([6, 2])
+            .lt([6, 0])
         {
             self.report(
                 Severity::Unsafe,
                 &format!("has version {version}"),
-                "upgrade to version 6.2 or later",
+                "upgrade to version 6.0 or later",
             );
         }
     }

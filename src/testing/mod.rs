@@ -10,7 +10,7 @@
 //!
 //! # Locating the server
 //!
-//! Redis 6.2 or later, or Valkey, must be installed; this crate downloads nothing. The executable
+//! Redis 6.0 or later, or Valkey, must be installed; this crate downloads nothing. The executable
 //! is looked up once per process, in this order:
 //!
 //! 1. The `LEASEHOLD_SERVER_BIN` environment variable, which may also name a wrapper script. The

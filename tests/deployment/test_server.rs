@@ -330,7 +330,7 @@ fn failing_source_falls_back_to_the_next() {
 #[test]
 fn broken_or_outdated_server_is_not_installed() {
     let sandbox = Sandbox::new();
-    for payload in ["exit 3", "echo Redis server v=6.0.16"] {
+    for payload in ["exit 3", "echo Redis server v=5.0.14"] {
         sandbox.add_script("payload", payload);
         let child = sandbox.child().spawn();
         assert_contains(child.recv_line(TIMEOUT), "failed to run");
