@@ -24,7 +24,7 @@ fn fenced_write(db: &Database, lease: &Lease) -> Result<bool> {
     let sql = format!("UPDATE drill_result SET token = {token} WHERE token <= {token}");
     let is_accepted = db.write(&sql)?;
     if !is_accepted {
-        lease.stale_write_rejected();
+        lease.report_stale_write();
     }
     Ok(is_accepted)
 }

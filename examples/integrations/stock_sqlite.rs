@@ -25,7 +25,7 @@ fn write(db: &Connection, lease: &Lease, item: &str, qty: u32) -> Result<()> {
     let sql = "UPDATE stock SET qty = ?3 WHERE item = ?2 AND token = ?1";
     let token = i64::try_from(lease.fencing_token().get())?;
     if db.execute(sql, (token, item, qty))? == 0 {
-        lease.stale_write_rejected();
+        lease.report_stale_write();
         return Err("stale token".into());
     }
     Ok(())

@@ -78,7 +78,7 @@ pub enum EventKind {
     },
     /// The server did not confirm a release, or reported that the lock had been lost.
     ReleaseFailed(Error),
-    /// The application called [`Lease::stale_write_rejected`](crate::Lease::stale_write_rejected).
+    /// The application called [`Lease::report_stale_write`](crate::Lease::report_stale_write).
     StaleWriteRejected,
     /// A semaphore was already in use with a different number of permits.
     #[non_exhaustive]

@@ -31,7 +31,7 @@ pub struct Metrics {
     pub release_errors: u64,
     /// Fixed leases that expired while their guards were alive. These are included in `lost`.
     pub overrun_leases: u64,
-    /// Calls to [`Lease::stale_write_rejected`](crate::Lease::stale_write_rejected).
+    /// Calls to [`Lease::report_stale_write`](crate::Lease::report_stale_write).
     pub stale_writes_rejected: u64,
     /// Events discarded because the observer, logger or metrics recorder fell behind.
     pub events_dropped: u64,

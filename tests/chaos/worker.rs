@@ -420,7 +420,7 @@ impl<'a> Worker<'a> {
             held.record.write_rejected = held.record.version.is_none();
             // Transactions and completions must detect the loss without this hint.
             if held.record.write_rejected && held.record.lock.starts_with("mutex") {
-                held.lease.stale_write_rejected();
+                held.lease.report_stale_write();
             }
         }
     }

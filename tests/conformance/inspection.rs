@@ -83,7 +83,7 @@ fn metrics_are_counted_per_client(env: Env) -> TestResult {
 
     let guard = env.named("job").with_ttl(SHORT_TTL).lock()?;
     wait_for_renewals(&env.client, 1);
-    guard.stale_write_rejected();
+    guard.report_stale_write();
     guard.unlock()?;
     assert_eq!(env.client.metrics().stale_writes_rejected, 1);
     assert_eq!(counts(&env.direct), (1, 0, 0));

@@ -112,7 +112,7 @@ fn cause_every_event(redis: &ProxiedServer, client: &Client) -> TestResult {
         .with_options(fixed_lease(secs(1)))
         .lock()?;
     for _ in 0..4 {
-        fixed.lease().stale_write_rejected();
+        fixed.lease().report_stale_write();
         leasehold::testing::lose(mutex.lock()?.lease());
         redis.query::<()>("DEL job");
     }

@@ -287,7 +287,7 @@ impl Lease {
     }
 
     /// Records in the log and the metrics that a resource rejected this lease's fencing token.
-    pub fn stale_write_rejected(&self) {
+    pub fn report_stale_write(&self) {
         self.state.emit(EventKind::StaleWriteRejected);
     }
 }
