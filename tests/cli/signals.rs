@@ -138,3 +138,15 @@ fn inherited_signal_mask_applies_only_to_the_command(cli: Cli) {
     wait_for_queue(1, || cli.mutex().inspect());
     waiter.signal(Signal::TERM).finish().code(143);
 }
+
+/// Without job control, a shell starts its background processes with SIGINT ignored.
+#[rstest]
+fn worker_that_ignores_sigint_gets_sigterm_before_sigkill(cli: Cli) {
+    cli.write(
+        "worker",
+        format!("trap 'echo terminated; exit' TERM; {IDLE}"),
+    );
+    let mut run = cli.start("run --kill-after 1h", "sh worker & wait");
+    run.signal(Signal::INT).stdout.expect("terminated");
+    run.wait();
+}

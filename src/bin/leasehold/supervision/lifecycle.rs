@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use signal_hook::consts::SIGKILL;
+use signal_hook::consts::{SIGKILL, SIGTERM};
 
 use super::descendants::{KILL_INTERVAL, Target};
 use super::protocol::{CHECK_INTERVAL, Event, Order, Policy};
@@ -39,8 +39,9 @@ enum Phase {
     Running,
     /// The command has exited, and has left processes behind that need no lock.
     Detached,
-    /// The command has received a termination signal. Only the timeout and the lease limit it.
-    Signaled,
+    /// The command has received a termination signal. Only the timeout and the lease limit it. Once
+    /// it exits, SIGTERM goes to these processes, which have not had one.
+    Signaled(Target),
     /// All processes were asked to terminate.
     KillAt(Duration),
 }
@@ -62,7 +63,14 @@ impl Lifecycle {
             }
             Order::Signal(signal) => {
                 if signal.is_termination() && !matches!(self.phase, Phase::KillAt(_)) {
-                    self.phase = Phase::Signaled;
+                    // A shell's background processes ignore SIGINT and SIGQUIT.
+                    let has_sigterm =
+                        signal.number == SIGTERM || self.phase == Phase::Signaled(Target::Others);
+                    self.phase = Phase::Signaled(if has_sigterm {
+                        Target::Others
+                    } else {
+                        Target::All
+                    });
                 }
                 Some(Action::Forward(signal))
             }
@@ -97,7 +105,7 @@ impl Lifecycle {
                     return Action::Report(Event::Detached { wait_status });
                 }
                 Phase::Running => return self.terminate(Target::All, now),
-                Phase::Signaled => return self.terminate(Target::Others, now),
+                Phase::Signaled(target) => return self.terminate(target, now),
                 Phase::Detached => return Action::Wait(timeout),
                 // There is no notification when a process group becomes empty.
                 Phase::KillAt(_) => timeout = KILL_INTERVAL,
@@ -140,7 +148,7 @@ impl Lifecycle {
 
 #[cfg(test)]
 mod tests {
-    use signal_hook::consts::{SIGTERM, SIGUSR1};
+    use signal_hook::consts::{SIGINT, SIGUSR1};
 
     use super::Action::{Finish, Forward, Report, Terminate, TimeOut, Wait};
     use super::*;
@@ -257,6 +265,13 @@ mod tests {
         run.signal(SIGTERM);
         assert_eq!(run.outlived_at(14_999, SUCCESS), Wait(ms(1)));
         assert_eq!(run.outlived_at(15_000, SUCCESS), exited(SUCCESS));
+    }
+
+    #[test]
+    fn survivors_of_another_signal_get_sigterm_first() {
+        let mut run = lifecycle(false);
+        run.signal(SIGINT);
+        assert_eq!(run.outlived_at(0, SUCCESS), Terminate(Target::All));
     }
 
     #[test]

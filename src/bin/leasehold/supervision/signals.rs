@@ -57,12 +57,9 @@ impl Signals {
         let listen = move || {
             // Only on this thread, so that the reaper inherits the original mask.
             unblock(&[]);
-            let mut last: Option<(i32, Instant)> = None;
+            let mut debounce = Debounce::default();
             for origin in signals.forever() {
                 let number = origin.signal;
-                let now = Instant::now();
-                let is_duplicate = is_duplicate(last, number, now);
-                last = Some((number, now));
                 let signal = Received {
                     number,
                     is_from_keyboard: KEYBOARD.contains(&number) && origin.process.is_none(),
@@ -70,7 +67,7 @@ impl Signals {
                 if signal.is_termination() {
                     first_termination.get_or_init(|| number);
                 }
-                if !(is_duplicate && signal.is_termination()) {
+                if debounce.admits(signal, Instant::now()) {
                     let _ = send.send(signal);
                     cancel.cancel();
                 }
@@ -85,9 +82,20 @@ impl Signals {
     }
 }
 
-/// Returns whether signal `number` repeats the `last` one within the debounce window.
-fn is_duplicate(last: Option<(i32, Instant)>, number: i32, now: Instant) -> bool {
-    last.is_some_and(|(last, at)| last == number && now - at < DEBOUNCE_WINDOW)
+/// The last signal that was passed on, and when.
+#[derive(Default)]
+struct Debounce(Option<(i32, Instant)>);
+
+impl Debounce {
+    /// Returns `false` for a termination signal that repeats the last one within the window.
+    fn admits(&mut self, signal: Received, now: Instant) -> bool {
+        let is_repeat = |(last, at)| last == signal.number && now - at < DEBOUNCE_WINDOW;
+        if signal.is_termination() && self.0.is_some_and(is_repeat) {
+            return false;
+        }
+        self.0 = Some((signal.number, now));
+        true
+    }
 }
 
 /// Returns the forwarded signals that are not ignored. Handling an ignored signal would keep the
@@ -140,12 +148,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_signal_within_the_window_is_a_duplicate() {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
-        let last = Some((SIGTERM, start));
-        assert!(is_duplicate(last, SIGTERM, start + ms(99)));
-        assert!(!is_duplicate(last, SIGTERM, start + ms(100)));
-        assert!(!is_duplicate(last, SIGINT, start));
-        assert!(!is_duplicate(None, SIGTERM, start));
+    fn termination_signal_is_passed_on_once_per_window() {
+        let (mut debounce, start) = (Debounce::default(), Instant::now());
+        for (number, millis, expected) in [
+            (SIGTERM, 0, true),
+            (SIGTERM, 99, false),
+            (SIGTERM, 100, true),
+            (SIGINT, 100, true),
+            (SIGUSR1, 100, true),
+            (SIGUSR1, 100, true),
+        ] {
+            let signal = Received {
+                number,
+                is_from_keyboard: false,
+            };
+            let now = start + Duration::from_millis(millis);
+            assert_eq!(
+                debounce.admits(signal, now),
+                expected,
+                "{number} at {millis}"
+            );
+        }
     }
 }
