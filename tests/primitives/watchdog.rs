@@ -135,3 +135,23 @@ fn exhaust_threads() -> TestResult {
     eventually("acquires succeed", || probe.try_lock().is_ok());
     Ok(survivor.unwrap().unlock()?)
 }
+
+#[test]
+fn too_many_locks_are_an_error_and_the_others_survive() {
+    isolated(|| -> TestResult {
+        let mappings = std::fs::read_to_string("/proc/sys/vm/max_map_count")?;
+        let limit = mappings.trim().parse::<usize>()? / 8;
+        // Some systems allow far more mappings than threads.
+        if limit > 10_000 {
+            return Ok(());
+        }
+        let server = Server::start()?;
+        let client = Client::builder().url(&server.url()).ttl(HOUR).build()?;
+        let lock = |index: usize| client.mutex(format!("job:{index}")).try_lock_for(TIMEOUT);
+        let mut guards = (0..limit).map(lock).collect::<Result<Vec<_>, _>>()?;
+        assert!(error_text(lock(limit), Unavailable).contains("vm.max_map_count"));
+        guards.swap_remove(0).unlock()?;
+        guards.push(lock(limit)?);
+        Ok(guards.iter().try_for_each(|guard| guard.check())?)
+    });
+}

@@ -4,8 +4,10 @@
 //! client's [`Starter`] spawns watchdogs only for locks that are still held a moment later.
 
 use std::convert::Infallible;
+use std::fs;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -171,6 +173,27 @@ fn backoff(ttl: Duration, failures: u32, remaining: Duration) -> Duration {
 /// A lease's watchdog, which may not have been spawned yet.
 pub(crate) struct WatchdogSlot(Mutex<SlotState>);
 
+/// The number of slots in this process.
+static SLOTS: AtomicUsize = AtomicUsize::new(0);
+
+impl Drop for WatchdogSlot {
+    fn drop(&mut self) {
+        SLOTS.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Returns how many locks a process may hold.
+///
+/// A thread needs four memory mappings on Linux, and aborts the process if it cannot get them while
+/// it starts. The watchdogs may use half of those that the kernel allows.
+fn max_slots() -> usize {
+    static LIMIT: OnceLock<usize> = OnceLock::new();
+    *LIMIT.get_or_init(|| {
+        let mappings = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
+        mappings.trim().parse().unwrap_or(usize::MAX) / 8
+    })
+}
+
 enum SlotState {
     Pending(Arc<LeaseState>),
     Running(Watchdog),
@@ -221,10 +244,17 @@ impl Starter {
 
     /// Fails if a lock acquired now could not be given a watchdog.
     pub(crate) fn ensure_ready(&self) -> Result<()> {
+        let limit = max_slots();
+        if SLOTS.load(Ordering::Relaxed) >= limit {
+            let message = format!("this process holds {limit} locks, and each needs a thread");
+            let hint = "hold fewer locks at once, or raise vm.max_map_count";
+            return Err(Error::unavailable(message).with_hint(hint));
+        }
         self.spawn_error.lock().clone().map_or(Ok(()), Err)
     }
 
     pub(crate) fn watch(&self, lease: Arc<LeaseState>) -> Arc<WatchdogSlot> {
+        SLOTS.fetch_add(1, Ordering::Relaxed);
         let slot = Arc::new(WatchdogSlot(Mutex::new(SlotState::Pending(lease))));
         let _ = self.worker.sender().send(Arc::downgrade(&slot));
         slot
