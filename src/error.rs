@@ -47,14 +47,37 @@ pub struct Error(Arc<Inner>);
 struct Inner {
     kind: ErrorKind,
     message: String,
-    name: Option<String>,
+    /// What the error concerns, such as "lock" or "job", and its name.
+    subject: Option<(&'static str, String)>,
     hint: Option<&'static str>,
-    suggested_method: Option<&'static str>,
+    remedy: Option<Remedy>,
     option: Option<&'static str>,
     loss_reason: Option<LossReason>,
     delivery: Delivery,
     nodes: Vec<NodeError>,
 }
+
+/// What a hint recommends, if a program and the CLI do that in different ways.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Remedy {
+    AddressMapping,
+    ClientCertificate,
+    Cluster,
+    ForgetCompletion,
+    ForgetSchedule,
+    MinReplicas,
+    Password,
+    ReissueCertificate,
+    RestartQuarantine,
+    RootCertificates,
+    Sentinel,
+    ServerUrl,
+    TlsOptions,
+}
+
+/// The noun and the name with which an error refers to a lock or a job.
+pub(crate) type Subject<'a> = (&'static str, &'a str);
 
 /// What the client knows about the effect of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,9 +93,9 @@ impl Error {
         self.0.kind
     }
 
-    /// Returns the name of the lock that this error concerns, if any.
+    /// Returns the name of the lock or job that this error concerns, if any.
     pub fn name(&self) -> Option<&str> {
-        self.0.name.as_deref()
+        self.0.subject.as_ref().map(|(_, name)| &**name)
     }
 
     /// Returns what failed and why. `Display` prefixes this with the [`name`](Self::name), and with
@@ -86,19 +109,12 @@ impl Error {
         self.0.hint
     }
 
-    /// Returns the method that the [`hint`](Self::hint) recommends, such as `"tls_roots"`, if any.
-    ///
-    /// Not public API. The CLI uses this to give advice in terms of its flags.
-    #[doc(hidden)]
-    pub fn suggested_method(&self) -> Option<&'static str> {
-        self.0.suggested_method
+    pub(crate) fn remedy(&self) -> Option<Remedy> {
+        self.0.remedy
     }
 
     /// Returns the name of the invalid option, such as `"ttl"`, if one can be singled out.
-    ///
-    /// Not public API. The CLI uses this to name the corresponding flag.
-    #[doc(hidden)]
-    pub fn option(&self) -> Option<&'static str> {
+    pub(crate) fn option(&self) -> Option<&'static str> {
         self.0.option
     }
 
@@ -154,9 +170,9 @@ impl Error {
         Self(Arc::new(Inner {
             kind,
             message: message.into(),
-            name: None,
+            subject: None,
             hint: kind.default_hint(),
-            suggested_method: None,
+            remedy: None,
             option: None,
             loss_reason: None,
             delivery: Delivery::NotApplied,
@@ -196,7 +212,19 @@ impl Error {
     }
 
     pub(crate) fn for_lock(self, name: &str) -> Self {
-        self.update(|inner| inner.name = Some(name.to_owned()))
+        self.about(("lock", name))
+    }
+
+    pub(crate) fn about(self, (noun, name): Subject<'_>) -> Self {
+        self.update(|inner| inner.subject = Some((noun, name.to_owned())))
+    }
+
+    /// Names `subject`, unless the error concerns one member of a set and names that.
+    pub(crate) fn or_about(self, subject: Subject<'_>) -> Self {
+        match self.name() {
+            Some(_) => self,
+            None => self.about(subject),
+        }
     }
 
     pub(crate) fn for_option(self, option: &'static str) -> Self {
@@ -204,19 +232,15 @@ impl Error {
     }
 
     pub(crate) fn with_hint(self, hint: impl Into<Option<&'static str>>) -> Self {
-        self.update(|inner| (inner.hint, inner.suggested_method) = (hint.into(), None))
+        self.update(|inner| (inner.hint, inner.remedy) = (hint.into(), None))
     }
 
-    /// Sets a hint that recommends `method`.
-    pub(crate) fn suggesting(self, method: &'static str, hint: &'static str) -> Self {
-        self.update(|inner| (inner.hint, inner.suggested_method) = (Some(hint), Some(method)))
+    pub(crate) fn suggesting(self, remedy: Remedy, hint: &'static str) -> Self {
+        self.update(|inner| (inner.hint, inner.remedy) = (Some(hint), Some(remedy)))
     }
 
     pub(crate) fn with_hint_of(self, other: &Self) -> Self {
-        self.update(|inner| {
-            inner.hint = other.hint();
-            inner.suggested_method = other.suggested_method();
-        })
+        self.update(|inner| (inner.hint, inner.remedy) = (other.hint(), other.remedy()))
     }
 
     /// Extends the message.
@@ -243,6 +267,20 @@ impl Error {
         self.update(|inner| inner.nodes.extend_from_slice(other.nodes()))
     }
 
+    /// States what failed, without advice. `option` is how to refer to an invalid one.
+    pub(crate) fn describe(&self, option: Option<&str>) -> String {
+        let mut text = String::new();
+        if let Some((noun, name)) = &self.0.subject {
+            let shown: String = name.chars().take(MAX_DISPLAYED_CHARS).collect();
+            let ellipsis = if shown.len() < name.len() { "…" } else { "" };
+            text += &format!("{noun} {shown:?}{ellipsis}: ");
+        }
+        if let Some(option) = option {
+            text += &format!("{option}: ");
+        }
+        text + self.message()
+    }
+
     fn update(mut self, f: impl FnOnce(&mut Inner)) -> Self {
         f(Arc::make_mut(&mut self.0));
         self
@@ -251,15 +289,7 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(name) = self.name() {
-            let shown: String = name.chars().take(MAX_DISPLAYED_CHARS).collect();
-            let ellipsis = if shown.len() < name.len() { "…" } else { "" };
-            write!(f, "lock {shown:?}{ellipsis}: ")?;
-        }
-        if let Some(option) = self.option() {
-            write!(f, "{option}: ")?;
-        }
-        f.write_str(self.message())?;
+        f.write_str(&self.describe(self.option()))?;
         match (self.kind(), self.hint()) {
             (ErrorKind::InvalidOptions, Some(hint)) => write!(f, "; {hint}"),
             _ => Ok(()),
@@ -376,6 +406,34 @@ impl ErrorKind {
             Missed => "check the job's history for an overrun, and this host's clock",
             Exhausted => "fix the cause, and then forget the job or run it without the limit",
             Command | Cancelled | InvalidData | InvalidOptions | Unsupported => return None,
+        })
+    }
+}
+
+impl fmt::Display for ErrorKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::WouldBlock => "would block",
+            Self::TimedOut => "timed out",
+            Self::Missed => "occurrence missed",
+            Self::Exhausted => "attempts exhausted",
+            Self::Cancelled => "cancelled",
+            Self::Deadlock => "deadlock",
+            Self::Lost => "lock lost",
+            Self::Indeterminate => "indeterminate outcome",
+            Self::LeaseTooShort => "lease too short",
+            Self::Unavailable => "unavailable",
+            Self::AccessDenied => "access denied",
+            Self::Quorum => "no quorum",
+            Self::Replication => "not replicated",
+            Self::Script => "script failed",
+            Self::Command => "command failed",
+            Self::OutOfMemory => "out of memory",
+            Self::KeyConflict => "key conflict",
+            Self::InvalidData => "invalid data",
+            Self::InvalidName => "invalid name",
+            Self::InvalidOptions => "invalid options",
+            Self::Unsupported => "unsupported",
         })
     }
 }

@@ -12,7 +12,7 @@ use std::str::FromStr;
 /// in SQL.
 ///
 /// Tokens are derived from the server's clock in microseconds, so they keep increasing after data
-/// loss unless that clock is set back. They fit in a signed 64-bit column. Only tokens of the same
+/// loss unless that clock is set back. A token always fits in an `i64`. Only tokens of the same
 /// lock are comparable.
 ///
 /// The server remembers a released lock's token until its clock is a minute past both the release
@@ -32,7 +32,7 @@ use std::str::FromStr;
 /// ```
 /// use leasehold::FencingToken;
 /// let old: FencingToken = "1700000000000000".parse()?;
-/// let new = FencingToken::from(1_700_000_000_000_001_u64);
+/// let new = FencingToken::try_from(1_700_000_000_000_001_u64)?;
 /// assert!(old < new);
 /// let column: i64 = new.into();
 /// assert_eq!(FencingToken::try_from(column)?, new);
@@ -40,10 +40,15 @@ use std::str::FromStr;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(feature = "serde", serde(transparent))]
+#[cfg_attr(feature = "serde", serde(try_from = "u64", into = "u64"))]
 pub struct FencingToken(u64);
 
 impl FencingToken {
+    /// Converts a stored number, which is in range unless another program has written it.
+    pub(crate) fn new(n: u64) -> Self {
+        Self(n.min(i64::MAX.cast_unsigned()))
+    }
+
     /// Returns the token as an integer.
     pub fn get(self) -> u64 {
         self.0
@@ -60,13 +65,16 @@ impl FromStr for FencingToken {
     type Err = ParseIntError;
 
     fn from_str(s: &str) -> Result<Self, Self::Err> {
-        s.parse().map(Self)
+        // The token must fit in both types.
+        s.parse::<i64>().and(s.parse().map(Self))
     }
 }
 
-impl From<u64> for FencingToken {
-    fn from(n: u64) -> Self {
-        Self(n)
+impl TryFrom<u64> for FencingToken {
+    type Error = TryFromIntError;
+
+    fn try_from(n: u64) -> Result<Self, Self::Error> {
+        i64::try_from(n).map(|_| Self(n))
     }
 }
 
@@ -85,9 +93,8 @@ impl TryFrom<i64> for FencingToken {
 }
 
 impl From<FencingToken> for i64 {
-    /// Saturates at `i64::MAX`. Tokens issued by a server are below 2^53 and convert losslessly.
     fn from(t: FencingToken) -> i64 {
-        i64::try_from(t.0).unwrap_or(i64::MAX)
+        t.0.cast_signed()
     }
 }
 
@@ -97,12 +104,18 @@ mod tests {
 
     #[test]
     fn round_trips_through_strings_and_i64() {
-        let token = FencingToken::from(1_700_000_000_000_001_u64);
+        let token = FencingToken::new(1_700_000_000_000_001_u64);
         assert_eq!("1700000000000001".parse(), Ok(token));
         assert_eq!(token.to_string(), "1700000000000001");
         assert_eq!(FencingToken::try_from(i64::from(token)), Ok(token));
         assert!(FencingToken::try_from(-1_i64).is_err());
-        // Wrapping would turn the highest token into the lowest.
-        assert_eq!(i64::from(FencingToken::from(u64::MAX)), i64::MAX);
+    }
+
+    #[test]
+    fn token_that_exceeds_i64_is_rejected() {
+        let max = i64::MAX.cast_unsigned();
+        assert_eq!(FencingToken::try_from(max).map(i64::from), Ok(i64::MAX));
+        assert!(FencingToken::try_from(max + 1).is_err());
+        assert!((max + 1).to_string().parse::<FencingToken>().is_err());
     }
 }

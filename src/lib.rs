@@ -33,7 +33,8 @@
 //! - [`Job`] runs a [scheduled job](guide::jobs) on one of several hosts.
 //! - `SharedValue<T>` stores a value and updates it under a lock. It requires the `serde` feature.
 //!
-//! Each lock returns an RAII guard. [`MutexGuard`] documents the behavior that all guards share.
+//! Each lock returns an RAII guard. [`MutexGuard`] documents the behavior that all guards share,
+//! and the [`Guard`] trait lets one function accept any of them.
 //! [`Wait`] configures timeouts and cancellation, and [`LockOptions`] configures the lease. The
 //! [`guide`] covers deployment, error handling, monitoring and the design.
 //!
@@ -85,6 +86,8 @@
 #[cfg(interleaved)]
 extern crate interleaved as std;
 
+#[doc(hidden)]
+pub mod __private;
 mod admin;
 mod backend;
 mod client;
@@ -134,7 +137,7 @@ pub mod inspect {
     pub use crate::protocol::{AttemptOutcome, LockKind};
 }
 
-pub use client::{Client, ClientBuilder, parse_duration};
+pub use client::{Client, ClientBuilder};
 pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Result};
 pub use fencing::FencingToken;
 pub use options::LockOptions;
@@ -142,9 +145,9 @@ pub use raw::{Lease, Predecessor};
 #[cfg(feature = "serde")]
 pub use sync::SharedValue;
 pub use sync::{
-    FairMutex, Job, JobRun, MultiMutex, MultiMutexGuard, Mutex, MutexGuard, ReentrantMutex,
-    ReentrantMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
-    Sendable, TryRun,
+    FairMutex, FencedGuard, Guard, Job, JobRun, MultiMutex, MultiMutexGuard, Mutex, MutexGuard,
+    ReentrantMutex, ReentrantMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore,
+    SemaphorePermit, Sendable, TryRun,
 };
 pub use wait::{CancellationToken, Wait};
 

@@ -95,15 +95,15 @@ impl LockOptions {
         self
     }
 
-    /// Keeps a mutex or a permit in use for at least `duration` after each acquisition.
+    /// Keeps a mutex, a write lock or a permit in use for at least `duration` after each acquisition.
     ///
     /// An earlier release returns without waiting and leaves the lock in cooldown for the remaining
-    /// time, unless the lock is released as [unused](MutexGuard::release_unused). A mutex has no
-    /// cooldown after a crash or a lost lock. A permit does, which turns a [`Semaphore`] into a
+    /// time, unless the lock is released as [unused](MutexGuard::release_unused). A mutex or a write
+    /// lock has no cooldown after a crash or a lost lock. A permit does, which turns a [`Semaphore`] into a
     /// [rate limiter](Semaphore#rate-limiting).
     ///
-    /// Must be nonzero and at most 365 days. Disabled by default. Only mutexes and semaphores
-    /// support this option.
+    /// Must be nonzero and at most 365 days. Disabled by default. Read locks ignore this
+    /// option, and jobs and shared values reject it.
     ///
     /// # Examples
     ///
@@ -176,9 +176,12 @@ impl LockOptions {
                 return Err(Error::invalid(message).for_option("max_hold"));
             }
         };
-        let supports_cooldown = matches!(kind, LockKind::Mutex | LockKind::Semaphore);
+        let supports_cooldown = matches!(
+            kind,
+            LockKind::Mutex | LockKind::RwLock | LockKind::Semaphore
+        );
         if self.hold_at_least.is_some() && !supports_cooldown {
-            let message = "applies only to mutexes and semaphores";
+            let message = "applies only to mutexes, write locks and semaphores";
             return Err(Error::invalid(message).for_option("hold_at_least"));
         }
         Ok(LeaseOptions {

@@ -68,10 +68,14 @@ pub(crate) const MAX_HANDOFFS: u32 = 31;
 /// The TTL of the gate of `lock_any`. A killed holder delays the others as a killed waiter does.
 pub(crate) const GATE_TTL: Duration = RESERVATION;
 
-/// Returns the pause between the rounds in which the holder of a gate tries `members` mutexes. It
-/// grows with the set, so that the holder sends at most 100 requests per second.
-pub(crate) fn member_poll_interval(members: usize) -> Duration {
-    FAST_POLL_INTERVAL.max(Duration::from_millis(10 * members as u64))
+/// Returns the pause between the rounds in which the holder of a gate tries `members` mutexes.
+///
+/// It is a small share of the time that the holder has `waited`, so that short critical sections
+/// follow each other closely. Its limit grows with the set, so that a long wait sends at most 100
+/// requests per second.
+pub(crate) fn member_poll_interval(members: usize, waited: Duration) -> Duration {
+    let limit = FAST_POLL_INTERVAL.max(Duration::from_millis(10 * members as u64));
+    (waited / 8).clamp(Duration::from_millis(1), limit)
 }
 
 const _: () = {
@@ -96,12 +100,17 @@ mod tests {
     #[test]
     fn gate_with_100_waiters_is_prompt_and_stays_below_250_requests_per_second() {
         for members in 1..=64 {
-            let interval = member_poll_interval(members);
+            let interval = member_poll_interval(members, Duration::MAX);
             let polls = members as f64 / interval.as_secs_f64();
             let queue = 100.0 / POLL_INTERVAL.as_secs_f64();
             assert!(polls + queue < 250.0, "{members}");
             assert!(interval < POLL_INTERVAL, "{members}");
         }
-        assert_eq!(member_poll_interval(10), Duration::from_millis(100));
+    }
+
+    #[test]
+    fn pause_at_the_gate_grows_with_the_time_waited() {
+        let pause = |millis| member_poll_interval(10, Duration::from_millis(millis)).as_millis();
+        assert_eq!([0, 5, 80, 800, 8000].map(pause), [1, 1, 10, 100, 100]);
     }
 }

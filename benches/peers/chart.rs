@@ -19,32 +19,40 @@ struct Panel {
     subtitle: &'static str,
     scenario: Scenario,
     metric: Metric,
-    logarithmic: bool,
 }
+
+/// Each of these stands above two panels.
+const GROUPS: [&str; 2] = [
+    "All clients want the same lock",
+    "Every lock has a new name",
+];
 
 /// The CPU time is that of uncontended locks. Under contention it would flatter leasehold, because
 /// the peers' fastest configurations are the ones that poll the most.
-const PANELS: [Panel; 3] = [
+const PANELS: [Panel; 4] = [
     Panel {
-        title: "Contended: locks per second",
+        title: "Longest wait",
+        subtitle: "ms, lower is better",
+        scenario: Contended,
+        metric: LongestWait,
+    },
+    Panel {
+        title: "Locks per second",
         subtitle: "higher is better",
         scenario: Contended,
         metric: Throughput,
-        logarithmic: false,
     },
     Panel {
-        title: "Contended: longest wait",
-        subtitle: "ms, log scale, lower is better",
-        scenario: Contended,
-        metric: LongestWait,
-        logarithmic: true,
+        title: "Locks per second",
+        subtitle: "higher is better",
+        scenario: NewNames,
+        metric: Throughput,
     },
     Panel {
-        title: "New names: server CPU",
-        subtitle: "µs per lock, lower is better",
+        title: "Server CPU per lock",
+        subtitle: "µs, lower is better",
         scenario: NewNames,
         metric: ServerCpuPerLock,
-        logarithmic: false,
     },
 ];
 
@@ -52,15 +60,16 @@ const TEXT: RGBColor = RGBColor(0x72, 0x7b, 0x86);
 const LEASEHOLD: RGBColor = RGBColor(0xf0, 0x78, 0x1e);
 const PEER: RGBColor = RGBColor(0xa5, 0xae, 0xb8);
 
-const LANGUAGE_X: i32 = 170;
-const PANELS_X: i32 = 232;
-const PANEL_WIDTH: i32 = 216;
+// The viewer chooses the font, so these leave room for DejaVu Sans, which is the widest common one.
+const LANGUAGE_X: i32 = 190;
+const PANELS_X: i32 = 256;
+const PANEL_WIDTH: i32 = 170;
 /// The rest of a panel leaves room for the longest bar's label.
-const MAX_BAR_WIDTH: f64 = 150.0;
-const ROWS_Y: i32 = 116;
+const MAX_BAR_WIDTH: f64 = 105.0;
+const ROWS_Y: i32 = 84;
 const ROW_HEIGHT: i32 = 28;
 const BAR_HEIGHT: i32 = 18;
-const FOOTER_HEIGHT: i32 = 54;
+const FOOTER_HEIGHT: i32 = 56;
 
 pub(crate) fn render(results: &Results) -> Result<String> {
     let rows = select_rows(results);
@@ -70,11 +79,12 @@ pub(crate) fn render(results: &Results) -> Result<String> {
     {
         let size = (width as u32, height as u32);
         let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
-        let title = format!("Eight clients, one server, {}", results.network());
-        root.draw_text(&title, &font(true), (0, 12))?;
-        let subtitle = "Contended: all clients share one lock and hold it for 1 ms. \
-            New names: every lock has its own name.";
-        root.draw_text(subtitle, &font(false), (0, 33))?;
+        for (index, group) in (0..).zip(GROUPS) {
+            let x = PANELS_X + 2 * PANEL_WIDTH * index;
+            root.draw_text(group, &font(true), (x, 12))?;
+            let rule = [(x, 26), (x + 2 * PANEL_WIDTH - 16, 26)];
+            root.draw(&PathElement::new(rule, PEER))?;
+        }
         for (row, config) in rows.iter().enumerate() {
             let (y, style) = (row_center(row), font(config.role == Role::Leasehold));
             root.draw_text(&config.label.replace('`', ""), &style, (0, y))?;
@@ -84,9 +94,14 @@ pub(crate) fn render(results: &Results) -> Result<String> {
             let (_, area) = root.split_horizontally(PANELS_X + PANEL_WIDTH * index);
             draw_panel(&area, results, &rows, panel)?;
         }
-        let rule = "Medians. Each peer uses its fastest contended configuration, \
-            and any other that halves its longest wait.";
-        root.draw_text(rule, &font(false), (0, height - 12))?;
+        let setup = format!(
+            "Medians for eight clients and one server, {}. A contended lock is held for 1 ms.",
+            results.network()
+        );
+        root.draw_text(&setup, &font(false), (0, height - 32))?;
+        let settings = "leasehold uses its defaults. Each peer uses its fastest contended \
+            settings, and any others that halve its longest wait.";
+        root.draw_text(settings, &font(false), (0, height - 12))?;
         root.present()?;
     }
     Ok(svg)
@@ -129,27 +144,8 @@ fn draw_panel(area: &Area, results: &Results, rows: &[&Config], panel: &Panel) -
         .iter()
         .flatten()
         .fold(10.0, |max, s| s.median.max(max));
-    // A logarithmic axis starts at 1.
-    let scale = |value: f64| {
-        if panel.logarithmic {
-            value.max(1.0).log10()
-        } else {
-            value
-        }
-    };
-    let x = |value| (scale(value) / scale(max) * MAX_BAR_WIDTH).round() as i32;
+    let x = |value: f64| (value / max * MAX_BAR_WIDTH).round().max(1.0) as i32;
 
-    if panel.logarithmic {
-        let y = row_top(rows.len()) + 2;
-        area.draw(&PathElement::new([(0, y), (x(max), y)], TEXT))?;
-        let style = font(false).pos(Pos::new(HPos::Center, VPos::Center));
-        for (tick, label) in [(1.0, "1"), (10.0, "10"), (100.0, "100"), (1e3, "1,000")] {
-            if tick <= max {
-                area.draw(&PathElement::new([(x(tick), y), (x(tick), y + 4)], TEXT))?;
-                area.draw_text(label, &style, (x(tick), y + 15))?;
-            }
-        }
-    }
     for (row, (config, spread)) in rows.iter().zip(spreads).enumerate() {
         let Some(spread) = spread else {
             continue;

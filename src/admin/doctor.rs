@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::query;
 use crate::backend::{Backend, Node};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::protocol::{self, LockKind, MutexClaim};
 use crate::raw::{ClientHandle, Queueing, RawLock};
 use crate::wait::Wait;
@@ -28,10 +28,8 @@ pub struct Finding {
     pub message: String,
     /// How to fix it.
     pub remedy: String,
-    /// The method that the remedy recommends, if any. Not public API; only the CLI uses it.
-    #[doc(hidden)]
     #[cfg_attr(feature = "serde", serde(skip))]
-    pub suggested_method: Option<&'static str>,
+    pub(crate) recommends: Option<Remedy>,
 }
 
 /// How serious a [`Finding`] is.
@@ -95,7 +93,7 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
             .hint()
             .unwrap_or("check the client's configuration")
             .into(),
-        suggested_method: error.suggested_method(),
+        recommends: error.remedy(),
     };
     let try_lock = |name: String| {
         let lock = RawLock::new(client, name, LockKind::Mutex);
@@ -253,7 +251,7 @@ impl NodeChecks<'_> {
                 self.report(Severity::Unsafe, problem, "set appendonly yes");
             } else {
                 let remedy = "set appendonly yes, or use restart_quarantine in all clients";
-                self.suggest("restart_quarantine", problem, remedy);
+                self.suggest(Remedy::RestartQuarantine, problem, remedy);
             }
         }
     }
@@ -261,7 +259,7 @@ impl NodeChecks<'_> {
     fn check_replication(&mut self, info: &InfoDict) {
         if info.get::<String>("role").as_deref() == Some("slave") {
             let remedy = "connect to the primary, or use sentinel()";
-            self.suggest("sentinel", "is a replica", remedy);
+            self.suggest(Remedy::Sentinel, "is a replica", remedy);
         }
         if info.get("connected_slaves").unwrap_or(0) == 0 {
             return;
@@ -274,7 +272,7 @@ impl NodeChecks<'_> {
                 self.report(Severity::Unsafe, problem, remedy);
             } else {
                 let remedy = "use min_replicas(1), and fence your writes";
-                self.suggest("min_replicas", problem, remedy);
+                self.suggest(Remedy::MinReplicas, problem, remedy);
             }
         }
         // INFO includes this field only while `min-replicas-to-write` is in effect.
@@ -307,10 +305,10 @@ impl NodeChecks<'_> {
         self.findings.push(self.finding(severity, problem, remedy));
     }
 
-    /// Reports an unsafe setting whose remedy recommends `method`.
-    fn suggest(&mut self, method: &'static str, problem: &str, remedy: &str) {
+    /// Reports an unsafe setting whose remedy the CLI words differently.
+    fn suggest(&mut self, recommends: Remedy, problem: &str, remedy: &str) {
         self.findings.push(Finding {
-            suggested_method: Some(method),
+            recommends: Some(recommends),
             ..self.finding(Severity::Unsafe, problem, remedy)
         });
     }
@@ -320,7 +318,7 @@ impl NodeChecks<'_> {
             severity,
             message: format!("{} {problem}", self.node.address()),
             remedy: remedy.to_owned(),
-            suggested_method: None,
+            recommends: None,
         }
     }
 }

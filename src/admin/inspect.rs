@@ -123,7 +123,7 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
                 && let Some(completion) = job::completion(&job::stored_history(lock)?)
             {
                 info.state = LockState::Completed;
-                info.expires_in = Some(completion.expires_in);
+                info.expires_in = completion.expires_in;
                 info.foreign_value = None;
             }
             Ok(info)
@@ -132,7 +132,7 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
             state: LockState::Foreign,
             ..describe(lock.name(), keys.kind, &Snapshot::default())
         }),
-        Err(failure) => Err(failure.error.for_lock(lock.name())),
+        Err(failure) => Err(failure.error.about(lock.subject())),
     }
 }
 

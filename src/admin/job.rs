@@ -55,14 +55,14 @@ impl Attempt {
 /// Returns the completion that currently keeps the job from running again, if any.
 pub(super) fn completion(history: &StoredHistory) -> Option<&StoredCompletion> {
     let stored = history.completion.as_ref();
-    stored.filter(|stored| stored.occurrence.is_some() || !stored.expires_in.is_zero())
+    stored.filter(|stored| stored.occurrence.is_some() || stored.expires_in != Some(Duration::ZERO))
 }
 
 pub(super) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
     backend
         .execute(&GetHistory { keys }, backend.budget())
-        .map_err(|failure| failure.error.for_lock(lock.name()))
+        .map_err(|failure| failure.error.about(lock.subject()))
 }
 
 pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
@@ -92,5 +92,5 @@ pub(crate) fn forget(lock: &RawLock) -> Result<bool> {
             },
             backend.budget(),
         )
-        .map_err(|failure| failure.into_write_error().for_lock(lock.name()))
+        .map_err(|failure| failure.into_write_error().about(lock.subject()))
 }

@@ -21,6 +21,7 @@ pub use status::{JobState, JobStatus};
 
 use crate::backend::{Backend, Cause, Node};
 use crate::error::{Error, ErrorKind, Result};
+use crate::fencing::FencingToken;
 use crate::protocol::{self, ForceUnlock, Inspect, Occupant, Ownership, SetLimit};
 use crate::raw::{ClientInner, RawLock};
 
@@ -33,7 +34,7 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     let mut owners: HashSet<_> = own.into_iter().map(|lease| lease.owner()).collect();
     let snapshot = backend
         .inspect(&Inspect(keys.clone()), backend.budget())
-        .map_err(|failure| failure.error.for_lock(lock.name()))?;
+        .map_err(|failure| failure.error.about(lock.subject()))?;
     let mut values = Vec::new();
     for lease in snapshot.leases {
         // A waiter that loses its reservation keeps its owner ID, so only holders count.
@@ -47,11 +48,11 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
         let command = ForceUnlock {
             keys,
             values,
-            fencing_token: snapshot.fencing_token.unwrap_or(0.into()),
+            fencing_token: snapshot.fencing_token.unwrap_or(FencingToken::new(0)),
         };
         ownership = backend
             .force_unlock(&command)
-            .map_err(|failure| failure.into_write_error().for_lock(lock.name()))?;
+            .map_err(|failure| failure.into_write_error().about(lock.subject()))?;
     }
     registry.revoke(&owners);
     Ok(ownership == Ownership::Held)
@@ -61,7 +62,7 @@ pub(crate) fn set_limit(lock: &RawLock, limit: Option<NonZeroU32>) -> Result<()>
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
     backend
         .execute(&SetLimit { keys, limit }, backend.budget())
-        .map_err(|failure| failure.into_write_error().for_lock(lock.name()))
+        .map_err(|failure| failure.into_write_error().about(lock.subject()))
 }
 
 /// Ends the restart quarantine of every node.

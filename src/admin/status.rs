@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::job::{self, Attempt};
 use crate::error::Result;
-use crate::protocol::{AttemptOutcome, HistoryEntry};
+use crate::protocol::{AttemptOutcome, HistoryEntry, MAX_SKEW};
 use crate::raw::RawLock;
 use crate::schedule::from_unix_millis;
 
@@ -51,8 +51,10 @@ pub struct JobStatus {
 pub enum JobState {
     /// The next occurrence has not started within the
     /// [grace period](crate::Job::with_grace_period), because nobody called the job or because the
-    /// last attempt is still running. A job without a schedule is never overdue. With
-    /// [`every`](crate::Job::every), the grace period begins one period after the last attempt did.
+    /// last attempt is still running. A job without a schedule is never late.
+    ///
+    /// A job is also overdue if its last completion is more than a minute ahead of the server's
+    /// clock, because it cannot run until then. [`Job::forget`](crate::Job::forget) repairs that.
     Overdue,
     /// An attempt failed, panicked or was abandoned, and none has succeeded since. The job may be
     /// running again. See [`JobStatus::last_failure`].
@@ -118,7 +120,15 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
     let last_failure = last_ended.filter(|entry| entry.outcome != AttemptOutcome::Succeeded);
     let next = last.next_occurrence;
     let lateness = next_call(last).and_then(|due| history.now.checked_sub(due));
-    let state = JobState::derive(last.outcome, last_failure.is_some(), lateness, grace_period);
+    let is_blocked = job::completion(&history).is_some_and(|completion| {
+        let depends_on_date = completion.occurrence.is_some() || completion.expires_in.is_some();
+        depends_on_date && completion.completed_at > history.now + MAX_SKEW
+    });
+    let state = if is_blocked {
+        JobState::Overdue
+    } else {
+        JobState::derive(last.outcome, last_failure.is_some(), lateness, grace_period)
+    };
     Ok(Some(JobStatus {
         name: lock.name().to_owned(),
         state,
@@ -135,9 +145,11 @@ fn next_call(last: &HistoryEntry) -> Option<Duration> {
     if !last.starts_any_time {
         return Some(next);
     }
-    // Expect the next call at the same point in its period.
+    // Expect the next call at the same point in its period. The fencing token, which gives the time
+    // of the attempt, stays ahead of the clock after that has been wrong.
     let occurrence = Duration::from_millis(last.occurrence?);
-    Some(next + last.holder.acquired_at().saturating_sub(occurrence))
+    let started = last.holder.acquired_at().min(next);
+    Some(next + started.saturating_sub(occurrence))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::{ErrorKind as RedisKind, RedisError, ServerErrorKind};
 
-use crate::error::{Delivery, Error, ErrorKind};
+use crate::error::{Delivery, Error, ErrorKind, Remedy};
 
 /// A failed request.
 #[derive(Clone, Debug)]
@@ -121,11 +121,11 @@ impl Failure {
         self.error.with_delivery(self.delivery)
     }
 
-    /// Stores the error as the cause of an outage. Any earlier one is more informative than a
+    /// Stores this as the cause of an outage. Any earlier one is more informative than a
     /// timeout, because the last attempts before a deadline get very little time.
-    pub(crate) fn record_in(&self, cause: &mut Option<Error>) {
+    pub(crate) fn record_in(&self, cause: &mut Option<Self>) {
         if self.cause != Cause::TimedOut || cause.is_none() {
-            *cause = Some(self.error.clone());
+            *cause = Some(self.clone());
         }
     }
 
@@ -159,6 +159,12 @@ impl Failure {
     }
 }
 
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::not_applied(error)
+    }
+}
+
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         failure.error
@@ -181,10 +187,10 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
         (Cause::Other, Error::unavailable(message))
     } else if text.contains("certificate") || text.contains("fatal alert") {
         // redis-rs has no error kind for TLS failures.
-        let (problem, method, hint) = explain_tls(&text);
+        let (problem, remedy, hint) = explain_tls(&text);
         let message = format!("TLS handshake with {address} failed: {problem} ({text})");
         let error = Error::new(ErrorKind::AccessDenied, message);
-        (Cause::Other, error.suggesting(method, hint))
+        (Cause::Other, error.suggesting(remedy, hint))
     } else {
         let message = format!("connection to {address} failed: {text}");
         (Cause::Disconnected, Error::unavailable(message))
@@ -195,44 +201,44 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
     }
 }
 
-/// Returns what an error from rustls means, which method can fix it, and how.
-fn explain_tls(error: &str) -> (&'static str, &'static str, &'static str) {
+/// Returns what an error from rustls means, and how to fix it.
+fn explain_tls(error: &str) -> (&'static str, Remedy, &'static str) {
     if error.contains("CaUsedAsEndEntity") {
         (
             "the server's certificate is a CA certificate",
-            "tls_insecure",
+            Remedy::ReissueCertificate,
             "`openssl req -x509` creates those by default; reissue it with \
              basicConstraints=CA:FALSE, or skip verification with tls_insecure",
         )
     } else if error.contains("not valid for name") || error.contains("NotValidForName") {
         (
             "the server's certificate is for another host",
-            "address_mapping",
+            Remedy::AddressMapping,
             "connect to a host that the certificate names; if a cluster or sentinel announced \
              this address, translate it with address_mapping",
         )
     } else if error.contains("CertificateRequired") {
         (
             "the server requires a client certificate",
-            "tls_identity",
+            Remedy::ClientCertificate,
             "supply one with tls_identity",
         )
     } else if error.contains("fatal alert") {
         (
             "the server rejected the client",
-            "tls_identity",
+            Remedy::ClientCertificate,
             "check the client certificate in tls_identity",
         )
     } else if error.contains("UnknownIssuer") || error.contains("BadSignature") {
         (
             "the server's certificate is not signed by a trusted CA",
-            "tls_roots",
+            Remedy::RootCertificates,
             "to trust a private CA, use tls_roots",
         )
     } else {
         (
             "the server's certificate is invalid",
-            "tls_roots",
+            Remedy::RootCertificates,
             "check the server's certificate; to trust a private CA, use tls_roots",
         )
     }
@@ -315,7 +321,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
     let redirected = || {
         error(ErrorKind::Unsupported)
             .with_suffix(", so it is a cluster node")
-            .suggesting("cluster", "connect with cluster()")
+            .suggesting(Remedy::Cluster, "connect with cluster()")
     };
     match source.kind() {
         RedisKind::Server(ServerErrorKind::NoScript) => {
@@ -337,7 +343,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
             let hint = "this is a replica; connect to the primary, or use sentinel()";
             rejected(
                 Cause::Disconnected,
-                error(ErrorKind::Unavailable).suggesting("sentinel", hint),
+                error(ErrorKind::Unavailable).suggesting(Remedy::Sentinel, hint),
             )
         }
         _ if code == "QUARANTINE" => {
@@ -358,7 +364,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
                 "put it in the URL, as in redis://:PASSWORD@host, or use credentials_provider";
             let error = Error::new(ErrorKind::AccessDenied, message);
             // Connections that were opened before the password was set may still work.
-            turned_away(error.suggesting("credentials_provider", hint))
+            turned_away(error.suggesting(Remedy::Password, hint))
         }
         _ if mentions(&["without any password configured"]) => Failure::not_applied(
             error(ErrorKind::AccessDenied)

@@ -1,6 +1,5 @@
 //! Client configuration.
 
-use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fmt};
@@ -13,7 +12,7 @@ use crate::backend::{
 };
 use crate::client::Client;
 use crate::client::env::Variables;
-use crate::error::{Error, Result};
+use crate::error::{Error, Remedy, Result};
 use crate::options::{LeaseOptions, LeasePolicy, check_duration, check_text};
 use crate::raw::{ClientHandle, Settings, Starter};
 use crate::telemetry::{Event, Observer, Telemetry};
@@ -125,16 +124,7 @@ impl ClientBuilder {
     /// - [`Unsupported`](crate::ErrorKind::Unsupported) if a TLS variable is set without the Cargo
     ///   feature that it needs.
     pub fn from_env() -> Result<ClientBuilder> {
-        Self::from_variables(|name| env::var_os(name))
-    }
-
-    /// Creates a builder as [`from_env`](Self::from_env) does, with `lookup` in place of the
-    /// environment.
-    ///
-    /// Not public API. The CLI uses this to let its flags override the variables.
-    #[doc(hidden)]
-    pub fn from_variables(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientBuilder> {
-        Variables(&lookup).builder()
+        Variables(&|name| env::var_os(name)).builder()
     }
 
     /// Uses the standalone server at `url`. See [`Client::open`] for the format.
@@ -548,7 +538,7 @@ impl ClientBuilder {
     fn topology(&self, config: &NodeConfig) -> Result<Topology> {
         let servers = self.servers.as_ref().ok_or_else(|| {
             Error::invalid("no server was specified").suggesting(
-                "url",
+                Remedy::ServerUrl,
                 "call url(), connection(), pool(), sentinel(), cluster() or redlock()",
             )
         })?;

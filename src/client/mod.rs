@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 pub use self::builder::ClientBuilder;
+pub(crate) use self::env::Variables;
 pub use self::env::parse_duration;
 use crate::admin::{self, Finding, LockInfo};
 use crate::backend::TopologyKind;

@@ -32,6 +32,9 @@ pub(crate) trait Claim: Clone + Send + 'static {
 
     /// Updates the claim for the next attempt.
     fn on_busy(&mut self, _busy: &Busy) {}
+
+    /// Notes that the caller continues without `owner`, whose rollback may be delayed.
+    fn on_abandon(&mut self, _owner: Owner) {}
 }
 
 /// Acquires a lock, or joins its queue if there is a `channel` to be notified on.
@@ -162,7 +165,7 @@ mod tests {
     #[test]
     fn scripts_agree_with_the_timing_constants() {
         for definition in [
-            format!("RESERVATION_MS = {}\n", RESERVATION.as_millis()),
+            format!("RESERVATION_MS = '{}'\n", RESERVATION.as_millis()),
             format!("WAITER_TIMEOUT_MS = {}\n", RESERVATION.as_millis()),
             // An upper bound for the client's interval, which is just below this.
             format!("POLL_INTERVAL_MS = {}\n", MAX_IDLE.as_millis()),

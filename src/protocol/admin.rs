@@ -84,7 +84,7 @@ mod tests {
         let unlock = ForceUnlock {
             keys: keys(),
             values: Vec::new(),
-            fencing_token: 0.into(),
+            fencing_token: FencingToken::new(0),
         };
         assert!(unlock.is_ambiguous_after_retry(&NotHeld));
         assert!(!unlock.is_ambiguous_after_retry(&Held));

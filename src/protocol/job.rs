@@ -11,20 +11,31 @@ use super::command::{Command, millis};
 use super::entry::{Entry, printable};
 use super::keys::Keys;
 use super::lua;
-use super::record::{Holder, Mode};
+use super::record::{Holder, Mode, Owner};
 use super::reply::{Busy, split_status};
 use super::script::Invocation;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::fencing::FencingToken;
-use crate::schedule::Occurrence;
 
 /// The number of attempts that the history keeps.
 pub(crate) const MAX_HISTORY: u32 = 20;
 /// How much of the reason for a failure is stored, in bytes.
 pub(crate) const MAX_REASON_LEN: usize = 200;
 
+/// How far two clocks may disagree before that is an error. `job/acquire.lua` has the same limit.
+pub(crate) const MAX_SKEW: Duration = Duration::from_secs(60);
+/// How many of its earlier owner IDs a claim names.
+const MAX_ABANDONED: usize = 100;
+
+/// A scheduled time and its successor, in Unix milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Occurrence {
+    pub(crate) time: u64,
+    pub(crate) next: u64,
+}
+
 /// Asks to run a job, unless it has completed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RunClaim {
     pub(crate) occurrence: Option<Occurrence>,
     /// The schedule does not say when in its period the job starts.
@@ -33,12 +44,16 @@ pub(crate) struct RunClaim {
     pub(crate) max_attempts: Option<u32>,
     /// When the caller first found the lock busy, in Unix microseconds on the server's clock.
     pub(crate) queued_at: Option<u64>,
+    /// The owner IDs that the caller has given up since the server last replied.
+    pub(crate) abandoned: Vec<Owner>,
 }
 
 /// Why the caller does not get to run the job.
 #[derive(Clone, Debug)]
 pub(crate) enum RunReply {
     Completed,
+    /// The completion that would skip the job is this far ahead of the server's clock.
+    Future(Duration),
     /// The occurrence is this far ahead of the server's clock.
     Premature(Duration),
     /// The next occurrence was due this long ago.
@@ -54,6 +69,7 @@ impl FromRedisValue for RunReply {
         let millis = |value| redis::from_redis_value_ref(value).map(Duration::from_millis);
         match split_status(&value) {
             Some((b"completed", [])) => Ok(Self::Completed),
+            Some((b"future", [ahead])) => millis(ahead).map(Self::Future),
             Some((b"premature", [ahead])) => millis(ahead).map(Self::Premature),
             Some((b"missed", [late])) => millis(late).map(Self::Missed),
             Some((b"schedule_required", [])) => Ok(Self::ScheduleRequired),
@@ -75,20 +91,27 @@ impl Claim for RunClaim {
     }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
-        let run = acquire.claim;
-        acquire
+        let run = &acquire.claim;
+        let call = acquire
             .invoke(&lua::JOB_ACQUIRE)
             .optional_arg(run.occurrence.map(|occurrence| occurrence.time))
             .optional_arg(run.occurrence.map(|occurrence| occurrence.next))
             .optional_arg(run.queued_at)
             .arg(millis(run.history_retention))
             .optional_arg(run.max_attempts)
-            .optional_arg(run.starts_any_time.then_some(1))
+            .optional_arg(run.starts_any_time.then_some(1));
+        run.abandoned.iter().fold(call, Invocation::arg)
     }
 
     fn conclude(&self, reply: RunReply) -> Result<()> {
         match reply {
             RunReply::Completed => Ok(()),
+            RunReply::Future(ahead) => {
+                let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
+                let message = format!("its last completion is {ahead} ahead of the server's clock");
+                let hint = "if the clock was wrong then and is right now, call forget()";
+                Err(Error::invalid(message).suggesting(Remedy::ForgetCompletion, hint))
+            }
             RunReply::Premature(ahead) => {
                 let message = format!("the occurrence is {ahead:.0?} ahead of the server's clock");
                 Err(Error::invalid(message)
@@ -101,7 +124,10 @@ impl Claim for RunClaim {
             RunReply::ScheduleRequired => {
                 Err(Error::invalid("the job has a schedule, but none was given")
                     .for_option("occurrence")
-                    .suggesting("forget", "to remove the job's schedule, call forget()"))
+                    .suggesting(
+                        Remedy::ForgetSchedule,
+                        "to remove the job's schedule, call forget()",
+                    ))
             }
             RunReply::Exhausted(count, reason) => {
                 let mut message = format!("no attempts left ({count} failed)");
@@ -115,6 +141,13 @@ impl Claim for RunClaim {
 
     fn on_busy(&mut self, busy: &Busy) {
         self.queued_at = self.queued_at.or(busy.queued_at);
+        self.abandoned.clear();
+    }
+
+    fn on_abandon(&mut self, owner: Owner) {
+        if self.abandoned.len() < MAX_ABANDONED {
+            self.abandoned.push(owner);
+        }
     }
 }
 
@@ -123,26 +156,30 @@ impl Claim for RunClaim {
 pub(crate) struct NewCompletion {
     pub(crate) holder: Holder,
     pub(crate) occurrence: Option<u64>,
+    /// Applies only to the history if the completion `is_permanent`.
     pub(crate) retention: Duration,
+    pub(crate) is_permanent: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct StoredCompletion {
     pub(crate) holder: Holder,
     pub(crate) occurrence: Option<u64>,
-    /// Zero once the retention has ended. The key lives longer, for callers that were waiting.
-    pub(crate) expires_in: Duration,
+    /// Zero once the retention has ended, and `None` if it never does. The key lives longer, for
+    /// callers that were waiting.
+    pub(crate) expires_in: Option<Duration>,
     /// Since the Unix epoch.
     pub(crate) completed_at: Duration,
 }
 
 impl FromRedisValue for StoredCompletion {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
-        let (holder, occurrence, left, completed) = from_redis_value(reply)?;
+        let (holder, occurrence, left, completed): (_, _, Option<u64>, _) =
+            from_redis_value(reply)?;
         Ok(Self {
             holder,
             occurrence,
-            expires_in: Duration::from_millis(left),
+            expires_in: left.map(Duration::from_millis),
             completed_at: Duration::from_micros(completed),
         })
     }
@@ -293,7 +330,7 @@ mod tests {
     fn only_a_successful_discard_is_unambiguous_and_needs_replication() {
         let discard = Discard {
             keys: Arc::new(Keys::new("", "a".into(), LockKind::Job).unwrap()),
-            completed: Some(1_u64.into()),
+            completed: Some(FencingToken::new(1)),
             last_attempt: None,
         };
         for discarded in [false, true] {

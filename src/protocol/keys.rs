@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result, Subject};
 
 /// Maximum length of a lock name, in bytes.
 const MAX_NAME_LEN: usize = 1024;
@@ -36,6 +36,11 @@ pub enum LockKind {
 }
 
 impl LockKind {
+    /// Returns how an error refers to the lock of this kind that is called `name`.
+    pub(crate) fn subject(self, name: &str) -> Subject<'_> {
+        (if self == Self::Job { "job" } else { "lock" }, name)
+    }
+
     /// Whether the lock is stored as a string containing the owner ID of its sole holder.
     pub(crate) fn is_exclusive(self) -> bool {
         !matches!(self, LockKind::RwLock | LockKind::Semaphore)
@@ -61,10 +66,14 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
+    pub(crate) fn subject(&self) -> Subject<'_> {
+        self.kind.subject(&self.name)
+    }
+
     /// Validates `name` and derives its keys.
     pub(crate) fn new(namespace: &str, name: Arc<str>, kind: LockKind) -> Result<Keys> {
         let full = Keys::qualified(namespace, &name);
-        validate_name(&name, &full).map_err(|error| error.for_lock(&name))?;
+        validate_name(&name, &full).map_err(|error| error.about(kind.subject(&name)))?;
         // Preserve an existing hash tag. The `:t` suffix keeps `a` and `{a}` from colliding.
         let base = match hash_tag(&full) {
             Some(_) => format!("{full}:lh:t"),

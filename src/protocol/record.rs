@@ -172,7 +172,7 @@ impl Holder {
     pub(super) fn decode(entry: &Entry) -> Self {
         let owner = entry.get("owner").and_then(Owner::parse);
         Self {
-            fencing_token: entry.number::<u64>("token").unwrap_or_default().into(),
+            fencing_token: FencingToken::new(entry.number("token").unwrap_or_default()),
             owner: owner.unwrap_or_default(),
             identity: Identity::decode(entry),
         }
@@ -242,7 +242,7 @@ mod tests {
                 thread: "a pid=1 %20".into(),
             };
             let holder = Holder {
-                fencing_token: 9.into(),
+                fencing_token: FencingToken::new(9),
                 owner: Owner::generate(Mode::Write),
                 identity,
             };

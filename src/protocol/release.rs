@@ -60,18 +60,23 @@ enum Part {
 /// How a critical section ended.
 #[derive(Clone, Debug)]
 pub(crate) enum Outcome {
-    Clean,
+    /// The holder released the lock without completing a job.
+    Released {
+        /// Why the run of a job failed.
+        reason: Option<String>,
+        /// A crash that remains unrepaired, and that the next holder must learn of.
+        crash: Option<Crash>,
+    },
     Crashed(Crash),
-    /// A run of a job failed, perhaps with a reason, leaving any earlier crash unrepaired.
-    Failed(Option<String>, Option<Crash>),
     Completed(Arc<NewCompletion>),
 }
 
 impl Outcome {
-    fn crash(&self) -> Option<&Crash> {
+    pub(crate) fn crash(&self) -> Option<&Crash> {
         match self {
-            Self::Crashed(crash) | Self::Failed(_, Some(crash)) => Some(crash),
-            _ => None,
+            Self::Released { crash, .. } => crash.as_ref(),
+            Self::Crashed(crash) => Some(crash),
+            Self::Completed(_) => None,
         }
     }
 
@@ -79,8 +84,11 @@ impl Outcome {
     fn encode_attempt(&self) -> String {
         match self {
             Self::Completed(_) => "outcome=succeeded".into(),
-            Self::Failed(Some(reason), _) => format!("outcome=failed reason={}", escape(reason)),
-            Self::Failed(None, _) | Self::Clean => "outcome=failed".into(),
+            Self::Released {
+                reason: Some(reason),
+                ..
+            } => format!("outcome=failed reason={}", escape(reason)),
+            Self::Released { .. } => "outcome=failed".into(),
             Self::Crashed(Crash::Panicked(_)) => "outcome=failed panicked=1".into(),
             Self::Crashed(Crash::Expired(_)) => "outcome=abandoned".into(),
         }
@@ -132,6 +140,7 @@ impl Release {
         call.arg(completion.holder.encode())
             .optional_arg(completion.occurrence)
             .arg(millis(completion.retention))
+            .optional_arg(completion.is_permanent.then_some(1))
     }
 
     /// Returns the steps that precede [`lock_key_only`](Self::lock_key_only), in order.
@@ -268,12 +277,14 @@ mod tests {
     #[test]
     fn release_needs_replication_only_for_an_accepted_completion() {
         let (holder, cooldown) = (Holder::parse(""), Duration::ZERO);
-        let mut release = Release::new(keys(), &holder, Outcome::Clean, cooldown);
+        let outcome = Outcome::Crashed(Crash::Expired(holder.clone()));
+        let mut release = Release::new(keys(), &holder, outcome, cooldown);
         assert!(!release.needs_replication(&Held));
         release.outcome = Outcome::Completed(Arc::new(NewCompletion {
             holder: Holder::parse(""),
             occurrence: None,
             retention: Duration::ZERO,
+            is_permanent: false,
         }));
         assert!(release.needs_replication(&Held) && !release.needs_replication(&NotHeld));
     }

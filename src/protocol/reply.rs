@@ -113,7 +113,7 @@ impl Occupant {
     /// Omits what differs between the Redlock nodes that have voted for one holder.
     pub(crate) fn without_token(mut self) -> Self {
         if let Self::Holder(holder) = &mut self {
-            holder.fencing_token = 0.into();
+            holder.fencing_token = FencingToken::new(0);
         }
         self
     }
@@ -126,7 +126,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
         let mut next = || fields.next().unwrap_or(Value::Nil);
         match (status, next()) {
             (b"granted", Value::Int(token @ 0..)) => Ok(Self::Granted(Grant {
-                fencing_token: token.unsigned_abs().into(),
+                fencing_token: FencingToken::new(token.unsigned_abs()),
                 past: PastHolders {
                     crash: from_redis_value(next())?,
                     released: from_redis_value(next())?,
@@ -194,7 +194,7 @@ impl FromRedisValue for Snapshot {
             leases,
             waiter_count,
             waiters,
-            fencing_token: fencing_token.map(Into::into),
+            fencing_token: fencing_token.map(FencingToken::new),
             past: PastHolders { crash, released },
             limit,
         })

@@ -14,6 +14,7 @@ impl Script {
         Invocation {
             source: self.source,
             evalsha,
+            key_count: keys.len(),
             omitted: 0,
         }
     }
@@ -23,6 +24,7 @@ impl Script {
 pub(crate) struct Invocation {
     source: &'static str,
     evalsha: redis::Cmd,
+    key_count: usize,
     /// The number of absent arguments since the last one that was present.
     omitted: usize,
 }
@@ -47,6 +49,20 @@ impl Invocation {
                 self
             }
         }
+    }
+
+    /// Returns the ACL patterns that allow the keys, such as `~app:*` and `~{app:*`.
+    pub(crate) fn key_patterns(&self) -> Vec<String> {
+        let mut patterns = Vec::new();
+        for arg in self.evalsha.args_iter().skip(3).take(self.key_count) {
+            if let redis::Arg::Simple(key) = arg {
+                let key = String::from_utf8_lossy(key);
+                let prefix = key.split_inclusive(':').next().unwrap_or_default();
+                patterns.push(format!("~{}*", prefix.escape_debug()));
+            }
+        }
+        patterns.dedup();
+        patterns
     }
 
     /// Returns the request. One that `is_blind` cannot depend on the script being cached.

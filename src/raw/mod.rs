@@ -44,8 +44,8 @@
 //! 1. A `WatchdogSlot`.
 //! 2. The `registrations` of a lease.
 //! 3. The local queues, the wait-for graph or the table of reentrant guards, one at a time.
-//! 4. Leaves, under which no other mutex of a lock is taken: `renewal_error`, `spawn_error`, a
-//!    `Signal`, the `LeaseRegistry`, the metrics and the thread count of a `Worker`.
+//! 4. Leaves, under which no other mutex of a lock is taken: `renewal_failure`, `unrepaired`,
+//!    `spawn_error`, a `Signal`, the `LeaseRegistry`, the metrics and the thread count of a `Worker`.
 
 mod acquire;
 mod client;

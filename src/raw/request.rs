@@ -19,6 +19,14 @@ pub(crate) struct AcquireRequest {
 }
 
 impl AcquireRequest {
+    /// Changes the mode. The cooldown of a read-write lock applies only to writers.
+    pub(super) fn with_mode(mut self, mode: Mode) -> Self {
+        if mode == Mode::Read {
+            self.options.hold_at_least = None;
+        }
+        Self { mode, ..self }
+    }
+
     /// Returns the cooldown that applies even if the holder dies, which keeps a rate limit intact.
     pub(super) fn mandatory_cooldown(&self) -> Option<Duration> {
         self.options

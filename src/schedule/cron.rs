@@ -1,8 +1,7 @@
-//! Finds the occurrences of a cron expression, in the two dialects that schedulers use.
+//! Finds the occurrences of a cron expression, by the rules of Vixie cron and cronie.
 //!
-//! Both accept the same syntax, which is that of robfig/cron. They differ in what an expression
-//! means. Only robfig/cron lets one start with a time zone, so that prefix selects its [`Dialect`],
-//! which is never guessed from a field's spelling.
+//! Kubernetes also accepts `?` and `5/15`, which are translated. An expression whose day fields mean
+//! something else there is rejected.
 
 use std::{array, env};
 
@@ -11,10 +10,10 @@ use croner::parser::{CronParser, FixedTimeRule};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
-use super::Occurrence;
 use crate::error::{Error, Result};
+use crate::protocol::Occurrence;
 
-/// The last value of each field in robfig/cron, where Sunday is only 0.
+/// The last value of each field in Kubernetes, where Sunday is only 0.
 const MAXIMA: [u8; 5] = [59, 23, 31, 12, 6];
 /// The name of each field, and its valid values.
 const FIELDS: [(&str, &str); 5] = [
@@ -24,40 +23,7 @@ const FIELDS: [(&str, &str); 5] = [
     ("month", "1-12 or JAN-DEC"),
     ("day of week", "0-7 or SUN-SAT"),
 ];
-/// Any step of at least this size selects only the start of its range.
-const MAX_STEP: u64 = 1000;
 const UNKNOWN_ZONE: &str = "unknown time zone; use an IANA name such as Europe/Berlin";
-
-/// The scheduler whose rules give an expression its meaning.
-#[derive(Clone, Copy)]
-enum Dialect {
-    /// Vixie cron and cronie.
-    Vixie,
-    /// robfig/cron, which Kubernetes uses.
-    Kubernetes,
-}
-
-impl Dialect {
-    /// Returns whether a translated day field counts as a wildcard. If either day field does, a
-    /// date must match both. Otherwise it must match one.
-    fn is_wildcard(self, field: &str) -> bool {
-        match self {
-            Self::Vixie => field.starts_with('*'),
-            Self::Kubernetes => field.split(',').any(|item| match item.strip_prefix("*/") {
-                Some(step) => step.parse() == Ok(1),
-                None => item == "*",
-            }),
-        }
-    }
-
-    /// Returns whether the job runs exactly once when daylight saving skips or repeats its time.
-    fn is_fixed_time(self, minute: &str, hour: &str) -> bool {
-        match self {
-            Self::Vixie => !minute.starts_with('*') && !hour.starts_with('*'),
-            Self::Kubernetes => false,
-        }
-    }
-}
 
 /// A cron expression in a time zone.
 #[derive(Clone, Debug)]
@@ -73,14 +39,14 @@ impl Crontab {
         let zone_option = if zone.is_some() { "timezone" } else { "cron" };
         let unknown_zone = || Error::invalid(UNKNOWN_ZONE).for_option(zone_option);
         let fields: Vec<_> = expression.split_whitespace().collect();
-        let (zone, fields, dialect) = match fields.first().and_then(|first| first.split_once('=')) {
+        let (zone, fields) = match fields.first().and_then(|first| first.split_once('=')) {
             Some(("TZ" | "CRON_TZ", _)) if zone.is_some() => {
                 return Err(invalid("CRON_TZ cannot be used with a separate time zone"));
             }
-            Some(("TZ" | "CRON_TZ", name)) => (Some(name), &fields[1..], Dialect::Kubernetes),
-            _ => (zone, &fields[..], Dialect::Vixie),
+            Some(("TZ" | "CRON_TZ", name)) => (Some(name), &fields[1..]),
+            _ => (zone, &fields[..]),
         };
-        let cron = Box::new(parse(fields, dialect).map_err(|message| invalid(&message))?);
+        let cron = Box::new(parse(fields).map_err(|message| invalid(&message))?);
         let zone = match zone {
             Some(name) => named_zone(name).ok_or_else(unknown_zone)?,
             None => local_zone().ok_or_else(|| invalid("unknown time zone in $TZ"))?,
@@ -119,7 +85,7 @@ fn local_zone() -> Option<TimeZone> {
     }
 }
 
-fn parse(fields: &[&str], dialect: Dialect) -> Result<Cron, String> {
+fn parse(fields: &[&str]) -> Result<Cron, String> {
     const EXPECTED: &str = "expected five fields, such as '0 3 * * *', or @daily";
     // The parser's errors repeat an invalid field, which must not reveal credentials.
     let may_be_secret = fields.iter().any(|field| field.contains([':', '@', '=']));
@@ -133,17 +99,17 @@ fn parse(fields: &[&str], dialect: Dialect) -> Result<Cron, String> {
         [_, _, _, _, _] if !may_be_secret => {
             let translated = array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
             check_fields(&translated)?;
-            let [minute, hour, day, month, weekday] = translated;
-            // croner has no rule under which no job is fixed-time, but a wildcard in the seconds
-            // field has that effect. `*/60` selects only second 0.
-            let (rule, second) = if dialect.is_fixed_time(&minute, &hour) {
-                (FixedTimeRule::All, "0")
-            } else {
+            let [minute, hour, day, month, weekday] = &translated;
+            // Cron adjusts a job for daylight saving unless its minute or hour starts with `*`. In
+            // croner, a wildcard in the seconds turns that off, and `*/60` selects only second 0.
+            let (rule, second) = if minute.starts_with('*') || hour.starts_with('*') {
                 (FixedTimeRule::NoWildcard, "*/60")
+            } else {
+                (FixedTimeRule::All, "0")
             };
             CronParser::builder()
                 .fixed_time_rule(rule)
-                .dom_and_dow(dialect.is_wildcard(&day) || dialect.is_wildcard(&weekday))
+                .dom_and_dow(needs_both_days([day, weekday])?)
                 .build()
                 .parse(&format!("{second} {minute} {hour} {day} {month} {weekday}"))
         }
@@ -166,46 +132,27 @@ fn check_fields(fields: &[String; 5]) -> Result<(), String> {
     Ok(())
 }
 
-/// Rewrites the syntax that only robfig/cron accepts, and leaves anything else unchanged.
+/// Returns whether a date must match both day fields, rather than either.
+///
+/// Cron requires both if one of them starts with `*`, and Kubernetes only if one allows every day.
+fn needs_both_days(fields: [&str; 2]) -> Result<bool, String> {
+    let allows_every_day = fields.iter().any(|field| matches!(*field, "*" | "*/1"));
+    if !allows_every_day && fields.iter().any(|field| field.contains('*')) {
+        let problem = "cron and Kubernetes disagree about these two day fields";
+        return Err(format!(
+            "{problem}; make one of them a plain *, or use a range such as 1-31/2"
+        ));
+    }
+    Ok(allows_every_day)
+}
+
+/// Rewrites `?` as `*`, and `5/15` as `5-59/15`.
 fn translate_field(field: &str, max: u8) -> String {
-    let items = field.split(',').filter(|item| !item.is_empty());
-    let items: Vec<_> = items.map(|item| translate_item(item, max)).collect();
-    if items.is_empty() {
-        return field.into();
-    }
-    items.join(",")
-}
-
-fn translate_item(item: &str, max: u8) -> String {
-    let (range, step) = match item.split_once('/') {
-        Some((range, step)) => (range, Some(step)),
-        None => (item, None),
+    let translate = |item: &str| match item.split_once('/') {
+        Some((start, step)) if !start.contains(['*', '-']) => format!("{start}-{max}/{step}"),
+        _ => item.to_owned(),
     };
-    let bounds: Vec<_> = range.split('-').map(without_plus).collect();
-    let range = match bounds[..] {
-        ["*" | "?", ..] => "*".into(),
-        [start] if step.is_some() => format!("{start}-{max}"),
-        // croner would read the end of this range as 7.
-        [start, end] if start.parse() == Ok(0) && end.eq_ignore_ascii_case("sun") => {
-            format!("{end}-{end}")
-        }
-        _ => bounds.join("-"),
-    };
-    match step.map(without_plus) {
-        None => range,
-        Some(step) if step.parse().is_ok_and(|step: u64| step > MAX_STEP) => {
-            format!("{range}/{MAX_STEP}")
-        }
-        Some(step) => format!("{range}/{step}"),
-    }
-}
-
-/// Removes the sign that Go accepts in front of a number.
-fn without_plus(text: &str) -> &str {
-    match text.strip_prefix('+') {
-        Some(number) if number.parse::<u64>().is_ok() => number,
-        _ => text,
-    }
+    Vec::from_iter(field.replace('?', "*").split(',').map(translate)).join(",")
 }
 
 #[cfg(test)]
@@ -309,19 +256,20 @@ mod tests {
     }
 
     #[test]
-    fn either_day_field_matches_unless_one_starts_with_a_wildcard() {
+    fn either_day_field_matches_unless_one_is_a_wildcard() {
         assert_fires(&[
             (
                 "0 0 13 * fri",
                 "01-09T00:00+01 01-13T00:00+01 01-16T00:00+01",
             ),
-            ("0 0 */2 * fri", "01-09T00:00+01 01-23T00:00+01"),
+            ("0 0 */1 * fri", "01-09T00:00+01 01-16T00:00+01"),
+            ("0 0 */10 * *", "01-11T00:00+01 01-21T00:00+01"),
             ("0 0 * * 7", "01-04T00:00+01 01-11T00:00+01"),
         ]);
     }
 
     #[test]
-    fn kubernetes_syntax_is_accepted_without_a_prefix() {
+    fn question_marks_and_open_steps_are_accepted() {
         assert_fires(&[
             (
                 "0/5 * * * *",
@@ -337,48 +285,31 @@ mod tests {
                 "0 0 * * 1/2",
                 "01-07T00:00+01 01-09T00:00+01 01-12T00:00+01",
             ),
-            ("0 0 * * +0-sun", "01-04T00:00+01 01-11T00:00+01"),
-            ("0 0 5 * +5", "01-02T00:00+01 01-05T00:00+01 01-09T00:00+01"),
-            (",+1,,2, *-5/12 * * *", "01-01T00:02+01 01-01T12:01+01"),
-            ("1-9/99999 0 * * *", "01-01T00:01+01 01-02T00:01+01"),
         ]);
     }
 
     #[test]
-    fn spelling_of_one_field_does_not_change_the_others() {
-        let both_days = "05-01T00:00+02 07-31T00:00+02";
-        let skipped_time = "03-28T02:45+01 03-29T03:00+02 03-30T02:15+02";
-        assert_fires(&[
-            ("0 0 */10 * fri", both_days),
-            ("0/60 0 */10 * fri", both_days),
-            ("0 0 ?/10 * fri", both_days),
-            ("15,45 2 * * ?", skipped_time),
-            ("15/30 2 * * *", skipped_time),
-        ]);
+    fn day_fields_on_which_kubernetes_disagrees_are_rejected() {
+        for days in [
+            "*/2 * FRI",
+            "?/2 * FRI",
+            "1 * */2",
+            "1,* * FRI",
+            "*/2 * */2",
+        ] {
+            let error = Crontab::new(&format!("0 0 {days}"), Some(BERLIN)).unwrap_err();
+            assert!(error.message().contains("Kubernetes"), "{days}: {error}");
+        }
     }
 
     #[test]
-    fn time_zone_prefix_selects_the_rules_of_kubernetes() {
-        let only_fridays = "01-02T00:00+01 01-09T00:00+01";
-        let either_day = "01-09T00:00+01 01-11T00:00+01";
+    fn prefix_only_names_the_time_zone() {
         for prefix in ["CRON_TZ", "TZ"] {
-            for (expression, firings) in [
-                // A day field is a wildcard if any item is one, unless that has a step.
-                ("0 0 1,? * fri", only_fridays),
-                ("0 0 ?/01 * fri", only_fridays),
-                ("0 0 ?/10 * fri", either_day),
-                ("0 0 */10 * fri", either_day),
-                ("0/60 0 */10 * fri", either_day),
-                // Nothing is adjusted for daylight saving.
-                ("30 2 * * *", "03-28T02:30+01 03-30T02:30+02"),
-                ("30 2 * * *", "10-25T02:30+02 10-25T02:30+01 10-26T02:30+01"),
-                (
-                    "30 0/2 * * *",
-                    "10-25T02:30+02 10-25T02:30+01 10-25T04:30+01",
-                ),
-            ] {
-                assert_fires(&[(&format!("{prefix}=Europe/Berlin {expression}"), firings)]);
-            }
+            let expression = format!("{prefix}=Europe/Berlin 30 2 * * *");
+            assert_fires(&[
+                (&expression, "03-28T02:30+01 03-29T03:00+02 03-30T02:30+02"),
+                (&expression, "10-24T02:30+02 10-25T02:30+02 10-26T02:30+01"),
+            ]);
         }
     }
 }

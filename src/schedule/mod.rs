@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::error::{Error, Result};
 use crate::options::check_duration;
+use crate::protocol::Occurrence;
 
 /// The end of the year 9999, which Lua can still represent exactly in milliseconds.
 const MAX_UNIX_MILLIS: u64 = 253_402_300_800_000;
@@ -17,7 +18,8 @@ const MAX_EARLY_START: Duration = Duration::from_secs(5);
 pub(crate) enum Schedule {
     Periodic {
         period: Duration,
-        offset: Duration,
+        /// `None` if calls may start at any point in the period.
+        offset: Option<Duration>,
     },
     /// Like every other option, an invalid expression is reported on use.
     #[cfg(feature = "cron")]
@@ -26,13 +28,6 @@ pub(crate) enum Schedule {
         time: SystemTime,
         next: SystemTime,
     },
-}
-
-/// A scheduled time and its successor, in Unix milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Occurrence {
-    pub(crate) time: u64,
-    pub(crate) next: u64,
 }
 
 impl Schedule {
@@ -50,7 +45,7 @@ impl Schedule {
 
     /// Returns `true` for a bare period, which does not say when in the period the calls start.
     pub(crate) fn starts_any_time(&self) -> bool {
-        matches!(self, Self::Periodic { offset, .. } if offset.is_zero())
+        matches!(self, Self::Periodic { offset: None, .. })
     }
 
     pub(crate) fn next(&self) -> Result<SystemTime> {
@@ -86,6 +81,7 @@ impl Schedule {
         match *self {
             Self::Periodic { period, offset } => {
                 check_duration("period", period)?;
+                let offset = offset.unwrap_or_default();
                 if offset >= period {
                     return Err(invalid("offset", "must be less than the period"));
                 }
@@ -147,7 +143,7 @@ mod tests {
     fn periodic(period: u64, offset: u64) -> Schedule {
         Schedule::Periodic {
             period: Duration::from_millis(period),
-            offset: Duration::from_millis(offset),
+            offset: Some(Duration::from_millis(offset)),
         }
     }
 

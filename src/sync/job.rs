@@ -14,12 +14,12 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{
-    LockKind, MAX_HISTORY, MAX_REASON_LEN, NewCompletion, Outcome, RunClaim, printable,
+    LockKind, MAX_HISTORY, MAX_REASON_LEN, NewCompletion, Occurrence, Outcome, RunClaim, printable,
 };
 use crate::raw::{Admission, Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
 #[cfg(feature = "cron")]
 use crate::schedule::cron::Crontab;
-use crate::schedule::{Occurrence, Schedule, from_unix_millis};
+use crate::schedule::{Schedule, from_unix_millis};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{Mutex, MutexGuard};
@@ -76,7 +76,7 @@ pub enum TryRun<T> {
     Ran(T),
     /// An earlier run has completed the job.
     AlreadyDone,
-    /// Another caller is running the job or is about to, or the job is in cooldown. It is not done.
+    /// Another caller is running the job or is about to. It is not done.
     Busy,
 }
 
@@ -145,18 +145,21 @@ impl Job {
     ///
     /// `period` must be a whole number of milliseconds between 50 ms and 365 days.
     #[must_use]
-    pub fn every(self, period: Duration) -> Self {
-        self.every_with_offset(period, Duration::ZERO)
+    pub fn every(mut self, period: Duration) -> Self {
+        let offset = None;
+        self.schedule = Some(Schedule::Periodic { period, offset });
+        self
     }
 
     /// Like [`every`](Self::every), but shifts the occurrences by `offset`, which must be less than
     /// `period`.
     ///
     /// A period of 24 hours with an offset of 3 hours means 03:00 UTC. Weekly periods start on
-    /// Thursday, as the Unix epoch did. Unless `offset` is zero, calls are due at those times, and
-    /// the job becomes overdue if none comes.
+    /// Thursday, as the Unix epoch did. Calls are due at those times, even if `offset` is zero,
+    /// and the job becomes overdue if none comes.
     #[must_use]
     pub fn every_with_offset(mut self, period: Duration, offset: Duration) -> Self {
+        let offset = Some(offset);
         self.schedule = Some(Schedule::Periodic { period, offset });
         self
     }
@@ -179,19 +182,21 @@ impl Job {
     /// time, as in a crontab: that of `$TZ`, else the system's, else UTC. Hosts that disagree about
     /// the zone disagree about the occurrences, so prefer to name it.
     ///
-    /// # Differences between schedulers
+    /// # Daylight saving
     ///
-    /// An expression with a prefix follows the rules of Kubernetes, and one without follows those
-    /// of Vixie cron and cronie. To name a zone and keep cron's rules, use
-    /// [`with_cron_in`](Self::with_cron_in). The rules differ in three cases:
+    /// The rules are those of Vixie cron and cronie. A job with a fixed time, such as `30 2 * * *`,
+    /// occurs exactly once on every day: at 03:00 when the clocks skip 02:30, and only the first
+    /// time when they repeat it. A job whose minute or hour is `*` or `*/N` follows the clock.
     ///
-    /// | Expression | Case | Cron | Kubernetes |
-    /// |---|---|---|---|
-    /// | `30 2 * * *` | Daylight saving skips 02:30 | Occurs at 03:00 | Does not occur |
-    /// | `30 2 * * *` | Daylight saving repeats 02:30 | Occurs once | Occurs twice |
-    /// | `0 0 */2 * FRI` | A day field is `*` with a step | Both days must match | Either may |
+    /// Kubernetes does not adjust fixed times. When 02:30 is skipped, it starts nothing, so the job
+    /// becomes overdue. When 02:30 is repeated, it starts the job twice, and the second call finds
+    /// it completed. To avoid the gap, choose a time that daylight saving does not affect.
     ///
-    /// If the minute or hour starts with `*`, cron treats daylight saving as Kubernetes does.
+    /// # Day fields
+    ///
+    /// If both day fields are restricted, the job occurs on the days that match either. Cron and
+    /// Kubernetes disagree about that case if one field contains `*`, as in `0 0 */2 * FRI`, so such
+    /// an expression is rejected. `?` means `*`, and `5/15` means `5-59/15`.
     ///
     /// # Examples
     ///
@@ -211,11 +216,9 @@ impl Job {
         self
     }
 
-    /// Like [`with_cron`](Self::with_cron), but follows cron's rules in an IANA time zone such as
-    /// `"Europe/Berlin"`.
+    /// Like [`with_cron`](Self::with_cron), in an IANA time zone such as `"Europe/Berlin"`.
     ///
-    /// A fixed time then occurs exactly once on the days when daylight saving starts and ends. This
-    /// is the CLI's `--timezone`. The expression must not have a `CRON_TZ` prefix.
+    /// This is the CLI's `--timezone`. The expression must not have a `CRON_TZ` prefix.
     #[cfg(feature = "cron")]
     #[must_use]
     pub fn with_cron_in(mut self, expression: &str, zone: &str) -> Self {
@@ -254,7 +257,10 @@ impl Job {
     /// waiting accept a completion however short the retention. With a schedule, it lasts at least
     /// a year past both the completion and the next occurrence.
     ///
-    /// Must be between 50 ms and 365 days. Defaults to one week.
+    /// Pass [`Duration::MAX`] for a job that must run only once, such as a migration. Its completion
+    /// then never expires, although its [history](Self::history) does after a year.
+    ///
+    /// Any other value must be between 50 ms and 365 days. Defaults to one week.
     #[must_use]
     pub fn with_retention(mut self, retention: Duration) -> Self {
         self.retention = retention;
@@ -326,7 +332,8 @@ impl Job {
     ///   reached in the first place. A scheduled job tries for five minutes, and any other job for
     ///   as long as [`Mutex::lock`].
     /// - [`ErrorKind::InvalidOptions`] if this handle has no schedule, but the job has run with
-    ///   one. [`forget`](Self::forget) removes the schedule.
+    ///   one. Also if its last completion is more than a minute ahead of the server's clock.
+    ///   [`forget`](Self::forget) resolves both.
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any other error of [`Mutex::lock`] or [`JobRun::complete`].
     pub fn run<T, E: From<Error> + fmt::Display>(
@@ -416,28 +423,31 @@ impl Job {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn begin(&self, wait: impl Into<Wait>) -> Result<Option<JobRun>> {
-        check_duration("retention", self.retention).map_err(|error| error.for_lock(self.name()))?;
+        let is_permanent = self.retention == Duration::MAX;
+        let retention = if is_permanent { YEAR } else { self.retention };
+        check_duration("retention", retention).map_err(|error| error.about(self.raw.subject()))?;
         if self
             .max_attempts
             .is_some_and(|max| !(1..=MAX_HISTORY).contains(&max))
         {
             let error = Error::invalid(format!("must be between 1 and {MAX_HISTORY}"));
-            return Err(error.for_option("max_attempts").for_lock(self.name()));
+            return Err(error.for_option("max_attempts").about(self.raw.subject()));
         }
         let wait = wait.into();
         let schedule = self.schedule.as_ref();
         let occurrence = schedule
             .map(|schedule| self.await_occurrence(schedule, &wait))
             .transpose()
-            .map_err(|error| error.for_lock(self.name()))?;
+            .map_err(|error| error.about(self.raw.subject()))?;
         let min = occurrence.map(|occurrence| occurrence.until_next() + YEAR);
-        let retention = self.retention.max(min.unwrap_or_default());
+        let retention = retention.max(min.unwrap_or_default());
         let claim = RunClaim {
             occurrence,
             starts_any_time: schedule.is_some_and(Schedule::starts_any_time),
             history_retention: retention.max(WEEK),
             max_attempts: self.max_attempts,
             queued_at: None,
+            abandoned: Vec::new(),
         };
         let first_contact = match occurrence {
             Some(_) => FIRST_CONTACT_TIMEOUT,
@@ -457,17 +467,19 @@ impl Job {
                     "occurrence missed because the job is still running and the next is due; {}",
                     error.message()
                 );
-                return Err(Error::new(ErrorKind::Missed, message).for_lock(self.name()));
+                return Err(Error::new(ErrorKind::Missed, message).about(self.raw.subject()));
             }
             Err(error) => return Err(error),
         };
-        let failed = failure(&raw, None);
-        Ok(Some(JobRun {
-            raw: raw.with_default_outcome(failed),
-            occurrence,
+        // A run that does not complete the job has not repaired an earlier crash.
+        raw.lease().state.keep_predecessor();
+        let completion = NewCompletion {
+            holder: raw.lease().state.acquisition.holder.clone(),
+            occurrence: occurrence.map(|occurrence| occurrence.time),
             retention,
-            marker: PhantomData,
-        }))
+            is_permanent,
+        };
+        Ok(Some(JobRun::new(raw, completion)))
     }
 
     fn await_occurrence(&self, schedule: &Schedule, wait: &Wait) -> Result<Occurrence> {
@@ -503,7 +515,7 @@ impl Job {
     /// ```
     pub fn next_occurrence(&self) -> Result<Option<SystemTime>> {
         let next = self.schedule.as_ref().map(Schedule::next).transpose();
-        next.map_err(|error| error.for_lock(self.name()))
+        next.map_err(|error| error.about(self.raw.subject()))
     }
 
     /// Fetches the job's health, or `None` if it has no attempt on record.
@@ -599,12 +611,20 @@ impl Job {
 #[must_use = "if unused, the lock is released immediately"]
 pub struct JobRun {
     raw: RawGuard,
-    occurrence: Option<Occurrence>,
-    retention: Duration,
+    /// What [`complete`](Self::complete) stores.
+    completion: NewCompletion,
     marker: PhantomData<ThreadBound>,
 }
 
 impl JobRun {
+    fn new(raw: RawGuard, completion: NewCompletion) -> Self {
+        Self {
+            raw,
+            completion,
+            marker: PhantomData,
+        }
+    }
+
     /// Returns the name of the job.
     pub fn name(&self) -> &str {
         self.lease().name()
@@ -648,8 +668,7 @@ impl JobRun {
 
     /// Returns the scheduled time that this run belongs to, if the job has a schedule.
     pub fn occurrence(&self) -> Option<SystemTime> {
-        self.occurrence
-            .map(|occurrence| from_unix_millis(occurrence.time))
+        self.completion.occurrence.map(from_unix_millis)
     }
 
     /// Marks the job as completed and releases the lock.
@@ -667,13 +686,8 @@ impl JobRun {
     /// - [`ErrorKind::Unavailable`] or [`ErrorKind::Replication`] if it is still unconfirmed after
     ///   that time. Retries continue in the background until the process exits.
     pub fn complete(self) -> Result<()> {
-        let completion = NewCompletion {
-            holder: self.raw.lease().state.acquisition.holder.clone(),
-            occurrence: self.occurrence.map(|occurrence| occurrence.time),
-            retention: self.retention,
-        };
-        self.raw
-            .finish_confirmed(Outcome::Completed(Arc::new(completion)))
+        let outcome = Outcome::Completed(Arc::new(self.completion));
+        self.raw.finish_confirmed(outcome)
     }
 
     /// Leaves the job to the next caller and records `reason` in the history.
@@ -688,8 +702,7 @@ impl JobRun {
     /// Same as [`MutexGuard::unlock`].
     pub fn fail(self, reason: impl fmt::Display) -> Result<()> {
         let reason = printable(&format!("{reason:#}"), MAX_REASON_LEN);
-        let outcome = failure(&self.raw, Some(reason));
-        self.raw.with_default_outcome(outcome).unlock()
+        self.raw.unlock_with(Some(reason))
     }
 
     /// Leaves the job to the next caller and removes this attempt from the history.
@@ -707,13 +720,10 @@ impl JobRun {
     ///
     /// The lock is then excluded from deadlock detection. See [`Sendable`] for an example.
     pub fn into_sendable(self) -> Sendable<Self> {
-        let (raw, occurrence, retention) = (self.raw, self.occurrence, self.retention);
+        let (raw, completion) = (self.raw, self.completion);
         raw.unbind();
-        Sendable::new(vec![raw.lease().clone()], move || Self {
-            raw,
-            occurrence,
-            retention,
-            marker: PhantomData,
+        Sendable::new(vec![raw.lease().clone()], move || {
+            Self::new(raw, completion)
         })
     }
 
@@ -734,12 +744,6 @@ impl JobRun {
             }
         }
     }
-}
-
-/// Returns the outcome of a run that did not complete, and so did not repair an earlier crash.
-fn failure(run: &RawGuard, reason: Option<String>) -> Outcome {
-    let crash = run.lease().state.acquisition.previous_crash.clone();
-    Outcome::Failed(reason, crash)
 }
 
 impl fmt::Debug for JobRun {

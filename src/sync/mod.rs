@@ -1,6 +1,7 @@
 //! The public locking primitives, each a thin wrapper around a raw lock.
 
 mod fair_mutex;
+mod guard;
 mod job;
 mod multi_mutex;
 mod mutex;
@@ -14,6 +15,7 @@ mod shared_value;
 use std::marker::PhantomData;
 
 pub use fair_mutex::FairMutex;
+pub use guard::{FencedGuard, Guard};
 pub use job::{Job, JobRun, TryRun};
 pub use multi_mutex::{MultiMutex, MultiMutexGuard};
 pub use mutex::{Mutex, MutexGuard};

@@ -163,9 +163,10 @@ impl MultiMutex {
     /// # Fairness
     ///
     /// A caller waits if it finds every mutex busy, or others already waiting. Callers that wait
-    /// for the same set of names are served one at a time, in FIFO order. The first in line
-    /// polls the mutexes every 100 ms, plus 10 ms for each one beyond ten. A waiter that crashes
-    /// delays the others by up to four seconds.
+    /// for the same set of names are served one at a time, in FIFO order. The first in line polls
+    /// the mutexes, at first every millisecond and then less often. After a long wait, it polls
+    /// every 100 ms, plus 10 ms for each mutex beyond ten. A waiter that crashes delays
+    /// the others by up to four seconds.
     ///
     /// There is no order among different sets, and callers that wait for one specific mutex go
     /// first.

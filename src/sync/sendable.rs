@@ -6,7 +6,8 @@ use std::fmt;
 use crossbeam_channel::Receiver;
 use redis::{FromRedisValue, Pipeline};
 
-use super::{JobRun, MultiMutexGuard, MutexGuard, RwLockWriteGuard};
+use super::guard::{FencedGuard, Guard, Sealed};
+use super::{MultiMutexGuard, MutexGuard, RwLockWriteGuard};
 #[cfg(doc)]
 use crate::ErrorKind;
 use crate::error::Result;
@@ -56,13 +57,14 @@ pub struct Sendable<G> {
     rebuild: Box<dyn FnOnce() -> G + Send + Sync>,
 }
 
-/// Marks the guards that hold exactly one lease.
-#[allow(unreachable_pub)]
-pub trait SingleLease {}
+impl<G: Guard> Guard for Sendable<G> {}
+impl<G: FencedGuard> FencedGuard for Sendable<G> {}
 
-impl SingleLease for JobRun {}
-impl SingleLease for MutexGuard {}
-impl SingleLease for RwLockWriteGuard {}
+impl<G> Sealed for Sendable<G> {
+    fn all_leases(&self) -> Vec<&Lease> {
+        self.leases.iter().collect()
+    }
+}
 
 impl<G> Sendable<G> {
     /// The caller must have excluded `leases` from deadlock detection.
@@ -82,10 +84,7 @@ impl<G> Sendable<G> {
     ///
     /// Same as [`Lease::check`].
     pub fn check(&self) -> Result<()> {
-        for lease in &self.leases {
-            lease.check()?;
-        }
-        Ok(())
+        self.leases.iter().try_for_each(Lease::check)
     }
 
     /// Runs `pipeline` as a Redis transaction that commits only if the lock is still held.
@@ -94,7 +93,7 @@ impl<G> Sendable<G> {
     ///
     /// See [`MutexGuard::transaction`] for guarantees and errors.
     pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
-        transaction(&Vec::from_iter(&self.leases), pipeline)
+        transaction(&self.all_leases(), pipeline)
     }
 
     /// Returns the original guard. Its lock remains excluded from deadlock detection.
@@ -103,7 +102,7 @@ impl<G> Sendable<G> {
     }
 }
 
-impl<G: SingleLease> Sendable<G> {
+impl<G: FencedGuard> Sendable<G> {
     /// Returns the name of the lock.
     pub fn name(&self) -> &str {
         self.lease().name()

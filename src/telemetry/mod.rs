@@ -205,7 +205,7 @@ mod exporter_tests {
             let telemetry = super::Telemetry::new(None).unwrap();
             telemetry.emit(super::Event {
                 name: "a".into(),
-                fencing_token: Some(1.into()),
+                fencing_token: Some(crate::FencingToken::new(1)),
                 kind: super::EventKind::Renewed,
             });
             assert_eq!(telemetry.metrics().renewals, 1);

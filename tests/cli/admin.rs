@@ -96,7 +96,7 @@ fn list_prints_an_escaped_table_or_json(cli: Cli) -> TestResult {
 #[rstest]
 fn unlock_requires_confirmation_and_names_the_holder(cli: Cli) {
     let guard = cli.mutex().lock().unwrap();
-    cli.fails("unlock job", 64, "--force");
+    cli.rejects("unlock job", 64, "--force");
     cli.fails("unlock --force job", 64, "--yes");
     assert!(cli.is_locked());
     let pid = format!("/{}/", process::id());

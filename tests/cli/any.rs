@@ -123,7 +123,7 @@ fn list_and_show_name_the_runs_that_wait_for_a_set(cli: Cli) -> TestResult {
     });
     eventually("show names both runs", || {
         let text = cli.ok("show b,a");
-        text.contains("waiter        first@") && text.contains("waiter        second@")
+        text.contains(" first@") && text.contains(" second@")
     });
     guard.unlock()?;
     first.finish().success();
@@ -159,7 +159,7 @@ fn invalid_sets_and_flags_are_rejected_before_connecting(mut cli: Cli) -> TestRe
         ("--any a,b --shared", "--shared"),
         ("--any a,b --permits 2", "--permits"),
     ] {
-        cli.fails(&format!("run {flags} -- echo ran"), 64, text);
+        cli.rejects(&format!("run {flags} -- echo ran"), 64, text);
     }
     assert!(listener.accept().is_err());
     Ok(())

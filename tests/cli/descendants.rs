@@ -357,7 +357,7 @@ fn inherited_children_are_spared(cli: Cli, #[values("exit 3", "kill -9 $PPID")] 
 #[rstest]
 #[case::waiting("run job -- true", "")]
 #[case::running("run other -c 'echo up; exec sleep 60'", "up")]
-#[case::watching("watch", "NAME")]
+#[case::watching("list --watch", "NAME")]
 #[ignore = "requires root"]
 fn orphans_are_reaped_as_pid_1(cli: Cli, #[case] args: &str, #[case] output: &str) {
     let container = "unshare --pid --fork --mount-proc --kill-child";

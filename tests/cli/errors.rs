@@ -1,31 +1,34 @@
-//! Every error is a single actionable line without credentials, as [`Cli::fails`] asserts.
+//! No error contains credentials. Except for clap's, each is one line, as [`Cli::fails`] asserts.
 
 use leasehold::testing::Port;
 
 use crate::prelude::*;
 
 #[rstest]
-fn usage_error_explains_the_mistake(cli: Cli) {
+fn syntax_error_is_printed_as_clap_formats_it(cli: Cli) {
     for (args, text) in [
-        ("", "no command"),
-        ("--unknown", "'--unknown'"),
-        ("--unknown", "'leasehold --help'"),
-        ("run --unknown job -- true", "--unknown"),
-        ("run --unknown job -- show", "'leasehold run --help'"),
-        ("unlock job", "'leasehold unlock --help'"),
-        ("run job", "'leasehold run NAME -- COMMAND'"),
-        ("lock job", "'leasehold run NAME -- COMMAND'"),
-        ("once job", "'leasehold once NAME -- COMMAND'"),
-        ("run job true", "put --"),
-        ("once --keep 20h job true", "put --"),
+        ("", "\nCommands:\n"),
+        ("--unknown", "error: unexpected argument '--unknown'"),
+        ("unlock job", "\nUsage: leasehold unlock"),
+        ("run job", "-- <COMMAND>"),
+        ("once --keep 20h job true", "-- <COMMAND>"),
         ("run job -c true -- true", "--command"),
         ("run -s -x job -- true", "--shared"),
         ("run -E 300 job -- true", "0..=255"),
         ("run -w soon job -- true", "seconds"),
-        ("run -w soon job -- true", "'soon'"),
-        ("run -w : job -- true", "leasehold: invalid value ':'"),
-        ("run -w -1 job -- true", "-1"),
+        ("run -w : job -- true", "invalid value ':'"),
         ("run --permits 0 job -- true", "'0' for '--permits"),
+        ("run --max-hold 0 job -- true", "--max-hold"),
+        ("set-permits job 2 --reset", "--reset"),
+        ("run --unknown job -- status", "--unknown"),
+    ] {
+        cli.rejects(args, 64, text);
+    }
+}
+
+#[rstest]
+fn usage_error_explains_the_mistake(cli: Cli) {
+    for (args, text) in [
         ("run --ttl 1ms job -- true", "50 ms"),
         ("run '' -- true", "empty"),
         ("run a:lh:b -- true", ":lh:"),
@@ -36,9 +39,8 @@ fn usage_error_explains_the_mistake(cli: Cli) {
             "once --schedule 'u:secret@host * * * *' job -- true",
             "five fields",
         ),
-        ("set-permits job", "required"),
-        ("set-permits job 2 --reset", "--reset"),
-        ("watch", "leasehold list"),
+        ("list --watch", "terminal"),
+        ("once --keep 1ms job -- true", "job \"job\": --keep"),
     ] {
         cli.fails(args, 64, text);
     }
@@ -56,7 +58,7 @@ fn usage_error_explains_the_mistake(cli: Cli) {
 fn usage_error_redacts_credentials(mut cli: Cli, #[case] argument: &str) {
     cli.set("ARG", argument);
     for (prefix, text) in [
-        ("", "unrecognized subcommand '…'; see"),
+        ("", "unrecognized subcommand '…'"),
         ("help ", "unrecognized subcommand '…'"),
         ("show job ", "unexpected argument '…'"),
         ("list --url:", "unexpected argument '…'"),
@@ -69,7 +71,7 @@ fn usage_error_redacts_credentials(mut cli: Cli, #[case] argument: &str) {
         ),
         ("list --map-address =", "--map-address: expected"),
     ] {
-        cli.fails(&format!("{prefix}\"$ARG\""), 64, text);
+        cli.rejects(&format!("{prefix}\"$ARG\""), 64, text);
     }
 }
 
@@ -89,14 +91,12 @@ fn invalid_option_is_reported_by_its_flag(cli: Cli) {
         "run --io-timeout 1h",
         "run --label '\t'",
         "run --map-address a=b",
-        "run --max-hold 0",
         "run --max-ttl 1m",
         "run --hold-at-least 0",
         "run --restart-quarantine --cluster redis://localhost",
         "run --min-replicas 1 --redlock redis://localhost",
         "once --ttl 1ms",
         "once --lease 1ms",
-        "once --max-hold 0",
         "once --max-ttl 1ms",
         "once --keep 1ms",
     ] {
@@ -137,7 +137,7 @@ fn user_data_that_resembles_an_option_is_not_rewritten(cli: Cli) {
     cli.fails("run max_ttl_job -- true", 64, "\"max_ttl_job\"");
     cli.fails("run --lease 1ms lease_ttl -- true", 64, "\"lease_ttl\"");
     cli.fails("run job -- ./min_replicas", 127, "./min_replicas");
-    cli.fails("restart_quarantine", 64, "'restart_quarantine'");
+    cli.rejects("restart_quarantine", 64, "'restart_quarantine'");
     let run = r#"run --lease 1ms '": lease' -- true"#;
     cli.fails(run, 64, r#""\": lease": --lease: 1ms"#);
 }

@@ -106,3 +106,25 @@ fn both_records_expire_a_minute_after_the_run(cli: Cli) {
         assert!((1..=60).contains(&ttl), "{key}: {ttl} s");
     }
 }
+
+#[rstest]
+fn token_exceeds_that_of_a_writer_that_went_first(cli: Cli) {
+    let reader = cli.rw_lock().read().unwrap();
+    let rw_lock = cli.rw_lock();
+    let writer = thread::spawn(move || rw_lock.write().unwrap().fencing_token());
+    wait_for_queue(1, || cli.rw_lock().inspect());
+    let mut run = cli.spawn("run job -c 'echo $LEASEHOLD_FENCING_TOKEN'");
+    wait_for_queue(2, || cli.rw_lock().inspect());
+    drop(reader);
+    let token: FencingToken = run.stdout.expect("\n").parse().unwrap();
+    assert!(token > join_thread(writer));
+}
+
+#[rstest]
+fn cooldown_keeps_out_readers(cli: Cli, #[values("run", "run --any")] mode: &str) {
+    cli.ok(&format!("{mode} --hold-at-least 3h job -- true"));
+    cli.run("run -n --shared job -- true").code(1);
+    cli.run("run -n job -- true").code(1);
+    cli.ok("unlock --force --yes job");
+    cli.ok("run -n job -- true");
+}

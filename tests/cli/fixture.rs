@@ -121,6 +121,12 @@ impl Cli {
         error
     }
 
+    /// Like [`fails`](Self::fails), for arguments that clap may reject in its own format.
+    #[track_caller]
+    pub(crate) fn rejects(&self, args: &str, code: i32, text: &str) {
+        stderr(self.run(args).code(code).stdout("").stderr(contains(text)));
+    }
+
     pub(crate) fn redis(&self, command: &str) {
         self.server.query(command)
     }

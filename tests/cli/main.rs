@@ -21,6 +21,7 @@ mod loss;
 mod nested;
 mod once;
 mod outages;
+mod predecessor;
 mod reaper;
 mod run;
 mod signals;

@@ -428,11 +428,54 @@ fn invalid_schedule_is_rejected_before_connecting(mut cli: Cli) -> TestResult {
         ("--every '1s 1us'", "--every"),
         ("--every 1h --keep 0", "--keep"),
     ] {
-        cli.fails(&format!("once {flags} job -- true"), 64, text);
+        cli.rejects(&format!("once {flags} job -- true"), 64, text);
     }
     cli.set("TZ", "Mars/Base");
     cli.fails("once --schedule @daily job -- true", 64, "$TZ");
     let error = socket.accept().unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
     Ok(())
+}
+
+#[rstest]
+fn success_can_be_kept_forever(cli: Cli) {
+    let migrate = "once --keep forever job -- echo migrated";
+    assert_eq!([cli.ok(migrate), cli.ok(migrate)], ["migrated\n", ""]);
+    assert_eq!(cli.server.query::<i64>("TTL {job}:lh:job:completion"), -1);
+}
+
+#[rstest]
+fn completion_from_a_wrong_date_is_an_error_until_it_is_forgotten(cli: Cli) {
+    let nightly = "once --schedule '0 3 * * *' job -- echo ran";
+    cli.ok(nightly);
+    for (field, year) in [
+        ("occurrence", 31_536_000_000_u64),
+        ("completed", 31_536_000_000_000),
+    ] {
+        cli.redis(&format!("HINCRBY {{job}}:lh:job:completion {field} {year}"));
+    }
+    cli.fails(nightly, 64, "leasehold forget");
+    cli.run("status").code(2);
+    cli.ok("forget job");
+    assert_eq!(cli.ok(nightly), "ran\n");
+    cli.ok("status");
+}
+
+#[rstest]
+fn forgetting_an_unknown_job_fails(cli: Cli) {
+    cli.fails("forget typo", 1, "nothing to forget");
+}
+
+#[rstest]
+fn show_separates_the_next_occurrence_from_its_label(cli: Cli) {
+    cli.ok("once --every 1h job -- true");
+    assert_contains_all(&cli.ok("show job"), &["next occurrence 2"]);
+}
+
+#[rstest]
+fn metrics_of_a_named_job_say_that_it_was_forgotten(cli: Cli) {
+    cli.ok("once --every 1h job -- true");
+    cli.ok("forget job");
+    let metrics = cli.ok("status --prometheus job");
+    assert_contains_all(&metrics, &["leasehold_job_forgotten{name=\"job\"} 1"]);
 }

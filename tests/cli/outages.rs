@@ -234,3 +234,10 @@ fn release_reaches_a_distant_redlock_node_before_the_exit(mut cli: Cli) {
         streak == 3
     });
 }
+
+#[rstest]
+fn list_of_sentinels_may_contain_spaces(mut cli: Cli) {
+    let _fixture = start_sentinels(&mut cli);
+    let list = cli.env["LEASEHOLD_SENTINEL"].replace(',', ", ");
+    cli.ok(&format!("run --sentinel '{list}' job -- true"));
+}

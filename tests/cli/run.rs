@@ -120,3 +120,16 @@ fn failed_spawn_preserves_an_abandoned_predecessor(cli: Cli) -> TestResult {
     );
     Ok(())
 }
+
+/// The command fills the pipe of standard error, which nobody reads.
+#[rstest]
+fn blocked_log_does_not_keep_the_lock(cli: Cli, #[values("run", "once")] mode: &str) {
+    let fill = "timeout 1 cat /dev/zero >&2; touch done";
+    let _run = cli.sh(&format!(
+        "leasehold {mode} --verbose job -c '{fill}' 2>&1 | sleep 600"
+    ));
+    eventually("the command exits", || cli.path("done").exists());
+    eventually("the locks are released", || {
+        cli.client.list("job").unwrap().is_empty()
+    });
+}

@@ -43,17 +43,26 @@ fn assert_state(cli: &Cli, state: &str, code: i32) -> Value {
     status
 }
 
-/// Moves the next occurrence of each attempt of `job` to the given time ago.
+/// Moves each attempt of `job` into the past, so that its next occurrence was the given time ago.
 fn backdate(cli: &Cli, lateness: Duration) {
     let key = "{job}:lh:job:history";
     let next = (UNIX_EPOCH.elapsed().unwrap() - lateness).as_millis();
     let attempts: Vec<(String, String)> = cli.server.query(&format!("HGETALL {key}"));
     for (owner, attempt) in attempts {
-        let mut fields = attempt.split(' ');
-        let old = fields.find(|field| field.starts_with("next=")).unwrap();
-        let attempt = attempt.replace(old, &format!("next={next}"));
+        let number = |name: &str| -> i128 {
+            let value = attempt
+                .split(' ')
+                .find_map(|field| field.strip_prefix(name));
+            value.unwrap().parse().unwrap()
+        };
+        let shift = number("next=") - next as i128;
+        let mut moved = attempt.clone();
+        for (name, per_ms) in [("next=", 1), ("occurrence=", 1), ("token=", 1000)] {
+            let (old, new) = (number(name), number(name) - shift * per_ms);
+            moved = moved.replace(&format!("{name}{old}"), &format!("{name}{new}"));
+        }
         let mut store = leasehold::redis::cmd("HSET");
-        store.arg(key).arg(owner).arg(attempt);
+        store.arg(key).arg(owner).arg(moved);
         store.exec(&mut cli.server.connection()).unwrap();
     }
 }
@@ -264,12 +273,12 @@ fn any_unhealthy_match_fails_the_check(cli: Cli) {
 #[rstest]
 fn usage_error_and_unreachable_server_are_unknown(cli: Cli) {
     cli.ok("once job -- true");
-    cli.fails("status --grace soon", 3, "--grace");
-    cli.fails("status --json --prometheus", 3, "cannot be used");
-    cli.fails("status --no-such-flag", 3, "--no-such-flag");
+    cli.rejects("status --grace soon", 3, "--grace");
+    cli.rejects("status --json --prometheus", 3, "cannot be used");
+    cli.rejects("status --no-such-flag", 3, "--no-such-flag");
     assert_unknown(&cli, "''", "empty");
-    cli.fails("--namespace run status --bad", 3, "--bad");
-    cli.fails("--namespace status run --bad", 64, "--bad");
+    cli.rejects("--namespace run status --bad", 3, "--bad");
+    cli.rejects("--namespace status run --bad", 64, "--bad");
     let error = assert_unknown(&cli, "redis://user:secret@host", "--url");
     assert!(!error.contains("secret"), "{error}");
     cli.server.kill().unwrap();

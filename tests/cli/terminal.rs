@@ -1,4 +1,4 @@
-//! Job control, interactive messages and `watch` at a terminal.
+//! Job control, interactive messages and `list --watch` at a terminal.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -10,7 +10,6 @@ const CTRL_C: &str = "\x03";
 const CTRL_S: &str = "\x13";
 const CTRL_Z: &str = "\x1a";
 const CTRL_BACKSLASH: &str = "\x1c";
-const END: &str = "\x1b[F";
 
 #[rstest]
 fn command_reads_the_terminal_and_receives_ctrl_c_once(cli: Cli) {
@@ -137,22 +136,21 @@ fn overridden_permits_flag_is_reported(cli: Cli) {
 }
 
 #[rstest]
-fn watch_scrolls_to_the_last_lock_and_quits(cli: Cli) {
-    let names = (0..40).map(|n| format!("job-{n}"));
-    let names = names.chain(["job-zenith".into()]);
-    let _guards = Vec::from_iter(names.map(|name| cli.client.mutex(name).lock().unwrap()));
-    let mut watch = cli.terminal("leasehold watch 'j*'");
-    watch.stdout.expect("mutex");
-    watch.send(END).stdout.expect("zenith");
-    watch.send("q").finish().success();
-}
-
-#[rstest]
-fn watch_restores_the_terminal_after_a_signal(cli: Cli) {
-    let mut shell = cli.terminal("sh -c 'echo $$; exec leasehold watch'; echo code $?; stty -a");
-    let pid = shell.stdout.expect("\n");
-    shell.stdout.expect("NAME");
-    cli.sh(&format!("kill {pid}")).finish().success();
-    shell.stdout.expect("code 143");
-    shell.finish().stdout(contains(" echo "));
+fn watch_redraws_the_table_through_an_outage_until_ctrl_c(cli: Cli) {
+    let mut watch = cli.terminal("leasehold list --watch 'j*'");
+    watch.stdout.expect("NAME");
+    let _guards = ["other", "job"].map(|name| cli.client.mutex(name).lock().unwrap());
+    let before = watch.stdout.expect("job");
+    assert!(
+        before.contains("\x1b[J") && !before.contains("other"),
+        "{before:?}"
+    );
+    cli.server.kill().unwrap();
+    watch.stdout.expect("retrying");
+    cli.server.restart().unwrap();
+    watch.stdout.expect("NAME");
+    assert_eq!(
+        watch.send(CTRL_C).wait().signal(),
+        Some(Signal::INT.as_raw())
+    );
 }

@@ -35,8 +35,7 @@ fn lock_is_renewed_during_the_grace_period(cli: Cli) {
 
 #[rstest]
 fn next_holder_learns_that_the_work_was_cut_short(cli: Cli) {
-    cli.run("run --max-hold 0.1 --hold-at-least 1h job -- sleep 60")
-        .code(124);
+    cli.run("run --max-hold 0.1 job -- sleep 60").code(124);
     let guard = cli.mutex().try_lock().unwrap();
     assert!(matches!(guard.predecessor(), Predecessor::Abandoned { .. }));
 }

@@ -394,10 +394,8 @@ fn standalone_invalid_name_or_expiry_is_rejected_before_anything_is_sent() {
     assert_err(unnamed.get(), InvalidName);
     assert_err(increment(&unnamed), InvalidName);
     let fleeting = value(&servers).with_expiry(ms(1));
-    assert_eq!(
-        assert_err(fleeting.set(&1), InvalidOptions).option(),
-        Some("expiry")
-    );
+    let error = assert_err(fleeting.set(&1), InvalidOptions);
+    assert!(error.to_string().contains("expiry: "), "{error}");
     assert!(servers.proxy.commands().is_empty());
 }
 

@@ -25,7 +25,7 @@ fn invalid_names_and_options_are_rejected_without_io(env: Env) {
     assert_rejected(lock().with_options(fixed_lease(secs(1)).max_hold(secs(1))));
     let limited = lock().with_options(max_hold(secs(1)));
     assert_rejected(limited.with_options(fixed_lease(secs(1))));
-    if !matches!(env.kind.lock_kind(), LockKind::Mutex | LockKind::Semaphore) {
+    if matches!(env.kind.lock_kind(), LockKind::Job | LockKind::SharedValue) {
         assert_rejected(lock().with_options(hold_at_least(secs(1))));
     }
     for duration in [Duration::ZERO, ms(49), secs(366 * 86_400), Duration::MAX] {

@@ -136,3 +136,14 @@ fn key_outside_the_namespace_is_access_denied() {
     let (_server, url) = start("");
     assert_fails_fast(Client::builder().url(&url), ErrorKind::AccessDenied);
 }
+
+#[test]
+fn missing_key_pattern_is_named() {
+    let (_server, url) = start("resetkeys ~billing:*");
+    let client = client(&url);
+    assert_contains(
+        assert_fails(probe(&client, "job"), ErrorKind::AccessDenied),
+        "~{billing:*",
+    );
+    assert_contains(format!("{:?}", client.doctor().unwrap()), "~{billing:*");
+}

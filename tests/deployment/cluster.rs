@@ -179,7 +179,6 @@ fn topology_mismatch_fails_fast() {
     let wrong_shard = &cluster.nodes[1 - cluster.primary_of("job")];
     let error = assert_fails_fast(wrong_shard.builder(), ErrorKind::Unsupported);
     assert_contains(error.hint().unwrap(), "cluster()");
-    assert_eq!(error.suggested_method(), Some("cluster"));
 }
 
 #[test]

@@ -194,3 +194,24 @@ fn doctor_starts_the_quarantine() -> TestResult {
     assert_eq!(redlock.count_with_key(0..3, MARKER), 3);
     Ok(())
 }
+
+/// The quarantine outlasts the five seconds for which this caller would wait out an outage.
+#[test]
+fn lock_any_waits_for_a_quarantine_that_begins_while_it_holds_the_gate() -> TestResult {
+    let node = ProxiedServer::start();
+    let client = node
+        .builder()
+        .ttl(secs(5))
+        .restart_quarantine(true)
+        .build()?;
+    client.end_quarantine()?;
+    set_foreign_lock(&mut node.connection(), "gpu", secs(600));
+    let polls = node.watch(runs_on("acquire", "gpu"));
+    let set = client.multi_mutex(["gpu"]);
+    let waiter = thread::spawn(move || set.lock_any().map(drop));
+    assert!(polls.wait_hits(3, TIMEOUT));
+    node.query::<()>(&format!("DEL {MARKER} gpu"));
+    thread::sleep(secs(7));
+    client.end_quarantine()?;
+    Ok(join_thread(waiter)?)
+}

@@ -110,6 +110,6 @@ fn invalid_options_are_rejected() {
     ] {
         let error = assert_invalid(builder);
         assert!(!error.message().contains("tls_"), "{error}");
-        assert_contains(format!("{error:?} {:?}", error.option()), expected);
+        assert_contains(format!("{error:?}"), expected);
     }
 }

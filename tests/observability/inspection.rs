@@ -40,7 +40,7 @@ fn lock_label_overrides_the_client_label() -> TestResult {
         .with_options(LockOptions::new().label("a\nb"))
         .lock()
         .unwrap_err();
-    assert_eq!(error.option(), Some("label"));
+    assert!(error.to_string().contains("label: "), "{error}");
     Ok(())
 }
 

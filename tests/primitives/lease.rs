@@ -196,3 +196,39 @@ fn every_mutex_type_supports_a_cooldown() -> TestResult {
     }
     Ok(())
 }
+
+#[test]
+fn one_function_checks_any_guard() -> TestResult {
+    use leasehold::{FencedGuard, Guard};
+
+    let (_server, client) = setup();
+    let fenced: [Box<dyn FencedGuard>; 5] = [
+        Box::new(client.mutex("a").lock()?),
+        Box::new(client.mutex("b").lock()?.into_sendable()),
+        Box::new(client.reentrant_mutex("c").lock()?),
+        Box::new(client.rw_lock("d").write()?),
+        Box::new(client.job("e").begin(TIMEOUT)?.unwrap()),
+    ];
+    let others: [Box<dyn Guard>; 4] = [
+        Box::new(client.rw_lock("f").read()?),
+        Box::new(client.semaphore("g", 2).acquire()?),
+        Box::new(client.multi_mutex(["0", "h"]).lock()?),
+        Box::new(client.multi_mutex(["1", "i"]).lock()?.into_sendable()),
+    ];
+    for guard in &fenced {
+        assert!(guard.fencing_token().get() > 0 && *guard.predecessor() == Predecessor::Clean);
+    }
+    let guards = fenced
+        .map(|guard| guard as Box<dyn Guard>)
+        .into_iter()
+        .chain(others);
+    for (guard, name) in guards.zip('a'..) {
+        guard.check()?;
+        assert!(!guard.remaining().is_zero() && guard.ended().try_recv().unwrap_err().is_empty());
+        assert!(leasehold::testing::lose_by_name(&client, &name.to_string()));
+        assert_err(guard.check(), Lost);
+        assert!(guard.remaining().is_zero());
+        assert!(guard.ended().try_recv().unwrap_err().is_disconnected());
+    }
+    Ok(())
+}

@@ -564,3 +564,64 @@ fn measure_requests_of_100_waiters() -> TestResult {
     }
     Ok(())
 }
+
+/// A try fails only if the machine is too slow to reach the gate and poll again within 90 ms.
+#[test]
+fn short_wait_notices_a_release() {
+    let (server, client) = setup();
+    let set = client.multi_mutex(["gpu:0"]);
+    eventually("a wait of 90 ms gets the mutex", || {
+        set_foreign_lock(&mut server.connection(), "gpu:0", HOUR);
+        let attempts = server.watch(runs_on("acquire", "gpu:0"));
+        let result = thread::scope(|scope| {
+            let waiter = scope.spawn(|| set.lock_any_with(ms(90)).map(drop));
+            // The first attempt precedes the gate.
+            attempts.wait_hits(2, ms(500));
+            server.query::<()>("DEL gpu:0");
+            waiter.join().unwrap()
+        });
+        attempts.remove();
+        client.flush(TIMEOUT) && result.is_ok() && attempts.hits() > 2
+    });
+}
+
+/// Returns how many locks per second eight callers complete, each with a client of its own.
+fn rate(server: &Server, hold: Duration, lock: impl Fn(&Client, &dyn Fn()) + Sync) -> f64 {
+    let (count, start) = (AtomicUsize::new(0), Instant::now());
+    for_each(0..8, |_| {
+        let client = server.client();
+        while start.elapsed() < secs(3) {
+            lock(&client, &|| thread::sleep(hold));
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    });
+    count.into_inner() as f64 / start.elapsed().as_secs_f64()
+}
+
+#[test]
+#[ignore = "measures throughput"]
+fn busy_set_is_nearly_as_fast_as_a_semaphore() -> TestResult {
+    let server = Server::start()?;
+    for (members, hold, min_ratio) in [(2, ms(5), 0.5), (3, ms(50), 0.8)] {
+        let set = rate(&server, hold, |client, work| {
+            let _guard = client
+                .multi_mutex(GPUS[..members].iter().copied())
+                .lock_any()
+                .unwrap();
+            work();
+        });
+        let semaphore = rate(&server, hold, |client, work| {
+            let _permit = client
+                .semaphore(format!("gpus:{members}"), members as u32)
+                .acquire()
+                .unwrap();
+            work();
+        });
+        let utilization = set * hold.as_secs_f64() / members as f64;
+        println!(
+            "{members} members: {set:.0}/s, {utilization:.2} busy; semaphore {semaphore:.0}/s"
+        );
+        assert!(set >= min_ratio * semaphore && utilization >= min_ratio);
+    }
+    Ok(())
+}

@@ -64,7 +64,7 @@ fn inspect_reports_the_highest_fencing_token_of_a_quorum() -> TestResult {
         for (node, token) in redlock.nodes.iter().zip(tokens) {
             node.query::<()>(&format!("HSET {{job}}:lh fencing {token}"));
         }
-        assert_eq!(mutex.inspect()?.fencing_token, Some(9.into()));
+        assert_eq!(mutex.inspect()?.fencing_token, Some(9_u64.try_into()?));
     }
     Ok(())
 }

@@ -208,3 +208,18 @@ fn retrying_a_read_is_not_mistaken_for_a_deadlock() -> TestResult {
     guard.unlock()?;
     Ok(join_thread(reader)?)
 }
+
+#[test]
+fn only_a_write_lock_has_a_cooldown() -> TestResult {
+    let (_server, client) = setup();
+    let lock = client
+        .rw_lock("job")
+        .with_options(LockOptions::new().hold_at_least(HOUR));
+    lock.read()?.unlock()?;
+    lock.try_write()?.downgrade()?.unlock()?;
+    lock.try_write()?.unlock()?;
+    assert_err(lock.try_read(), WouldBlock);
+    assert_err(lock.try_write(), WouldBlock);
+    assert_eq!(lock.inspect()?.state, LockState::Cooldown);
+    Ok(())
+}

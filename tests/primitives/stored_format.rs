@@ -283,7 +283,7 @@ fn round_tokens_and_expiries_remain_integers() -> TestResult {
     for token in [ROUND, ROUND - MINUTE_US] {
         store(&server, "{a}:lh", "fencing", &(token - 32).to_string());
         mutex.lock()?.unlock()?;
-        assert_eq!(mutex.inspect()?.fencing_token, Some(token.into()));
+        assert_eq!(mutex.inspect()?.fencing_token, Some(token.try_into()?));
 
         store(
             &server,
@@ -292,7 +292,7 @@ fn round_tokens_and_expiries_remain_integers() -> TestResult {
             &(token - 1).to_string(),
         );
         rw_lock.write()?.unlock()?;
-        assert_eq!(rw_lock.inspect()?.fencing_token, Some(token.into()));
+        assert_eq!(rw_lock.inspect()?.fencing_token, Some(token.try_into()?));
     }
 
     server.query::<()>("SET b owner PX 60000");
@@ -301,5 +301,29 @@ fn round_tokens_and_expiries_remain_integers() -> TestResult {
     call.arg(("owner", ROUND))
         .invoke::<()>(&mut server.connection())?;
     assert_eq!(server.query::<u64>("HGET {b}:lh fencing"), ROUND);
+    Ok(())
+}
+
+#[test]
+fn round_durations_remain_integers() -> TestResult {
+    let (_server, client) = setup();
+    // The second one is round when a week is added for the record.
+    for round in [secs(100_000), secs(95_200)] {
+        let options = fixed_lease(round).hold_at_least(round);
+        let name = round.as_secs().to_string();
+        let guard = client.mutex(&name).with_options(options.clone()).lock()?;
+        guard.lease().extend(secs(200_000))?;
+        guard.unlock()?;
+        client
+            .semaphore(&name, 1)
+            .with_options(options)
+            .acquire()?
+            .release()?;
+        let job = client
+            .job(&name)
+            .with_ttl(round)
+            .with_retention(secs(99_940));
+        job.begin(TIMEOUT)?.unwrap().complete()?;
+    }
     Ok(())
 }

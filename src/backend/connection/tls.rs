@@ -4,7 +4,7 @@
 use redis::TlsCertificates;
 use redis::{ConnectionAddr, ConnectionInfo};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Remedy, Result};
 
 /// PEM-encoded certificates and keys.
 #[derive(Clone, Default)]
@@ -41,7 +41,7 @@ impl Tls {
         match info.addr() {
             ConnectionAddr::TcpTls { insecure: true, .. } if !self.insecure => {
                 let error = Error::invalid("a URL cannot disable certificate verification");
-                Err(error.suggesting("tls_insecure", "remove #insecure, or use tls_insecure"))
+                Err(error.suggesting(Remedy::TlsOptions, "remove #insecure, or use tls_insecure"))
             }
             ConnectionAddr::TcpTls {
                 tls_params: Some(_),

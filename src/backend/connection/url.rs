@@ -9,7 +9,7 @@
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Remedy, Result};
 
 const NOT_A_URL: &str = "this is not a Redis URL";
 
@@ -125,7 +125,7 @@ fn check_ignorable(name: &str, value: &str, is_tls: bool) -> Result<()> {
     } else if find(TLS_WORDS).is_some() {
         let error = Error::invalid("TLS cannot be configured through the URL's query parameters");
         let hint = "use rediss://, with tls_roots, tls_identity or tls_insecure if necessary";
-        Err(error.suggesting("tls_roots", hint))
+        Err(error.suggesting(Remedy::TlsOptions, hint))
     } else if let Some(word) = find(TARGET_WORDS).or(db).or(nested) {
         let message = format!("the URL has an unknown query parameter that contains {word:?}");
         let hint = "use db, username or password, or remove it; in a password, encode & as %26";

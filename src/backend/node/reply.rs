@@ -29,8 +29,18 @@ pub(super) fn parse_reply<C: Command>(
                 Failure::not_applied(Error::new(ErrorKind::KeyConflict, message).on_node(&address))
             })
         }
+        Err(mut failure) if is_denied_key(&failure.error) => {
+            let patterns = command.invocation().key_patterns().join(" ");
+            let suffix = format!("; the user needs the key patterns {patterns}");
+            failure.error = failure.error.with_suffix(&suffix);
+            Err(failure)
+        }
         Err(failure) => Err(failure),
     }
+}
+
+fn is_denied_key(error: &Error) -> bool {
+    error.kind() == ErrorKind::AccessDenied && error.message().contains(" key")
 }
 
 /// Interprets the result of a retry, given the delivery of the `earlier` attempts.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use clap::ArgMatches;
 use clap::builder::NonEmptyStringValueParser;
 use clap::parser::ValueSource;
-use leasehold::{Client, ClientBuilder, Error};
+use leasehold::{__private, Client, ClientBuilder, Error};
 
 use crate::failure::{Failure, Result, USAGE, describe_as, flag};
 
@@ -128,7 +128,7 @@ impl Connection {
             }
             self.value(name).or_else(|| env::var_os(name))
         };
-        ClientBuilder::from_variables(lookup).map_err(|error| self.explain(error))
+        __private::builder_from(lookup).map_err(|error| self.explain(error))
     }
 
     pub(crate) fn build(&self, builder: ClientBuilder) -> Result<Client> {
@@ -141,7 +141,7 @@ impl Connection {
 
     /// Names the variable instead of its flag if an invalid value came from the environment.
     fn explain(&self, error: Error) -> Failure {
-        let Some(option) = error.option() else {
+        let Some(option) = __private::option(&error) else {
             return error.into();
         };
         let variable = if option == "REDIS_URL" {

@@ -1,5 +1,6 @@
 //! Error messages and exit codes.
 
+use leasehold::__private::{self, Remedy};
 use leasehold::{Error, ErrorKind, LossReason};
 
 /// `status` found a failed or overdue job (CRITICAL in Nagios).
@@ -79,21 +80,12 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
 
 /// Formats an error for the CLI's user, who knows flags and subcommands rather than methods.
 pub(crate) fn describe(error: &Error) -> String {
-    describe_as(error, error.option().map(flag))
+    describe_as(error, __private::option(error).map(flag))
 }
 
 /// Like [`describe`], but calls the invalid option `setting`.
 pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
-    let problem = match (error.name(), setting) {
-        (Some(name), Some(setting)) => format!("lock {name:?}: {setting}: {}", error.message()),
-        (None, Some(setting)) => format!("{setting}: {}", error.message()),
-        // `Display` may end with the library's hint, which `advice` replaces.
-        (_, None) => {
-            let hint = format!("; {}", error.hint().unwrap_or_default());
-            let text = error.to_string();
-            text.strip_suffix(&hint).unwrap_or(&text).to_owned()
-        }
-    };
+    let problem = __private::describe(error, setting.as_deref());
     match advice(error) {
         Some(advice) => format!("{problem}; {advice}"),
         None => problem,
@@ -121,48 +113,51 @@ pub(crate) fn flag(option: &str) -> String {
 
 /// Returns the library's hint, or the CLI's own if that one addresses programmers.
 fn advice(error: &Error) -> Option<&'static str> {
-    match (error.kind(), error.suggested_method()) {
-        (ErrorKind::Lost, _) if error.loss_reason() == Some(LossReason::Revoked) => Some(
+    match error.kind() {
+        ErrorKind::Lost if error.loss_reason() == Some(LossReason::Revoked) => Some(
             "another process may hold the lock; unless it was force-unlocked or its key was \
              overwritten, suspect eviction, a restart or a failover, and run 'leasehold doctor'",
         ),
-        (ErrorKind::Lost, _) => Some("another process may hold the lock"),
-        (ErrorKind::Exhausted, _) => {
-            Some("to try again, run 'leasehold forget' or omit --max-attempts")
-        }
-        (ErrorKind::Replication, _) => {
+        ErrorKind::Lost => Some("another process may hold the lock"),
+        ErrorKind::Exhausted => Some("to try again, run 'leasehold forget' or omit --max-attempts"),
+        ErrorKind::Replication => {
             Some("check that the replicas are connected, or lower --min-replicas")
         }
-        (ErrorKind::InvalidOptions, Some("tls_insecure" | "tls_roots")) => Some(
-            "use a plain rediss:// URL, with --cacert, --cert, --key or --insecure if necessary",
-        ),
-        (_, Some(method)) => advice_for(method).or(error.hint()),
-        (_, None) => error.hint(),
+        _ => __private::remedy(error).map(advice_for).or(error.hint()),
     }
 }
 
-/// Returns the CLI's advice for the situation in which the library suggests `method`.
-pub(crate) fn advice_for(method: &str) -> Option<&'static str> {
-    Some(match method {
-        "address_mapping" => {
+/// Returns how to apply `remedy` with the CLI.
+pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
+    match remedy {
+        Remedy::AddressMapping => {
             "connect to a host that the certificate names; if a cluster or sentinel announced \
              this address, translate it with --map-address"
         }
-        "cluster" => "connect with --cluster",
-        "credentials_provider" => {
+        Remedy::ClientCertificate => {
+            "pass a certificate that the server trusts with --cert and --key"
+        }
+        Remedy::Cluster => "connect with --cluster",
+        Remedy::ForgetCompletion => {
+            "if the clock was wrong then and is right now, run 'leasehold forget'"
+        }
+        Remedy::ForgetSchedule => "to remove the job's schedule, run 'leasehold forget'",
+        Remedy::MinReplicas => "use --min-replicas 1, and fence your writes",
+        Remedy::Password => {
             "use --password-file, or put it in the URL, as in redis://:PASSWORD@host"
         }
-        "forget" => "to remove the job's schedule, run 'leasehold forget'",
-        "min_replicas" => "use --min-replicas 1, and fence your writes",
-        "restart_quarantine" => "set appendonly yes, or use --restart-quarantine on all hosts",
-        "sentinel" => "connect to the primary instead of a replica, or use --sentinel",
-        "tls_identity" => "pass a certificate that the server trusts with --cert and --key",
-        "tls_insecure" => {
+        Remedy::ReissueCertificate => {
             "`openssl req -x509` creates those by default; reissue it with \
              basicConstraints=CA:FALSE, or skip verification with --insecure"
         }
-        "tls_roots" => "check the server's certificate; to trust a private CA, use --cacert",
-        "url" => "add --url redis://host:6379/ or set LEASEHOLD_URL",
-        _ => return None,
-    })
+        Remedy::RestartQuarantine => "set appendonly yes, or use --restart-quarantine on all hosts",
+        Remedy::RootCertificates => {
+            "check the server's certificate; to trust a private CA, use --cacert"
+        }
+        Remedy::Sentinel => "connect to the primary instead of a replica, or use --sentinel",
+        Remedy::ServerUrl => "add --url redis://host:6379/ or set LEASEHOLD_URL",
+        Remedy::TlsOptions => {
+            "use a plain rediss:// URL, with --cacert, --cert, --key or --insecure if necessary"
+        }
+    }
 }

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use args::{Args, help, usage};
 use clap::FromArgMatches;
 use connection::Connection;
-use output::term;
+use output::stderr;
 use supervision::reaper;
 
 fn main() -> ExitCode {
@@ -34,14 +34,14 @@ fn main() -> ExitCode {
         .and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches)));
     let result = match parsed {
         Ok((args, matches)) => commands::dispatch(&args.command, &Connection(matches)),
-        Err(error) => usage::explain(&error),
+        Err(error) => Ok(usage::print(&error)),
     };
-    result
-        .unwrap_or_else(|failure| {
-            if let Some(message) = &failure.message {
-                term::report(message);
-            }
-            failure.code
-        })
-        .into()
+    stderr::flush();
+    let code = result.unwrap_or_else(|failure| {
+        if let Some(message) = &failure.message {
+            stderr::report_blocking(message);
+        }
+        failure.code
+    });
+    code.into()
 }

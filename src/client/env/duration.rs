@@ -12,9 +12,6 @@ const REJECTED_UNITS: [&str; 6] = ["M", "month", "months", "y", "year", "years"]
 ///
 /// Fails if the text is malformed, counts months or years, or exceeds 365 days. The error never
 /// quotes the text.
-///
-/// Not public API. The CLI uses this so that its flags have the same syntax as the variables.
-#[doc(hidden)]
 pub fn parse_duration(text: &str) -> Result<Duration> {
     let duration = match text.trim().parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),

@@ -17,7 +17,7 @@ pub use self::duration::parse_duration;
 use self::files::Input;
 use crate::backend::Credentials;
 use crate::client::builder::ClientBuilder;
-use crate::error::{Error, Result};
+use crate::error::{Error, Remedy, Result};
 
 /// Mutually exclusive variables that select the topology.
 const SERVER_VARIABLES: [&str; 4] = [
@@ -73,9 +73,10 @@ impl Variables<'_> {
         let Some(value) = self.text(name)? else {
             let message = "no server was specified in LEASEHOLD_URL or REDIS_URL";
             let hint = "set LEASEHOLD_URL to redis://host:6379/";
-            return Err(Error::invalid(message).suggesting("url", hint));
+            return Err(Error::invalid(message).suggesting(Remedy::ServerUrl, hint));
         };
-        let (builder, mut parts) = (ClientBuilder::default(), value.split_terminator(','));
+        let builder = ClientBuilder::default();
+        let mut parts = value.trim().split_terminator(',').map(str::trim);
         Ok(match name {
             "LEASEHOLD_SENTINEL" => builder.sentinel(parts.next().unwrap_or_default(), parts),
             "LEASEHOLD_CLUSTER" => builder.cluster(parts),
@@ -191,14 +192,14 @@ fn missing_feature(name: &'static str, feature: &str) -> Error {
 mod tests {
     #![cfg(not(feature = "tls"))]
 
-    use crate::{ClientBuilder, ErrorKind};
+    use crate::ErrorKind;
 
     #[test]
     fn tls_variable_requires_its_feature() {
         for variable in ["CACERT", "CERT", "KEY", "INSECURE"] {
             let variable = format!("LEASEHOLD_{variable}");
             let lookup = |name: &str| (name == variable || name == "REDIS_URL").then(|| "1".into());
-            let error = ClientBuilder::from_variables(lookup).unwrap_err();
+            let error = super::Variables(&lookup).builder().unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Unsupported);
             assert_eq!(error.option(), Some(&*variable));
         }

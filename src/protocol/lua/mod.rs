@@ -56,7 +56,7 @@ scripts! {
         common, quarantine, queue/operations, queue/enqueue, mutex/values, mutex/record,
         mutex/handoff, mutex/grant, mutex/acquire
     ];
-    MUTEX_RENEW = "mutex/renew" uses [];
+    MUTEX_RENEW = "mutex/renew" uses [common];
     MUTEX_RELEASE = "mutex/release" uses [] then "mutex/release_slow" uses [
         common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
     ];

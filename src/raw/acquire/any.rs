@@ -13,14 +13,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crossbeam_channel::never;
 use uuid::Uuid;
 
 use super::call::Call;
 use super::deadline::Deadline;
 use super::lock::RawLock;
-use super::wait_state::{Action, Setback, WaitState};
+use super::retry::Retry;
 use super::waiter::Waiter;
+use crate::backend::Failure;
 use crate::error::{Error, Result};
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{Inspect, Keys, Mode, MutexClaim};
@@ -28,7 +28,6 @@ use crate::raw::deadlock::{self, Deadlock};
 use crate::raw::guard::RawGuard;
 use crate::raw::local_queue::Turn;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
-use crate::telemetry::{Event, EventKind};
 use crate::timing::{FINAL_REQUEST_TIMEOUT, GATE_TTL, member_poll_interval};
 use crate::wait::Wait;
 
@@ -101,7 +100,7 @@ impl Search<'_> {
         let budget = self.call.cap(backend.budget(), backend.grace(gate));
         let gate = backend.inspect(&Inspect(gate.clone()), budget)?;
         if gate.leases.is_empty() && gate.waiter_count == 0 {
-            self.try_each(false)
+            Ok(self.try_each(false)?)
         } else {
             Ok(None)
         }
@@ -134,35 +133,15 @@ impl Search<'_> {
     }
 
     /// Tries the members in rounds, until one is granted or the caller gives up.
-    fn poll(&self, mut has_waited: bool) -> Result<RawGuard> {
-        let mut state = WaitState::new(self.call.deadline);
-        loop {
-            let (setback, outage) = match self.try_each(has_waited) {
-                Ok(Some(guard)) => return Ok(guard),
-                Ok(None) => (Setback::Busy, None),
-                // The attempt has already rolled itself back.
-                Err(error) if error.is_retryable() => (Setback::Rejected, Some(error)),
-                Err(error) => return Err(error),
-            };
-            has_waited |= setback == Setback::Busy;
-            let give_up = || outage.clone().unwrap_or_else(|| self.busy_error());
-            let Action::Pause(mut pause) = state.on(setback, Instant::now()) else {
-                return Err(give_up());
-            };
-            match (state.unavailable_since, &outage) {
-                (Some(since), Some(error)) => self.report_outage(since, error),
-                _ => pause = pause.min(member_poll_interval(self.members.len())),
-            }
-            let wake_at = Instant::now() + pause;
-            self.call.recv(&never::<()>(), Some(wake_at))?;
-            if state.expired(Instant::now()).is_some() {
-                return Err(give_up());
-            }
-        }
+    fn poll(&self, has_waited: bool) -> Result<RawGuard> {
+        let pause = |waited| member_poll_interval(self.members.len(), waited);
+        let attempt = |was_busy: bool| self.try_each(has_waited || was_busy);
+        let retry = Retry::new(&self.first.client, &self.members[0].keys, &self.call);
+        retry.poll(pause, || self.busy_error(), attempt)
     }
 
     /// Makes one attempt per member without joining its queue. Returns `None` if all are busy.
-    fn try_each(&self, has_waited: bool) -> Result<Option<RawGuard>> {
+    fn try_each(&self, has_waited: bool) -> Result<Option<RawGuard>, Failure> {
         let (client, deadline) = (&self.first.client, self.call.deadline);
         let attempt = Call {
             deadline: Deadline {
@@ -188,25 +167,22 @@ impl Search<'_> {
                     let guard = RawGuard::new(client, request, acquisition, None, ended, waited);
                     return Ok(Some(guard));
                 }
-                Err(error) if error.is_busy() => {}
-                Err(error) => return Err(error.for_lock(&member.keys.name)),
+                Err(failure) if failure.error.is_busy() => {}
+                Err(mut failure) => {
+                    failure.error = failure.error.about(member.keys.subject());
+                    return Err(failure);
+                }
             }
-            if deadline.cutoff.is_some_and(|at| Instant::now() >= at) {
+            // The round at the deadline gets as much extra time as one request would.
+            let grace = client.backend.grace(&member.keys);
+            if deadline
+                .cutoff
+                .is_some_and(|at| Instant::now() >= at + grace)
+            {
                 break;
             }
         }
         Ok(None)
-    }
-
-    fn report_outage(&self, since: Instant, error: &Error) {
-        self.first.client.context.telemetry.emit(Event {
-            name: self.members[0].keys.name.clone(),
-            fencing_token: None,
-            kind: EventKind::AcquireRetrying {
-                outage: since.elapsed(),
-                error: error.clone(),
-            },
-        });
     }
 
     fn busy_error(&self) -> Error {

@@ -1,10 +1,9 @@
 //! Waits for a condition on the server without holding or queueing for a lock.
 
-use std::time::{Duration, Instant};
-
-use crossbeam_channel::never;
+use std::time::Duration;
 
 use super::lock::RawLock;
+use super::retry::Retry;
 use crate::backend::Budget;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::Mode;
@@ -23,33 +22,17 @@ impl RawLock {
         mut attempt: impl FnMut(Budget) -> Result<Option<T>>,
     ) -> Result<T> {
         let call = self.start(&self.request(Mode::Exclusive)?, wait);
-        let deadline = call.deadline;
-        let named = |error: Error| error.for_lock(self.name());
-        let (mut delay, mut outage_since) = (MIN_DELAY, None);
-        call.check_cancelled().map_err(named)?;
-        loop {
-            let sent_at = Instant::now();
-            let budget = call.cap(self.client.backend.budget(), FINAL_REQUEST_TIMEOUT);
-            let (error, give_up_at) = match attempt(budget) {
-                Ok(Some(output)) => return Ok(output),
-                Ok(None) => {
-                    outage_since = None;
-                    (named(still_waiting(deadline.is_immediate)), deadline.at)
-                }
-                Err(error) if error.is_retryable() => {
-                    let since = *outage_since.get_or_insert(sent_at);
-                    (error, deadline.during_outage(since, true))
-                }
-                Err(error) => return Err(error),
-            };
-            if deadline.is_immediate || give_up_at.is_some_and(|at| Instant::now() >= at) {
-                return Err(error);
-            }
-            let retry_at = Instant::now() + delay;
-            let wake_at = give_up_at.map_or(retry_at, |at| at.min(retry_at));
-            call.recv(&never::<()>(), Some(wake_at)).map_err(named)?;
-            delay = (delay * 2).min(MAX_DELAY);
-        }
+        let keys = self.keys()?;
+        let attempt = |_| {
+            call.check_cancelled()?;
+            Ok(attempt(
+                call.cap(self.client.backend.budget(), FINAL_REQUEST_TIMEOUT),
+            )?)
+        };
+        let pause = |waited: Duration| waited.clamp(MIN_DELAY, MAX_DELAY);
+        let busy = || still_waiting(call.deadline.is_immediate);
+        let result = Retry::new(&self.client, &keys, &call).poll(pause, busy, attempt);
+        result.map_err(|error| error.or_about(self.subject()))
     }
 }
 

@@ -9,7 +9,7 @@ use std::{env, fmt};
 use super::call::Call;
 use super::turn::wait_for_turn;
 use super::waiter::Waiter;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, Subject};
 use crate::options::{LockOptions, MAX_LABEL_LEN};
 use crate::protocol::{Claim, Keys, LockKind, Mode, printable};
 use crate::raw::client::ClientHandle;
@@ -28,6 +28,7 @@ use crate::wait::Wait;
 pub(crate) struct RawLock {
     pub(crate) client: ClientHandle,
     name: Arc<str>,
+    kind: LockKind,
     keys: Result<Arc<Keys>>,
     options: LockOptions,
 }
@@ -40,6 +41,7 @@ impl RawLock {
             keys: Keys::new(&client.settings.namespace, name.clone(), kind).map(Arc::new),
             options: LockOptions::new(),
             name,
+            kind,
         }
     }
 
@@ -135,12 +137,7 @@ impl RawLock {
 
     /// Names the lock in the `error` of an acquire, and emits it as an event.
     pub(super) fn report_failure(&self, error: Error, call: &Call) -> Error {
-        // The loss of another member of a `MultiMutex` names that member.
-        let error = if error.name().is_none() {
-            error.for_lock(&self.name)
-        } else {
-            error
-        };
+        let error = error.or_about(self.subject());
         self.client.context.telemetry.emit(Event {
             name: self.name.clone(),
             fencing_token: None,
@@ -158,20 +155,21 @@ impl RawLock {
         let mut options = self
             .options
             .resolve(&self.client.settings.defaults, keys.kind)
-            .map_err(|error| error.for_lock(&self.name))?;
+            .map_err(|error| error.about(self.subject()))?;
         options
             .validate(self.client.backend.config.max_ttl)
-            .map_err(|error| error.for_lock(&self.name))?;
+            .map_err(|error| error.about(self.subject()))?;
         if keys.kind == LockKind::Job {
             // The history outlives the process, whose PID then no longer identifies it.
             options.label = options.label.or_else(program_name);
         }
-        Ok(AcquireRequest {
+        let request = AcquireRequest {
             keys,
             mode,
             options,
             is_internal: false,
-        })
+        };
+        Ok(request.with_mode(mode))
     }
 
     pub(super) fn start(&self, request: &AcquireRequest, wait: &Wait) -> Call {
@@ -182,12 +180,16 @@ impl RawLock {
     pub(crate) fn keys(&self) -> Result<Arc<Keys>> {
         self.client
             .check_not_forked()
-            .map_err(|error| error.for_lock(&self.name))?;
+            .map_err(|error| error.about(self.subject()))?;
         self.keys.clone()
     }
 
     pub(crate) fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn subject(&self) -> Subject<'_> {
+        self.kind.subject(&self.name)
     }
 
     pub(crate) fn set_options(&mut self, options: LockOptions) {

@@ -13,7 +13,7 @@
 //! 3. The grant becomes a guard. If that is still alive a moment later, a watchdog is spawned.
 //!
 //! `multi` and `any` repeat these steps for a set of mutexes. `condition` waits for a shared value
-//! to change, without any lock.
+//! to change, without any lock. All of them leave it to `retry` to decide what a failure means.
 
 mod any;
 mod call;
@@ -22,6 +22,7 @@ mod condition;
 mod deadline;
 mod lock;
 mod multi;
+mod retry;
 mod turn;
 mod wait_state;
 mod waiter;

@@ -4,9 +4,10 @@ use std::mem;
 use std::time::{Duration, Instant};
 
 use super::call::{CONTENDED_LOCALLY, Call};
-use super::wait_state::{Action, Reason, Setback, WaitState};
+use super::retry::Retry;
+use super::wait_state::{Action, Setback};
 use crate::backend::{
-    Blocker, Budget, Cause, Failure, Notifications, Subscription, VoteCollector, Wakeup,
+    Blocker, Budget, Failure, Notifications, Subscription, VoteCollector, Wakeup,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
@@ -17,7 +18,6 @@ use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
 use crate::raw::local_queue::{Outage, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
-use crate::telemetry::{Event, EventKind};
 use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK};
 
 pub(super) struct Waiter<'a, C> {
@@ -26,7 +26,7 @@ pub(super) struct Waiter<'a, C> {
     call: &'a Call,
     turn: &'a Turn,
     command: Acquire<C>,
-    state: WaitState,
+    retry: Retry<'a>,
     /// `None` except on Redlock.
     collector: Option<VoteCollector>,
     /// `None` if the caller does not wait.
@@ -35,8 +35,6 @@ pub(super) struct Waiter<'a, C> {
     delivery: Delivery,
     block: Block,
     last_busy: Option<Busy>,
-    /// Set during an outage.
-    last_error: Option<Error>,
     deadlock_entry: Option<deadlock::Entry>,
 }
 
@@ -59,9 +57,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let config = &client.backend.config;
         let subscription = (!call.deadline.is_immediate).then_some(&client.backend.subscription);
         let owner = Owner::generate(request.mode);
-        let mut state = WaitState::new(call.deadline);
-        state.was_busy = turn.has_waited;
-        state.unavailable_since = turn.outage().map(|outage| outage.since);
+        let mut retry = Retry::new(client, &request.keys, call);
+        retry.state.was_busy = turn.has_waited;
+        retry.state.unavailable_since = turn.outage().map(|outage| outage.since);
         Self {
             client,
             request,
@@ -78,30 +76,29 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 is_poll: false,
                 claim,
             },
-            state,
+            retry,
             collector: client.backend.vote_collector(subscription.is_some()),
             queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
             delivery: Delivery::NotApplied,
             block: Block::Unused,
             last_busy: None,
-            last_error: None,
             deadlock_entry: None,
         }
     }
 
     /// Waits for the lock. After an error, nothing is held or queued.
-    pub(super) fn run(mut self) -> Result<Admission<Acquisition, C::Done>> {
+    pub(super) fn run(mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
         let result = self.poll();
         match &result {
             Ok(_) => self.turn.set_outage(None),
-            Err(error) => {
+            Err(Failure { error, .. }) => {
                 self.roll_back(self.rollback_timeout(error.kind() == ErrorKind::Cancelled))
             }
         }
         result
     }
 
-    fn poll(&mut self) -> Result<Admission<Acquisition, C::Done>> {
+    fn poll(&mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
         let (clock, lease) = (&self.client.context.clock, self.request.options.lease);
         loop {
             let (budget, sent_at) = (self.budget(lease.max_round_trip()), clock.now());
@@ -113,17 +110,14 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 }
                 Ok(AcquireReply::Granted(grant)) => {
                     let who = (self.command.owner, self.command.identity.clone());
-                    let (when, was_busy) = (sent_at..clock.now(), self.state.was_busy);
+                    let (when, was_busy) = (sent_at..clock.now(), self.retry.state.was_busy);
                     let acquisition = Acquisition::new(self.request, who, grant, when, was_busy);
                     return Ok(Admission::Granted(acquisition));
                 }
                 Ok(AcquireReply::Done(reply)) => {
-                    return self.command.claim.conclude(reply).map(Admission::Done);
+                    return Ok(Admission::Done(self.command.claim.conclude(reply)?));
                 }
-                Ok(AcquireReply::Busy(busy)) => {
-                    self.on_busy(busy)?;
-                    Setback::Busy
-                }
+                Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
                 Err(failure) => self.on_failure(failure)?,
             };
             match self
@@ -165,32 +159,22 @@ impl<'a, C: Claim> Waiter<'a, C> {
         Ok(reply)
     }
 
-    fn on_busy(&mut self, busy: Busy) -> Result<()> {
+    fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
         // A minority of Redlock nodes may have granted the lock.
         if self.queue.is_some() || self.collector.is_some() {
             self.delivery = Delivery::MaybeApplied;
         }
-        self.last_error = None;
+        let setback = self.retry.on_busy();
         self.command.claim.on_busy(&busy);
         self.last_busy = Some(busy);
-        self.check_deadlock()
+        self.check_deadlock()?;
+        Ok(setback)
     }
 
     /// Returns an error only if retrying cannot help.
     fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
         self.delivery = self.delivery.max(failure.delivery);
-        if !failure.is_transient() {
-            return Err(failure.error);
-        }
-        if failure.cause == Cause::Quarantined {
-            self.state.quarantined_at = Some(Instant::now());
-        }
-        failure.record_in(&mut self.last_error);
-        Ok(match (failure.delivery, failure.cause) {
-            (Delivery::NotApplied, _) => Setback::Rejected,
-            (Delivery::MaybeApplied, Cause::Disconnected) => Setback::Disconnected,
-            (Delivery::MaybeApplied, _) => Setback::Indeterminate,
-        })
+        self.retry.on_failure(failure)
     }
 
     fn check_deadlock(&mut self) -> Result<()> {
@@ -205,9 +189,13 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Blocks until the next attempt is due, or fails if there will be none.
-    fn prepare_retry(&mut self, setback: Setback) -> Result<()> {
-        let action = self.state.on(setback, Instant::now());
-        let outage = self.state.outage_start().zip(self.last_error.clone());
+    fn prepare_retry(&mut self, setback: Setback) -> Result<(), Failure> {
+        let action = self.retry.state.on(setback, Instant::now());
+        let outage = self
+            .retry
+            .state
+            .outage_start()
+            .zip(self.retry.outage.clone().map(Error::from));
         self.turn
             .set_outage(outage.map(|(since, error)| Outage { since, error }));
         let delay = match action {
@@ -220,29 +208,15 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 self.restart(self.request.options.lease.max_round_trip());
                 return Ok(());
             }
-            Action::GiveUp(reason) => return Err(self.error_for(reason)),
+            Action::GiveUp(reason) => return Err(self.retry.give_up(reason, || self.busy_error())),
         };
-        self.report_outage();
+        self.retry.report_outage();
         let wakeup = self.wait_for_next_attempt(delay)?;
         // A notified waiter is likely to get the lock, so it does not wait for a batch.
         self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
-        match self.state.expired(Instant::now()) {
-            Some(reason) => Err(self.error_for(reason)),
+        match self.retry.state.expired(Instant::now()) {
+            Some(reason) => Err(self.retry.give_up(reason, || self.busy_error())),
             None => Ok(()),
-        }
-    }
-
-    fn report_outage(&self) {
-        if let (Some(since), Some(error)) = (self.state.unavailable_since, &self.last_error) {
-            let name = &self.request.keys.name;
-            self.client.context.telemetry.emit(Event {
-                name: name.clone(),
-                fencing_token: None,
-                kind: EventKind::AcquireRetrying {
-                    outage: since.elapsed(),
-                    error: error.clone().for_lock(name),
-                },
-            });
         }
     }
 
@@ -263,7 +237,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
     fn shorten(&self, mut delay: Duration) -> Duration {
         delay = delay.min(self.time_until_expiry().unwrap_or(delay));
-        if !self.client.backend.is_subscribed(&self.request.keys) && self.last_error.is_none() {
+        if !self.client.backend.is_subscribed(&self.request.keys) && self.retry.outage.is_none() {
             delay = delay.min(FAST_POLL_INTERVAL);
         }
         delay
@@ -302,7 +276,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         // The server pushes to the wake key only if the last request asked for it. A server that
         // refuses subscriptions may be a proxy, which would hang up on `BLPOP`.
         let is_ready = self.command.may_block
-            && self.last_error.is_none()
+            && self.retry.outage.is_none()
             && backend.is_subscribed(&self.request.keys);
         if !is_ready || !self.may_block() {
             return false;
@@ -322,7 +296,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let busy = self
             .last_busy
             .as_ref()
-            .filter(|_| self.last_error.is_none())?;
+            .filter(|_| self.retry.outage.is_none())?;
         let expiry = busy.expires_in + Duration::from_millis(1);
         Some(if busy.is_head {
             expiry
@@ -335,6 +309,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     fn restart(&mut self, timeout: Duration) {
         self.roll_back(timeout);
         self.delivery = Delivery::NotApplied;
+        self.command.claim.on_abandon(self.command.owner);
         self.command.owner = Owner::generate(self.request.mode);
         if let Some((subscription, notifications)) = &mut self.queue {
             *notifications = subscription.register(self.command.owner);
@@ -354,7 +329,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             .backend
             .clean_up(&rollback, self.budget(timeout));
         // A failed request may arrive after its rollback, so the rollback is repeated.
-        if result.is_err() || self.last_error.is_some() {
+        if result.is_err() || self.retry.outage.is_some() {
             self.client.background.submit(rollback, None);
         }
     }
@@ -372,20 +347,14 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// During an outage, the rollback is unlikely to succeed in the foreground. A cancelled
     /// process is about to exit, so it waits all the same.
     fn rollback_timeout(&self, is_cancelled: bool) -> Duration {
-        if is_cancelled || self.last_error.is_none() {
+        if is_cancelled || self.retry.outage.is_none() {
             FINAL_REQUEST_TIMEOUT.max(self.grace())
         } else {
             self.grace()
         }
     }
 
-    fn error_for(&self, reason: Reason) -> Error {
-        if reason == Reason::Unavailable {
-            return self
-                .last_error
-                .clone()
-                .expect("an outage begins with a failed attempt");
-        }
+    fn busy_error(&self) -> Error {
         let Some(busy) = &self.last_busy else {
             return self.call.busy_error(CONTENDED_LOCALLY);
         };
@@ -442,7 +411,7 @@ mod tests {
             (cooldown(), true, Some(failure), None),
         ] {
             let mut waiter = Waiter::new(&client.inner, &request, MutexClaim, &call, &turn);
-            waiter.last_error = last_error;
+            waiter.retry.outage = last_error.map(Failure::from);
             waiter.last_busy = Some(Busy {
                 occupant,
                 is_head,
@@ -474,7 +443,7 @@ mod tests {
     fn rollback_gets_extra_time_unless_an_outage_ended_the_wait() -> Result<()> {
         with_waiter(Wait::default(), |mut waiter| {
             assert_eq!(waiter.rollback_timeout(false), FINAL_REQUEST_TIMEOUT);
-            waiter.last_error = Some(Error::unavailable("outage"));
+            waiter.retry.outage = Some(Error::unavailable("outage").into());
             assert_eq!(waiter.rollback_timeout(false), MIN_GRACE);
             assert_eq!(waiter.rollback_timeout(true), FINAL_REQUEST_TIMEOUT);
         })

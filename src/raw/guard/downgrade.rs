@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Ending, RawGuard};
 use crate::error::{LossReason, Result};
 use crate::protocol::{Downgrade, Holder, Mode, Owner};
-use crate::raw::request::{AcquireRequest, Acquisition};
+use crate::raw::request::Acquisition;
 
 impl RawGuard {
     /// Turns a writer into a reader. After an error, neither lock is held.
@@ -20,10 +20,7 @@ impl RawGuard {
         let ending = self.release_to(&reader);
         self.report(ending)?;
 
-        let request = AcquireRequest {
-            mode: Mode::Read,
-            ..state.request.clone()
-        };
+        let request = state.request.clone().with_mode(Mode::Read);
         let acquisition = Acquisition {
             holder: reader,
             previous_crash: None,
@@ -45,7 +42,7 @@ impl RawGuard {
 
     /// Like [`release`](Self::release), but passes the lease on to `reader`.
     fn release_to(&mut self, reader: &Holder) -> Ending {
-        let release_writer = self.unlock_command();
+        let release_writer = self.unlock_command(None);
         let unjoined = self.join_watchdog(self.join_timeout(None));
         let (state, backend) = (&self.lease.state, &self.client.backend);
         if let Err(lost) = state.finish(LossReason::Downgraded) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::fencing::FencingToken;
 use crate::options::LeasePolicy;
 use crate::protocol::{Holder, Outcome};
 use crate::raw::lease::LeaseState;
@@ -23,14 +24,11 @@ pub(super) fn try_hand_off(
     let previous = &lease.acquisition;
     head.try_hand_off(&lease.request.options, |identity| Acquisition {
         holder: Holder {
-            fencing_token: (previous.holder.fencing_token.get() + 1).into(),
+            fencing_token: FencingToken::new(previous.holder.fencing_token.get() + 1),
             owner: previous.holder.owner,
             identity,
         },
-        previous_crash: match outcome {
-            Outcome::Crashed(crash) => Some(crash.clone()),
-            _ => None,
-        },
+        previous_crash: outcome.crash().cloned(),
         was_contended: true,
         deadline: lease.deadline.get(),
         handoffs: previous.handoffs + 1,

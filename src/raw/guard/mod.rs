@@ -34,8 +34,6 @@ pub(crate) struct RawGuard {
     watchdog: Option<Arc<WatchdogSlot>>,
     /// A panic that began before the acquire did not interrupt the critical section.
     was_panicking: bool,
-    /// What an unlock or a drop records, unless the thread is panicking.
-    default_outcome: Outcome,
 }
 
 /// How a release ended.
@@ -89,7 +87,6 @@ impl RawGuard {
             client: client.clone(),
             watchdog: Some(watchdog),
             was_panicking: thread::panicking(),
-            default_outcome: Outcome::Clean,
         }
     }
 
@@ -102,13 +99,13 @@ impl RawGuard {
         self.lease.state.registrations.lock().deadlock = None;
     }
 
-    pub(crate) fn with_default_outcome(mut self, outcome: Outcome) -> Self {
-        self.default_outcome = outcome;
-        self
+    pub(crate) fn unlock(self) -> Result<()> {
+        self.unlock_with(None)
     }
 
-    pub(crate) fn unlock(mut self) -> Result<()> {
-        let ending = self.release(self.unlock_command(), None);
+    /// Releases the lock, and records the `reason` why the run of a job has failed.
+    pub(crate) fn unlock_with(mut self, reason: Option<String>) -> Result<()> {
+        let ending = self.release(self.unlock_command(reason), None);
         self.report(ending)
     }
 
@@ -123,11 +120,8 @@ impl RawGuard {
             self.rollback_command(acquisition.holder.owner)
         } else {
             // The server has yet to learn how the previous thread's critical section ended.
-            let crash = acquisition.previous_crash.clone();
-            self.release_command(
-                crash.map_or(Outcome::Clean, Outcome::Crashed),
-                Duration::ZERO,
-            )
+            let (reason, crash) = (None, acquisition.previous_crash.clone());
+            self.release_command(Outcome::Released { reason, crash }, Duration::ZERO)
         };
         let ending = self.release(command, cutoff);
         self.report(ending)
@@ -257,17 +251,18 @@ impl RawGuard {
             Ending::AlreadyLost(lost) => Err(lost),
             Ending::Revoked => Err(self.lease.state.lost(LossReason::Revoked)),
             Ending::Deferred(error) | Ending::Failed(error) => {
-                Err(error.for_lock(self.lease.name()))
+                Err(error.about(self.lease.subject()))
             }
         }
     }
 
-    fn unlock_command(&self) -> Cleanup {
+    fn unlock_command(&self, reason: Option<String>) -> Cleanup {
         let state = &self.lease.state;
         let outcome = if thread::panicking() && !self.was_panicking {
             Outcome::Crashed(Crash::Panicked(state.acquisition.holder.clone()))
         } else {
-            self.default_outcome.clone()
+            let crash = state.unrepaired.lock().clone();
+            Outcome::Released { reason, crash }
         };
         self.release_command(outcome, state.cooldown())
     }
@@ -293,7 +288,7 @@ impl RawGuard {
 impl Drop for RawGuard {
     fn drop(&mut self) {
         if self.watchdog.is_some() {
-            let ending = self.release(self.unlock_command(), None);
+            let ending = self.release(self.unlock_command(None), None);
             let _ = self.report(ending);
         }
     }

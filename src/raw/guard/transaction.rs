@@ -16,7 +16,7 @@ use crate::timing::RETRY_DELAY;
 /// tell one thread's lease from the next.
 pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
     let first = &leases[0].state;
-    let named = |error: Error| error.for_lock(leases[0].name());
+    let named = |error: Error| error.about(leases[0].subject());
     let fences = leases.iter().map(|lease| Fence {
         keys: lease.state.request.keys.clone(),
         owner: lease.state.owner(),

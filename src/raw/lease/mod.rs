@@ -23,7 +23,7 @@ pub(crate) use self::watchdog::Starter;
 pub(super) use self::watchdog::WatchdogSlot;
 use super::request::deadline_after;
 use crate::backend::Failure;
-use crate::error::{Error, ErrorKind, LossReason, Result};
+use crate::error::{Error, ErrorKind, LossReason, Result, Subject};
 use crate::fencing::FencingToken;
 use crate::options::{LeasePolicy, check_duration, check_max_ttl};
 use crate::protocol::Inspect;
@@ -138,15 +138,15 @@ impl Lease {
     /// # Errors
     ///
     /// - [`ErrorKind::Lost`] if the lock is no longer held.
-    /// - [`ErrorKind::LeaseTooShort`] if less time remains. The lock is still held. If the last
-    ///   renewal failed, the message says why.
+    /// - [`ErrorKind::LeaseTooShort`] if less time remains. The lock is still held. If renewals
+    ///   are failing, the message says why.
     pub fn check_for(&self, duration: Duration) -> Result<()> {
         self.check()?;
         let remaining = self.state.remaining();
         if remaining < duration {
             let message = format!("the lease has {remaining:?} left, but {duration:?} is required");
-            let error = Error::new(ErrorKind::LeaseTooShort, message).for_lock(self.name());
-            return Err(match self.renewal_error() {
+            let error = Error::new(ErrorKind::LeaseTooShort, message).about(self.subject());
+            return Err(match self.state.renewal_error() {
                 Some(cause) => error.with_suffix(&format!("; last renewal error: {cause}")),
                 None => error,
             });
@@ -154,10 +154,8 @@ impl Lease {
         Ok(())
     }
 
-    /// Returns the error of the last renewal, if it failed. Only the CLI needs it.
-    #[doc(hidden)]
-    pub fn renewal_error(&self) -> Option<Error> {
-        self.state.renewal_error.lock().clone()
+    pub(crate) fn subject(&self) -> Subject<'_> {
+        self.state.request.keys.subject()
     }
 
     /// Returns how long the lease lasts without another renewal, or zero if the lock is not held.
@@ -181,7 +179,7 @@ impl Lease {
         let leases = match backend.inspect(&inspect, backend.budget()) {
             Ok(snapshot) => snapshot.leases,
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => Vec::new(),
-            Err(failure) => return Err(failure.error.for_lock(self.name())),
+            Err(failure) => return Err(failure.error.about(self.subject())),
         };
         if !leases
             .iter()
@@ -223,7 +221,7 @@ impl Lease {
     /// ```
     pub fn extend(&self, lease: Duration) -> Result<()> {
         self.try_extend(lease)
-            .map_err(|error| error.for_lock(self.name()))
+            .map_err(|error| error.about(self.subject()))
     }
 
     fn try_extend(&self, lease: Duration) -> Result<()> {

@@ -1,5 +1,7 @@
 //! How the previous holder's critical section ended.
 
+use std::fmt;
+
 use crate::fencing::FencingToken;
 use crate::participant::Participant;
 use crate::protocol::{Crash, LockKind};
@@ -62,6 +64,25 @@ impl Predecessor {
                     ..Participant::holder(holder, kind)
                 },
             },
+        }
+    }
+}
+
+impl fmt::Display for Predecessor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Clean => f.write_str("released cleanly"),
+            Self::Panicked {
+                fencing_token,
+                holder,
+            } => write!(f, "{holder} panicked (fencing token {fencing_token})"),
+            Self::Abandoned {
+                fencing_token,
+                holder,
+            } => write!(
+                f,
+                "{holder} died or lost the lock (fencing token {fencing_token} or later)"
+            ),
         }
     }
 }

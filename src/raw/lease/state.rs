@@ -6,10 +6,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::predecessor::Predecessor;
-use crate::backend::Backend;
+use crate::backend::{Backend, Failure};
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::{Owner, Ownership, Renew};
+use crate::protocol::{Crash, Owner, Ownership, Renew};
 use crate::raw::deadlock;
 use crate::raw::local_queue::QueueHead;
 use crate::raw::request::{AcquireRequest, Acquisition, deadline_after};
@@ -41,7 +41,9 @@ pub(crate) struct LeaseState {
     /// The server's lease lasts at least until then.
     pub(crate) deadline: Arc<AtomicBootTime>,
     /// Why renewals are failing, if they are.
-    pub(crate) renewal_error: Mutex<Option<Error>>,
+    pub(super) renewal_failure: Mutex<Option<Failure>>,
+    /// The crash that an ordinary release leaves on record. By default, it leaves none.
+    pub(crate) unrepaired: Mutex<Option<Crash>>,
     end_reason: OnceLock<LossReason>,
     pub(crate) ended: Arc<Signal>,
     pub(crate) registrations: Mutex<Registrations>,
@@ -70,7 +72,8 @@ impl LeaseState {
             context,
             request,
             acquisition,
-            renewal_error: Mutex::default(),
+            renewal_failure: Mutex::default(),
+            unrepaired: Mutex::default(),
             end_reason: OnceLock::new(),
             ended,
             registrations: Mutex::default(),
@@ -84,6 +87,11 @@ impl LeaseState {
 
     pub(crate) fn policy(&self) -> LeasePolicy {
         self.request.options.lease
+    }
+
+    /// Makes the next holder see the same predecessor, because this one has repaired nothing.
+    pub(crate) fn keep_predecessor(&self) {
+        *self.unrepaired.lock() = self.acquisition.previous_crash.clone();
     }
 
     /// Returns the backend, which the guard keeps alive.
@@ -215,13 +223,17 @@ impl LeaseState {
         std::mem::take(&mut self.registrations.lock())
     }
 
+    pub(crate) fn renewal_error(&self) -> Option<Error> {
+        self.renewal_failure.lock().clone().map(Error::from)
+    }
+
     pub(crate) fn lost(&self, reason: LossReason) -> Error {
         let renewal_error = match reason {
-            LossReason::Expired | LossReason::Revoked => self.renewal_error.lock().clone(),
+            LossReason::Expired | LossReason::Revoked => self.renewal_error(),
             _ => None,
         };
         Error::lost(reason, self.acquisition.holder.fencing_token, renewal_error)
-            .for_lock(&self.request.keys.name)
+            .about(self.request.keys.subject())
     }
 
     /// Returns `None` if the lease is internal, and therefore not reported.

@@ -145,11 +145,11 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
     let ownership = backend.renew(&renew, budget).inspect_err(|failure| {
         // A renewal that was withdrawn has not failed.
         if !stop.is_sent() {
-            failure.record_in(&mut lease.renewal_error.lock());
+            failure.record_in(&mut lease.renewal_failure.lock());
         }
     })?;
     lease.accept_renewal(ownership, deadline)?;
-    *lease.renewal_error.lock() = None;
+    *lease.renewal_failure.lock() = None;
     Ok(())
 }
 

@@ -111,3 +111,18 @@ fn is_between_one_and_the_length_of_the_history() -> TestResult {
     assert_err(call(&job), Exhausted);
     Ok(())
 }
+
+#[test]
+fn grant_whose_reply_was_lost_is_not_an_attempt() -> TestResult {
+    let (server, job) = setup_job();
+    server.proxy.once(is_acquire, Action::DisconnectBeforeReply);
+    server
+        .proxy
+        .always(is_rollback, Action::DisconnectBeforeRequest);
+    let job = job.with_ttl(SHORT_TTL).with_max_attempts(1);
+    let run = job.begin(TIMEOUT)?.unwrap();
+    assert_eq!(*run.predecessor(), Predecessor::Clean);
+    run.complete()?;
+    assert_eq!(outcomes(&job), [Succeeded]);
+    Ok(())
+}

@@ -44,3 +44,66 @@ fn waiter_ignores_a_completion_that_expired_before_it_queued() -> TestResult {
     assert!(join_thread(waiter)?);
     Ok(())
 }
+
+#[test]
+fn permanent_completion_outlasts_later_writes() -> TestResult {
+    let (server, job) = setup_job();
+    let ttl = || server.query::<i64>("PTTL {job}:lh:job:completion");
+    let now = std::time::SystemTime::now();
+    let at = |seconds| job.clone().for_occurrence(now + secs(seconds), now + HOUR);
+    assert!(call(&at(0))? && ttl() > 0);
+    assert!(call(&at(1).with_retention(Duration::MAX))?);
+    assert_eq!(ttl(), -1);
+    server.replay(&server.last_request("release"));
+    assert!(call(&at(2).with_retention(HOUR))?);
+    assert_eq!(ttl(), -1);
+    let info = job.inspect()?;
+    assert_eq!((info.state, info.expires_in), (LockState::Completed, None));
+    assert!(job.forget()? && call(&job)?);
+    Ok(())
+}
+
+/// Moves the completion as if the server's clock had been a day ahead when it was stored.
+fn postdate_completion(server: &ProxiedServer) {
+    server.query::<()>("HINCRBY {job}:lh:job:completion completed 86400000000");
+}
+
+#[test]
+fn completion_in_the_future_is_an_error() -> TestResult {
+    let (server, job) = setup_job();
+    assert!(call(&job)?);
+    postdate_completion(&server);
+    let error = error_text(call(&job), InvalidOptions);
+    assert!(
+        error.starts_with("job ") && error.contains("forget()"),
+        "{error}"
+    );
+    assert!(!job.status()?.unwrap().state.is_healthy());
+    Ok(())
+}
+
+#[test]
+fn clock_that_steps_back_repeats_neither_an_occurrence_nor_a_permanent_job() -> TestResult {
+    let now = std::time::SystemTime::now();
+    for is_scheduled in [false, true] {
+        let (server, mut job) = setup_job();
+        job = if is_scheduled {
+            job.for_occurrence(now, now + HOUR)
+        } else {
+            job.with_retention(Duration::MAX)
+        };
+        assert!(call(&job)?);
+        postdate_completion(&server);
+        assert!(!call(&job)?);
+    }
+    Ok(())
+}
+
+#[test]
+fn zero_offset_means_that_calls_are_due_at_the_start_of_the_period() -> TestResult {
+    let (server, job) = setup_job();
+    assert!(call(&job.every_with_offset(WEEK, Duration::ZERO))?);
+    let attempts: Vec<String> = server.query("HVALS {job}:lh:job:history");
+    assert!(!attempts[0].contains("any_time"), "{attempts:?}");
+    Ok(())
+}

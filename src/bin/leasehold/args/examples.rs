@@ -44,7 +44,7 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
             ),
             (
                 "Migrate the database once per release, while the other hosts wait",
-                "leasehold once migrate:v42 -- ./migrate.sh",
+                "leasehold once --keep forever migrate:v42 -- ./migrate.sh",
             ),
         ],
         "status" => &[
@@ -79,6 +79,7 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
         ],
         "list" => &[
             ("See which locks are in use", "leasehold list"),
+            ("Monitor the GPU locks", "leasehold list --watch 'gpu:*'"),
             (
                 "Print the locks of all orders as JSON",
                 "leasehold list 'order:*' --json",
@@ -113,10 +114,6 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "Let --permits apply again",
                 "leasehold set-permits convert --reset",
             ),
-        ],
-        "watch" => &[
-            ("Monitor all locks until you press q", "leasehold watch"),
-            ("Monitor only the GPU locks", "leasehold watch 'gpu:*'"),
         ],
         "doctor" => &[
             (

@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
-use leasehold::{Wait, parse_duration};
+use leasehold::__private::parse_duration;
+use leasehold::Wait;
 
 use crate::connection;
 use crate::locks::Kind;
@@ -31,7 +32,14 @@ pub(crate) enum Command {
     /// Run a command while holding a lock, or any one lock of a pool
     ///
     /// A watchdog renews the lease until the command exits. The command's environment includes
-    /// LEASEHOLD_NAME, LEASEHOLD_FENCING_TOKEN and LEASEHOLD_HELD=true. Durations are given in
+    /// LEASEHOLD_NAME, LEASEHOLD_FENCING_TOKEN, LEASEHOLD_HELD=true and LEASEHOLD_PREDECESSOR.
+    ///
+    /// LEASEHOLD_PREDECESSOR says how the previous holder ended: clean, panicked or abandoned. A
+    /// command that is killed by a signal other than SIGPIPE counts as abandoned. One that exits
+    /// with a nonzero status does not, but it passes its own predecessor on, so that a failed
+    /// repair is tried again. A shell that exits with 137 because its child was killed has exited.
+    ///
+    /// Durations are given in
     /// seconds (0.5) or with units (1m 30s).
     #[command(
         alias = "lock",
@@ -65,6 +73,8 @@ pub(crate) enum Command {
     /// host's logs or cron mail.
     History(History),
     /// Clear a job's completion and status, so that it can run again
+    ///
+    /// Exits with 1 if there is nothing to forget.
     Forget {
         /// Job name
         name: String,
@@ -89,8 +99,6 @@ pub(crate) enum Command {
     Unlock(Unlock),
     /// Change a semaphore's permit limit
     SetPermits(SetPermits),
-    /// Monitor locks in a live table
-    Watch(Watch),
     /// Check the server for unsafe configuration
     ///
     /// Suggests a remedy for each finding, and exits with 1 if one is unsafe.
@@ -133,8 +141,8 @@ pub(crate) struct Once {
     pub(crate) job: Job,
     /// Run once per occurrence of a crontab schedule, such as '0 3 * * *' or @daily
     ///
-    /// This does not start a timer. Pass the same expression as in the crontab entry. For a
-    /// Kubernetes CronJob, prefix it with CRON_TZ=ZONE, which selects the rules of Kubernetes.
+    /// This does not start a timer. Pass the same expression as in the crontab entry. A
+    /// prefix of CRON_TZ=ZONE has the same effect as --timezone.
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
     /// Time zone of --schedule, such as UTC or Europe/Berlin [default: local time]
@@ -148,9 +156,11 @@ pub(crate) struct Once {
     pub(crate) every: Option<Duration>,
     /// How long to retain a success, measured from its completion [default: 7d]
     ///
+    /// Pass 'forever' for a job that must run only once, such as a migration.
+    ///
     /// This is not a schedule. With --schedule or --every, a success is retained for at least a
     /// year past the next occurrence.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
     pub(crate) keep: Option<Duration>,
     /// Give up after this many failed attempts on all hosts, from 1 to 20 [default: unlimited]
     ///
@@ -233,6 +243,13 @@ impl Job {
     }
 }
 
+fn parse_retention(text: &str) -> leasehold::Result<Duration> {
+    match text {
+        "forever" => Ok(Duration::MAX),
+        _ => parse_duration(text),
+    }
+}
+
 /// Rejects 0, which would end the command at once, although it disables timeout(1).
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
@@ -296,9 +313,8 @@ pub(crate) struct Lock {
     pub(crate) any: bool,
     /// Keep the lock or permit in cooldown until this long after it was acquired
     ///
-    /// Time spent waiting for --shared holders counts toward this duration, so a long wait can use
-    /// up the cooldown before the command starts. With --permits 10, a cooldown of 1m is a rate
-    /// limit of ten starts per minute.
+    /// The cooldown keeps out --shared runs too. With --permits 10, a cooldown of 1m is a rate limit
+    /// of ten starts per minute.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "shared")]
     pub(crate) hold_at_least: Option<Duration>,
 }
@@ -321,6 +337,9 @@ pub(crate) struct List {
     /// Print JSON, with durations in seconds and timestamps in Unix time
     #[arg(long)]
     pub(crate) json: bool,
+    /// Redraw the table every second, until Ctrl-C
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) watch: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -355,13 +374,6 @@ pub(crate) struct Status {
     /// Print only jobs that are failed or overdue, so that cron sends mail only then
     #[arg(long, short, conflicts_with_all = ["json", "prometheus"])]
     pub(crate) quiet: bool,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Watch {
-    /// Glob pattern, such as order:* or job-?
-    #[arg(default_value = "*", hide_default_value = true)]
-    pub(crate) pattern: String,
 }
 
 #[derive(Debug, clap::Args)]

@@ -1,6 +1,7 @@
 //! `leasehold doctor`: checks the server for unsafe configuration.
 
 use anstyle::AnsiColor;
+use leasehold::__private::remedy_of;
 use leasehold::inspect::{Finding, Severity};
 
 use crate::args::Doctor;
@@ -13,7 +14,7 @@ use crate::output::text::to_json;
 pub(super) fn doctor(connection: &Connection, options: &Doctor) -> Result<u8> {
     let mut findings = connection.client()?.doctor()?;
     for finding in &mut findings {
-        if let Some(advice) = finding.suggested_method.and_then(advice_for) {
+        if let Some(advice) = remedy_of(finding).map(advice_for) {
             finding.remedy = advice.into();
         }
     }

@@ -1,11 +1,18 @@
 //! `leasehold list`: a table of locks.
 
+use std::io::{IsTerminal, Write, stdout};
+use std::thread;
+
 use crate::args::List;
 use crate::connection::Connection;
-use crate::failure::Result;
+use crate::failure::{Failure, Result, USAGE, describe};
 use crate::locks::pair;
 use crate::output::info::{HEADERS, row};
-use crate::output::text::{table, to_json};
+use crate::output::term::{self, REFRESH_INTERVAL};
+use crate::output::text::{escape, table, to_json};
+
+/// Moves the cursor to the top left corner, and erases the screen.
+const CLEAR: &str = "\x1b[H\x1b[J";
 
 pub(super) fn list(connection: &Connection, options: &List) -> Result<String> {
     let locks = pair::list(&connection.client()?, &options.pattern)?;
@@ -13,5 +20,24 @@ pub(super) fn list(connection: &Connection, options: &List) -> Result<String> {
         Ok(to_json(&locks))
     } else {
         Ok(table(HEADERS, locks.iter().map(row)))
+    }
+}
+
+/// Redraws the table until a signal ends the process. Only the first refresh can fail.
+pub(super) fn watch(connection: &Connection, options: &List) -> Result<u8> {
+    if !stdout().is_terminal() {
+        return Err(Failure::new(USAGE, "--watch needs a terminal"));
+    }
+    let client = connection.client()?;
+    let mut locks = Ok(pair::list(&client, &options.pattern)?);
+    loop {
+        // Unlike colors, this does not depend on `NO_COLOR`.
+        let _ = stdout().write_all(CLEAR.as_bytes());
+        term::print(&match &locks {
+            Ok(locks) => table(HEADERS, locks.iter().map(row)),
+            Err(error) => format!("{}; retrying\n", escape(describe(error))),
+        })?;
+        thread::sleep(REFRESH_INTERVAL);
+        locks = pair::list(&client, &options.pattern);
     }
 }

@@ -11,18 +11,18 @@ mod set_permits;
 mod show;
 mod status;
 mod unlock;
-mod watch;
 
 use crate::args::Command;
 use crate::connection::Connection;
 use crate::failure::Result;
-use crate::output::term;
+use crate::output::{stderr, term};
 use run::lock::Mode;
 
 pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8> {
     if connection.is_verbose() {
         env_logger::Builder::new()
             .parse_filters("leasehold=trace")
+            .target(env_logger::Target::Pipe(Box::new(stderr::Writer)))
             .init();
     }
     let output = match command {
@@ -34,8 +34,8 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
         Command::History(options) => history::history(connection, options),
         Command::Forget { name } => forget::forget(connection, name),
         Command::Show(options) => show::show(connection, options),
+        Command::List(options) if options.watch => return list::watch(connection, options),
         Command::List(options) => list::list(connection, options),
-        Command::Watch(options) => return watch::watch(connection, options),
         Command::Doctor(options) => return doctor::doctor(connection, options),
         Command::Unlock(options) => return unlock::unlock(connection, options),
         Command::EndQuarantine(options) => end_quarantine::end_quarantine(connection, options),

@@ -1,7 +1,7 @@
 //! `leasehold status`: the health of jobs, with the exit codes of a Nagios check.
 
 use leasehold::inspect::JobStatus;
-use leasehold::{Client, ErrorKind, Job};
+use leasehold::{Client, Job};
 
 use crate::args::Status;
 use crate::connection::Connection;
@@ -68,15 +68,13 @@ fn find(client: &Client, options: &Status) -> Result<(Vec<JobStatus>, Vec<String
         Some(grace) => job.clone().with_grace_period(grace).status(),
         None => job.status(),
     };
-    if let Some(name) = &options.pattern {
-        let is_pattern = name.contains(['*', '?', '[']);
-        match status(&client.job(name)) {
-            Ok(None) if is_pattern => {}
-            Err(error) if is_pattern && error.kind() == ErrorKind::InvalidName => {}
-            exact => return Ok((Vec::from_iter(exact?), Vec::new())),
-        }
-    }
-    let jobs = client.jobs(options.pattern.as_deref().unwrap_or("*"))?;
+    let is_exact = |name: &str| {
+        !name.contains(['*', '?', '[']) || matches!(client.job(name).status(), Ok(Some(_)))
+    };
+    let jobs = match options.pattern.as_deref() {
+        Some(name) if is_exact(name) => vec![client.job(name)],
+        pattern => client.jobs(pattern.unwrap_or("*"))?,
+    };
     let (mut found, mut forgotten) = (Vec::new(), Vec::new());
     for (job, status) in jobs.iter().zip(map_in_parallel(&jobs, status)) {
         if let Some(status) = status? {

@@ -40,6 +40,8 @@ pub(crate) fn merge(mut locks: Vec<LockInfo>) -> Vec<LockInfo> {
         let merged = mutex;
         if kind == LockKind::RwLock {
             merged.clone_from(rw_lock);
+        } else {
+            merged.fencing_token = merged.fencing_token.max(rw_lock.fencing_token);
         }
         (merged.waiters, merged.waiter_count) = (waiters, count);
         true

@@ -112,6 +112,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
         let failure = job.last_failure.as_ref();
         failure.filter(|failure| **failure != job.last_attempt)
     });
+    let crash = Some(&info.predecessor).filter(|previous| **previous != Predecessor::Clean);
     let mut rows = vec![
         ("name", Some(info.name.clone())),
         ("kind", Some(kind_name(info.kind).into())),
@@ -133,7 +134,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
             "next occurrence",
             job.and_then(|job| job.next_occurrence).map(timestamp),
         ),
-        ("last crash", describe_crash(&info.predecessor)),
+        ("last crash", crash.map(Predecessor::to_string)),
     ];
     for (role, listed, count) in [
         ("holder", &info.holders, info.holder_count),
@@ -146,7 +147,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
         rows.push(("", (unlisted > 0).then(|| format!("and {unlisted} more"))));
     }
     rows.into_iter()
-        .filter_map(|(property, value)| Some(format!("{property:<14}{}\n", escape(value?))))
+        .filter_map(|(property, value)| Some(format!("{property:<16}{}\n", escape(value?))))
         .collect()
 }
 
@@ -158,23 +159,5 @@ fn describe_participant(participant: &Participant, kind: LockKind) -> String {
         LockKind::Semaphore => format!("{text}, permits: {}", participant.permits),
         LockKind::Mutex if participant.shared => format!("{text}, read"),
         _ => text,
-    }
-}
-
-fn describe_crash(predecessor: &Predecessor) -> Option<String> {
-    match predecessor {
-        Predecessor::Panicked {
-            fencing_token,
-            holder,
-            ..
-        } => Some(format!("{holder} panicked (fencing token {fencing_token})")),
-        Predecessor::Abandoned {
-            fencing_token,
-            holder,
-            ..
-        } => Some(format!(
-            "{holder} died or lost the lock (fencing token {fencing_token} or later)"
-        )),
-        _ => None,
     }
 }

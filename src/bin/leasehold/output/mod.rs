@@ -3,6 +3,7 @@
 pub(crate) mod attempt;
 pub(crate) mod info;
 pub(crate) mod status;
+pub(crate) mod stderr;
 pub(crate) mod term;
 pub(crate) mod text;
 pub(crate) mod time;

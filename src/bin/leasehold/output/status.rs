@@ -56,6 +56,9 @@ pub(crate) fn row(job: &JobStatus) -> [String; 5] {
 pub(super) fn state(job: &JobStatus) -> String {
     match (job.state, job.last_attempt.outcome) {
         (JobState::Overdue, AttemptOutcome::Running) => "overdue (still running)".into(),
+        (JobState::Overdue, _) if job.last_success > Some(SystemTime::now()) => {
+            "overdue (completed in the future)".into()
+        }
         (state, _) => state.to_string(),
     }
 }

@@ -19,7 +19,7 @@ use super::descendants::{Descendants, Group, Target, become_subreaper};
 use super::lifecycle::{Action, Lifecycle};
 use super::protocol::{Event, Policy, Request, boot_time, receive, send};
 use super::signals::{self, Received};
-use crate::output::term::report;
+use crate::output::stderr::report_blocking;
 
 /// The reaper's `argv[0]`. It omits "leasehold" so that `pkill -9 leasehold` spares the reaper.
 pub(crate) const NAME: &str = "lock-reaper";
@@ -37,7 +37,7 @@ pub(crate) fn main() {
     if send(&socket, &outcome).is_err()
         && let Event::Unkillable { survivors } = outcome
     {
-        report(&format!("failed to kill {survivors}"));
+        report_blocking(&format!("failed to kill {survivors}"));
     }
 }
 
@@ -88,7 +88,7 @@ fn run(socket: &UnixStream) -> io::Result<Event> {
     match reaper.descendants.kill() {
         Ok(Some(notice)) => {
             if send(socket, &Event::Notice(notice.clone())).is_err() {
-                report(&notice);
+                report_blocking(&notice);
             }
         }
         Ok(None) => {}

@@ -139,6 +139,7 @@ fn is_ignored(signal: i32) -> bool {
 pub(crate) fn reraise_keyboard_signal(signal: i32) {
     // PID 1 cannot kill itself with a signal.
     if KEYBOARD.contains(&signal) && std::process::id() != 1 {
+        crate::output::stderr::flush();
         let _ = emulate_default_handler(signal);
     }
 }

@@ -6,6 +6,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use humantime::format_duration;
+use leasehold::__private::renewal_error;
 use leasehold::Lease;
 use leasehold::crossbeam_channel::{RecvTimeoutError, never, select};
 use signal_hook::consts::SIGKILL;
@@ -18,7 +19,7 @@ use super::reaper::NAME;
 use super::signals::Signals;
 use crate::args::{Job, OnLost};
 use crate::failure::{Failure, LOST, Result, describe};
-use crate::output::term::{report, report_in_background};
+use crate::output::stderr::report;
 use crate::output::time::rounded;
 
 /// How long the other threads get to catch up before an expiring lease terminates the command.
@@ -92,11 +93,11 @@ impl Supervisor<'_> {
             let event = self.next_event();
             match event.unwrap_or_else(|error| self.take_over(error)) {
                 Event::Spawned { pid, is_subreaper } => self.reaper.record_spawn(pid, is_subreaper),
-                Event::Notice(notice) => report_in_background(notice),
+                Event::Notice(notice) => report(&notice),
                 Event::TimedOut => {
                     let limit = format_duration(self.job.max_hold.unwrap_or_default());
                     let (name, reason) = (self.lease().name(), format!("timed out after {limit}"));
-                    report_in_background(format!("the command for {name:?} {reason} (--max-hold)"));
+                    report(&format!("the command for {name:?} {reason} (--max-hold)"));
                     timed_out = Some(Outcome::TimedOut { reason });
                 }
                 // Another outcome follows once the reaper gets the order that this one crossed.
@@ -176,14 +177,14 @@ impl Supervisor<'_> {
     /// Kills everything, and returns the outcome in place of the reaper.
     fn take_over(&mut self, error: RecvTimeoutError) -> Event {
         match self.reaper.kill_all() {
-            Ok(Some(notice)) => report_in_background(notice),
+            Ok(Some(notice)) => report(&notice),
             Ok(None) => {}
             Err(survivors) => return Event::Unkillable { survivors },
         }
         if error.is_timeout() {
             return Event::Expired;
         }
-        report_in_background(format!("{NAME} died, so the command was killed"));
+        report(&format!("{NAME} died, so the command was killed"));
         Event::Exited {
             wait_status: SIGKILL,
         }
@@ -242,7 +243,7 @@ impl Supervisor<'_> {
             self.deadline = Some(now.saturating_add(timeout));
         }
         let others = self.warning_about_children();
-        report_in_background(format!("{message}; {action}{others}"));
+        report(&format!("{message}; {action}{others}"));
     }
 
     fn warning_about_children(&self) -> &'static str {
@@ -264,7 +265,6 @@ impl Supervisor<'_> {
             None => "it was not renewed",
         };
         let (name, others) = (self.lease().name(), self.warning_about_children());
-        // Blocking is safe, because the command is gone.
         report(&format!(
             "lock {name:?} expired because {reason} while leasehold was suspended or stalled; \
              sent SIGKILL to the command{others}"
@@ -278,7 +278,7 @@ impl Supervisor<'_> {
         };
         let (name, remaining) = (self.lease().name(), rounded(self.lease().remaining()));
         let message = format!("lock {name:?} expires in {remaining} because {reason}");
-        match self.lease().renewal_error() {
+        match renewal_error(self.lease()) {
             Some(error) => format!("{message}; last renewal error: {error}"),
             None => message,
         }

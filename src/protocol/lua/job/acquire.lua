@@ -3,6 +3,7 @@
 -- Replies as mutex/acquire.lua does, with the server's time (Unix microseconds) after a 'busy'
 -- reply, or with one of:
 --   {'completed'}
+--   {'future', ms until the time of the completion}
 --   {'premature', ms until the occurrence}
 --   {'missed', ms since the next occurrence}
 --   {'schedule_required'}
@@ -11,7 +12,7 @@ local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4
 local completion_key, history = KEYS[6], KEYS[7]
 local quarantine_marker = KEYS[8] -- only with a quarantine
 local owner = ARGV[1]
-local ttl_ms = tonumber(ARGV[2])
+local ttl_ms = ARGV[2]
 local identity = ARGV[3]
 local contact = optional(ARGV[4])
 local quarantine_ms = tonumber(optional(ARGV[5]))
@@ -21,6 +22,7 @@ local queued_us = tonumber(optional(ARGV[8])) -- when the caller first found the
 local history_retention_ms = tonumber(ARGV[9])
 local max_attempts = tonumber(optional(ARGV[10]))
 local starts_any_time = optional(ARGV[11]) ~= nil
+local FIRST_ABANDONED = 12 -- from here on, the owner IDs that the caller has given up
 
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
@@ -31,6 +33,12 @@ local function satisfies_caller(completion)
   end
   local was_waiting = queued_us ~= nil and completion.completed_us >= queued_us
   return completion.left_ms > 0 or was_waiting
+end
+
+-- Their rollbacks may still be on their way, and these attempts never ran.
+for i = FIRST_ABANDONED, #ARGV do
+  redis.call('HDEL', history, ARGV[i])
+  roll_back(lock, record, waiters, queue_key, wake, ARGV[i])
 end
 
 local now_us = clock_us()
@@ -50,6 +58,13 @@ if not occurrence_ms then
 end
 if completion and satisfies_caller(completion) then
   roll_back(lock, record, waiters, queue_key, wake, owner)
+  -- A wrong date must not disable the job silently until that date has come.
+  local ahead_ms = completion.completed_us / 1000 - now_ms
+  local is_same_run = completion.occurrence_ms == occurrence_ms
+    and (occurrence_ms or completion.is_permanent)
+  if ahead_ms > MAX_SKEW_MS and not is_same_run then
+    return {'future', ahead_ms}
+  end
   return {'completed'}
 end
 if next_occurrence_ms and now_ms - next_occurrence_ms > MAX_SKEW_MS then

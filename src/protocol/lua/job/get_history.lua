@@ -1,7 +1,7 @@
 -- Replies with {the server's time (Unix microseconds), the attempts of a job, its completion}.
 --
 -- The attempts are in no particular order, and each has an `outcome`. The completion is nil, or
--- {holder, occurrence or nil, ms left, when it completed (Unix microseconds)}.
+-- {holder, occurrence or nil, ms left or nil if it is permanent, when it completed (Unix us)}.
 local lock, history, completion_key = KEYS[1], KEYS[2], KEYS[3]
 
 local current_owner = redis.call('GET', lock)
@@ -21,5 +21,5 @@ local stored = read_completion(completion_key, math.floor(now_us / 1000))
 if not stored then
   return {now_us, reply, false}
 end
-return {now_us, reply,
-  {stored.holder, stored.occurrence_ms or false, stored.left_ms, stored.completed_us}}
+local left_ms = not stored.is_permanent and stored.left_ms
+return {now_us, reply, {stored.holder, stored.occurrence_ms or false, left_ms, stored.completed_us}}

@@ -10,6 +10,7 @@ local completion = { -- empty unless the run succeeded
   holder = ARGV[5],
   occurrence_ms = tonumber(optional(ARGV[6])),
   retention_ms = tonumber(ARGV[7]),
+  is_permanent = ARGV[8] ~= nil,
 }
 
 local has_succeeded = completion.holder ~= nil

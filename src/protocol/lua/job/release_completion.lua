@@ -5,6 +5,7 @@ local completion = {
   holder = ARGV[5],
   occurrence_ms = tonumber(optional(ARGV[6])),
   retention_ms = tonumber(ARGV[7]),
+  is_permanent = ARGV[8] ~= nil,
 }
 
 local now_us = clock_us()
@@ -14,5 +15,5 @@ if not old or old.token < tonumber(field(completion.holder, 'token')) then
   store_completion(key, old, completion, now_us)
 end
 -- Write even on a retry, so that WAIT covers the first request.
-redis.call('PEXPIRE', key, redis.call('PTTL', key))
+redis.call('HSET', key, 'holder', redis.call('HGET', key, 'holder'))
 return 'held'

@@ -18,8 +18,8 @@ local function field(entry, name)
   return start and string.match(entry, '^[^ ]*', start)
 end
 
--- Formats a large number as an integer. Lua 5.1's own conversion keeps only 14 digits, and Redis
--- 7.2.4 passes a round number to commands in scientific notation.
+-- Formats a number for a command that needs an integer. Lua 5.1's own conversion keeps only 14
+-- digits, and Redis 7.2.4 would pass a round number in scientific notation.
 local function format_integer(number)
   return string.format('%.0f', number)
 end

@@ -14,9 +14,9 @@ local function check_quarantine(marker, quarantine_ms, now_us)
   if not since_ms or seen ~= run_id then
     since_ms = now_ms
     local entry = 'since=' .. format_integer(since_ms) .. ' run_id=' .. run_id
-    redis.call('SET', marker, entry, 'PX', MARKER_TTL_MS)
+    redis.call('SET', marker, entry, 'PX', format_integer(MARKER_TTL_MS))
   elseif redis.call('PTTL', marker) < MARKER_TTL_MS / 2 then
-    redis.call('PEXPIRE', marker, MARKER_TTL_MS)
+    redis.call('PEXPIRE', marker, format_integer(MARKER_TTL_MS))
   end
 
   local left_ms = since_ms + quarantine_ms - now_ms

@@ -6,5 +6,4 @@ local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine
 if refusal then
   return refusal
 end
-ttl_ms = tonumber(ttl_ms)
 return acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact)

@@ -10,7 +10,7 @@ end
 -- Always write, so that WAIT covers a retry too.
 local left_ms = math.max(ttl_ms, redis.call('PTTL', lock))
 if record then
-  redis.call('PEXPIRE', record, left_ms + CRASH_RETENTION_MS)
+  redis.call('PEXPIRE', record, format_integer(left_ms + CRASH_RETENTION_MS))
 end
-redis.call('PEXPIRE', lock, left_ms)
+redis.call('PEXPIRE', lock, format_integer(left_ms))
 return 'held'

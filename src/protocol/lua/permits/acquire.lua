@@ -38,7 +38,7 @@ local state = load_state(keys)
 local now_ms = state.now_ms
 if adopts_limit(state) then
   state.limit = requested_limit
-  redis.call('HSET', keys.record, 'limit', state.limit)
+  redis.call('HSET', keys.record, 'limit', format_integer(state.limit))
   retain(state)
 end
 if permit_count(owner) > state.limit then

@@ -5,7 +5,7 @@ local limit = tonumber(optional(ARGV[1]))
 local state = load_state(keys)
 if limit then
   state.limit = limit
-  redis.call('HSET', keys.record, 'limit', limit, 'pinned', '1')
+  redis.call('HSET', keys.record, 'limit', format_integer(limit), 'pinned', '1')
 else
   redis.call('HDEL', keys.record, 'pinned')
 end

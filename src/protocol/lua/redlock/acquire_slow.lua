@@ -1,7 +1,6 @@
 -- Continues acquire.lua in every case that its fast path does not handle.
 local contact = optional(ARGV[4])
 local attempt = tonumber(ARGV[6])
-ttl_ms = tonumber(ttl_ms)
 
 local last_token, holder, crash, released = read_record(record)
 local queue = has_queue and open_queue(waiters, queue_key, wake)

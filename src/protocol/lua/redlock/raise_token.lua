@@ -8,6 +8,6 @@ if redis.call('GET', lock) ~= vote then
   return 'not_held'
 end
 if raise_token(record, token) then
-  redis.call('PEXPIRE', record, redis.call('PTTL', lock) + CRASH_RETENTION_MS)
+  redis.call('PEXPIRE', record, format_integer(redis.call('PTTL', lock) + CRASH_RETENTION_MS))
 end
 return 'held'

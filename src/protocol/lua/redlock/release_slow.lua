@@ -23,7 +23,7 @@ if not has_vote then
   leave_queue(queue, wake, owner)
 end
 if has_vote and cooldown_ms > 0 then
-  redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', cooldown_ms)
+  redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', format_integer(cooldown_ms))
   queue.notify_head()
 elseif has_vote or is_unclaimed(value) then
   reserve(lock, queue, value)

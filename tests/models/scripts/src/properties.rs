@@ -144,7 +144,7 @@ fn injected_bugs_are_detected() {
         (
             Mutex,
             "'PX', queue.RESERVATION_MS",
-            "'PX', 60000",
+            "'PX', '60000'",
             "liveness",
         ),
         // Any client can release or renew the lock.

@@ -26,7 +26,15 @@ impl Server {
         let api = ["call", "pcall"].map(|name| {
             let redis = redis.clone();
             let function = lua.create_function(move |lua, command: MultiValue| {
+                let has_number = command
+                    .iter()
+                    .any(|arg| arg.is_number() || arg.is_integer());
                 let command: Vec<_> = command.iter().map(to_argument).collect();
+                // Redis 7.2.4 formats a round number in scientific notation, which only a score allows.
+                assert!(
+                    !has_number || command[0].starts_with('Z'),
+                    "a number in {command:?}"
+                );
                 let args: Vec<_> = command[1..].iter().map(String::as_str).collect();
                 match redis.borrow_mut().call(&command[0], &args) {
                     Ok(reply) => reply.into_lua(lua),

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use leasehold::connection::TopologyKind;
 use leasehold::{
-    Client, ErrorKind, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard, Result,
-    RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
+    Client, ErrorKind, FencingToken, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard,
+    Predecessor, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
 };
 
 use crate::args::{Job, Lock, Once, WaitPolicy};
@@ -75,6 +75,19 @@ impl Guard {
         }
     }
 
+    /// Returns the larger token of a pair, which exceeds those of the earlier holders of both locks.
+    pub(super) fn fencing_token(&self) -> FencingToken {
+        let [first, second] = self.leases().map(Lease::fencing_token);
+        first.max(second)
+    }
+
+    /// Returns a crash if either lock of a pair has one.
+    pub(super) fn predecessor(&self) -> &Predecessor {
+        match self.leases().map(Lease::predecessor) {
+            [Predecessor::Clean, other] | [other, _] => other,
+        }
+    }
+
     /// Releases the lock after the command has exited. A `once` job is completed, unless there is a
     /// `failure` to record.
     pub(super) fn finish(self, failure: Option<&str>) -> Result<()> {
@@ -137,12 +150,11 @@ pub(super) fn job_handle(client: &Client, options: &Once) -> leasehold::Job {
 }
 
 fn acquire_lock(client: &Client, job: &Job, lock: Lock, policy: WaitPolicy) -> Result<Guard> {
-    let name = &job.name;
-    let with_cooldown = |options: LockOptions| match lock.hold_at_least {
+    let cooldown = |options: LockOptions| match lock.hold_at_least {
         Some(duration) => options.hold_at_least(duration),
         None => options,
     };
-    let options = with_cooldown(limits(job));
+    let (name, options) = (&job.name, cooldown(limits(job)));
     if let Some(permits) = lock.permits {
         let semaphore = client.semaphore(name, permits).with_options(options);
         semaphore.acquire_with(policy).map(Guard::Semaphore)
@@ -151,36 +163,35 @@ fn acquire_lock(client: &Client, job: &Job, lock: Lock, policy: WaitPolicy) -> R
         rw_lock.read_with(policy).map(Guard::Read)
     } else if lock.any {
         let set = client.multi_mutex(split_names(name));
-        acquire_any(client, job, &set.with_options(options), policy)
+        acquire_any(client, &set.with_options(options.clone()), &options, policy)
     } else {
-        let options = with_cooldown(LockOptions::new());
-        acquire_exclusive(
-            client,
-            job,
-            &client.mutex(name).with_options(options),
-            policy,
-        )
+        let mutex = client
+            .mutex(name)
+            .with_options(cooldown(LockOptions::new()));
+        let rw_lock = client.rw_lock(name).with_options(options);
+        let rw_lock = (client.topology() != TopologyKind::Redlock).then_some(&rw_lock);
+        acquire_exclusive(job, &mutex, rw_lock, policy)
     }
 }
 
 /// Acquires the mutex, which excludes Rust programs, and then the write lock, which excludes
 /// readers.
 fn acquire_exclusive(
-    client: &Client,
     job: &Job,
     mutex: &Mutex,
+    rw_lock: Option<&RwLock>,
     policy: WaitPolicy,
 ) -> Result<Guard> {
     let lock_mutex = |options| mutex.clone().with_options(options).lock_with(policy);
-    if client.topology() == TopologyKind::Redlock {
+    let Some(rw_lock) = rw_lock else {
         return lock_mutex(limits(job)).map(Guard::Mutex);
-    }
+    };
     let mut options = LockOptions::new();
 
     // Waiting for readers would use up a limited hold time, so such a mutex does not wait for them.
     if job.lease.is_some() || job.max_hold.is_some() {
         let guard = lock_mutex(limits(job))?;
-        match add_write_lock(client, job, guard, Wait::immediate()) {
+        match add_write_lock(guard, rw_lock, Wait::immediate()) {
             Err(error) if error.is_retryable() && policy != WaitPolicy::NonBlocking => {}
             result => return result,
         }
@@ -191,7 +202,7 @@ fn acquire_exclusive(
     }
     loop {
         let guard = lock_mutex(options.clone())?;
-        match add_write_lock(client, job, guard, policy.into()) {
+        match add_write_lock(guard, rw_lock, policy.into()) {
             Err(error) if error.is_lost() && policy.has_time_left() => {}
             result => return result,
         }
@@ -201,13 +212,18 @@ fn acquire_exclusive(
 /// Acquires any mutex of `set` whose name has no readers, and the write lock of that name.
 ///
 /// It never waits for the readers of one name, because another name may become available first.
-fn acquire_any(client: &Client, job: &Job, set: &MultiMutex, policy: WaitPolicy) -> Result<Guard> {
+fn acquire_any(
+    client: &Client,
+    set: &MultiMutex,
+    options: &LockOptions,
+    policy: WaitPolicy,
+) -> Result<Guard> {
     if client.topology() == TopologyKind::Redlock {
         return set.lock_any_with(policy).map(Guard::Mutex);
     }
     loop {
         let first = set.lock_any_with(policy)?;
-        match pair_with_any_write_lock(client, job, set, first) {
+        match pair_with_any_write_lock(client, set, options, first) {
             Err(error) if error.is_retryable() && policy.has_time_left() => {}
             result => return result,
         }
@@ -218,17 +234,17 @@ fn acquire_any(client: &Client, job: &Job, set: &MultiMutex, policy: WaitPolicy)
 /// Tries the write lock of `mutex`, and then those of the other available mutexes of `set`.
 fn pair_with_any_write_lock(
     client: &Client,
-    job: &Job,
     set: &MultiMutex,
+    options: &LockOptions,
     mutex: MutexGuard,
 ) -> Result<Guard> {
-    let rw_lock = client.rw_lock(mutex.name()).with_options(limits(job));
+    let rw_lock = client.rw_lock(mutex.name()).with_options(options.clone());
     let result = match rw_lock.try_write() {
         Ok(write) => return pair(write, mutex),
         // The set skips this mutex, because the thread still holds it.
         Err(error) if error.is_busy() => set
             .try_lock_any()
-            .and_then(|next| pair_with_any_write_lock(client, job, set, next)),
+            .and_then(|next| pair_with_any_write_lock(client, set, options, next)),
         Err(error) => Err(error),
     };
     let _ = mutex.release_unused();
@@ -236,8 +252,7 @@ fn pair_with_any_write_lock(
 }
 
 /// Releases the mutex if the write lock cannot be acquired.
-fn add_write_lock(client: &Client, job: &Job, mutex: MutexGuard, wait: Wait) -> Result<Guard> {
-    let rw_lock = client.rw_lock(mutex.name()).with_options(limits(job));
+fn add_write_lock(mutex: MutexGuard, rw_lock: &RwLock, wait: Wait) -> Result<Guard> {
     match rw_lock.write_with(wait) {
         Ok(write) => pair(write, mutex),
         Err(error) => {

@@ -13,21 +13,23 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use leasehold::Client;
 use leasehold::inspect::LockState;
+use leasehold::{Client, Predecessor};
+use signal_hook::consts::SIGPIPE;
 
 use crate::args::{Job, WaitPolicy};
 use crate::connection::Connection;
 use crate::failure::{Failure, LOST, Result, TIMED_OUT, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
 use crate::output::info::summary;
-use crate::output::term::{in_background, report, report_in_background};
+use crate::output::stderr::report;
 use crate::output::time::exact_timestamp;
 use crate::supervision::command::Command;
 use crate::supervision::descendants::Group;
 use crate::supervision::handle::Reaper;
 use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
+use crate::thread::spawn;
 use lock::{Guard, Mode};
 use progress::Progress;
 use release::{Exit, ROLLBACK_TIMEOUT, abandon, release, rollback};
@@ -81,7 +83,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
                 && let Some(signal) = signals.termination()
             {
                 let name = &job.name;
-                report_in_background(format!(
+                report(&format!(
                     "job {name:?} was interrupted by signal {signal} and is not completed"
                 ));
                 exit = Exit::new(exit_code(signal), format!("interrupted by signal {signal}"));
@@ -94,13 +96,9 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
             }
             Ok(code)
         }
-        Ok(Outcome::TimedOut { reason }) if is_job => {
-            let exit = Exit::new(TIMED_OUT, reason);
+        Ok(Outcome::TimedOut { reason }) => {
+            let exit = Exit::crash(TIMED_OUT, reason);
             Ok(release(guard, &client, job, &signals, exit))
-        }
-        Ok(Outcome::TimedOut { .. }) => {
-            abandon(guard, &client);
-            Ok(TIMED_OUT)
         }
         Ok(Outcome::LockLost) => {
             abandon(guard, &client);
@@ -132,7 +130,7 @@ fn warn_of_overridden_permits(client: &Client, job: &Job, mode: Mode) {
     {
         let semaphore = client.semaphore(&job.name, permits);
         // An unresponsive server must not delay the acquire.
-        in_background(move || {
+        let _ = spawn("permits", move || {
             if let Ok(Some(leasehold::inspect::Permits { total: limit, .. })) =
                 semaphore.inspect().map(|info| info.permits)
                 && limit != permits
@@ -199,18 +197,30 @@ fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> 
     let state = match kind.inspect_blocker(client, name) {
         Ok(info) if info.state == LockState::Cooldown => summary(&info),
         Ok(info) if info.is_locked() && kind == Kind::Job => {
-            format!("{}; the job is still running; {hint}", summary(&info))
+            format!("{}, and still running; {hint}", summary(&info))
         }
         Ok(info) if info.is_locked() => format!("{}; {hint}", summary(&info)),
         _ => format!("busy; {hint}"),
     };
-    Failure::new(code, format!("lock {name:?} is {state}"))
+    Failure::new(
+        code,
+        format!(
+            "{} {name:?} is {state}",
+            if kind == Kind::Job { "job" } else { "lock" }
+        ),
+    )
 }
 
 fn export_variables(command: &mut Command, guard: &Guard) {
     let lease = guard.lease();
     command.export("LEASEHOLD_NAME", lease.name());
-    command.export("LEASEHOLD_FENCING_TOKEN", lease.fencing_token());
+    command.export("LEASEHOLD_FENCING_TOKEN", guard.fencing_token());
+    let predecessor = match guard.predecessor() {
+        Predecessor::Clean => "clean",
+        Predecessor::Panicked { .. } => "panicked",
+        _ => "abandoned",
+    };
+    command.export("LEASEHOLD_PREDECESSOR", predecessor);
     command.export("LEASEHOLD_HELD", true);
     command.export(nested::RUNS, nested::runs(lease.name()));
     if let Guard::Job(run) = guard
@@ -221,9 +231,15 @@ fn export_variables(command: &mut Command, guard: &Guard) {
 }
 
 fn exit(status: ExitStatus) -> Exit {
-    if let Some(signal) = status.signal() {
-        return Exit::new(exit_code(signal), format!("killed by signal {signal}"));
+    let Some(signal) = status.signal() else {
+        let code = status.code().unwrap_or(-1) as u8;
+        return Exit::new(code, format!("exit code {code}"));
+    };
+    let (code, reason) = (exit_code(signal), format!("killed by signal {signal}"));
+    // A reader that has seen enough, such as `head`, ends a command in the ordinary way.
+    if signal == SIGPIPE {
+        Exit::new(code, reason)
+    } else {
+        Exit::crash(code, reason)
     }
-    let code = status.code().unwrap_or(-1) as u8;
-    Exit::new(code, format!("exit code {code}"))
 }

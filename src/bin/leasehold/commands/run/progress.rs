@@ -1,14 +1,14 @@
 //! Progress reporting while waiting for a lock.
 
-use std::io::{IsTerminal, Write, stderr};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Once};
-use std::thread;
+use std::io::{IsTerminal, stderr};
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
+use std::{mem, thread};
 
 use leasehold::inspect::LockInfo;
 use leasehold::telemetry::{Event, EventKind};
 use leasehold::{Client, ClientBuilder};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::getpgrp;
 use rustix::termios::{tcgetpgrp, tcgetwinsize};
 
@@ -17,7 +17,8 @@ use crate::args::Job;
 use crate::failure::describe;
 use crate::locks::Kind;
 use crate::output::info::summary;
-use crate::output::term::{REFRESH_INTERVAL, in_background, report};
+use crate::output::stderr::{self, report};
+use crate::output::term::REFRESH_INTERVAL;
 use crate::output::time::rounded;
 use crate::thread::spawn;
 
@@ -34,9 +35,15 @@ pub(super) struct Progress {
     /// The latest attempt to acquire that failed, and when. Inspecting the lock cannot reveal this,
     /// because a server in restart quarantine answers queries while it refuses locks.
     failure: Mutex<Option<(Instant, String)>>,
-    /// Locked during terminal writes, which can block indefinitely after Ctrl-S.
-    is_shown: Mutex<bool>,
-    is_finished: AtomicBool,
+    line: Mutex<Line>,
+}
+
+#[derive(Default, PartialEq)]
+enum Line {
+    #[default]
+    Blank,
+    Shown,
+    Finished,
 }
 
 impl Progress {
@@ -53,15 +60,13 @@ impl Progress {
             if !is_terminal && *outage >= WARNING_DELAY {
                 warning.call_once(|| report(&message));
             }
-            if let Ok(mut latest) = self.failure.lock() {
-                *latest = Some((Instant::now(), message));
-            }
+            *self.failure.lock() = Some((Instant::now(), message));
         })
     }
 
     /// Returns when and why the latest attempt failed, if attempts are still failing.
     fn outage(&self) -> Option<(Instant, String)> {
-        let (time, message) = self.failure.lock().ok()?.clone()?;
+        let (time, message) = self.failure.lock().clone()?;
         (time.elapsed() < MAX_FAILURE_AGE).then_some((time, message))
     }
 
@@ -76,18 +81,12 @@ impl Progress {
         }
     }
 
-    /// Clears the status line.
-    pub(super) fn finish(self: Arc<Self>) {
-        self.is_finished.store(true, Ordering::SeqCst);
-        in_background(move || {
-            if self.is_shown.lock().is_ok_and(|is_shown| *is_shown) {
-                let _ = write!(stderr(), "\r\x1b[K");
-            }
-        });
-    }
-
-    fn is_finished(&self) -> bool {
-        self.is_finished.load(Ordering::SeqCst)
+    /// Clears the status line, before the command writes to the terminal.
+    pub(super) fn finish(&self) {
+        if mem::replace(&mut *self.line.lock(), Line::Finished) == Line::Shown {
+            stderr::write("\r\x1b[K");
+            stderr::flush();
+        }
     }
 
     /// Refreshes the terminal's status line until the wait finishes.
@@ -97,7 +96,7 @@ impl Progress {
         let mut last_answer = None;
         thread::sleep(DISPLAY_DELAY);
         let name = names.join(",");
-        while !self.is_finished() {
+        while *self.line.lock() != Line::Finished {
             let inspection = kind.inspect_blocker(client, &names[0]);
             let outage = self.outage();
             if let (Ok(_), Some((failed_at, message))) = (&inspection, &outage) {
@@ -118,33 +117,30 @@ impl Progress {
     }
 
     /// Locks the status line, unless nothing should be written.
-    fn lock_line(&self) -> Option<MutexGuard<'_, bool>> {
-        let is_shown = self.is_shown.lock().ok()?;
+    fn lock_line(&self) -> Option<MutexGuard<'_, Line>> {
+        let line = self.line.lock();
         // A background job would overwrite the shell prompt.
-        if self.is_finished() || tcgetpgrp(stderr()) != Ok(getpgrp()) {
-            return None;
-        }
-        Some(is_shown)
+        (*line != Line::Finished && tcgetpgrp(stderr()) == Ok(getpgrp())).then_some(line)
     }
 
     /// Prints a message that is too long for the status line, and that stays on the screen.
     fn write_above(&self, message: &str) {
         if let Some(_line) = self.lock_line() {
-            let _ = write!(stderr(), "\r\x1b[K");
+            stderr::write("\r\x1b[K");
             report(message);
         }
     }
 
     fn write(&self, text: &str) {
-        let Some(mut is_shown) = self.lock_line() else {
+        let Some(mut line) = self.lock_line() else {
             return;
         };
-        *is_shown = true;
+        *line = Line::Shown;
         // Truncate, because a wrapped line cannot be overwritten. A width of 0 means unknown.
         let width = tcgetwinsize(stderr()).map_or(0, |size| usize::from(size.ws_col));
         let max_width = width.checked_sub(1).unwrap_or(usize::MAX);
         let text: String = text.chars().take(max_width).collect();
-        let _ = write!(stderr(), "\r{text}\x1b[K");
+        stderr::write(format!("\r{text}\x1b[K"));
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
+use leasehold::__private::{keep_predecessor, record_crash};
 use leasehold::connection::TopologyKind;
 use leasehold::crossbeam_channel::{Receiver, after, bounded, select};
 use leasehold::{Client, ErrorKind};
@@ -11,7 +12,7 @@ use super::lock::Guard;
 use super::progress::WARNING_DELAY;
 use crate::args::{Job, OnLost};
 use crate::failure::{LOST, describe};
-use crate::output::term::{report, report_in_background};
+use crate::output::stderr::{self, report};
 use crate::output::time::rounded;
 use crate::supervision::signals::{Received, Signals};
 
@@ -27,11 +28,25 @@ pub(super) struct Exit {
     code: u8,
     /// What a job's history records if `code` is not 0.
     reason: String,
+    /// Whether the command was cut short, so that the next holder must see it as abandoned.
+    is_crash: bool,
 }
 
 impl Exit {
     pub(super) fn new(code: u8, reason: String) -> Self {
-        Self { code, reason }
+        Self {
+            code,
+            reason,
+            is_crash: false,
+        }
+    }
+
+    pub(super) fn crash(code: u8, reason: String) -> Self {
+        Self {
+            code,
+            reason,
+            is_crash: true,
+        }
     }
 }
 
@@ -43,7 +58,7 @@ pub(super) fn rollback(guard: Guard, client: &Client) {
     }
 }
 
-/// Releases a lock whose command was cut short. The lease may still be valid, but the next holder
+/// Releases a lock that was lost or about to expire. The lease may still be valid, but the next holder
 /// must not find a clean predecessor.
 pub(super) fn abandon(guard: Guard, client: &Client) {
     for lease in guard.leases() {
@@ -61,7 +76,15 @@ pub(super) fn release(
     signals: &Signals,
     exit: Exit,
 ) -> u8 {
-    let Exit { code, reason } = exit;
+    let (code, reason) = (exit.code, exit.reason);
+    for lease in guard.leases() {
+        if exit.is_crash {
+            record_crash(lease);
+        } else if code != 0 {
+            // The command may have failed to repair what its predecessor left behind.
+            keep_predecessor(lease);
+        }
+    }
     let (start, remaining) = (Instant::now(), guard.lease().remaining());
     let name = guard.lease().name().to_owned();
     let is_completion = code == 0 && matches!(guard, Guard::Job(_));
@@ -113,7 +136,8 @@ fn complete(guard: Guard, name: &str, signals: &Signals) -> leasehold::Result<()
     let (in_progress, finished) = bounded::<()>(0);
     let watch = || {
         if is_interrupted(name, &finished, &signals.received, &after(WARNING_DELAY)) {
-            report_in_background(unconfirmed(name));
+            report(&unconfirmed(name));
+            stderr::flush();
             process::exit(0);
         }
     };
@@ -136,7 +160,7 @@ fn is_interrupted(
     loop {
         select! {
             recv(finished) -> _ => return false,
-            recv(warning) -> _ => report_in_background(format!(
+            recv(warning) -> _ => report(&format!(
                 "the completion of {name:?} is not confirmed yet; retrying"
             )),
             recv(signals) -> signal => if signal.is_ok_and(Received::is_termination) {

@@ -12,7 +12,7 @@ use leasehold::inspect::{Attempt, AttemptOutcome};
 use super::lock::job_handle;
 use crate::args::Once;
 use crate::connection::Connection;
-use crate::output::term::report;
+use crate::output::stderr::report;
 use crate::output::text::escape;
 use crate::output::time::{age, exact_timestamp, rounded, timestamp};
 

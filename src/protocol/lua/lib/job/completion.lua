@@ -4,9 +4,13 @@
 -- occurrence  the latest completed occurrence (Unix ms), if there was a schedule
 -- completed   Unix microseconds
 -- expires     Unix ms. The key lives longer, for queued waiters and for the occurrence.
+--
+-- A permanent completion has the `expires` of NEVER_MS, and its key has no TTL.
 
 -- How long the key outlives `expires`. It matches the queue, so every waiter sees the completion.
 local COMPLETION_GRACE_MS = 60000
+-- The end of the year 9999.
+local NEVER_MS = 253402300800000
 
 -- Returns the completion, or nil if there is none.
 local function read_completion(key, now_ms)
@@ -20,11 +24,12 @@ local function read_completion(key, now_ms)
     occurrence_ms = tonumber(fields[2]),
     completed_us = tonumber(fields[3]) or 0,
     left_ms = math.max((tonumber(fields[4]) or 0) - now_ms, 0),
+    is_permanent = tonumber(fields[4]) == NEVER_MS,
   }
 end
 
 -- Replaces the `old` completion, which may be nil, unless that is for a later occurrence.
--- `new` has the `holder`, the optional `occurrence_ms`, and `retention_ms`.
+-- `new` has the `holder`, the optional `occurrence_ms`, `retention_ms` and `is_permanent`.
 local function store_completion(key, old, new, now_us)
   local ttl_ms = new.retention_ms + COMPLETION_GRACE_MS
   if old and old.occurrence_ms then
@@ -33,10 +38,18 @@ local function store_completion(key, old, new, now_us)
     end
     ttl_ms = math.max(ttl_ms, redis.call('PTTL', key))
   end
-  local expires_ms = math.floor(now_us / 1000) + new.retention_ms
-  redis.call('HSET', key, 'holder', new.holder, 'completed', now_us, 'expires', expires_ms)
-  if new.occurrence_ms then
-    redis.call('HSET', key, 'occurrence', new.occurrence_ms)
+  local is_permanent = new.is_permanent or (old and old.is_permanent)
+  local expires_ms = is_permanent and NEVER_MS or math.floor(now_us / 1000) + new.retention_ms
+  if is_permanent then
+    -- Unlike PERSIST, this removes the TTL without a further ACL permission.
+    redis.call('DEL', key)
   end
-  redis.call('PEXPIRE', key, ttl_ms)
+  redis.call('HSET', key, 'holder', new.holder, 'completed', format_integer(now_us),
+    'expires', format_integer(expires_ms))
+  if new.occurrence_ms then
+    redis.call('HSET', key, 'occurrence', format_integer(new.occurrence_ms))
+  end
+  if not is_permanent then
+    redis.call('PEXPIRE', key, format_integer(ttl_ms))
+  end
 end

@@ -67,7 +67,7 @@ local function begin_attempt(history, owner, attempt, ttl_ms)
     redis.call('HDEL', history, oldest)
   end
   redis.call('HSET', history, owner, attempt)
-  redis.call('PEXPIRE', history, math.max(ttl_ms, redis.call('PTTL', history)))
+  redis.call('PEXPIRE', history, format_integer(math.max(ttl_ms, redis.call('PTTL', history))))
 end
 
 -- Appends the fields in `outcome` to an attempt, unless it has already ended. Only a success has a
@@ -75,7 +75,7 @@ end
 local function end_attempt(history, owner, outcome, retention_ms)
   -- Write even on a retry, so that WAIT covers the first request.
   local ttl_ms = math.max(redis.call('PTTL', history), COMPLETION_GRACE_MS)
-  redis.call('PEXPIRE', history, ttl_ms)
+  redis.call('PEXPIRE', history, format_integer(ttl_ms))
   local attempt = redis.call('HGET', history, owner)
   if not attempt or has_ended(attempt) then
     return
@@ -90,5 +90,5 @@ local function end_attempt(history, owner, outcome, retention_ms)
   end
   redis.call('HSET', history, owner,
     attempt .. ' ' .. outcome .. ' ended=' .. format_integer(clock_us()))
-  redis.call('PEXPIRE', history, ttl_ms)
+  redis.call('PEXPIRE', history, format_integer(ttl_ms))
 end

@@ -1,8 +1,9 @@
--- Stores `owner` as the holder, and returns its fencing token. `value` is the lock's current value.
+-- Stores `owner` as the holder, and returns its fencing token. `value` is the lock's current value,
+-- and `ttl_ms` is a string.
 local function grant(lock, record, value, owner, ttl_ms, identity, last_token, now_us)
   if value == owner then
     -- A repeated call may arrive late, and must not shorten a lease that has been extended.
-    ttl_ms = math.max(ttl_ms, redis.call('PTTL', lock))
+    ttl_ms = format_integer(math.max(tonumber(ttl_ms), redis.call('PTTL', lock)))
   end
   if value then
     -- Redis allows this write when out of memory, and then the ones that follow.
@@ -14,7 +15,7 @@ local function grant(lock, record, value, owner, ttl_ms, identity, last_token, n
   local token = math.max(now_us, (tonumber(last_token) or 0) + TOKEN_GAP)
   local holder = 'owner=' .. owner .. ' ' .. identity
   redis.call('HSET', record, 'fencing', format_integer(token), 'holder', holder)
-  redis.call('PEXPIRE', record, ttl_ms + CRASH_RETENTION_MS)
+  redis.call('PEXPIRE', record, format_integer(ttl_ms + CRASH_RETENTION_MS))
   return token
 end
 
@@ -23,6 +24,7 @@ local function alert_head(waiters, queue_key, wake, ttl_ms)
   -- How long a BLPOP can delay a claim. Nothing would end it if the lease expired meanwhile.
   local MAX_BLOCK_MS = 1100
 
+  ttl_ms = tonumber(ttl_ms)
   if ttl_ms < POLL_INTERVAL_MS then
     -- The lease could expire before the head of the queue polls again.
     open_queue(waiters, queue_key, wake).notify_head()

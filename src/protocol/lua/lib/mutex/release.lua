@@ -15,7 +15,7 @@ local function release(lock, record, waiters, queue_key, wake, value, owner, cra
   end
 
   if cooldown_ms > 0 then
-    redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', cooldown_ms)
+    redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', format_integer(cooldown_ms))
     open_queue(waiters, queue_key, wake).notify_head()
   elseif not hand_off(lock, waiters, queue_key, wake) then
     redis.call('DEL', lock)

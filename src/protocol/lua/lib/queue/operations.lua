@@ -13,7 +13,7 @@ local function open_queue(waiters, queue_key, wake)
   local queue = {}
 
   -- How long a waiter has to claim a lock that was handed off to it.
-  queue.RESERVATION_MS = 3000
+  queue.RESERVATION_MS = '3000'
 
   -- Whether a waiter has polled recently.
   function queue.is_live(waiter)

@@ -1,0 +1,51 @@
+//! What the `leasehold` binary needs beyond the public API. Any release may change it.
+
+use std::ffi::OsString;
+
+use crate::client::Variables;
+pub use crate::client::parse_duration;
+pub use crate::error::Remedy;
+use crate::inspect::Finding;
+use crate::protocol::Crash;
+use crate::{ClientBuilder, Error, Lease, Result};
+
+/// Creates a builder as `from_env` does, with `lookup` in place of the environment.
+pub fn builder_from(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientBuilder> {
+    Variables(&lookup).builder()
+}
+
+/// States what failed, without advice. `option` is how to refer to an invalid one.
+pub fn describe(error: &Error, option: Option<&str>) -> String {
+    error.describe(option)
+}
+
+/// Returns the name of the invalid option or variable, if one can be singled out.
+pub fn option(error: &Error) -> Option<&'static str> {
+    error.option()
+}
+
+/// Returns what the hint of `error` recommends.
+pub fn remedy(error: &Error) -> Option<Remedy> {
+    error.remedy()
+}
+
+/// Returns what the remedy of `finding` recommends.
+pub fn remedy_of(finding: &Finding) -> Option<Remedy> {
+    finding.recommends
+}
+
+/// Returns why renewals are failing, if they are.
+pub fn renewal_error(lease: &Lease) -> Option<Error> {
+    lease.state.renewal_error()
+}
+
+/// Makes the next holder see the same predecessor as this one.
+pub fn keep_predecessor(lease: &Lease) {
+    lease.state.keep_predecessor();
+}
+
+/// Makes the next holder see this one as abandoned, although the lock is released as usual.
+pub fn record_crash(lease: &Lease) {
+    let holder = lease.state.acquisition.holder.clone();
+    *lease.state.unrepaired.lock() = Some(Crash::Expired(holder));
+}

@@ -1,0 +1,145 @@
+//! The traits that let one function accept any guard.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use crossbeam_channel::Receiver;
+
+use super::{
+    JobRun, MultiMutexGuard, MutexGuard, ReentrantMutexGuard, RwLockReadGuard, RwLockWriteGuard,
+    SemaphorePermit,
+};
+use crate::error::Result;
+use crate::fencing::FencingToken;
+use crate::raw::{Lease, Predecessor};
+
+/// A held lock of any kind.
+///
+/// Every guard implements this trait, and so do [`SemaphorePermit`], [`JobRun`] and
+/// [`Sendable`](crate::Sendable). Use it to write a function that accepts any of them. The trait is
+/// sealed, and can be used as `dyn Guard`.
+///
+/// # Examples
+///
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
+/// # fn write_batch(_: u32) {}
+/// use leasehold::Guard;
+///
+/// fn export(guard: &dyn Guard) -> leasehold::Result<()> {
+///     for batch in 0..10 {
+///         guard.check()?;
+///         write_batch(batch);
+///     }
+///     Ok(())
+/// }
+///
+/// export(&client.mutex("orders").lock()?)?;
+/// export(&client.multi_mutex(["orders", "invoices"]).lock()?)?;
+/// client.job("export").run(|run| export(run))?;
+/// # Ok::<(), leasehold::Error>(())
+/// ```
+pub trait Guard: Sealed {
+    /// Checks that the lock is still held, without contacting Redis.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the lock has been lost, or any of the locks of
+    /// a [`MultiMutexGuard`].
+    fn check(&self) -> Result<()> {
+        self.all_leases().into_iter().try_for_each(Lease::check)
+    }
+
+    /// Returns how long the lock stays held without another renewal, or zero if it has been lost.
+    fn remaining(&self) -> Duration {
+        let leases = self.all_leases().into_iter();
+        leases.map(Lease::remaining).min().unwrap_or_default()
+    }
+
+    /// Returns a channel that disconnects when the lock is lost or released.
+    ///
+    /// See [`Lease::ended`] for an example.
+    fn ended(&self) -> &Receiver<Infallible> {
+        // The leases of a `MultiMutex` share one channel.
+        self.all_leases()[0].ended()
+    }
+}
+
+/// A guard with exclusive access to one lock, so that its fencing token can protect a resource.
+///
+/// Read guards and permits are not exclusive, and a [`MultiMutexGuard`] has a token for each of its
+/// [leases](MultiMutexGuard::leases). The trait is sealed, and can be used as `dyn FencedGuard`.
+pub trait FencedGuard: Guard {
+    /// Returns the fencing token of this acquisition.
+    fn fencing_token(&self) -> FencingToken {
+        self.all_leases()[0].fencing_token()
+    }
+
+    /// Returns how the previous holder left its critical section.
+    fn predecessor(&self) -> &Predecessor {
+        self.all_leases()[0].predecessor()
+    }
+}
+
+#[allow(unreachable_pub)]
+pub trait Sealed {
+    /// Returns at least one lease.
+    #[doc(hidden)]
+    fn all_leases(&self) -> Vec<&Lease>;
+}
+
+impl Guard for JobRun {}
+impl Guard for MultiMutexGuard {}
+impl Guard for MutexGuard {}
+impl Guard for ReentrantMutexGuard {}
+impl Guard for RwLockReadGuard {}
+impl Guard for RwLockWriteGuard {}
+impl Guard for SemaphorePermit {}
+
+impl FencedGuard for JobRun {}
+impl FencedGuard for MutexGuard {}
+impl FencedGuard for ReentrantMutexGuard {}
+impl FencedGuard for RwLockWriteGuard {}
+
+impl Sealed for JobRun {
+    fn all_leases(&self) -> Vec<&Lease> {
+        vec![self.lease()]
+    }
+}
+
+impl Sealed for MultiMutexGuard {
+    fn all_leases(&self) -> Vec<&Lease> {
+        self.leases().collect()
+    }
+}
+
+impl Sealed for MutexGuard {
+    fn all_leases(&self) -> Vec<&Lease> {
+        vec![self.lease()]
+    }
+}
+
+impl Sealed for ReentrantMutexGuard {
+    fn all_leases(&self) -> Vec<&Lease> {
+        vec![self.lease()]
+    }
+}
+
+impl Sealed for RwLockReadGuard {
+    fn all_leases(&self) -> Vec<&Lease> {
+        vec![self.lease()]
+    }
+}
+
+impl Sealed for RwLockWriteGuard {
+    fn all_leases(&self) -> Vec<&Lease> {
+        vec![self.lease()]
+    }
+}
+
+impl Sealed for SemaphorePermit {
+    fn all_leases(&self) -> Vec<&Lease> {
+        vec![self.lease()]
+    }
+}

@@ -1,0 +1,52 @@
+//! What a command learns about the previous holder, and what it leaves for the next.
+
+use crate::prelude::*;
+
+const PRINT: &str = "job -c 'echo $LEASEHOLD_PREDECESSOR'";
+
+#[rstest]
+#[case::success("true", "clean")]
+#[case::failure("exit 3", "clean")]
+#[case::shell_whose_child_was_killed("exit 137", "clean")]
+#[case::broken_pipe("kill -PIPE $$", "clean")]
+#[case::killed("kill -KILL $$", "abandoned")]
+#[case::terminated("kill -TERM $$", "abandoned")]
+fn only_a_signal_is_a_crash(
+    cli: Cli,
+    #[values("run", "once")] mode: &str,
+    #[case] script: &str,
+    #[case] expected: &str,
+) {
+    let _ = cli.run(&format!("{mode} job -c '{script}'"));
+    cli.client.job("job").forget().unwrap();
+    assert_eq!(cli.ok(&format!("{mode} {PRINT}")).trim(), expected);
+}
+
+#[rstest]
+fn failed_repair_is_tried_again(cli: Cli, #[values("run", "run --any", "once")] mode: &str) {
+    cli.run(&format!("{mode} job -c 'kill -KILL $$'")).code(137);
+    let repair = format!("{mode} job -c 'echo $LEASEHOLD_PREDECESSOR; exit 1'");
+    cli.run(&repair).code(1).stdout("abandoned\n");
+    assert_eq!(cli.ok(&format!("{mode} {PRINT}")), "abandoned\n");
+    cli.client.job("job").forget().unwrap();
+    assert_eq!(cli.ok(&format!("{mode} {PRINT}")), "clean\n");
+}
+
+#[rstest]
+fn panic_under_either_lock_is_reported(cli: Cli) {
+    drop_while_panicking(cli.mutex().lock().unwrap());
+    assert_eq!(cli.ok(&format!("run {PRINT}")), "panicked\n");
+    drop_while_panicking(cli.rw_lock().write().unwrap());
+    assert_eq!(cli.ok(&format!("run --shared {PRINT}")), "panicked\n");
+    assert_eq!(cli.ok(&format!("run {PRINT}")), "panicked\n");
+    assert_eq!(cli.ok(&format!("run {PRINT}")), "clean\n");
+}
+
+#[rstest]
+fn killed_command_keeps_its_cooldown_and_its_reason(cli: Cli) {
+    cli.run("run --hold-at-least 1h job -c 'kill -KILL $$'")
+        .code(137);
+    assert_eq!(cli.mutex().inspect().unwrap().state, LockState::Cooldown);
+    cli.run("once job -c 'kill -KILL $$'").code(137);
+    assert_contains_all(&cli.ok("history job"), &["killed by signal 9"]);
+}
