@@ -1,19 +1,5 @@
-//! The user guide. Read [limits] before relying on a lock in production.
-//!
-//! - [tutorial]: a tour of every primitive, in complete programs.
-//! - [choosing]: how the primitives compare, and which TTL to use.
-//! - [limits]: how locks can be lost, and how fencing protects your data.
-//! - [transactions]: fenced reads and writes of data in the same Redis.
-//! - [jobs]: scheduled jobs and their history.
-//! - [patterns]: common mistakes, worker threads and drills.
-//! - [servers]: standalone, Sentinel, Cluster and Redlock deployments, TLS and ACLs.
-//! - [errors]: error kinds, outages and troubleshooting.
-//! - [operations]: inspection, a runbook for overlapping holders, metrics and logging.
-//! - [cli]: locks for shell scripts and cron jobs.
-//! - [deployment]: cron, systemd, Kubernetes and managed Redis.
-//! - [migration]: coming from `std::sync`, rslock, Redisson or flock, and use beside tokio.
-//! - [performance]: costs, scaling limits and benchmarks.
-//! - [design]: the guarantees, the stored data and the protocol.
+#![doc = include_str!("rustdoc_links.txt")]
+#![doc = include_str!("README.md")]
 
 // Each page ends with relative link definitions for Markdown viewers. The first definition of a
 // label wins, so `rustdoc_links.txt` overrides them here. `.ci/links` checks both sets.
