@@ -73,8 +73,8 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "leasehold forget report",
             ),
             (
-                "Repeat a migration that has already succeeded",
-                "leasehold forget migrate:v42 && leasehold once migrate:v42 -- ./migrate.sh",
+                "Allow a migration to run again, even after --keep forever",
+                "leasehold forget migrate:v42",
             ),
         ],
         "list" => &[

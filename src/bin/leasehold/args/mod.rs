@@ -29,18 +29,19 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a command while holding a lock, or any one lock of a pool
+    /// Run a command while holding a lock
     ///
-    /// A watchdog renews the lease until the command exits. The command's environment includes
-    /// LEASEHOLD_NAME, LEASEHOLD_FENCING_TOKEN, LEASEHOLD_HELD=true and LEASEHOLD_PREDECESSOR.
+    /// Waits for the lock, runs the command, and releases the lock when the command exits. The lock
+    /// is a lease that expires if this host crashes, and leasehold renews it for as long as the
+    /// command runs. Durations are given in seconds (0.5) or with units (1m 30s).
     ///
-    /// LEASEHOLD_PREDECESSOR says how the previous holder ended: clean, panicked or abandoned. A
-    /// command that is killed by a signal other than SIGPIPE counts as abandoned. One that exits
-    /// with a nonzero status does not, but it passes its own predecessor on, so that a failed
-    /// repair is tried again. A shell that exits with 137 because its child was killed has exited.
+    /// The command's environment includes LEASEHOLD_NAME, LEASEHOLD_FENCING_TOKEN,
+    /// LEASEHOLD_HELD=true and LEASEHOLD_PREDECESSOR.
     ///
-    /// Durations are given in
-    /// seconds (0.5) or with units (1m 30s).
+    /// LEASEHOLD_PREDECESSOR tells the command whether it has a crash to repair. It is normally
+    /// clean. It is abandoned if an earlier command was killed, timed out or lost the lock, and
+    /// panicked if a Rust program panicked while holding it. A crash stays on record until a
+    /// command exits with 0, so a failed repair is tried again. See 'man leasehold' for details.
     #[command(
         alias = "lock",
         override_usage = "leasehold run [OPTIONS] <NAME> -- <COMMAND>…\n       leasehold run [OPTIONS] <NAME> -c <STRING>"
@@ -48,9 +49,12 @@ pub(crate) enum Command {
     Run(Run),
     /// Run a command on one host, unless it has already succeeded
     ///
-    /// The first caller runs the command while the others wait. If it succeeds, they exit with 0;
-    /// otherwise one of them retries. For a recurring job, pass --schedule or --every. The command
-    /// then receives its scheduled time in LEASEHOLD_OCCURRENCE.
+    /// The first caller runs the command while the others wait. If it succeeds, they exit with 0
+    /// without running it. If it fails, one of them retries.
+    ///
+    /// By default, a success is remembered for a week. For a job that must never run again, pass
+    /// --keep forever. For a recurring job, pass --schedule or --every, and the command runs once
+    /// for each occurrence (scheduled time), which it finds in LEASEHOLD_OCCURRENCE.
     #[command(
         override_usage = "leasehold once [OPTIONS] <NAME> -- <COMMAND>…\n       leasehold once [OPTIONS] <NAME> -c <STRING>"
     )]
@@ -58,19 +62,19 @@ pub(crate) enum Command {
     /// Check whether jobs have run, and which have failed or are overdue
     ///
     /// Prints a one-line summary, and then a row for each job that is unhealthy or has a schedule.
-    /// A job is overdue if its next occurrence has not started within the grace period. Otherwise,
-    /// it is failed from an unsuccessful attempt until the next success, even while it is running
-    /// again. A scheduled job is listed for a year, or until `leasehold forget`.
     ///
-    /// With --every, the grace period begins one period after the last attempt did.
+    /// A job is failed if an attempt failed and none has succeeded since, even while a retry is
+    /// running. It is overdue if it should have started more than --grace ago, but has not. With
+    /// --every 1h, a run is due an hour after the last one started. If you change a job's schedule,
+    /// the old one applies here until the job runs again.
     ///
-    /// After a change of schedule, the old next occurrence applies until the job runs again.
+    /// When you retire a scheduled job, run `leasehold forget`, or it stays overdue for a year.
     Status(Status),
     /// Show the last 20 attempts of a job, newest first
     ///
-    /// Each attempt names its program, host, PID and thread, and how it ended: for a failure, the
-    /// exit code, signal, timeout or error. The command's output is not stored; look for it in that
-    /// host's logs or cron mail.
+    /// Shows the program, host, PID and thread of each attempt, and how it ended. For a failure,
+    /// that includes the exit code, signal, timeout or error. The command's output is not stored;
+    /// look for it in that host's logs or cron mail.
     History(History),
     /// Clear a job's completion and status, so that it can run again
     ///
@@ -83,19 +87,22 @@ pub(crate) enum Command {
     ///
     /// A lock's state is free, held, reserved (being handed off to a waiter), cooldown (released
     /// before --hold-at-least elapsed) or foreign (another library's lock, or unrelated data). A
-    /// permit or a shared lock that is being handed off, for up to 3 seconds, shows as a cooldown.
+    /// permit or a shared lock also shows as cooldown for up to 3 seconds while it is handed off.
     ///
-    /// Runs that wait with --any appear as an awaited mutex-set, under the name that sorts first.
+    /// Commands that are waiting with --any are listed as a mutex-set, under the first of their
+    /// names in sort order.
     List(List),
     /// Show a lock's holders and waiters, and a job's status
     ///
-    /// Covers every kind of lock with that name, and up to 1,000 holders and 1,000 waiters of each.
-    /// Given the list of a `run --any`, it shows the runs that wait for that list.
+    /// Shows every kind of lock with that name, with up to 1,000 holders and 1,000 waiters each. To
+    /// see who is waiting with `run --any`, pass the same comma-separated list as NAME.
     Show(Show),
     /// Revoke a lock from its holders
     ///
-    /// A holder keeps running until its next renewal. A foreign key, which is another library's
-    /// lock or unrelated data, is deleted only with --kind mutex.
+    /// A holder does not notice until its next renewal, so it may briefly overlap the next holder.
+    ///
+    /// If the key holds another library's lock or unrelated data, it is deleted only if you pass
+    /// --kind mutex.
     Unlock(Unlock),
     /// Change a semaphore's permit limit
     SetPermits(SetPermits),
@@ -105,9 +112,9 @@ pub(crate) enum Command {
     Doctor(Doctor),
     /// End the restart quarantine of new servers
     ///
-    /// With --redlock or --restart-quarantine, a new server refuses locks because it is
-    /// indistinguishable from one that lost its data. This command is safe only if no lock has
-    /// been held on any of the servers within the maximum TTL.
+    /// With --redlock or --restart-quarantine, a new server refuses locks at first, because it
+    /// looks like one that has restarted and lost its data. This command ends that wait. It is safe
+    /// only if nobody has held a lock on any of the servers within the last --max-ttl.
     EndQuarantine(Confirmation),
     /// Install man pages and completions for bash, zsh and fish
     InstallDocs {
@@ -141,31 +148,36 @@ pub(crate) struct Once {
     pub(crate) job: Job,
     /// Run once per occurrence of a crontab schedule, such as '0 3 * * *' or @daily
     ///
-    /// This does not start a timer. Pass the same expression as in the crontab entry. A
-    /// prefix of CRON_TZ=ZONE has the same effect as --timezone.
+    /// This does not start a timer. It tells leasehold which scheduled time a call belongs to, so
+    /// pass the same expression as in the crontab entry.
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
     /// Time zone of --schedule, such as UTC or Europe/Berlin [default: local time]
+    ///
+    /// Use the same zone as your scheduler. A fixed time such as 02:30 has exactly one occurrence
+    /// on the nights when daylight saving skips or repeats it. Starting --schedule with
+    /// CRON_TZ=ZONE has the same effect as this option.
     #[arg(long, value_name = "ZONE", requires = "schedule")]
     pub(crate) timezone: Option<String>,
     /// Run once per period, aligned to the Unix epoch
     ///
-    /// Calls may start at any point in the period. `leasehold status` expects the next one a
-    /// period after the last attempt began.
+    /// With --every 1h, the command succeeds at most once in each hour of the UTC clock, whenever
+    /// in that hour you call it. This does not start a timer.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["schedule", "timezone"])]
     pub(crate) every: Option<Duration>,
-    /// How long to retain a success, measured from its completion [default: 7d]
+    /// How long to remember a success, such as 30d or forever [default: 7d]
     ///
-    /// Pass 'forever' for a job that must run only once, such as a migration.
+    /// Calls skip the command for this long after it has succeeded, and then run it again. Pass
+    /// 'forever' for a job that must run only once, such as a migration.
     ///
-    /// This is not a schedule. With --schedule or --every, a success is retained for at least a
-    /// year past the next occurrence.
+    /// A job with --schedule or --every does not need this option, because its success is
+    /// remembered for at least a year.
     #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
     pub(crate) keep: Option<Duration>,
     /// Give up after this many failed attempts on all hosts, from 1 to 20 [default: unlimited]
     ///
-    /// The count starts over at each occurrence, or without a schedule, after a success. To try
-    /// again sooner, omit this option or run `leasehold forget`.
+    /// The count starts over at each occurrence. For a job without a schedule, it starts over after
+    /// a success. To try again sooner, omit this option or run `leasehold forget`.
     #[arg(long, value_name = "NUMBER")]
     pub(crate) max_attempts: Option<u32>,
 }
@@ -192,8 +204,9 @@ pub(crate) struct Job {
     nonblock: bool,
     /// Wait at most this long, retrying through outages (0 means --nonblock)
     ///
-    /// By default, the wait is unlimited, but `run` fails after an outage of one TTL (at least 5s
-    /// and at most 60s). A restart quarantine does not count as an outage.
+    /// By default, leasehold waits for a busy lock indefinitely. However, `run` gives up if Redis
+    /// stays unreachable for one TTL (at least 5s and at most 60s). A restart quarantine does not
+    /// count as an outage.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "nonblock")]
     wait: Option<Duration>,
     /// Exit status if the lock is busy
@@ -208,18 +221,24 @@ pub(crate) struct Job {
     pub(crate) lease: Option<Duration>,
     /// Terminate the command after this long, and exit with 124
     ///
-    /// The time counts from the start of the command. It and its descendants receive SIGTERM, and
-    /// SIGKILL after --kill-after, whatever --on-lost says. The lock is held until they are gone.
+    /// The wait for the lock does not count. When the time is up, the command and its descendants
+    /// receive SIGTERM, and then SIGKILL after --kill-after, regardless of --on-lost. The lock is
+    /// held until they are gone.
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub(crate) max_hold: Option<Duration>,
 
     /// Action to take if the lock is lost or about to expire
     #[arg(long, value_enum, default_value_t = OnLost::Term, value_name = "ACTION")]
     pub(crate) on_lost: OnLost,
-    /// Grace period between SIGTERM and SIGKILL after a timeout or a lost lock
+    /// Time between SIGTERM and SIGKILL when leasehold stops the command
     ///
-    /// After a forwarded signal or a failed job, this applies to processes that outlive the
-    /// command. There is no grace period if the lease expires while leasehold is suspended.
+    /// This applies after a timeout or a lost lock, and to the processes that a killed command or a
+    /// failed job leaves behind.
+    ///
+    /// The time is shortened when the lease is about to expire, so that the command is gone before
+    /// another host can acquire the lock. The command then gets about three quarters of this time,
+    /// and at most a quarter of --ttl. If the lease expires while leasehold is suspended, the
+    /// command is killed at once.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5s")]
     pub(crate) kill_after: Duration,
 }
@@ -305,16 +324,18 @@ pub(crate) struct Lock {
     pub(crate) permits: Option<u32>,
     /// Treat NAME as a comma-separated list, and acquire whichever lock is available
     ///
-    /// The command runs once, and finds the chosen name in LEASEHOLD_NAME. Runs that wait for the
-    /// same list are served in FIFO order. A name that is held with --shared counts as busy.
-    /// The list takes up to 64 names, in any order, and the choice among the free ones is random.
-    /// Without this option, a name with a comma is a single lock, and causes a warning.
+    /// The list takes up to 64 names, in any order. leasehold picks a free one at random, and
+    /// passes it to the command in LEASEHOLD_NAME. A name that is held with --shared counts as
+    /// busy. Commands that wait for the same list are served in FIFO order.
+    ///
+    /// Without this option, a name that contains a comma is a single lock, and causes a warning.
     #[arg(long, group = "kind")]
     pub(crate) any: bool,
-    /// Keep the lock or permit in cooldown until this long after it was acquired
+    /// Keep others out for at least this long, even if the command exits sooner
     ///
-    /// The cooldown keeps out --shared runs too. With --permits 10, a cooldown of 1m is a rate limit
-    /// of ten starts per minute.
+    /// The time counts from when the lock or permit was acquired. leasehold still exits with the
+    /// command, and leaves the lock in a cooldown that also keeps out --shared runs. For example,
+    /// --permits 10 --hold-at-least 1m is a rate limit of ten starts per minute.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "shared")]
     pub(crate) hold_at_least: Option<Duration>,
 }
@@ -361,14 +382,17 @@ pub(crate) struct Status {
     pub(crate) json: bool,
     /// Print metrics in the Prometheus text format
     ///
-    /// Each gauge has the job in its `name` label. leasehold_job_state is 1 for the current `state`
-    /// label and 0 for the others. The rest are leasehold_job_last_success_timestamp_seconds (0 if
-    /// it never succeeded), leasehold_job_last_attempt_timestamp_seconds and, with a schedule,
+    /// Each job's gauges have a `name` label. leasehold_job_state is 1 for the job's current
+    /// `state` label and 0 for the others. The other gauges are
+    /// leasehold_job_last_success_timestamp_seconds (0 if the job never succeeded),
+    /// leasehold_job_last_attempt_timestamp_seconds and, for a scheduled job,
     /// leasehold_job_next_occurrence_timestamp_seconds.
     ///
-    /// After `leasehold forget`, a scheduled job has only leasehold_job_forgotten, which tells it
-    /// from a job whose data was lost. leasehold_status_timestamp_seconds has no label, and is the
-    /// time of this check. If the check fails or finds no job, nothing is printed.
+    /// After `leasehold forget`, a scheduled job reports only leasehold_job_forgotten. Alerts can
+    /// use it to distinguish a job that you retired from one that Redis has lost.
+    ///
+    /// leasehold_status_timestamp_seconds is the time of this check. If the check fails or finds no
+    /// job, no metrics are printed.
     #[arg(long, conflicts_with = "json")]
     pub(crate) prometheus: bool,
     /// Print only jobs that are failed or overdue, so that cron sends mail only then
