@@ -19,13 +19,17 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The error type for lock operations.
 ///
-/// Match on [`kind`](Self::kind) to handle an error. `Display` names the lock and states what
-/// failed and why, so it can be logged alone. For [`ErrorKind::InvalidOptions`], it also includes
-/// the [`hint`](Self::hint). Since `Display` includes the cause,
-/// [`source`](std::error::Error::source) is `None`.
+/// Match on [`kind`](Self::kind) to handle an error, or use a predicate such as
+/// [`is_busy`](Self::is_busy), [`is_lost`](Self::is_lost) or [`is_retryable`](Self::is_retryable).
+/// The [guide](crate::guide::errors) explains how to respond to each case.
 ///
-/// `Debug` adds the kind, the errors of the nodes and the hint, so an error returned from `main` is
-/// readable. No output includes credentials.
+/// `Display` names the lock and says what failed and why, so it is all that you need to log.
+/// Because it already includes the cause, [`source`](std::error::Error::source) returns `None`.
+///
+/// Many errors also have a [`hint`](Self::hint) that suggests a fix. `Debug` prints the hint, along
+/// with the kind and the failures of individual nodes, so an error returned from `main` is
+/// readable. `Display` includes the hint only for [`ErrorKind::InvalidOptions`]. Neither format
+/// ever includes credentials.
 ///
 /// # Examples
 ///
@@ -98,8 +102,8 @@ impl Error {
         self.0.subject.as_ref().map(|(_, name)| &**name)
     }
 
-    /// Returns what failed and why. `Display` prefixes this with the [`name`](Self::name), and with
-    /// the name of an invalid option.
+    /// Returns what failed and why, without the prefix in which `Display` names the lock or the
+    /// invalid option.
     pub fn message(&self) -> &str {
         &self.0.message
     }
@@ -123,7 +127,7 @@ impl Error {
         self.0.loss_reason
     }
 
-    /// Returns the failures of individual nodes.
+    /// Returns the nodes that caused this error, each with its own failure. The list may be empty.
     pub fn nodes(&self) -> &[NodeError] {
         &self.0.nodes
     }
@@ -157,10 +161,11 @@ impl Error {
         self.kind() == ErrorKind::Lost
     }
 
-    /// Returns `true` if the operation may have taken effect, or may still do so.
+    /// Returns `true` if the operation may have taken effect despite this error, or may still do
+    /// so.
     ///
-    /// An example is a release that timed out and is being retried in the background. A failed
-    /// acquire is rolled back, so it is never indeterminate.
+    /// For example, when a release times out, the server may have executed it without its reply
+    /// arriving. A failed acquire is never indeterminate, because the client rolls it back.
     pub fn is_indeterminate(&self) -> bool {
         self.0.delivery == Delivery::MaybeApplied || self.kind() == ErrorKind::Indeterminate
     }
@@ -340,22 +345,25 @@ pub enum ErrorKind {
     Exhausted,
     /// A [`CancellationToken`](crate::CancellationToken) interrupted the wait.
     Cancelled,
-    /// The current thread already holds the lock, or waiting would complete a cycle of threads in
-    /// this process, none of which has a timeout.
+    /// Waiting would deadlock. Either the current thread already holds the lock, or threads in this
+    /// process would wait for each other's locks in a cycle, all without a timeout.
     Deadlock,
     /// The lock is no longer held, so another holder may be in the critical section. See
     /// [`Error::loss_reason`]. If the last renewal failed, the message says why.
     Lost,
     /// The operation was interrupted, and there is no way to learn whether it took effect.
     ///
-    /// For a release, this means that the retry found the lock gone: either the first attempt
-    /// released it, or it had been lost.
+    /// For a release, this means that the first attempt got no reply, and the retry found the lock
+    /// gone. Either the first attempt released the lock, or it had already been lost.
     Indeterminate,
     /// The lease had nearly expired when it was granted, or has less time left than
     /// [`Lease::check_for`](crate::Lease::check_for) requires.
     LeaseTooShort,
-    /// The server is unreachable, unresponsive or temporarily unable to serve requests, or this
-    /// process could not spawn a thread.
+    /// The server is unreachable, unresponsive or temporarily unable to serve requests.
+    ///
+    /// This kind is also used when the process cannot spawn a thread, or has reached its limit on
+    /// held locks. Each held lock needs a watchdog thread, so on Linux the limit is an eighth of
+    /// `vm.max_map_count` (8,191 by default). Locks that are already held are unaffected.
     Unavailable,
     /// Authentication or certificate verification failed, or an ACL denies access to a key.
     AccessDenied,
@@ -451,8 +459,8 @@ pub enum LossReason {
     FixedLeaseExpired,
     /// The lock was held for its maximum hold time.
     MaxHoldExceeded,
-    /// A transaction had an indeterminate outcome. It may still reach the server, so nothing else
-    /// may be done under this lease.
+    /// A transaction got no reply and may still reach the server. The lease was given up, because
+    /// later work under it could be overwritten by that transaction.
     IndeterminateTransaction,
     /// The holder gave the lock up with [`Lease::abandon`](crate::Lease::abandon).
     Abandoned,

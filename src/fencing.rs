@@ -6,26 +6,13 @@ use std::str::FromStr;
 
 /// A number that increases monotonically with each acquisition of a lock.
 ///
-/// Store the token with the protected data before reading it, and make each write conditional on
-/// the stored token still being yours. A holder that stalls past its lease then cannot overwrite
-/// its successor's work. The [guide](crate::guide::limits#fence-your-writes) shows how to do this
-/// in SQL.
+/// A holder can be paused, lose its lock, and then overwrite the work of the next holder. A fencing
+/// token lets your database reject that late write. Before you read a row, save your token in it,
+/// unless it already has a larger one. Then write only if the row still has your token. [Fence your
+/// writes](crate::guide::limits#fence-your-writes) shows how to do this in SQL.
 ///
-/// Tokens are derived from the server's clock in microseconds, so they keep increasing after data
-/// loss unless that clock is set back. A token always fits in an `i64`. Only tokens of the same
-/// lock are comparable.
-///
-/// The server remembers a released lock's token until its clock is a minute past both the release
-/// and the token, or an hour on Redlock. Until then, the clock may step back by any amount. After
-/// that, a step back of more than this margin can yield a lower token, and so can a failover to a
-/// server whose clock is that far behind.
-///
-/// Redlock rounds the clock down to 10 ms. If its nodes lose a lock's keys within 10 ms of an
-/// acquisition, the next token can therefore be the same or lower.
-///
-/// A thread can pass a mutex [directly](crate::ClientBuilder::local_handoff) to another thread
-/// without contacting the server. If the lock has been lost unnoticed and another client has
-/// acquired it, that thread's token is the lower one, so its writes are correctly rejected.
+/// A token always fits in an `i64`, so you can store it in a `BIGINT` column. Only tokens of the
+/// same lock are comparable.
 ///
 /// # Examples
 ///
@@ -38,6 +25,21 @@ use std::str::FromStr;
 /// assert_eq!(FencingToken::try_from(column)?, new);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # When a token can decrease
+///
+/// Tokens are derived from the server's clock in microseconds, so they keep increasing even if
+/// Redis loses its data. The server also remembers the last token for a minute after a release, or
+/// an hour on Redlock, and longer if its clock is behind that token. A later holder can get a
+/// smaller token in these cases:
+///
+/// - The server no longer remembers the last token, and its clock is behind that token. This can
+///   happen when the clock is set back, or after a failover to a server with a slow clock.
+/// - Redlock's nodes lose the lock's keys within 10 ms of an acquisition. Redlock rounds the clock
+///   down to 10 ms, so the next token can be the same or smaller.
+/// - A thread receives a mutex by [local handoff](crate::ClientBuilder::local_handoff), which does
+///   not contact the server, after the mutex was lost and another client acquired it. That thread
+///   does not really hold the lock, so your database is right to reject its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(try_from = "u64", into = "u64"))]

@@ -1,7 +1,7 @@
 //! Synchronous distributed locks, backed by Redis or Valkey.
 //!
-//! The API follows [`std::sync`] and needs no async runtime. Each lock is a lease that a watchdog
-//! thread renews until its guard is dropped. If the holder crashes, the lease expires.
+//! Use this crate when threads in different processes, or on different hosts, must take turns with
+//! a shared resource. The API follows [`std::sync`] and needs no async runtime.
 //!
 //! ```
 //! let url = "redis://127.0.0.1:6379/";
@@ -19,6 +19,11 @@
 //! # Ok::<(), leasehold::Error>(())
 //! ```
 //!
+//! Each lock is a *lease*: Redis deletes it after a time to live (TTL), which is 30 seconds by
+//! default. While the guard is alive, a background thread called the *watchdog* renews the lease,
+//! so you can hold the lock for as long as you need. If your process crashes, the renewals stop,
+//! the lease expires, and another process can acquire the lock.
+//!
 //! # Overview
 //!
 //! Create one [`Client`] per process and clone it as needed. It connects to a standalone server,
@@ -33,21 +38,27 @@
 //! - [`Job`] runs a [scheduled job](guide::jobs) on one of several hosts.
 //! - `SharedValue<T>` stores a value and updates it under a lock. It requires the `serde` feature.
 //!
-//! Each lock returns an RAII guard. [`MutexGuard`] documents the behavior that all guards share,
-//! and the [`Guard`] trait lets one function accept any of them.
-//! [`Wait`] configures timeouts and cancellation, and [`LockOptions`] configures the lease. The
-//! [`guide`] covers deployment, error handling, monitoring and the design.
+//! Acquiring a lock returns a guard, which releases the lock when it is dropped. [`MutexGuard`]
+//! documents the behavior that all guards share, and the [`Guard`] trait lets one function accept
+//! any of them. Use [`Wait`] to set a timeout or to cancel a wait, and [`LockOptions`] to configure
+//! the lease.
+//!
+//! The [`guide`] has a tutorial, and covers deployment, error handling, monitoring and the design.
 //!
 //! # Differences from `std::sync`
 //!
-//! A lock guards no `T`, because the resource is outside the process. It is never poisoned;
-//! [`MutexGuard::predecessor`] reports whether the previous holder panicked or crashed.
+//! A lock does not wrap a value, because the resource that it protects is outside the process. It
+//! is also never poisoned. Instead, [`MutexGuard::predecessor`] tells you whether the previous
+//! holder panicked or crashed.
 //!
-//! **A lock can be lost while its guard is alive**, for example after a long pause or a failover.
-//! [`MutexGuard::check`] reports a known loss, but a process can stall between a check and a write.
-//! Where correctness matters, write to Redis through [`MutexGuard::transaction`], and have any
-//! other resource validate [`MutexGuard::fencing_token`]. See
-//! [Fence your writes](guide::limits#fence-your-writes).
+//! **A lock can be lost while its guard is alive**, for example if your process is paused for
+//! longer than the TTL. Your code is not interrupted, so call [`MutexGuard::check`] between steps
+//! and stop if it fails.
+//!
+//! A process can still be paused between a check and the write that follows it. Where correctness
+//! matters, have the data store reject such a late write, which is called *fencing*. For data in
+//! Redis, write through [`MutexGuard::transaction`]. For any other store, use
+//! [`MutexGuard::fencing_token`]. [Fence your writes](guide::limits#fence-your-writes) shows how.
 //!
 //! # Cargo features
 //!
@@ -57,8 +68,8 @@
 //!   rustls provider, unless you have already installed one.
 //! - `tls-insecure`: adds `ClientBuilder::tls_insecure`, which skips certificate verification.
 //!   Cargo unifies features, so your own `redis` clients will then accept `#insecure` URLs too.
-//! - `serde`: provides `SharedValue`, and implements `Serialize` for [`FencingToken`], [`LockInfo`],
-//!   [`Metrics`], [`Finding`] and [`Predecessor`].
+//! - `serde`: provides `SharedValue`, and implements `Serialize` for [`FencingToken`],
+//!   [`LockInfo`], [`Metrics`], [`Finding`] and [`Predecessor`].
 //! - `metrics`: exports [`Metrics`] through `metrics` 0.25. Your exporter must use the same
 //!   version, or it will not see them.
 //! - `cron`: provides `Job::with_cron`, for schedules in a time zone. It bundles the time zone
@@ -69,12 +80,14 @@
 //!
 //! # Platform support
 //!
-//! The crate requires Rust 1.88. Before Rust 1.95, hold back a dependency of r2d2 that does not
-//! declare its minimum version: `cargo update scheduled-thread-pool --precise 0.2.7`.
+//! The crate requires Rust 1.88 or later. If your compiler is older than 1.95, run
+//! `cargo update scheduled-thread-pool --precise 0.2.7`. Newer releases of that crate, which r2d2
+//! depends on, need a newer compiler but do not declare it.
 //!
-//! It is tested on x86-64 Linux. For macOS and Windows it is only type-checked, on Windows without
-//! the `tls` feature. The `testing` module and the CLI require Unix. On platforms other than Linux
-//! and macOS, lease deadlines may not account for system suspend.
+//! The crate is tested on x86-64 Linux. It is only type-checked for macOS and Windows, and on
+//! Windows that check excludes the `tls` feature. The `testing` module and the CLI require Unix. On
+//! platforms other than Linux and macOS, a guard may not notice that its lease expired while the
+//! system was suspended.
 //!
 //! [`LockInfo`]: inspect::LockInfo
 //! [`Finding`]: inspect::Finding

@@ -14,12 +14,13 @@ const MIN_DURATION: Duration = Duration::from_millis(50);
 pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 pub(crate) const MAX_LABEL_LEN: usize = 128;
 
-/// Options for one lock handle, applied with [`Mutex::with_options`] or its counterpart on any
-/// other primitive.
+/// Options for one lock handle, such as its TTL.
 ///
-/// An option that is not set keeps the handle's current value, which starts out as the client's
-/// default. Options are checked on use: an acquire fails with [`ErrorKind::InvalidOptions`] before
-/// it contacts Redis.
+/// Pass them to [`Mutex::with_options`], or to the same method of any other primitive. An option
+/// that you do not set keeps the handle's current value, which starts out as the client's default.
+///
+/// Options are validated when you acquire the lock. If one is invalid, the acquire fails with
+/// [`ErrorKind::InvalidOptions`] without contacting Redis.
 ///
 /// # Examples
 ///
@@ -62,12 +63,12 @@ impl LockOptions {
 
     /// Sets the TTL, which bounds how long a crashed holder keeps the lock.
     ///
-    /// The TTL does not limit a live holder: the watchdog renews the lease every third of it. A
-    /// shorter TTL speeds up crash recovery, while a longer one tolerates longer pauses and
-    /// outages. Replaces an earlier [`fixed_lease`](Self::fixed_lease).
+    /// The TTL does not limit how long you can hold the lock, because the watchdog renews the lease
+    /// every third of the TTL. A shorter TTL speeds up crash recovery, while a longer one tolerates
+    /// longer pauses and outages.
     ///
     /// Must be between 50 ms and 365 days. Defaults to [`ClientBuilder::ttl`], which is 30 seconds
-    /// unless configured.
+    /// unless configured. Replaces an earlier [`fixed_lease`](Self::fixed_lease).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.term = Some(Term::Renewed(ttl));
         self
@@ -84,9 +85,11 @@ impl LockOptions {
         self
     }
 
-    /// Limits renewal, so that a hung holder loses the lock after `max`.
+    /// Sets a maximum hold time, so that a hung holder loses the lock after `max`.
     ///
-    /// The holder is not interrupted, but [`Lease::check`] fails from then on.
+    /// Without this option, the watchdog keeps renewing the lease even if the thread that holds the
+    /// lock is stuck. The holder is not interrupted when its time is up, but [`Lease::check`] fails
+    /// from then on.
     ///
     /// Must be between 50 ms and 365 days, and cannot be combined with
     /// [`fixed_lease`](Self::fixed_lease). There is no limit by default.
@@ -95,15 +98,22 @@ impl LockOptions {
         self
     }
 
-    /// Keeps a mutex, a write lock or a permit in use for at least `duration` after each acquisition.
+    /// Keeps others from acquiring the lock for at least `duration` after each acquisition.
     ///
-    /// An earlier release returns without waiting and leaves the lock in cooldown for the remaining
-    /// time, unless the lock is released as [unused](MutexGuard::release_unused). A mutex or a write
-    /// lock has no cooldown after a crash or a lost lock. A permit does, which turns a [`Semaphore`] into a
-    /// [rate limiter](Semaphore#rate-limiting).
+    /// Use this to keep a short task from running again too soon. If you release the lock earlier,
+    /// the release returns without waiting, but nobody can acquire the lock for the remaining time.
+    /// That time is called the *cooldown*. To release without one, call
+    /// [`MutexGuard::release_unused`].
     ///
-    /// Must be nonzero and at most 365 days. Disabled by default. Read locks ignore this
-    /// option, and jobs and shared values reject it.
+    /// The effect depends on the kind of lock:
+    ///
+    /// - A mutex or a write lock has a cooldown only after a release, not if its holder crashes or
+    ///   loses the lock. The cooldown of a write lock keeps out readers too.
+    /// - A permit stays in use for `duration` even if its holder crashes, which turns a
+    ///   [`Semaphore`] into a [rate limiter](Semaphore#rate-limiting).
+    /// - Read locks ignore this option, and jobs and shared values reject it.
+    ///
+    /// Must be nonzero and at most 365 days. Disabled by default.
     ///
     /// # Examples
     ///

@@ -174,10 +174,10 @@ impl From<Instant> for Wait {
 /// uses the token fails with [`Cancelled`](crate::ErrorKind::Cancelled). Locks that are already
 /// held are unaffected.
 ///
-/// Blocked threads wake immediately, but a request in flight is not interrupted. An unresponsive
-/// server can therefore delay cancellation by the client's connect and I/O timeouts. A thread that
-/// has just reached the head of the queue may have a request in flight for 100 ms, plus the interval
-/// of the server's `hz` setting.
+/// A thread that is waiting for a lock wakes up immediately, but one that is waiting for a reply
+/// from the server finishes that request first. This is usually brief: for the thread at the head
+/// of the queue, it can take 100 ms plus one tick of the server's `hz` timer. If the server is
+/// unresponsive, it can take as long as the client's connect and I/O timeouts.
 ///
 /// # Examples
 ///

@@ -36,29 +36,37 @@ pub struct LockInfo {
     pub kind: LockKind,
     /// The state of the lock.
     pub state: LockState,
-    /// Up to [`MAX_LISTED`](Self::MAX_LISTED) holders, oldest first. After a local handoff, this
-    /// still names the thread that acquired the lock from the server.
+    /// The holders, oldest first, up to [`MAX_LISTED`](Self::MAX_LISTED).
+    ///
+    /// The server does not see a [local handoff](crate::ClientBuilder::local_handoff), so after
+    /// one, this still names the thread that originally acquired the lock.
     pub holders: Vec<Participant>,
     /// The number of holders, including those that are not listed.
     pub holder_count: u64,
-    /// Up to [`MAX_LISTED`](Self::MAX_LISTED) waiters, in queue order. Threads that wait for a
-    /// `Mutex` behind another thread of their client are not visible.
+    /// The waiters, in queue order, up to [`MAX_LISTED`](Self::MAX_LISTED).
+    ///
+    /// Threads of one client queue for a `Mutex` within their process, so a thread that is waiting
+    /// behind another thread of its client is not listed.
     pub waiters: Vec<Participant>,
     /// The number of waiters, including those that are not listed.
     pub waiter_count: u64,
-    /// The permits of a semaphore that is in use or has an explicit limit.
+    /// The permit counts, if this is a semaphore that is in use or has an explicit limit.
     pub permits: Option<Permits>,
-    /// The most recent fencing token that the server issued, unless the lock has been idle for
-    /// longer than its [retention](crate::guide::limits#released-locks-use-memory).
+    /// The most recent fencing token that the server issued. This is `None` once the lock has been
+    /// idle for so long that the server has
+    /// [forgotten it](crate::guide::limits#released-locks-use-memory).
     pub fencing_token: Option<FencingToken>,
-    /// The time until the last lease, the cooldown or the completion expires.
+    /// The time until the last lease expires, unless it is renewed. For a lock in cooldown or a
+    /// completed job, this is the time until the cooldown or the completion expires.
     #[cfg_attr(
         feature = "serde",
         serde(serialize_with = "crate::util::seconds::duration")
     )]
     pub expires_in: Option<Duration>,
-    /// The first 60 characters of a [foreign](LockState::Foreign) lock's value, unless that looks
-    /// like a JSON object, array or string.
+    /// The first 60 characters of the key's value, if the lock is [foreign](LockState::Foreign).
+    ///
+    /// A value that looks like a JSON object, array or string is withheld, because it may be the
+    /// data of a `SharedValue` and contain secrets.
     pub foreign_value: Option<String>,
     /// How the previous holder left its critical section. For a semaphore, this covers only holders
     /// of all its permits.
@@ -69,7 +77,7 @@ impl LockInfo {
     /// The maximum length of [`holders`](Self::holders) and of [`waiters`](Self::waiters).
     pub const MAX_LISTED: usize = 1000;
 
-    /// Returns `true` unless the lock is free, completed, or a set that is merely awaited.
+    /// Returns `true` if the lock is held, reserved, in cooldown or foreign. See [`LockState`].
     pub fn is_locked(&self) -> bool {
         use LockState::*;
         !matches!(self.state, Free | Completed | Awaited)
@@ -91,14 +99,16 @@ pub enum LockState {
     Held,
     /// A mutex or job has been handed off to a waiter, which has 3 seconds to claim it.
     Reserved,
-    /// The lock was released before its minimum hold time. Permits that are being handed off to a
-    /// waiter also appear in this state for a moment.
+    /// The lock has been released, but stays unavailable until its
+    /// [minimum hold time](crate::LockOptions::hold_at_least) has passed.
+    ///
+    /// Permits that are being handed off to a waiter also appear in this state for a moment.
     Cooldown,
-    /// The job is not running, and its last completion is still retained.
+    /// The job has completed, and is not running now.
     Completed,
     /// The key holds another library's lock or unrelated data.
     Foreign,
-    /// Callers are waiting for a [set of mutexes](LockKind::MutexSet). Without any, it is `Free`.
+    /// Threads are waiting for any one of a [set of mutexes](LockKind::MutexSet).
     Awaited,
 }
 
@@ -109,7 +119,7 @@ pub enum LockState {
 pub struct Permits {
     /// The number of permits that are neither held nor in cooldown.
     pub available: u32,
-    /// The limit.
+    /// The total number of permits.
     pub total: u32,
 }
 

@@ -16,7 +16,7 @@ use crate::schedule::from_unix_millis;
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Attempt {
-    /// The scheduled time, if the caller had a schedule.
+    /// The scheduled time that this run belongs to, or `None` if the job had no schedule.
     #[cfg_attr(
         feature = "serde",
         serde(serialize_with = "crate::util::seconds::timestamp")
@@ -25,7 +25,7 @@ pub struct Attempt {
     /// The thread that ran the job. Its [`since`](Participant::since) is the start of the run, and
     /// its [`label`](Participant::label) defaults to the name of the program.
     pub runner: Participant,
-    /// How long the run took, unless the server has not seen it end.
+    /// How long the run took, or `None` if the server has not seen it end.
     #[cfg_attr(
         feature = "serde",
         serde(serialize_with = "crate::util::seconds::duration")

@@ -28,11 +28,13 @@ pub struct JobStatus {
     pub last_success: Option<SystemTime>,
     /// The most recent attempt, which may still be running.
     pub last_attempt: Attempt,
-    /// The most recent attempt that failed, panicked or was abandoned, unless one has succeeded
-    /// since. It differs from `last_attempt` while the job is running again.
+    /// The most recent attempt that failed, panicked or was abandoned, or `None` if the job has
+    /// succeeded since.
+    ///
+    /// While a failed job is being retried, this is the failure and `last_attempt` is the retry.
     pub last_failure: Option<Attempt>,
-    /// The occurrence after that of the last attempt, if the job has a schedule. It is in the past
-    /// if the job is late.
+    /// The first scheduled time after the one that the last attempt ran for, or `None` if the job
+    /// has no schedule. It is in the past if the job is late.
     #[cfg_attr(
         feature = "serde",
         serde(serialize_with = "crate::util::seconds::timestamp")
@@ -40,7 +42,9 @@ pub struct JobStatus {
     pub next_occurrence: Option<SystemTime>,
 }
 
-/// The state in a [`JobStatus`]. The first variant that describes the job applies.
+/// The state of a job in a [`JobStatus`].
+///
+/// If several variants describe a job, the first one listed here is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(
     feature = "serde",
@@ -49,17 +53,18 @@ pub struct JobStatus {
 )]
 #[non_exhaustive]
 pub enum JobState {
-    /// The next occurrence has not started within the
-    /// [grace period](crate::Job::with_grace_period), because nobody called the job or because the
-    /// last attempt is still running. A job without a schedule is never late.
+    /// A run was due, but did not start within the [grace period](crate::Job::with_grace_period).
+    /// Either nobody called the job, or the previous run is still going. A job without a schedule
+    /// is never late.
     ///
-    /// A job is also overdue if its last completion is more than a minute ahead of the server's
-    /// clock, because it cannot run until then. [`Job::forget`](crate::Job::forget) repairs that.
+    /// A job is also overdue if its last completion is dated more than a minute in the future,
+    /// which happens when the server's clock has been wrong. Such a job cannot run until that time
+    /// arrives, or until you call [`Job::forget`](crate::Job::forget).
     Overdue,
     /// An attempt failed, panicked or was abandoned, and none has succeeded since. The job may be
     /// running again. See [`JobStatus::last_failure`].
     Failed,
-    /// An attempt holds the lock.
+    /// The job is running now.
     Running,
     /// The last attempt succeeded.
     Ok,

@@ -27,9 +27,10 @@ const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A builder for configuring a [`Client`].
 ///
-/// Select the servers with [`url`](Self::url), [`connection`](Self::connection),
+/// First select the servers with [`url`](Self::url), [`connection`](Self::connection),
 /// [`pool`](Self::pool), [`sentinel`](Self::sentinel), [`cluster`](Self::cluster) or
-/// [`redlock`](Self::redlock); the last call wins. Options are validated by [`build`](Self::build).
+/// [`redlock`](Self::redlock). If you call more than one of these, the last call wins. All other
+/// settings are optional, and [`build`](Self::build) validates them.
 ///
 /// # Examples
 ///
@@ -87,15 +88,15 @@ impl fmt::Debug for ClientBuilder {
 impl ClientBuilder {
     /// Creates a builder from the same environment variables as the CLI.
     ///
-    /// One of these selects the servers, with `REDIS_URL` as the fallback:
+    /// Set one of these variables to select the servers. If none is set, `REDIS_URL` is used.
     ///
     /// - `LEASEHOLD_URL`: the URL of a standalone server.
     /// - `LEASEHOLD_SENTINEL`: the service name followed by the sentinels, comma-separated.
     /// - `LEASEHOLD_CLUSTER`: comma-separated URLs of seed nodes.
     /// - `LEASEHOLD_REDLOCK`: comma-separated URLs of Redlock nodes.
     ///
-    /// The others are optional. An empty variable counts as unset, and calling a method of the
-    /// builder overrides its variable.
+    /// The remaining variables are optional. An empty variable counts as unset. To override a
+    /// variable, call the corresponding method on the returned builder.
     ///
     /// | Variable | Sets | Value |
     /// |---|---|---|
@@ -113,9 +114,10 @@ impl ClientBuilder {
     /// | `LEASEHOLD_CERT`, `LEASEHOLD_KEY` | `tls_identity` | PEM files |
     /// | `LEASEHOLD_INSECURE` | `tls_insecure` | `true` or `false` |
     ///
-    /// Each side of an address rule is `HOST` or `HOST:PORT`, with IPv6 addresses in brackets. In
-    /// `FROM`, `*` matches any host. If `TO` has no port, the announced one is kept. The first
-    /// matching rule applies.
+    /// In `LEASEHOLD_MAP_ADDRESS`, a rule such as `10.0.0.5:6379=cache.example.com:7001` replaces
+    /// the address on the left with the one on the right. The first matching rule applies. Each
+    /// side is `HOST` or `HOST:PORT`, with IPv6 addresses in brackets. On the left, `*` matches any
+    /// host. If the right side has no port, the port is unchanged.
     ///
     /// # Errors
     ///
@@ -135,8 +137,9 @@ impl ClientBuilder {
 
     /// Uses a standalone server with the address, credentials and database in `info`.
     ///
-    /// This lets you reuse the configuration of an existing `redis::Client`. Pass a URL to
-    /// [`url`](Self::url) instead, because redis-rs drops settings such as `?db=2` when parsing it.
+    /// This lets you reuse the configuration of an existing `redis::Client`. If you have a URL,
+    /// prefer [`url`](Self::url), because redis-rs drops settings such as `?db=2` when it parses
+    /// one.
     ///
     /// # Examples
     ///
@@ -152,24 +155,29 @@ impl ClientBuilder {
         self
     }
 
-    /// Uses a custom r2d2 pool, built with [`ConnectionManager`], for acquires and releases.
+    /// Uses a standalone server through a custom r2d2 pool, built with [`ConnectionManager`].
     ///
-    /// If you have a `Pool<redis::Client>`, pass that client's connection info to
-    /// [`connection`](Self::connection) instead. Locks cannot share connections with application
-    /// commands, because a stray `SELECT` could give a lock two holders.
+    /// The pool serves acquires and releases. Watchdogs and waiting threads open their own
+    /// connections to the same server. If you only want to change the number of connections, use
+    /// [`pool_size`](Self::pool_size).
     ///
-    /// Watchdogs and waiting threads use separate connections to the same server.
+    /// You cannot pass your application's `Pool<redis::Client>`, because a stray `SELECT` on a
+    /// shared connection would switch databases and could give a lock two holders. Pass that
+    /// client's connection info to [`connection`](Self::connection) instead.
     pub fn pool(mut self, pool: r2d2::Pool<ConnectionManager>) -> Self {
         self.servers = Some(Servers::Pool(pool));
         self
     }
 
-    /// Uses the primary that a majority of `sentinels` agree on, and follows it across failovers.
+    /// Uses Redis Sentinel to find the primary, and follows it across failovers.
     ///
-    /// `service` is the name of the monitored primary. To supply credentials or a database, pass a
-    /// URL with that name as its host, such as `redis://user:password@mymaster/2`. Sentinel ports
-    /// default to 26379. An address without a scheme uses TLS if another address does, or if a TLS
-    /// option is set.
+    /// `service` is the name under which the sentinels monitor the primary, such as `mymaster`. If
+    /// the primary needs credentials or a database number, pass a URL with that name as its host,
+    /// such as `redis://user:password@mymaster/2`.
+    ///
+    /// `sentinels` lists their addresses, and a majority of them must agree on the primary. The
+    /// port defaults to 26379. An address without a scheme uses TLS if another address does, or if
+    /// a TLS option is set.
     pub fn sentinel<S: Into<String>>(
         mut self,
         service: &str,
@@ -188,18 +196,22 @@ impl ClientBuilder {
 
     /// Uses the Redlock algorithm, in which a majority of independent nodes must grant each lock.
     ///
-    /// Use three or five primaries without replicas, and call [`Client::end_quarantine`] once after
-    /// provisioning them. Only [`Mutex`](crate::Mutex), [`FairMutex`](crate::FairMutex),
-    /// [`ReentrantMutex`](crate::ReentrantMutex) and [`MultiMutex`](crate::MultiMutex) are
-    /// supported.
+    /// Pass the URLs of three or five different primaries, in any order. They must not have
+    /// replicas. New nodes start out in [quarantine](Self::restart_quarantine), so call
+    /// [`Client::end_quarantine`] once after provisioning them.
     ///
-    /// Each URL must name a different server. Their order does not matter.
+    /// Redlock supports only [`Mutex`](crate::Mutex), [`FairMutex`](crate::FairMutex),
+    /// [`ReentrantMutex`](crate::ReentrantMutex) and [`MultiMutex`](crate::MultiMutex).
     ///
-    /// Concurrent clients can each win only a minority of the nodes. `try_lock` then retries up to
-    /// 16 times, after a random pause of up to three round trips, so that one of them can win.
+    /// A lock stays held as long as a majority of the nodes have it. About a second after the
+    /// acquire, and again after each renewal, the holder restores the lock on any node that lacks
+    /// it. A held lock can therefore survive the failure of any minority of the nodes, and a
+    /// rolling restart. The [guide](crate::guide::servers#redlock) explains how to operate the
+    /// nodes.
     ///
-    /// Renewal does not restore a lock on a node that has lost it, so the lock is lost once fewer
-    /// than a majority hold it.
+    /// When several clients ask for a lock at the same moment, they can split the nodes so that
+    /// none has a majority. Even `try_lock` then retries, up to 16 times and with short random
+    /// pauses, so that one of them can win.
     pub fn redlock<S: Into<String>>(mut self, urls: impl IntoIterator<Item = S>) -> Self {
         self.servers = Some(Servers::Redlock(urls.into_iter().map(Into::into).collect()));
         self
@@ -207,33 +219,43 @@ impl ClientBuilder {
 
     /// Sets the number of replicas that must acknowledge a lease, using `WAIT`. Defaults to 0.
     ///
-    /// This reduces the risk of losing a lock in a failover, but does not eliminate it.
+    /// Redis replicates asynchronously, so a failover can promote a replica that has not yet
+    /// received a lock. Waiting for replicas reduces that risk, but does not eliminate it.
     ///
-    /// An unacknowledged acquire is rolled back and retried as in any outage, and eventually fails
-    /// with [`Replication`](crate::ErrorKind::Replication). A failover can still undo
-    /// [`force_unlock`](crate::Mutex::force_unlock), which does not send `WAIT`.
+    /// If too few replicas acknowledge an acquire, it is rolled back and retried, as in any outage.
+    /// When the retries run out, it fails with [`Replication`](crate::ErrorKind::Replication).
+    ///
+    /// [`force_unlock`](crate::Mutex::force_unlock) does not wait for replicas, so a failover can
+    /// undo it.
     pub fn min_replicas(mut self, replicas: u32) -> Self {
         self.min_replicas = replicas;
         self
     }
 
-    /// Sets the maximum TTL for Redlock or a [restart quarantine](Self::restart_quarantine).
+    /// Sets the longest TTL that a lock may have on Redlock or with a
+    /// [restart quarantine](Self::restart_quarantine).
     ///
-    /// All clients must use the same value, between 50 ms and 365 days. Defaults to 60 seconds.
+    /// The quarantine has to outlast every lease, so this value also determines its length. All
+    /// clients must use the same value.
+    ///
+    /// Must be between 50 ms and 365 days. Defaults to 60 seconds.
     pub fn max_ttl(mut self, max: Duration) -> Self {
         self.max_ttl = Some(max);
         self
     }
 
-    /// Sets whether a restarted server refuses to grant locks until any leases it may have lost
-    /// have expired.
+    /// Sets whether a server that has restarted waits before it grants locks again.
     ///
-    /// The quarantine lasts for [`max_ttl`](Self::max_ttl) plus one minute from the first acquire
-    /// attempt or [`Client::doctor`] call after the restart. `lock` waits for it to end, and so
-    /// does a wait with a timeout, until that expires.
+    /// A server that restarts can forget its locks, and then grant a lock whose holder is still
+    /// working. With this option, a restarted server is *quarantined*: it grants no locks until any
+    /// lease that it may have forgotten has expired. This works only if all clients enable it.
     ///
-    /// It is effective only if all clients enable it. It is disabled by default, always applies to
-    /// Redlock, and is not supported on a cluster.
+    /// The quarantine lasts for [`max_ttl`](Self::max_ttl) plus one minute, which is two minutes by
+    /// default. It begins with the first acquire attempt or [`Client::doctor`] call after the
+    /// restart. In the meantime, `lock` blocks, and an acquire with a timeout blocks until that
+    /// timeout expires.
+    ///
+    /// Disabled by default. Redlock always uses a quarantine, and Cluster does not support one.
     pub fn restart_quarantine(mut self, enabled: bool) -> Self {
         self.restart_quarantine = enabled;
         self
@@ -270,16 +292,20 @@ impl ClientBuilder {
 
     /// Calls `provider` for the credentials of each new connection, overriding the URL's password.
     ///
-    /// Use this for rotating passwords, and for IAM or Microsoft Entra tokens. Sentinels are not
-    /// affected: they use the credentials in their own URLs. To rotate a password while locks are
-    /// held, add the new one on the server, update the clients, and then remove the old one.
+    /// Use this for passwords that rotate, and for IAM or Microsoft Entra tokens. It does not apply
+    /// to sentinels, which use the credentials in their own URLs.
     ///
-    /// The provider runs on background threads, possibly concurrently. It counts against the
-    /// [connect timeout](Self::connect_timeout), so cache tokens that are slow to fetch. An error
-    /// or a panic is reported as [`AccessDenied`](crate::ErrorKind::AccessDenied). The text of the
-    /// error and of its sources is logged, so it must not contain a secret.
+    /// The provider runs on background threads, possibly on several at once. The time that it takes
+    /// counts against the [connect timeout](Self::connect_timeout), so cache tokens that are slow
+    /// to fetch.
     ///
-    /// While authentication fails, held locks are renewed and released over existing connections.
+    /// If the provider returns an error or panics, the connection fails with
+    /// [`AccessDenied`](crate::ErrorKind::AccessDenied). The error and its sources are logged, so
+    /// they must not contain a secret. Existing connections are unaffected, and keep renewing and
+    /// releasing the locks that are already held.
+    ///
+    /// To rotate a password while locks are held, add the new one on the server, update the
+    /// clients, and then remove the old one.
     ///
     /// # Examples
     ///
@@ -307,11 +333,15 @@ impl ClientBuilder {
         self
     }
 
-    /// Translates each host and port that a cluster or sentinels announce before connecting to it.
+    /// Sets a function that translates the addresses announced by a cluster or by sentinels.
     ///
-    /// Use this behind NAT, or if nodes announce IP addresses that their certificates do not cover:
-    /// certificates are verified against the mapped host. The URLs given to this builder are not
-    /// mapped. `mapping` must not block. If it panics, the node is treated as unreachable.
+    /// Cluster nodes and sentinels tell the client which host and port to connect to. Use a mapping
+    /// if the client cannot reach those addresses, for example behind NAT. It also helps if the
+    /// nodes announce IP addresses that their TLS certificates do not cover, because certificates
+    /// are verified against the mapped host.
+    ///
+    /// The URLs that you pass to this builder are not mapped. `mapping` must not block. If it
+    /// panics, the node is treated as unreachable.
     ///
     /// # Examples
     ///
@@ -348,9 +378,13 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the default lease TTL, which bounds how long a crashed holder blocks others.
+    /// Sets the default TTL, which is how long a lease lasts unless it is renewed.
     ///
-    /// Must be between 50 ms and 365 days. Defaults to 30 seconds. A TTL below 7 seconds rules out
+    /// The TTL does not limit how long you can hold a lock, because a watchdog thread keeps
+    /// renewing the lease. It determines how long a crashed holder blocks others. A shorter TTL
+    /// frees such a lock sooner, and a longer one lets a holder survive longer pauses and outages.
+    ///
+    /// Must be between 50 ms and 365 days. Defaults to 30 seconds. A TTL below 7 seconds disables
     /// the [fast handoff](crate::guide::performance#fast-handoff).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
@@ -363,11 +397,14 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how long this client's threads may hand a [`Mutex`](crate::Mutex) directly to each
-    /// other before releasing it on the server.
+    /// Sets how long this client's threads may keep passing a [`Mutex`](crate::Mutex) among
+    /// themselves before releasing it on the server.
     ///
-    /// Local handoff trades fairness between processes for throughput. Defaults to 10 ms; zero
-    /// disables it.
+    /// When a thread unlocks a mutex that another thread of the same client is waiting for, it can
+    /// hand the lock over directly, without a round trip. This *local handoff* increases
+    /// throughput, but other processes have to wait longer for their turn.
+    ///
+    /// Defaults to 10 ms. Zero disables local handoff.
     pub fn local_handoff(mut self, window: Duration) -> Self {
         self.local_handoff = Some(window);
         self
@@ -375,21 +412,26 @@ impl ClientBuilder {
 
     /// Sets the maximum number of connections per node for acquires and releases.
     ///
-    /// Releases get a connection first, and other requests in FIFO order. A thread that waits for a
-    /// lock does not occupy one. Must be between 1 and 1,000. Defaults to 8. On Redlock, each
-    /// connection in use also has a thread, and further requests are pipelined.
+    /// A thread does not occupy a connection while it waits for a lock, so the pool can be much
+    /// smaller than the number of threads. When all connections are busy, releases go first, and
+    /// other requests follow in FIFO order. On Redlock, each connection in use also has its own
+    /// thread, and further requests are pipelined.
+    ///
+    /// Must be between 1 and 1,000. Defaults to 8.
     pub fn pool_size(mut self, connections: u32) -> Self {
         self.pool_size = Some(connections);
         self
     }
 
-    /// Sets the timeout for one round trip. Acquires and renewals cap it at a sixth of the TTL.
+    /// Sets how long to wait for the server to reply to a request.
     ///
-    /// Must be between 1 ms and 60 seconds. Defaults to 2 seconds. The
-    /// [fast handoff](crate::guide::performance#fast-handoff) needs more than 1.1 seconds.
-    ///
+    /// Acquires and renewals wait for at most a sixth of the TTL, even if this timeout is longer.
     /// The timeout applies to each read and write on the socket, so a reply that arrives in many
-    /// pieces can take longer. Over TLS, a signal that interrupts the wait restarts the timeout.
+    /// pieces can take longer in total. Over TLS, a signal that interrupts the wait restarts the
+    /// timeout.
+    ///
+    /// Must be between 1 ms and 60 seconds. Defaults to 2 seconds. A timeout of 1.1 seconds or less
+    /// disables the [fast handoff](crate::guide::performance#fast-handoff).
     pub fn io_timeout(mut self, timeout: Duration) -> Self {
         self.io_timeout = Some(timeout);
         self

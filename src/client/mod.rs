@@ -17,12 +17,10 @@ use crate::telemetry::Metrics;
 
 /// A client for Redis-backed distributed locks.
 ///
-/// Create one per process and clone it; clones are cheap and share their connections.
-///
-/// No matter how many threads are waiting, a client uses up to
-/// [`pool_size`](ClientBuilder::pool_size) connections per node for acquires and releases, three
-/// for watchdogs, two for fast handoffs, one for polling and one for pub/sub. With Sentinel, it
-/// also connects to each sentinel.
+/// A client manages the connections to Redis and creates locks by name. Create one per process and
+/// clone it wherever you need it; clones are cheap and share their connections. [`Client::open`]
+/// takes a URL, and [`Client::builder`] offers all other options, including Sentinel, Cluster and
+/// Redlock.
 ///
 /// # Examples
 ///
@@ -32,6 +30,18 @@ use crate::telemetry::Metrics;
 /// let guard = client.mutex("nightly-report").lock()?;
 /// # drop(guard); Ok(()) }
 /// ```
+///
+/// # Connections
+///
+/// The number of connections does not grow with the number of waiting threads. For each node, a
+/// client opens at most:
+///
+/// - [`pool_size`](ClientBuilder::pool_size) connections for acquires and releases,
+/// - three for the watchdog threads that renew leases,
+/// - two for [fast handoffs](crate::guide::performance#fast-handoff),
+/// - one for polling, and one for pub/sub.
+///
+/// With Sentinel, it also connects to each sentinel.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) inner: ClientHandle,
@@ -47,14 +57,23 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Creates a client with the default configuration. It connects on first use.
+    /// Creates a client for the standalone server at `url`, with the default configuration.
     ///
-    /// `url` is `redis://[user:password@]host[:port][/db]`, `rediss://…` for TLS, or
-    /// `redis+unix:///path/to/socket`. As in redis-py, the query parameters `db`, `username` and
-    /// `password` are also accepted. Those that tune another client, such as `family` or
-    /// `socket_timeout`, are ignored. A parameter is an error if its name suggests that it selects
-    /// the server, the database, the credentials or TLS, as `database`, `auth` and `skip_verify`
-    /// do. `rediss://` accepts a few that change nothing, such as `ssl_cert_reqs=required`.
+    /// The client connects on first use. Call [`ping`](Self::ping) to find out at startup whether
+    /// the server is reachable.
+    ///
+    /// `url` has one of these forms:
+    ///
+    /// - `redis://[user:password@]host[:port][/db]`
+    /// - `rediss://[user:password@]host[:port][/db]`, for TLS
+    /// - `redis+unix:///path/to/socket`
+    ///
+    /// As in redis-py, you can also pass `db`, `username` and `password` as query parameters.
+    ///
+    /// So that you can reuse a URL written for another Redis client, tuning parameters such as
+    /// `socket_timeout` are ignored. However, an unknown parameter is an error if it appears to
+    /// select the server, the database, the credentials or TLS, such as `database` or `auth`.
+    /// Ignoring it could make two programs with the same URL lock in different places.
     ///
     /// # Errors
     ///
@@ -103,14 +122,23 @@ impl Client {
     /// Blocks until all background releases have finished. Returns `false` if `timeout` elapses
     /// first.
     ///
-    /// This is unnecessary while the servers are healthy. After a transient failure, a release
-    /// continues in the background, as it does on a Redlock node that lags more than 100 ms behind
-    /// the quorum. With Sentinel or Cluster, a release that follows a stall of the primary is
-    /// repeated two seconds later, in case of a failover. If the process exits first, those leases linger until they expire.
+    /// A lock is normally released by the time its guard has been dropped. If the release fails
+    /// with a transient error, the client keeps retrying it in the background. Call this method
+    /// before the process exits to let those retries finish. Otherwise, the lock stays held until
+    /// its lease expires.
     ///
-    /// A lease is also left to expire if the server rejects its release, as after an ACL change, or
-    /// if 16,384 releases are already pending. Retries end after ten minutes, or after
-    /// [`max_ttl`](ClientBuilder::max_ttl) on Redlock or with a restart quarantine.
+    /// A release also continues in the background in two other cases. On Redlock, the client does
+    /// not wait for a node that lags more than 100 ms behind the quorum. With Sentinel or Cluster,
+    /// if the primary has just stalled, the release is repeated two seconds later in case there was
+    /// a failover.
+    ///
+    /// Background releases are best effort. The client gives up, and leaves the lease to expire,
+    /// if:
+    ///
+    /// - the server rejects the release, for example after an ACL change,
+    /// - 16,384 releases are already pending, or
+    /// - it has been retrying for ten minutes. On Redlock or with a restart quarantine, the limit
+    ///   is [`max_ttl`](ClientBuilder::max_ttl) instead.
     pub fn flush(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         while self.inner.background.has_pending() || self.inner.backend.has_pending() {
@@ -122,15 +150,16 @@ impl Client {
         true
     }
 
-    /// Lists the locks that have a holder or a waiter and whose names match the Redis glob
-    /// `pattern`.
+    /// Lists the locks that are in use and whose names match the Redis glob `pattern`, such as
+    /// `order:*`.
     ///
-    /// The callers of [`lock_any`](crate::MultiMutex::lock_any) are listed as a
-    /// [`MutexSet`](crate::inspect::LockKind::MutexSet), under the first name of their set.
+    /// A lock is in use if it has a holder or a waiter. Threads that are waiting in
+    /// [`lock_any`](crate::MultiMutex::lock_any) are listed together, as one
+    /// [`MutexSet`](crate::inspect::LockKind::MutexSet).
     ///
-    /// Only this client's [namespace](ClientBuilder::namespace) is searched. The search uses
-    /// `SCAN`, which requires the `+scan` ACL permission, and inspects every recently used lock
-    /// that matches. It finds another library's lock only if leasehold has used that name recently.
+    /// The search covers only this client's [namespace](ClientBuilder::namespace), and only names
+    /// that leasehold has used recently, so it may miss another library's locks. It runs `SCAN`,
+    /// which requires the `+scan` ACL permission, and then inspects each matching name.
     ///
     /// # Errors
     ///
@@ -139,10 +168,14 @@ impl Client {
         admin::list(&self.inner, pattern)
     }
 
-    /// Checks the server configuration for settings that undermine locking.
+    /// Checks the servers for settings that can break locks, such as an eviction policy or a lack
+    /// of persistence.
     ///
-    /// Findings are ordered from most to least severe, and each suggests a fix. The checks
-    /// include acquiring, renewing and releasing a mutex whose name starts with `leasehold-doctor`.
+    /// Each [`Finding`] describes a problem and suggests a fix. The most severe come first, and an
+    /// empty list means that no problem was found.
+    ///
+    /// To test the user's permissions, this method also acquires, renews and releases a mutex whose
+    /// name starts with `leasehold-doctor`.
     ///
     /// # Errors
     ///
@@ -162,11 +195,15 @@ impl Client {
         Ok(self.inner.backend.ping()?)
     }
 
-    /// Ends the [restart quarantine](ClientBuilder::restart_quarantine) of newly provisioned nodes,
-    /// including [Redlock](ClientBuilder::redlock) nodes, so that they grant locks immediately.
+    /// Ends the [restart quarantine](ClientBuilder::restart_quarantine) of newly provisioned
+    /// servers, so that they grant locks immediately.
     ///
-    /// Call this once during provisioning, never at application startup. If a node has lost a lease
-    /// that is still valid, ending its quarantine can break mutual exclusion.
+    /// A new server looks just like one that has restarted and lost its locks, so it starts out in
+    /// quarantine. This includes every new [Redlock](ClientBuilder::redlock) node.
+    ///
+    /// Call this once during provisioning, and **never at application startup**. If a server really
+    /// has lost a lease that is still valid, ending its quarantine lets a second holder acquire
+    /// that lock.
     ///
     /// # Errors
     ///

@@ -29,9 +29,9 @@ pub enum LockKind {
     Job,
     /// The lock of a `SharedValue`. The value itself is not part of the lock.
     SharedValue,
-    /// The callers that wait for any one mutex of a set, in
-    /// [`MultiMutex::lock_any`](crate::MultiMutex::lock_any). It has no holders, and is named after
-    /// the first mutex in byte order.
+    /// The threads that are waiting in [`MultiMutex::lock_any`](crate::MultiMutex::lock_any) for
+    /// the same set of mutexes. It has waiters but no holders, and takes the name of the mutex that
+    /// sorts first in byte order.
     MutexSet,
 }
 

@@ -112,10 +112,7 @@ impl Schedule {
             }
             Self::Explicit { time, next } => match unix_millis(time).zip(unix_millis(next)) {
                 Some((time, next)) if time < next => Ok(Occurrence { time, next }),
-                Some(_) => Err(invalid(
-                    "occurrence",
-                    "an occurrence must precede its successor",
-                )),
+                Some(_) => Err(invalid("occurrence", "must be earlier than the next one")),
                 None => Err(out_of_range()),
             },
         }

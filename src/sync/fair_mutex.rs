@@ -17,8 +17,12 @@ use crate::wait::Wait;
 
 /// A distributed mutex that is granted in FIFO order among all threads of all processes.
 ///
-/// It shares its lock with the [`Mutex`] of the same name, and differs from `std` in the same ways:
-/// it guards no `T`, is never poisoned, and can be [lost](crate::guide::limits) while held.
+/// A [`Mutex`] lets threads that share a client pass the lock among themselves for a short time,
+/// ahead of other processes. Use a `FairMutex` if every thread must wait its turn.
+///
+/// In all other respects, this type behaves like a [`Mutex`], and it can also be
+/// [lost](crate::guide::limits) while held. A `FairMutex` and a `Mutex` with the same name are the
+/// same lock.
 ///
 /// # Fairness
 ///

@@ -45,8 +45,8 @@ pub trait Guard: Sealed {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the lock has been lost, or any of the locks of
-    /// a [`MultiMutexGuard`].
+    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the lock has been lost. A [`MultiMutexGuard`]
+    /// fails if any of its locks has been lost.
     fn check(&self) -> Result<()> {
         self.all_leases().into_iter().try_for_each(Lease::check)
     }
@@ -68,8 +68,12 @@ pub trait Guard: Sealed {
 
 /// A guard with exclusive access to one lock, so that its fencing token can protect a resource.
 ///
-/// Read guards and permits are not exclusive, and a [`MultiMutexGuard`] has a token for each of its
-/// [leases](MultiMutexGuard::leases). The trait is sealed, and can be used as `dyn FencedGuard`.
+/// [`MutexGuard`], [`ReentrantMutexGuard`], [`RwLockWriteGuard`] and [`JobRun`] implement this
+/// trait, and so does a [`Sendable`](crate::Sendable) that wraps one of them. Read guards and
+/// permits do not, because they are not exclusive. Neither does [`MultiMutexGuard`], which has a
+/// separate token for each of its [leases](MultiMutexGuard::leases).
+///
+/// The trait is sealed, and can be used as `dyn FencedGuard`.
 pub trait FencedGuard: Guard {
     /// Returns the fencing token of this acquisition.
     fn fencing_token(&self) -> FencingToken {

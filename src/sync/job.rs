@@ -32,15 +32,19 @@ const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10 * 60);
 /// occurrence, so this outlasts a failover or a reboot.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// A job that several hosts start and one of them runs, either once or once per
-/// [scheduled occurrence](Self::every).
+/// A job that several hosts start but only one of them runs, either once or on a schedule.
 ///
-/// Every host makes the same call. The first one runs the job while the others wait. If it fails,
-/// panics or crashes, the next one takes over, so make the job safe to repeat. Once a run has
-/// succeeded, later calls skip the job for the [retention period](Self::with_retention), unless
-/// Redis loses its data.
+/// Use it for a migration or a nightly report that must not depend on a single host. Every host
+/// makes the same call to [`run`](Self::run). The first one runs the job while the others wait. If
+/// it fails, panics or crashes, the next one takes over, so make the job safe to repeat.
 ///
-/// A job is independent of a [`Mutex`] with the same name. It is not supported on Redlock.
+/// When a run succeeds, Redis stores a record called the *completion*, and other calls skip the
+/// job. Without a schedule, they skip it until the completion [expires](Self::with_retention),
+/// which is after a week by default. With a [schedule](Self::every), they skip it until the next
+/// scheduled time. If Redis loses its data, the job runs again.
+///
+/// A `Job` and a [`Mutex`] with the same name are separate locks. Jobs are not supported on
+/// Redlock. The [guide](crate::guide::jobs) covers scheduling and monitoring in more detail.
 ///
 /// # Examples
 ///
@@ -76,7 +80,7 @@ pub enum TryRun<T> {
     Ran(T),
     /// An earlier run has completed the job.
     AlreadyDone,
-    /// Another caller is running the job or is about to. It is not done.
+    /// The job has not completed, but another caller is running it or is about to.
     Busy,
 }
 
@@ -97,9 +101,11 @@ impl Client {
 
     /// Finds the jobs whose names match a glob `pattern` such as `backup:*`, sorted by name.
     ///
-    /// Like [`list`](Self::list), this scans the keys of every primary. The handles have no
-    /// schedule, and are meant for [`Job::status`], [`Job::history`] and [`Job::forget`]. They may
-    /// include jobs that were forgotten, and so have no status.
+    /// The returned handles have no schedule, so use them for [`Job::status`], [`Job::history`] and
+    /// [`Job::forget`] rather than to run the jobs. The result may include jobs that were
+    /// forgotten, whose status is `None`.
+    ///
+    /// Like [`list`](Self::list), this scans the keys of every primary.
     ///
     /// # Errors
     ///
@@ -124,26 +130,39 @@ impl Client {
 }
 
 impl Job {
-    /// Runs the job once per `period`, aligned to the Unix epoch.
+    /// Runs the job once per `period`.
     ///
-    /// A call belongs to one *occurrence*: the latest scheduled time at or before its start, by the
-    /// caller's wall clock. It is done if that occurrence or a later one has completed, and
-    /// otherwise runs the job as soon as the lock is free. Runs of different occurrences overlap
-    /// only if the lock is lost. This does not start a timer: call it from cron or from a
-    /// [loop](Self::next_occurrence).
+    /// This does not start a timer. You still call [`run`](Self::run) yourself, from cron or from a
+    /// [loop](Self::next_occurrence), and the schedule decides whether that call has anything to
+    /// do.
     ///
-    /// A scheduler may fire on another host's clock. If the next occurrence is due within five
-    /// seconds and a tenth of the period, a call therefore sleeps until then and belongs to that
-    /// one. This applies to [`try_run`](Self::try_run) and to calls with a timeout too.
+    /// Periods are counted from the Unix epoch, so an hourly period starts on the hour and a daily
+    /// one at midnight UTC. The start of each period is called an *occurrence*. A call belongs to
+    /// the most recent occurrence, according to the caller's clock. If that occurrence or a later
+    /// one has completed, the call skips the job. Otherwise, it runs the job as soon as the lock is
+    /// free.
     ///
-    /// A waiter fails with [`ErrorKind::Missed`] when the next occurrence is due. To contain a bad
-    /// clock, an occurrence more than a minute ahead of the server's clock is invalid, and one
-    /// whose successor is more than a minute behind it is missed.
-    ///
-    /// Calls may start at any point in the period, such as 03:00 for a period of one day. The job
-    /// is therefore not [overdue](Self::status) until a whole period after its last attempt began.
+    /// You can call the job at any point in the period, such as at 03:00 for a daily job. To tell
+    /// [`status`](Self::status) exactly when to expect the call, use
+    /// [`every_with_offset`](Self::every_with_offset).
     ///
     /// `period` must be a whole number of milliseconds between 50 ms and 365 days.
+    ///
+    /// # Long runs
+    ///
+    /// All occurrences share one lock, so a run waits for the previous one to finish. A call that
+    /// is still waiting when the next occurrence arrives fails with [`ErrorKind::Missed`].
+    ///
+    /// # Clock differences
+    ///
+    /// A scheduler that uses another host's clock may start your program slightly early. A call
+    /// that comes at most five seconds before an occurrence therefore sleeps until that occurrence,
+    /// and belongs to it. For periods under 50 seconds, the margin is a tenth of the period. Even
+    /// [`try_run`](Self::try_run) and calls with a timeout sleep in this way.
+    ///
+    /// To catch a host whose clock is wrong, the server checks each call against its own clock. The
+    /// call fails with [`ErrorKind::InvalidOptions`] if its occurrence is more than a minute in the
+    /// future, and with [`ErrorKind::Missed`] if its period ended more than a minute ago.
     #[must_use]
     pub fn every(mut self, period: Duration) -> Self {
         let offset = None;
@@ -154,9 +173,12 @@ impl Job {
     /// Like [`every`](Self::every), but shifts the occurrences by `offset`, which must be less than
     /// `period`.
     ///
-    /// A period of 24 hours with an offset of 3 hours means 03:00 UTC. Weekly periods start on
-    /// Thursday, as the Unix epoch did. Calls are due at those times, even if `offset` is zero,
-    /// and the job becomes overdue if none comes.
+    /// For example, a period of 24 hours with an offset of 3 hours means 03:00 UTC. Weekly periods
+    /// start on Thursday, as the Unix epoch did.
+    ///
+    /// An offset, even a zero one, also declares that you call the job at those times. If no run
+    /// starts within the [grace period](Self::with_grace_period), [`status`](Self::status) reports
+    /// the job as overdue.
     #[must_use]
     pub fn every_with_offset(mut self, period: Duration, offset: Duration) -> Self {
         let offset = Some(offset);
@@ -177,26 +199,33 @@ impl Job {
     ///
     /// # Time zones
     ///
-    /// A prefix of `CRON_TZ=ZONE` or `TZ=ZONE` names an IANA time zone. A bundled database is used
-    /// for zones that the system lacks. Without a prefix, the expression is in the host's local
-    /// time, as in a crontab: that of `$TZ`, else the system's, else UTC. Hosts that disagree about
-    /// the zone disagree about the occurrences, so prefer to name it.
+    /// To name an IANA time zone, start the expression with `CRON_TZ=ZONE` or `TZ=ZONE`. If the
+    /// system does not know the zone, a bundled database is used.
+    ///
+    /// Without a prefix, the expression is in the host's local time, as in a crontab. The zone then
+    /// comes from `$TZ` or the system's settings, and defaults to UTC. Hosts in different zones
+    /// would disagree about when the job is due, so prefer to name the zone.
     ///
     /// # Daylight saving
     ///
-    /// The rules are those of Vixie cron and cronie. A job with a fixed time, such as `30 2 * * *`,
-    /// occurs exactly once on every day: at 03:00 when the clocks skip 02:30, and only the first
-    /// time when they repeat it. A job whose minute or hour is `*` or `*/N` follows the clock.
+    /// The rules are those of Vixie cron and cronie. A job at a fixed time, such as `30 2 * * *`,
+    /// occurs exactly once a day, even when the clocks change. On the night that skips 02:30, it
+    /// occurs at 03:00. On the night that repeats 02:30, it occurs only the first time. A job whose
+    /// minute or hour is `*` or `*/N` is not adjusted, and occurs whenever the local time matches.
     ///
-    /// Kubernetes does not adjust fixed times. When 02:30 is skipped, it starts nothing, so the job
-    /// becomes overdue. When 02:30 is repeated, it starts the job twice, and the second call finds
-    /// it completed. To avoid the gap, choose a time that daylight saving does not affect.
+    /// The Kubernetes scheduler does not adjust fixed times. When 02:30 is skipped, it starts
+    /// nothing, so the job becomes overdue. When 02:30 is repeated, it starts the job twice, and
+    /// the second call finds it completed. To avoid a skipped run, choose a time that daylight
+    /// saving does not affect.
     ///
-    /// # Day fields
+    /// # Syntax
     ///
-    /// If both day fields are restricted, the job occurs on the days that match either. Cron and
-    /// Kubernetes disagree about that case if one field contains `*`, as in `0 0 */2 * FRI`, so such
-    /// an expression is rejected. `?` means `*`, and `5/15` means `5-59/15`.
+    /// As in Kubernetes, `?` means `*`, and `5/15` in the minute field means `5-59/15`.
+    ///
+    /// If you restrict both the day of month and the day of week, the job occurs on days that match
+    /// either. For example, `0 0 13 * FRI` means every 13th and every Friday. Cron and Kubernetes
+    /// disagree about what this means when one of the restrictions contains a `*`, as in
+    /// `0 0 */2 * FRI`, so such an expression is rejected.
     ///
     /// # Examples
     ///
@@ -226,10 +255,12 @@ impl Job {
         self
     }
 
-    /// Like [`every`](Self::every), but for an occurrence that the caller supplies, such as one
-    /// from a business calendar or a workflow engine. An early call does not sleep.
+    /// Like [`every`](Self::every), but for an occurrence that you supply, such as one from a
+    /// business calendar or a workflow engine.
     ///
-    /// `next` is the following occurrence. Both are truncated to milliseconds.
+    /// `time` is the scheduled time of this run, and `next` is that of the following one. Both are
+    /// truncated to milliseconds. Unlike with other schedules, a call that comes early does not
+    /// sleep until `time`.
     #[must_use]
     pub fn for_occurrence(mut self, time: SystemTime, next: SystemTime) -> Self {
         self.schedule = Some(Schedule::Explicit { time, next });
@@ -251,27 +282,31 @@ impl Job {
         self
     }
 
-    /// Sets how long a completion is remembered, measured from the completion.
+    /// Sets how long Redis remembers that the job has completed.
     ///
-    /// This is not a schedule; use [`every`](Self::every) for that. Callers that were already
-    /// waiting accept a completion however short the retention. With a schedule, it lasts at least
-    /// a year past both the completion and the next occurrence.
+    /// The retention starts when a run succeeds. Once it has passed, the next call runs the job
+    /// again. Callers that were already waiting for that run always skip the job, however short the
+    /// retention is.
     ///
-    /// Pass [`Duration::MAX`] for a job that must run only once, such as a migration. Its completion
-    /// then never expires, although its [history](Self::history) does after a year.
+    /// Pass [`Duration::MAX`] for a job that must run only once, such as a migration. Its
+    /// completion then never expires, although its [history](Self::history) does after a year. Any
+    /// other value must be between 50 ms and 365 days. Defaults to one week.
     ///
-    /// Any other value must be between 50 ms and 365 days. Defaults to one week.
+    /// To repeat a job regularly, use a [schedule](Self::every) instead. A scheduled job runs again
+    /// at each occurrence regardless of this setting, and its completion is kept for at least a
+    /// year after the next occurrence.
     #[must_use]
     pub fn with_retention(mut self, retention: Duration) -> Self {
         self.retention = retention;
         self
     }
 
-    /// Sets how late an occurrence may start before [`status`](Self::status) reports the job as
-    /// overdue.
+    /// Sets how late a run may start before [`status`](Self::status) reports the job as overdue.
     ///
-    /// With [`every`](Self::every), calls may start at any point in the period, so the grace period
-    /// begins one period after the last attempt did.
+    /// A run is normally due at its scheduled time. With [`every`](Self::every), which sets no time
+    /// within the period, a run is due one period after the last one started. For example, if an
+    /// hourly job last started at 09:20, it is due at 10:20, and by default becomes overdue at
+    /// 10:30.
     ///
     /// This does not affect when the job runs. Any duration is valid. Defaults to 10 minutes.
     #[must_use]
@@ -282,10 +317,12 @@ impl Job {
 
     /// Limits the number of unsuccessful attempts, counted across all hosts.
     ///
-    /// By default, every caller retries a job that has failed. With a limit, a caller whose turn
-    /// has come fails with [`ErrorKind::Exhausted`] instead, if `max_attempts` runs have already
-    /// failed, panicked or crashed. With a schedule, the count starts over at each occurrence.
-    /// Without one, it starts over after a success, or when the [history](Self::history) expires.
+    /// By default, every caller retries a job that has failed. With a limit, once `max_attempts`
+    /// runs have failed, panicked or crashed, further calls return [`ErrorKind::Exhausted`] instead
+    /// of running the job.
+    ///
+    /// With a schedule, the count starts over at each occurrence. Without one, it starts over after
+    /// a success, or when the [history](Self::history) expires.
     ///
     /// The limit applies only to calls through this handle. To try again after fixing the cause,
     /// run the job without it, or call [`forget`](Self::forget).
@@ -317,23 +354,27 @@ impl Job {
     /// Returns `Some` with the closure's output if this call ran the job, and `None` if it skipped
     /// it. If the closure returns an error or panics, the job is left to the next caller.
     ///
-    /// The first 200 bytes of an error, formatted with `{:#}`, are stored in Redis and appear in
-    /// the job's [history](Self::history) and [status](Self::status). Keep secrets out of it.
+    /// The first 200 bytes of the closure's error, formatted with `{:#}`, are stored in Redis and
+    /// appear in the job's [history](Self::history) and [status](Self::status), so keep secrets out
+    /// of your error messages.
     ///
-    /// A caller that has reached the server keeps waiting through outages, so that it can take over
-    /// afterward.
+    /// Once a call has reached the server, it keeps waiting even if Redis goes down, so that it can
+    /// take over the job when Redis is back.
     ///
     /// # Errors
     ///
     /// - The closure's error.
     /// - [`ErrorKind::Exhausted`] if the job has used up its [attempts](Self::with_max_attempts).
-    /// - [`ErrorKind::Missed`] if the next occurrence becomes due during the wait.
-    /// - [`ErrorKind::Unavailable`] if that happens during an outage, or if the server cannot be
-    ///   reached in the first place. A scheduled job tries for five minutes, and any other job for
-    ///   as long as [`Mutex::lock`].
-    /// - [`ErrorKind::InvalidOptions`] if this handle has no schedule, but the job has run with
-    ///   one. Also if its last completion is more than a minute ahead of the server's clock.
-    ///   [`forget`](Self::forget) resolves both.
+    /// - [`ErrorKind::Missed`] if the call is still waiting when the next [occurrence](Self::every)
+    ///   arrives.
+    /// - [`ErrorKind::Unavailable`] if Redis is down when the next occurrence arrives, or if the
+    ///   call never reaches the server. A scheduled job tries to reach it for five minutes, and any
+    ///   other job for as long as [`Mutex::lock`] does.
+    /// - [`ErrorKind::InvalidOptions`] if the job has run with a schedule before, but this handle
+    ///   has none. To remove the schedule, call [`forget`](Self::forget).
+    /// - [`ErrorKind::InvalidOptions`] if the job's last completion is more than a minute in the
+    ///   future by the server's clock. If the clock was wrong then and is correct now, call
+    ///   [`forget`](Self::forget).
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any other error of [`Mutex::lock`] or [`JobRun::complete`].
     pub fn run<T, E: From<Error> + fmt::Display>(
@@ -400,9 +441,10 @@ impl Job {
         self.begin(wait)?.map(|run| run.execute(work)).transpose()
     }
 
-    /// Begins a run that the caller ends explicitly, or returns `None` if the job has completed.
+    /// Begins a run and returns its guard, or returns `None` if the job has completed.
     ///
-    /// Prefer [`run`](Self::run), unless the work does not fit in a closure.
+    /// Use this instead of [`run`](Self::run) if the work does not fit in a closure. End the run by
+    /// calling [`JobRun::complete`] or [`JobRun::fail`].
     ///
     /// # Errors
     ///
@@ -520,10 +562,12 @@ impl Job {
 
     /// Fetches the job's health, or `None` if it has no attempt on record.
     ///
-    /// Each run stores its next occurrence, so this handle needs no schedule. Lateness is measured
-    /// on the server's clock. A scheduled job has a status for a year after it was last due, or
-    /// until it is [forgotten](Self::forget). Any other job has one for as long as its
-    /// [history](Self::history).
+    /// Use this to monitor a job from any host. The handle needs no schedule, because each run
+    /// records when the next one is due. The server's clock decides whether the job is late.
+    ///
+    /// A scheduled job keeps its status for a year after it was last due, or until you
+    /// [forget](Self::forget) it. Any other job keeps its status until its [history](Self::history)
+    /// expires.
     ///
     /// # Errors
     ///
@@ -549,9 +593,9 @@ impl Job {
 
     /// Fetches the last 20 attempts, newest first.
     ///
-    /// After a success, the history expires with the [completion](Self::with_retention). After
-    /// any other attempt, it is kept for at least a week. With a schedule, it is kept for a year
-    /// past the next occurrence.
+    /// If the last attempt succeeded, the history expires along with the
+    /// [completion](Self::with_retention). Otherwise, it is kept for at least a week. The history
+    /// of a scheduled job is kept for a year after the next occurrence.
     ///
     /// # Errors
     ///
@@ -560,11 +604,12 @@ impl Job {
         admin::job::history(&self.raw)
     }
 
-    /// Deletes the completion so that the job runs again, and clears its [status](Self::status)
-    /// and its count of [attempts](Self::with_max_attempts).
+    /// Forgets that the job has completed, so that the next call runs it again. Returns `false` if
+    /// there was nothing to forget.
     ///
-    /// Returns `false` if there was nothing to forget. Use this also to retire a scheduled job,
-    /// which would otherwise be overdue. The history and any run in progress are not affected.
+    /// This also clears the job's [status](Self::status) and its count of
+    /// [attempts](Self::with_max_attempts). Call it when you retire a scheduled job, which would
+    /// otherwise be reported as overdue. The history and any run in progress are not affected.
     ///
     /// # Errors
     ///
@@ -673,18 +718,22 @@ impl JobRun {
 
     /// Marks the job as completed and releases the lock.
     ///
-    /// During an outage, this blocks and retries for one TTL, or five minutes if that is shorter.
-    /// With Sentinel or Cluster, a completion that follows a stall of the primary is repeated two
-    /// seconds later, in case of a failover.
+    /// An unrecorded completion would make the job run again, so this blocks and retries if Redis
+    /// is unreachable. It gives up after one TTL or five minutes, whichever is shorter. The
+    /// completion counts even if the lease has expired, as long as no other run has begun since.
     ///
-    /// The completion counts even if the lease has expired, as long as no other run has begun since.
+    /// With Sentinel or Cluster, a primary that has just stalled may be about to be replaced. In
+    /// that case, this waits two seconds and sends the completion again, so that a new primary has
+    /// it too.
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::Lost`] if the completion was not recorded: another run has begun, this one
-    ///   was force-unlocked or had an indeterminate transaction, or the server has lost its data.
-    /// - [`ErrorKind::Unavailable`] or [`ErrorKind::Replication`] if it is still unconfirmed after
-    ///   that time. Retries continue in the background until the process exits.
+    /// - [`ErrorKind::Lost`] if the completion was not recorded. This happens if another run has
+    ///   begun, if this run was force-unlocked, if one of its transactions had an indeterminate
+    ///   outcome, or if the server has lost its data.
+    /// - [`ErrorKind::Unavailable`] or [`ErrorKind::Replication`] if the completion is still
+    ///   unconfirmed when this method gives up. Retries continue in the background until the
+    ///   process exits.
     pub fn complete(self) -> Result<()> {
         let outcome = Outcome::Completed(Arc::new(self.completion));
         self.raw.finish_confirmed(outcome)

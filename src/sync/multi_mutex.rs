@@ -24,14 +24,17 @@ const MAX_LOCKS: usize = 64;
 
 /// A set of up to 64 [`Mutex`]es that are acquired and released together.
 ///
-/// To acquire just one of them, whichever is available, use [`lock_any`](Self::lock_any).
+/// Use it when one operation needs several locks, such as a transfer between two accounts. To
+/// acquire just one of the mutexes, whichever is available, use [`lock_any`](Self::lock_any).
 ///
-/// The mutexes are acquired in the byte order of their names, and each is held while waiting for
-/// the next, so overlapping sets cannot deadlock with each other. Code that locks the same mutexes
-/// individually must use that order too.
+/// The mutexes are acquired one at a time, sorted by the bytes of their names, and each is held
+/// while waiting for the next. Because every `MultiMutex` uses the same order, overlapping sets
+/// cannot deadlock with each other. If your code also locks several of these mutexes individually,
+/// it must follow that order too.
 ///
-/// If an acquisition fails, the mutexes acquired so far are released as
-/// [unused](MutexGuard::release_unused). This can exceed a timeout by up to 500 ms.
+/// If one of the mutexes cannot be acquired, the earlier ones are released as
+/// [unused](MutexGuard::release_unused). This cleanup can make the call return up to 500 ms after
+/// its timeout.
 ///
 /// # Fairness
 ///
@@ -156,32 +159,36 @@ impl MultiMutex {
     /// Acquires any one of the mutexes, blocking the current thread until one is available.
     ///
     /// Use this for a pool of interchangeable resources, such as GPUs or test accounts.
-    /// [`MutexGuard::name`] tells which one you got. It is chosen at random among the available
-    /// ones, skipping those that the current thread already holds. The mutexes are tried one after
-    /// another, so each busy one that comes first costs a round trip.
+    /// [`MutexGuard::name`] tells you which one you got.
+    ///
+    /// The mutexes are tried one at a time in random order, and each try costs a round trip. Those
+    /// that the current thread already holds are skipped.
     ///
     /// # Fairness
     ///
-    /// A caller waits if it finds every mutex busy, or others already waiting. Callers that wait
-    /// for the same set of names are served one at a time, in FIFO order. The first in line polls
-    /// the mutexes, at first every millisecond and then less often. After a long wait, it polls
-    /// every 100 ms, plus 10 ms for each mutex beyond ten. A waiter that crashes delays
-    /// the others by up to four seconds.
+    /// If every mutex is busy, or other callers are already waiting for the same set of names, the
+    /// caller joins a FIFO queue for that set. A waiter that crashes delays the others by up to
+    /// four seconds.
     ///
-    /// There is no order among different sets, and callers that wait for one specific mutex go
-    /// first.
+    /// Only the first caller in the queue polls the mutexes. The pause between its polls starts at
+    /// 1 ms and grows in proportion to the time that it has waited. The longest pause is 100 ms, or
+    /// 10 ms per mutex if the set has more than ten.
+    ///
+    /// Each set has its own queue, so callers that wait for different sets are served in no
+    /// particular order. A caller that waits for one specific mutex, as in [`Mutex::lock`], goes
+    /// ahead of them all.
     ///
     /// # Errors
     ///
     /// - [`ErrorKind::InvalidOptions`] unless there are 1 to 64 distinct names.
-    /// - [`ErrorKind::Deadlock`] if the current thread already holds all of the mutexes. Cycles
-    ///   among threads are not detected.
-    /// - [`ErrorKind::Unavailable`] if an outage lasts as long as for [`Mutex::lock`]. It is an
-    ///   outage if any Cluster shard that the call needs is unreachable, or if the server takes
-    ///   more than 500 ms to reply, because the queue has a short TTL of its own.
+    /// - [`ErrorKind::Deadlock`] if the current thread already holds all of the mutexes. Deadlocks
+    ///   between threads are not detected.
+    /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for as long as [`Mutex::lock`]
+    ///   allows. Here, Redis also counts as unreachable if it takes more than 500 ms to reply, or
+    ///   if any Cluster shard that the call needs is down.
     ///
-    /// Other errors are the same as for [`Mutex::lock`]. One that concerns the whole set names its
-    /// first mutex.
+    /// Other errors are the same as for [`Mutex::lock`]. An error that concerns the whole set
+    /// carries the name of its first mutex.
     ///
     /// # Examples
     ///
@@ -216,7 +223,7 @@ impl MultiMutex {
     /// Attempts to acquire any one of the mutexes with the timeout and cancellation token of a
     /// [`Wait`].
     ///
-    /// Leaving the queue can exceed a timeout by up to 500 ms.
+    /// The call can return up to 500 ms after its timeout, because it has to leave the queue.
     ///
     /// # Errors
     ///
@@ -298,8 +305,9 @@ impl MultiMutexGuard {
     ///
     /// # Errors
     ///
-    /// Same as [`MutexGuard::unlock`]. If several releases fail, a lost lock takes precedence,
-    /// followed by an indeterminate outcome.
+    /// Same as [`MutexGuard::unlock`]. If several releases fail, only one error is returned. A lost
+    /// lock is reported in preference to an unconfirmed release, and that in preference to other
+    /// errors.
     #[doc(alias = "release")]
     pub fn unlock(self) -> Result<()> {
         self.raw.unlock()

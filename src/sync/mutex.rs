@@ -20,25 +20,27 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 
 /// A distributed mutual exclusion lock.
 ///
-/// A `Mutex` is a cheaply cloneable handle to a lock in Redis. Handles with the same name and
-/// namespace exclude each other across threads, processes and hosts. They also exclude other
-/// libraries that lock the same key with `SET key <unique> NX PX ttl`.
+/// Create one with [`Client::mutex`]. A `Mutex` is a handle to a lock in Redis, and is cheap to
+/// clone. All handles with the same name and namespace refer to the same lock, whichever thread,
+/// process or host they are on.
 ///
-/// The lock is a lease with a [TTL](Self::with_ttl), which a watchdog thread renews while the guard
-/// is alive. If the holder crashes, the lease expires and the next waiter proceeds.
+/// The lock is a *lease*, which expires after its [TTL](Self::with_ttl) unless it is renewed. A
+/// watchdog thread renews it while the guard is alive. If the holder crashes, the lease expires and
+/// the next waiter proceeds.
+///
+/// The mutex also excludes other libraries that lock the same key with
+/// `SET key <unique> NX PX ttl`.
 ///
 /// # Fairness
 ///
 /// Clients acquire the mutex in FIFO order. To improve throughput, threads that share a [`Client`]
 /// may hand the lock to each other for [up to 10 ms](ClientBuilder::local_handoff) before yielding
-/// to other clients. Use [`FairMutex`] for FIFO order among all threads.
-///
-/// There are other [exceptions](crate::guide::limits#fairness).
+/// to other clients. Use [`FairMutex`] for FIFO order among all threads. The guide lists the [other
+/// exceptions](crate::guide::limits#fairness).
 ///
 /// # Differences from [`std::sync::Mutex`]
 ///
-/// - There is no `T`. The protected resource is external, so the guard only describes the
-///   [`Lease`].
+/// - The mutex does not wrap a value, because the resource that it protects is outside the process.
 /// - The lock can be lost while the guard is alive, for example during a long pause or a network
 ///   partition. Call [`MutexGuard::check`] between steps and protect writes with the [fencing
 ///   token](MutexGuard::fencing_token). See [Limits](crate::guide::limits).
@@ -110,32 +112,39 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::Deadlock`] if the current thread already holds the lock, or if waiting would
-    ///   complete a cycle of this process's threads, none of which has a timeout. Deadlocks between
-    ///   processes are not detected, nor between clients that spell the server's address
-    ///   differently.
-    /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for one TTL, clamped to between 5
-    ///   and 60 seconds. To outlast any outage, pass [`Wait::forever`] to
-    ///   [`lock_with`](Self::lock_with). A restart quarantine does not count as an outage.
+    /// - [`ErrorKind::Deadlock`] if the current thread already holds the lock, or if threads of
+    ///   this process would wait for each other forever. Deadlocks between processes are not
+    ///   detected. Neither are those between two clients that use different addresses for the same
+    ///   server.
+    /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for one TTL, but at least 5 and at
+    ///   most 60 seconds. Waiting for a restart quarantine to end does not count toward that time.
+    ///   To keep waiting through any outage, pass [`Wait::forever`] to
+    ///   [`lock_with`](Self::lock_with).
+    /// - [`ErrorKind::Unavailable`] if the process already holds too many locks, because each one
+    ///   needs a watchdog thread. On Linux, the limit is an eighth of `vm.max_map_count`, or 8,191
+    ///   locks with the kernel's default. The locks that are already held are not affected.
     /// - [`ErrorKind::InvalidName`] or [`ErrorKind::InvalidOptions`] if the handle is
     ///   misconfigured.
     /// - [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if [`ClientBuilder::max_wait`] or
     ///   [`ClientBuilder::cancelled_by`] interrupts the wait.
     ///
-    /// See [`ErrorKind`] for server-side failures. A failed acquire is rolled back, but a delayed
-    /// request that arrives after its rollback can block the lock for one TTL.
+    /// See [`ErrorKind`] for failures that the server reports. After an error, you do not hold the
+    /// lock and have nothing to clean up. In [rare cases](crate::guide::limits), others cannot
+    /// acquire it for up to one TTL.
     pub fn lock(&self) -> Result<MutexGuard> {
         self.lock_with(Wait::default())
     }
 
     /// Attempts to acquire the mutex without waiting for other holders.
     ///
-    /// This still blocks for one round trip. Redlock may take more, and retries a split vote.
+    /// This still blocks for one round trip to Redis. On Redlock it may take several, because the
+    /// call tries again if competing clients each get only a minority of the nodes.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::WouldBlock`] if the mutex is held, is in cooldown or has waiters. Other errors
-    /// are the same as for [`lock`](Self::lock).
+    /// [`ErrorKind::WouldBlock`] if the mutex is held, has waiters or is in
+    /// [cooldown](LockOptions::hold_at_least). Other errors are the same as for
+    /// [`lock`](Self::lock).
     ///
     /// # Examples
     ///
@@ -158,11 +167,13 @@ impl Mutex {
 
     /// Attempts to acquire the mutex, blocking for at most `timeout`.
     ///
-    /// If Redis is unreachable, this retries until the timeout expires. A nonzero timeout also caps
-    /// each request, so it must exceed one round trip. A zero timeout makes one full attempt.
+    /// If Redis is unreachable, this retries until the timeout expires. The timeout also applies to
+    /// each request, so choose one that is longer than a round trip. A zero timeout is special: it
+    /// makes a single attempt and waits for the reply.
     ///
-    /// A request may finish up to 10 ms and two measured round trips after the deadline. Leaving
-    /// the queue can take as long again.
+    /// The call can return slightly late, typically by at most 20 ms plus four round trips, because
+    /// it lets its last request finish and then leaves the queue. If you have a hard deadline, see
+    /// [Limits](crate::guide::limits).
     ///
     /// # Errors
     ///
@@ -240,12 +251,14 @@ impl Mutex {
 
     /// Revokes the mutex from its holder. Returns `false` if there was nothing to revoke.
     ///
-    /// Use this only when the holder is known to be dead. A live holder keeps running alongside its
-    /// successor until its next renewal, up to a third of the TTL later. With a fixed lease, only
-    /// [`Lease::verify`], [`Lease::extend`] and the release detect the revocation.
+    /// Use this only when you know that the holder is dead. A live holder is not interrupted, and
+    /// does not notice until its next renewal, up to a third of the TTL later. In the meantime, it
+    /// can run at the same time as the next holder. A holder with a [fixed
+    /// lease](LockOptions::fixed_lease) never renews, so it notices only when it calls
+    /// [`Lease::verify`] or [`Lease::extend`], or releases the lock.
     ///
-    /// A holder that uses this client or a clone of it is the exception. If the call succeeds, its
-    /// guard reports the loss immediately, and the threads that wait behind it proceed.
+    /// If the holder uses this client or a clone of it, there is no such delay. Its guard reports
+    /// the loss immediately, and the threads that are waiting for it proceed.
     ///
     /// This does not wait for [replicas](ClientBuilder::min_replicas), so a failover can undo it.
     ///
@@ -321,20 +334,21 @@ impl MutexGuard {
 
     /// Runs `pipeline` as a Redis transaction that commits only if the mutex is still held.
     ///
-    /// Nothing commits after another holder has acquired the lock, however long this process was
-    /// paused. Data in the same Redis database therefore needs no fencing token. The replies are
-    /// converted as by [`Pipeline::query`] on a RESP2 connection.
+    /// Use this to read and write data in the same Redis database as the lock. Such data needs no
+    /// fencing token: once another holder has acquired the lock, your transaction cannot commit,
+    /// however long this process was paused. The replies are converted to `T` as by
+    /// [`Pipeline::query`] on a RESP2 connection.
     ///
-    /// This takes two round trips: one to `WATCH` the lock and check its owner, and one to `EXEC`.
-    /// If a renewal or a slot migration intervenes, the transaction is retried for the time that
-    /// the lease had left on entry.
+    /// Your keys are used as they are, without the client's namespace. In a cluster, they must all
+    /// be in the lock's hash slot. See [Fenced transactions](crate::guide::transactions).
     ///
-    /// Redis does not roll back when one command fails, and a failover can lose a commit that was
-    /// not replicated; [`min_replicas`](crate::ClientBuilder::min_replicas) applies. In a cluster,
-    /// all keys must share the lock's hash slot.
+    /// A transaction takes two round trips: one to `WATCH` the lock and check its owner, and one to
+    /// `EXEC`. If a renewal or a slot migration aborts the transaction, it is retried, for at most
+    /// the time that the lease had left when you called this method.
     ///
-    /// The client's namespace is not applied to your keys. The checks on keys see only those that
-    /// a script declares, and the first argument of a module's command.
+    /// As with any Redis transaction, a command that fails does not roll back the others, and a
+    /// failover can lose a commit that was not yet replicated. To wait for replicas, set
+    /// [`min_replicas`](crate::ClientBuilder::min_replicas).
     ///
     /// # Errors
     ///
@@ -349,9 +363,11 @@ impl MutexGuard {
     /// - [`ErrorKind::Unavailable`] if the server is unreachable or a migration outlasts the
     ///   retries, and [`ErrorKind::LeaseTooShort`] if renewals abort every attempt.
     /// - [`ErrorKind::Command`] if a command failed or the replies do not convert to `T`.
-    /// - [`ErrorKind::InvalidOptions`] for a key that stores the lock itself, a key in another hash
-    ///   slot, `FLUSHDB`, `FLUSHALL`, or a command that changes connection state, such as `SELECT`,
-    ///   `WATCH` or `CLIENT`.
+    /// - [`ErrorKind::InvalidOptions`] if the pipeline uses one of the lock's own keys or a key in
+    ///   another hash slot. For a script, only the keys that it declares are checked, and for a
+    ///   module's command, only the first argument.
+    /// - [`ErrorKind::InvalidOptions`] if the pipeline contains `FLUSHDB`, `FLUSHALL`, or a command
+    ///   that changes the state of the connection, such as `SELECT`, `WATCH` or `CLIENT`.
     /// - [`ErrorKind::Unsupported`] on Redlock.
     ///
     /// # Examples
@@ -392,9 +408,12 @@ impl MutexGuard {
 
     /// Releases the mutex and records that no work was done under it.
     ///
-    /// No [cooldown](LockOptions::hold_at_least) applies, and the next holder sees the same
-    /// [predecessor](Lease::predecessor) as this one, so an earlier crash is not masked. This does
-    /// not undo changes to the protected resource.
+    /// Use this if you acquire the mutex and then find that you cannot start the work. The next
+    /// holder sees the same [predecessor](Lease::predecessor) as you did, so it still learns about
+    /// an earlier crash that you have not repaired. No [cooldown](LockOptions::hold_at_least)
+    /// starts.
+    ///
+    /// This does not undo any changes that you have made to the protected resource.
     ///
     /// # Errors
     ///

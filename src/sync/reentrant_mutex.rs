@@ -20,13 +20,15 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 
 /// A distributed mutex that can be locked recursively by the thread that holds it.
 ///
-/// Nested acquisitions do not contact Redis. They share the lease and fencing token of the
-/// outermost one and ignore the options of their own handle. The lock is released when the last
-/// guard is dropped.
+/// Use it when a function that takes the lock may be called by code that already holds it. The lock
+/// is released when the last guard is dropped.
 ///
-/// Reentrancy requires that both handles are `ReentrantMutex`es from the same [`Client`] or its
-/// clones. In all other respects, including fairness, this type behaves like the [`Mutex`] of the
-/// same name, whose lock it shares.
+/// A nested acquisition does not contact Redis. It shares the lease and the fencing token of the
+/// outermost one, so the options of its own handle are ignored. Both handles must be
+/// `ReentrantMutex`es from the same [`Client`] or its clones.
+///
+/// In all other respects, including fairness, this type behaves like a [`Mutex`]. A
+/// `ReentrantMutex` and a `Mutex` with the same name are the same lock.
 ///
 /// # Examples
 ///

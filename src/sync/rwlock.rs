@@ -20,10 +20,11 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 
 /// A distributed reader-writer lock.
 ///
-/// Admits either one writer or up to 1,000,000 readers. Each has its own lease, so a crashed reader
-/// expires without affecting the others. Independent of a [`Mutex`] with the same name.
+/// The lock admits either one writer or up to 1,000,000 readers at a time. Each of them has its own
+/// lease, so a crashed reader expires without affecting the others.
 ///
-/// Not supported on Redlock, where operations fail with [`ErrorKind::Unsupported`].
+/// A `RwLock` and a [`Mutex`] with the same name are separate locks. On Redlock, this type is not
+/// supported, and its operations fail with [`ErrorKind::Unsupported`].
 ///
 /// # Fairness
 ///
@@ -32,9 +33,10 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///
 /// # Differences from [`std::sync::RwLock`]
 ///
-/// - As with [`Mutex`], there is no `T` and no poisoning, and the lock can be
-///   [lost](crate::guide::limits) while held. Only a writer's fencing token can protect a resource.
-/// - Read locks are reentrant, even while a writer is waiting.
+/// - Like a [`Mutex`], the lock does not wrap a value, is never poisoned, and can be
+///   [lost](crate::guide::limits) while held.
+/// - Only a writer can protect its writes with a fencing token, because readers run concurrently.
+/// - A thread that holds a read lock can acquire it again, even while a writer is waiting.
 ///
 /// # Examples
 ///
@@ -112,8 +114,9 @@ impl RwLock {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::WouldBlock`] if a writer holds the lock or is queued ahead. Other errors are
-    /// the same as for [`read`](Self::read).
+    /// [`ErrorKind::WouldBlock`] if a writer holds the lock, is waiting for it, or has left it in
+    /// [cooldown](LockOptions::hold_at_least). Other errors are the same as for
+    /// [`read`](Self::read).
     pub fn try_read(&self) -> Result<RwLockReadGuard> {
         self.read_with(Wait::immediate())
     }
@@ -170,8 +173,9 @@ impl RwLock {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::WouldBlock`] if the lock is held or has waiters. Other errors are the same as
-    /// for [`write`](Self::write).
+    /// [`ErrorKind::WouldBlock`] if the lock is held, has waiters or is in
+    /// [cooldown](LockOptions::hold_at_least). Other errors are the same as for
+    /// [`write`](Self::write).
     pub fn try_write(&self) -> Result<RwLockWriteGuard> {
         self.write_with(Wait::immediate())
     }
@@ -368,9 +372,12 @@ impl RwLockWriteGuard {
 
     /// Atomically converts the write lock into a read lock, without letting another writer in.
     ///
-    /// Readers at the front of the queue are admitted. The read lock keeps the expiry and the
-    /// [maximum hold time](LockOptions::max_hold). Clones of the write lease no longer report it
-    /// as held.
+    /// Readers at the front of the queue are admitted right away, and no
+    /// [cooldown](LockOptions::hold_at_least) starts. The read lock inherits the write lock's
+    /// expiry and [maximum hold time](LockOptions::max_hold).
+    ///
+    /// The returned guard has a new [`Lease`]. If you have cloned the write guard's lease, that
+    /// clone no longer reports the lock as held.
     ///
     /// # Errors
     ///

@@ -17,15 +17,22 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 
 /// A distributed counting semaphore, for limiting concurrency or rate across processes.
 ///
-/// Each acquisition has its own lease, so the permits of a crashed holder become available after
-/// its TTL. Permits can be [lost](crate::guide::limits) while held, and cannot fence writes because
-/// their holders run concurrently. Independent of a [`Mutex`] with the same name.
+/// A semaphore has a total number of *permits*. Each caller acquires one or more, and waits if too
+/// few are available. Every acquisition has its own lease, so the permits of a crashed holder
+/// become available again after its TTL.
 ///
-/// The total number of permits is stored in Redis while the semaphore is in use. A handle created
-/// with a different total logs a warning and uses the stored one. Use
-/// [`set_permits`](Self::set_permits) to change it.
+/// Like any lock, a permit can be [lost](crate::guide::limits) while held. It cannot protect writes
+/// with a fencing token, because several holders run concurrently.
 ///
-/// Not supported on Redlock, where operations fail with [`ErrorKind::Unsupported`].
+/// A `Semaphore` and a [`Mutex`] with the same name are separate locks. On Redlock, this type is
+/// not supported, and its operations fail with [`ErrorKind::Unsupported`].
+///
+/// # Changing the number of permits
+///
+/// Redis stores the total while the semaphore is in use, so that all processes agree on it. If you
+/// pass a different number to [`Client::semaphore`] during that time, the handle logs a warning and
+/// uses the stored total. To change the total for everyone, call
+/// [`set_permits`](Self::set_permits).
 ///
 /// # Fairness
 ///
@@ -51,11 +58,9 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///
 /// # Rate limiting
 ///
-/// With [`LockOptions::hold_at_least`], each permit stays in use for a minimum time. That time
-/// starts when the acquire returns, and applies even if the holder releases earlier or crashes.
-///
-/// To change the rate, call [`set_permits`](Self::set_permits). Passing a new number to
-/// [`Client::semaphore`] is not enough, because a busy limiter keeps the total that Redis stores.
+/// To limit how often something starts, set [`LockOptions::hold_at_least`]. Each permit then stays
+/// in use for at least that long after the acquire returns, even if its holder releases it earlier
+/// or crashes. To change the rate later, call [`set_permits`](Self::set_permits).
 ///
 /// ```
 /// # let server = leasehold::testing::Server::start()?;
@@ -110,8 +115,8 @@ impl Semaphore {
 
     /// Acquires one permit, blocking the current thread until it is available.
     ///
-    /// Permits are excluded from deadlock detection: a thread that holds all of them and requests
-    /// another one blocks.
+    /// Deadlock detection does not cover permits. If a thread holds all of them and requests
+    /// another, it blocks instead of getting an error.
     ///
     /// # Errors
     ///

@@ -16,10 +16,11 @@ use crate::raw::{Lease, Predecessor, transaction};
 
 /// A guard of type `G` that can be sent to another thread. Dropping it releases the lock.
 ///
-/// Deadlock detection tracks which thread holds each lock, so most guards are not [`Send`]. Methods
-/// such as [`MutexGuard::into_sendable`] lift the restriction by excluding the lock from deadlock
-/// detection: a thread that owns the guard and acquires the same lock again blocks instead of
-/// failing with [`ErrorKind::Deadlock`].
+/// Most guards are not [`Send`], because deadlock detection tracks which thread holds each lock. To
+/// move a guard to another thread, convert it with a method such as [`MutexGuard::into_sendable`].
+///
+/// The conversion turns off deadlock detection for that lock. If the thread that owns the guard
+/// acquires the same lock again, it blocks instead of failing with [`ErrorKind::Deadlock`].
 ///
 /// The common methods of `G` are available directly. Use [`into_inner`](Self::into_inner) for the
 /// others.

@@ -23,21 +23,24 @@ use crate::{ClientBuilder, Mutex};
 /// [`std::sync::Mutex<T>`].
 ///
 /// [`update`](Self::update) acquires a lock, reads the value, calls your closure, writes the result
-/// and releases the lock. The read and the write are [fenced](crate::guide::transactions), so a
-/// process that stalls and loses the lock gets an error instead of overwriting a newer value. There
-/// is no guard, because dropping one could not report a failed write.
+/// and releases the lock. If a process stalls and loses the lock along the way, it gets an error
+/// instead of overwriting a newer value, because the read and the write are [fenced
+/// transactions](crate::guide::transactions).
+///
+/// Unlike the mutex in `std`, this type takes a closure rather than returning a guard, because
+/// dropping a guard could not report a failed write.
 ///
 /// # Storage
 ///
-/// The value is stored as unencrypted JSON at the key with its name, in the client's namespace, so
-/// other programs can read it. A missing value is `T::default()`. It never expires unless you
-/// [set an expiry](Self::with_expiry).
+/// The value is stored as unencrypted JSON, so other programs can read it. Its key is its name,
+/// prefixed with the client's namespace. A missing value reads as `T::default()`. The value never
+/// expires unless you [set an expiry](Self::with_expiry).
 ///
-/// A write drops the fields that `T` does not know. If different versions of your program share the
-/// value, collect them in a `#[serde(flatten)]` map.
+/// A write discards any stored fields that `T` does not have. If different versions of your program
+/// share the value, preserve unknown fields in a `#[serde(flatten)]` map.
 ///
-/// A [`Mutex`] is also stored at the key with its name, so **a mutex and a value must not share a
-/// name**: [`set`](Self::set) and [`remove`](Self::remove) would destroy the lock.
+/// **Do not give a [`Mutex`] and a value the same name.** They would use the same key, so
+/// [`set`](Self::set) and [`remove`](Self::remove) would destroy the lock.
 ///
 /// Like any data in Redis, a recent write can be lost in a restart or a failover; see
 /// [`ClientBuilder::min_replicas`]. Redlock is not supported.
@@ -102,9 +105,10 @@ impl<T> SharedValue<T> {
 
     /// Makes the value expire `expiry` after each write through this handle.
     ///
-    /// A handle without this option preserves the expiry that the value already has. An expired
-    /// value is `T::default()` again. An update that read the value before it expired still writes
-    /// its result, with the new expiry.
+    /// Once the value has expired, it reads as `T::default()` again. If it expires in the middle of
+    /// an update, the update still writes its result, with the new expiry.
+    ///
+    /// Without this option, a write preserves any expiry that the value already has.
     ///
     /// Must be between 50 ms and 365 days.
     #[must_use]
@@ -152,14 +156,16 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// # Errors
     ///
-    /// If [`Error::is_indeterminate`] returns `true`, the write may have taken effect. It is never
-    /// retried. To learn the outcome, record an operation ID in the value and look for it in the
-    /// next update. After any other error, nothing was written.
+    /// After an error, nothing was written unless [`Error::is_indeterminate`] returns `true`. In
+    /// that case the write may have taken effect, and it is not retried. If you need to know the
+    /// outcome, record an operation ID in the value and look for it in the next update.
     ///
     /// - [`ErrorKind::Lost`] if the lock was lost before the read or the write.
-    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or if the new value could not
-    ///   be read back, as with a NaN. [`set`](Self::set) and [`remove`](Self::remove) repair the
-    ///   former. JSON stores a NaN as `null`, so an `Option<f64>` reads it back as `None` instead.
+    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`. To repair it, call
+    ///   [`set`](Self::set) or [`remove`](Self::remove).
+    /// - [`ErrorKind::InvalidData`] if the new value could not be read back from JSON. For example,
+    ///   a NaN becomes `null`, which is not a valid `f64`. In an `Option<f64>`, a NaN causes no
+    ///   error and reads back as `None`.
     /// - [`ErrorKind::KeyConflict`] if the key holds a mutex, or something other than a string.
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any error of [`Mutex::lock`], including [`ErrorKind::Deadlock`] for a nested update.
@@ -247,7 +253,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// # Errors
     ///
-    /// Same as [`update`](Self::update), except that the stored data is never an error.
+    /// Same as [`update`](Self::update), except that invalid stored data is overwritten rather than
+    /// reported.
     pub fn set(&self, value: &T) -> Result<()> {
         let json = self.serialize(value)?;
         self.check_readable(&json)?;
@@ -268,8 +275,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
 
     /// Fetches a snapshot of the value, without taking its lock.
     ///
-    /// The snapshot may be stale after a failover. Use [`update`](Self::update) for any decision
-    /// that must hold until it is written.
+    /// The value may change right after you read it, and may be stale after a failover. To change
+    /// the value based on what it contains, use [`update`](Self::update).
     ///
     /// # Errors
     ///
@@ -308,7 +315,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         self.wait_while_with(Wait::default(), condition)
     }
 
-    /// Like [`wait_while`](Self::wait_while), with the timeout and cancellation token of a [`Wait`].
+    /// Like [`wait_while`](Self::wait_while), with the timeout and cancellation token of a
+    /// [`Wait`].
     ///
     /// # Errors
     ///

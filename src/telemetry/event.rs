@@ -44,10 +44,11 @@ pub enum EventKind {
         /// Whether the caller had to wait for another holder.
         contended: bool,
     },
-    /// An attempt to acquire the lock failed because the server is unavailable, and will be retried.
+    /// An attempt to acquire the lock failed because the server is unavailable, and will be
+    /// retried.
     ///
-    /// A client logs the first retry of an outage as a warning, and the others at `debug` level. An
-    /// outage ends when none of the client's acquires has been retried for 10 s.
+    /// To avoid flooding the log, a client logs only the first retry of an outage as a warning, and
+    /// the rest at `debug` level. It considers the outage over after 10 seconds without a retry.
     #[non_exhaustive]
     AcquireRetrying {
         /// How long attempts have been failing.

@@ -6,9 +6,14 @@ use crate::error::{Error, ErrorKind, LossReason};
 /// A snapshot of a client's counters, as returned by [`Client::metrics`](crate::Client::metrics).
 ///
 /// With the `metrics` feature, each counter is also exported through `metrics` 0.25 as
-/// `leasehold_<field>_total`, along with the histograms `leasehold_wait_seconds`,
-/// `leasehold_failed_wait_seconds` and `leasehold_hold_seconds`. Failed acquires and their wait
-/// times have a `reason` label, whose values are the fields of [`AcquireFailures`].
+/// `leasehold_<field>_total`, along with three histograms:
+///
+/// - `leasehold_wait_seconds`: how long successful acquires took.
+/// - `leasehold_failed_wait_seconds`: how long failed acquires took.
+/// - `leasehold_hold_seconds`: how long locks were held.
+///
+/// The counter and the histogram for failed acquires have a `reason` label, whose values are the
+/// field names of [`AcquireFailures`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -50,7 +55,7 @@ pub struct AcquireFailures {
     pub cancelled: u64,
     /// The servers were unreachable, too slow or temporarily unable to grant the lock.
     pub unavailable: u64,
-    /// A retry would not have helped, as with a wrong password or a deadlock.
+    /// The error was not retryable, such as a wrong password or a deadlock.
     pub other: u64,
 }
 

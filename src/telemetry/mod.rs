@@ -1,8 +1,13 @@
 //! Counters and events for monitoring a client's locks.
 //!
-//! One stream of [`Event`]s feeds the log, the [`Metrics`] counters and the client's
-//! [observer](crate::ClientBuilder::observer). The [guide](crate::guide::operations) suggests
-//! alerts.
+//! A client emits an [`Event`] whenever something happens to one of its locks, such as an acquire,
+//! a failed renewal or a loss. There are three ways to monitor these events:
+//!
+//! - Install a logger for the `log` crate. Events are logged under the target `leasehold`.
+//! - Read the counters in [`Metrics`], or export them with the `metrics` feature.
+//! - Register an [observer](crate::ClientBuilder::observer), which is called with each event.
+//!
+//! The [guide](crate::guide::operations) suggests what to alert on.
 
 mod event;
 #[cfg(feature = "metrics")]

@@ -6,7 +6,7 @@ use crate::{Client, Lease, LossReason};
 /// Revokes a lease. Its guard reports the loss immediately, and the next holder sees
 /// [`Predecessor::Abandoned`](crate::Predecessor::Abandoned).
 ///
-/// Use [`lose_by_name`] if the guard is out of the test's reach.
+/// If the test has no access to the guard, use [`lose_by_name`].
 pub fn lose(lease: &Lease) {
     let state = &lease.state;
     if let Ok(backend) = lease.check().and_then(|()| state.backend()) {

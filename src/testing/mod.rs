@@ -1,5 +1,9 @@
 //! Disposable Redis servers and fault injection for tests. Requires the `testing` feature.
 //!
+//! [`Server`] gives each test its own Redis, which it can pause, kill or restart to simulate an
+//! outage. To test how your code handles a lost lock, revoke the lock with [`lose()`] or
+//! [`lose_by_name`].
+//!
 //! ```no_run
 //! # fn main() -> leasehold::Result<()> {
 //! let server = leasehold::testing::Server::start()?;
@@ -69,7 +73,10 @@ pub fn queued(client: &Client) -> usize {
     client.inner.local_queues.waiting()
 }
 
-/// Advances the client's clock as if the machine had been suspended. The server is unaffected.
+/// Simulates a system suspend by advancing the client's clock by `duration`.
+///
+/// The client treats any lease with less time left than that as expired. The server's clock is
+/// unaffected.
 pub fn suspend(client: &Client, duration: Duration) {
     client.inner.context.clock.advance(duration);
 }

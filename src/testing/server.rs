@@ -20,9 +20,10 @@ const MAX_PORT_ATTEMPTS: u32 = 10;
 
 /// A disposable Redis or Valkey server on a free loopback port, with persistence disabled.
 ///
-/// The server is killed and its temporary directory is removed when this value is dropped or the
-/// current process exits, even by `SIGKILL`. Ctrl-C and Ctrl-Z do not reach the server. After a
-/// `fork` without `exec`, the server runs until both processes have released it.
+/// Dropping this value kills the server and removes its temporary directory. The same happens when
+/// the current process exits, even if it is killed by `SIGKILL`. Ctrl-C and Ctrl-Z do not reach the
+/// server. If the process forks without calling `exec`, the server runs until both parent and child
+/// have dropped it or exited.
 ///
 /// All methods take `&self`, so one thread can pause the server while others use it.
 ///

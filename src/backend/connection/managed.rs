@@ -98,9 +98,10 @@ impl r2d2::ManageConnection for ConnectionManager {
     }
 }
 
-/// A pooled connection.
+/// A connection in a pool that is managed by [`ConnectionManager`].
 ///
-/// It is opaque on purpose: an application command such as `SELECT` could create two holders.
+/// You cannot send your own commands over it, because a command such as `SELECT` would switch
+/// databases and could give a lock two holders.
 pub struct ManagedConnection {
     manager: ConnectionManager,
     open: Option<Open>,

@@ -29,13 +29,19 @@ use crate::options::{LeasePolicy, check_duration, check_max_ttl};
 use crate::protocol::Inspect;
 use crate::telemetry::EventKind;
 
-/// The lease on a held lock: its validity, its remaining time and its fencing token.
+/// A handle for checking whether a lock is still held.
 ///
-/// Each guard returns its lease from a [`lease`](crate::MutexGuard::lease) method. A clone
-/// can be sent to a worker thread, but does not keep the lock held.
+/// The server grants each lock for a limited time, called a *lease*, which a watchdog thread
+/// normally keeps renewing. If the lease expires or is revoked, the lock is lost even though its
+/// guard is still alive. Long-running work should therefore call [`check`](Self::check) between
+/// steps, and stop if it fails.
 ///
-/// A process can be paused between a check and the write that follows it, so checks only limit the
-/// damage of a lost lock. To rule out stale writes, use the [fencing token](FencingToken).
+/// Get the lease from a guard, for example with [`MutexGuard::lease`](crate::MutexGuard::lease).
+/// You can clone it and send it to another thread, but only the guard keeps the lock held.
+///
+/// Checks limit the damage of a lost lock, but cannot prevent it, because a process can be paused
+/// between a check and the write that follows. To rule out such stale writes, use the
+/// [fencing token](FencingToken).
 ///
 /// # Examples
 ///
@@ -118,7 +124,9 @@ impl Lease {
 
     /// Checks that the lock is still held, without contacting the server.
     ///
-    /// Expiry is detected immediately, and revocation by another client at the next renewal.
+    /// This is cheap enough to call in a loop. It detects an expired lease immediately, but if
+    /// another client revokes the lock, it does not notice until the next renewal. To ask the
+    /// server now, use [`verify`](Self::verify).
     ///
     /// # Errors
     ///
@@ -133,7 +141,9 @@ impl Lease {
 
     /// Checks that the lease lasts for at least `duration`, without contacting the server.
     ///
-    /// While renewals succeed, about two thirds of the TTL or more remain.
+    /// Call this before a step that cannot be interrupted and should finish while the lock is held.
+    /// As long as renewals succeed, a lease has at least about two thirds of its TTL left, so
+    /// `duration` should be shorter than that.
     ///
     /// # Errors
     ///
@@ -241,6 +251,9 @@ impl Lease {
 
     /// Returns a channel that disconnects when the lock is lost or released.
     ///
+    /// The channel never carries a message. Use it in `select!` to wake up a thread that is blocked
+    /// on something else.
+    ///
     /// # Examples
     ///
     /// ```no_run
@@ -260,11 +273,13 @@ impl Lease {
         &self.state.ended.receiver
     }
 
-    /// Gives the lock up as a crash would, because the critical section was cut short.
+    /// Gives up the lock, and tells the next holder that the work was left unfinished.
     ///
-    /// The lease is lost from now on and is no longer renewed. Dropping the guard then frees the
-    /// lock [in the background](crate::Client::flush), and the next holder's predecessor is
-    /// [`Predecessor::Abandoned`]. This has no effect if the lease has already ended.
+    /// The lease counts as lost from now on, and is no longer renewed. When you drop the guard, the
+    /// lock is freed [in the background](crate::Client::flush), and the next holder sees
+    /// [`Predecessor::Abandoned`], just as it would after a crash.
+    ///
+    /// This has no effect if the lease has already ended.
     ///
     /// # Examples
     ///
@@ -284,7 +299,11 @@ impl Lease {
         }
     }
 
-    /// Records in the log and the metrics that a resource rejected this lease's fencing token.
+    /// Reports that a resource rejected a write because this lease's fencing token was stale.
+    ///
+    /// leasehold cannot see such a rejection, because it happens in your database or service. Call
+    /// this method to log it and count it in the
+    /// [metrics](crate::telemetry::Metrics::stale_writes_rejected). It does not affect the lock.
     pub fn report_stale_write(&self) {
         self.state.emit(EventKind::StaleWriteRejected);
     }

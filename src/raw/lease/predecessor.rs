@@ -8,8 +8,13 @@ use crate::protocol::{Crash, LockKind};
 
 /// How the previous holder of a lock left its critical section.
 ///
-/// This is the distributed counterpart of poisoning in `std`. It never fails an acquire, and the
-/// next clean release of exclusive access clears it. A crash is remembered for a week.
+/// A holder that panics or crashes may leave its work half done. The next holder can find out from
+/// [`Lease::predecessor`](crate::Lease::predecessor), and repair the damage before it continues.
+///
+/// This is the distributed counterpart of poisoning in `std`, except that the acquire still
+/// succeeds. The server remembers a panic or a crash for a week, or until an exclusive holder
+/// releases the lock cleanly. The report is
+/// [not always accurate](crate::guide::limits#crash-reports-can-be-wrong).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(
     feature = "serde",
@@ -34,11 +39,12 @@ pub enum Predecessor {
     /// The previous holder died, lost its lease, or could not deliver its release in time, so its
     /// work may be incomplete.
     ///
-    /// The server does not see a [local handoff](crate::ClientBuilder::local_handoff), so it knows
-    /// which process held the lock, but not which thread.
+    /// The report identifies the process but not the thread, because threads can pass a lock to
+    /// each other by [local handoff](crate::ClientBuilder::local_handoff) without telling the
+    /// server.
     ///
-    /// If several nodes vote on the lock, one that missed a release can cause a false report once
-    /// the lock has been idle for an hour.
+    /// On Redlock, a node that missed a release can cause a false report once the lock has been
+    /// idle for an hour.
     #[non_exhaustive]
     Abandoned {
         /// The fencing token that the server issued to the holder's process. A thread that received
