@@ -21,7 +21,12 @@ end
 -- Formats a number for a command that needs an integer. Lua 5.1's own conversion keeps only 14
 -- digits, and Redis 7.2.4 would pass a round number in scientific notation.
 local function format_integer(number)
-  return string.format('%.0f', number)
+  -- '%d' is much cheaper than '%.0f', but takes only 32 bits on some servers.
+  if number < 1e9 then
+    return string.format('%d', number)
+  end
+  local low = math.fmod(number, 1e9)
+  return string.format('%d%09d', (number - low) / 1e9, low)
 end
 
 -- Returns the server's Unix time in microseconds, which is read once per script.

@@ -8,16 +8,16 @@ local function enqueue(waiters, queue_key, owner, identity, contact)
   if not contact then
     return 'unqueued'
   end
-  local now_ms = clock_us() / 1000
-  local is_new = redis.call('ZADD', queue_key, 'NX', clock_us(), owner) == 1
-  local poll = 'polled=' .. format_integer(now_ms)
+  local now_us = format_integer(clock_us())
+  local is_new = redis.call('ZADD', queue_key, 'NX', now_us, owner) == 1
+  local poll = 'polled=' .. string.sub(now_us, 1, -4)
   redis.call('HSET', waiters, owner, poll .. ' ' .. contact .. ' ' .. identity)
   redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
   redis.call('PEXPIRE', waiters, QUEUE_TTL_MS)
 
   -- The common case under contention: if even the head has only just arrived, nobody is dead.
   local head = redis.call('ZRANGE', queue_key, '0', '0', 'WITHSCORES')
-  if now_ms - tonumber(head[2]) / 1000 < POLL_INTERVAL_MS then
+  if (clock_us() - head[2]) / 1000 < POLL_INTERVAL_MS then
     return head[1] == owner and 'head' or 'behind'
   end
 
