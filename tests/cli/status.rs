@@ -276,6 +276,7 @@ fn usage_error_and_unreachable_server_are_unknown(cli: Cli) {
     cli.rejects("status --grace soon", 3, "--grace");
     cli.rejects("status --json --prometheus", 3, "cannot be used");
     cli.rejects("status --no-such-flag", 3, "--no-such-flag");
+    cli.rejects("--no-such-flag status", 3, "--no-such-flag");
     assert_unknown(&cli, "''", "empty");
     cli.rejects("--namespace run status --bad", 3, "--bad");
     cli.rejects("--namespace status run --bad", 64, "--bad");

@@ -1,5 +1,6 @@
 //! Prints clap's usage errors, without any secret that they would quote.
 
+use std::env;
 use std::io::{Write, stderr};
 
 use anstream::adapter::strip_str;
@@ -32,7 +33,11 @@ pub(crate) fn print(error: &clap::Error) -> u8 {
 /// Whether the arguments, although invalid, select `status`.
 fn is_status() -> bool {
     let matches = Args::command().ignore_errors(true).try_get_matches();
-    matches.is_ok_and(|matches| matches.subcommand_name() == Some("status"))
+    match matches.unwrap_or_default().subcommand_name() {
+        Some(name) => name == "status",
+        // The mistake comes before the subcommand.
+        None => env::args_os().any(|arg| arg == "status"),
+    }
 }
 
 /// Returns the rejected argument if it may be a URL, `user:password`, `password@host` or
