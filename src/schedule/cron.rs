@@ -139,9 +139,7 @@ fn needs_both_days(fields: [&str; 2]) -> Result<bool, String> {
     let allows_every_day = fields.iter().any(|field| matches!(*field, "*" | "*/1"));
     if !allows_every_day && fields.iter().any(|field| field.contains('*')) {
         let problem = "cron and Kubernetes disagree about these two day fields";
-        return Err(format!(
-            "{problem}; make one of them a plain *, or use a range such as 1-31/2"
-        ));
+        return Err(format!("{problem}; make one of them a plain *"));
     }
     Ok(allows_every_day)
 }
