@@ -127,7 +127,8 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
     let lateness = next_call(last).and_then(|due| history.now.checked_sub(due));
     let is_blocked = job::completion(&history).is_some_and(|completion| {
         let depends_on_date = completion.occurrence.is_some() || completion.expires_in.is_some();
-        depends_on_date && completion.completed_at > history.now + MAX_SKEW
+        let occurrence = Duration::from_millis(completion.occurrence.unwrap_or_default());
+        depends_on_date && completion.completed_at.max(occurrence) > history.now + MAX_SKEW
     });
     let state = if is_blocked {
         JobState::Overdue

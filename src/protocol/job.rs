@@ -41,6 +41,8 @@ pub(crate) struct RunClaim {
     /// The schedule does not say when in its period the job starts.
     pub(crate) starts_any_time: bool,
     pub(crate) history_retention: Duration,
+    /// A completion that satisfies the caller must never expire.
+    pub(crate) is_permanent: bool,
     pub(crate) max_attempts: Option<u32>,
     /// When the caller first found the lock busy, in Unix microseconds on the server's clock.
     pub(crate) queued_at: Option<u64>,
@@ -99,7 +101,8 @@ impl Claim for RunClaim {
             .optional_arg(run.queued_at)
             .arg(millis(run.history_retention))
             .optional_arg(run.max_attempts)
-            .optional_arg(run.starts_any_time.then_some(1));
+            .optional_arg(run.starts_any_time.then_some(1))
+            .optional_arg(run.is_permanent.then_some(1));
         run.abandoned.iter().fold(call, Invocation::arg)
     }
 

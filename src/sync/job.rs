@@ -487,6 +487,7 @@ impl Job {
             occurrence,
             starts_any_time: schedule.is_some_and(Schedule::starts_any_time),
             history_retention: retention.max(WEEK),
+            is_permanent,
             max_attempts: self.max_attempts,
             queued_at: None,
             abandoned: Vec::new(),

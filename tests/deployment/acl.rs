@@ -51,7 +51,7 @@ fn use_everything(url: &str) -> leasehold::Result<()> {
         lock.try_lock_for(TIMEOUT)?.unlock()?;
     }
     let write = redis::pipe().set("billing:data", 1).clone();
-    let job = client.job("job");
+    let job = client.job("job").with_retention(Duration::MAX);
     job.run(|run| run.transaction::<()>(&write))?;
     job.inspect()?;
     job.history()?;

@@ -63,6 +63,30 @@ fn permanent_completion_outlasts_later_writes() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn permanent_job_keeps_the_completion_that_it_finds() -> TestResult {
+    let (server, job) = setup_job();
+    assert!(call(&job)?);
+    assert!(!call(&job.clone().with_retention(Duration::MAX))?);
+    assert_eq!(server.query::<i64>("PTTL {job}:lh:job:completion"), -1);
+    let info = job.inspect()?;
+    assert_eq!((info.state, info.expires_in), (LockState::Completed, None));
+    Ok(())
+}
+
+/// The clocks were corrected during the run, so only its occurrence is in the future.
+#[test]
+fn completed_occurrence_in_the_future_is_an_error() -> TestResult {
+    let (server, job) = setup_job();
+    let now = std::time::SystemTime::now();
+    let job = job.for_occurrence(now, now + HOUR);
+    assert!(call(&job)?);
+    server.query::<()>("HINCRBY {job}:lh:job:completion occurrence 86400000");
+    assert!(error_text(call(&job), InvalidOptions).contains("forget()"));
+    assert!(!job.status()?.unwrap().state.is_healthy());
+    Ok(())
+}
+
 /// Moves the completion as if the server's clock had been a day ahead when it was stored.
 fn postdate_completion(server: &ProxiedServer) {
     server.query::<()>("HINCRBY {job}:lh:job:completion completed 86400000000");

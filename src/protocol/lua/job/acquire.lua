@@ -22,7 +22,8 @@ local queued_us = tonumber(optional(ARGV[8])) -- when the caller first found the
 local history_retention_ms = tonumber(ARGV[9])
 local max_attempts = tonumber(optional(ARGV[10]))
 local starts_any_time = optional(ARGV[11]) ~= nil
-local FIRST_ABANDONED = 12 -- from here on, the owner IDs that the caller has given up
+local is_permanent = optional(ARGV[12]) ~= nil
+local FIRST_ABANDONED = 13 -- from here on, the owner IDs that the caller has given up
 
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
@@ -59,11 +60,14 @@ end
 if completion and satisfies_caller(completion) then
   roll_back(lock, record, waiters, queue_key, wake, owner)
   -- A wrong date must not disable the job silently until that date has come.
-  local ahead_ms = completion.completed_us / 1000 - now_ms
+  local ahead_ms = math.max(completion.completed_us / 1000, completion.occurrence_ms or 0) - now_ms
   local is_same_run = completion.occurrence_ms == occurrence_ms
     and (occurrence_ms or completion.is_permanent)
   if ahead_ms > MAX_SKEW_MS and not is_same_run then
     return {'future', ahead_ms}
+  end
+  if is_permanent and not completion.is_permanent then
+    make_permanent(completion_key)
   end
   return {'completed'}
 end

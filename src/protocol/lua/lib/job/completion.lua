@@ -28,6 +28,11 @@ local function read_completion(key, now_ms)
   }
 end
 
+local function make_permanent(key)
+  redis.call('PERSIST', key)
+  redis.call('HSET', key, 'expires', format_integer(NEVER_MS))
+end
+
 -- Replaces the `old` completion, which may be nil, unless that is for a later occurrence.
 -- `new` has the `holder`, the optional `occurrence_ms`, `retention_ms` and `is_permanent`.
 local function store_completion(key, old, new, now_us)
@@ -38,18 +43,14 @@ local function store_completion(key, old, new, now_us)
     end
     ttl_ms = math.max(ttl_ms, redis.call('PTTL', key))
   end
-  local is_permanent = new.is_permanent or (old and old.is_permanent)
-  local expires_ms = is_permanent and NEVER_MS or math.floor(now_us / 1000) + new.retention_ms
-  if is_permanent then
-    -- Unlike PERSIST, this removes the TTL without a further ACL permission.
-    redis.call('DEL', key)
-  end
   redis.call('HSET', key, 'holder', new.holder, 'completed', format_integer(now_us),
-    'expires', format_integer(expires_ms))
+    'expires', format_integer(math.floor(now_us / 1000) + new.retention_ms))
   if new.occurrence_ms then
     redis.call('HSET', key, 'occurrence', format_integer(new.occurrence_ms))
   end
-  if not is_permanent then
+  if new.is_permanent or (old and old.is_permanent) then
+    make_permanent(key)
+  else
     redis.call('PEXPIRE', key, format_integer(ttl_ms))
   end
 end
