@@ -48,7 +48,8 @@ fn queue_survives_a_foreign_lock() -> TestResult {
     server.query::<()>("SET job foreign PX 60000");
     assert!(server.watch(is_acquire).wait_hits(8, TIMEOUT));
     assert_eq!(waiters(&server), 4);
-    assert_eq!(server.query::<String>("GETDEL job"), "foreign");
+    assert_eq!(server.query::<String>("GET job"), "foreign");
+    server.query::<()>("DEL job");
     assert!(queue.map(join_thread).is_sorted());
     assert_err(guard.unlock(), Lost);
     Ok(())

@@ -159,7 +159,8 @@ fn losing_any_lock_is_signaled() -> TestResult {
         let message = guard.check().unwrap_err().to_string();
         assert!(message.contains(&format!("{name:?}")), "{message}");
         assert_err(guard.unlock(), Lost);
-        assert_eq!(server.query::<String>(&format!("GETDEL {name}")), "foreign");
+        assert_eq!(server.query::<String>(&format!("GET {name}")), "foreign");
+        server.query::<()>(&format!("DEL {name}"));
         assert!(locked(&server).is_empty());
     }
     Ok(())
