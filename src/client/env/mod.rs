@@ -188,9 +188,9 @@ fn missing_feature(name: &'static str, feature: &str) -> Error {
     Error::new(crate::ErrorKind::Unsupported, message).for_option(name)
 }
 
+#[cfg(not(feature = "tls"))]
 #[cfg(test)]
 mod tests {
-    #![cfg(not(feature = "tls"))]
 
     use crate::ErrorKind;
 
