@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::job::{self, Attempt};
 use crate::error::Result;
-use crate::protocol::{AttemptOutcome, HistoryEntry, MAX_SKEW};
+use crate::protocol::{AttemptOutcome, HistoryEntry, MAX_SKEW, StoredHistory};
 use crate::raw::RawLock;
 use crate::schedule::from_unix_millis;
 
@@ -59,7 +59,8 @@ pub enum JobState {
     ///
     /// A job is also overdue if its last completion is dated more than a minute in the future,
     /// which happens when the server's clock has been wrong. Such a job cannot run until that time
-    /// arrives, or until you call [`Job::forget`](crate::Job::forget).
+    /// arrives, or until you call [`Job::forget`](crate::Job::forget). The same goes for a run that
+    /// crashed at such a date, which [`Job::force_unlock`](crate::Job::force_unlock) ends.
     Overdue,
     /// An attempt failed, panicked or was abandoned, and none has succeeded since. The job may be
     /// running again. See [`JobStatus::last_failure`].
@@ -125,12 +126,7 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
     let last_failure = last_ended.filter(|entry| entry.outcome != AttemptOutcome::Succeeded);
     let next = last.next_occurrence;
     let lateness = next_call(last).and_then(|due| history.now.checked_sub(due));
-    let is_blocked = job::completion(&history).is_some_and(|completion| {
-        let depends_on_date = completion.occurrence.is_some() || completion.expires_in.is_some();
-        let occurrence = Duration::from_millis(completion.occurrence.unwrap_or_default());
-        depends_on_date && completion.completed_at.max(occurrence) > history.now + MAX_SKEW
-    });
-    let state = if is_blocked {
+    let state = if is_postdated(&history, last) {
         JobState::Overdue
     } else {
         JobState::derive(last.outcome, last_failure.is_some(), lateness, grace_period)
@@ -143,6 +139,20 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
         last_failure: last_failure.map(Attempt::new),
         next_occurrence: next.map(from_unix_millis),
     }))
+}
+
+/// Returns whether a completion or a run from the server's future keeps the job from running.
+fn is_postdated(history: &StoredHistory, last: &HistoryEntry) -> bool {
+    let since_epoch = |millis: Option<u64>| Duration::from_millis(millis.unwrap_or_default());
+    let is_future = |time| time > history.now + MAX_SKEW;
+    if last.outcome == AttemptOutcome::Running && is_future(since_epoch(last.occurrence)) {
+        return true;
+    }
+    job::completion(history).is_some_and(|completion| {
+        let depends_on_date = completion.occurrence.is_some() || completion.expires_in.is_some();
+        let time = since_epoch(completion.occurrence).max(completion.completed_at);
+        depends_on_date && is_future(time)
+    })
 }
 
 /// Returns when the call after the attempt `last` is due, since the Unix epoch.

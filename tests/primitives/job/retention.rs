@@ -87,6 +87,23 @@ fn completed_occurrence_in_the_future_is_an_error() -> TestResult {
     Ok(())
 }
 
+/// Its runner crashed before the clocks were corrected, so the lease lasts until that date.
+#[test]
+fn run_of_an_occurrence_in_the_future_is_unhealthy() -> TestResult {
+    let (server, job) = setup_job();
+    let now = std::time::SystemTime::now();
+    let job = job.for_occurrence(now, now + HOUR);
+    let _run = begin(&job);
+    assert!(job.status()?.unwrap().state.is_healthy());
+    let history = "{job}:lh:job:history";
+    let (owner, attempt): (String, String) = server.query(&format!("HGETALL {history}"));
+    let postdated = attempt.replace(" occurrence=", " occurrence=1");
+    let postdated = postdated.replace(" next=", " next=1");
+    redis::Cmd::hset(history, owner, postdated).exec(&mut server.connection())?;
+    assert!(!job.status()?.unwrap().state.is_healthy());
+    Ok(())
+}
+
 /// Moves the completion as if the server's clock had been a day ahead when it was stored.
 fn postdate_completion(server: &ProxiedServer) {
     server.query::<()>("HINCRBY {job}:lh:job:completion completed 86400000000");
