@@ -192,7 +192,7 @@ fn restore_must_not_follow_a_release() {
 
 #[test]
 fn restore_must_not_follow_a_panic() {
-    with_mutation(Finality, 630, "ends_lease(panicked) or ", "");
+    with_mutation(Finality, 2486, "ends_lease(panicked) or ", "");
 }
 
 #[test]
