@@ -95,7 +95,7 @@ pub(crate) fn render(results: &Results) -> Result<String> {
             draw_panel(&area, results, &rows, panel)?;
         }
         let setup = format!(
-            "Medians for eight clients and one server, {}. A contended lock is held for 1 ms.",
+            "Medians for eight clients and one server, on {}. A contended lock is held for 1 ms.",
             results.network()
         );
         root.draw_text(&setup, &font(false), (0, height - 32))?;
