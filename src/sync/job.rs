@@ -186,8 +186,7 @@ impl Job {
         self
     }
 
-    /// Runs the job once per occurrence of a cron expression, such as
-    /// `"CRON_TZ=Europe/Berlin 0 3 * * *"`.
+    /// Runs the job once per occurrence of a cron expression, such as `"0 3 * * *"`.
     ///
     /// This does not start a timer. It tells the job which occurrence a call belongs to, as
     /// described for [`every`](Self::every). The expression means the same as in
@@ -199,12 +198,12 @@ impl Job {
     ///
     /// # Time zones
     ///
-    /// To name an IANA time zone, start the expression with `CRON_TZ=ZONE` or `TZ=ZONE`. If the
-    /// system does not know the zone, a bundled database is used.
+    /// The expression is in the host's local time, as in a crontab. The zone comes from `$TZ` or
+    /// the system's settings, and defaults to UTC.
     ///
-    /// Without a prefix, the expression is in the host's local time, as in a crontab. The zone then
-    /// comes from `$TZ` or the system's settings, and defaults to UTC. Hosts in different zones
-    /// would disagree about when the job is due, so prefer to name the zone.
+    /// Hosts in different zones would disagree about when the job is due, so prefer to name an IANA
+    /// time zone with [`with_cron_in`](Self::with_cron_in). A prefix of `CRON_TZ=ZONE` or `TZ=ZONE`
+    /// does the same. If the system does not know the zone, a bundled database is used.
     ///
     /// # Daylight saving
     ///
@@ -233,8 +232,8 @@ impl Job {
     /// # let server = leasehold::testing::Server::start()?;
     /// # let client = server.client();
     /// # fn build_report() -> leasehold::Result<()> { Ok(()) }
-    /// // Every host starts this at 03:00 in Berlin, in summer and in winter.
-    /// let nightly = client.job("report").with_cron("CRON_TZ=Europe/Berlin 0 3 * * *");
+    /// // Every host starts this at 03:00 local time.
+    /// let nightly = client.job("report").with_cron("0 3 * * *");
     /// nightly.run(|_run| build_report())?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
