@@ -129,7 +129,7 @@ impl Claim for RunClaim {
                     .for_option("occurrence")
                     .suggesting(
                         Remedy::ForgetSchedule,
-                        "to remove the job's schedule, call forget()",
+                        "set the same schedule as before, or remove it with forget()",
                     ))
             }
             RunReply::Exhausted(count, reason) => {

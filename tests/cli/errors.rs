@@ -149,6 +149,7 @@ fn spawn_failure_is_explained(cli: Cli) {
     for (program, code, text) in [
         ("no-such-program", 127, "$PATH"),
         ("/no/such/program", 127, "$PATH"),
+        ("'./plain --flag'", 127, "-c"),
         ("./crlf", 127, "#! line"),
         ("./plain", 126, "chmod +x"),
         ("\"$PWD\"", 126, "chmod +x"),

@@ -141,7 +141,9 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
         Remedy::ForgetCompletion => {
             "if the clock was wrong then and is right now, run 'leasehold forget'"
         }
-        Remedy::ForgetSchedule => "to remove the job's schedule, run 'leasehold forget'",
+        Remedy::ForgetSchedule => {
+            "pass the same schedule as before, or remove it with 'leasehold forget'"
+        }
         Remedy::MinReplicas => "use --min-replicas 1, and fence your writes",
         Remedy::Password => {
             "use --password-file, or put it in the URL, as in redis://:PASSWORD@host"

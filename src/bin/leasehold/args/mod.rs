@@ -168,7 +168,8 @@ pub(crate) struct Once {
     /// How long to remember a success, such as 30d or forever [default: 7d]
     ///
     /// Calls skip the command for this long after it has succeeded, and then run it again. Pass
-    /// 'forever' for a job that must run only once, such as a migration.
+    /// 'forever' for a job that must run only once, such as a migration. A number without a unit
+    /// means seconds.
     ///
     /// A job with --schedule or --every does not need this option, because its success is
     /// remembered for at least a year.

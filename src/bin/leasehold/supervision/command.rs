@@ -106,6 +106,10 @@ impl Command {
                 NOT_FOUND,
                 "interpreter not found; check the #! line, including for a CRLF line ending",
             ),
+            ErrorKind::NotFound if program.ends_with('…') => (
+                NOT_FOUND,
+                "not found; to pass a shell command as one string, use -c instead of --",
+            ),
             ErrorKind::NotFound => (NOT_FOUND, "not found; check the name and $PATH"),
             ErrorKind::PermissionDenied => (
                 NOT_EXECUTABLE,
