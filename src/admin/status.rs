@@ -59,8 +59,8 @@ pub enum JobState {
     ///
     /// A job is also overdue if its last completion is dated more than a minute in the future,
     /// which happens when the server's clock has been wrong. Such a job cannot run until that time
-    /// arrives, or until you call [`Job::forget`](crate::Job::forget). The same goes for a run that
-    /// crashed at such a date, which [`Job::force_unlock`](crate::Job::force_unlock) ends.
+    /// arrives, or until you call [`Job::forget`](crate::Job::forget). A running occurrence with
+    /// such a date is overdue too, and [`Job::force_unlock`](crate::Job::force_unlock) ends it.
     Overdue,
     /// An attempt failed, panicked or was abandoned, and none has succeeded since. The job may be
     /// running again. See [`JobStatus::last_failure`].
