@@ -349,8 +349,10 @@ fn wait_while_backs_off_until_it_times_out_or_is_cancelled(servers: impl Topolog
         true
     });
     assert_err(result, TimedOut);
-    // The delays double from 5 ms, so eight polls precede the deadline, and one falls on it.
-    assert!(start.elapsed() >= secs(1) && polls <= 9, "{polls} polls");
+    assert!(start.elapsed() >= secs(1));
+    // Polls that took no time would start at 0, 5, 10, 20, 40, 80, 160, 320, 640 and 1,000 ms.
+    // Any latency only makes them rarer.
+    assert!(polls <= 10, "{polls} polls");
     let deadline = Instant::now() + secs(1);
     value
         .wait_while_with(deadline, |_| Instant::now() < deadline)

@@ -29,11 +29,15 @@ impl RawLock {
                 call.cap(self.client.backend.budget(), FINAL_REQUEST_TIMEOUT),
             )?)
         };
-        let pause = |waited: Duration| waited.clamp(MIN_DELAY, MAX_DELAY);
         let busy = || still_waiting(call.deadline.is_immediate);
-        let result = Retry::new(&self.client, &keys, &call).poll(pause, busy, attempt);
+        let result = Retry::new(&self.client, &keys, &call).poll(backoff, busy, attempt);
         result.map_err(|error| error.or_about(self.subject()))
     }
+}
+
+/// Returns the delay before the next poll. Each delay doubles the time spent waiting so far.
+fn backoff(waited: Duration) -> Duration {
+    waited.clamp(MIN_DELAY, MAX_DELAY)
 }
 
 fn still_waiting(is_immediate: bool) -> Error {
@@ -43,4 +47,38 @@ fn still_waiting(is_immediate: bool) -> Error {
         ErrorKind::TimedOut
     };
     Error::new(kind, "the condition still holds").with_hint("wait longer")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the first delays in milliseconds, if every poll takes `latency`.
+    fn delays(latency: Duration) -> Vec<u128> {
+        let mut waited = Duration::ZERO;
+        let mut delays = Vec::new();
+        for _ in 0..10 {
+            waited += latency;
+            let delay = backoff(waited);
+            waited += delay;
+            delays.push(delay.as_millis());
+        }
+        delays
+    }
+
+    #[test]
+    fn delay_doubles_up_to_a_limit() {
+        assert_eq!(
+            delays(Duration::ZERO),
+            [5, 5, 10, 20, 40, 80, 160, 320, 500, 500]
+        );
+    }
+
+    #[test]
+    fn slow_server_is_polled_less_often() {
+        assert_eq!(
+            delays(Duration::from_millis(20)),
+            [20, 60, 140, 300, 500, 500, 500, 500, 500, 500]
+        );
+    }
 }
