@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::Mutex;
+use uuid::Uuid;
 
 use super::restore::Restorer;
 use super::state::LeaseState;
@@ -71,7 +72,7 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
     while lease.check().is_ok() {
         let delay = match failures {
             0 => time_until_due(lease),
-            _ => backoff(lease.policy().ttl(), failures, lease.remaining()),
+            _ => jitter(backoff(lease.policy().ttl(), failures, lease.remaining())),
         };
         if sleep(delay.min(MAX_SLEEP), stop, restorer.as_mut()).is_break() {
             return;
@@ -168,6 +169,15 @@ fn backoff(ttl: Duration, failures: u32, remaining: Duration) -> Duration {
         .min(remaining / 3)
         .max(min)
         .min(remaining)
+}
+
+/// Shortens `delay` by up to a quarter.
+///
+/// The renewals of a batch fail together. If they retried together too, one that never gets a reply,
+/// as behind a proxy that has lost a shard, would hold up the others until all of them expire.
+fn jitter(delay: Duration) -> Duration {
+    let random = u32::from(Uuid::new_v4().as_bytes()[0]);
+    delay - delay / 4 * random / 255
 }
 
 /// A lease's watchdog, which may not have been spawned yet.
