@@ -65,7 +65,6 @@ fn sum_partition(run: &JobRun, partition: u64) -> Result<()> {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     if let Some(url) = env::args().nth(1) {
         let builder = Client::builder().url(&url).ttl(Duration::from_secs(5));
-        let builder = builder.pool_size(rayon::current_num_threads().try_into()?);
         return Ok(work(&builder.build()?)?);
     }
 

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use super::budget::{Budget, Timeouts};
 use super::config::NodeConfig;
 use super::failure::Failure;
+use super::in_flight::InFlight;
+use super::node::MAX_PIPELINE;
 use crate::protocol::{Cleanup, Keys};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
 use crate::util::worker::{Inbox, Worker};
@@ -18,8 +20,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 /// Further cleanups are dropped, and their leases expire.
 const MAX_PENDING: usize = 16_384;
-/// The most cleanups in one pipeline.
-const MAX_PIPELINE: usize = 256;
 
 /// Where a worker sends its commands: a whole backend, or one Redlock node.
 pub(crate) trait CleanupTarget: Send + Sync + 'static {
@@ -45,10 +45,33 @@ pub(crate) struct BackgroundWorker<T> {
     pending: Arc<()>,
 }
 
+/// Something that has to finish before a cleanup is sent, because it could undo that cleanup.
+pub(crate) enum Prerequisite {
+    /// A watchdog that is still in a renewal.
+    Watchdog(JoinHandle<()>),
+    /// A request that may grant the lock, and whose caller has stopped waiting for it.
+    ///
+    /// Its pipeline stays open for the other callers, so a rollback could overtake it:
+    ///
+    /// 1. The rollback and its repetition arrive on other connections, and find nothing to remove.
+    /// 2. The pipeline arrives, and the server grants the lock.
+    ///
+    /// Nobody would release that lock, although `flush` has succeeded.
+    Request(InFlight),
+}
+
+impl Prerequisite {
+    fn is_finished(&self) -> bool {
+        match self {
+            Self::Watchdog(thread) => thread.is_finished(),
+            Self::Request(request) => request.is_finished(),
+        }
+    }
+}
+
 struct Pending {
     cleanup: Cleanup,
-    /// Must be joined before the command is sent.
-    watchdog: Option<JoinHandle<()>>,
+    prerequisite: Option<Prerequisite>,
     due: Instant,
     expires_at: Instant,
     is_repeat: bool,
@@ -70,8 +93,8 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
         Arc::strong_count(&self.pending) > 1
     }
 
-    /// Joins `watchdog`, if there is one, and then sends `cleanup` until it is confirmed.
-    pub(crate) fn submit(&self, mut cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
+    /// Waits for `prerequisite`, if there is one, and then sends `cleanup` until it is confirmed.
+    pub(crate) fn submit(&self, mut cleanup: Cleanup, prerequisite: Option<Prerequisite>) {
         if let Cleanup::Release(release) = &mut cleanup {
             release.is_deferred = true;
         }
@@ -79,7 +102,7 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
             let now = Instant::now();
             let _ = self.worker.sender().send(Pending {
                 cleanup,
-                watchdog,
+                prerequisite,
                 due: now,
                 expires_at: now + self.lifetime,
                 is_repeat: false,
@@ -169,11 +192,14 @@ fn send_all(
 impl Pending {
     /// Whether the cleanup can be sent now. Joins the watchdog if that has finished.
     fn is_ready(&mut self, now: Instant) -> bool {
-        if let Some(watchdog) = self.watchdog.take_if(|thread| thread.is_finished()) {
-            let _ = watchdog.join();
-        }
-        if self.watchdog.is_some() {
+        if let Some(prerequisite) = &self.prerequisite
+            && !prerequisite.is_finished()
+        {
             self.due = now + RETRY_DELAY;
+            return false;
+        }
+        if let Some(Prerequisite::Watchdog(thread)) = self.prerequisite.take() {
+            let _ = thread.join();
         }
         self.due <= now
     }

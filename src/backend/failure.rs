@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use redis::{ErrorKind as RedisKind, RedisError, ServerErrorKind};
 
+use super::in_flight::InFlight;
 use crate::error::{Delivery, Error, ErrorKind, Remedy};
 
 /// A failed request.
@@ -16,6 +17,8 @@ pub(crate) struct Failure {
     /// Whether the server replied that it does not accept this connection, because it is at its
     /// connection limit or requires a password.
     pub(crate) is_turned_away: bool,
+    /// Set if the caller timed out while the request was in a pipeline, which continues without it.
+    pub(crate) in_flight: Option<InFlight>,
 }
 
 /// The causes that callers recover from in a specific way.
@@ -66,6 +69,7 @@ impl Failure {
             delivery: Delivery::NotApplied,
             cause: Cause::Other,
             is_turned_away: false,
+            in_flight: None,
         }
     }
 

@@ -14,16 +14,17 @@
 //!
 //! # Threads
 //!
-//! A request runs on the caller's thread, unless it is a renewal, a waiter's periodic poll, or goes
-//! to Redlock. A client starts with the first two threads below and that of its observer, and
-//! spawns the others when it first needs them.
+//! A request runs on the caller's thread while a connection is free, and otherwise joins the next
+//! pipeline. Renewals, the periodic polls of waiters and all requests to Redlock are always
+//! pipelined. A client starts with the first two threads below and that of its observer, and spawns
+//! the others when it first needs them.
 //!
 //! | Name | Number | Reason |
 //! |---|---|---|
 //! | `leasehold-pool` | 1 | r2d2 grows its pools on a thread. |
 //! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
-//! | `leasehold-batch` | 4 per node, or up to 3 + `pool_size` per Redlock node | Pipelines renewals (3), and polls or Redlock's other requests. |
+//! | `leasehold-batch` | Up to 12 per node, or 3 + `pool_size` per Redlock node | Pipelines renewals (3), polls (1) and other requests (8). |
 //! | `leasehold-query` | 1 per sentinel | Asks for the primary, so that a slow sentinel delays nobody. |
 //! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
 //! | `leasehold-listen` | 1 per node, until 20 to 50 s after the last waiter | Receives notifications. |
@@ -49,18 +50,20 @@ mod budget;
 mod config;
 mod connection;
 mod failure;
+mod in_flight;
 mod node;
 mod topology;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use background::BackgroundWorker;
+pub(crate) use background::{BackgroundWorker, Prerequisite};
 pub(crate) use budget::{Budget, Timeouts};
 pub(crate) use config::{AddressMapping, NodeConfig, Scheduler};
 pub use connection::{ConnectionManager, Credentials, ManagedConnection};
 pub(crate) use connection::{CredentialsProvider, Endpoint, Tls};
 pub(crate) use failure::{Cause, Failure};
+pub(crate) use in_flight::InFlight;
 pub(crate) use node::{Commit, Node, Notifications, Subscription, Wakeup};
 pub use topology::TopologyKind;
 pub(crate) use topology::{Cluster, Redlock, Sentinel, Topology, VoteCollector};

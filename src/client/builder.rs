@@ -412,10 +412,14 @@ impl ClientBuilder {
 
     /// Sets the maximum number of connections per node for acquires and releases.
     ///
-    /// A thread does not occupy a connection while it waits for a lock, so the pool can be much
-    /// smaller than the number of threads. When all connections are busy, releases go first, and
-    /// other requests follow in FIFO order. On Redlock, each connection in use also has its own
-    /// thread, and further requests are pipelined.
+    /// You rarely need to change this, however many threads share the client. A request uses a
+    /// connection for one round trip, and a thread that is waiting for a lock uses none. If all
+    /// connections are busy, the requests that arrive in the meantime are sent together, in one
+    /// pipeline.
+    ///
+    /// A [transaction](crate::guide::transactions) needs a connection to itself, so this is also the
+    /// number of transactions that can run at once. That includes the reads and writes of a
+    /// `SharedValue`.
     ///
     /// Must be between 1 and 1,000. Defaults to 8.
     pub fn pool_size(mut self, connections: u32) -> Self {

@@ -73,6 +73,13 @@ pub fn queued(client: &Client) -> usize {
     client.inner.local_queues.waiting()
 }
 
+/// Returns the number of requests that found the pool of `client` exhausted, and have no result yet.
+#[doc(hidden)]
+pub fn pipelined(client: &Client) -> usize {
+    let nodes = client.inner.backend.primaries().unwrap_or_default();
+    nodes.iter().map(|node| node.pipelined()).sum()
+}
+
 /// Simulates a system suspend by advancing the client's clock by `duration`.
 ///
 /// The client treats any lease with less time left than that as expired. The server's clock is

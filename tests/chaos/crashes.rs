@@ -20,7 +20,12 @@ use crate::chaos::worker::Workload;
 #[case::semaphore(Workload::Semaphore)]
 fn history_is_linearizable(#[case] workload: Workload) {
     use Fault::*;
-    let mut harness = Harness::start(Topology::Standalone, &[workload; 3], ms(10));
+    let mut harness = Harness::start(
+        Topology::Standalone,
+        &[workload; 3],
+        DEFAULT_POOL_SIZE,
+        ms(10),
+    );
     for fault in [KillHolder, PauseHolder, KillSubscribers, KillWorker] {
         wait_until("the fault hits its target", || {
             harness.inject(fault);

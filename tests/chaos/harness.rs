@@ -74,6 +74,7 @@ pub(crate) struct Harness {
     worker_ids: [usize; WORKERS],
     spawned: usize,
     workloads: Vec<Workload>,
+    pool_size: u32,
     tick: Duration,
     message_faults: Vec<RuleHandle>,
     block_faults: Vec<RuleHandle>,
@@ -96,7 +97,12 @@ pub(crate) struct Harness {
 }
 
 impl Harness {
-    pub(crate) fn start(topology: Topology, workloads: &[Workload], tick: Duration) -> Self {
+    pub(crate) fn start(
+        topology: Topology,
+        workloads: &[Workload],
+        pool_size: usize,
+        tick: Duration,
+    ) -> Self {
         let dir = TempDir::with_prefix("chaos-").unwrap();
         let deployment = Deployment::start(topology, dir.path());
         let proxies = || deployment.proxies.values();
@@ -106,6 +112,7 @@ impl Harness {
             worker_ids: [0; WORKERS],
             spawned: 0,
             workloads: workloads.to_vec(),
+            pool_size: pool_size.try_into().unwrap(),
             tick,
             message_faults: proxies().flat_map(degrade).collect(),
             block_faults: proxies().flat_map(degrade_blocks).collect(),
@@ -133,6 +140,7 @@ impl Harness {
             dir: self.dir.path().to_owned(),
             endpoints: self.deployment.endpoints(index > 0),
             workloads: self.workloads.clone(),
+            pool_size: self.pool_size,
             tick: self.tick,
             seed: self.rng.u64(..),
             handles_signals: index != WORKER_WITHOUT_HANDLERS,

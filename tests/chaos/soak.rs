@@ -49,7 +49,15 @@ const COMMON_FAULTS: &[Fault] = &[
     OutOfMemory,
 ];
 
-fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
+/// How the threads of a worker compare with its connections.
+#[derive(Clone, Copy)]
+enum Pool {
+    Default,
+    /// Twice as many threads share one connection, so that most requests are pipelined.
+    Exhausted,
+}
+
+fn soak(topology: Topology, pool: Pool, extra_faults: &[Fault], losses: &[Fault]) {
     let duration = env::var("LEASEHOLD_CHAOS_DURATION").map_or(Duration::ZERO, |text| {
         humantime::parse_duration(&text).expect("invalid LEASEHOLD_CHAOS_DURATION")
     });
@@ -62,7 +70,10 @@ fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
     if !duration.is_zero() && !topology.is_redlock() {
         workloads.extend([Blocking; 2]);
     }
-    let mut harness = Harness::start(topology, &workloads, TICK);
+    let mut harness = match pool {
+        Pool::Default => Harness::start(topology, &workloads, DEFAULT_POOL_SIZE, TICK),
+        Pool::Exhausted => Harness::start(topology, &workloads.repeat(2), 1, TICK),
+    };
     harness.set_base_latency(BASE_LATENCY);
     let mut faults = [COMMON_FAULTS, extra_faults].concat();
     let required = [&faults, losses].concat();
@@ -139,18 +150,23 @@ fn standalone() {
         set_clock_offset(Duration::ZERO);
         losses = losses.iter().flat_map(|&loss| [StepClock, loss]).collect();
     }
-    soak(Topology::Standalone, &[Restart], &losses);
+    soak(Topology::Standalone, Pool::Default, &[Restart], &losses);
 }
 
 #[test]
 fn sentinel() {
-    soak(Topology::Sentinel, &[PauseSentinel], &[Failover]);
+    soak(
+        Topology::Sentinel,
+        Pool::Default,
+        &[PauseSentinel],
+        &[Failover],
+    );
 }
 
 #[test]
 fn cluster() {
     let faults = [MigrateSlot, MigrateSlot, MigrateSlot, PlannedFailover];
-    soak(Topology::Cluster, &faults, &[Failover]);
+    soak(Topology::Cluster, Pool::Default, &faults, &[Failover]);
 }
 
 #[rstest]
@@ -159,15 +175,41 @@ fn cluster() {
 #[case::five_nodes(5)]
 fn redlock(#[case] nodes: usize) {
     let faults = [Restart, MovingPartition, MovingPartition, MovingPartition];
-    soak(Topology::Redlock(nodes), &faults, &[RestartEmpty, FlushAll]);
+    soak(
+        Topology::Redlock(nodes),
+        Pool::Default,
+        &faults,
+        &[RestartEmpty, FlushAll],
+    );
 }
 
 #[test]
 fn moving_address() {
-    soak(Topology::MovingAddress, &[PlannedFailover; 2], &[Failover]);
+    soak(
+        Topology::MovingAddress,
+        Pool::Default,
+        &[PlannedFailover; 2],
+        &[Failover],
+    );
 }
 
 #[test]
 fn min_replicas() {
-    soak(Topology::MinReplicas, &[PlannedFailover; 2], &[Failover]);
+    soak(
+        Topology::MinReplicas,
+        Pool::Default,
+        &[PlannedFailover; 2],
+        &[Failover],
+    );
+}
+
+#[rstest]
+#[case::one_server(Topology::Standalone, &[Restart], &[RestartEmpty, DeleteLock, FlushAll])]
+#[case::one_replica(Topology::MinReplicas, &[PlannedFailover; 2], &[Failover])]
+#[ignore = "for longer runs"]
+#[case::behind_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]
+#[ignore = "for longer runs"]
+#[case::on_shards(Topology::Cluster, &[MigrateSlot, MigrateSlot, PlannedFailover], &[Failover])]
+fn exhausted_pool(#[case] topology: Topology, #[case] faults: &[Fault], #[case] losses: &[Fault]) {
+    soak(topology, Pool::Exhausted, faults, losses);
 }

@@ -98,6 +98,7 @@ pub(crate) struct Config {
     pub(crate) dir: PathBuf,
     pub(crate) endpoints: Endpoints,
     pub(crate) workloads: Vec<Workload>,
+    pub(crate) pool_size: u32,
     /// All threads start their operations on multiples of this, so they contend even at a low rate.
     pub(crate) tick: Duration,
     pub(crate) seed: u64,
@@ -145,7 +146,11 @@ impl Process {
 pub(crate) fn main() -> TestResult {
     let config: Config = serde_json::from_str(&child_args()[0])?;
     let process = &Process {
-        client: config.endpoints.builder().build()?,
+        client: config
+            .endpoints
+            .builder()
+            .pool_size(config.pool_size)
+            .build()?,
         journal: Journal::create(&config.dir.join(format!("worker-{}", config.id))),
         config,
         next_id: AtomicUsize::new(0),

@@ -144,6 +144,48 @@ fn call_every_script(s: Scenario) -> TestResult {
     Ok(())
 }
 
+/// With twelve threads on one connection, a fault hits a pipeline, and all of the callers in it.
+#[apply(scripts_and_topologies)]
+fn fault_in_a_pipeline_preserves_mutual_exclusion_and_leaves_no_lock(env: Env) {
+    const THREADS: usize = 12;
+    const NAMES: usize = 6;
+    let builder = env.builder().ttl(TTL).io_timeout(IO_TIMEOUT).pool_size(1);
+    env.proxy().set_latency(ms(5));
+    let exercise = |script: &'static str, prefix: String, fault: Action| -> TestResult {
+        let client = builder.clone().build()?;
+        let names: Vec<_> = (0..NAMES).map(|i| format!("{prefix}-{i}")).collect();
+        let (kind, name) = (env.kind, names[NAMES / 2].clone());
+        let matches = move |request: &_| kind.matches_script(script, &name, request);
+        let rule = env.proxy().once(matches, fault);
+
+        let leases = parking_lot::Mutex::new(Vec::<Lease>::new());
+        for_each(0..THREADS, |thread| {
+            let lock = env.kind.of(&client, &names[thread % NAMES]);
+            let guard = lock.try_lock_for(TIMEOUT).unwrap();
+            let mut leases = leases.lock();
+            let is_rival = |other: &Lease| other.name() == lock.name() && other.is_held();
+            assert!(env.kind == LockType::Read || !leases.iter().any(is_rival));
+            leases.push(guard.lease());
+            drop(leases);
+            // Outlasts the window of a local handoff, which would send no request.
+            thread::sleep(ms(20));
+            if let Err(error) = guard.unlock() {
+                assert_err_in(Err::<(), _>(error), &[env.outage, Indeterminate]);
+            }
+        });
+        assert!(rule.wait_hit(TIMEOUT));
+        assert!(client.flush(TIMEOUT));
+        assert!(names.iter().all(|name| env.is_free(name)));
+        Ok(())
+    };
+    for script in ["acquire", "release"] {
+        for_each(FAULTS.into_iter().enumerate(), |(i, fault)| {
+            exercise(script, format!("{script}{i}"), fault).expect(script);
+        });
+    }
+    assert_eq!(entries(&env.client), 0);
+}
+
 /// See <https://github.com/redisson/redisson/issues/5358>.
 #[apply(scripts_and_topologies)]
 fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {

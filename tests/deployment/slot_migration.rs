@@ -330,3 +330,27 @@ fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
         Ok(())
     })
 }
+
+/// `ASKING` applies only to the next command on its connection.
+#[test]
+fn redirected_requests_get_a_connection_to_themselves_when_the_pool_is_exhausted() -> TestResult {
+    let cluster = ClusterFixture::start(2, 0);
+    let client = client_with_long_timeouts(cluster.builder().pool_size(1));
+    let tag = cluster.name_on("tag", 0);
+    let lock = |i| client.mutex(format!("{{{tag}}}:{i}")).lock();
+    let guards = (0..16).map(lock).collect::<leasehold::Result<Vec<_>>>()?;
+    for node in &cluster.nodes {
+        node.proxy.set_latency(ms(5));
+    }
+    let slot = Slot {
+        cluster: &cluster,
+        name: &tag,
+        moved: Moved::Both,
+    };
+    slot.migrate(LockType::Mutex, || {
+        let guards = guards.into_iter().map(leasehold::MutexGuard::into_sendable);
+        for_each(guards, |guard| guard.unlock().unwrap());
+    });
+    assert!(cluster.nodes[1].proxy.count(named("ASKING")) >= 16);
+    Ok(())
+}

@@ -3,8 +3,8 @@
 use std::os::unix::thread::JoinHandleExt;
 use std::thread::JoinHandle;
 
+use leasehold::Error;
 use leasehold::connection::{ConnectionManager, ManagedConnection};
-use leasehold::{Error, Mutex};
 use r2d2::{CustomizeConnection, Pool, PooledConnection};
 
 use crate::faults::util::*;
@@ -100,9 +100,10 @@ fn release_overtakes_the_callers_that_wait_for_a_connection() -> TestResult {
     let client = client_with_long_timeouts(Client::builder().url(&redis.proxy.url()).pool_size(1));
     let guard = client.mutex("held").lock()?;
     redis.proxy.set_latency(ms(200));
-    let inspect = |mutex: Mutex| thread::spawn(move || mutex.is_locked().unwrap());
-    let callers = Vec::from_iter((0..100).map(|_| inspect(client.mutex("other"))));
-    let served = || redis.proxy.count(|request| request.contains("{other}"));
+    // Like a transaction, a ping waits for a connection of its own.
+    let ping = |client: Client| thread::spawn(move || client.ping().unwrap());
+    let callers = Vec::from_iter((0..100).map(|_| ping(client.clone())));
+    let served = || redis.proxy.count(named("PING"));
     eventually("the callers queue", || served() > 2);
 
     guard.unlock()?;

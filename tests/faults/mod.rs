@@ -12,6 +12,7 @@ mod lease_validity;
 mod malformed_replies;
 mod memory;
 mod notifications;
+mod pipelining;
 mod reconnects;
 mod refused_connections;
 mod renewal;

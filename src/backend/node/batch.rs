@@ -1,69 +1,100 @@
 //! Pipelines the requests that are waiting for a connection.
 //!
-//! Requests that arrive while all connections are busy form the next batch, so any number of locks
-//! or waiters need few round trips. Renewals and polls never share a batch or a connection.
+//! Requests that arrive while all connections are busy form the next batch, so any number of
+//! threads, locks or waiters need few round trips. A node has one batcher for renewals, one for
+//! polls, and one for the requests that find the main pool exhausted. They never share a batch or
+//! a connection.
+//!
+//! The requests of a batch belong to different callers, so the failure of one must not affect the
+//! others. Each gets its own reply as soon as that is final, and no caller can close the socket.
 //!
 //! A batcher with one thread sends its requests in order, except that one whose script is not
-//! cached is sent again after the rest of its batch. Results are reported in execution order.
+//! cached is sent again after the rest of its batch. Results are reported in execution order,
+//! unless they have to wait for replicas.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crossbeam_channel::Receiver;
+use crossbeam_channel::{Receiver, bounded};
+use parking_lot::Mutex;
 use redis::Value;
 
-use super::pools::{Pooled, Pools, WATCHDOG_POOL_SIZE};
-use super::reply::{parse_reply, resolve_retry};
+use super::entry::Entry;
+use super::pools::{Pooled, Pools};
 use crate::backend::budget::Budget;
-use crate::backend::connection::Endpoint;
-use crate::backend::failure::{Cause, Failure};
+use crate::backend::failure::{Cause, Failure, Limit};
+use crate::backend::in_flight::InFlight;
 use crate::error::Delivery;
-use crate::protocol::{Command, Invocation, Route};
+use crate::protocol::{Command, Route};
 use crate::timing::MIN_MEANINGFUL_TIMEOUT;
-use crate::util::signal::Signal;
 use crate::util::worker::{Inbox, Worker, recv_parked};
 
-/// One script call, and the function that receives its result.
-struct Entry {
-    invocation: Invocation,
-    budget: Budget,
-    is_retry_safe: bool,
-    is_blind: bool,
-    /// The delivery of an earlier copy, whose connection broke.
-    earlier: Delivery,
-    /// Sent once the caller no longer wants the request to be sent.
-    withdrawn: Option<Arc<Signal>>,
-    report: Box<dyn FnOnce(Delivery, Result<Reply, Failure>) + Send>,
-}
+/// The most requests in one pipeline on the main pool. The server serves no other connection while
+/// it works through a pipeline, and its first caller waits for the last reply.
+pub(crate) const MAX_PIPELINE: usize = 256;
 
-struct Reply {
-    value: Value,
-    /// The result of the `WAIT` that followed the batch.
-    replicated: Result<(), Failure>,
-}
-
-/// The queue of one kind of request to one node. It has a thread per connection.
+/// The queue of one kind of request to one node, and the threads that send them.
 pub(crate) struct Batcher {
     worker: Worker<Entry>,
-    pipeliner: Pipeliner,
+    pipeliner: Arc<Pipeliner>,
+    /// Cloned by every request whose result is outstanding.
+    outstanding: Arc<()>,
 }
 
 /// Sends batches over the connections of one route.
-#[derive(Clone)]
 struct Pipeliner {
     route: Route,
     pools: Arc<Pools>,
+    /// Held by the one thread that waits for a request, and then for a connection. If several did,
+    /// each would keep a request out of the next batch, and together they would crowd transactions
+    /// out of the pool.
+    collecting: Mutex<()>,
+    /// When the current batch was collected. Only meaningful if there is one thread.
+    busy_since: Mutex<Option<Instant>>,
 }
 
 impl Batcher {
-    pub(super) fn new(route: Route, pools: Arc<Pools>) -> Self {
-        let threads = match route {
-            Route::Renewals => WATCHDOG_POOL_SIZE,
-            Route::Main | Route::Cleanups | Route::Polls => 1,
-        };
-        let worker = Worker::new("leasehold-batch").with_threads(threads);
-        let pipeliner = Pipeliner { route, pools };
-        Self { worker, pipeliner }
+    /// Creates a batcher that has up to `threads` batches in flight.
+    pub(super) fn new(route: Route, threads: u32, pools: Arc<Pools>) -> Self {
+        Self {
+            worker: Worker::new("leasehold-batch").with_threads(threads),
+            pipeliner: Arc::new(Pipeliner {
+                route,
+                pools,
+                collecting: Mutex::default(),
+                busy_since: Mutex::default(),
+            }),
+            outstanding: Arc::default(),
+        }
+    }
+
+    /// Adds `command` to the next batch, and waits for its result until `budget` runs out.
+    ///
+    /// If the request has been sent by then, the failure says that it is still
+    /// [in flight](Failure::in_flight).
+    pub(super) fn execute<C: Command>(
+        &self,
+        command: &C,
+        budget: Budget,
+    ) -> Result<C::Reply, Failure> {
+        let limit = Limit::Total(budget.remaining());
+        let (sender, results) = bounded(1);
+        let report = move |result| drop(sender.send(result));
+        let request = self.submit(command.clone(), budget, report);
+        if let Some(result) = recv_parked(&results, Some(budget.deadline())) {
+            return result;
+        }
+
+        let timed_out = self.pipeliner.timed_out().with_limit(limit);
+        if request.try_withdraw() {
+            return Err(timed_out);
+        }
+        // The request may have finished since the deadline.
+        results.try_recv().unwrap_or(Err(Failure {
+            delivery: Delivery::MaybeApplied,
+            in_flight: Some(request),
+            ..timed_out
+        }))
     }
 
     /// Adds `command` to the next batch, and passes the result to `report`. That happens on
@@ -73,74 +104,207 @@ impl Batcher {
         command: C,
         budget: Budget,
         report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
-    ) {
+    ) -> InFlight {
         let endpoint = self.pipeliner.pools.endpoint.clone();
-        let entry = Entry {
-            invocation: command.invocation(),
-            budget,
-            is_retry_safe: command.is_retry_safe(),
-            is_blind: command.is_blind(),
-            earlier: Delivery::NotApplied,
-            withdrawn: command.withdrawn(),
-            report: Box::new(move |earlier, result| {
-                let result = parse_batched(&endpoint, &command, result);
-                report(resolve_retry(&endpoint, &command, earlier, result));
-            }),
-        };
+        let outstanding = self.outstanding.clone();
+        let entry = Entry::new(endpoint, command, budget, move |result| {
+            drop(outstanding);
+            report(result);
+        });
+        let request = entry.departure.in_flight();
+
+        // No more threads can be busy than there are requests.
+        let threads = self.outstanding();
         let pipeliner = self.pipeliner.clone();
         let run = move |inbox: Inbox<Entry>| pipeliner.run(&inbox.messages);
-        if self.worker.start(run).is_err() {
-            // A process that has run out of threads must still renew its leases.
-            self.pipeliner.serve(entry, &crossbeam_channel::never());
-        } else {
+        if self.worker.start_up_to(threads, run).is_ok() {
             let _ = self.worker.sender().send(entry);
+        } else {
+            // A process that has run out of threads must still renew and release its locks.
+            self.pipeliner.run_once(entry);
         }
+        request
+    }
+
+    /// Returns the number of requests that have no result yet.
+    pub(super) fn outstanding(&self) -> usize {
+        Arc::strong_count(&self.outstanding) - 1
+    }
+
+    /// Returns when the batch that is in flight left, for a batcher with one thread.
+    pub(super) fn busy_since(&self) -> Option<Instant> {
+        *self.pipeliner.busy_since.lock()
     }
 }
 
 impl Pipeliner {
     fn run(&self, queue: &Receiver<Entry>) {
-        while let Some(first) = recv_parked(queue, None) {
-            self.serve(first, queue);
+        loop {
+            let collecting = self.collecting.lock();
+            let Some(first) = recv_parked(queue, None) else {
+                return;
+            };
+            let Some((connection, mut batch)) = self.check_out(first) else {
+                continue;
+            };
+            self.fill(&mut batch, queue);
+            drop(collecting);
+
+            *self.busy_since.lock() = Some(Instant::now());
+            self.serve(connection, batch, queue);
+            *self.busy_since.lock() = None;
         }
     }
 
-    /// Sends `first` and everything that is queued behind it.
-    fn serve(&self, first: Entry, queue: &Receiver<Entry>) {
-        let mut batch = self.discard_unwanted(vec![first]);
-        let Some(first) = batch.first() else { return };
-        let connection = self.connect(first.budget);
-        // Connecting can be slow, so the batch is collected afterward.
-        batch.extend(queue.try_iter());
+    fn run_once(&self, entry: Entry) {
+        if let Some((connection, batch)) = self.check_out(entry) {
+            self.serve(connection, batch, &crossbeam_channel::never());
+        }
+    }
 
-        // A connection may have been closed while it was idle, so a new one gets a second attempt.
-        let mut retries = Vec::new();
-        for (mut entry, result) in self.attempt(connection, batch) {
-            match result {
-                Err(failure) if entry.can_retry(&failure) => {
-                    entry.earlier = failure.delivery;
-                    retries.push(entry);
-                }
-                result => entry.finish(result),
+    /// Starts a batch with `first`, or fails that entry. Those behind it have not waited as long,
+    /// so they get another chance.
+    fn check_out(&self, first: Entry) -> Option<(Pooled, Vec<Entry>)> {
+        if !first.is_wanted() {
+            first.fail(self.timed_out());
+            return None;
+        }
+        let budget = self.pools.timeouts.budget();
+        match self.pools.checkout(self.route, budget) {
+            Ok(connection) => Some((connection, vec![first])),
+            Err(failure) => {
+                first.fail(failure);
+                None
             }
         }
-        let Some(first) = retries.first() else { return };
-        for (entry, result) in self.attempt(self.connect(first.budget), retries) {
-            entry.finish(result);
+    }
+
+    /// Moves waiting entries from `queue` to `batch`.
+    fn fill(&self, batch: &mut Vec<Entry>, queue: &Receiver<Entry>) {
+        let capacity = match self.route {
+            Route::Main | Route::Cleanups => MAX_PIPELINE,
+            // These have few connections, and must keep up with any number of locks.
+            Route::Renewals | Route::Polls => usize::MAX,
+        };
+        while batch.len() < capacity
+            && let Ok(entry) = queue.try_recv()
+        {
+            if entry.is_wanted() {
+                batch.push(entry);
+            } else {
+                entry.fail(self.timed_out());
+            }
         }
     }
 
-    /// Starts `budget` over, because other entries depend on the connection too.
-    fn connect(&self, budget: Budget) -> Result<Pooled, Failure> {
-        let max_round_trip = budget.max_round_trip.max(self.min_shared_timeout());
-        let budget = self.pools.timeouts.budget_within(max_round_trip);
-        let mut connection = self.pools.checkout(self.route, budget)?;
-        // A renewal can simply be repeated if the connection turns out to be closed.
-        if self.route != Route::Renewals {
+    /// Sends `batch`, and reports the result of every entry.
+    fn serve(&self, mut connection: Pooled, batch: Vec<Entry>, queue: &Receiver<Entry>) {
+        // A connection may have been closed while it was idle, so a new one gets a second attempt.
+        let mut retries = Vec::new();
+        self.attempt(&mut connection, batch, queue, |entry, failure| {
+            if entry.can_retry(&failure) {
+                retries.push(entry.retry_after(&failure));
+            } else {
+                entry.fail(failure);
+            }
+        });
+        if !retries.is_empty() {
+            let queue = crossbeam_channel::never();
+            self.attempt(&mut connection, retries, &queue, Entry::fail);
+        }
+    }
+
+    /// Sends `batch` once. Entries that fail go to `on_failure`, and the others are finished.
+    fn attempt(
+        &self,
+        connection: &mut Pooled,
+        mut batch: Vec<Entry>,
+        queue: &Receiver<Entry>,
+        mut on_failure: impl FnMut(Entry, Failure),
+    ) {
+        if let Err(failure) = self.connect(connection, &batch) {
+            for entry in batch {
+                on_failure(entry, failure.clone());
+            }
+            return;
+        }
+        // Connecting can be slow, so more entries may have arrived.
+        self.fill(&mut batch, queue);
+        let timeout = self.timeout(&batch);
+
+        let mut unreplicated = Vec::new();
+        let mut settle = |entry: Entry, reply| match reply {
+            Ok(value) => unreplicated.extend(entry.finish(Ok(value))),
+            Err(failure) => on_failure(entry, failure),
+        };
+        let mut uncached = Vec::new();
+        let request = |entry: &Entry| entry.invocation.request(entry.is_blind);
+        for (entry, reply) in self.exchange(connection, batch, request, timeout) {
+            match reply {
+                Err(failure) if failure.cause == Cause::NoScript => uncached.push(entry),
+                reply => settle(entry, reply),
+            }
+        }
+        let request = |entry: &Entry| entry.invocation.eval();
+        for (entry, reply) in self.exchange(connection, uncached, request, timeout) {
+            settle(entry, reply);
+        }
+
+        // `WAIT` covers only earlier commands on its connection, so it comes last. Polls skip it,
+        // because it would block their only connection.
+        let replicated = if unreplicated.is_empty() || self.route == Route::Polls {
+            Ok(())
+        } else {
+            let budget = self.pools.timeouts.budget_within(timeout);
+            self.pools.wait_for_replicas(connection, budget)
+        };
+        for report in unreplicated {
+            report(replicated.clone());
+        }
+    }
+
+    /// Opens `connection` if necessary. The budget starts over, because the whole batch depends on
+    /// it, and so may later ones.
+    fn connect(&self, connection: &mut Pooled, batch: &[Entry]) -> Result<(), Failure> {
+        let timeout = self.timeout(batch).max(self.min_shared_timeout());
+        let budget = self.pools.timeouts.budget_within(timeout);
+        // A renewal can simply be repeated if the connection turns out to be closed, and a blind
+        // request must not depend on a reply.
+        if self.route != Route::Renewals && !batch.iter().all(|entry| entry.is_blind) {
             connection.validate(budget)?;
         }
-        self.pools.connect(&mut connection, budget)?;
-        Ok(connection)
+        self.pools.connect(connection, budget)
+    }
+
+    /// Writes the `request` of each entry that is still wanted, and reads the replies.
+    fn exchange(
+        &self,
+        connection: &mut Pooled,
+        batch: Vec<Entry>,
+        request: impl Fn(&Entry) -> Vec<u8>,
+        timeout: Duration,
+    ) -> Vec<(Entry, Result<Value, Failure>)> {
+        let mut departing = Vec::with_capacity(batch.len());
+        for entry in batch {
+            // Sending an acquire that nobody waits for would lock for an abandoned owner ID.
+            if entry.is_wanted() && entry.departure.try_depart() {
+                departing.push(entry);
+            } else {
+                entry.fail(self.timed_out());
+            }
+        }
+        if departing.is_empty() {
+            return Vec::new();
+        }
+        let requests: Vec<_> = departing.iter().map(request).collect();
+        let budget = self.pools.timeouts.budget_within(timeout);
+        let replies = connection.send_batch(&requests, budget);
+        departing.into_iter().zip(replies).collect()
+    }
+
+    fn timeout(&self, batch: &[Entry]) -> Duration {
+        let timeouts = batch.iter().map(|entry| entry.budget.max_round_trip);
+        shared_timeout(self.route, timeouts, self.min_shared_timeout())
     }
 
     /// Returns the time that a batch gets, however urgent one of its entries is.
@@ -148,137 +312,50 @@ impl Pipeliner {
         MIN_MEANINGFUL_TIMEOUT + 2 * self.pools.endpoint.health.latency()
     }
 
-    fn attempt(
-        &self,
-        connection: Result<Pooled, Failure>,
-        batch: Vec<Entry>,
-    ) -> Vec<(Entry, Result<Reply, Failure>)> {
-        let batch = self.discard_unwanted(batch);
-        match connection {
-            Ok(mut connection) => self.exchange(&mut connection, batch),
-            Err(failure) => Vec::from_iter(batch.into_iter().map(|e| (e, Err(failure.clone())))),
-        }
-    }
-
-    fn exchange(
-        &self,
-        connection: &mut Pooled,
-        batch: Vec<Entry>,
-    ) -> Vec<(Entry, Result<Reply, Failure>)> {
-        let timeouts = batch.iter().map(|entry| entry.budget.max_round_trip);
-        let Some(timeout) = shared_timeout(timeouts, self.min_shared_timeout()) else {
-            return Vec::new();
-        };
-        let budget = || self.pools.timeouts.budget_within(timeout);
-        let request = |entry: &Entry| entry.invocation.request(entry.is_blind);
-        let replies = connection.send_batch(&Vec::from_iter(batch.iter().map(request)), budget());
-
-        let (mut results, mut uncached) = (Vec::new(), Vec::new());
-        for (entry, reply) in batch.into_iter().zip(replies) {
-            match reply {
-                Err(failure) if failure.cause == Cause::NoScript => uncached.push(entry),
-                reply => results.push((entry, reply)),
-            }
-        }
-        let uncached = self.discard_unwanted(uncached);
-        if !uncached.is_empty() {
-            let requests = Vec::from_iter(uncached.iter().map(|entry| entry.invocation.eval()));
-            results.extend(
-                uncached
-                    .into_iter()
-                    .zip(connection.send_batch(&requests, budget())),
-            );
-        }
-
-        // `WAIT` covers only earlier commands on its connection, so it comes last. Polls skip it,
-        // because it would block their only connection.
-        let mut replicated = Ok(());
-        if self.route == Route::Renewals && results.iter().any(|(_, result)| result.is_ok()) {
-            replicated = self.pools.wait_for_replicas(connection, budget());
-        }
-        let reply = |value| Reply {
-            value,
-            replicated: replicated.clone(),
-        };
-        results
-            .into_iter()
-            .map(|(entry, result)| (entry, result.map(reply)))
-            .collect()
-    }
-
-    /// Fails the entries that nobody is waiting for. Sending a poll could acquire the lock for an
-    /// abandoned owner ID.
-    fn discard_unwanted(&self, batch: Vec<Entry>) -> Vec<Entry> {
-        let (wanted, unwanted) = batch.into_iter().partition::<Vec<_>, _>(Entry::is_wanted);
-        for entry in unwanted {
-            let address = self.pools.endpoint.address();
-            entry.finish(Err(Failure::timed_out(&address, Delivery::NotApplied)));
-        }
-        wanted
+    /// Returns the failure of a request that was not sent in time.
+    fn timed_out(&self) -> Failure {
+        Failure::timed_out(&self.pools.endpoint.address(), Delivery::NotApplied)
     }
 }
 
-fn parse_batched<C: Command>(
-    endpoint: &Endpoint,
-    command: &C,
-    result: Result<Reply, Failure>,
-) -> Result<C::Reply, Failure> {
-    let batched = match result {
-        Ok(batched) => batched,
-        Err(failure) => return parse_reply(endpoint, command, Err(failure)),
-    };
-    let reply = parse_reply(endpoint, command, Ok(batched.value))?;
-    if command.needs_replication(&reply) {
-        batched.replicated?;
-    }
-    Ok(reply)
-}
-
-/// Returns the time limit for sending a batch.
+/// Returns the time limit for a round trip of a batch whose entries have these `timeouts`.
 ///
-/// The most urgent entry sets the limit, so that it can still retry if the connection is dead. The
-/// limit is raised toward `floor`, so that one nearly expired lease does not fail the whole batch.
+/// That is the longest of them, because a caller with less time can stop waiting by itself.
+/// Renewals are different: if the connection is dead, the most urgent one needs it to be replaced in
+/// time for a retry. That renewal sets the limit, which is raised toward `floor` so that one nearly
+/// expired lease does not fail the whole batch.
 fn shared_timeout(
+    route: Route,
     timeouts: impl Iterator<Item = Duration> + Clone,
     floor: Duration,
-) -> Option<Duration> {
-    let (shortest, longest) = (timeouts.clone().min()?, timeouts.max()?);
-    Some(floor.clamp(shortest, longest))
-}
-
-impl Entry {
-    fn finish(self, result: Result<Reply, Failure>) {
-        (self.report)(self.earlier, result);
+) -> Duration {
+    let longest = timeouts.clone().max().unwrap_or_default();
+    if route != Route::Renewals {
+        return longest;
     }
-
-    fn is_wanted(&self) -> bool {
-        let is_withdrawn = self
-            .withdrawn
-            .as_ref()
-            .is_some_and(|signal| signal.is_sent());
-        !is_withdrawn && !self.budget.remaining().is_zero()
-    }
-
-    fn can_retry(&self, failure: &Failure) -> bool {
-        let is_safe = self.is_retry_safe || failure.delivery == Delivery::NotApplied;
-        failure.cause == Cause::Disconnected && is_safe
-    }
+    let shortest = timeouts.min().unwrap_or_default();
+    floor.clamp(shortest, longest)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn shared(route: Route, millis: &[u64]) -> u128 {
+        let timeouts = millis.iter().copied().map(Duration::from_millis);
+        shared_timeout(route, timeouts, Duration::from_millis(300)).as_millis()
+    }
+
     #[test]
-    fn batch_gets_the_shortest_timeout_that_does_not_fail_the_others() {
-        let ms = Duration::from_millis;
-        let shared = |entries: &[u64]| {
-            let timeouts = entries.iter().copied().map(ms);
-            shared_timeout(timeouts, ms(300)).map(|timeout| timeout.as_millis())
-        };
-        assert_eq!(shared(&[5000, 500]), Some(500));
-        assert_eq!(shared(&[5000, 5]), Some(300));
-        assert_eq!(shared(&[50, 5]), Some(50));
-        assert_eq!(shared(&[]), None);
+    fn renewals_get_the_shortest_timeout_that_does_not_fail_the_others() {
+        assert_eq!(shared(Route::Renewals, &[5000, 500]), 500);
+        assert_eq!(shared(Route::Renewals, &[5000, 5]), 300);
+        assert_eq!(shared(Route::Renewals, &[50, 5]), 50);
+    }
+
+    #[test]
+    fn other_batches_get_their_longest_timeout() {
+        assert_eq!(shared(Route::Cleanups, &[5, 5000, 500]), 5000);
+        assert_eq!(shared(Route::Main, &[50, 5]), 50);
     }
 }

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use r2d2::Pool;
+use r2d2::{Pool, PooledConnection};
 use redis::Value;
 
-use super::pools::{Pooled, Pools, pool_builder};
+use super::pools::{Pools, pool_builder};
 use super::reply::parse_reply;
 use crate::backend::budget::Budget;
 use crate::backend::config::NodeConfig;
@@ -67,7 +67,7 @@ impl BlockingPool {
 /// A connection for one blocked claim.
 pub(crate) struct BlockingConnection {
     pool: Arc<BlockingPool>,
-    connection: Pooled,
+    connection: PooledConnection<ConnectionManager>,
 }
 
 impl BlockingConnection {

@@ -4,8 +4,10 @@
 //! connection from its r2d2 `pools` and run on the caller's thread, as does a `transaction`. The
 //! others take a different path:
 //!
-//! - Renewals, the polls of waiters and all requests to a Redlock node are pipelined by the
-//!   threads in `batch`. On Redlock, `ordered` chooses among several of them.
+//! - A request that finds no free connection becomes an `entry` of the next pipeline, which a
+//!   thread in `batch` sends.
+//! - Renewals, the polls of waiters and all requests to a Redlock node are always pipelined. On
+//!   Redlock, `ordered` chooses among several pipelines.
 //! - The claim of the next waiter may wait on the server, on a connection from `blocking`.
 //! - Notifications arrive through `pubsub`.
 //!
@@ -13,6 +15,7 @@
 
 mod batch;
 mod blocking;
+mod entry;
 mod fallback;
 mod ordered;
 mod pools;
@@ -23,10 +26,10 @@ mod transaction;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::bounded;
 use r2d2::Pool;
 use redis::Value;
 
+pub(super) use self::batch::MAX_PIPELINE;
 pub(super) use self::blocking::{BLOCKING_POOL_SIZE, BlockingConnection};
 pub(super) use self::ordered::OrderedQueues;
 pub(crate) use self::pubsub::{Notifications, Subscription, Wakeup};
@@ -41,11 +44,14 @@ use self::reply::parse_reply;
 use super::budget::Budget;
 use super::config::NodeConfig;
 use super::connection::{ConnectionManager, Endpoint};
-use super::failure::{Cause, Failure, Limit};
+use super::failure::{Cause, Failure};
 use crate::error::Delivery;
 #[cfg(feature = "serde")]
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Command, Invocation, Route, Transaction};
+
+/// The most threads that send the requests for which the main pool had no free connection.
+const MAX_OVERFLOW_THREADS: u32 = 8;
 
 /// The connections to one server.
 pub(crate) struct Node {
@@ -54,6 +60,8 @@ pub(crate) struct Node {
     pub(super) blocking: Arc<BlockingPool>,
     pub(super) renewals: Batcher,
     polls: Batcher,
+    /// Takes the requests that find every connection of the main pool busy.
+    overflow: Batcher,
     pub(super) listener: Listener,
 }
 
@@ -94,11 +102,16 @@ impl Node {
         config: &NodeConfig,
     ) -> Self {
         let pools = Arc::new(Pools::new(manager, main_pool, config));
+        let batcher = |route, threads| Batcher::new(route, threads, pools.clone());
+        let overflow_threads = pools.size(Route::Main).min(MAX_OVERFLOW_THREADS);
         Self {
             endpoint: pools.endpoint.clone(),
             blocking: Arc::new(BlockingPool::new(pools.clone(), config)),
-            renewals: Batcher::new(Route::Renewals, pools.clone()),
-            polls: Batcher::new(Route::Polls, pools.clone()),
+            renewals: batcher(Route::Renewals, pools.size(Route::Renewals)),
+            polls: batcher(Route::Polls, pools.size(Route::Polls)),
+            // A release may join any of these pipelines while it waits for a connection, so they
+            // all check out as cleanups.
+            overflow: batcher(Route::Cleanups, overflow_threads),
             listener: Listener::new(pools.endpoint.clone()),
             pools,
         }
@@ -111,6 +124,11 @@ impl Node {
     /// Whether no connection is open, and the last attempt to open one failed.
     pub(super) fn is_unreachable(&self) -> bool {
         self.pools.is_unreachable()
+    }
+
+    #[cfg(all(feature = "testing", unix))]
+    pub(crate) fn pipelined(&self) -> usize {
+        self.overflow.outstanding()
     }
 
     /// Whether a blocked claim is likely to save time.
@@ -185,12 +203,29 @@ impl Node {
         transaction::attempt(&self.pools, transaction, budget)
     }
 
+    /// Executes `command` on a free connection, or else in the next pipeline.
     pub(super) fn execute<C: Command>(
         &self,
         command: &C,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        self.execute_as(Addressing::Direct, command, budget)
+        let route = command.route();
+        match route {
+            Route::Renewals => self.renewals.execute(command, budget),
+            Route::Polls => {
+                // A waiter with little time must not shorten the timeout of the whole batch.
+                let deadline = Instant::now() + budget.io_timeout();
+                let budget = self.pools.timeouts.budget().capped_at(deadline);
+                self.polls.execute(command, budget)
+            }
+            Route::Main | Route::Cleanups => {
+                let connection = self.pools.try_checkout(route, budget)?;
+                self.monitor(route, budget, || match connection {
+                    Some(free) => self.execute_on(free, Addressing::Direct, command, budget),
+                    None => self.overflow.execute(command, budget),
+                })
+            }
+        }
     }
 
     pub(super) fn execute_as<C: Command>(
@@ -199,24 +234,39 @@ impl Node {
         command: &C,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        let route = command.route();
-        match (addressing, route) {
-            (Addressing::Direct, Route::Renewals) => {
-                return self.execute_in_batch(&self.renewals, command, budget);
-            }
-            (Addressing::Direct, Route::Polls) => {
-                // A waiter with little time must not shorten the timeout of the whole batch.
-                let deadline = Instant::now() + budget.io_timeout();
-                let budget = self.pools.timeouts.budget().capped_at(deadline);
-                return self.execute_in_batch(&self.polls, command, budget);
-            }
-            _ => {}
+        match addressing {
+            Addressing::Direct => self.execute(command, budget),
+            Addressing::Asking => self.execute_alone(addressing, command, budget),
         }
+    }
+
+    /// Waits for a connection that `command` has to itself. Unlike in a pipeline, a timeout then
+    /// closes the socket.
+    pub(super) fn execute_alone<C: Command>(
+        &self,
+        addressing: Addressing,
+        command: &C,
+        budget: Budget,
+    ) -> Result<C::Reply, Failure> {
+        let route = command.route();
         let connection = self.pools.checkout(route, budget)?;
-        // A busy pool or a shortened timeout says nothing about the node. Neither should a dead
-        // connection that some other request ran into keep a release from being sent.
+        self.monitor(route, budget, || {
+            self.execute_on(connection, addressing, command, budget)
+        })
+    }
+
+    /// Calls `request`, and marks the node as unresponsive if it is a cleanup that times out.
+    ///
+    /// A shortened timeout says nothing about the node. Neither should a dead connection that some
+    /// other request ran into keep a release from being sent.
+    fn monitor<T>(
+        &self,
+        route: Route,
+        budget: Budget,
+        request: impl FnOnce() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let tests_health = route == Route::Cleanups && budget.has_full_io_timeout();
-        let result = self.execute_on(connection, addressing, command, budget);
+        let result = request();
         if tests_health && matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
             self.endpoint.health.record_timeout();
         }
@@ -253,21 +303,6 @@ impl Node {
             self.pools.wait_for_replicas(&mut connection, budget)?;
         }
         Ok(reply)
-    }
-
-    fn execute_in_batch<C: Command>(
-        &self,
-        batcher: &Batcher,
-        command: &C,
-        budget: Budget,
-    ) -> Result<C::Reply, Failure> {
-        let (sender, result) = bounded(1);
-        let report = move |result| drop(sender.send(result));
-        batcher.submit(command.clone(), budget, report);
-        let limit = Limit::Total(budget.remaining());
-        result.recv_deadline(budget.deadline()).unwrap_or_else(|_| {
-            Err(Failure::timed_out(&self.address(), Delivery::MaybeApplied).with_limit(limit))
-        })
     }
 
     /// Returns `count` new queues, each of which uses one connection of the main pool at a time.

@@ -3,7 +3,9 @@
 //! Watchdogs have a pool of their own, so that renewals never queue behind acquires. Applications
 //! reach a connection only through transactions, because a stray `SELECT` could create two holders.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use parking_lot::FairMutex;
@@ -18,9 +20,37 @@ use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::Route;
 use crate::telemetry::Reporter;
 
-pub(super) const WATCHDOG_POOL_SIZE: u32 = 3;
+const WATCHDOG_POOL_SIZE: u32 = 3;
 
-pub(super) type Pooled = PooledConnection<ConnectionManager>;
+/// A connection that is checked out.
+pub(super) struct Pooled {
+    connection: PooledConnection<ConnectionManager>,
+    /// Declared last, so that the connection is back in its pool before it counts as free.
+    _demand: Demand,
+}
+
+impl Deref for Pooled {
+    type Target = ManagedConnection;
+
+    fn deref(&self) -> &ManagedConnection {
+        &self.connection
+    }
+}
+
+impl DerefMut for Pooled {
+    fn deref_mut(&mut self) -> &mut ManagedConnection {
+        &mut self.connection
+    }
+}
+
+/// Counts one caller that has a connection, or is waiting for one.
+struct Demand(Arc<AtomicU32>);
+
+impl Drop for Demand {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
 
 pub(super) struct Pools {
     pub(super) endpoint: Arc<Endpoint>,
@@ -41,10 +71,12 @@ struct FairPool {
     pool: Pool<ConnectionManager>,
     /// Held by the one caller that waits in r2d2, where it performs no I/O. The others wait here.
     turn: FairMutex<()>,
-    /// Admits one caller at a time to `turn`. Cleanups skip it, so an overload delays acquires,
-    /// which can be retried, rather than the releases that others wait for. They cannot starve the
-    /// rest, because each cleanup follows an acquire.
+    /// Admits one caller at a time to `turn`. Cleanups and the pipelines that may contain them skip
+    /// it, so that a crowd of transactions does not delay the releases that others wait for. They
+    /// cannot starve the rest, because `turn` is fair too.
     backlog: FairMutex<()>,
+    /// The number of live [`Demand`]s. It only selects a path, and r2d2 enforces the limit.
+    demand: Arc<AtomicU32>,
 }
 
 impl FairPool {
@@ -53,12 +85,27 @@ impl FairPool {
             pool,
             turn: FairMutex::default(),
             backlog: FairMutex::default(),
+            demand: Arc::default(),
         }
+    }
+
+    fn add_demand(&self) -> Demand {
+        self.demand.fetch_add(1, Ordering::Relaxed);
+        Demand(self.demand.clone())
+    }
+
+    /// Like [`add_demand`](Self::add_demand), unless every connection is already spoken for.
+    fn try_add_demand(&self) -> Option<Demand> {
+        let add = |demand| (demand < self.pool.max_size()).then_some(demand + 1);
+        self.demand
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .ok()?;
+        Some(Demand(self.demand.clone()))
     }
 
     /// A caller whose turn has not come by `deadline` still takes an idle connection, because the
     /// one ahead may merely have been preempted.
-    fn get(&self, route: Route, deadline: Instant) -> Option<Pooled> {
+    fn get(&self, route: Route, deadline: Instant) -> Option<PooledConnection<ConnectionManager>> {
         let _backlog = (route != Route::Cleanups).then(|| self.backlog.try_lock_until(deadline));
         let _turn = self.turn.try_lock_until(deadline);
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -90,13 +137,38 @@ impl Pools {
         self.endpoint.health.is_refusing() && !self.manager.has_working_connection()
     }
 
-    /// Checks out a connection, which may not be open yet.
-    pub(super) fn checkout(&self, route: Route, budget: Budget) -> Result<Pooled, Failure> {
-        let pool = match route {
+    /// Returns the most connections that `route` can use at once.
+    pub(super) fn size(&self, route: Route) -> u32 {
+        self.pool(route).pool.max_size()
+    }
+
+    fn pool(&self, route: Route) -> &FairPool {
+        match route {
             Route::Main | Route::Cleanups => &self.main,
             Route::Renewals => &self.watchdog,
             Route::Polls => &self.poll,
+        }
+    }
+
+    /// Checks out a connection, which may not be open yet.
+    pub(super) fn checkout(&self, route: Route, budget: Budget) -> Result<Pooled, Failure> {
+        self.satisfy(self.pool(route).add_demand(), route, budget)
+    }
+
+    /// Like [`checkout`](Self::checkout), but returns `None` instead of waiting for another request.
+    pub(super) fn try_checkout(
+        &self,
+        route: Route,
+        budget: Budget,
+    ) -> Result<Option<Pooled>, Failure> {
+        let Some(demand) = self.pool(route).try_add_demand() else {
+            return Ok(None);
         };
+        self.satisfy(demand, route, budget).map(Some)
+    }
+
+    fn satisfy(&self, demand: Demand, route: Route, budget: Budget) -> Result<Pooled, Failure> {
+        let pool = self.pool(route);
         let timeout = budget.checkout_timeout();
         let mut connection = pool.get(route, Instant::now() + timeout).ok_or_else(|| {
             let address = self.endpoint.address();
@@ -108,7 +180,10 @@ impl Pools {
             }
         })?;
         connection.check_out();
-        Ok(connection)
+        Ok(Pooled {
+            connection,
+            _demand: demand,
+        })
     }
 
     /// Opens `connection` if necessary.

@@ -7,7 +7,8 @@ use super::call::{CONTENDED_LOCALLY, Call};
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
 use crate::backend::{
-    Blocker, Budget, Failure, Notifications, Subscription, VoteCollector, Wakeup,
+    Blocker, Budget, Failure, InFlight, Notifications, Prerequisite, Subscription, VoteCollector,
+    Wakeup,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
@@ -33,6 +34,8 @@ pub(super) struct Waiter<'a, C> {
     queue: Option<(&'a Subscription, Notifications)>,
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
+    /// The last request of the current owner ID, if it timed out in a pipeline.
+    in_flight: Option<InFlight>,
     block: Block,
     last_busy: Option<Busy>,
     deadlock_entry: Option<deadlock::Entry>,
@@ -80,6 +83,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             collector: client.backend.vote_collector(subscription.is_some()),
             queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
             delivery: Delivery::NotApplied,
+            in_flight: None,
             block: Block::Unused,
             last_busy: None,
             deadlock_entry: None,
@@ -174,6 +178,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Returns an error only if retrying cannot help.
     fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
         self.delivery = self.delivery.max(failure.delivery);
+        self.in_flight = failure.in_flight.clone();
         self.retry.on_failure(failure)
     }
 
@@ -316,7 +321,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
-    fn roll_back(&self, timeout: Duration) {
+    fn roll_back(&mut self, timeout: Duration) {
         if self.delivery == Delivery::NotApplied {
             return;
         }
@@ -330,7 +335,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
             .clean_up(&rollback, self.budget(timeout));
         // A failed request may arrive after its rollback, so the rollback is repeated.
         if result.is_err() || self.retry.outage.is_some() {
-            self.client.background.submit(rollback, None);
+            let in_flight = self.in_flight.take().map(Prerequisite::Request);
+            self.client.background.submit(rollback, in_flight);
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Ending, RawGuard};
+use crate::backend::Prerequisite;
 use crate::error::{LossReason, Result};
 use crate::protocol::{Downgrade, Holder, Mode, Owner};
 use crate::raw::request::Acquisition;
@@ -60,10 +61,10 @@ impl RawGuard {
             Ok(ownership) => self.conclude(release_writer, Ok(ownership)),
             Err(failure) => {
                 // Either of the two may hold the lock now.
-                self.client.background.submit(release_writer, None);
-                self.client
-                    .background
-                    .submit(self.rollback_command(reader.owner), None);
+                let background = &self.client.background;
+                let in_flight = failure.in_flight.clone().map(Prerequisite::Request);
+                background.submit(release_writer, None);
+                background.submit(self.rollback_command(reader.owner), in_flight);
                 Ending::Deferred(failure.into_write_error())
             }
         }

@@ -21,7 +21,7 @@ use super::deadlock;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use crate::backend::{Budget, Failure};
+use crate::backend::{Budget, Failure, Prerequisite};
 use crate::error::{Delivery, Error, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Ownership, Release, Rollback};
 use crate::telemetry::EventKind;
@@ -208,13 +208,15 @@ impl RawGuard {
         };
         // After a fork, the lock still belongs to the parent.
         if !self.client.context.is_forked() {
-            self.client.background.submit(command, unjoined);
+            let watchdog = unjoined.map(Prerequisite::Watchdog);
+            self.client.background.submit(command, watchdog);
         }
         Ending::AlreadyLost(lost)
     }
 
     fn defer(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, cause: Error) -> Ending {
-        self.client.background.submit(command, unjoined);
+        let watchdog = unjoined.map(Prerequisite::Watchdog);
+        self.client.background.submit(command, watchdog);
         let hint = "the release is retried in the background; failing that, the lease expires";
         Ending::Deferred(cause.with_delivery(Delivery::MaybeApplied).with_hint(hint))
     }

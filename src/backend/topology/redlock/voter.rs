@@ -15,7 +15,9 @@ use crate::backend::background::{BackgroundWorker, CleanupTarget};
 use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
-use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node, OrderedQueues};
+use crate::backend::node::{
+    Addressing, BLOCKING_POOL_SIZE, BlockingConnection, Node, OrderedQueues,
+};
 use crate::error::Delivery;
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RemoveVote,
@@ -256,7 +258,7 @@ impl Voter {
                 result => return result,
             }
         }
-        self.node.execute(request, budget)
+        self.node.execute_alone(Addressing::Direct, request, budget)
     }
 
     /// Records that a request is about to be sent. The returned function records what it has left,
@@ -365,7 +367,9 @@ impl CleanupTarget for Node {
     }
 
     fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
-        self.execute(&RemoveVote(cleanup.clone()), budget).map(drop)
+        let command = RemoveVote(cleanup.clone());
+        self.execute_alone(Addressing::Direct, &command, budget)
+            .map(drop)
     }
 
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {

@@ -1,0 +1,99 @@
+//! One request in a pipeline, without the type of its command.
+
+use std::sync::Arc;
+
+use redis::Value;
+
+use super::reply::{parse_reply, resolve_retry};
+use crate::backend::budget::Budget;
+use crate::backend::connection::Endpoint;
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::in_flight::Departure;
+use crate::error::Delivery;
+use crate::protocol::{Command, Invocation};
+use crate::util::signal::Signal;
+
+/// One script call, and the function that receives its result.
+pub(super) struct Entry {
+    pub(super) invocation: Invocation,
+    pub(super) budget: Budget,
+    pub(super) is_blind: bool,
+    pub(super) departure: Departure,
+    is_retry_safe: bool,
+    /// The delivery of an earlier copy, whose connection broke.
+    earlier: Delivery,
+    /// Sent once the caller no longer wants the request to be sent.
+    withdrawn: Option<Arc<Signal>>,
+    finish: Finish,
+}
+
+type Finish = Box<dyn FnOnce(Delivery, Result<Value, Failure>) -> Option<Unreplicated> + Send>;
+
+/// A reply that counts only once it is replicated. Calling it with the result of the `WAIT` passes
+/// it on to the caller.
+pub(super) type Unreplicated = Box<dyn FnOnce(Result<(), Failure>)>;
+
+impl Entry {
+    pub(super) fn new<C: Command>(
+        endpoint: Arc<Endpoint>,
+        command: C,
+        budget: Budget,
+        report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
+    ) -> Self {
+        Self {
+            invocation: command.invocation(),
+            budget,
+            is_blind: command.is_blind(),
+            departure: Departure::new(),
+            is_retry_safe: command.is_retry_safe(),
+            earlier: Delivery::NotApplied,
+            withdrawn: command.withdrawn(),
+            finish: Box::new(move |earlier, reply| {
+                let result = parse_reply(&endpoint, &command, reply);
+                match resolve_retry(&endpoint, &command, earlier, result) {
+                    Ok(reply) if command.needs_replication(&reply) => {
+                        Some(Box::new(|replicated| report(replicated.map(|()| reply))))
+                    }
+                    result => {
+                        report(result);
+                        None
+                    }
+                }
+            }),
+        }
+    }
+
+    /// Passes `reply` on to the caller, unless it has to be replicated first.
+    #[must_use]
+    pub(super) fn finish(self, reply: Result<Value, Failure>) -> Option<Unreplicated> {
+        (self.finish)(self.earlier, reply)
+    }
+
+    pub(super) fn fail(self, failure: Failure) {
+        // A failure is never replicated.
+        let _ = self.finish(Err(failure));
+    }
+
+    /// Whether anybody is still waiting for the result.
+    pub(super) fn is_wanted(&self) -> bool {
+        let is_withdrawn = self
+            .withdrawn
+            .as_ref()
+            .is_some_and(|signal| signal.is_sent());
+        !is_withdrawn && !self.budget.remaining().is_zero()
+    }
+
+    /// Whether the request may be sent again on a new connection after `failure`.
+    pub(super) fn can_retry(&self, failure: &Failure) -> bool {
+        let is_safe = self.is_retry_safe || failure.delivery == Delivery::NotApplied;
+        failure.cause == Cause::Disconnected && is_safe
+    }
+
+    /// Prepares the request to be sent again after `failure`.
+    pub(super) fn retry_after(self, failure: &Failure) -> Self {
+        Self {
+            earlier: failure.delivery,
+            ..self
+        }
+    }
+}
