@@ -1,14 +1,14 @@
 //! Tracks a request that another thread sends, so that its caller can give up safely.
 //!
 //! A caller that has a connection to itself gives up by closing the socket. One that shares a
-//! pipeline cannot do that, so it has to know whether its request has left.
+//! pipeline cannot do that, so it has to know whether its request has been sent.
 //!
 //! | Stage | Entered when | If the caller gives up |
 //! |---|---|---|
 //! | `Queued` | The request is submitted | It is withdrawn, and is certainly not applied |
 //! | `Withdrawn` | The caller gives up first | |
 //! | `Sent` | The pipeline is about to be written | It may be applied until the pipeline ends |
-//! | Finished | The [`Departure`] is dropped | It has been applied, or its socket is closed |
+//! | Finished | The [`SendPermit`] is dropped | It has been applied, or its socket is closed |
 
 use std::sync::{Arc, Weak};
 
@@ -22,13 +22,13 @@ enum Stage {
 }
 
 /// The sending thread's side of a request. It is dropped once the request has a result.
-pub(super) struct Departure(Arc<Mutex<Stage>>);
+pub(super) struct SendPermit(Arc<Mutex<Stage>>);
 
 /// The caller's side of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct InFlight(Weak<Mutex<Stage>>);
 
-impl Departure {
+impl SendPermit {
     pub(super) fn new() -> Self {
         Self(Arc::new(Mutex::new(Stage::Queued)))
     }
@@ -38,7 +38,7 @@ impl Departure {
     }
 
     /// Returns whether the request may be sent. If so, it can no longer be withdrawn.
-    pub(super) fn try_depart(&self) -> bool {
+    pub(super) fn try_mark_sent(&self) -> bool {
         let mut stage = self.0.lock();
         if *stage == Stage::Withdrawn {
             return false;
@@ -74,13 +74,13 @@ mod tests {
 
     #[test]
     fn request_is_either_withdrawn_or_sent() {
-        let withdrawn = Departure::new();
+        let withdrawn = SendPermit::new();
         assert!(withdrawn.in_flight().try_withdraw());
-        assert!(!withdrawn.try_depart());
+        assert!(!withdrawn.try_mark_sent());
 
-        let sent = Departure::new();
+        let sent = SendPermit::new();
         let in_flight = sent.in_flight();
-        assert!(sent.try_depart());
+        assert!(sent.try_mark_sent());
         assert!(!in_flight.try_withdraw() && !in_flight.is_finished());
         drop(sent);
         assert!(!in_flight.try_withdraw() && in_flight.is_finished());

@@ -15,8 +15,8 @@
 //! # Threads
 //!
 //! A request runs on the caller's thread while a connection is free, and otherwise joins the next
-//! pipeline. Renewals, the periodic polls of waiters and all requests to Redlock are always
-//! pipelined. A client starts with the first two threads below and that of its observer, and spawns
+//! pipeline. Renewals, the periodic polls of waiters and the requests to Redlock are pipelined in
+//! any case. A client starts with the first two threads below and that of its observer, and spawns
 //! the others when it first needs them.
 //!
 //! | Name | Number | Reason |

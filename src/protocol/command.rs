@@ -63,8 +63,8 @@ pub(crate) trait Command: Clone + Send + 'static {
 pub(crate) enum Route {
     /// The main pool.
     Main,
-    /// The main pool, ahead of other callers, for commands that free a lock. If one times out, the
-    /// next ones are deferred for a moment.
+    /// The main pool, for commands that free a lock. They go ahead of transactions, and share
+    /// pipelines with acquires. If one times out, the next ones are deferred for a moment.
     Cleanups,
     /// The connections that batch renewals, so that these never queue behind acquires.
     Renewals,

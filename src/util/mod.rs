@@ -1,6 +1,7 @@
 //! Helpers that know nothing about locks.
 
 pub(crate) mod clock;
+pub(crate) mod random;
 #[cfg(feature = "serde")]
 pub(crate) mod seconds;
 pub(crate) mod signal;

@@ -53,11 +53,15 @@ const COMMON_FAULTS: &[Fault] = &[
 #[derive(Clone, Copy)]
 enum Pool {
     Default,
-    /// Twice as many threads share one connection, so that most requests are pipelined.
+    /// Each workload runs twice, and all threads share one connection, so that most requests are pipelined.
     Exhausted,
 }
 
-fn soak(topology: Topology, pool: Pool, extra_faults: &[Fault], losses: &[Fault]) {
+fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
+    soak_with(topology, Pool::Default, extra_faults, losses);
+}
+
+fn soak_with(topology: Topology, pool: Pool, extra_faults: &[Fault], losses: &[Fault]) {
     let duration = env::var("LEASEHOLD_CHAOS_DURATION").map_or(Duration::ZERO, |text| {
         humantime::parse_duration(&text).expect("invalid LEASEHOLD_CHAOS_DURATION")
     });
@@ -150,23 +154,18 @@ fn standalone() {
         set_clock_offset(Duration::ZERO);
         losses = losses.iter().flat_map(|&loss| [StepClock, loss]).collect();
     }
-    soak(Topology::Standalone, Pool::Default, &[Restart], &losses);
+    soak(Topology::Standalone, &[Restart], &losses);
 }
 
 #[test]
 fn sentinel() {
-    soak(
-        Topology::Sentinel,
-        Pool::Default,
-        &[PauseSentinel],
-        &[Failover],
-    );
+    soak(Topology::Sentinel, &[PauseSentinel], &[Failover]);
 }
 
 #[test]
 fn cluster() {
     let faults = [MigrateSlot, MigrateSlot, MigrateSlot, PlannedFailover];
-    soak(Topology::Cluster, Pool::Default, &faults, &[Failover]);
+    soak(Topology::Cluster, &faults, &[Failover]);
 }
 
 #[rstest]
@@ -175,32 +174,17 @@ fn cluster() {
 #[case::five_nodes(5)]
 fn redlock(#[case] nodes: usize) {
     let faults = [Restart, MovingPartition, MovingPartition, MovingPartition];
-    soak(
-        Topology::Redlock(nodes),
-        Pool::Default,
-        &faults,
-        &[RestartEmpty, FlushAll],
-    );
+    soak(Topology::Redlock(nodes), &faults, &[RestartEmpty, FlushAll]);
 }
 
 #[test]
 fn moving_address() {
-    soak(
-        Topology::MovingAddress,
-        Pool::Default,
-        &[PlannedFailover; 2],
-        &[Failover],
-    );
+    soak(Topology::MovingAddress, &[PlannedFailover; 2], &[Failover]);
 }
 
 #[test]
 fn min_replicas() {
-    soak(
-        Topology::MinReplicas,
-        Pool::Default,
-        &[PlannedFailover; 2],
-        &[Failover],
-    );
+    soak(Topology::MinReplicas, &[PlannedFailover; 2], &[Failover]);
 }
 
 #[rstest]
@@ -211,5 +195,5 @@ fn min_replicas() {
 #[ignore = "for longer runs"]
 #[case::on_shards(Topology::Cluster, &[MigrateSlot, MigrateSlot, PlannedFailover], &[Failover])]
 fn exhausted_pool(#[case] topology: Topology, #[case] faults: &[Fault], #[case] losses: &[Fault]) {
-    soak(topology, Pool::Exhausted, faults, losses);
+    soak_with(topology, Pool::Exhausted, faults, losses);
 }

@@ -144,37 +144,39 @@ fn call_every_script(s: Scenario) -> TestResult {
     Ok(())
 }
 
-/// With twelve threads on one connection, a fault hits a pipeline, and all of the callers in it.
+/// Two clients contend for the same names. Each has a thread per name, but only one connection, so a
+/// fault hits a pipeline and all of the callers in it.
 #[apply(scripts_and_topologies)]
 fn fault_in_a_pipeline_preserves_mutual_exclusion_and_leaves_no_lock(env: Env) {
-    const THREADS: usize = 12;
-    const NAMES: usize = 6;
+    const NAMES: usize = 8;
     let builder = env.builder().ttl(TTL).io_timeout(IO_TIMEOUT).pool_size(1);
     env.proxy().set_latency(ms(5));
     let exercise = |script: &'static str, prefix: String, fault: Action| -> TestResult {
-        let client = builder.clone().build()?;
+        let clients = [builder.clone().build()?, builder.clone().build()?];
         let names: Vec<_> = (0..NAMES).map(|i| format!("{prefix}-{i}")).collect();
         let (kind, name) = (env.kind, names[NAMES / 2].clone());
         let matches = move |request: &_| kind.matches_script(script, &name, request);
         let rule = env.proxy().once(matches, fault);
 
         let leases = parking_lot::Mutex::new(Vec::<Lease>::new());
-        for_each(0..THREADS, |thread| {
-            let lock = env.kind.of(&client, &names[thread % NAMES]);
+        for_each(0..2 * NAMES, |thread| {
+            let lock = env
+                .kind
+                .of(&clients[thread / NAMES], &names[thread % NAMES]);
             let guard = lock.try_lock_for(TIMEOUT).unwrap();
             let mut leases = leases.lock();
             let is_rival = |other: &Lease| other.name() == lock.name() && other.is_held();
             assert!(env.kind == LockType::Read || !leases.iter().any(is_rival));
             leases.push(guard.lease());
             drop(leases);
-            // Outlasts the window of a local handoff, which would send no request.
+            // Gives the rival time to find the lock held.
             thread::sleep(ms(20));
             if let Err(error) = guard.unlock() {
                 assert_err_in(Err::<(), _>(error), &[env.outage, Indeterminate]);
             }
         });
         assert!(rule.wait_hit(TIMEOUT));
-        assert!(client.flush(TIMEOUT));
+        assert!(clients.iter().all(|client| client.flush(TIMEOUT)));
         assert!(names.iter().all(|name| env.is_free(name)));
         Ok(())
     };

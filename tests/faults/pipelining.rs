@@ -201,6 +201,23 @@ fn error_reply_or_missing_script_does_not_fail_the_other_requests() -> TestResul
     Ok(())
 }
 
+/// The client keeps trying to open a second connection, and a pipeline is the first to use it.
+#[test]
+fn refused_connection_fails_no_request_in_its_pipeline() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.builder().pool_size(2).build()?;
+    lock_and_unlock("job")(&client)?;
+    redis.query::<()>("CONFIG SET requirepass secret");
+    redis.proxy.set_latency(ms(10));
+    for_each(0..12, |worker| {
+        let mutex = client.mutex(format!("job-{worker}"));
+        while redis.proxy.connections_total() < 4 {
+            mutex.lock().unwrap().unlock().unwrap();
+        }
+    });
+    Ok(())
+}
+
 /// A TTL of 6 s limits a round trip to 1 s, and connecting to 2 s.
 #[rstest]
 #[case::reply("EVALSHA")]
@@ -215,16 +232,18 @@ fn pipeline_gets_its_longest_timeout(#[case] slow_command: &'static str) -> Test
 
     // The jam ends with a closed socket, so the pipeline has to open a new one.
     redis.proxy.once(is_jam, DisconnectBeforeRequest);
-    let has_jam_ended = AtomicBool::new(false);
+    let has_skipped_first = AtomicBool::new(false);
     let is_slow = move |request: &Request| {
         // The jam's own `SELECT` comes first.
-        has_jam_ended.swap(true, Ordering::SeqCst) && request.name() == slow_command
+        has_skipped_first.swap(true, Ordering::SeqCst) && request.name() == slow_command
     };
     let delayed = redis.proxy.once(is_slow, DelayReply(secs(3)));
     jam.clear();
     assert_err(join_thread(short), ErrorKind::Unavailable);
     join_thread(long)?;
     assert_eq!(delayed.hits(), 1);
+    let was_sent = redis.proxy.count(runs_on("acquire", "short")) > 0;
+    assert_eq!(was_sent, slow_command == "EVALSHA");
     Ok(())
 }
 

@@ -1,12 +1,10 @@
 //! Pipelines the requests that are waiting for a connection.
 //!
 //! Requests that arrive while all connections are busy form the next batch, so any number of
-//! threads, locks or waiters need few round trips. A node has one batcher for renewals, one for
-//! polls, and one for the requests that find the main pool exhausted. They never share a batch or
-//! a connection.
+//! threads, locks or waiters need few round trips. [`BatchKind`] lists the batchers of a node.
 //!
 //! The requests of a batch belong to different callers, so the failure of one must not affect the
-//! others. Each gets its own reply as soon as that is final, and no caller can close the socket.
+//! others. No caller can close the socket, and no reply waits for a `WAIT` that it does not need.
 //!
 //! A batcher with one thread sends its requests in order, except that one whose script is not
 //! cached is sent again after the rest of its batch. Results are reported in execution order,
@@ -19,7 +17,7 @@ use crossbeam_channel::{Receiver, bounded};
 use parking_lot::Mutex;
 use redis::Value;
 
-use super::entry::Entry;
+use super::entry::{Entry, Unreplicated};
 use super::pools::{Pooled, Pools};
 use crate::backend::budget::Budget;
 use crate::backend::failure::{Cause, Failure, Limit};
@@ -33,6 +31,51 @@ use crate::util::worker::{Inbox, Worker, recv_parked};
 /// it works through a pipeline, and its first caller waits for the last reply.
 pub(crate) const MAX_PIPELINE: usize = 256;
 
+/// The most threads that send the requests for which the main pool had no free connection.
+const MAX_OVERFLOW_THREADS: u32 = 8;
+
+/// The requests that a batcher sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BatchKind {
+    Renewals,
+    /// The periodic attempts of waiters.
+    Polls,
+    /// The requests that find every connection of the main pool busy.
+    Overflow,
+    /// The requests in one of a Redlock node's ordered queues.
+    Ordered,
+}
+
+impl BatchKind {
+    fn route(self) -> Route {
+        match self {
+            Self::Renewals => Route::Renewals,
+            Self::Polls => Route::Polls,
+            // A release may join the batch while that is waiting for its connection.
+            Self::Overflow => Route::Cleanups,
+            Self::Ordered => Route::Main,
+        }
+    }
+
+    /// Returns the most batches that are in flight at once.
+    fn threads(self, pools: &Pools) -> u32 {
+        match self {
+            Self::Renewals | Self::Polls => pools.size(self.route()),
+            Self::Overflow => pools.size(self.route()).min(MAX_OVERFLOW_THREADS),
+            Self::Ordered => 1,
+        }
+    }
+
+    /// Returns the most requests in one batch.
+    fn capacity(self) -> usize {
+        match self {
+            Self::Overflow | Self::Ordered => MAX_PIPELINE,
+            // These have few connections, and must keep up with any number of locks.
+            Self::Renewals | Self::Polls => usize::MAX,
+        }
+    }
+}
+
 /// The queue of one kind of request to one node, and the threads that send them.
 pub(crate) struct Batcher {
     worker: Worker<Entry>,
@@ -41,9 +84,9 @@ pub(crate) struct Batcher {
     outstanding: Arc<()>,
 }
 
-/// Sends batches over the connections of one route.
+/// The state that the threads of a batcher share.
 struct Pipeliner {
-    route: Route,
+    kind: BatchKind,
     pools: Arc<Pools>,
     /// Held by the one thread that waits for a request, and then for a connection. If several did,
     /// each would keep a request out of the next batch, and together they would crowd transactions
@@ -54,12 +97,11 @@ struct Pipeliner {
 }
 
 impl Batcher {
-    /// Creates a batcher that has up to `threads` batches in flight.
-    pub(super) fn new(route: Route, threads: u32, pools: Arc<Pools>) -> Self {
+    pub(super) fn new(kind: BatchKind, pools: Arc<Pools>) -> Self {
         Self {
-            worker: Worker::new("leasehold-batch").with_threads(threads),
+            worker: Worker::new("leasehold-batch").with_threads(kind.threads(&pools)),
             pipeliner: Arc::new(Pipeliner {
-                route,
+                kind,
                 pools,
                 collecting: Mutex::default(),
                 busy_since: Mutex::default(),
@@ -111,7 +153,7 @@ impl Batcher {
             drop(outstanding);
             report(result);
         });
-        let request = entry.departure.in_flight();
+        let request = entry.in_flight();
 
         // No more threads can be busy than there are requests.
         let threads = self.outstanding();
@@ -131,7 +173,7 @@ impl Batcher {
         Arc::strong_count(&self.outstanding) - 1
     }
 
-    /// Returns when the batch that is in flight left, for a batcher with one thread.
+    /// Returns when the current batch was collected, for a batcher with one thread.
     pub(super) fn busy_since(&self) -> Option<Instant> {
         *self.pipeliner.busy_since.lock()
     }
@@ -170,7 +212,7 @@ impl Pipeliner {
             return None;
         }
         let budget = self.pools.timeouts.budget();
-        match self.pools.checkout(self.route, budget) {
+        match self.pools.checkout(self.kind.route(), budget) {
             Ok(connection) => Some((connection, vec![first])),
             Err(failure) => {
                 first.fail(failure);
@@ -181,12 +223,7 @@ impl Pipeliner {
 
     /// Moves waiting entries from `queue` to `batch`.
     fn fill(&self, batch: &mut Vec<Entry>, queue: &Receiver<Entry>) {
-        let capacity = match self.route {
-            Route::Main | Route::Cleanups => MAX_PIPELINE,
-            // These have few connections, and must keep up with any number of locks.
-            Route::Renewals | Route::Polls => usize::MAX,
-        };
-        while batch.len() < capacity
+        while batch.len() < self.kind.capacity()
             && let Ok(entry) = queue.try_recv()
         {
             if entry.is_wanted() {
@@ -201,65 +238,83 @@ impl Pipeliner {
     fn serve(&self, mut connection: Pooled, batch: Vec<Entry>, queue: &Receiver<Entry>) {
         // A connection may have been closed while it was idle, so a new one gets a second attempt.
         let mut retries = Vec::new();
-        self.attempt(&mut connection, batch, queue, |entry, failure| {
+        for (entry, failure) in self.attempt(&mut connection, batch, queue) {
             if entry.can_retry(&failure) {
-                retries.push(entry.retry_after(&failure));
+                retries.push(entry.into_retry(&failure));
             } else {
                 entry.fail(failure);
             }
-        });
-        if !retries.is_empty() {
-            let queue = crossbeam_channel::never();
-            self.attempt(&mut connection, retries, &queue, Entry::fail);
+        }
+        if retries.is_empty() {
+            return;
+        }
+        for (entry, failure) in self.attempt(&mut connection, retries, &crossbeam_channel::never())
+        {
+            entry.fail(failure);
         }
     }
 
-    /// Sends `batch` once. Entries that fail go to `on_failure`, and the others are finished.
+    /// Sends `batch` once. Returns the entries that have failed without being finished.
     fn attempt(
         &self,
         connection: &mut Pooled,
         mut batch: Vec<Entry>,
         queue: &Receiver<Entry>,
-        mut on_failure: impl FnMut(Entry, Failure),
-    ) {
+    ) -> Vec<(Entry, Failure)> {
         if let Err(failure) = self.connect(connection, &batch) {
-            for entry in batch {
-                on_failure(entry, failure.clone());
-            }
-            return;
+            return batch
+                .into_iter()
+                .map(|entry| (entry, failure.clone()))
+                .collect();
         }
         // Connecting can be slow, so more entries may have arrived.
         self.fill(&mut batch, queue);
         let timeout = self.timeout(&batch);
 
         let mut unreplicated = Vec::new();
-        let mut settle = |entry: Entry, reply| match reply {
-            Ok(value) => unreplicated.extend(entry.finish(Ok(value))),
-            Err(failure) => on_failure(entry, failure),
-        };
-        let mut uncached = Vec::new();
-        let request = |entry: &Entry| entry.invocation.request(entry.is_blind);
-        for (entry, reply) in self.exchange(connection, batch, request, timeout) {
+        let mut failed = Vec::new();
+        for (entry, reply) in self.run_scripts(connection, batch, timeout) {
             match reply {
-                Err(failure) if failure.cause == Cause::NoScript => uncached.push(entry),
-                reply => settle(entry, reply),
+                Err(failure) if entry.can_retry(&failure) => failed.push((entry, failure)),
+                reply => unreplicated.extend(entry.finish(reply)),
             }
         }
-        let request = |entry: &Entry| entry.invocation.eval();
-        for (entry, reply) in self.exchange(connection, uncached, request, timeout) {
-            settle(entry, reply);
-        }
+        self.replicate(connection, unreplicated, timeout);
+        failed
+    }
 
-        // `WAIT` covers only earlier commands on its connection, so it comes last. Polls skip it,
-        // because it would block their only connection.
-        let replicated = if unreplicated.is_empty() || self.route == Route::Polls {
+    /// Returns the replies in the order in which the server has run the scripts.
+    fn run_scripts(
+        &self,
+        connection: &mut Pooled,
+        batch: Vec<Entry>,
+        timeout: Duration,
+    ) -> Vec<(Entry, Result<Value, Failure>)> {
+        let mut replies = Vec::with_capacity(batch.len());
+        let mut uncached = Vec::new();
+        let preferred = |entry: &Entry| entry.invocation.request(entry.is_blind);
+        for (entry, reply) in self.exchange(connection, batch, preferred, timeout) {
+            match reply {
+                Err(failure) if failure.cause == Cause::NoScript => uncached.push(entry),
+                reply => replies.push((entry, reply)),
+            }
+        }
+        let with_source = |entry: &Entry| entry.invocation.eval();
+        replies.extend(self.exchange(connection, uncached, with_source, timeout));
+        replies
+    }
+
+    /// Sends one `WAIT` for all `replies`. It covers every earlier command on its connection.
+    fn replicate(&self, connection: &mut Pooled, replies: Vec<Unreplicated>, timeout: Duration) {
+        // A `WAIT` would block the only connection for polls, so their callers replicate a grant.
+        let result = if replies.is_empty() || self.kind == BatchKind::Polls {
             Ok(())
         } else {
             let budget = self.pools.timeouts.budget_within(timeout);
             self.pools.wait_for_replicas(connection, budget)
         };
-        for report in unreplicated {
-            report(replicated.clone());
+        for report in replies {
+            report(result.clone());
         }
     }
 
@@ -270,7 +325,7 @@ impl Pipeliner {
         let budget = self.pools.timeouts.budget_within(timeout);
         // A renewal can simply be repeated if the connection turns out to be closed, and a blind
         // request must not depend on a reply.
-        if self.route != Route::Renewals && !batch.iter().all(|entry| entry.is_blind) {
+        if self.kind != BatchKind::Renewals && !batch.iter().all(|entry| entry.is_blind) {
             connection.validate(budget)?;
         }
         self.pools.connect(connection, budget)
@@ -284,27 +339,26 @@ impl Pipeliner {
         request: impl Fn(&Entry) -> Vec<u8>,
         timeout: Duration,
     ) -> Vec<(Entry, Result<Value, Failure>)> {
-        let mut departing = Vec::with_capacity(batch.len());
+        let mut outgoing = Vec::with_capacity(batch.len());
         for entry in batch {
-            // Sending an acquire that nobody waits for would lock for an abandoned owner ID.
-            if entry.is_wanted() && entry.departure.try_depart() {
-                departing.push(entry);
+            if entry.try_mark_sent() {
+                outgoing.push(entry);
             } else {
                 entry.fail(self.timed_out());
             }
         }
-        if departing.is_empty() {
+        if outgoing.is_empty() {
             return Vec::new();
         }
-        let requests: Vec<_> = departing.iter().map(request).collect();
+        let requests: Vec<_> = outgoing.iter().map(request).collect();
         let budget = self.pools.timeouts.budget_within(timeout);
         let replies = connection.send_batch(&requests, budget);
-        departing.into_iter().zip(replies).collect()
+        outgoing.into_iter().zip(replies).collect()
     }
 
     fn timeout(&self, batch: &[Entry]) -> Duration {
         let timeouts = batch.iter().map(|entry| entry.budget.max_round_trip);
-        shared_timeout(self.route, timeouts, self.min_shared_timeout())
+        shared_timeout(self.kind, timeouts, self.min_shared_timeout())
     }
 
     /// Returns the time that a batch gets, however urgent one of its entries is.
@@ -325,12 +379,12 @@ impl Pipeliner {
 /// time for a retry. That renewal sets the limit, which is raised toward `floor` so that one nearly
 /// expired lease does not fail the whole batch.
 fn shared_timeout(
-    route: Route,
+    kind: BatchKind,
     timeouts: impl Iterator<Item = Duration> + Clone,
     floor: Duration,
 ) -> Duration {
     let longest = timeouts.clone().max().unwrap_or_default();
-    if route != Route::Renewals {
+    if kind != BatchKind::Renewals {
         return longest;
     }
     let shortest = timeouts.min().unwrap_or_default();
@@ -341,21 +395,21 @@ fn shared_timeout(
 mod tests {
     use super::*;
 
-    fn shared(route: Route, millis: &[u64]) -> u128 {
+    fn shared(kind: BatchKind, millis: &[u64]) -> u128 {
         let timeouts = millis.iter().copied().map(Duration::from_millis);
-        shared_timeout(route, timeouts, Duration::from_millis(300)).as_millis()
+        shared_timeout(kind, timeouts, Duration::from_millis(300)).as_millis()
     }
 
     #[test]
     fn renewals_get_the_shortest_timeout_that_does_not_fail_the_others() {
-        assert_eq!(shared(Route::Renewals, &[5000, 500]), 500);
-        assert_eq!(shared(Route::Renewals, &[5000, 5]), 300);
-        assert_eq!(shared(Route::Renewals, &[50, 5]), 50);
+        assert_eq!(shared(BatchKind::Renewals, &[5000, 500]), 500);
+        assert_eq!(shared(BatchKind::Renewals, &[5000, 5]), 300);
+        assert_eq!(shared(BatchKind::Renewals, &[50, 5]), 50);
     }
 
     #[test]
     fn other_batches_get_their_longest_timeout() {
-        assert_eq!(shared(Route::Cleanups, &[5, 5000, 500]), 5000);
-        assert_eq!(shared(Route::Main, &[50, 5]), 50);
+        assert_eq!(shared(BatchKind::Overflow, &[5, 5000, 500]), 5000);
+        assert_eq!(shared(BatchKind::Ordered, &[50, 5]), 50);
     }
 }

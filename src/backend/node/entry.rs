@@ -8,7 +8,7 @@ use super::reply::{parse_reply, resolve_retry};
 use crate::backend::budget::Budget;
 use crate::backend::connection::Endpoint;
 use crate::backend::failure::{Cause, Failure};
-use crate::backend::in_flight::Departure;
+use crate::backend::in_flight::{InFlight, SendPermit};
 use crate::error::Delivery;
 use crate::protocol::{Command, Invocation};
 use crate::util::signal::Signal;
@@ -18,16 +18,16 @@ pub(super) struct Entry {
     pub(super) invocation: Invocation,
     pub(super) budget: Budget,
     pub(super) is_blind: bool,
-    pub(super) departure: Departure,
+    permit: SendPermit,
     is_retry_safe: bool,
     /// The delivery of an earlier copy, whose connection broke.
     earlier: Delivery,
     /// Sent once the caller no longer wants the request to be sent.
-    withdrawn: Option<Arc<Signal>>,
-    finish: Finish,
+    cancelled: Option<Arc<Signal>>,
+    on_reply: OnReply,
 }
 
-type Finish = Box<dyn FnOnce(Delivery, Result<Value, Failure>) -> Option<Unreplicated> + Send>;
+type OnReply = Box<dyn FnOnce(Delivery, Result<Value, Failure>) -> Option<Unreplicated> + Send>;
 
 /// A reply that counts only once it is replicated. Calling it with the result of the `WAIT` passes
 /// it on to the caller.
@@ -44,11 +44,11 @@ impl Entry {
             invocation: command.invocation(),
             budget,
             is_blind: command.is_blind(),
-            departure: Departure::new(),
+            permit: SendPermit::new(),
             is_retry_safe: command.is_retry_safe(),
             earlier: Delivery::NotApplied,
-            withdrawn: command.withdrawn(),
-            finish: Box::new(move |earlier, reply| {
+            cancelled: command.withdrawn(),
+            on_reply: Box::new(move |earlier, reply| {
                 let result = parse_reply(&endpoint, &command, reply);
                 match resolve_retry(&endpoint, &command, earlier, result) {
                     Ok(reply) if command.needs_replication(&reply) => {
@@ -66,7 +66,7 @@ impl Entry {
     /// Passes `reply` on to the caller, unless it has to be replicated first.
     #[must_use]
     pub(super) fn finish(self, reply: Result<Value, Failure>) -> Option<Unreplicated> {
-        (self.finish)(self.earlier, reply)
+        (self.on_reply)(self.earlier, reply)
     }
 
     pub(super) fn fail(self, failure: Failure) {
@@ -74,13 +74,23 @@ impl Entry {
         let _ = self.finish(Err(failure));
     }
 
-    /// Whether anybody is still waiting for the result.
+    pub(super) fn in_flight(&self) -> InFlight {
+        self.permit.in_flight()
+    }
+
+    /// Whether the request has neither been cancelled nor run out of time.
     pub(super) fn is_wanted(&self) -> bool {
-        let is_withdrawn = self
-            .withdrawn
+        let is_cancelled = self
+            .cancelled
             .as_ref()
             .is_some_and(|signal| signal.is_sent());
-        !is_withdrawn && !self.budget.remaining().is_zero()
+        !is_cancelled && !self.budget.remaining().is_zero()
+    }
+
+    /// Returns whether the request may be sent now. Sending an acquire that nobody is waiting for
+    /// would lock for an abandoned owner ID.
+    pub(super) fn try_mark_sent(&self) -> bool {
+        self.is_wanted() && self.permit.try_mark_sent()
     }
 
     /// Whether the request may be sent again on a new connection after `failure`.
@@ -90,7 +100,7 @@ impl Entry {
     }
 
     /// Prepares the request to be sent again after `failure`.
-    pub(super) fn retry_after(self, failure: &Failure) -> Self {
+    pub(super) fn into_retry(self, failure: &Failure) -> Self {
         Self {
             earlier: failure.delivery,
             ..self

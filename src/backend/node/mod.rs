@@ -6,8 +6,8 @@
 //!
 //! - A request that finds no free connection becomes an `entry` of the next pipeline, which a
 //!   thread in `batch` sends.
-//! - Renewals, the polls of waiters and all requests to a Redlock node are always pipelined. On
-//!   Redlock, `ordered` chooses among several pipelines.
+//! - Renewals, the polls of waiters and the requests to a Redlock node are pipelined in any case.
+//!   On Redlock, `ordered` chooses among several pipelines.
 //! - The claim of the next waiter may wait on the server, on a connection from `blocking`.
 //! - Notifications arrive through `pubsub`.
 //!
@@ -36,7 +36,7 @@ pub(crate) use self::pubsub::{Notifications, Subscription, Wakeup};
 pub(super) use self::reply::resolve_retry;
 pub(crate) use self::transaction::Commit;
 
-use self::batch::Batcher;
+use self::batch::{BatchKind, Batcher};
 use self::blocking::BlockingPool;
 use self::pools::{Pooled, Pools, new_pool};
 use self::pubsub::Listener;
@@ -49,9 +49,6 @@ use crate::error::Delivery;
 #[cfg(feature = "serde")]
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Command, Invocation, Route, Transaction};
-
-/// The most threads that send the requests for which the main pool had no free connection.
-const MAX_OVERFLOW_THREADS: u32 = 8;
 
 /// The connections to one server.
 pub(crate) struct Node {
@@ -102,16 +99,13 @@ impl Node {
         config: &NodeConfig,
     ) -> Self {
         let pools = Arc::new(Pools::new(manager, main_pool, config));
-        let batcher = |route, threads| Batcher::new(route, threads, pools.clone());
-        let overflow_threads = pools.size(Route::Main).min(MAX_OVERFLOW_THREADS);
+        let batcher = |kind| Batcher::new(kind, pools.clone());
         Self {
             endpoint: pools.endpoint.clone(),
             blocking: Arc::new(BlockingPool::new(pools.clone(), config)),
-            renewals: batcher(Route::Renewals, pools.size(Route::Renewals)),
-            polls: batcher(Route::Polls, pools.size(Route::Polls)),
-            // A release may join any of these pipelines while it waits for a connection, so they
-            // all check out as cleanups.
-            overflow: batcher(Route::Cleanups, overflow_threads),
+            renewals: batcher(BatchKind::Renewals),
+            polls: batcher(BatchKind::Polls),
+            overflow: batcher(BatchKind::Overflow),
             listener: Listener::new(pools.endpoint.clone()),
             pools,
         }
@@ -220,7 +214,7 @@ impl Node {
             }
             Route::Main | Route::Cleanups => {
                 let connection = self.pools.try_checkout(route, budget)?;
-                self.monitor(route, budget, || match connection {
+                self.watch_for_timeout(route, budget, || match connection {
                     Some(free) => self.execute_on(free, Addressing::Direct, command, budget),
                     None => self.overflow.execute(command, budget),
                 })
@@ -228,20 +222,8 @@ impl Node {
         }
     }
 
-    pub(super) fn execute_as<C: Command>(
-        &self,
-        addressing: Addressing,
-        command: &C,
-        budget: Budget,
-    ) -> Result<C::Reply, Failure> {
-        match addressing {
-            Addressing::Direct => self.execute(command, budget),
-            Addressing::Asking => self.execute_alone(addressing, command, budget),
-        }
-    }
-
-    /// Waits for a connection that `command` has to itself. Unlike in a pipeline, a timeout then
-    /// closes the socket.
+    /// Executes `command` on a connection that it has to itself. A timeout closes that socket, so
+    /// the request is never left [in flight](Failure::in_flight).
     pub(super) fn execute_alone<C: Command>(
         &self,
         addressing: Addressing,
@@ -250,7 +232,7 @@ impl Node {
     ) -> Result<C::Reply, Failure> {
         let route = command.route();
         let connection = self.pools.checkout(route, budget)?;
-        self.monitor(route, budget, || {
+        self.watch_for_timeout(route, budget, || {
             self.execute_on(connection, addressing, command, budget)
         })
     }
@@ -258,8 +240,10 @@ impl Node {
     /// Calls `request`, and marks the node as unresponsive if it is a cleanup that times out.
     ///
     /// A shortened timeout says nothing about the node. Neither should a dead connection that some
-    /// other request ran into keep a release from being sent.
-    fn monitor<T>(
+    /// other request ran into keep a release from being sent. Time spent waiting for a pipeline
+    /// does count: a pipeline gets one of the next two connections that are returned, so a cleanup
+    /// can spend its whole budget that way only if all of them are stuck.
+    fn watch_for_timeout<T>(
         &self,
         route: Route,
         budget: Budget,

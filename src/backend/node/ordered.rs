@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::batch::Batcher;
+use super::batch::{BatchKind, Batcher};
 use super::pools::Pools;
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
 use crate::error::Delivery;
-use crate::protocol::{Command, Route};
+use crate::protocol::Command;
 
 /// Redlock does not wait for a slow node, so its backlog needs a limit. Further requests fail.
 const MAX_OUTSTANDING: usize = 4096;
@@ -37,7 +37,7 @@ struct Load {
 
 impl OrderedQueues {
     pub(super) fn new(pools: Arc<Pools>, count: u32) -> Self {
-        let queue = |_| Batcher::new(Route::Main, 1, pools.clone());
+        let queue = |_| Batcher::new(BatchKind::Ordered, pools.clone());
         let queues: Vec<_> = (0..count).map(queue).collect();
         let load = Arc::new(Mutex::new(Load::new(queues.len())));
         Self {
@@ -116,11 +116,11 @@ impl Load {
 enum Prospect {
     Idle,
     /// Its next pipeline is being collected.
-    Leaving,
-    /// Its pipeline left at this time. The one that left first should return first.
+    Collecting,
+    /// Its pipeline was sent at this time. The one that was sent first should return first.
     Busy(Instant),
     /// Its pipeline should have returned two round trips ago, and it has this many requests. A
-    /// pipeline on a dead connection is always the one that left first, so without this, it would
+    /// pipeline on a dead connection is always the oldest, so without this, it would
     /// attract every new lock.
     Overdue(usize),
 }
@@ -134,7 +134,7 @@ fn choose_queue(
 ) -> usize {
     let prospect = |queue: &usize| match (lengths[*queue], busy_since(*queue)) {
         (0, _) => Prospect::Idle,
-        (_, None) => Prospect::Leaving,
+        (_, None) => Prospect::Collecting,
         (_, Some(since)) if now < since + 3 * latency => Prospect::Busy(since),
         (length, Some(_)) => Prospect::Overdue(length),
     };

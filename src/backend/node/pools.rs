@@ -152,7 +152,7 @@ impl Pools {
 
     /// Checks out a connection, which may not be open yet.
     pub(super) fn checkout(&self, route: Route, budget: Budget) -> Result<Pooled, Failure> {
-        self.satisfy(self.pool(route).add_demand(), route, budget)
+        self.checkout_for(self.pool(route).add_demand(), route, budget)
     }
 
     /// Like [`checkout`](Self::checkout), but returns `None` instead of waiting for another request.
@@ -164,10 +164,15 @@ impl Pools {
         let Some(demand) = self.pool(route).try_add_demand() else {
             return Ok(None);
         };
-        self.satisfy(demand, route, budget).map(Some)
+        self.checkout_for(demand, route, budget).map(Some)
     }
 
-    fn satisfy(&self, demand: Demand, route: Route, budget: Budget) -> Result<Pooled, Failure> {
+    fn checkout_for(
+        &self,
+        demand: Demand,
+        route: Route,
+        budget: Budget,
+    ) -> Result<Pooled, Failure> {
         let pool = self.pool(route);
         let timeout = budget.checkout_timeout();
         let mut connection = pool.get(route, Instant::now() + timeout).ok_or_else(|| {

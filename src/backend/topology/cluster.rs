@@ -99,7 +99,11 @@ impl Cluster {
             command.route(),
             budget,
             |node, addressing| {
-                let result = node.execute_as(addressing, command, budget);
+                let result = match addressing {
+                    Addressing::Direct => node.execute(command, budget),
+                    // `ASKING` applies only to the next command on its connection.
+                    Addressing::Asking => node.execute_alone(addressing, command, budget),
+                };
                 resolve_retry(&node.endpoint, command, earlier, result)
                     .inspect_err(|failure| earlier = failure.delivery)
             },

@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use uuid::Uuid;
-
 use super::state::LeaseState;
 use crate::timing::{MAX_RESTORE_PAUSE, RESTORE_DELAY, RESTORE_ROUNDS};
 use crate::util::clock::BootTime;
+use crate::util::random;
 
 /// Runs a few rounds a moment after the acquire, and again once the watchdog notices that the
 /// lease has been renewed or extended. A round sends nothing if every node has the vote.
@@ -51,9 +50,9 @@ impl<'a> Restorer<'a> {
 /// to come at the same moment as the first round, so the others follow after random pauses.
 fn plan(mut at: Instant) -> VecDeque<Instant> {
     let mut rounds = VecDeque::new();
-    for random in &Uuid::new_v4().as_bytes()[..RESTORE_ROUNDS] {
+    for _ in 0..RESTORE_ROUNDS {
         rounds.push_back(at);
-        at += MAX_RESTORE_PAUSE * u32::from(*random) / 255;
+        at += random::up_to(MAX_RESTORE_PAUSE);
     }
     rounds
 }

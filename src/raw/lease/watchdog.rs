@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::Mutex;
-use uuid::Uuid;
 
 use super::restore::Restorer;
 use super::state::LeaseState;
@@ -22,6 +21,7 @@ use crate::options::LeasePolicy;
 use crate::protocol::Renew;
 use crate::raw::request::deadline_after;
 use crate::telemetry::{EventKind, Telemetry};
+use crate::util::random;
 use crate::util::signal::Signal;
 use crate::util::worker::Worker;
 
@@ -176,8 +176,7 @@ fn backoff(ttl: Duration, failures: u32, remaining: Duration) -> Duration {
 /// The renewals of a batch fail together. If they retried together too, one that never gets a reply,
 /// as behind a proxy that has lost a shard, would hold up the others until all of them expire.
 fn jitter(delay: Duration) -> Duration {
-    let random = u32::from(Uuid::new_v4().as_bytes()[0]);
-    delay - delay / 4 * random / 255
+    delay - random::up_to(delay / 4)
 }
 
 /// A lease's watchdog, which may not have been spawned yet.

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Select, Sender, bounded};
 use parking_lot::{Mutex, MutexGuard};
-use uuid::Uuid;
 
 use super::decider::{Decider, Decision, Vote};
 use crate::backend::failure::Failure;
 use crate::backend::node::{Notifications, Wakeup};
 use crate::protocol::{AcquireReply, Busy, Grant, NoReply, Occupant, PastHolders};
+use crate::util::random;
 
 /// What Redlock remembers between the attempts of one call.
 pub(crate) struct VoteCollector {
@@ -97,7 +97,7 @@ impl VoteCollector {
         let start = Instant::now();
         let decision = self.decide(interrupts.map(|n| &n.receiver), deadline);
         // Competitors keep splitting the vote unless their pauses differ by more than a round trip.
-        let pause = || 3 * start.elapsed() * u32::from(Uuid::new_v4().as_bytes()[0]) / 255;
+        let pause = || random::up_to(3 * start.elapsed());
         let may_retry = self.replies().decider.may_retry();
         self.retry_in = may_retry.then(pause);
         decision

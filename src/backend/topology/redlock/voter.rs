@@ -258,6 +258,7 @@ impl Voter {
                 result => return result,
             }
         }
+        // A cleanup does not wait for this request, so a timeout has to close its socket.
         self.node.execute_alone(Addressing::Direct, request, budget)
     }
 
