@@ -225,14 +225,14 @@ fn release_reaches_a_distant_redlock_node_before_the_exit(mut cli: Cli) {
     distant
         .proxy
         .always(is_acquire, Action::DelayReply(ms(160)));
-    // The wait is brief, so a busy machine may need several tries.
-    let mut streak = 0;
-    eventually("three runs in a row leave no key", || {
-        cli.ok("run job -- true");
-        let is_clean = distant.query::<u32>("DEL job") == 0;
-        streak = if is_clean { streak + 1 } else { 0 };
-        streak == 3
-    });
+    for _ in 0..3 {
+        // The CLI waits for only 250 ms more, which a stall can use up.
+        let keys_left = repeat_if_stalled(ms(50), || {
+            cli.ok("run job -- true");
+            distant.query::<u32>("DEL job")
+        });
+        assert_eq!(keys_left, 0);
+    }
 }
 
 #[rstest]

@@ -94,17 +94,25 @@ fn stopped_command_is_terminated(cli: Cli) {
 fn duplicate_signal_is_forwarded_once(cli: Cli) {
     let script = "trap 'echo signaled' TERM; rm -f sent; echo up
         until [ -e sent ]; do sleep 0.01; done; sleep 0.5; echo done";
-    // A stall can put the signals a full debounce window apart. A unit test checks its length.
-    eventually("the second signal is dropped", || {
+    // The debounce window is 100 ms. A unit test checks its length.
+    let next_line = repeat_if_missed("the signals arrive within half a window", || {
         let mut run = cli.start("run", script);
-        // Waiting for the first signal keeps the kernel from coalescing the two.
-        run.signal(Signal::TERM).stdout.expect("signaled\n");
-        run.signal(Signal::TERM);
+        let gap = unless_stalled(ms(20), || {
+            let start = Instant::now();
+            // Waiting for the first signal keeps the kernel from coalescing the two.
+            run.signal(Signal::TERM).stdout.expect("signaled\n");
+            run.signal(Signal::TERM);
+            let gap = start.elapsed();
+            // A stall before the CLI has handled the signal would widen the gap.
+            thread::sleep(ms(50));
+            gap
+        });
         cli.write("sent", "");
-        let is_dropped = run.stdout.expect("\n") == "done";
+        let next_line = run.stdout.expect("\n");
         run.finish().success();
-        is_dropped
+        (gap? < ms(50)).then_some(next_line)
     });
+    assert_eq!(next_line, "done");
 }
 
 /// Like PID 1 of many containers, `timeout` does not reap orphans.

@@ -119,9 +119,9 @@ fn call_every_script(s: Scenario) -> TestResult {
     s.tolerate(guard.verify(), &[Replication, Indeterminate]);
     // Under load, a call can time out before it sends its script.
     let call_until_hit = |script, call: &dyn Fn()| {
-        eventually("the script is sent", || {
+        repeat_if_missed("the script is sent", || {
             call();
-            s.script != script || rule.wait_hit(DELAY)
+            (s.script != script || rule.wait_hit(DELAY)).then_some(())
         });
     };
     call_until_hit("inspect", &|| s.tolerate(s.lock.inspect(), &[]));

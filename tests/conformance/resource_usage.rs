@@ -29,10 +29,14 @@ fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestRes
     let expected = [[env.commands_per_acquire; 2], [1; 2]];
     for lock in [&env.lock, &fixed, &capped] {
         for (i, method) in all_methods().enumerate() {
-            // After a stall, the connection is idle and costs a `PING`.
-            eventually("a cycle sends nothing else", || {
-                cycle(lock, method.clone(), i % 2 == 0).unwrap() == expected
+            // A connection that has been idle for a second costs a `PING`.
+            let traffic = repeat_if_missed("the connection is never idle", || {
+                let start = Instant::now();
+                lock.is_locked().unwrap();
+                let traffic = cycle(lock, method.clone(), i % 2 == 0).unwrap();
+                (start.elapsed() < secs(1)).then_some(traffic)
             });
+            assert_eq!(traffic, expected);
         }
     }
     assert_eq!(env.proxy().connections(), 1);

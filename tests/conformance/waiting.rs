@@ -8,8 +8,7 @@ use crate::conformance::fixture::*;
 /// See <https://github.com/redisson/redisson/issues/1763>.
 #[apply(all_combinations)]
 fn release_notifies_a_waiter(env: Env) {
-    // A poll may happen to take the lock before the notification arrives.
-    eventually("the waiter answers a notification", || {
+    let pooled_attempts = repeat_if_missed("the release falls between two polls", || {
         let holder = env.rival.lock().unwrap();
         let pooled = watch_pooled_attempts(&env);
         let client = client_with_long_timeouts(env.builder().pool_size(1));
@@ -18,22 +17,34 @@ fn release_notifies_a_waiter(env: Env) {
             .kind
             .of(&client, "job")
             .with_options(fixed_lease(secs(60)));
-        env.proxy().reset_counts();
         let waiter = Contender::with(&lock, AcquireMethod::Blocking);
-        eventually("the waiter polls", || env.calls("acquire", "job") >= 2);
         env.wait_until_blocked();
         eventually("the waiter subscribes", || {
             !env.query::<Vec<String>>("PUBSUB CHANNELS").is_empty()
         });
-        // Redlock polls on pooled connections too, so only the server's side is visible there.
-        assert!(env.is_redlock || pooled.hits() == 1);
-        env.query::<()>("CONFIG RESETSTAT");
-        holder.unlock().unwrap();
-        waiter.join().unwrap();
+        // Subscribing triggers a poll. After the one that follows, the next is 950 ms away.
+        let wait_for_poll = || {
+            let polls = env.calls("acquire", "job");
+            eventually("the waiter polls", || env.calls("acquire", "job") > polls);
+        };
+        wait_for_poll();
+        let is_between_polls = unless_stalled(ms(200), || {
+            wait_for_poll();
+            let start = Instant::now();
+            // Redlock polls on pooled connections too, so only the server's side is visible there.
+            assert!(env.is_redlock || pooled.hits() == 1);
+            env.query::<()>("CONFIG RESETSTAT");
+            holder.unlock().unwrap();
+            let is_prompt = start.elapsed() < ms(200);
+            waiter.join().unwrap();
+            is_prompt
+        });
         assert_eq!((entries(&client), client.metrics().contended), (0, 1));
         pooled.remove();
-        pooled.hits() > 1 && command_calls(&mut env.connection(), "publish") > 0
+        is_between_polls?.then(|| pooled.hits())
     });
+    assert!(pooled_attempts > 1, "the waiter was not notified");
+    assert!(command_calls(&mut env.connection(), "publish") > 0);
 }
 
 /// See <https://github.com/redis/go-redis/issues/1798>.
@@ -210,12 +221,18 @@ fn expiry_wakes_a_waiter(env: Env) -> TestResult {
 #[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
 fn end_of_a_cooldown_wakes_a_waiter(#[case] env: Env) {
     let lock = env.lock.clone().with_options(hold_at_least(ms(250)));
-    // A stall can outlast the cooldown, and subscribing causes an extra attempt.
-    eventually("the attempt after a refusal is granted", || {
+    // Subscribing causes an extra attempt, so the client does that beforehand.
+    let holder = env.rival.hold_in_background();
+    assert_err(lock.try_lock_for(secs(2)), TimedOut);
+    holder.unlock().unwrap();
+    // A stall can outlast the cooldown.
+    let attempts = repeat_if_stalled(ms(50), || {
+        drop(lock.lock().unwrap());
         env.proxy().reset_counts();
         drop(lock.lock().unwrap());
-        env.calls("acquire", "job") == 2
+        env.calls("acquire", "job")
     });
+    assert_eq!(attempts, 2, "the attempt after a refusal is granted");
 }
 
 /// The waiter last saw a full lease, which a release replaces with a cooldown.

@@ -171,7 +171,10 @@ fn timeout_names_its_limit(
     let builder = Client::builder().url(&url).io_timeout(ms(300));
     let client = builder.connect_timeout(ms(400)).build()?;
     // A stall can use up part of the operation's budget, which shortens the limit.
-    eventually(expected, || message(client.ping()).contains(expected));
+    assert_contains(
+        message(repeat_if_stalled(ms(50), || client.ping())),
+        expected,
+    );
     Ok(())
 }
 
@@ -183,11 +186,11 @@ fn waits_for_the_pool_and_for_replicas_name_their_limits() -> TestResult {
     let pool = pool.build(manager)?;
     let builder = Client::builder().pool(pool.clone()).min_replicas(1);
     let client = builder.io_timeout(ms(300)).build()?;
-    let reports = |text| message(probe(&client, "job")).contains(text);
-    eventually("WAIT has a limit", || reports("acknowledged within"));
+    // A stall can make another limit expire first.
+    let report = || message(repeat_if_stalled(ms(30), || probe(&client, "job")));
+    assert_contains(report(), "acknowledged within");
     let _exhausted = pool.get()?;
-    let limit = "ms (derived from the I/O and connect timeouts";
-    eventually("the checkout has a limit", || reports(limit));
+    assert_contains(report(), "ms (derived from the I/O and connect timeouts");
     Ok(())
 }
 

@@ -101,8 +101,8 @@ fn connect_slowly() {
     let port = &child_args()[0];
     let ping = |host| Client::open(&format!("redis://job:s3cret@{host}:{port}"))?.ping();
     // A stall can use up the connect timeout. Dialing every address would do so each time.
-    let connects = || ping("six.test").is_ok_and(|latency| latency >= ms(200));
-    eventually("the default timeout suffices", connects);
+    let latency = repeat_if_stalled(ms(100), || ping("six.test")).unwrap();
+    assert!(latency >= ms(200), "{latency:?}");
     assert_contains(ping("hung.test").unwrap_err(), "timed out");
 }
 

@@ -45,21 +45,24 @@ fn release_grants_the_lock_without_another_request<T: Topology>(
     let topology = T::start();
     let (proxy, mut raw) = (topology.proxy(), topology.connection());
     let (holder, client) = (topology.direct_client(), remote_client(&topology));
-    // A stall can make the release miss the block, so one round is enough.
-    eventually("a release arrives during a block", || {
+    let acquires = repeat_if_missed("a release arrives during a block", || {
         let guard = holder.mutex("job").lock().unwrap();
         let lock = kind.of(&client, "job");
         let (waiter, resume) =
             stop_at_block(proxy, || thread::spawn(move || lock.lock()?.unlock()));
         proxy.reset_counts();
+        let start = Instant::now();
         drop(resume);
         let mut info = || query::<String>(&mut raw, "INFO clients");
         let is_blocked = (0..100).any(|_| info().contains("blocked_clients:1"));
         guard.unlock().unwrap();
+        // A block lasts for at least 100 ms.
+        let is_in_time = start.elapsed() < ms(90);
         join_thread(waiter).unwrap();
         assert_eq!(proxy.count(named("WAIT")), T::COMMANDS - 1);
-        is_blocked && proxy.count(is_acquire) == 0
+        (is_blocked && is_in_time).then(|| proxy.count(is_acquire))
     });
+    assert_eq!(acquires, 0);
     assert!(!exists(&mut raw, WAKE_KEY));
 }
 
@@ -251,10 +254,10 @@ fn waiter_does_not_block_past_its_deadline() {
         assert!(client.mutex("job").try_lock_for(secs(1)).is_err());
     }
     assert_eq!(blocks(&redis.proxy), 0);
-    eventually("a longer wait blocks", || {
-        assert_err(client.mutex("job").try_lock_for(secs(3)), TimedOut);
-        blocks(&redis.proxy) > 0
-    });
+    // A stall can use up the time that a block needs.
+    let result = repeat_if_stalled(ms(300), || client.mutex("job").try_lock_for(secs(3)));
+    assert_err(result, TimedOut);
+    assert!(blocks(&redis.proxy) > 0);
 }
 
 /// Nothing pushes to the wake key when a lease expires, or when another library releases it.
@@ -280,8 +283,7 @@ fn overshoot_is_not_an_outage_and_keeps_the_queue_position() {
     let redis = ProxiedServer::with_args(["--hz", "1", "--dynamic-hz", "no"]);
     redis.proxy.set_latency(ms(2));
     let queue = || redis.query::<Vec<String>>("ZRANGE {job}:lh:queue 0 -1 WITHSCORES");
-    // The server's timer may happen to be due, and a stall may exceed the default I/O timeout.
-    eventually_within(secs(60), "a waiter rides out an overshoot", || {
+    let ride_out_a_block = || {
         redis.proxy.reset_counts();
         let holder = hold_job(&redis);
         let (waiter, resume) = stop_at_block(&redis.proxy, || spawn_waiter(&redis.client()));
@@ -290,12 +292,19 @@ fn overshoot_is_not_an_outage_and_keeps_the_queue_position() {
         // Any request would make the server check the timeout, so only the proxy is asked.
         let (block, _) = timed(|| assert!(claims.wait_hit(TIMEOUT)));
         assert!(claims.wait_hits(2, TIMEOUT));
-        let has_kept_position = queue() == position;
+        let positions = [position, queue()];
         claims.remove();
         holder.unlock().unwrap();
         join_thread(waiter).unwrap();
-        block > ms(250) && has_kept_position && redis.proxy.count(is_rollback) == 0
+        (block, positions)
+    };
+    // The server's timer may happen to be due, and a stall may exceed the default I/O timeout.
+    let [before, after] = repeat_if_missed("the block overshoots", || {
+        let (block, positions) = unless_stalled(ms(300), ride_out_a_block)?;
+        (block > ms(250)).then_some(positions)
     });
+    assert_eq!(before, after);
+    assert_eq!(redis.proxy.count(is_rollback), 0);
     assert_eq!(blocks(&redis.proxy), 1);
 }
 

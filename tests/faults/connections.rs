@@ -183,18 +183,27 @@ fn rollback_on_an_idle_connection_sends_no_ping() {
 
 /// The shorter timeout ends while the first request is in flight.
 #[rstest]
-fn timed_out_waits_keep_their_connections_on_a_slow_link(#[values(10, 250)] timeout: u64) {
+fn timed_out_waits_keep_their_connections_on_a_slow_link(#[values(30, 750)] timeout: u64) {
     let redis = ProxiedServer::start();
     let link = &redis.proxy;
-    link.set_latency(ms(100));
+    link.set_latency(ms(300));
     let _holder = hold_job(&redis);
-    let mutex = client_with_long_timeouts(redis.builder()).mutex("job");
-    assert_err(mutex.try_lock(), ErrorKind::WouldBlock);
-    // A stall of the machine can cost a connection, so look for a series of waits without one.
-    eventually("four waits in a row reuse their connections", || {
-        let before = link.connections_total();
-        let times_out =
-            |_| error_kind(mutex.try_lock_for(ms(timeout))) == Some(ErrorKind::TimedOut);
-        (0..4).all(times_out) && link.connections_total() == before && queue_len(&redis) == 0
-    });
+    let client = client_with_long_timeouts(redis.builder());
+    let mutex = client.mutex("job");
+    // Opens the connections for notifications and for polls.
+    assert_err(mutex.try_lock_for(secs(3)), ErrorKind::TimedOut);
+    for _ in 0..4 {
+        // A request may overrun the timeout by two round trips. A longer stall costs a connection.
+        let (result, opened) = repeat_if_stalled(ms(100), || {
+            assert!(client.flush(TIMEOUT));
+            assert_err(mutex.try_lock(), ErrorKind::WouldBlock);
+            let before = link.connections_total();
+            let result = mutex.try_lock_for(ms(timeout));
+            // A connection that the wait has closed would be replaced here.
+            assert_err(mutex.try_lock(), ErrorKind::WouldBlock);
+            (result, link.connections_total() - before)
+        });
+        assert_err(result, ErrorKind::TimedOut);
+        assert_eq!((opened, queue_len(&redis)), (0, 0));
+    }
 }

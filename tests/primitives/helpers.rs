@@ -26,12 +26,11 @@ pub(crate) fn error_text<T>(result: Result<T>, kind: ErrorKind) -> String {
     format!("{error} ({})", error.hint().unwrap_or_default())
 }
 
-/// Asserts that `acquire` times out. Doubles the timeout if it ends before the first reply arrives.
+/// Asserts that `acquire` times out. After a stall, it could report an outage instead, because the
+/// first reply has not arrived.
 #[track_caller]
 pub(crate) fn assert_times_out<T>(acquire: impl Fn(Duration) -> Result<T>) {
-    let mut kinds = (0..6).map(|n| error_kind(acquire(ms(200 << n))));
-    let kind = kinds.find(|kind| *kind != Some(Unavailable));
-    assert_eq!(kind, Some(Some(TimedOut)));
+    assert_err(repeat_if_stalled(ms(200), || acquire(secs(1))), TimedOut);
 }
 
 /// Returns the total length of the wait queues on the server.

@@ -324,6 +324,13 @@ impl Servers {
         usize::from(is_held) + self.nodes.iter().map(waiters).max().unwrap()
     }
 
+    /// Whether a waiter has yet to reach some Redlock node, where the next one could overtake it.
+    fn is_unsettled(&self) -> bool {
+        let state = |node| (gate(node).is_some(), waiters(node));
+        let states: BTreeSet<_> = self.nodes.iter().map(state).collect();
+        self.spec.starts_with("redlock") && states.len() > 1
+    }
+
     /// Makes the workers wait in order, while all GPUs are busy. A stall can make a waiter lose its
     /// place, so this does not insist on the count. The caller notices the wrong order.
     fn line_up(&self, workers: &mut [Child]) {
@@ -332,7 +339,8 @@ impl Servers {
             let (before, start) = (self.waiters(), Instant::now());
             worker.send_line("lock");
             eventually("the worker is waiting", || {
-                self.waiters() > before || start.elapsed() > TIMEOUT / 4
+                let is_waiting = self.waiters() > before && !self.is_unsettled();
+                is_waiting || start.elapsed() > TIMEOUT / 4
             });
         }
     }
@@ -491,19 +499,14 @@ fn pass_one_gpu(servers: &Servers, workers: &mut [Child]) -> (Vec<usize>, Vec<Du
     (order, handoffs)
 }
 
-/// A stalled waiter rejoins at the back of the queue, so a round may be repeated. An unfair lock
-/// would get one round in 5040 right.
+/// A waiter that stalls for two seconds can lose its place, and rejoins at the back of the queue.
 #[test]
 fn waiters_are_served_in_order() {
     for_each(LAYOUTS, |layout| {
         let servers = Servers::start(layout);
         let mut workers = servers.spawn_workers(7);
-        let is_good_round = |_| {
-            let (order, handoffs) = pass_one_gpu(&servers, &mut workers);
-            println!("{layout:?}: {order:?} {handoffs:?}");
-            order.is_sorted()
-        };
-        assert!((0..10).any(is_good_round), "{layout:?}");
+        let (order, _) = repeat_if_stalled(secs(1), || pass_one_gpu(&servers, &mut workers));
+        assert!(order.is_sorted(), "{layout:?}: {order:?}");
     });
 }
 
@@ -575,24 +578,30 @@ fn measure_requests_of_100_waiters() -> TestResult {
     Ok(())
 }
 
-/// A try fails only if the machine is too slow to reach the gate and poll again within 90 ms.
 #[test]
 fn short_wait_notices_a_release() {
     let (server, client) = setup();
     let set = client.multi_mutex(["gpu:0"]);
-    eventually("a wait of 90 ms gets the mutex", || {
+    let release_during_a_wait = || {
         set_foreign_lock(&mut server.connection(), "gpu:0", HOUR);
         let attempts = server.watch(runs_on("acquire", "gpu:0"));
-        let result = thread::scope(|scope| {
+        let start = Instant::now();
+        let outcome = thread::scope(|scope| {
             let waiter = scope.spawn(|| set.lock_any_with(ms(90)).map(drop));
             // The first attempt precedes the gate.
             attempts.wait_hits(2, ms(500));
             server.query::<()>("DEL gpu:0");
-            waiter.join().unwrap()
+            (start.elapsed(), waiter.join().unwrap())
         });
         attempts.remove();
-        client.flush(TIMEOUT) && result.is_ok() && attempts.hits() > 2
+        assert!(client.flush(TIMEOUT));
+        outcome
+    };
+    let result = repeat_if_missed("the release comes in the first half of the wait", || {
+        let (released_after, result) = unless_stalled(ms(15), release_during_a_wait)?;
+        (released_after < ms(45)).then_some(result)
     });
+    result.unwrap();
 }
 
 /// Returns how many locks per second eight callers complete, each with a client of its own.

@@ -46,16 +46,28 @@ fn release_grants_the_lock_without_another_attempt(
 ) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let client = remote_client(&redlock)?;
-    // A stall can make the release miss the block, so one round is enough.
-    eventually("a release arrives during a block", || {
-        let guard = hold(&redlock);
+    let holder = rotated_client(&redlock, 0);
+    let hand_off = || {
+        let guard = holder.mutex("job").lock().unwrap();
+        super::wait_for_copies(&redlock, 3);
+        let start = Instant::now();
         let waiter = until_blocked(&redlock.nodes, || spawn_waiter(kind.of(&client, "job")));
         guard.unlock().unwrap();
+        assert!(holder.flush(TIMEOUT));
+        let elapsed = start.elapsed();
         join_thread(waiter);
         assert!(client.flush(TIMEOUT));
-        // The first attempt joins the queue, and the second is the blocked claim.
-        redlock.nodes.iter().all(|n| n.proxy.count(is_acquire) == 2)
+        elapsed
+    };
+    // A block lasts for at least 100 ms, and a vote that is 20 ms late causes another attempt.
+    repeat_if_missed("a release reaches every node during a block", || {
+        let elapsed = unless_stalled(ms(10), hand_off)?;
+        (elapsed < ms(90)).then_some(())
     });
+    for node in &redlock.nodes {
+        // The first attempt joins the queue, and the second is the blocked claim.
+        assert_eq!(node.proxy.count(is_acquire), 2);
+    }
     super::wait_for_copies(&redlock, 0);
     assert_nothing_is_left(&redlock, &client);
     Ok(())
@@ -111,9 +123,9 @@ fn nodes_may_deny_blpop(#[values(1, 3)] denying: usize) -> TestResult {
         join_thread(waiter);
         assert!(holder.flush(TIMEOUT) && client.flush(TIMEOUT));
     };
-    eventually("a claim is denied", || {
+    repeat_if_missed("a claim is sent in advance", || {
         hand_off();
-        blocks(&redlock.nodes[0]) > 0
+        (blocks(&redlock.nodes[0]) > 0).then_some(())
     });
     (0..3).for_each(|_| hand_off());
     assert_eq!(blocks(&redlock.nodes[0]), 1);

@@ -4,6 +4,7 @@ use leasehold::Result;
 use rstest::rstest;
 use test_support::prelude::*;
 
+use super::waiters::CLEANUP_GRACE;
 use super::{start, wait_for_copies};
 use crate::deployment::helpers::*;
 
@@ -57,15 +58,20 @@ fn cleanup_is_repeated_where_a_vote_was_indeterminate(#[values(false, true)] use
     assert_eq!(punctual, 1);
 }
 
+#[track_caller]
+fn assert_busy<T>(result: Result<T>) {
+    assert_fails(result, ErrorKind::WouldBlock);
+}
+
 /// Each case leaves `a` unlocked. Another library holds `z`, and `split` on two of three nodes.
 #[rstest]
-#[case::release("a", |c: &Client| c.mutex("a").lock()?.unlock())]
-#[case::rollback("a", |c: &Client| c.mutex("a").lock()?.release_unused())]
-#[case::partial_multi_mutex("a", |c: &Client| c.multi_mutex(["a", "z"]).try_lock().map(drop))]
-#[case::minority_grant("split", |c: &Client| c.mutex("split").try_lock().map(drop))]
+#[case::release("a", |c: &Client| c.mutex("a").lock().unwrap().unlock().unwrap())]
+#[case::rollback("a", |c: &Client| c.mutex("a").lock().unwrap().release_unused().unwrap())]
+#[case::partial_multi_mutex("a", |c: &Client| assert_busy(c.multi_mutex(["a", "z"]).try_lock()))]
+#[case::minority_grant("split", |c: &Client| assert_busy(c.mutex("split").try_lock()))]
 fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
-    #[case] key: &str,
-    #[case] call: fn(&Client) -> Result<()>,
+    #[case] key: &'static str,
+    #[case] call: fn(&Client),
 ) {
     let (redlock, client) = start(3);
     for (index, node) in redlock.nodes.iter().enumerate() {
@@ -75,16 +81,18 @@ fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
         }
     }
     let slow = &redlock.nodes[2];
-    let is_cleanup = |r: &Request| is_release(r) || is_rollback(r);
+    let is_cleanup = move |r: &Request| r.runs_on("release", key) || r.runs_on("rollback", key);
     slow.proxy.always(is_cleanup, Action::DelayRequest(ms(50)));
-    // The wait is brief, so a busy machine may need several tries.
-    let (mut raw, mut streak) = (slow.connection(), 0);
-    eventually("three calls in a row wait for the node", || {
-        let _ = call(&client);
-        streak = if exists(&mut raw, key) { 0 } else { streak + 1 };
-        assert!(client.flush(TIMEOUT));
-        streak == 3
-    });
+    let mut raw = slow.connection();
+    for _ in 0..3 {
+        let is_left = repeat_if_missed("the call ends within the grace period", || {
+            let (elapsed, ()) = timed(|| call(&client));
+            let is_left = exists(&mut raw, key);
+            assert!(client.flush(TIMEOUT));
+            (elapsed < CLEANUP_GRACE).then_some(is_left)
+        });
+        assert!(!is_left);
+    }
 }
 
 #[test]
@@ -92,8 +100,9 @@ fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
 fn try_lock_both_and_exit() {
     let urls = child_args();
     let client = Client::builder().redlock(urls).build().unwrap();
-    let result = client.multi_mutex(["a", "z"]).try_lock();
-    assert_fails(result, ErrorKind::WouldBlock);
+    let (elapsed, result) = timed(|| client.multi_mutex(["a", "z"]).try_lock());
+    assert_busy(result);
+    send_line(elapsed.as_millis().to_string());
     std::process::exit(0);
 }
 
@@ -101,19 +110,22 @@ fn try_lock_both_and_exit() {
 fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
     let (redlock, client) = start(3);
     let _busy = client.mutex("z").lock()?;
-    // The third node is awaited only briefly, so a busy machine may need more than ten runs.
-    let mut streak = 0;
-    eventually("ten runs in a row leave no key", || {
+    let run_child = || {
         let urls = redlock.nodes.iter().map(|node| node.server.url());
         let child = urls.fold(Child::builder(try_lock_both_and_exit), ChildBuilder::arg);
-        child.spawn().assert_success(TIMEOUT);
+        let mut child = child.spawn();
+        let elapsed = ms(child.recv_line(TIMEOUT).parse().unwrap());
+        child.assert_success(TIMEOUT);
         let left = redlock.count_with_key(0..3, "a");
         assert!(left <= 1, "a quorum was not rolled back");
         for node in &redlock.nodes {
             node.query::<()>("DEL a");
         }
-        streak = if left == 0 { streak + 1 } else { 0 };
-        streak == 10
-    });
+        (elapsed < CLEANUP_GRACE).then_some(left)
+    };
+    for _ in 0..10 {
+        let left = repeat_if_missed("the call ends within the grace period", run_child);
+        assert_eq!(left, 0);
+    }
     Ok(())
 }

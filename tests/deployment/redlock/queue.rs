@@ -52,35 +52,47 @@ fn release_waits_for_a_node_that_refused_an_earlier_attempt() {
     let client = client_with_long_timeouts(redlock.builder());
     let (others, slow) = (&redlock.nodes[1..], &redlock.nodes[2]);
     slow.proxy.set_latency(ms(15));
-    // The release does not wait long, so a busy machine may need several rounds.
-    eventually("a release waits for the slow node", || {
+    let is_released = repeat_if_missed("the release ends within the grace period", || {
         for node in others {
             set_foreign_lock(&mut node.connection(), "job", secs(600));
         }
         let (mutex, attempts) = (client.fair_mutex("job"), slow.watch(is_acquire));
-        let is_released = thread::scope(|scope| {
+        let releases = slow.watch(is_release);
+        let (elapsed, is_released) = thread::scope(|scope| {
             let waiter = scope.spawn(|| {
-                mutex.lock().unwrap().unlock().unwrap();
-                client.flush(Duration::ZERO)
+                let guard = mutex.lock().unwrap();
+                let (elapsed, ()) = timed(|| guard.unlock().unwrap());
+                (elapsed, releases.hits() > 0)
             });
             eventually("the waiter is refused", || attempts.hits() >= 2);
             others.iter().for_each(|node| node.query::<()>("DEL job"));
             waiter.join().unwrap()
         });
         attempts.remove();
+        releases.remove();
         assert!(client.flush(TIMEOUT));
-        is_released
+        (elapsed < CLEANUP_GRACE).then_some(is_released)
     });
+    assert!(is_released);
 }
 
 #[test]
 fn short_wait_gets_a_free_lock_on_a_slow_link() -> TestResult {
     let redlock = RedlockFixture::start(3);
-    let mutex = client_with_long_timeouts(redlock.builder()).fair_mutex("job");
-    set_latency(&redlock, ms(40));
-    mutex.lock()?.unlock()?;
-    eventually("the lock is granted", || mutex.try_lock_for(ms(1)).is_ok());
-    Ok(())
+    let client = client_with_long_timeouts(redlock.builder());
+    let mutex = client.fair_mutex("job");
+    // Tokens that are ahead of the clocks are equal on all nodes. Otherwise, agreeing on one may
+    // take a second round trip, and then even a delay of 10 ms exceeds the time limit.
+    for node in &redlock.nodes {
+        node.query::<()>("HSET {job}:lh fencing 8000000000000000");
+    }
+    set_latency(&redlock, ms(300));
+    // A request may overrun the timeout by two round trips, unless a stall uses them up.
+    Ok(repeat_if_stalled(ms(100), || {
+        assert!(client.flush(TIMEOUT));
+        mutex.lock()?.unlock()?;
+        mutex.try_lock_for(ms(1))?.unlock()
+    })?)
 }
 
 #[test]
@@ -89,8 +101,9 @@ fn short_wait_gets_a_free_lock_while_a_node_is_frozen() -> TestResult {
     let mutex = client_with_long_timeouts(redlock.builder()).fair_mutex("job");
     mutex.lock()?.unlock()?;
     redlock.nodes[0].server.pause()?;
-    eventually("the lock is granted", || mutex.try_lock_for(ms(50)).is_ok());
-    Ok(())
+    // Waiting 100 ms for the frozen node would exceed the timeout, and so would a stall.
+    let guard = repeat_if_stalled(ms(10), || mutex.try_lock_for(ms(50)))?;
+    Ok(guard.unlock()?)
 }
 
 /// A node grants a repeated attempt again.
@@ -146,7 +159,7 @@ fn waiter_that_gives_up_leaves_nothing_behind(
     let is_waiting = || redlock.nodes.iter().all(|node| queue(node).len() == 1);
     let timeout = if is_cancelled { TIMEOUT } else { secs(3) };
     // On a busy machine, a waiter may time out before it is seen.
-    eventually("a thread waits and gives up", || {
+    repeat_if_missed("a thread waits before it gives up", || {
         let token = CancellationToken::new();
         let wait = Wait::for_duration(timeout).cancelled_by(&token);
         let mutex = client.fair_mutex("job");
@@ -159,7 +172,7 @@ fn waiter_that_gives_up_leaves_nothing_behind(
         } else {
             assert_fails(join_thread(waiter), ErrorKind::TimedOut);
         }
-        has_waited
+        has_waited.then_some(())
     });
     assert!(client.flush(TIMEOUT));
     occupied.iter().for_each(|node| node.query("DEL job"));

@@ -205,21 +205,50 @@ fn timeout_is_honored(#[values(0..1, 1..2, 1..3, 0..3)] slow: Range<usize>) -> T
     let (redlock, holder) = start(3);
     let client = client_with_long_timeouts(redlock.builder());
     probe(&client, "warm-up")?;
-    let mut guards = vec![holder.mutex("held").lock()?.into_sendable()];
-    let mut attempt = |free: &str| {
-        for name in ["held", free] {
-            let (elapsed, result) = timed(|| client.mutex(name).try_lock_for(ms(200)));
-            assert_in_time(elapsed.max(ms(200)), ms(200), free);
-            guards.extend(result.map(MutexGuard::into_sendable));
-        }
+    let _guard = holder.mutex("held").lock()?.into_sendable();
+    let has_vote = |node: &ProxiedServer| node.exists("held");
+    eventually("every node votes", || redlock.nodes.iter().all(has_vote));
+    let is_minority = slow.len() == 1;
+    let mut guards = Vec::new();
+    let mut try_lock = |name: String| {
+        let (elapsed, result) = timed(|| client.mutex(&name).try_lock_for(ms(200)));
+        assert_in_time(elapsed.max(ms(200)), ms(200), &name);
+        error_kind(result.map(|guard| guards.push(guard.into_sendable())))
     };
+    let mut free_names = (0..).map(|n| format!("free:{n}"));
+    // Returns the errors for a held and for a free lock. A stall can make any node look slow.
+    let mut attempt = || {
+        let held = repeat_if_stalled(ms(50), || try_lock("held".into()));
+        let free = repeat_if_stalled(ms(50), || try_lock(free_names.next().unwrap()));
+        (held, free)
+    };
+    let with_quorum = (Some(ErrorKind::TimedOut), None);
+    let without_quorum = (Some(ErrorKind::Quorum), Some(ErrorKind::Quorum));
     black_hole(&redlock, slow.clone(), true);
-    attempt("unresponsive");
+    let expected = if is_minority {
+        with_quorum
+    } else {
+        without_quorum
+    };
+    assert_eq!(attempt(), expected);
     black_hole(&redlock, slow.clone(), false);
     for delay in [ms(90), ms(210)] {
         let nodes = redlock.nodes[slow.clone()].iter();
         let rules: Vec<_> = nodes.map(|node| delay_replies(node, delay)).collect();
-        attempt(&format!("{delay:?}"));
+        let (held, free) = attempt();
+        if is_minority {
+            assert_eq!((held, free), with_quorum, "{delay:?}");
+        } else {
+            // A slow quorum may reply in time, depending on its backlog and its measured latency.
+            assert!(
+                [with_quorum.0, without_quorum.0].contains(&held),
+                "{held:?}"
+            );
+            assert!(
+                [with_quorum.1, without_quorum.1].contains(&free),
+                "{free:?}"
+            );
+        }
         rules.iter().for_each(RuleHandle::remove);
     }
     Ok(())

@@ -7,6 +7,10 @@ use test_support::prelude::*;
 
 use crate::deployment::helpers::*;
 
+/// Once a quorum has confirmed a cleanup, a call waits this long for the other nodes. One that
+/// returns sooner cannot have given up on them.
+pub(super) const CLEANUP_GRACE: Duration = ms(100);
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Down,

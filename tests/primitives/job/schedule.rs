@@ -44,7 +44,7 @@ fn wait_for_an_imminent_occurrence_is_cancelled_by_the_clients_token() -> TestRe
         .build()?;
     token.cancel();
     // Only a stalled attempt starts after its occurrence, or ends after it.
-    eventually("a call ends before its occurrence", || {
+    let is_early = repeat_if_stalled(secs(1), || {
         let due = now() + secs(4);
         let offset = ms((due.duration_since(UNIX_EPOCH).unwrap().as_millis() % 3_600_000) as u64);
         assert_err(
@@ -53,6 +53,7 @@ fn wait_for_an_imminent_occurrence_is_cancelled_by_the_clients_token() -> TestRe
         );
         now() < due
     });
+    assert!(is_early);
     Ok(())
 }
 

@@ -27,6 +27,8 @@ pub const fn secs(n: u64) -> Duration {
 }
 
 /// Polls `condition` until it holds. Panics after [`TIMEOUT`].
+///
+/// The condition observes a state. To run a scenario again, use [`repeat_if_missed`].
 #[track_caller]
 pub fn eventually(description: &str, condition: impl FnMut() -> bool) {
     eventually_within(TIMEOUT, description, condition);
