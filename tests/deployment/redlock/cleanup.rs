@@ -95,6 +95,26 @@ fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
     }
 }
 
+/// The request that raises the fencing token waits behind the node's vote, but is no backlog.
+#[test]
+fn release_waits_for_a_late_vote_after_a_second_round() {
+    let (redlock, client) = start(3);
+    redlock.nodes[0].query::<()>("HSET {job}:lh fencing 8000000000000000");
+    let slow = &redlock.nodes[2];
+    inject(slow, "acquire", Action::DelayRequest(ms(40)));
+    let releases = slow.watch(is_release);
+    let is_released = repeat_if_missed("the call ends within the grace period", || {
+        // Nodes 0 and 1 disagree about the token.
+        redlock.nodes[1].query::<()>("DEL {job}:lh");
+        let before = releases.hits();
+        let (elapsed, ()) = timed(|| client.mutex("job").lock().unwrap().unlock().unwrap());
+        let is_released = releases.hits() > before;
+        assert!(client.flush(TIMEOUT));
+        (elapsed < CLEANUP_GRACE).then_some(is_released)
+    });
+    assert!(is_released);
+}
+
 #[test]
 #[ignore = "child process entry point"]
 fn try_lock_both_and_exit() {

@@ -194,7 +194,7 @@ impl Redlock {
         let others = (0..self.voters.len())
             .filter(|node| issuers.len() < self.quorum() && !issuers.contains(node));
         let votes = self.ask(others, |voter, on_reply| {
-            voter.submit(raise.clone(), budget, on_reply);
+            voter.raise_token(raise.clone(), budget, on_reply);
         });
         match self.tally(issuers.len(), &votes, budget)? {
             Ownership::Held => Ok(Grant {

@@ -20,8 +20,8 @@ use crate::backend::node::{
 };
 use crate::error::Delivery;
 use crate::protocol::{
-    Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RemoveVote,
-    Renew, RequestVote, RestoreVote, Rollback, YieldVote,
+    Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RaiseToken,
+    RemoveVote, Renew, RequestVote, RestoreVote, Rollback, YieldVote,
 };
 use crate::timing::{RECOVERY_DELAY, ROLLBACK_REPEAT_DELAY};
 use crate::util::worker::Worker;
@@ -185,6 +185,21 @@ impl Voter {
         let joins_queue = acquire.channel.is_some();
         let report = move |result| settle(Trace::of(&result, joins_queue), None);
         self.submit(command, self.timeouts.budget(), report);
+    }
+
+    /// Sends the second round of an attempt. It counts as a request of its owner ID, because the
+    /// cleanup would otherwise mistake it for a backlog and not wait for this node.
+    pub(super) fn raise_token(
+        self: &Arc<Self>,
+        command: RaiseToken,
+        budget: Budget,
+        report: impl Report<Ownership>,
+    ) {
+        let settle = self.track(&command.keys, command.owner.without_attempt(), false);
+        self.submit(command, budget, move |result| {
+            settle(Trace::Nothing, None);
+            report(result);
+        });
     }
 
     /// Sends a renewal, and notes whether the node has the vote, even if the reply comes too late
