@@ -58,6 +58,9 @@ fn cleanup_is_repeated_where_a_vote_was_indeterminate(#[values(false, true)] use
     assert_eq!(punctual, 1);
 }
 
+/// A node that is 20 ms late for two locks has a backlog, and a cleanup does not wait for it.
+const MAX_STALL: Duration = ms(10);
+
 #[track_caller]
 fn assert_busy<T>(result: Result<T>) {
     assert_fails(result, ErrorKind::WouldBlock);
@@ -86,9 +89,10 @@ fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
     let mut raw = slow.connection();
     for _ in 0..3 {
         let is_left = repeat_if_missed("the call ends within the grace period", || {
-            let (elapsed, ()) = timed(|| call(&client));
+            let timing = unless_stalled(MAX_STALL, || timed(|| call(&client)));
             let is_left = exists(&mut raw, key);
             assert!(client.flush(TIMEOUT));
+            let (elapsed, ()) = timing?;
             (elapsed < CLEANUP_GRACE).then_some(is_left)
         });
         assert!(!is_left);
@@ -120,9 +124,10 @@ fn release_waits_for_a_late_vote_after_a_second_round() {
 fn try_lock_both_and_exit() {
     let urls = child_args();
     let client = Client::builder().redlock(urls).build().unwrap();
-    let (elapsed, result) = timed(|| client.multi_mutex(["a", "z"]).try_lock());
-    assert_busy(result);
-    send_line(elapsed.as_millis().to_string());
+    let call = || assert_busy(client.multi_mutex(["a", "z"]).try_lock());
+    let timing = unless_stalled(MAX_STALL, || timed(call));
+    let is_in_time = timing.is_some_and(|(elapsed, ())| elapsed < CLEANUP_GRACE);
+    send_line(is_in_time.to_string());
     std::process::exit(0);
 }
 
@@ -134,14 +139,14 @@ fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
         let urls = redlock.nodes.iter().map(|node| node.server.url());
         let child = urls.fold(Child::builder(try_lock_both_and_exit), ChildBuilder::arg);
         let mut child = child.spawn();
-        let elapsed = ms(child.recv_line(TIMEOUT).parse().unwrap());
+        let is_in_time: bool = child.recv_line(TIMEOUT).parse().unwrap();
         child.assert_success(TIMEOUT);
         let left = redlock.count_with_key(0..3, "a");
         assert!(left <= 1, "a quorum was not rolled back");
         for node in &redlock.nodes {
             node.query::<()>("DEL a");
         }
-        (elapsed < CLEANUP_GRACE).then_some(left)
+        is_in_time.then_some(left)
     };
     for _ in 0..10 {
         let left = repeat_if_missed("the call ends within the grace period", run_child);
