@@ -5,20 +5,14 @@ use parking_lot::Mutex;
 
 use crate::protocol::{self, Result};
 
-/// The library's default. A Redlock client with more threads gets one connection for each.
-const DEFAULT_POOL_SIZE: u32 = 8;
-
 pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     if id == "blpop" {
         return serve_token(ports, urls[0]);
     }
+    // The results describe the default settings, so no scenario may change any.
     let client = match urls {
         [url] => Client::open(url)?,
-        _ => {
-            let threads = ports.split(',').count().try_into()?;
-            let builder = Client::builder().redlock(urls.iter().copied());
-            builder.pool_size(DEFAULT_POOL_SIZE.max(threads)).build()?
-        }
+        _ => Client::builder().redlock(urls.iter().copied()).build()?,
     };
     if id.ends_with("-fair") {
         let lock = |name: &str| Ok(client.fair_mutex(name).lock()?);
@@ -33,7 +27,7 @@ pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
 fn serve_token(ports: &str, url: &str) -> Result<()> {
     const CREATE: &str =
         "if redis.call('SETNX', KEYS[2], 1) == 1 then redis.call('RPUSH', KEYS[1], 1) end";
-    let connection = Mutex::new(redis::Client::open(url)?.get_connection()?);
+    let connection = Mutex::new(redis::Client::open(protocol::with_nodelay(url)?)?.get_connection()?);
     let execute = |command: &redis::Cmd| command.exec(&mut *connection.lock());
     let created = Mutex::new(String::new());
     let lock = |name: &str| {

@@ -191,7 +191,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::TunedPeer,
         toolchain: Toolchain::Java,
         wait_signal: WaitSignal::Command("subscribe"),
-        scenarios: &[STANDALONE, &[LongHold]],
+        scenarios: &[STANDALONE, &[LongHold, Threads]],
     },
     Config {
         id: "python-redis-lock",

@@ -22,6 +22,8 @@ use std::net::TcpStream;
 use std::thread::{self, sleep};
 use std::time::Duration;
 
+use redis::io::tcp::TcpSettings;
+use redis::{ConnectionInfo, IntoConnectionInfo};
 use rustix::time::{ClockId, clock_gettime};
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -30,6 +32,13 @@ pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + S
 pub(crate) fn now() -> u64 {
     let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+/// Enables `TCP_NODELAY`, which redis-rs leaves off. Without it, a request on a shared connection
+/// waits until the server has acknowledged the previous one.
+pub(crate) fn with_nodelay(url: &str) -> Result<ConnectionInfo> {
+    let settings = TcpSettings::default().set_nodelay(true);
+    Ok(url.into_connection_info()?.set_tcp_settings(settings))
 }
 
 pub(crate) fn join(numbers: impl IntoIterator<Item = u64>) -> String {

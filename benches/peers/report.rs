@@ -185,7 +185,7 @@ fn description(scenario: Scenario) -> &'static str {
         Handoff => "From the start of a release until the only waiter holds the lock.",
         Contended => "Eight clients, 1 ms holds.",
         LongHold => "Eight clients, 20 ms holds. To save time, each peer runs one configuration.",
-        Threads => "Eight threads that share one client, 1 ms holds. Only two peers run this.",
+        Threads => "Eight threads that share one client, 1 ms holds. Only rslock and Redisson are compared.",
         Saturated => "Eight clients, no hold.",
         Idle => "One client holds a lock and seven wait. One round.",
         RedlockUncontended => "One client acquires and releases a lock on three nodes.",

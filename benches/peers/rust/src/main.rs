@@ -20,7 +20,8 @@ fn main() -> protocol::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let mut manager = rslock::LockManager::new(urls.to_vec());
+    let nodes = urls.iter().map(|url| protocol::with_nodelay(url));
+    let mut manager = rslock::LockManager::new(nodes.collect::<protocol::Result<_>>()?);
     // rslock sleeps for a random whole number of milliseconds below the configured delay.
     match library.as_str() {
         "rslock-1ms" => manager.set_retry(u32::MAX, Duration::from_millis(3)),
