@@ -27,7 +27,8 @@ pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
 fn serve_token(ports: &str, url: &str) -> Result<()> {
     const CREATE: &str =
         "if redis.call('SETNX', KEYS[2], 1) == 1 then redis.call('RPUSH', KEYS[1], 1) end";
-    let connection = Mutex::new(redis::Client::open(protocol::with_nodelay(url)?)?.get_connection()?);
+    let connection =
+        Mutex::new(redis::Client::open(protocol::with_nodelay(url)?)?.get_connection()?);
     let execute = |command: &redis::Cmd| command.exec(&mut *connection.lock());
     let created = Mutex::new(String::new());
     let lock = |name: &str| {

@@ -56,8 +56,9 @@ impl Config {
 }
 
 const STANDALONE: &[Scenario] = &[Uncontended, NewNames, Handoff, Contended, Saturated, Idle];
+const BATCH: &[Scenario] = &[Batch8, Batch64, Batch256, BatchHold, BatchFar];
 const REDLOCK: &[Scenario] = &[RedlockUncontended, RedlockNewNames, RedlockContended];
-const REDLOCK_THREADS: &[Scenario] = &[RedlockThreads, RedlockFarFew, RedlockFarMany];
+const REDLOCK_THREADS: &[Scenario] = &[RedlockThreads, RedlockFar4, RedlockFar16, RedlockFar64];
 const FAULTS: &[Scenario] = &[RedlockKilled, RedlockFrozen, RedlockDistant];
 
 pub(crate) const CONFIGS: &[Config] = &[
@@ -69,6 +70,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         wait_signal: WaitSignal::Queue,
         scenarios: &[
             STANDALONE,
+            BATCH,
             REDLOCK,
             FAULTS,
             REDLOCK_THREADS,
@@ -89,7 +91,13 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::Baseline("leasehold"),
         toolchain: Toolchain::Baseline,
         wait_signal: WaitSignal::Queue,
-        scenarios: &[STANDALONE, REDLOCK, REDLOCK_THREADS, &[LongHold, Threads]],
+        scenarios: &[
+            STANDALONE,
+            BATCH,
+            REDLOCK,
+            REDLOCK_THREADS,
+            &[LongHold, Threads],
+        ],
     },
     Config {
         id: "baseline-fair",
@@ -113,7 +121,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::DefaultPeer,
         toolchain: Toolchain::Rust,
         wait_signal: WaitSignal::Command("set"),
-        scenarios: &[STANDALONE, REDLOCK],
+        scenarios: &[STANDALONE, BATCH, REDLOCK],
     },
     Config {
         id: "rslock-1ms",
@@ -142,7 +150,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::DefaultPeer,
         toolchain: Toolchain::Go,
         wait_signal: WaitSignal::Command("set"),
-        scenarios: &[STANDALONE, REDLOCK],
+        scenarios: &[STANDALONE, BATCH, REDLOCK],
     },
     Config {
         id: "redsync-1ms-1p",
@@ -167,7 +175,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::DefaultPeer,
         toolchain: Toolchain::Go,
         wait_signal: WaitSignal::Command("eval"),
-        scenarios: &[STANDALONE],
+        scenarios: &[STANDALONE, BATCH],
     },
     Config {
         id: "rueidislock-1p",
@@ -183,7 +191,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::DefaultPeer,
         toolchain: Toolchain::Java,
         wait_signal: WaitSignal::Command("subscribe"),
-        scenarios: &[STANDALONE, REDLOCK, &[Threads]],
+        scenarios: &[STANDALONE, BATCH, REDLOCK, &[Threads]],
     },
     Config {
         id: "redisson-fair",
@@ -199,6 +207,6 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::DefaultPeer,
         toolchain: Toolchain::Python,
         wait_signal: WaitSignal::Command("blpop"),
-        scenarios: &[STANDALONE, &[LongHold]],
+        scenarios: &[STANDALONE, BATCH, &[LongHold]],
     },
 ];

@@ -37,6 +37,7 @@ pub(crate) struct Link {
 struct Counters {
     requests: AtomicU64,
     commands: AtomicU64,
+    connections: AtomicU64,
 }
 
 /// What the clients have sent. A pipeline is one request with several commands.
@@ -68,6 +69,7 @@ impl Link {
             let (relay, counters, port) = (relay.clone(), counters.clone(), server.port());
             thread::spawn(move || {
                 for client in listener.incoming().flatten() {
+                    counters.connections.fetch_add(1, Ordering::Relaxed);
                     // On failure, the client sees its connection close, as if the server were down.
                     let _ = relay.add(client, port, distance, counters.clone());
                 }
@@ -86,6 +88,12 @@ impl Link {
             requests: counters.requests.swap(0, Ordering::Relaxed) as f64,
             commands: counters.commands.swap(0, Ordering::Relaxed) as f64,
         })
+    }
+
+    /// Returns the number of connections that the clients have ever opened, if a relay counts them.
+    pub(crate) fn connections_opened(&self) -> Option<f64> {
+        let counters = self.counters.as_ref()?;
+        Some(counters.connections.load(Ordering::Relaxed) as f64)
     }
 
     /// Returns the round-trip times of a series of `PING`s, in milliseconds.
@@ -219,7 +227,9 @@ impl Relay {
             epoll::delete(&self.epoll, &connection.client)?;
         }
         let count = connection.parser.count(&buffer[..length]);
-        let Counters { requests, commands } = &*connection.counters;
+        let Counters {
+            requests, commands, ..
+        } = &*connection.counters;
         requests.fetch_add(u64::from(count > 0), Ordering::Relaxed);
         commands.fetch_add(count, Ordering::Relaxed);
         let chunk = Chunk {

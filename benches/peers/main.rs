@@ -34,6 +34,7 @@ Usage: cargo bench -p leasehold-benches --bench peers -- [OPTIONS]
 
 Without options, runs the benchmark over a simulated network with `--save results`.
 With only --loopback, runs it over loopback with `--save loopback`.
+Any other run only prints its report, unless it has --save.
 
   --loopback          Short for `--delay 0 --seconds 1`
   --delay MS          Add this to every round trip; 0 connects over plain loopback [default: 1]
@@ -136,9 +137,11 @@ impl Options {
         // Distance is a multiple of the delay.
         if options.delay.is_zero() {
             let distant = [
+                Scenario::BatchFar,
                 Scenario::RedlockDistant,
-                Scenario::RedlockFarFew,
-                Scenario::RedlockFarMany,
+                Scenario::RedlockFar4,
+                Scenario::RedlockFar16,
+                Scenario::RedlockFar64,
             ];
             options
                 .scenarios
@@ -261,9 +264,12 @@ fn benchmark(options: &Options) -> Result<Results> {
     let start = Instant::now();
     eprintln!("starting the workers");
     for &(index, scenario) in &cells {
+        let Some(warmup) = scenario.warmup() else {
+            continue;
+        };
         // Spawn the workers, open their connections and load their scripts.
         let (subject, duration) = (&mut subjects[index], Duration::from_millis(50));
-        let record = subject.measure(&mut launcher, scenario.warmup(), duration, None);
+        let record = subject.measure(&mut launcher, warmup, duration, None);
         if record.error.is_some() {
             results.records.push(record);
         }

@@ -2,8 +2,8 @@
 //!
 //! A worker receives the arguments `PORT LIBRARY URL...`, creates one client, connects to the
 //! harness on `PORT`, and serves commands until the connection closes. Several URLs select Redlock.
-//! The Rust and Java workers also accept a comma-separated list of ports, and serve each on its own
-//! thread with the same client.
+//! All workers except the JavaScript one also accept a comma-separated list of ports, and serve each
+//! on its own thread or goroutine with the same client.
 //!
 //! | Command | Action | Reply |
 //! |---|---|---|

@@ -30,7 +30,7 @@ struct Summary {
 }
 
 /// Other documents link to these titles.
-const SUMMARIES: [Summary; 3] = [
+const SUMMARIES: [Summary; 4] = [
     Summary {
         title: "### A new name for every lock",
         introduction: "Eight clients lock and unlock as fast as they can, and never wait for each other.",
@@ -40,6 +40,17 @@ const SUMMARIES: [Summary; 3] = [
             ("Server CPU per lock (µs)", NewNames, ServerCpuPerLock),
             ("Bytes left per lock", NewNames, BytesLeftPerLock),
             ("Left for (s)", NewNames, Retention),
+        ],
+    },
+    Summary {
+        title: "### Threads that share one client",
+        introduction: "The threads of one process lock new names as fast as they can. Each library has its default\n\
+            connection pool.",
+        columns: &[
+            ("8 threads: locks/s", Batch8, Throughput),
+            ("64 threads: locks/s", Batch64, Throughput),
+            ("256 threads: locks/s", Batch256, Throughput),
+            ("256 threads: connections", Batch256, Connections),
         ],
     },
     Summary {
@@ -185,9 +196,18 @@ fn description(scenario: Scenario) -> &'static str {
         Handoff => "From the start of a release until the only waiter holds the lock.",
         Contended => "Eight clients, 1 ms holds.",
         LongHold => "Eight clients, 20 ms holds. To save time, each peer runs one configuration.",
-        Threads => "Eight threads that share one client, 1 ms holds. Only rslock and Redisson are compared.",
+        Threads => {
+            "Eight threads that share one client, 1 ms holds. Only rslock and Redisson are compared."
+        }
         Saturated => "Eight clients, no hold.",
         Idle => "One client holds a lock and seven wait. One round.",
+        Batch8 => {
+            "Eight threads that share one client lock new names, with no hold and twice the delay."
+        }
+        Batch64 => "The same with 64 threads.",
+        Batch256 => "The same with 256 threads.",
+        BatchHold => "The same with 64 threads and 10 ms holds.",
+        BatchFar => "The same with 32 threads, no hold and twenty times the delay.",
         RedlockUncontended => "One client acquires and releases a lock on three nodes.",
         RedlockNewNames => "Eight clients, a new name for every lock, no hold, three nodes.",
         RedlockContended => "Eight clients, 1 ms holds, three nodes.",
@@ -201,8 +221,11 @@ fn description(scenario: Scenario) -> &'static str {
         RedlockThreads => {
             "Sixteen threads that share one client lock distinct names on three nodes."
         }
-        RedlockFarFew => "Four such threads, with twenty times the delay to every node.",
-        RedlockFarMany => "Sixteen such threads, with twenty times the delay to every node.",
+        RedlockFar4 => {
+            "Four threads that share one client lock new names, with twenty times the delay to every node."
+        }
+        RedlockFar16 => "The same with 16 threads.",
+        RedlockFar64 => "The same with 64 threads.",
     }
 }
 
@@ -249,7 +272,17 @@ fn columns(scenario: Scenario) -> &'static [Column] {
             Value(LongestWait),
             Value(HandoffLatency),
         ],
-        RedlockThreads | RedlockFarFew | RedlockFarMany => &[
+        Batch8 | Batch64 | Batch256 | BatchHold | BatchFar | RedlockFar4 | RedlockFar16
+        | RedlockFar64 => &[
+            Value(Throughput),
+            VsBestPeer(Throughput),
+            Value(Latency),
+            Value(Connections),
+            Value(ServerCpuPerLock),
+            Value(RequestsPerLock),
+            Value(CommandsPerLock),
+        ],
+        RedlockThreads => &[
             Value(Throughput),
             VsBestPeer(Throughput),
             Value(Latency),
@@ -270,6 +303,7 @@ fn title(metric: Metric) -> &'static str {
         HandoffLatency => "Handoff (ms)",
         RequestsPerLock => "Requests per lock",
         CommandsPerLock => "Commands per lock",
+        Connections => "Connections",
         ServerCpuPerLock => "Server CPU per lock (µs)",
         BytesLeftPerLock => "Bytes left per lock",
         KeysLeftPerLock => "Keys left per lock",
@@ -298,10 +332,16 @@ fn median(
 ) -> Option<String> {
     let mark = failure_mark(results, config, scenario);
     match results.series(config.id, scenario, metric).spread() {
+        Some(spread) if metric == Connections => Some(whole(spread.median) + mark),
         Some(spread) => Some(spread.round(spread.median) + mark),
         None if mark.is_empty() => None,
         None => Some(format!("failed{mark}")),
     }
+}
+
+/// Formats a count, which is exact and so needs no rounding to significant digits.
+fn whole(count: f64) -> String {
+    format!("{count:.0}")
 }
 
 fn losses(results: &Results) -> String {
@@ -368,6 +408,7 @@ fn cell(results: &Results, config: &Config, scenario: Scenario, column: Column) 
     let series = |config: &Config, metric| results.series(config.id, scenario, metric);
     let (metric, reference) = match column {
         Value(Fairness) => return series(config, Fairness).spread().map(Spread::ratio),
+        Value(Connections) => return Some(series(config, Connections).spread()?.format(whole)),
         Value(metric) => return Some(series(config, metric).spread()?.to_string()),
         VsLimit(metric) => {
             let limit = CONFIGS.iter().find(|c| c.role == Role::Limit)?;

@@ -130,7 +130,8 @@ impl Spread {
         self.format(|value| format!("{value:.2}"))
     }
 
-    fn format(self, number: impl Fn(f64) -> String) -> String {
+    /// Formats the median, and the range unless its ends look the same.
+    pub(crate) fn format(self, number: impl Fn(f64) -> String) -> String {
         let [median, min, max] = [self.median, self.min, self.max].map(number);
         if min == max {
             median

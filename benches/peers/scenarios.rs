@@ -22,12 +22,16 @@ use crate::workload::{self, History, unique_name};
 
 const CLIENTS: usize = 8;
 const DISTINCT_THREADS: usize = 16;
-const FEW_THREADS: usize = 4;
-/// How many times longer the delay is to one distant node, and to each of three far ones.
+/// How many times longer the delay is to the server of a batch.
+const NEAR: u32 = 2;
+/// How many times longer the delay is to one distant node.
 const DISTANT: u32 = 10;
+/// How many times longer the delay is to every server in the `far` scenarios.
 const FAR: u32 = 20;
 const NODES: usize = 3;
 const MIN_HANDOFFS: usize = 5;
+/// How long a batch runs before it is measured, so that its client has filled its pool.
+const BATCH_WARMUP: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Scenario {
@@ -39,6 +43,11 @@ pub(crate) enum Scenario {
     Threads,
     Saturated,
     Idle,
+    Batch8,
+    Batch64,
+    Batch256,
+    BatchHold,
+    BatchFar,
     RedlockUncontended,
     RedlockNewNames,
     RedlockContended,
@@ -46,12 +55,23 @@ pub(crate) enum Scenario {
     RedlockFrozen,
     RedlockDistant,
     RedlockThreads,
-    RedlockFarFew,
-    RedlockFarMany,
+    RedlockFar4,
+    RedlockFar16,
+    RedlockFar64,
+}
+
+/// A workload in which threads share one client, and every lock has a new name.
+#[derive(Clone, Copy)]
+struct Batch {
+    threads: usize,
+    hold: Duration,
+    /// The multiple of the delay that applies to every server.
+    distance: u32,
+    redlock: bool,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::Uncontended,
         Self::NewNames,
         Self::Handoff,
@@ -60,6 +80,11 @@ impl Scenario {
         Self::Threads,
         Self::Saturated,
         Self::Idle,
+        Self::Batch8,
+        Self::Batch64,
+        Self::Batch256,
+        Self::BatchHold,
+        Self::BatchFar,
         Self::RedlockUncontended,
         Self::RedlockNewNames,
         Self::RedlockContended,
@@ -67,8 +92,9 @@ impl Scenario {
         Self::RedlockFrozen,
         Self::RedlockDistant,
         Self::RedlockThreads,
-        Self::RedlockFarFew,
-        Self::RedlockFarMany,
+        Self::RedlockFar4,
+        Self::RedlockFar16,
+        Self::RedlockFar64,
     ];
 
     pub(crate) fn id(self) -> &'static str {
@@ -81,6 +107,11 @@ impl Scenario {
             Self::Threads => "threads",
             Self::Saturated => "saturated",
             Self::Idle => "idle",
+            Self::Batch8 => "batch-8",
+            Self::Batch64 => "batch-64",
+            Self::Batch256 => "batch-256",
+            Self::BatchHold => "batch-hold",
+            Self::BatchFar => "batch-far",
             Self::RedlockUncontended => "redlock-uncontended",
             Self::RedlockNewNames => "redlock-new-names",
             Self::RedlockContended => "redlock-contended",
@@ -88,8 +119,9 @@ impl Scenario {
             Self::RedlockFrozen => "redlock-frozen",
             Self::RedlockDistant => "redlock-distant",
             Self::RedlockThreads => "redlock-threads",
-            Self::RedlockFarFew => "redlock-far-4",
-            Self::RedlockFarMany => "redlock-far-16",
+            Self::RedlockFar4 => "redlock-far-4",
+            Self::RedlockFar16 => "redlock-far-16",
+            Self::RedlockFar64 => "redlock-far-64",
         }
     }
 
@@ -105,14 +137,43 @@ impl Scenario {
         }
     }
 
-    /// Returns a scenario that finishes quickly and prepares the workers for this one.
-    pub(crate) fn warmup(self) -> Self {
+    /// Returns a scenario that finishes quickly and prepares the workers for this one. A batch
+    /// has none, because it starts new workers for every round.
+    pub(crate) fn warmup(self) -> Option<Self> {
         match self {
-            Self::Handoff | Self::Idle => Self::Contended,
+            Self::Handoff | Self::Idle => Some(Self::Contended),
             Self::RedlockKilled | Self::RedlockFrozen | Self::RedlockDistant => {
-                Self::RedlockContended
+                Some(Self::RedlockContended)
             }
-            _ => self,
+            _ if self.batch().is_some() => None,
+            _ => Some(self),
+        }
+    }
+
+    fn batch(self) -> Option<Batch> {
+        let standalone = |threads, distance| Batch {
+            threads,
+            hold: Duration::ZERO,
+            distance,
+            redlock: false,
+        };
+        let redlock = |threads| Batch {
+            redlock: true,
+            ..standalone(threads, FAR)
+        };
+        match self {
+            Self::Batch8 => Some(standalone(8, NEAR)),
+            Self::Batch64 => Some(standalone(64, NEAR)),
+            Self::Batch256 => Some(standalone(256, NEAR)),
+            Self::BatchHold => Some(Batch {
+                hold: Duration::from_millis(10),
+                ..standalone(64, NEAR)
+            }),
+            Self::BatchFar => Some(standalone(32, FAR)),
+            Self::RedlockFar4 => Some(redlock(4)),
+            Self::RedlockFar16 => Some(redlock(16)),
+            Self::RedlockFar64 => Some(redlock(64)),
+            _ => None,
         }
     }
 }
@@ -127,6 +188,7 @@ pub(crate) enum Metric {
     HandoffLatency,
     RequestsPerLock,
     CommandsPerLock,
+    Connections,
     /// In microseconds.
     ServerCpuPerLock,
     BytesLeftPerLock,
@@ -154,11 +216,11 @@ pub(crate) struct Subject {
     threads: Group,
     redlock: Group,
     redlock_threads: Group,
-    far_few: Group,
-    far_many: Group,
     relay: Option<Arc<Relay>>,
     /// A dedicated server keeps other libraries' keys and keepalives out of the results.
     server: Server,
+    /// Keeps the keepalives of a shared client's pool out of the idle load.
+    _threads_server: Server,
 }
 
 /// Workers that contend with each other. They are spawned on first use.
@@ -176,20 +238,19 @@ impl Subject {
         redlock_nodes: &[Server],
     ) -> Result<Self> {
         let server = Server::start()?;
+        let threads_server = Server::start()?;
         let group = |servers, threads_per_client| -> Result<Group> {
             Group::new(relay, servers, |_| 1, threads_per_client)
         };
-        let far = |threads| Group::new(relay, redlock_nodes, |_| FAR, threads);
         Ok(Self {
             config,
             standalone: group(slice::from_ref(&server), 1)?,
-            threads: group(slice::from_ref(&server), CLIENTS)?,
+            threads: group(slice::from_ref(&threads_server), CLIENTS)?,
             redlock: group(redlock_nodes, 1)?,
             redlock_threads: group(redlock_nodes, DISTINCT_THREADS)?,
-            far_few: far(FEW_THREADS)?,
-            far_many: far(DISTINCT_THREADS)?,
             relay: relay.cloned(),
             server,
+            _threads_server: threads_server,
         })
     }
 
@@ -213,7 +274,9 @@ impl Subject {
             Ok(values) => record.values = values,
             Err(error) => {
                 eprintln!("{} failed in {}: {error}", self.config.id, scenario.id());
-                self.group(scenario).workers.clear();
+                if scenario.batch().is_none() {
+                    self.group(scenario).workers.clear();
+                }
                 if is_timeout(&*error) {
                     // The timeout is a lower bound for a wait that never finished.
                     let wait = launcher.reply_timeout.as_secs_f64() * 1e3;
@@ -229,8 +292,6 @@ impl Subject {
         match scenario {
             Scenario::Threads => &mut self.threads,
             Scenario::RedlockThreads => &mut self.redlock_threads,
-            Scenario::RedlockFarFew => &mut self.far_few,
-            Scenario::RedlockFarMany => &mut self.far_many,
             Scenario::RedlockUncontended
             | Scenario::RedlockNewNames
             | Scenario::RedlockContended
@@ -248,13 +309,18 @@ impl Subject {
         duration: Duration,
         round: Option<usize>,
     ) -> Result<Measurement> {
+        if let Some(batch) = scenario.batch() {
+            return self.batch(launcher, batch, duration);
+        }
         let config = self.config;
         let group = self.group(scenario);
         group.prepare(launcher, config)?;
         let millis = Duration::from_millis;
         match scenario {
             Scenario::Uncontended | Scenario::RedlockUncontended => group.distinct(1, duration),
-            Scenario::NewNames | Scenario::RedlockNewNames => group.new_names(duration),
+            Scenario::NewNames | Scenario::RedlockNewNames => {
+                group.new_names(duration, Duration::ZERO)
+            }
             Scenario::Contended | Scenario::Threads | Scenario::RedlockContended => {
                 group.contended(duration, millis(1))
             }
@@ -266,10 +332,33 @@ impl Subject {
                 let node = round.map_or(0, |round| (round - 1) % NODES);
                 self.degraded(launcher, scenario, duration, node)
             }
-            Scenario::RedlockThreads | Scenario::RedlockFarFew | Scenario::RedlockFarMany => {
-                group.distinct(group.threads_per_client, duration)
-            }
+            Scenario::RedlockThreads => group.distinct(DISTINCT_THREADS, duration),
+            _ => unreachable!("{scenario:?} is a batch"),
         }
+    }
+
+    /// Measures a batch. The servers and the client are new, so that hundreds of idle threads and
+    /// connections cannot affect a later measurement.
+    fn batch(
+        &self,
+        launcher: &mut Launcher,
+        batch: Batch,
+        duration: Duration,
+    ) -> Result<Measurement> {
+        let servers = if batch.redlock {
+            start_nodes()?.into()
+        } else {
+            vec![Server::start()?]
+        };
+        let distance = |_| batch.distance;
+        let mut group = Group::new(self.relay.as_ref(), &servers, distance, batch.threads)?;
+        group.spawn_client(launcher, self.config)?;
+        group.new_names(BATCH_WARMUP, batch.hold)?;
+        let mut measurement = group.new_names(duration, batch.hold)?;
+        if let Some(connections) = group.link.connections_opened() {
+            measurement.insert(Metric::Connections, connections);
+        }
+        Ok(measurement)
     }
 
     /// Measures contention with a fault on `node`. The nodes and workers are new, so that the fault
@@ -413,12 +502,17 @@ impl Group {
         })
     }
 
+    fn spawn_client(&mut self, launcher: &mut Launcher, config: &Config) -> Result<()> {
+        let Config { toolchain, id, .. } = *config;
+        let workers = launcher.spawn(toolchain, id, &self.link.urls, self.threads_per_client)?;
+        self.workers.extend(workers);
+        Ok(())
+    }
+
     /// Spawns any missing workers.
     fn prepare(&mut self, launcher: &mut Launcher, config: &Config) -> Result<()> {
-        let Config { toolchain, id, .. } = *config;
         while self.workers.len() < CLIENTS {
-            let workers = launcher.spawn(toolchain, id, &self.link.urls, self.threads_per_client);
-            self.workers.extend(workers?);
+            self.spawn_client(launcher, config)?;
         }
         // Exercise the connections, which have been idle since the previous round.
         for worker in &mut self.workers {
@@ -444,11 +538,11 @@ impl Group {
     }
 
     /// Has every worker acquire and release locks without pausing, each under a new name.
-    fn new_names(&mut self, duration: Duration) -> Result<Measurement> {
-        let (prefix, zero) = (unique_name(), Duration::ZERO);
+    fn new_names(&mut self, duration: Duration, hold: Duration) -> Result<Measurement> {
+        let prefix = unique_name();
         let name = |worker| format!("{prefix}:{worker}:");
         let (history, mut measurement) = self.metered(duration, |workers| {
-            workload::record(workers, name, duration, zero, zero)
+            workload::record(workers, name, duration, hold, Duration::ZERO)
         })?;
         measurement.extend(summarize_cycles(&history));
 

@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 	_ "unsafe" // Required by go:linkname.
@@ -54,7 +55,7 @@ func parse(word string) int64 {
 	return must(strconv.ParseInt(word, 10, 64))
 }
 
-func newLocker(library string, urls []string) func(name string) (unlock func()) {
+func newLocker(library string, urls []string, shared bool) func(name string) (unlock func()) {
 	ctx := context.Background()
 	switch library {
 	case "redsync-default", "redsync-1ms", "redsync-1ms-failfast":
@@ -75,10 +76,15 @@ func newLocker(library string, urls []string) func(name string) (unlock func()) 
 		}
 	case "rueidislock":
 		// Keep the default KeyMajority: with 1, version 1.0.80 hangs under contention.
-		locks := must(rueidislock.NewLocker(rueidislock.LockerOption{
+		options := rueidislock.LockerOption{
 			ClientOption:   rueidis.ClientOption{InitAddress: []string{must(url.Parse(urls[0])).Host}},
 			NoLoopTracking: true,
-		}))
+		}
+		if shared {
+			// A batch's requests can outlast the default of 20 ms, after which an acquire hangs.
+			options.TryNextAfter = time.Second
+		}
+		locks := must(rueidislock.NewLocker(options))
 		return func(name string) func() {
 			_, unlock, err := locks.WithContext(ctx, name)
 			check(err)
@@ -100,14 +106,23 @@ func main() {
 	if singleThreaded {
 		runtime.GOMAXPROCS(1)
 	}
-	harness := must(net.Dial("tcp", "127.0.0.1:"+os.Args[1]))
+	ports := strings.Split(os.Args[1], ",")
+	lock := newLocker(library, os.Args[3:], len(ports) > 1)
+	var workers sync.WaitGroup
+	for _, port := range ports {
+		workers.Go(func() { serve(port, lock) })
+	}
+	workers.Wait()
+}
+
+func serve(port string, lock func(name string) (unlock func())) {
+	harness := must(net.Dial("tcp", "127.0.0.1:"+port))
 	defer func() {
 		if err := recover(); err != nil {
 			fmt.Fprintf(harness, "error %q\n", err)
-			os.Exit(1)
 		}
+		harness.Close()
 	}()
-	lock := newLocker(library, os.Args[3:])
 	var unlock func()
 	var samples []int64
 	for lines := bufio.NewScanner(harness); lines.Scan(); {

@@ -2,6 +2,7 @@
 import socket
 import sys
 from itertools import cycle
+from threading import Thread
 from time import monotonic_ns as now, sleep
 
 import redis
@@ -9,7 +10,7 @@ import redis_lock
 
 TTL = 30
 
-port, library, url = sys.argv[1:]
+ports, library, url = sys.argv[1:]
 client = redis.Redis.from_url(url, socket_timeout=None)
 
 
@@ -59,11 +60,18 @@ def replies(lines):
             raise ValueError(f"unknown command: {command}")
 
 
-with socket.create_connection(("127.0.0.1", port)) as harness:
-    harness.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    try:
-        for reply in replies(harness.makefile()):
-            harness.sendall(f"{reply}\n".encode())
-    except Exception as error:
-        harness.sendall(f"error {type(error).__name__}: {error}\n".encode())
-        raise
+def serve(port):
+    with socket.create_connection(("127.0.0.1", port)) as harness:
+        harness.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        try:
+            for reply in replies(harness.makefile()):
+                harness.sendall(f"{reply}\n".encode())
+        except Exception as error:
+            harness.sendall(f"error {type(error).__name__}: {error}\n".encode())
+
+
+threads = [Thread(target=serve, args=[port]) for port in ports.split(",")]
+for thread in threads:
+    thread.start()
+for thread in threads:
+    thread.join()

@@ -4,6 +4,7 @@ import java.io.InputStreamReader;
 import java.net.Socket;
 import java.util.Arrays;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Collectors;
 import java.util.stream.LongStream;
@@ -23,13 +24,16 @@ public final class Worker {
     private final int port;
     private final boolean fair;
     private final List<RedissonClient> nodes;
+    /** The number of threads that still use the client. The last one shuts it down. */
+    private final AtomicInteger running;
     private RLock held;
     private LongStream.Builder samples;
 
-    private Worker(int port, boolean fair, List<RedissonClient> nodes) {
+    private Worker(int port, boolean fair, List<RedissonClient> nodes, AtomicInteger running) {
         this.port = port;
         this.fair = fair;
         this.nodes = nodes;
+        this.running = running;
     }
 
     public static void main(String[] args) {
@@ -41,19 +45,24 @@ public final class Worker {
 
     private static void start(String[] args) {
         boolean fair = args[1].equals("redisson-fair");
-        var nodes = Arrays.stream(args).skip(2).map(Worker::connect).toList();
-        for (String port : args[0].split(",")) {
-            new Thread(new Worker(Integer.parseInt(port), fair, nodes)::serve).start();
+        String[] ports = args[0].split(",");
+        boolean shared = ports.length > 1;
+        var nodes = Arrays.stream(args).skip(2).map(url -> connect(url, shared)).toList();
+        var running = new AtomicInteger(ports.length);
+        for (String port : ports) {
+            new Thread(new Worker(Integer.parseInt(port), fair, nodes, running)::serve).start();
         }
     }
 
-    private static RedissonClient connect(String url) {
-        // The default pools (32 event loops, 24 connections) are oversized for these workloads.
-        Config config = new Config().setNettyThreads(1).setThreads(1);
+    private static RedissonClient connect(String url, boolean shared) {
+        Config config = new Config();
         config.setCheckLockSyncedSlaves(false);
-        config.useSingleServer()
-                .setAddress(url.replaceAll("/$", ""))
-                .setConnectionMinimumIdleSize(2);
+        var server = config.useSingleServer().setAddress(url.replaceAll("/$", ""));
+        if (!shared) {
+            // The default pools (32 event loops, 24 connections) are oversized for one thread.
+            config.setNettyThreads(1).setThreads(1);
+            server.setConnectionMinimumIdleSize(2);
+        }
         return Redisson.create(config);
     }
 
@@ -73,7 +82,9 @@ public final class Worker {
         } catch (IOException error) {
             error.printStackTrace();
         } finally {
-            nodes.forEach(RedissonClient::shutdown);
+            if (running.decrementAndGet() == 0) {
+                nodes.forEach(RedissonClient::shutdown);
+            }
         }
     }
 
