@@ -145,6 +145,14 @@ pub(crate) const CONFIGS: &[Config] = &[
         scenarios: &[STANDALONE, REDLOCK],
     },
     Config {
+        id: "rslock-tasks",
+        label: "rslock, runtime thread",
+        role: Role::TunedPeer,
+        toolchain: Toolchain::Rust,
+        wait_signal: WaitSignal::Command("set"),
+        scenarios: &[BATCH, REDLOCK_THREADS],
+    },
+    Config {
         id: "redsync-default",
         label: "redsync",
         role: Role::DefaultPeer,

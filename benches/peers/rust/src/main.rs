@@ -5,6 +5,9 @@
 mod protocol;
 
 use std::time::Duration;
+use std::{future, thread};
+
+use tokio::runtime::Runtime;
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -26,6 +29,7 @@ fn main() -> protocol::Result<()> {
     match library.as_str() {
         "rslock-1ms" => manager.set_retry(u32::MAX, Duration::from_millis(3)),
         "rslock-spin" => manager.set_retry(u32::MAX, Duration::from_millis(1)),
+        "rslock-tasks" => return serve_with_tasks(ports, runtime, &manager),
         _ => {}
     }
     protocol::serve(
@@ -35,6 +39,27 @@ fn main() -> protocol::Result<()> {
             runtime.block_on(guard.release());
             Ok(())
         },
+    )
+}
+
+/// Runs every call as a task on a dedicated runtime thread. That adds a wakeup to each call, but
+/// uses less CPU time when hundreds of threads share the client.
+fn serve_with_tasks(
+    ports: &str,
+    runtime: Runtime,
+    manager: &rslock::LockManager,
+) -> protocol::Result<()> {
+    let handle = runtime.handle().clone();
+    thread::spawn(move || runtime.block_on(future::pending::<()>()));
+    protocol::serve(
+        ports,
+        |name| {
+            let manager = manager.clone();
+            let name = name.to_owned();
+            let task = handle.spawn(async move { manager.acquire(name.as_str(), TTL).await });
+            Ok(handle.block_on(task)??)
+        },
+        |guard| Ok(handle.block_on(handle.spawn(guard.release()))?),
     )
 }
 
