@@ -310,7 +310,13 @@ impl ManagedConnection {
         }
         let reply = self.read();
         if let (Err(failure), None) = (&reply, &self.open) {
-            *fatal = Some(failure.clone().with_delivery(Delivery::MaybeApplied));
+            // A server that turns the connection away has run none of its remaining requests.
+            let delivery = if failure.is_turned_away {
+                Delivery::NotApplied
+            } else {
+                Delivery::MaybeApplied
+            };
+            *fatal = Some(failure.clone().with_delivery(delivery));
         }
         reply
     }
