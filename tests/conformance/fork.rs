@@ -40,7 +40,11 @@ fn fork_while_holding() -> TestResult {
 fn inherited_clients_and_guards_are_inert(env: Env) -> TestResult {
     let _busy = env.rival.kind.of(&env.direct, "busy").lock()?;
     env.spawn(fork_while_holding).assert_success(secs(60));
-    assert_eq!(env.calls("release", "job"), 2);
+    // If the primary has stalled, the parent repeats a release in the background, with `EVAL`.
+    let is_first_release = |request: &Request| {
+        request.name() == "EVALSHA" && env.kind.matches_script("release", "job", request)
+    };
+    assert_eq!(env.proxy().count(is_first_release), 2);
     assert!(env.is_free("job") && env.is_free("b"));
     Ok(())
 }
