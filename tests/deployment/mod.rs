@@ -6,6 +6,7 @@
 mod acl;
 mod address_failover;
 mod cluster;
+mod cluster_discovery;
 mod configuration;
 mod credentials;
 mod environment;
