@@ -3,6 +3,8 @@
 use rstest::rstest;
 use test_support::prelude::*;
 
+use crate::deployment::helpers::probe;
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Killed,
@@ -20,22 +22,66 @@ impl Fault {
     }
 }
 
-/// The names of the lock that is held throughout, of the one that two clients contend for, and of
-/// one that every client uses on another thread, and that the failure may affect.
-type Names = [String; 3];
+/// The names of four locks:
+///
+/// 1. One that is held throughout.
+/// 2. One that two clients contend for.
+/// 3. One that is free, for the first calls of idle and new clients.
+/// 4. One that the busy clients use on another thread, and that the failure may affect.
+type Names = [String; 4];
+
+/// The builders for one deployment, which address its servers by IP address and by host name.
+type Builders = [ClientBuilder; 2];
+
+fn url_by_name(proxy: &Proxy) -> String {
+    format!("redis://localhost:{}/", proxy.port())
+}
+
+/// Replaces the host of an address that a sentinel or a cluster has announced.
+fn to_host_name(_host: &str, port: u16) -> (String, u16) {
+    ("localhost".to_owned(), port)
+}
+
+fn redlock_builders(redlock: &RedlockFixture) -> Builders {
+    let urls = redlock.nodes.iter().map(|node| url_by_name(&node.proxy));
+    [redlock.builder(), Client::builder().redlock(urls)]
+}
+
+fn sentinel_builders(fixture: &SentinelFixture) -> Builders {
+    let by_name = Client::builder().sentinel(SERVICE_NAME, fixture.proxies.iter().map(url_by_name));
+    [fixture.builder(), by_name.address_mapping(to_host_name)]
+}
+
+fn cluster_builders(cluster: &ClusterFixture) -> Builders {
+    let urls = cluster.nodes.iter().map(|node| url_by_name(&node.proxy));
+    let by_name = Client::builder().cluster(urls);
+    [cluster.builder(), by_name.address_mapping(to_host_name)]
+}
 
 const TURNS: usize = 10;
 
 /// Calls `fail` under load. The holder must keep its lock, and both contenders must get turns.
 /// Returns how long those turns took.
+///
+/// A client that starts after the failure, and one that has been idle since before it, must acquire
+/// a free lock with their first call, although that does not wait.
 fn assert_hidden(
-    builder: ClientBuilder,
+    builders: Builders,
     names: Names,
     fail: impl FnOnce(),
 ) -> leasehold::Result<Duration> {
-    let ([held, contended, other], token) = (&names, CancellationToken::new());
-    let builder = builder.ttl(secs(6)).cancelled_by(&token);
-    let clients = [(); 3].map(|()| builder.clone().build().unwrap());
+    let [held, contended, free, other] = &names;
+    let token = CancellationToken::new();
+    let build_each = || builders.clone().map(|builder| builder.build().unwrap());
+    let idle = build_each();
+    for client in &idle {
+        probe(client, free)?;
+    }
+    let [by_address, by_name] = &builders;
+    let clients = [by_address, by_name, by_name].map(|builder| {
+        let builder = builder.clone().ttl(secs(6)).cancelled_by(&token);
+        builder.build().unwrap()
+    });
     let turns = [(); 2].map(|()| AtomicUsize::new(0));
     let guard = clients[2].mutex(held).lock()?;
 
@@ -73,6 +119,9 @@ fn assert_hidden(
             turns.iter().all(|turns| turns.load(Ordering::SeqCst) > 1)
         });
         fail();
+        for client in build_each() {
+            probe(&client, free).expect("the first call of a new client failed");
+        }
         let renewals = clients[2].metrics().renewals;
         let elapsed = wait_for_turns();
         // Without these, the lease would have expired.
@@ -81,6 +130,9 @@ fn assert_hidden(
         });
         elapsed
     });
+    for client in &idle {
+        probe(client, free).expect("the first call of an idle client failed");
+    }
     guard.lease().verify()?;
     guard.unlock()?;
     Ok(elapsed)
@@ -96,7 +148,7 @@ impl Drop for Cancel<'_> {
 }
 
 fn names() -> Names {
-    ["held", "contended", "other"].map(String::from)
+    ["held", "contended", "free", "other"].map(String::from)
 }
 
 #[rstest]
@@ -106,7 +158,7 @@ fn redlock_hides_a_node(
 ) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let node = &redlock.nodes[node];
-    assert_hidden(redlock.builder(), names(), || {
+    assert_hidden(redlock_builders(&redlock), names(), || {
         fault.apply(&node.server, &node.proxy)
     })?;
     Ok(())
@@ -119,7 +171,9 @@ fn sentinel_hides_a_sentinel(
 ) -> TestResult {
     let fixture = SentinelFixture::start();
     let (sentinel, proxy) = (&fixture.sentinels[index], &fixture.proxies[index]);
-    assert_hidden(fixture.builder(), names(), || fault.apply(sentinel, proxy))?;
+    assert_hidden(sentinel_builders(&fixture), names(), || {
+        fault.apply(sentinel, proxy)
+    })?;
     Ok(())
 }
 
@@ -129,7 +183,7 @@ fn sentinel_hides_the_replica(
     #[values(Server::kill, Server::pause)] fault: fn(&Server) -> leasehold::Result<()>,
 ) -> TestResult {
     let fixture = SentinelFixture::start();
-    assert_hidden(fixture.builder(), names(), || {
+    assert_hidden(sentinel_builders(&fixture), names(), || {
         fault(&fixture.servers[1]).unwrap()
     })?;
     Ok(())
@@ -162,9 +216,10 @@ fn fail_primary(fault: Fault, failed: usize) -> leasehold::Result<Duration> {
         // A stalled node must not conclude that it is cut off from the others.
         node.query::<()>("CONFIG SET cluster-node-timeout 60000");
     }
-    let names = [1, 2, 0].map(|offset| cluster.name_on("job", (failed + offset) % 3));
+    let names = [("held", 1), ("contended", 2), ("free", 1), ("other", 0)]
+        .map(|(prefix, offset)| cluster.name_on(prefix, (failed + offset) % 3));
     let node = &cluster.nodes[failed];
-    assert_hidden(cluster.builder(), names, || {
+    assert_hidden(cluster_builders(&cluster), names, || {
         fault.apply(&node.server, &node.proxy)
     })
 }
