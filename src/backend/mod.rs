@@ -25,7 +25,8 @@
 //! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
 //! | `leasehold-batch` | Up to 12 per node, or 3 + `pool_size` per Redlock node | Pipelines renewals (3), polls (1) and other requests (8). |
-//! | `leasehold-query` | 1 per sentinel | Asks for the primary, so that a slow sentinel delays nobody. |
+//! | `leasehold-query` | 1 per sentinel, or per query to a cluster node | Asks for the primary or the slot map, so that a slow node delays nobody. |
+//! | `leasehold-slots` | 1 during a refresh | Refreshes a cluster's slot map, however long its callers can wait. |
 //! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
 //! | `leasehold-listen` | 1 per node, until 20 to 50 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
@@ -44,6 +45,8 @@
 //! | Poll pool | 1 per node | Batches of polls |
 //! | Blocking pool | 2 per node | Claims that wait on the server, behind a `BLPOP` |
 //! | Subscription | 1 per node | Notifications |
+//!
+//! A query for a cluster's slot map uses the pool of the request that needs it.
 
 mod background;
 mod budget;
@@ -349,9 +352,8 @@ impl Backend {
         let latency = match &self.topology {
             Topology::Sentinel(sentinel) => sentinel.latency(),
             Topology::Redlock(redlock) => redlock.latency(),
-            other => other
-                .cached_primary(keys)
-                .map_or(Duration::ZERO, |node| node.endpoint.health.latency()),
+            Topology::Cluster(cluster) => cluster.latency(Keys::slot_of(&keys.lock)),
+            Topology::Standalone(node) => node.endpoint.health.latency(),
         };
         MIN_GRACE + 2 * latency
     }

@@ -76,6 +76,7 @@ pub(crate) enum Route {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PrimaryCheck {
     /// Ask the sentinels first, so that a holder partitioned with an old primary loses its lock.
+    /// A cluster's primary notices a partition by itself, so this is `BestEffort` there.
     Always,
     /// A recent answer is enough.
     Recent,

@@ -27,14 +27,19 @@ fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestRes
         Ok([acquire, traffic()])
     };
     let expected = [[env.commands_per_acquire; 2], [1; 2]];
+    let refreshes = env
+        .proxy()
+        .always(named("CLUSTER"), Action::DelayReply(ms(0)));
     for lock in [&env.lock, &fixed, &capped] {
         for (i, method) in all_methods().enumerate() {
-            // A connection that has been idle for a second costs a `PING`.
-            let traffic = repeat_if_missed("the connection is never idle", || {
+            // A connection that has been idle for a second costs a `PING`, and a cluster's slot map
+            // is refreshed every few seconds.
+            let traffic = repeat_if_missed("neither a `PING` nor a refresh is due", || {
+                let refreshed = refreshes.hits();
                 let start = Instant::now();
                 lock.is_locked().unwrap();
                 let traffic = cycle(lock, method.clone(), i % 2 == 0).unwrap();
-                (start.elapsed() < secs(1)).then_some(traffic)
+                (start.elapsed() < secs(1) && refreshes.hits() == refreshed).then_some(traffic)
             });
             assert_eq!(traffic, expected);
         }

@@ -60,6 +60,18 @@ fn promote(replica: &ProxiedServer) {
     eventually("the cluster is up", || is_cluster_ready(&mut connection));
 }
 
+/// Restarts `node` as a new cluster of its own, at the same address.
+fn restart_as_stranger(node: &ProxiedServer) -> Result<()> {
+    node.server.restart()?;
+    let mut stranger = node.connection();
+    eventually("the node forgets its cluster", || {
+        try_query::<()>(&mut stranger, "CLUSTER RESET HARD").is_ok()
+    });
+    assign_slots(&mut stranger, node.server.port(), 0..SLOTS);
+    eventually("its new cluster is up", || is_cluster_ready(&mut stranger));
+    Ok(())
+}
+
 fn seeded_with(seeds: &[&ProxiedServer]) -> ClientBuilder {
     Client::builder().cluster(seeds.iter().map(|seed| seed.server.url()))
 }
@@ -268,13 +280,7 @@ fn idle_client_ignores_another_cluster_at_the_address_of_a_dead_primary() -> Tes
 
     old.server.kill()?;
     promote(new);
-    old.server.restart()?;
-    let mut stranger = old.connection();
-    eventually("the node forgets its cluster", || {
-        try_query::<()>(&mut stranger, "CLUSTER RESET HARD").is_ok()
-    });
-    assign_slots(&mut stranger, old.server.port(), 0..SLOTS);
-    eventually("its new cluster is up", || is_cluster_ready(&mut stranger));
+    restart_as_stranger(old)?;
     for client in &clients {
         assert_fails(probe(client, "job"), ErrorKind::WouldBlock);
     }
@@ -283,8 +289,24 @@ fn idle_client_ignores_another_cluster_at_the_address_of_a_dead_primary() -> Tes
     new.server.kill()?;
     let error = assert_fails(probe(&stranded, "job"), ErrorKind::Unavailable);
     assert_contains(format!("{:?}", error.nodes()), "another cluster");
-    assert_eq!(query::<u32>(&mut stranger, "DBSIZE"), 0);
+    assert_eq!(old.query::<u32>("DBSIZE"), 0);
     Ok(probe(&reseeded, "job")?)
+}
+
+#[test]
+fn idle_client_ignores_another_cluster_at_the_address_of_a_primary_without_replicas() -> TestResult
+{
+    let cluster = ClusterFixture::start(2, 0);
+    let (dead, survivor) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let (client, name) = (cluster.builder().build()?, cluster.name_on("job", 0));
+    probe(&client, &name)?;
+    restart_as_stranger(dead)?;
+    eventually("the cluster notices the stranger", || {
+        survivor.query::<String>("CLUSTER NODES").contains("noaddr")
+    });
+    assert_fails(probe(&client, &name), ErrorKind::Unavailable);
+    assert_eq!(dead.query::<u32>("DBSIZE"), 0);
+    Ok(())
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::error::Error;
-use crate::timing::{FAILOVER_DELAY, MIN_MEANINGFUL_TIMEOUT, RECOVERY_DELAY, SUSPENSION};
+use crate::timing::{FAILOVER_DELAY, MIN_MEANINGFUL_TIMEOUT, RECOVERY_DELAY};
 
 #[derive(Debug, Default)]
 pub(crate) struct Health(Mutex<State>);
@@ -74,12 +74,6 @@ impl Health {
         self.0.lock().refusal.is_some()
     }
 
-    /// Whether the last attempt to connect failed, and is too recent for another to be promising.
-    pub(crate) fn is_suspended(&self, now: Instant) -> bool {
-        let refusal = &self.0.lock().refusal;
-        matches!(refusal, Some(refusal) if now < refusal.redial_at + SUSPENSION)
-    }
-
     /// Returns the cause of a refusal, but only once.
     pub(crate) fn take_refusal_error(&self) -> Option<Error> {
         self.0.lock().refusal.as_mut()?.error.take()
@@ -134,18 +128,6 @@ mod tests {
 
         health.clear_refusal();
         assert_eq!(claims(start), [true, true]);
-    }
-
-    #[test]
-    fn refusal_suspends_a_node_until_some_time_after_the_last_attempt() {
-        let (health, start) = (Health::default(), Instant::now());
-        assert!(!health.is_suspended(start));
-        health.record_refusal(&Error::unavailable("refused"));
-        assert!(health.is_suspended(start + SUSPENSION));
-        let later = Instant::now() + RECOVERY_DELAY + SUSPENSION;
-        assert!(!health.is_suspended(later));
-        assert!(health.claim_dial(later, Duration::ZERO));
-        assert!(health.is_suspended(later));
     }
 
     #[test]

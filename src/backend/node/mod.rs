@@ -137,17 +137,26 @@ impl Node {
 
     /// Sends a packed, idempotent request that is not a lock command.
     pub(crate) fn query(&self, request: &[u8], budget: Budget) -> Result<Value, Failure> {
-        self.query_on(Route::Main, request, budget)
+        self.run_idempotent(Route::Main, budget, |connection| {
+            connection.send(request, budget)
+        })
     }
 
     /// Like [`query`](Self::query), for discovery on behalf of a command that has this `route`.
-    pub(super) fn query_on(
+    /// The `optional` request goes first in the same pipeline, and the server may reject it.
+    pub(super) fn query_with_optional(
         &self,
         route: Route,
+        optional: &[u8],
         request: &[u8],
         budget: Budget,
-    ) -> Result<Value, Failure> {
-        self.run_idempotent(route, budget, |connection| connection.send(request, budget))
+    ) -> Result<(Option<Value>, Value), Failure> {
+        let requests = [optional.to_vec(), request.to_vec()];
+        self.run_idempotent(route, budget, |connection| {
+            let mut replies = connection.send_batch(&requests, budget);
+            let reply = replies.remove(1)?;
+            Ok((replies.remove(0).ok(), reply))
+        })
     }
 
     /// Reads the string at `key`.

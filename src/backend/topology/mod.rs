@@ -16,6 +16,7 @@ pub(crate) use self::sentinel::Sentinel;
 use super::budget::Budget;
 use super::failure::Failure;
 use super::node::{Addressing, Node};
+use crate::error::Delivery;
 use crate::protocol::{Keys, PrimaryCheck, Route};
 
 /// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
@@ -56,7 +57,9 @@ impl Topology {
                 sentinel.on_primary(check, budget, |node| request(node, Addressing::Direct))
             }
             Self::Cluster(cluster) => {
-                cluster.on_slot(Keys::slot_of(key), check, Route::Main, budget, request)
+                let slot = Keys::slot_of(key);
+                let may_resend = |failure: &Failure| failure.delivery == Delivery::NotApplied;
+                cluster.on_slot(slot, check, Route::Main, budget, may_resend, request)
             }
             Self::Redlock(_) => Err(unsupported()),
         }

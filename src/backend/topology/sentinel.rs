@@ -275,8 +275,12 @@ impl SentinelNode {
     /// Runs `query` on this sentinel's thread, unless a later one replaces it while it waits.
     fn submit(&self, query: Query) {
         let started = self.worker.start(|inbox| {
-            while let Some(query) = recv_parked(&inbox.messages, None) {
-                inbox.messages.try_iter().last().unwrap_or(query)();
+            while let Some(mut query) = recv_parked(&inbox.messages, None) {
+                // Queries pile up while this sentinel is slow, and only the latest one is awaited.
+                while let Ok(later) = inbox.messages.try_recv() {
+                    query = later;
+                }
+                query();
             }
         });
         match started {

@@ -1,0 +1,231 @@
+//! Keeps the slot map, and refreshes it on behalf of all threads.
+//!
+//! One refresh runs at a time, on a thread and with a budget of its own. Each caller waits for as
+//! long as it can afford, so one with little time does not spoil the refresh for the others, and
+//! its next attempt finds the result.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::member::Member;
+use super::report::Report;
+use super::slot_map::{SlotMap, distinct};
+use super::survey;
+use crate::backend::budget::Budget;
+use crate::backend::config::NodeConfig;
+use crate::backend::connection::Endpoint;
+use crate::backend::failure::Limit;
+use crate::backend::node::Node;
+use crate::error::{Error, Result};
+use crate::protocol::Route;
+use crate::util::clock::{BootTime, Clock};
+
+/// How often a busy client refreshes the map, so that it knows the new nodes when it needs them.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How many targets of redirects keep their connections although they have no slots.
+const MAX_SLOTLESS_NODES: usize = 8;
+
+pub(super) struct Discovery {
+    pub(super) clock: Clock,
+    seeds: Vec<Arc<Member>>,
+    config: NodeConfig,
+    /// Never held during I/O, or while the application's address mapping runs.
+    state: Mutex<State>,
+    /// Notified when a refresh has finished.
+    finished: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    map: Option<Arc<SlotMap>>,
+    /// The latest targets of redirects that the map lacks, such as a new primary that is importing
+    /// its first slot.
+    slotless: Vec<Arc<Member>>,
+    is_refreshing: bool,
+    /// When the last refresh that has finished began, and its result.
+    last_refresh: Option<(BootTime, Result<()>)>,
+}
+
+/// Nodes by their address.
+type Members = HashMap<Arc<str>, Arc<Member>>;
+
+impl Discovery {
+    pub(super) fn new(seeds: Vec<Endpoint>, config: &NodeConfig) -> Arc<Self> {
+        let seed = |endpoint| Member::new(Node::new(endpoint, config), true);
+        Arc::new(Self {
+            clock: Clock::default(),
+            seeds: distinct(seeds.into_iter().map(seed).collect()),
+            config: config.clone(),
+            state: Mutex::default(),
+            finished: Condvar::new(),
+        })
+    }
+
+    /// Returns the latest map, however old it is.
+    pub(super) fn map(&self) -> Option<Arc<SlotMap>> {
+        self.state.lock().map.clone()
+    }
+
+    /// Returns a map that `is_fresh`, which any map from a refresh that begins after this call is.
+    pub(super) fn refresh(
+        self: &Arc<Self>,
+        route: Route,
+        budget: Budget,
+        is_fresh: impl Fn(&SlotMap) -> bool,
+    ) -> Result<Arc<SlotMap>> {
+        let called_at = self.clock.now();
+        let limit = Limit::Total(budget.remaining());
+        let mut state = self.state.lock();
+        loop {
+            if let Some(map) = &state.map
+                && (map.asked_at >= called_at || is_fresh(map))
+            {
+                return Ok(map.clone());
+            }
+            if let Some((began_at, Err(error))) = &state.last_refresh
+                && *began_at >= called_at
+            {
+                return Err(error.clone());
+            }
+            if budget.remaining().is_zero() {
+                let message = format!("request for the cluster's slot map timed out{limit}");
+                return Err(Error::unavailable(message));
+            }
+            if state.is_refreshing {
+                self.finished.wait_until(&mut state, budget.deadline());
+            } else {
+                self.begin_refresh(&mut state, route, budget);
+            }
+        }
+    }
+
+    /// Refreshes the map if that is due, or if `primary` has put it in doubt. Only the caller that
+    /// begins the refresh waits for it, and a failure is not repeated until the next one is due.
+    pub(super) fn refresh_if_due(self: &Arc<Self>, primary: &Member, route: Route, budget: Budget) {
+        let now = self.clock.now();
+        let mut state = self.state.lock();
+        let is_due = state.last_refresh.as_ref().is_none_or(|(began_at, _)| {
+            now.since(*began_at) >= REFRESH_INTERVAL || primary.is_doubted_since(*began_at)
+        });
+        if !is_due || state.is_refreshing {
+            return;
+        }
+        self.begin_refresh(&mut state, route, budget);
+        if state.is_refreshing {
+            self.finished.wait_until(&mut state, budget.deadline());
+        }
+    }
+
+    /// Begins a refresh. The caller's `budget` applies only if it has to run on the caller's thread.
+    fn begin_refresh(
+        self: &Arc<Self>,
+        state: &mut MutexGuard<'_, State>,
+        route: Route,
+        budget: Budget,
+    ) {
+        state.is_refreshing = true;
+        MutexGuard::unlocked(state, || {
+            let discovery = self.clone();
+            let run = move || discovery.run_refresh(route, discovery.config.timeouts.budget());
+            let builder = thread::Builder::new().name("leasehold-slots".into());
+            if builder.spawn(run).is_err() {
+                // A process that has run out of threads must still renew its leases.
+                self.run_refresh(route, budget);
+            }
+        });
+    }
+
+    fn run_refresh(&self, route: Route, budget: Budget) {
+        let began_at = self.clock.now();
+        let result = self.fetch_map(began_at, route, budget);
+        let mut state = self.state.lock();
+        let result = result.map(|map| {
+            let has_slots = |member: &_| map.primaries.iter().any(|own| Arc::ptr_eq(own, member));
+            state.slotless.retain(|member| !has_slots(member));
+            state.map = Some(Arc::new(map));
+        });
+        state.last_refresh = Some((began_at, result));
+        state.is_refreshing = false;
+        self.finished.notify_all();
+    }
+
+    fn fetch_map(&self, now: BootTime, route: Route, budget: Budget) -> Result<SlotMap> {
+        let mut candidates = self.contacts();
+        candidates.sort_by_cached_key(|member| member.rank(now));
+        let previous = self.map();
+        let nothing = Report::default();
+        let known = previous.as_ref().map_or(&nothing, |map| &map.report);
+        let (source, report) = survey::run(&candidates, known, &self.clock, route, budget)?;
+
+        let mut members = self.members();
+        let map = SlotMap::new(report, source.clone(), now, |(host, port)| {
+            self.member_at(host, *port, &source, &mut members)
+        });
+        if map.primaries.is_empty() {
+            let address = source.node.address();
+            let message = format!("{address} announced no usable address for any primary");
+            return Err(Error::unavailable(message).on_node(&address));
+        }
+        source.reinstate();
+        Ok(map)
+    }
+
+    /// Returns the nodes that may be asked for the map.
+    fn contacts(&self) -> Vec<Arc<Member>> {
+        let state = self.state.lock();
+        let discovered = state.map.iter().flat_map(|map| &map.contacts);
+        let all = self.seeds.iter().chain(discovered).chain(&state.slotless);
+        distinct(all.cloned().collect())
+    }
+
+    /// Returns every node that the client remembers. Dropping the others closes their connections.
+    fn members(&self) -> Members {
+        let mut members = self.contacts();
+        if let Some(map) = self.map() {
+            members.extend_from_slice(&map.primaries);
+        }
+        let with_address = |member: Arc<Member>| (member.node.address(), member);
+        members.into_iter().map(with_address).collect()
+    }
+
+    /// Returns the node at the `host:port` that `source` has redirected a request to.
+    pub(super) fn redirect_target(&self, target: &str, source: &Member) -> Option<Arc<Member>> {
+        let (host, port) = target.rsplit_once(':')?;
+        let mut members = self.members();
+        let known = members.len();
+        let member = self.member_at(host, port.parse().ok()?, source, &mut members)?;
+        if members.len() > known {
+            let slotless = &mut self.state.lock().slotless;
+            slotless.insert(0, member.clone());
+            slotless.truncate(MAX_SLOTLESS_NODES);
+        }
+        Some(member)
+    }
+
+    /// Finds the node that `source` has announced in `members`, or adds it.
+    fn member_at(
+        &self,
+        host: &str,
+        port: u16,
+        source: &Member,
+        members: &mut Members,
+    ) -> Option<Arc<Member>> {
+        let mapping = &self.config.address_mapping;
+        let (host, port) = match (host, port) {
+            // The cluster does not know this node's endpoint.
+            ("?", _) | (_, 0) => return None,
+            ("", _) => mapping.apply(&source.node.endpoint.host(), port).ok()?,
+            _ => mapping.apply(host, port).ok()?,
+        };
+        let endpoint = source.node.endpoint.at(&host, port);
+        let member = members
+            .entry(endpoint.address())
+            .or_insert_with(|| Member::new(Node::new(endpoint, &self.config), false));
+        Some(member.clone())
+    }
+}

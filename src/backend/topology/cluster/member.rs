@@ -1,0 +1,90 @@
+//! A node of the cluster, and what the client has lately seen of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::backend::node::Node;
+use crate::timing::SUSPENSION;
+use crate::util::clock::BootTime;
+
+/// How long a reply shows that a primary has not been replaced. A cluster waits for at least its
+/// node timeout, and then for half a second, before it replaces one that has stopped replying.
+const MAX_SILENCE: Duration = Duration::from_secs(1);
+
+pub(super) struct Member {
+    pub(super) node: Arc<Node>,
+    /// Whether the application has configured this address.
+    pub(super) is_seed: bool,
+    history: Mutex<History>,
+}
+
+#[derive(Default)]
+struct History {
+    /// When the latest request that succeeded was sent, unless another has failed since. A query
+    /// for the slot map does not count, because a replica or a stranger would answer that too.
+    served_at: Option<BootTime>,
+    /// When a request last failed or was redirected, which puts all earlier slot maps in doubt.
+    doubted_at: Option<BootTime>,
+    /// When this node last became a poor source for the slot map.
+    passed_over_at: Option<BootTime>,
+}
+
+impl Member {
+    pub(super) fn new(node: Node, is_seed: bool) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::new(node),
+            is_seed,
+            history: Mutex::default(),
+        })
+    }
+
+    pub(super) fn record_success(&self, sent_at: BootTime) {
+        let mut history = self.history.lock();
+        history.served_at = history.served_at.max(Some(sent_at));
+    }
+
+    pub(super) fn record_redirect(&self, now: BootTime) {
+        self.history.lock().doubted_at = Some(now);
+    }
+
+    pub(super) fn record_failure(&self, now: BootTime) {
+        *self.history.lock() = History {
+            served_at: None,
+            doubted_at: Some(now),
+            passed_over_at: Some(now),
+        };
+    }
+
+    /// Whether this node has served a request so recently that it is still worth sending it one.
+    pub(super) fn is_responsive(&self, now: BootTime) -> bool {
+        let served_at = self.history.lock().served_at;
+        served_at.is_some_and(|at| now.since(at) < MAX_SILENCE)
+    }
+
+    /// Whether a request has failed or been redirected at `time` or later.
+    pub(super) fn is_doubted_since(&self, time: BootTime) -> bool {
+        self.history.lock().doubted_at >= Some(time)
+    }
+
+    /// Makes this node the last to be asked for the slot map.
+    pub(super) fn pass_over(&self, now: BootTime) {
+        self.history.lock().passed_over_at = Some(now);
+    }
+
+    /// Undoes [`pass_over`](Self::pass_over).
+    pub(super) fn reinstate(&self) {
+        self.history.lock().passed_over_at = None;
+    }
+
+    /// Returns the key that sorts nodes in the order in which to ask them for the slot map.
+    ///
+    /// Seeds go first, because the address of a discovered node may have a new owner. Nodes that
+    /// were passed over take turns at the end, until that is forgotten.
+    pub(super) fn rank(&self, now: BootTime) -> (Option<BootTime>, bool) {
+        let passed_over_at = self.history.lock().passed_over_at;
+        let recently = passed_over_at.filter(|at| now.since(*at) < SUSPENSION);
+        (recently, !self.is_seed)
+    }
+}

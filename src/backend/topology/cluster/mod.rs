@@ -1,0 +1,308 @@
+//! Redis Cluster: routes each lock to the primary of its hash slot and follows redirects.
+//!
+//! The cluster client of redis-rs 1.8 has no pub/sub, and resends commands after a timeout, which
+//! hides the indeterminate outcome that calls for a rollback.
+//!
+//! After a failover, the old primary may be frozen. A request that is sent there costs a full
+//! timeout and has an indeterminate outcome, so a primary that has been silent gets a request only
+//! after the `slot_map` has been refreshed:
+//!
+//! | The slot's primary | Acquires, transactions and reads | Renewals and releases |
+//! |---|---|---|
+//! | Has served a request within a second | Go there. Every few seconds, one of them waits briefly for a refresh | The same |
+//! | Has been silent, or has failed | Wait for a fresh map, and fail without one | Wait briefly, and then use the old map |
+//!
+//! `discovery` runs those refreshes. Each is a `survey`, which picks the best `report` that a
+//! `member` of the cluster has to offer.
+
+mod discovery;
+mod member;
+mod report;
+mod slot_map;
+mod survey;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use self::discovery::Discovery;
+use self::member::Member;
+use self::slot_map::SlotMap;
+use crate::backend::budget::Budget;
+use crate::backend::config::NodeConfig;
+use crate::backend::connection::{Endpoint, Tls, join_addresses};
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::{Addressing, Node, resolve_retry};
+use crate::error::{Delivery, Error, Result};
+use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew, Route};
+
+const MAX_REDIRECTS: u32 = 5;
+
+pub(crate) struct Cluster {
+    pub(crate) description: Arc<str>,
+    discovery: Arc<Discovery>,
+}
+
+impl Cluster {
+    pub(crate) fn new(urls: &[String], tls: &Tls, config: &NodeConfig) -> Result<Self> {
+        let seeds = urls
+            .iter()
+            .map(|url| Endpoint::parse(url, tls))
+            .collect::<Result<Vec<_>>>()?;
+        if let Some(seed) = seeds.iter().find(|seed| seed.db() != 0) {
+            return Err(Error::invalid(format!(
+                "{} selects a database, but a cluster has only database 0",
+                seed.address()
+            )));
+        }
+        // A discovered node inherits the settings of whichever seed announced it.
+        if seeds.iter().any(Endpoint::has_tls) && !seeds.iter().all(Endpoint::has_tls) {
+            return Err(Error::invalid(
+                "the cluster's URLs mix redis:// and rediss://",
+            ));
+        }
+        if seeds.is_empty() {
+            return Err(Error::invalid("no cluster node was specified"));
+        }
+        Ok(Self {
+            description: format!("cluster {}", join_addresses(&seeds)).into(),
+            discovery: Discovery::new(seeds, config),
+        })
+    }
+
+    pub(crate) fn execute<C: Command>(
+        &self,
+        command: &C,
+        budget: Budget,
+    ) -> Result<C::Reply, Failure> {
+        self.retry(command, Delivery::NotApplied, budget)
+    }
+
+    /// Executes `command`, given the delivery of any `earlier` attempts.
+    fn retry<C: Command>(
+        &self,
+        command: &C,
+        mut earlier: Delivery,
+        budget: Budget,
+    ) -> Result<C::Reply, Failure> {
+        let may_resend = |failure: &Failure| {
+            let is_withdrawn = command.withdrawn().is_some_and(|signal| signal.is_sent());
+            !is_withdrawn && (failure.delivery == Delivery::NotApplied || command.is_retry_safe())
+        };
+        self.on_slot(
+            Keys::slot_of(&command.keys().lock),
+            command.primary_check(),
+            command.route(),
+            budget,
+            may_resend,
+            |node, addressing| {
+                let result = match addressing {
+                    Addressing::Direct => node.execute(command, budget),
+                    // `ASKING` applies only to the next command on its connection.
+                    Addressing::Asking => node.execute_alone(addressing, command, budget),
+                };
+                resolve_retry(&node.endpoint, command, earlier, result)
+                    .inspect_err(|failure| earlier = failure.delivery)
+            },
+        )
+    }
+
+    /// Calls `request` with the primary of `slot`, and again after each redirect.
+    ///
+    /// If that fails, and the slot turns out to have a new primary, a request that `may_resend`
+    /// allows gets one more attempt there.
+    pub(super) fn on_slot<T>(
+        &self,
+        slot: u16,
+        check: PrimaryCheck,
+        route: Route,
+        budget: Budget,
+        may_resend: impl Fn(&Failure) -> bool,
+        mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let primary = self.locate(slot, check, route, budget)?;
+        let failure = match self.follow_redirects(primary.clone(), budget, &mut request) {
+            Err(failure) if may_indicate_failover(&failure) && may_resend(&failure) => failure,
+            result => return result,
+        };
+        let refreshed = self.discovery.refresh(route, briefly(budget), |_| false);
+        match refreshed.ok().and_then(|map| map.primary(slot).cloned()) {
+            Some(successor) if !Arc::ptr_eq(&successor, &primary) => {
+                self.follow_redirects(successor, budget, &mut request)
+            }
+            _ => Err(failure),
+        }
+    }
+
+    /// Returns the primary of `slot`, according to the table at the top of this file.
+    fn locate(
+        &self,
+        slot: u16,
+        check: PrimaryCheck,
+        route: Route,
+        budget: Budget,
+    ) -> Result<Arc<Member>> {
+        let now = self.discovery.clock.now();
+        let is_fresh = |map: &SlotMap| map.is_fresh(slot, now);
+        match self.cached_member(slot) {
+            Some(primary) if primary.is_responsive(now) => {
+                self.discovery
+                    .refresh_if_due(&primary, route, briefly(budget));
+            }
+            // These requests concern a lock that is already held, so they cannot acquire one on the
+            // wrong node. A primary that is cut off stops serving them by itself.
+            Some(_) if check != PrimaryCheck::Recent => {
+                let _ = self.discovery.refresh(route, briefly(budget), is_fresh);
+            }
+            _ => {
+                self.discovery.refresh(route, budget, is_fresh)?;
+            }
+        }
+        self.cached_member(slot).ok_or_else(|| {
+            Error::unavailable(format!(
+                "no node of {} serves slot {slot}",
+                self.description
+            ))
+        })
+    }
+
+    fn follow_redirects<T>(
+        &self,
+        mut member: Arc<Member>,
+        budget: Budget,
+        request: &mut impl FnMut(&Node, Addressing) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut addressing = Addressing::Direct;
+        let mut redirects = 0;
+        loop {
+            let sent_at = self.discovery.clock.now();
+            let failure = match request(&member.node, addressing) {
+                Ok(reply) => {
+                    member.record_success(sent_at);
+                    return Ok(reply);
+                }
+                Err(failure) => failure,
+            };
+            self.learn_from(&failure, &member);
+            let target;
+            (target, addressing) = match &failure.cause {
+                Cause::Moved(target) => (target, Addressing::Direct),
+                Cause::Ask(target) => (target, Addressing::Asking),
+                _ => return Err(failure),
+            };
+            redirects += 1;
+            member = match self.discovery.redirect_target(target, &member) {
+                Some(next) if redirects < MAX_REDIRECTS && !budget.remaining().is_zero() => next,
+                _ => {
+                    let address = member.node.address();
+                    let message =
+                        format!("failed to follow a redirect from {address} to {target:?}");
+                    return Err(Failure::not_applied(
+                        Error::unavailable(message).on_node(&address),
+                    )
+                    .after(failure.delivery));
+                }
+            };
+        }
+    }
+
+    /// Records what the `failure` of a request to `member` implies about the slot map.
+    fn learn_from(&self, failure: &Failure, member: &Member) {
+        let is_moved = matches!(failure.cause, Cause::Moved(_));
+        if !is_moved && !may_indicate_failover(failure) {
+            return;
+        }
+        let now = self.discovery.clock.now();
+        // The source of this map may be out of date without knowing it, so ask another node next.
+        if let Some(map) = self.discovery.map() {
+            map.source.pass_over(now);
+        }
+        if is_moved {
+            member.record_redirect(now);
+        } else {
+            member.record_failure(now);
+        }
+    }
+
+    /// Renews a lease. An exclusive lock needs only its own key for that during a migration.
+    pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
+        match self.execute(renew, budget) {
+            Err(failure) if failure.cause == Cause::Migrating && renew.keys.kind.is_exclusive() => {
+                self.retry(&renew.lock_key_only(), failure.delivery, budget)
+            }
+            result => result,
+        }
+    }
+
+    /// Releases a lock. An exclusive lock is released one key at a time during a migration.
+    pub(crate) fn release(&self, release: &Release, budget: Budget) -> Result<Ownership, Failure> {
+        let failure = match self.execute(release, budget) {
+            Err(failure)
+                if failure.cause == Cause::Migrating && release.keys.kind.is_exclusive() =>
+            {
+                failure
+            }
+            result => return result,
+        };
+        // Accepting a completion after the lease expired takes all keys at once, so make sure that
+        // the lease outlasts the individual steps.
+        let renew = Renew::new(release.keys.clone(), release.owner, budget.remaining());
+        if release.is_completion()
+            && self.execute(&renew.lock_key_only(), budget)? == Ownership::NotHeld
+        {
+            return Err(failure);
+        }
+        for step in release.other_keys() {
+            self.execute(&step, budget)?;
+        }
+        self.retry(&release.lock_key_only(), failure.delivery, budget)
+    }
+
+    /// Returns all primaries according to a fresh slot map.
+    pub(crate) fn primaries(&self, budget: Budget) -> Result<Vec<Arc<Node>>> {
+        let map = self.discovery.refresh(Route::Main, budget, |_| false)?;
+        let nodes = map.primaries.iter().map(|primary| primary.node.clone());
+        Ok(nodes.collect())
+    }
+
+    /// Estimates how long a request for `slot` takes, including a refresh of the slot map.
+    pub(crate) fn latency(&self, slot: u16) -> Duration {
+        let Some(map) = self.discovery.map() else {
+            return Duration::ZERO;
+        };
+        let members = map.primary(slot).into_iter().chain([&map.source]);
+        members
+            .map(|member| member.node.endpoint.health.latency())
+            .sum()
+    }
+
+    /// Whether the primary of `slot` is unresponsive. Time spent waiting for another node does not
+    /// make its last timeout obsolete.
+    pub(crate) fn is_unresponsive(&self, slot: u16, now: Instant) -> bool {
+        let Some(map) = self.discovery.map() else {
+            return false;
+        };
+        let has_timed_out = |member: &Arc<Member>| member.node.endpoint.health.has_timed_out();
+        let is_unresponsive =
+            |member: &Arc<Member>| member.node.endpoint.health.is_unresponsive(now);
+        map.primary(slot).is_some_and(has_timed_out) && map.primaries.iter().any(is_unresponsive)
+    }
+
+    pub(crate) fn cached_primary(&self, slot: u16) -> Option<Arc<Node>> {
+        Some(self.cached_member(slot)?.node.clone())
+    }
+
+    fn cached_member(&self, slot: u16) -> Option<Arc<Member>> {
+        self.discovery.map()?.primary(slot).cloned()
+    }
+}
+
+fn may_indicate_failover(failure: &Failure) -> bool {
+    failure.is_transient() && failure.cause != Cause::Migrating
+}
+
+/// Limits the wait for a refresh that a request can do without. With the default budget, the
+/// request still gets its full I/O timeout afterward.
+fn briefly(budget: Budget) -> Budget {
+    let limit = (budget.remaining() / 4).min(budget.io_timeout() / 2);
+    budget.capped_at(Instant::now() + limit)
+}

@@ -1,0 +1,96 @@
+//! What one node says about its cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use redis::{InfoDict, Value, from_redis_value_ref};
+
+use crate::backend::budget::Budget;
+use crate::backend::node::Node;
+use crate::error::{Error, Result};
+use crate::protocol::Route;
+
+/// A host and a port, as the cluster announces them.
+pub(super) type Address = (String, u16);
+
+#[derive(Default)]
+pub(super) struct Report {
+    pub(super) primaries: BTreeMap<Address, Vec<RangeInclusive<u16>>>,
+    pub(super) replicas: BTreeSet<Address>,
+    /// The random IDs of those nodes. Unlike an address, an ID is never reused.
+    pub(super) node_ids: BTreeSet<String>,
+    /// Increases with every failover. `None` if the node does not allow `CLUSTER INFO`.
+    pub(super) epoch: Option<u64>,
+    /// Whether the node considers the cluster down, which it also does when it is cut off.
+    pub(super) is_down: bool,
+    /// Whether the node sees a primary failing, so that a failover may be imminent.
+    pub(super) has_failing_slots: bool,
+}
+
+impl Report {
+    pub(super) fn fetch(node: &Node, route: Route, budget: Budget) -> Result<Self> {
+        // In this order, the slots are at least as recent as the epoch.
+        let [info, slots] =
+            ["INFO", "SLOTS"].map(|name| redis::cmd("CLUSTER").arg(name).get_packed_command());
+        let (info, slots) = node.query_with_optional(route, &info, &slots, budget)?;
+
+        let mut report = Self::default();
+        for entry in slots.as_sequence().unwrap_or_default() {
+            report.add_range(entry);
+        }
+        if report.primaries.is_empty() {
+            let error = Error::unavailable("the cluster has no slots assigned");
+            return Err(error.on_node(&node.address()));
+        }
+        if let Some(info) = info.and_then(|info| from_redis_value_ref::<InfoDict>(&info).ok()) {
+            let number = |field| info.get::<u64>(field);
+            report.epoch = number("cluster_current_epoch");
+            report.is_down = info.get::<String>("cluster_state").as_deref() == Some("fail");
+            report.has_failing_slots =
+                number("cluster_slots_ok") < number("cluster_slots_assigned");
+        }
+        Ok(report)
+    }
+
+    /// Adds one entry of `CLUSTER SLOTS`, unless it is malformed.
+    fn add_range(&mut self, entry: &Value) {
+        let Some([first, last, primary, replicas @ ..]) = entry.as_sequence() else {
+            return;
+        };
+        if let (Ok(first), Ok(last)) = (from_redis_value_ref(first), from_redis_value_ref(last))
+            && let Some(address) = self.add_node(primary)
+        {
+            self.primaries
+                .entry(address)
+                .or_default()
+                .push(first..=last);
+        }
+        for replica in replicas {
+            let address = self.add_node(replica);
+            self.replicas.extend(address);
+        }
+    }
+
+    /// Records the ID of `node`, and returns its address.
+    fn add_node(&mut self, node: &Value) -> Option<Address> {
+        let [host, port, rest @ ..] = node.as_sequence()? else {
+            return None;
+        };
+        let id = rest
+            .first()
+            .and_then(|id| from_redis_value_ref::<String>(id).ok());
+        self.node_ids.extend(id);
+        let host = from_redis_value_ref(host).unwrap_or_default();
+        Some((host, from_redis_value_ref(port).ok()?))
+    }
+
+    /// Whether both reports can be about the same cluster. A proxy may not report any IDs.
+    pub(super) fn is_related_to(&self, earlier: &Self) -> bool {
+        earlier.node_ids.is_empty() || !self.node_ids.is_disjoint(&earlier.node_ids)
+    }
+
+    /// Whether this node has missed a failover that the `earlier` one knew of.
+    pub(super) fn is_behind(&self, earlier: &Self) -> bool {
+        self.epoch.is_some() && self.epoch < earlier.epoch
+    }
+}
