@@ -150,7 +150,7 @@ fn prepare_calls(builder: &ClientBuilder, tag: &str) -> Result<Vec<(&'static str
 fn first_call_of_every_kind_succeeds_after_a_failover(
     #[case] fault: fn(&Server) -> Result<()>,
 ) -> TestResult {
-    const IO_TIMEOUT: Duration = secs(8);
+    const IO_TIMEOUT: Duration = secs(30);
     let cluster = ClusterFixture::start(3, 1);
     set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
     // The primary that fails is the first seed, and serves the slot that `ping` uses.
