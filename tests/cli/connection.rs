@@ -249,3 +249,24 @@ fn invalid_file_is_reported_by_name(#[case] flag: &str, #[case] rest: &str, #[ca
         assert_rejected(&cli, &flags, 64, &format!("{flag}: {file:?}: "));
     }
 }
+
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn slow_dns_is_waited_for_or_named_as_the_cause() {
+    let (mut cli, ca) = with_certificates();
+    let tls = TlsServer::start(&ca, &ca.sign(&[SLOW_NAME], false), false);
+    cli.env.remove("LEASEHOLD_CONNECT_TIMEOUT");
+    let dns = FakeDns::compile();
+    cli.set("LD_PRELOAD", dns.library().to_str().unwrap());
+    let plain = format!("--url redis://{SLOW_NAME}:{}", tls.server.port());
+    let secure = format!("--url rediss://{SLOW_NAME}:{} --cacert ca.crt", tls.port);
+    for_each([("plain", plain), ("secure", secure)], |(name, flags)| {
+        let mut waiting = cli.spawn(&format!("run {flags} {name} -- true"));
+        let hung = flags.replace(SLOW_NAME, HUNG_NAME);
+        let cause = format!("DNS lookup of {HUNG_NAME} timed out");
+        cli.fails(&format!("run -n {hung} job -- true"), 69, &cause);
+        let gave_up = cli.run(&format!("run --wait 2 {hung} job -- true"));
+        gave_up.code(69).stderr(contains(cause));
+        waiting.finish().success();
+    });
+}

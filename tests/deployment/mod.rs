@@ -12,6 +12,8 @@ mod credentials;
 mod environment;
 mod error_messages;
 mod helpers;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod host_names;
 mod managed_servers;
 mod redis_py;
 mod redlock;

@@ -41,12 +41,18 @@ pub fn isolated<R: Termination>(test: impl FnOnce() -> R) {
         assert_eq!(test().report(), ExitCode::SUCCESS);
         send_line(ISOLATED_PASSED);
     } else {
-        // The harness names each thread after its test.
-        let mut child =
-            Child::for_test(thread::current().name().expect("not on a test thread")).spawn();
-        child.wait_for(ISOLATED_PASSED, ISOLATED_TIMEOUT);
-        child.assert_success(TIMEOUT);
+        run_isolated(|child| child);
     }
+}
+
+/// The parent's side of [`isolated`].
+#[track_caller]
+pub(super) fn run_isolated(configure: impl FnOnce(ChildBuilder) -> ChildBuilder) {
+    // The harness names each thread after its test.
+    let builder = Child::for_test(thread::current().name().expect("not on a test thread"));
+    let mut child = configure(builder).spawn();
+    child.wait_for(ISOLATED_PASSED, ISOLATED_TIMEOUT);
+    child.assert_success(TIMEOUT);
 }
 
 /// Runs `f` in a fork of this process and asserts that it does not panic. Call it only from a child

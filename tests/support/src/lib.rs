@@ -7,6 +7,8 @@ mod cluster;
 mod commands;
 mod forwarder;
 mod guard;
+#[cfg(all(feature = "tls", target_os = "linux", target_env = "gnu"))]
+mod hosts;
 mod lock;
 mod matrix;
 mod proxy;
@@ -28,6 +30,8 @@ pub use cluster::*;
 pub use commands::*;
 pub use forwarder::*;
 pub use guard::*;
+#[cfg(all(feature = "tls", target_os = "linux", target_env = "gnu"))]
+pub use hosts::*;
 pub use lock::*;
 pub use matrix::*;
 pub use proxy::*;

@@ -1,0 +1,221 @@
+//! Host names that have a dead address, or that are slow to resolve.
+
+use rstest::rstest;
+use test_support::prelude::*;
+
+use crate::deployment::helpers::*;
+
+/// A server with a plaintext port and a TLS port, whose certificate is valid for `names`.
+fn start_tls(names: &[&str]) -> (CertificateAuthority, TlsServer) {
+    let ca = CertificateAuthority::generate();
+    let server = TlsServer::start(&ca, &ca.sign(names, false), false);
+    (ca, server)
+}
+
+/// Returns one name for each rotation of `hosts`, so that every host appears in every position.
+fn rotated_names(hosts: &[Host; 3]) -> [String; 3] {
+    [0, 1, 2].map(|first| name_of(hosts.iter().cycle().skip(first).take(3)))
+}
+
+/// Returns a dead and a working host for `port`, and their name, which lists the dead one first.
+fn dead_then_working(port: u16) -> ([Host; 2], String) {
+    let hosts = [Host::start(port), Host::start(port)];
+    hosts[0].kill();
+    let address = format!("{}:{port}", name_of(&hosts));
+    (hosts, address)
+}
+
+#[rstest]
+#[case::plaintext(false)]
+#[case::tls(true)]
+fn every_new_client_connects_wherever_the_dead_address_is(#[case] has_tls: bool) {
+    with_fake_dns(|| {
+        // The hosts of a new process are numbered from 2.
+        let (ca, tls) = start_tls(&["2-3-4.test", "3-4-2.test", "4-2-3.test"]);
+        let port = if has_tls { tls.port } else { tls.server.port() };
+        let hosts = [port; 3].map(Host::start);
+        hosts[0].kill();
+        for name in rotated_names(&hosts) {
+            let builder = if has_tls {
+                let url = format!("rediss://{name}:{port}");
+                Client::builder().url(&url).tls_roots(ca.root_pem())
+            } else {
+                Client::builder().url(&format!("redis://{name}:{port}"))
+            };
+            for_each(0..10, |thread| {
+                for call in 0..10 {
+                    // The dead address would use up any timeout, so this one may be generous.
+                    let client = builder.clone().connect_timeout(secs(5)).build().unwrap();
+                    probe(&client, &format!("{thread}-{call}")).unwrap();
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn certificate_must_match_the_name_rather_than_the_address() {
+    with_fake_dns(|| {
+        let (ca, tls) = start_tls(&["other.test", "127.0.0.2", "127.0.0.3"]);
+        let (_hosts, address) = dead_then_working(tls.port);
+        let builder = Client::builder().url(&format!("rediss://{address}"));
+        let error = assert_fails_fast(builder.tls_roots(ca.root_pem()), ErrorKind::AccessDenied);
+        assert_contains(error, "certificate is for another host");
+    });
+}
+
+#[test]
+fn dead_address_does_not_use_up_a_short_connect_timeout() {
+    with_fake_dns(|| {
+        let server = Server::start()?;
+        let (_hosts, address) = dead_then_working(server.port());
+        let builder = Client::builder().url(&format!("redis://{address}"));
+        let builder = builder.connect_timeout(ms(240));
+        repeat_if_stalled(ms(50), || builder.clone().build()?.ping()).map(drop)
+    });
+}
+
+#[test]
+fn every_topology_gets_past_a_dead_address() {
+    with_fake_dns(|| {
+        let standalone = Server::start()?;
+        let primary = Server::start()?;
+        let sentinel = start_sentinel(primary.port(), 1, 60_000);
+        let cluster = ClusterFixture::start(1, 0);
+        let redlock = RedlockFixture::start(3);
+
+        let mut hosts = Vec::new();
+        let mut url = |server: &Server| {
+            let (pair, address) = dead_then_working(server.port());
+            hosts.push(pair);
+            format!("redis://{address}")
+        };
+        let builders = [
+            Client::builder().url(&url(&standalone)),
+            Client::builder().sentinel(SERVICE_NAME, [url(&sentinel)]),
+            Client::builder().cluster([url(&cluster.nodes[0].server)]),
+            Client::builder().redlock(redlock.nodes.iter().map(|node| url(&node.server))),
+        ];
+        try_each(builders, renew_and_hand_off)
+    });
+}
+
+/// Lets a host `fail` while three clients hold a lock and three are idle. Each of the three lists
+/// that host in another position. `builder` maps a name to a client's configuration.
+fn assert_clients_survive(
+    hosts: &[Host; 3],
+    builder: impl Fn(&str) -> ClientBuilder,
+    fail: impl FnOnce(),
+) -> TestResult {
+    let mut holders = Vec::new();
+    let mut idle = Vec::new();
+    for name in rotated_names(hosts) {
+        let holder = builder(&name).ttl(secs(12)).build()?;
+        holders.push((holder.mutex(&name).lock()?, holder));
+        let client = builder(&name).build()?;
+        let lock = format!("idle-{name}");
+        probe(&client, &lock)?;
+        idle.push((client, lock));
+    }
+
+    fail();
+    // The first renewal may have begun before the failure.
+    let renewals = |holder: &Client| holder.metrics().renewals;
+    let targets: Vec<_> = holders.iter().map(|(_, c)| renewals(c) + 2).collect();
+    for ((guard, holder), target) in holders.into_iter().zip(targets) {
+        eventually("the lease is renewed or lost", || {
+            renewals(&holder) >= target || guard.lease().check().is_err()
+        });
+        guard.lease().verify()?;
+        guard.unlock()?;
+    }
+    try_each(idle, |(client, lock)| Ok(probe(&client, &lock)?))
+}
+
+#[test]
+fn no_lock_is_lost_when_one_of_three_sentinels_behind_a_name_fails() {
+    with_fake_dns(|| {
+        let fixture = SentinelFixture::start();
+        let port = fixture.sentinels[0].port();
+        let start_host = |index: usize| Host::forwarding(port, fixture.sentinels[index].port());
+        let builder = |name: &str| {
+            let sentinels = [format!("{name}:{port}")];
+            Client::builder().sentinel(SERVICE_NAME, sentinels)
+        };
+        let (kill, freeze): (fn(&Host), fn(&Host)) = (Host::kill, Host::freeze);
+        let cases = [(0, kill), (1, kill), (2, kill), (0, freeze)];
+        try_each(cases, |(victim, fail)| {
+            let hosts = [0, 1, 2].map(start_host);
+            assert_clients_survive(&hosts, builder, || fail(&hosts[victim]))
+        })
+    });
+}
+
+#[test]
+fn established_clients_move_to_another_address_of_their_server() {
+    with_fake_dns(|| {
+        let server = Server::start()?;
+        let port = server.port();
+        let builder = |name: &str| Client::builder().url(&format!("redis://{name}:{port}"));
+        try_each([Host::kill as fn(&Host), Host::freeze], |fail| {
+            let hosts = [port; 3].map(Host::start);
+            assert_clients_survive(&hosts, builder, || fail(&hosts[0]))
+        })
+    });
+}
+
+#[test]
+fn waiting_call_outlasts_slow_dns() {
+    with_fake_dns(|| {
+        let (ca, tls) = start_tls(&[SLOW_NAME]);
+        let sentinel = start_sentinel(tls.server.port(), 1, 60_000);
+        let cluster = ClusterFixture::start(1, 0);
+        let redlock = RedlockFixture::start(3);
+
+        let url = |server: &Server| format!("redis://{SLOW_NAME}:{}", server.port());
+        let tls_url = format!("rediss://{SLOW_NAME}:{}", tls.port);
+        let with_tls = Client::builder().url(&tls_url).tls_roots(ca.root_pem());
+        let builders = [
+            Client::builder().url(&url(&tls.server)),
+            with_tls.clone(),
+            with_tls.connect_timeout(secs(30)),
+            Client::builder().sentinel(SERVICE_NAME, [url(&sentinel)]),
+            Client::builder().cluster([url(&cluster.nodes[0].server)]),
+            Client::builder().redlock(redlock.nodes.iter().map(|node| url(&node.server))),
+        ];
+        try_each(builders.into_iter().enumerate(), |(index, builder)| {
+            let client = builder.build()?;
+            let guard = client.mutex(&index.to_string()).lock()?;
+            // This needs another connection.
+            guard.lease().verify()?;
+            Ok(guard.unlock()?)
+        })
+    });
+}
+
+#[test]
+fn call_that_gives_up_says_that_dns_timed_out() {
+    with_fake_dns(|| {
+        let url = |port: u16| format!("redis://{HUNG_NAME}:{port}");
+        let builders = [
+            Client::builder().url(&url(1)),
+            Client::builder().url(&format!("rediss://{HUNG_NAME}")),
+            Client::builder().sentinel(SERVICE_NAME, [1, 2, 3].map(url)),
+            Client::builder().cluster([1, 2, 3].map(url)),
+            Client::builder().redlock([1, 2, 3].map(url)),
+        ];
+        try_each(builders, |builder| {
+            let client = builder.pool_size(1).build()?;
+            let give_up_after = |millis: u64| {
+                let mutex = client.mutex(&millis.to_string());
+                let error = mutex.try_lock_for(ms(millis)).unwrap_err();
+                assert_contains(&error, &format!("DNS lookup of {HUNG_NAME} timed out"));
+                assert!(!format!("{error:?}").contains("redis://"), "{error:?}");
+            };
+            give_up_after(0);
+            // Some of these end before the connect timeout, and some wait for another's attempt.
+            for_each([0, 50, 300, 2500], give_up_after);
+            Ok(())
+        })
+    });
+}
