@@ -64,10 +64,9 @@
 //!
 //! No features are enabled by default.
 //!
-//! - `tls`: supports `rediss://` URLs. The first TLS connection installs `ring` as the process-wide
-//!   rustls provider, unless you have already installed one.
+//! - `tls`: supports `rediss://` URLs, through rustls. It uses the process-wide crypto provider if
+//!   you have installed one, and otherwise `ring`.
 //! - `tls-insecure`: adds `ClientBuilder::tls_insecure`, which skips certificate verification.
-//!   Cargo unifies features, so your own `redis` clients will then accept `#insecure` URLs too.
 //! - `serde`: provides `SharedValue`, and implements `Serialize` for [`FencingToken`],
 //!   [`LockInfo`], [`Metrics`], [`Finding`] and [`Predecessor`].
 //! - `metrics`: exports [`Metrics`] through `metrics` 0.25. Your exporter must use the same

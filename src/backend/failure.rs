@@ -190,7 +190,7 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
         let message = format!("{address} refused the connection");
         (Cause::Other, Error::unavailable(message))
     } else if text.contains("certificate") || text.contains("fatal alert") {
-        // redis-rs has no error kind for TLS failures.
+        // The errors of rustls arrive wrapped in I/O errors.
         let (problem, remedy, hint) = explain_tls(&text);
         let message = format!("TLS handshake with {address} failed: {problem} ({text})");
         let error = Error::new(ErrorKind::AccessDenied, message);

@@ -30,7 +30,8 @@
 //! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
 //! | `leasehold-listen` | 1 per node, until 20 to 50 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
-//! | `leasehold-dial` | 1 per DNS lookup or call to a credentials provider | These have no timeout. |
+//! | `leasehold-dns` | 1 per node, during a lookup | A DNS lookup has no timeout. |
+//! | `leasehold-auth` | 1 per call to a credentials provider | Neither has a provider. |
 //! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |
 //!
 //! # Connections

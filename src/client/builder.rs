@@ -141,6 +141,9 @@ impl ClientBuilder {
     /// prefer [`url`](Self::url), because redis-rs drops settings such as `?db=2` when it parses
     /// one.
     ///
+    /// [`build`](Self::build) rejects an `info` with certificates of its own, as from
+    /// `redis::Client::build_with_tls`. Pass those to `tls_roots` and `tls_identity` instead.
+    ///
     /// # Examples
     ///
     /// ```no_run
@@ -431,8 +434,7 @@ impl ClientBuilder {
     ///
     /// Acquires and renewals wait for at most a sixth of the TTL, even if this timeout is longer.
     /// The timeout applies to each read and write on the socket, so a reply that arrives in many
-    /// pieces can take longer in total. Over TLS, a signal that interrupts the wait restarts the
-    /// timeout.
+    /// pieces can take longer in total.
     ///
     /// Must be between 1 ms and 60 seconds. Defaults to 2 seconds. A timeout of 1.1 seconds or less
     /// disables the [fast handoff](crate::guide::performance#fast-handoff).
@@ -445,8 +447,14 @@ impl ClientBuilder {
     ///
     /// Must be between 1 ms and 60 seconds. Defaults to 1 second.
     ///
-    /// If a host name has several addresses, an unresponsive one can use up the timeout before the
-    /// others are tried. Connecting to a Unix socket has no timeout.
+    /// If a host name has several addresses, the client starts with the one that last worked. It
+    /// tries the next one as well after 250 ms, or sooner if the timeout is short.
+    ///
+    /// A DNS lookup that outlasts the timeout continues in the background, and its answer serves
+    /// the attempts of the next 30 seconds. With slow DNS, a call that waits therefore succeeds,
+    /// but a new client's `try_lock` needs a longer timeout.
+    ///
+    /// Connecting to a Unix socket has no timeout.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = Some(timeout);
         self

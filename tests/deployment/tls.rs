@@ -82,17 +82,36 @@ fn url_alone_cannot_disable_verification() {
 }
 
 #[test]
-fn certificates_in_connection_info_are_not_replaced() -> TestResult {
-    let (ca, server) = start(false);
+fn certificates_in_connection_info_are_rejected_rather_than_ignored() -> TestResult {
     let certificates = redis::TlsCertificates {
         client_tls: None,
-        root_cert: Some(ca.root_pem().into()),
+        root_cert: Some(CertificateAuthority::generate().root_pem().into()),
     };
-    let redis = redis::Client::build_with_tls(server.url(), certificates)?;
+    let redis = redis::Client::build_with_tls("rediss://localhost/", certificates)?;
     let builder = Client::builder().connection(redis.get_connection_info().clone());
-    client_with_long_timeouts(builder.clone()).ping()?;
-    let Identity { certificate, key } = ca.sign(&["job"], false);
-    assert_invalid(builder.tls_identity(certificate, key));
+    assert_contains(assert_invalid(builder), "tls_roots");
+    Ok(())
+}
+
+#[test]
+fn system_roots_are_trusted_unless_they_are_replaced() -> TestResult {
+    let (ca, server) = start(false);
+    let directory = tempfile::tempdir()?;
+    let roots = directory.path().join("roots.pem");
+    std::fs::write(&roots, ca.root_pem())?;
+    let child = Child::builder(connect_with_system_roots).env("SSL_CERT_FILE", roots);
+    let mut child = child.env_remove("SSL_CERT_DIR").arg(server.url()).spawn();
+    child.assert_success(TIMEOUT);
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn connect_with_system_roots() -> TestResult {
+    let url = &child_args()[0];
+    client_with_long_timeouts(Client::builder().url(url)).ping()?;
+    let other = trusting(&CertificateAuthority::generate(), url);
+    assert_fails_fast(other, ErrorKind::AccessDenied);
     Ok(())
 }
 

@@ -109,9 +109,11 @@ fn reentrant_locks_work_in_thread_local_destructors() {
 }
 
 #[test]
-fn building_a_tls_client_installs_no_crypto_provider() {
+fn tls_client_installs_no_crypto_provider() {
     isolated(|| {
-        let _client = Client::open("rediss://127.0.0.1:1/").unwrap();
+        let server = Server::start().unwrap();
+        let client = Client::open(&format!("rediss://127.0.0.1:{}/", server.port())).unwrap();
+        assert!(client.ping().is_err());
         assert!(rustls::crypto::CryptoProvider::get_default().is_none());
     });
 }

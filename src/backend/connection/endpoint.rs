@@ -1,6 +1,8 @@
 //! Server addresses and connection establishment.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
+#[cfg(unix)]
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -9,15 +11,20 @@ use std::{io, thread};
 use parking_lot::Mutex;
 use redis::{ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
 
-use super::credentials::CredentialsProvider;
+use super::credentials::{Credentials, CredentialsProvider};
+use super::dial;
 use super::health::Health;
-use super::socket::Socket;
+use super::resolver::{ResolveError, Resolver};
+use super::socket::{MIN_TIMEOUT, Resuming, Socket};
+#[cfg(feature = "tls")]
+use super::tls::Connector;
 use super::tls::Tls;
-use crate::backend::failure::{Failure, Limit};
-use crate::error::{Error, Result};
+use crate::backend::budget::Budget;
+use crate::backend::failure::{Cause, Failure, Limit};
+use crate::error::{Delivery, Error, Result};
 
-/// Bounds the threads that a hung resolver or credentials provider can accumulate.
-const MAX_ABANDONED_ATTEMPTS: usize = 32;
+/// Bounds the threads that a hung credentials provider can accumulate.
+const MAX_ABANDONED_CALLS: usize = 32;
 
 /// A server's address and credentials. It has no `Debug`, which could reveal them.
 pub(crate) struct Endpoint {
@@ -31,12 +38,14 @@ pub(crate) struct Endpoint {
     invalidations: AtomicU64,
     /// Connections opened before the last change are not even used as a fallback.
     topology_changes: AtomicU64,
-    /// What the host last resolved to.
-    resolved: Mutex<Vec<SocketAddr>>,
+    /// `None` for a Unix socket. It is replaced while `info` is locked, whenever the host changes.
+    resolver: Mutex<Option<Arc<Resolver>>>,
+    #[cfg(feature = "tls")]
+    tls: Option<Arc<Connector>>,
     pub(crate) health: Health,
     credentials: Option<CredentialsProvider>,
-    /// Connection attempts that outlived their deadline.
-    abandoned: Mutex<Vec<(thread::JoinHandle<()>, Failure)>>,
+    /// Calls to the credentials provider that outlived their deadline.
+    abandoned: Mutex<Vec<thread::JoinHandle<()>>>,
 }
 
 impl Endpoint {
@@ -47,18 +56,28 @@ impl Endpoint {
 
     /// Fails if `tls` is invalid, or conflicts with `info`.
     pub(crate) fn new(info: ConnectionInfo, tls: &Tls) -> Result<Endpoint> {
-        let info = super::credentials::ensure_authenticated(tls.apply(info)?);
-        Ok(Endpoint::from_info(info))
+        tls.check(info.addr())?;
+        let info = super::credentials::ensure_authenticated(info);
+        Ok(Endpoint {
+            #[cfg(feature = "tls")]
+            tls: match info.addr() {
+                ConnectionAddr::TcpTls { .. } => Some(Arc::new(Connector::new(tls)?)),
+                _ => None,
+            },
+            ..Endpoint::from_info(info)
+        })
     }
 
     fn from_info(info: ConnectionInfo) -> Endpoint {
         Endpoint {
             address: Mutex::new(address_of(&info)),
+            resolver: Mutex::new(resolver_for(info.addr())),
+            #[cfg(feature = "tls")]
+            tls: None,
             info: Mutex::new(info),
             is_discovered: AtomicBool::new(true),
             invalidations: AtomicU64::new(0),
             topology_changes: AtomicU64::new(0),
-            resolved: Mutex::default(),
             health: Health::default(),
             credentials: None,
             abandoned: Mutex::default(),
@@ -87,7 +106,12 @@ impl Endpoint {
     pub(crate) fn at(&self, host: &str, port: u16) -> Endpoint {
         let info = self.info.lock().clone();
         let addr = with_host(info.addr(), host, port);
-        Endpoint::from_info(info.set_addr(addr)).with_credentials(self.credentials.clone())
+        Endpoint {
+            #[cfg(feature = "tls")]
+            tls: self.tls.clone(),
+            credentials: self.credentials.clone(),
+            ..Endpoint::from_info(info.set_addr(addr))
+        }
     }
 
     /// Points this endpoint at a new primary, invalidating its connections if the address changed.
@@ -97,6 +121,7 @@ impl Endpoint {
         if !self.is_discovered.swap(true, Ordering::AcqRel) || *info.addr() != addr {
             *info = info.clone().set_addr(addr);
             *self.address.lock() = address_of(&info);
+            *self.resolver.lock() = resolver_for(info.addr());
             self.record_topology_change();
             self.health.clear_timeout();
         }
@@ -133,8 +158,30 @@ impl Endpoint {
     /// Whether the host still resolved to the peer of `socket` at the last attempt to connect. If
     /// not, the name has moved to another server.
     pub(super) fn resolves_to(&self, socket: &Socket) -> bool {
-        let resolved = self.resolved.lock();
-        socket.peers.iter().all(|peer| resolved.contains(peer))
+        match (self.resolver(), socket.peer) {
+            (Some(resolver), Some(peer)) => resolver.lists(peer),
+            _ => true,
+        }
+    }
+
+    /// Makes the next connection try the host's other addresses before the peer of `socket`.
+    pub(super) fn avoid_peer_of(&self, socket: &Socket) {
+        if let (Some(resolver), Some(peer)) = (self.resolver(), socket.peer) {
+            resolver.avoid(peer);
+        }
+    }
+
+    /// Whether `failure` is a timeout that a connection to another of the host's addresses may
+    /// escape. A connection that was open when its machine died fails in this way.
+    pub(crate) fn may_work_elsewhere(&self, failure: &Failure, budget: Budget) -> bool {
+        let has_others = |resolver: Arc<Resolver>| resolver.has_several_addresses();
+        failure.cause == Cause::TimedOut
+            && !budget.remaining().is_zero()
+            && self.resolver().is_some_and(has_others)
+    }
+
+    fn resolver(&self) -> Option<Arc<Resolver>> {
+        self.resolver.lock().clone()
     }
 
     /// Invalidates all connections, because the rest are likely stale when one fails. Does nothing
@@ -160,65 +207,137 @@ impl Endpoint {
         failure.with_scheme_advice(self.has_tls())
     }
 
+    /// Returns the failure of a request whose caller has stopped waiting for another thread to
+    /// serve it. That thread may not have reached the server, because it is waiting for DNS.
+    pub(crate) fn timed_out(&self, delivery: Delivery) -> Failure {
+        match self.stalled_lookup() {
+            Some(failure) => failure.with_delivery(delivery),
+            None => Failure::timed_out(&self.address(), delivery),
+        }
+    }
+
+    /// Returns a timeout that blames DNS, if new connections are waiting for a lookup.
+    pub(crate) fn stalled_lookup(&self) -> Option<Failure> {
+        let resolver = self.resolver()?;
+        let is_stalled = resolver.is_blocking_connections();
+        is_stalled.then(|| self.unresolved(&resolver.host, ResolveError::TimedOut))
+    }
+
+    fn unresolved(&self, host: &str, error: ResolveError) -> Failure {
+        let (cause, message, hint) = match error {
+            ResolveError::TimedOut => (
+                Cause::TimedOut,
+                format!("the DNS lookup of {host} timed out"),
+                "check the name servers, or raise the connect timeout",
+            ),
+            ResolveError::Failed(reason) => (
+                Cause::Other,
+                format!("cannot resolve {host}: {reason}"),
+                "check the host name",
+            ),
+        };
+        Failure {
+            cause,
+            ..self.not_connected(Error::unavailable(message).with_hint(hint))
+        }
+    }
+
+    fn not_connected(&self, error: Error) -> Failure {
+        Failure::not_applied(error.on_node(&self.address()))
+    }
+
     /// Connects and authenticates within `timeout`.
-    ///
-    /// DNS lookups and credentials providers have no timeout, and each of a host's addresses gets
-    /// its own. Attempts that involve them run on a thread that can be abandoned.
-    pub(super) fn connect(self: &Arc<Self>, timeout: Duration) -> Result<Socket, Failure> {
+    pub(super) fn connect(&self, timeout: Duration) -> Result<Socket, Failure> {
         if !self.is_discovered.load(Ordering::Acquire) {
             let error = io::Error::other("no sentinel has reported its address yet");
             return Err(self.classify(error.into()));
         }
-        let deadline = Instant::now() + timeout;
-        let host = self.host();
-        if self.credentials.is_none() && (host.is_empty() || host.parse::<IpAddr>().is_ok()) {
-            return self.establish(deadline, &AtomicBool::default());
-        }
+        let deadline = Instant::now() + timeout.max(MIN_TIMEOUT);
+        let limit = Limit::Connect(timeout);
+        let (info, resolver) = {
+            let info = self.info.lock();
+            (info.clone(), self.resolver())
+        };
+        let unreachable = |error: io::Error| self.classify(error.into()).with_limit(limit);
+        let Some(resolver) = resolver else {
+            let settings = self.settings(&info, deadline, limit)?;
+            let socket = connect_unix(info.addr()).map_err(unreachable)?;
+            return self.log_in(socket, &settings, deadline, limit);
+        };
 
-        let awaits_provider = Arc::new(AtomicBool::default());
-        let timed_out = || {
-            if awaits_provider.load(Ordering::Acquire) {
-                let limit = Limit::Connect(timeout);
-                let message = format!("timed out obtaining credentials{limit}");
-                self.unauthenticated(Error::unavailable(message).with_hint(None))
-            } else {
-                self.classify(io::Error::from(io::ErrorKind::TimedOut).into())
-            }
-        };
-        let mut abandoned = self.abandoned.lock();
-        abandoned.retain(|(thread, _)| !thread.is_finished());
-        if let Some((_, failure)) = abandoned.get(MAX_ABANDONED_ATTEMPTS - 1) {
-            return Err(failure.clone());
+        // Resolve first, so that a host that has moved is noticed even if the provider fails.
+        let addresses = resolver
+            .resolve(deadline)
+            .map_err(|error| self.unresolved(&resolver.host, error).with_limit(limit))?;
+        let settings = self.settings(&info, deadline, limit)?;
+        let (stream, peer) = dial::connect(&addresses, deadline).map_err(unreachable)?;
+        let result = self
+            .start_session(stream, peer, &resolver.host, deadline, limit)
+            .and_then(|socket| self.log_in(socket, &settings, deadline, limit));
+        match &result {
+            Err(failure) if failure.is_transient() => resolver.avoid(peer),
+            _ => resolver.prefer(peer),
         }
-        drop(abandoned);
-        let (sender, receiver) = crossbeam_channel::bounded(1);
-        let (endpoint, flag) = (self.clone(), awaits_provider.clone());
-        let attempt = move || endpoint.establish(deadline, &flag);
-        let spawned = thread::Builder::new()
-            .name("leasehold-dial".into())
-            .spawn(move || drop(sender.send(attempt())));
-        let Ok(thread) = spawned else {
-            // A process that has run out of threads must still renew its leases.
-            return self.establish(deadline, &awaits_provider);
-        };
-        receiver.recv_deadline(deadline).unwrap_or_else(|_| {
-            let failure = timed_out();
-            self.abandoned.lock().push((thread, failure.clone()));
-            Err(failure)
-        })
+        result
     }
 
-    fn unauthenticated(&self, error: Error) -> Failure {
-        Failure::not_applied(error.on_node(&self.address()))
+    /// Performs the TLS handshake with `host`, if this endpoint uses TLS.
+    #[cfg_attr(not(feature = "tls"), expect(unused_variables))]
+    fn start_session(
+        &self,
+        stream: TcpStream,
+        peer: SocketAddr,
+        host: &str,
+        deadline: Instant,
+        limit: Limit,
+    ) -> Result<Socket, Failure> {
+        let stream = Resuming::new(stream);
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.tls {
+            let session = tls.session(host).map_err(|e| self.not_connected(e))?;
+            return match session.handshake(stream, deadline) {
+                Ok(stream) => Ok(Socket::new(stream, Some(peer))),
+                Err(error) => Err(self.explain(self.classify(error.into()), limit)),
+            };
+        }
+        Ok(Socket::new(stream, Some(peer)))
+    }
+
+    /// Authenticates, and selects the database.
+    fn log_in(
+        &self,
+        mut socket: Socket,
+        settings: &RedisConnectionInfo,
+        deadline: Instant,
+        limit: Limit,
+    ) -> Result<Socket, Failure> {
+        let mut execute = |command: &redis::Cmd| {
+            socket.set_timeout(deadline.saturating_duration_since(Instant::now()))?;
+            socket.send(&command.get_packed_command())?;
+            socket.recv()?.extract_error()
+        };
+        let explain = |error| self.explain(self.classify(error), limit);
+        if let Some(password) = settings.password() {
+            execute(redis::cmd("AUTH").arg(settings.username()).arg(password)).map_err(explain)?;
+        }
+        if settings.db() != 0 {
+            execute(redis::cmd("SELECT").arg(settings.db())).map_err(explain)?;
+        }
+        Ok(socket)
     }
 
     /// Returns the database and the current credentials.
-    fn settings(&self) -> Result<RedisConnectionInfo, Failure> {
-        let mut settings = self.info.lock().redis_settings().clone();
+    fn settings(
+        &self,
+        info: &ConnectionInfo,
+        deadline: Instant,
+        limit: Limit,
+    ) -> Result<RedisConnectionInfo, Failure> {
+        let mut settings = info.redis_settings().clone();
         if let Some(provider) = &self.credentials {
-            let credentials = provider
-                .get()
-                .map_err(|error| self.unauthenticated(error))?;
+            let credentials = self
+                .call_provider(provider, deadline, limit)
+                .map_err(|error| self.not_connected(error))?;
             settings = settings.set_password(credentials.password);
             if let Some(username) = credentials.username {
                 settings = settings.set_username(username);
@@ -227,59 +346,56 @@ impl Endpoint {
         Ok(settings)
     }
 
-    /// Sets `awaits_provider` while the credentials provider is running.
-    fn establish(
+    /// A provider has no timeout, so it runs on a thread that can be abandoned.
+    fn call_provider(
         &self,
+        provider: &CredentialsProvider,
         deadline: Instant,
-        awaits_provider: &AtomicBool,
-    ) -> Result<Socket, Failure> {
-        let info = self.info.lock().clone();
-        // Resolve first, so that a host that has moved is noticed even if the provider fails.
-        let peers = self.resolve(info.addr())?;
-        awaits_provider.store(self.credentials.is_some(), Ordering::Release);
-        let settings = self.settings()?;
-        awaits_provider.store(false, Ordering::Release);
-        handshake(info, peers, &settings, deadline).map_err(|error| self.classify(error))
-    }
-
-    fn resolve(&self, addr: &ConnectionAddr) -> Result<Vec<SocketAddr>, Failure> {
-        let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) = addr
-        else {
-            return Ok(Vec::new());
+        limit: Limit,
+    ) -> Result<Credentials> {
+        let timed_out = || {
+            Error::unavailable(format!("timed out obtaining credentials{limit}")).with_hint(None)
         };
-        let peers: Vec<_> = (host.as_str(), *port)
-            .to_socket_addrs()
-            .map_err(|error| {
-                let error = Error::unavailable(format!("cannot resolve {host}: {error}"));
-                let error = error.with_hint("check the host name");
-                Failure::not_applied(error.on_node(&self.address()))
-            })?
-            .collect();
-        self.resolved.lock().clone_from(&peers);
-        Ok(peers)
+        let mut abandoned = self.abandoned.lock();
+        abandoned.retain(|thread| !thread.is_finished());
+        if abandoned.len() >= MAX_ABANDONED_CALLS {
+            return Err(timed_out());
+        }
+        drop(abandoned);
+        let (sender, receiver) = crossbeam_channel::bounded(1);
+        let shared = provider.clone();
+        let spawned = thread::Builder::new()
+            .name("leasehold-auth".into())
+            .spawn(move || drop(sender.send(shared.get())));
+        let Ok(thread) = spawned else {
+            // A process that has run out of threads must still renew its leases.
+            return provider.get();
+        };
+        receiver.recv_deadline(deadline).unwrap_or_else(|_| {
+            self.abandoned.lock().push(thread);
+            Err(timed_out())
+        })
     }
 }
 
-fn handshake(
-    info: ConnectionInfo,
-    peers: Vec<SocketAddr>,
-    settings: &RedisConnectionInfo,
-    deadline: Instant,
-) -> Result<Socket, RedisError> {
-    let remaining = || deadline.saturating_duration_since(Instant::now());
-    let mut socket = Socket::connect(info, peers, remaining())?;
-    let mut execute = |command: &redis::Cmd| {
-        socket.set_timeout(remaining())?;
-        socket.send(&command.get_packed_command())?;
-        socket.recv()?.extract_error()
-    };
-    if let Some(password) = settings.password() {
-        execute(redis::cmd("AUTH").arg(settings.username()).arg(password))?;
+fn resolver_for(addr: &ConnectionAddr) -> Option<Arc<Resolver>> {
+    match addr {
+        ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => {
+            Some(Arc::new(Resolver::new(host, *port)))
+        }
+        _ => None,
     }
-    if settings.db() != 0 {
-        execute(redis::cmd("SELECT").arg(settings.db()))?;
+}
+
+fn connect_unix(addr: &ConnectionAddr) -> io::Result<Socket> {
+    match addr {
+        #[cfg(unix)]
+        ConnectionAddr::Unix(path) => {
+            let stream = Resuming::new(UnixStream::connect(path)?);
+            Ok(Socket::new(stream, None))
+        }
+        _ => Err(io::ErrorKind::Unsupported.into()),
     }
-    Ok(socket)
 }
 
 fn address_of(info: &ConnectionInfo) -> Arc<str> {
@@ -293,15 +409,11 @@ fn address_of(info: &ConnectionInfo) -> Arc<str> {
 fn with_host(old: &ConnectionAddr, host: &str, port: u16) -> ConnectionAddr {
     let host = host.to_owned();
     match old {
-        ConnectionAddr::TcpTls {
-            insecure,
-            tls_params,
-            ..
-        } => ConnectionAddr::TcpTls {
+        ConnectionAddr::TcpTls { insecure, .. } => ConnectionAddr::TcpTls {
             host,
             port,
             insecure: *insecure,
-            tls_params: tls_params.clone(),
+            tls_params: None,
         },
         _ => ConnectionAddr::Tcp(host, port),
     }

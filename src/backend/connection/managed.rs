@@ -225,7 +225,6 @@ impl ManagedConnection {
         let socket = match self.endpoint().connect(timeout) {
             Ok(socket) => socket,
             Err(failure) => {
-                let failure = self.endpoint().explain(failure, Limit::Connect(timeout));
                 if is_suspicious(&failure, timeout) {
                     self.endpoint().health.record_refusal(&failure.error);
                 }
@@ -258,7 +257,14 @@ impl ManagedConnection {
         if !self.open.as_ref().is_some_and(is_idle) || !self.is_usable(now) {
             return Ok(());
         }
-        match self.send(&redis::cmd("PING").get_packed_command(), budget) {
+        let ping = redis::cmd("PING").get_packed_command();
+        let reply = match self.send(&ping, budget) {
+            Err(failure) if self.endpoint().may_work_elsewhere(&failure, budget) => {
+                self.send(&ping, budget)
+            }
+            reply => reply,
+        };
+        match reply {
             Err(failure) if failure.cause == Cause::TimedOut => {
                 Err(failure.with_delivery(Delivery::NotApplied))
             }
@@ -435,6 +441,10 @@ impl ManagedConnection {
         if open.topology_changes != endpoint.topology_changes() {
             // This says nothing about the current primary.
             return failure;
+        }
+        // A server also closes idle connections, which is no reason to leave its address.
+        if is_replica || failure.cause == Cause::TimedOut || open.working.is_none() {
+            endpoint.avoid_peer_of(&open.socket);
         }
         if is_replica {
             endpoint.record_topology_change();

@@ -368,7 +368,7 @@ impl Pipeliner {
 
     /// Returns the failure of a request that was not sent in time.
     fn timed_out(&self) -> Failure {
-        Failure::timed_out(&self.pools.endpoint.address(), Delivery::NotApplied)
+        self.pools.endpoint.timed_out(Delivery::NotApplied)
     }
 }
 

@@ -193,6 +193,7 @@ impl Node {
         };
         match attempt() {
             Err(failure) if failure.cause == Cause::Disconnected => attempt(),
+            Err(failure) if self.endpoint.may_work_elsewhere(&failure, budget) => attempt(),
             reply => reply,
         }
     }

@@ -61,8 +61,7 @@ impl OrderedQueues {
             choose_queue(lengths, busy_since, latency, Instant::now())
         };
         let Some(queue) = self.load.lock().add(&lock, choose) else {
-            let address = self.pools.endpoint.address();
-            return report(Err(Failure::timed_out(&address, Delivery::NotApplied)));
+            return report(Err(self.pools.endpoint.timed_out(Delivery::NotApplied)));
         };
         self.queues[queue].submit(command, budget, move |result| {
             load.lock().remove(&lock);

@@ -176,8 +176,11 @@ impl Pools {
         let pool = self.pool(route);
         let timeout = budget.checkout_timeout();
         let mut connection = pool.get(route, Instant::now() + timeout).ok_or_else(|| {
-            let address = self.endpoint.address();
             let limit = Limit::Total(timeout);
+            if let Some(failure) = self.endpoint.stalled_lookup() {
+                return failure.with_limit(limit);
+            }
+            let address = self.endpoint.address();
             let message = format!("timed out waiting for a pooled connection to {address}{limit}");
             Failure {
                 cause: Cause::TimedOut,

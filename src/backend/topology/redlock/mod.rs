@@ -149,8 +149,8 @@ impl Redlock {
         let mut reachable = replies.count();
         for node in replies.decider.missing() {
             if budget.remaining().is_zero() {
-                let address = self.voters[node].node.address();
-                failures.push(Failure::timed_out(&address, Delivery::MaybeApplied));
+                let endpoint = &self.voters[node].node.endpoint;
+                failures.push(endpoint.timed_out(Delivery::MaybeApplied));
             } else {
                 reachable += 1;
             }

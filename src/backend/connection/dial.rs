@@ -1,0 +1,153 @@
+//! Opens a TCP connection to one of a host's addresses.
+//!
+//! An address that drops packets never fails, so trying one address after another would spend the
+//! whole timeout on it. As in RFC 8305 ("Happy Eyeballs"), the next attempt therefore starts after
+//! a short delay while the earlier ones continue. The first to succeed wins, and the others are
+//! closed before anything has been sent on them.
+//!
+//! The sockets are nonblocking until then, so this works in a process that is out of threads.
+
+use std::io;
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use redis::io::tcp::socket2::{Domain, Socket, TcpKeepalive, Type};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+
+/// The delay between attempts that RFC 8305 recommends.
+const MAX_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(15))
+    .with_interval(Duration::from_secs(5));
+/// Closing a socket discards its unsent requests, so that they cannot be delivered late.
+const LINGER: Duration = Duration::ZERO;
+
+/// Returns a connection to the first of `addresses` that accepts one, and that address.
+pub(super) fn connect(
+    addresses: &[SocketAddr],
+    deadline: Instant,
+) -> io::Result<(TcpStream, SocketAddr)> {
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let delay = attempt_delay(timeout, addresses.len());
+    let mut untried = addresses.iter();
+    let mut pending = Vec::new();
+    let mut last_error = io::Error::other("the host has no address");
+    // Each iteration follows a failure or a delay, and either one starts the next attempt.
+    loop {
+        match untried.next().map(|address| Attempt::start(*address)) {
+            Some(Ok(attempt)) => pending.push(attempt),
+            Some(Err(error)) => {
+                last_error = error;
+                continue;
+            }
+            None if pending.is_empty() => return Err(last_error),
+            None => {}
+        }
+        let until = if untried.as_slice().is_empty() {
+            deadline
+        } else {
+            deadline.min(Instant::now() + delay)
+        };
+        match wait_for_any(&pending, until)? {
+            Some(index) => match pending.remove(index).finish() {
+                Ok(connection) => return Ok(connection),
+                Err(error) => last_error = error,
+            },
+            None if until == deadline => return Err(io::ErrorKind::TimedOut.into()),
+            None => {}
+        }
+    }
+}
+
+/// Returns the delay between attempts. All of them start within the first half of `timeout`, which
+/// a short TTL or a deadline can reduce to a few milliseconds. That leaves time for the handshake.
+fn attempt_delay(timeout: Duration, addresses: usize) -> Duration {
+    let addresses = u32::try_from(addresses).unwrap_or(u32::MAX).max(1);
+    MAX_ATTEMPT_DELAY.min(timeout / 2 / addresses)
+}
+
+/// A connection that is being opened.
+struct Attempt {
+    socket: Socket,
+    address: SocketAddr,
+}
+
+impl Attempt {
+    fn start(address: SocketAddr) -> io::Result<Self> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        socket.set_nonblocking(true)?;
+        match socket.connect(&address.into()) {
+            Err(error) if !is_in_progress(&error) => Err(error),
+            _ => Ok(Self { socket, address }),
+        }
+    }
+
+    /// Returns the outcome. [`wait_for_any`] must have reported that there is one.
+    fn finish(self) -> io::Result<(TcpStream, SocketAddr)> {
+        if let Some(error) = self.socket.take_error()? {
+            return Err(error);
+        }
+        self.socket.set_nonblocking(false)?;
+        self.socket.set_tcp_keepalive(&KEEPALIVE)?;
+        self.socket.set_linger(Some(LINGER))?;
+        let stream = TcpStream::from(self.socket);
+        stream.set_nodelay(true)?;
+        Ok((stream, self.address))
+    }
+}
+
+/// Unix reports `EINPROGRESS`, and Windows `WSAEWOULDBLOCK`.
+fn is_in_progress(error: &io::Error) -> bool {
+    let expected = if cfg!(windows) {
+        Errno::WOULDBLOCK
+    } else {
+        Errno::INPROGRESS
+    };
+    Errno::from_io_error(error) == Some(expected)
+}
+
+/// Returns the index of the first attempt that has succeeded or failed, or `None` at `deadline`.
+fn wait_for_any(attempts: &[Attempt], deadline: Instant) -> io::Result<Option<usize>> {
+    let mut sockets: Vec<_> = attempts
+        .iter()
+        .map(|attempt| PollFd::new(&attempt.socket, PollFlags::OUT))
+        .collect();
+    loop {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let timeout = Timespec::try_from(remaining).map_err(io::Error::other)?;
+        match poll(&mut sockets, Some(&timeout)) {
+            Ok(_) => return Ok(sockets.iter().position(|s| !s.revents().is_empty())),
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn every_attempt_starts_within_half_of_the_timeout() {
+        let delay = |millis, addresses| attempt_delay(Duration::from_millis(millis), addresses);
+        assert_eq!(delay(60_000, 8), MAX_ATTEMPT_DELAY);
+        assert_eq!(delay(1000, 2), MAX_ATTEMPT_DELAY);
+        assert_eq!(delay(1000, 10), Duration::from_millis(50));
+        assert_eq!(delay(100, 2), Duration::from_millis(25));
+    }
+
+    #[test]
+    fn refusal_is_an_error_only_if_no_address_accepts() -> io::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let open = listener.local_addr()?;
+        let closed = SocketAddr::from(([127, 0, 0, 1], 1));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        assert_eq!(connect(&[closed, open, closed], deadline)?.1, open);
+        let error = connect(&[closed, closed], deadline).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        Ok(())
+    }
+}

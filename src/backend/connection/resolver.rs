@@ -1,0 +1,237 @@
+//! Finds the addresses of a host, and remembers which of them to try first.
+//!
+//! # Slow lookups
+//!
+//! The system's resolver has no timeout that we can set, and it often takes longer than a connect
+//! timeout: if the first name server is down, every lookup takes five seconds. A lookup therefore
+//! runs on a thread of its own, which stores the answer even if nobody is waiting for it anymore.
+//!
+//! Every connection attempt starts a lookup, or joins the one that is running, so that a name that
+//! has moved is noticed at once. How long it waits depends on the previous answer:
+//!
+//! | Previous answer | The attempt waits | If the lookup is still running then |
+//! |---|---|---|
+//! | None, or older than [`MAX_ANSWER_AGE`] | Until its deadline | It fails |
+//! | Recent | Briefly | It uses the previous answer |
+//!
+//! # The order of addresses
+//!
+//! The address that last accepted a connection comes first, so that a dead one delays only one
+//! connection. An address that accepts connections but does not serve them moves to the end.
+//! Otherwise, a frozen server would win every time, because its kernel still accepts.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use crossbeam_channel::Receiver;
+use parking_lot::Mutex;
+
+/// How long an answer may stand in for a slow lookup. This spans the pauses between the attempts of
+/// a waiting call. It is no longer, because the address may get a new owner.
+const MAX_ANSWER_AGE: Duration = Duration::from_secs(30);
+
+/// The longest wait for a lookup if there is a recent answer.
+const MAX_REFRESH_WAIT: Duration = Duration::from_millis(250);
+
+/// A host and port, and what is known about their addresses.
+pub(super) struct Resolver {
+    pub(super) host: String,
+    port: u16,
+    /// Whether `host` is an IP address, which needs no lookup.
+    is_literal: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The last answer, in the order in which to try it.
+    addresses: Vec<SocketAddr>,
+    answered_at: Option<Instant>,
+    /// Why the last lookup that has finished gave no answer.
+    error: Option<String>,
+    /// The running lookup. It sends nothing, and disconnects once it has stored its result.
+    lookup: Option<Receiver<()>>,
+}
+
+pub(super) enum ResolveError {
+    TimedOut,
+    Failed(String),
+}
+
+impl Resolver {
+    pub(super) fn new(host: &str, port: u16) -> Self {
+        let literal = host.parse::<IpAddr>().ok();
+        let addresses = literal.map(|ip| SocketAddr::new(ip, port));
+        Self {
+            host: host.to_owned(),
+            port,
+            is_literal: literal.is_some(),
+            state: Mutex::new(State {
+                addresses: addresses.into_iter().collect(),
+                ..State::default()
+            }),
+        }
+    }
+
+    /// Returns the host's addresses, in the order in which to try them.
+    pub(super) fn resolve(
+        self: &Arc<Self>,
+        deadline: Instant,
+    ) -> Result<Vec<SocketAddr>, ResolveError> {
+        if self.is_literal {
+            return Ok(self.state.lock().addresses.clone());
+        }
+        let now = Instant::now();
+        let has_recent_answer = self.state.lock().has_recent_answer(now);
+        let wait_until = if has_recent_answer {
+            now + MAX_REFRESH_WAIT.min(deadline.saturating_duration_since(now) / 4)
+        } else {
+            deadline
+        };
+        let has_finished = match self.join_lookup() {
+            Ok(lookup) => lookup
+                .recv_deadline(wait_until)
+                .is_err_and(|error| error.is_disconnected()),
+            Err(_) if has_recent_answer => false,
+            // A process that has run out of threads must still renew its leases.
+            Err(_) => {
+                let result = self.look_up();
+                self.state.lock().store(result, Instant::now());
+                true
+            }
+        };
+
+        let state = self.state.lock();
+        match &state.error {
+            Some(error) if has_finished => Err(ResolveError::Failed(error.clone())),
+            _ if has_finished || has_recent_answer => Ok(state.addresses.clone()),
+            _ => Err(ResolveError::TimedOut),
+        }
+    }
+
+    /// Returns the running lookup, and first starts one if necessary. A hung name server therefore
+    /// costs one thread, however many attempts give up on it.
+    fn join_lookup(self: &Arc<Self>) -> io::Result<Receiver<()>> {
+        // The thread needs this lock to clear `lookup`, so it cannot do that before we have set it.
+        let mut state = self.state.lock();
+        if let Some(lookup) = &state.lookup {
+            return Ok(lookup.clone());
+        }
+        let (running, lookup) = crossbeam_channel::bounded(0);
+        let resolver = self.clone();
+        let builder = thread::Builder::new().name("leasehold-dns".into());
+        builder.spawn(move || {
+            let result = resolver.look_up();
+            let mut state = resolver.state.lock();
+            state.store(result, Instant::now());
+            state.lookup = None;
+            drop(running);
+        })?;
+        Ok(state.lookup.insert(lookup).clone())
+    }
+
+    fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
+        Ok((self.host.as_str(), self.port).to_socket_addrs()?.collect())
+    }
+
+    /// Whether no connection can be opened until the running lookup has finished.
+    pub(super) fn is_blocking_connections(&self) -> bool {
+        let state = self.state.lock();
+        state.lookup.is_some() && !state.has_recent_answer(Instant::now())
+    }
+
+    /// Whether the last answer included `address`.
+    pub(super) fn lists(&self, address: SocketAddr) -> bool {
+        self.state.lock().addresses.contains(&address)
+    }
+
+    pub(super) fn has_several_addresses(&self) -> bool {
+        self.state.lock().addresses.len() > 1
+    }
+
+    /// Moves `address` to the front, if it is still listed.
+    pub(super) fn prefer(&self, address: SocketAddr) {
+        let addresses = &mut self.state.lock().addresses;
+        addresses.sort_by_key(|other| *other != address);
+    }
+
+    /// Moves `address` to the end, if it is still listed.
+    pub(super) fn avoid(&self, address: SocketAddr) {
+        let addresses = &mut self.state.lock().addresses;
+        addresses.sort_by_key(|other| *other == address);
+    }
+}
+
+impl State {
+    fn has_recent_answer(&self, now: Instant) -> bool {
+        self.answered_at.is_some_and(|at| now < at + MAX_ANSWER_AGE)
+    }
+
+    /// Stores the result of a lookup. Known addresses keep their order, and new ones follow them.
+    fn store(&mut self, result: io::Result<Vec<SocketAddr>>, now: Instant) {
+        match result {
+            Ok(answer) => {
+                self.addresses.retain(|address| answer.contains(address));
+                for address in answer {
+                    if !self.addresses.contains(&address) {
+                        self.addresses.push(address);
+                    }
+                }
+                self.answered_at = Some(now);
+                self.error = None;
+            }
+            // The addresses stay, because the open connections to them are still worth using.
+            Err(error) => self.error = Some(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(number: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, number], 6379))
+    }
+
+    #[test]
+    fn order_outlasts_a_new_answer_for_the_addresses_that_it_still_lists() {
+        let resolver = Resolver::new("redis.test", 6379);
+        let order_after = |answer: [u8; 3]| {
+            let mut state = resolver.state.lock();
+            state.store(Ok(answer.map(address).into()), Instant::now());
+            state.addresses.clone()
+        };
+        assert_eq!(order_after([1, 2, 3]), [1, 2, 3].map(address));
+        resolver.prefer(address(3));
+        assert_eq!(order_after([2, 1, 3]), [3, 1, 2].map(address));
+        resolver.avoid(address(3));
+        assert_eq!(order_after([3, 2, 1]), [1, 2, 3].map(address));
+        assert_eq!(order_after([4, 3, 2]), [2, 3, 4].map(address));
+        resolver.prefer(address(1));
+        assert!(!resolver.lists(address(1)));
+    }
+
+    #[test]
+    fn only_a_recent_answer_stands_in_for_a_running_lookup() {
+        let resolver = Arc::new(Resolver::new("redis.test", 6379));
+        let (_running, lookup) = crossbeam_channel::bounded(0);
+        resolver.state.lock().lookup = Some(lookup);
+        let resolve = || resolver.resolve(Instant::now()).ok();
+        assert_eq!(resolve(), None);
+        assert!(resolver.is_blocking_connections());
+
+        let now = Instant::now();
+        resolver.state.lock().store(Ok(vec![address(1)]), now);
+        assert_eq!(resolve(), Some(vec![address(1)]));
+        assert!(!resolver.is_blocking_connections());
+        assert!(
+            !resolver
+                .state
+                .lock()
+                .has_recent_answer(now + MAX_ANSWER_AGE)
+        );
+    }
+}

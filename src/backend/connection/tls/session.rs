@@ -1,0 +1,177 @@
+//! TLS over one of our own sockets, through rustls.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use super::Tls;
+use crate::backend::connection::socket::Stream;
+use crate::error::{Error, ErrorKind, Remedy, Result};
+
+/// The parsed TLS options of an endpoint.
+pub(crate) struct Connector {
+    /// `None` stands for the system's roots.
+    roots: Option<Arc<RootCertStore>>,
+    identity: Option<Identity>,
+    insecure: bool,
+}
+
+struct Identity {
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+/// A session whose handshake has not begun.
+pub(crate) struct Session(ClientConnection);
+
+impl Connector {
+    /// Fails if a certificate or key is invalid. The error never quotes it.
+    pub(crate) fn new(tls: &Tls) -> Result<Self> {
+        let invalid = |option, message: &str| {
+            let error = Error::invalid(message).for_option(option);
+            error.with_hint("pass the contents of a PEM file")
+        };
+        let mut connector = Self {
+            roots: None,
+            identity: None,
+            insecure: tls.insecure,
+        };
+        if let Some(pem) = &tls.roots {
+            let error = || invalid("tls_roots", "the CA certificates are not valid PEM");
+            connector.roots = Some(Arc::new(parse_roots(pem).ok_or_else(error)?));
+        }
+        if let Some((chain, key)) = &tls.identity {
+            let message = "the client certificate or its key is not valid PEM";
+            let error = || invalid("tls_identity", message);
+            connector.identity = Some(Identity {
+                chain: parse_certificates(chain).ok_or_else(error)?,
+                key: PrivateKeyDer::from_pem_slice(key).map_err(|_| error())?,
+            });
+        }
+        Ok(connector)
+    }
+
+    /// Prepares a session with a server whose certificate must be valid for `host`.
+    pub(crate) fn session(&self, host: &str) -> Result<Session> {
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|_| Error::invalid(format!("{host:?} is not a valid host name for TLS")))?;
+        let connection = ClientConnection::new(Arc::new(self.config()?), name);
+        connection.map(Session).map_err(unusable_provider)
+    }
+
+    /// Each connection gets its own configuration, because the application may install its crypto
+    /// provider after it has built the client. No session is resumed without verification either.
+    fn config(&self) -> Result<ClientConfig> {
+        let provider = match CryptoProvider::get_default() {
+            Some(provider) => provider.clone(),
+            None => Arc::new(ring::default_provider()),
+        };
+        let roots = match &self.roots {
+            Some(roots) => roots.clone(),
+            None if self.insecure => Arc::new(RootCertStore::empty()),
+            None => system_roots()?,
+        };
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(unusable_provider)?
+            .with_root_certificates(roots);
+        #[cfg_attr(not(feature = "tls-insecure"), expect(unused_mut))]
+        let mut config = match &self.identity {
+            Some(Identity { chain, key }) => builder
+                .with_client_auth_cert(chain.clone(), key.clone_key())
+                .map_err(|error| {
+                    let message = format!("the client certificate cannot be used: {error}");
+                    Error::invalid(message).for_option("tls_identity")
+                })?,
+            None => builder.with_no_client_auth(),
+        };
+        #[cfg(feature = "tls-insecure")]
+        if self.insecure {
+            super::insecure::skip_verification(&mut config);
+        }
+        Ok(config)
+    }
+}
+
+impl Session {
+    /// Verifies the server, and returns the encrypted stream.
+    ///
+    /// rustls would do this on the first write, but it has no deadline for the whole exchange, and
+    /// a failure would then leave the outcome of that request indeterminate.
+    pub(crate) fn handshake<S: Stream>(
+        self,
+        mut stream: S,
+        deadline: Instant,
+    ) -> io::Result<StreamOwned<ClientConnection, S>> {
+        let Self(mut connection) = self;
+        while connection.is_handshaking() || connection.wants_write() {
+            stream.set_timeout(deadline.saturating_duration_since(Instant::now()))?;
+            if connection.wants_write() {
+                connection.write_tls(&mut stream)?;
+            } else if connection.read_tls(&mut stream)? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            } else if let Err(error) = connection.process_new_packets() {
+                // Send the alert, so that the server's log names the problem.
+                let _ = connection.write_tls(&mut stream);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+            }
+        }
+        Ok(StreamOwned::new(connection, stream))
+    }
+}
+
+impl<S: Stream> Stream for StreamOwned<ClientConnection, S> {
+    fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
+        self.sock.set_timeout(timeout)
+    }
+}
+
+fn unusable_provider(error: rustls::Error) -> Error {
+    let message = format!("the crypto provider of rustls cannot be used: {error}");
+    Error::new(ErrorKind::Unsupported, message).with_hint(None)
+}
+
+/// Returns `None` unless `pem` is valid and contains a certificate.
+fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    certificates.ok().filter(|list| !list.is_empty())
+}
+
+fn parse_roots(pem: &[u8]) -> Option<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    for certificate in parse_certificates(pem)? {
+        roots.add(certificate).ok()?;
+    }
+    Some(roots)
+}
+
+/// Returns the system's trust store. It has hundreds of files, so a process reads it only once.
+fn system_roots() -> Result<Arc<RootCertStore>> {
+    static ROOTS: Mutex<Option<Arc<RootCertStore>>> = Mutex::new(None);
+    let mut cached = ROOTS.lock();
+    if let Some(roots) = &*cached {
+        return Ok(roots.clone());
+    }
+    let found = rustls_native_certs::load_native_certs();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.certs);
+    if roots.is_empty()
+        && let Some(cause) = found.errors.first()
+    {
+        let message = format!("cannot load the system's root certificates: {cause}");
+        let error = Error::new(ErrorKind::AccessDenied, message);
+        return Err(error.suggesting(Remedy::RootCertificates, "supply them with tls_roots"));
+    }
+    let roots = Arc::new(roots);
+    // A later attempt may find more, for example once a file descriptor is free.
+    if found.errors.is_empty() && !roots.is_empty() {
+        *cached = Some(roots.clone());
+    }
+    Ok(roots)
+}
