@@ -177,6 +177,10 @@ impl Sentinel {
         let called_at = self.clock.now();
         let timeout = budget.io_timeout();
         let Some(mut confirmed_at) = self.confirmed_at.try_lock_for(timeout) else {
+            let stalled = |sentinel: &SentinelNode| sentinel.node.endpoint.stalled_lookup();
+            if let Some(failure) = self.sentinels.iter().find_map(stalled) {
+                return Err(failure.with_limit(Limit::Io(timeout)).error);
+            }
             let message = format!("timed out waiting for the sentinels{}", Limit::Io(timeout));
             return Err(Error::unavailable(message));
         };
@@ -248,7 +252,7 @@ impl Sentinel {
         let mut errors = Vec::new();
         for (sentinel, answer) in self.sentinels.iter().zip(answers) {
             let address = sentinel.node.address();
-            let timed_out = || Err(Failure::timed_out(&address, Delivery::NotApplied).error);
+            let timed_out = || Err(sentinel.node.endpoint.timed_out(Delivery::NotApplied).error);
             match answer.unwrap_or_else(timed_out) {
                 Ok((host, port)) => {
                     summary = summary.with_node(&address, format!("names {host}:{port}"))
