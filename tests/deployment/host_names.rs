@@ -76,6 +76,24 @@ fn dead_address_does_not_use_up_a_short_connect_timeout() {
 }
 
 #[test]
+fn process_that_is_out_of_threads_gets_past_a_dead_address() -> TestResult {
+    let (server, dns) = (Server::start()?, FakeDns::compile());
+    let (_hosts, address) = dead_then_working(server.port());
+    let child = Child::builder(connect_without_threads).env("LD_PRELOAD", dns.library());
+    child.arg(address).spawn().assert_success(TIMEOUT);
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn connect_without_threads() -> TestResult {
+    let url = format!("redis://{}", child_args()[0]);
+    let client = client_with_long_timeouts(Client::builder().url(&url));
+    without_new_threads(|| client.ping())?;
+    Ok(())
+}
+
+#[test]
 fn every_topology_gets_past_a_dead_address() {
     with_fake_dns(|| {
         let standalone = Server::start()?;
