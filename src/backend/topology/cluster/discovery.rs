@@ -93,6 +93,10 @@ impl Discovery {
                 return Err(error.clone());
             }
             if budget.remaining().is_zero() {
+                let stalled = |seed: &Arc<Member>| seed.node.endpoint.stalled_lookup();
+                if let Some(failure) = self.seeds.iter().find_map(stalled) {
+                    return Err(failure.with_limit(limit).error);
+                }
                 let message = format!("request for the cluster's slot map timed out{limit}");
                 return Err(Error::unavailable(message));
             }

@@ -20,7 +20,6 @@ use crossbeam_channel::{Sender, unbounded};
 use super::member::Member;
 use super::report::Report;
 use crate::backend::budget::Budget;
-use crate::backend::failure::Failure;
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::Route;
 use crate::util::clock::Clock;
@@ -119,7 +118,7 @@ pub(super) fn run(
         return Ok((source, report));
     }
     for member in pending {
-        errors.push(Failure::timed_out(&member.node.address(), Delivery::NotApplied).error);
+        errors.push(member.node.endpoint.timed_out(Delivery::NotApplied).error);
     }
     Err(errors
         .into_iter()
