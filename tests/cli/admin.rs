@@ -150,6 +150,14 @@ fn doctor_fails_on_unsafe_configuration(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+fn doctor_states_the_cost_of_min_replicas(cli: Cli) {
+    let servers = Replicated::start();
+    let report = cli.run(&format!("doctor --url {}", servers.node.server.url()));
+    let advice = "at least two replicas, and then use --min-replicas 1";
+    report.code(1).stdout(contains(advice));
+}
+
+#[rstest]
 fn end_quarantine_lets_a_new_server_grant_locks(cli: Cli) {
     let run = "run -n --restart-quarantine --max-ttl 30s job -- true";
     assert_contains_all(

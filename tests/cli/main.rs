@@ -11,6 +11,7 @@ mod alerts;
 mod any;
 mod batch;
 mod chaos;
+mod cluster;
 mod connection;
 #[cfg(target_os = "linux")]
 mod descendants;

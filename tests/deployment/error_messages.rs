@@ -227,6 +227,65 @@ fn redirect_reveals_a_cluster() {
 }
 
 #[test]
+fn rejected_keys_or_database_reveal_a_cluster() {
+    let cluster = ClusterFixture::start(1, 0);
+    let node = &cluster.nodes[0];
+    let quarantined = client_with_long_timeouts(node.builder().restart_quarantine(true));
+    let error = assert_fails(probe(&quarantined, "job"), ErrorKind::Unsupported);
+    assert_eq!(error.hint(), Some("connect with cluster()"));
+
+    // Valkey 9 has another reply, because it can have several databases in a cluster.
+    let reply = reply_with("-ERR SELECT is not allowed in cluster mode");
+    node.proxy.always(named("SELECT"), reply);
+    let url = format!("redis://127.0.0.1:{}/2", node.proxy.port());
+    let client = client_with_long_timeouts(Client::builder().url(&url));
+    let error = assert_fails(probe(&client, "job"), ErrorKind::Unsupported);
+    assert_eq!(error.hint(), Some("connect with cluster()"));
+}
+
+/// A Valkey 9 cluster can have several databases.
+#[test]
+fn database_of_a_cluster_is_our_limitation() {
+    let error = assert_invalid(Client::builder().cluster(["redis://host/2"]));
+    assert_contains(&error, "leasehold supports only database 0");
+    assert_contains(&error, "namespace");
+}
+
+#[test]
+fn server_without_enough_replicas_is_not_called_unreachable() {
+    let redis = ProxiedServer::with_args(["--min-replicas-to-write", "1"]);
+    let client = client_with_long_timeouts(redis.builder());
+    let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
+    assert_contains(error.hint().unwrap(), "min-replicas-to-write");
+}
+
+#[test]
+fn quarantine_explains_that_it_needs_a_run_id() -> TestResult {
+    // The reply to `INFO server` is then just "server".
+    let args = [
+        "--rename-command",
+        "INFO",
+        "",
+        "--rename-command",
+        "ECHO",
+        "INFO",
+    ];
+    let server = Server::start_with(args)?;
+    let standalone = Client::builder().url(&server.url());
+    let standalone = client_with_long_timeouts(standalone.restart_quarantine(true));
+    let redlock = client_with_long_timeouts(Client::builder().redlock([server.url()]));
+    let mut results = vec![probe(&redlock, "job"), redlock.end_quarantine()];
+    for kind in LockType::ALL {
+        results.push(kind.of(&standalone, "job").try_lock().map(drop));
+    }
+    for result in results {
+        let error = assert_fails(result, ErrorKind::Unsupported);
+        assert_contains(error, "has no run_id");
+    }
+    Ok(())
+}
+
+#[test]
 fn failed_discovery_includes_its_cause() -> TestResult {
     let sentinel = Client::builder().sentinel("main", CLOSED);
     for builder in [sentinel, Client::builder().cluster(CLOSED)] {

@@ -9,6 +9,7 @@ mod cluster;
 mod cluster_discovery;
 mod configuration;
 mod credentials;
+mod doctor_advice;
 mod environment;
 mod error_messages;
 mod helpers;

@@ -63,6 +63,24 @@ fn lock_is_stored_on_all_nodes_and_needs_a_strict_majority() -> TestResult {
 }
 
 #[test]
+fn lock_any_does_not_wait_for_a_frozen_node_if_the_others_disagree_about_the_gate() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let client = client_with_long_timeouts(redlock.builder());
+    let (set, node) = (client.multi_mutex(["a", "b"]), &redlock.nodes[0]);
+    set.lock_any()?.unlock()?;
+    assert!(client.flush(TIMEOUT));
+    let gate = String::from_utf8(node.last_request("inspect").keys()[0].clone())?;
+
+    set_foreign_lock(&mut node.connection(), &gate, secs(600));
+    redlock.nodes[2].server.pause()?;
+    let probe = node.watch(runs_on("inspect", &gate));
+    let call = thread::spawn(move || set.lock_any_with(TIMEOUT / 2).map(drop));
+    assert!(probe.wait_hit(TIMEOUT));
+    delete(&mut node.connection(), &gate);
+    Ok(join_thread(call)?)
+}
+
+#[test]
 fn minority_may_be_down_from_the_start() -> TestResult {
     let (redlock, client) = start(5);
     redlock.nodes[0].server.kill()?;

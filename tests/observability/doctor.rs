@@ -124,6 +124,134 @@ fn recommends_min_replicas_to_write_until_it_is_set() {
 }
 
 #[test]
+fn advice_to_wait_for_a_replica_asks_for_a_spare_one() {
+    let servers = SentinelFixture::start();
+    let findings = findings(&client_with_long_timeouts(servers.builder()));
+    let remedy = |text| {
+        &findings
+            .iter()
+            .find(|f| f.remedy.contains(text))
+            .unwrap()
+            .remedy
+    };
+    for setting in ["min_replicas(1)", "min-replicas-to-write 1"] {
+        let remedy = remedy(setting);
+        assert!(remedy.contains("at least two replicas"), "{remedy}");
+    }
+    // A quarantine would stop all acquires after each failover.
+    assert_eq!(remedy("appendonly"), "set appendonly yes");
+}
+
+#[test]
+fn counts_the_replicas_behind_sentinels() -> TestResult {
+    let servers = SentinelFixture::start();
+    let plain = client_with_long_timeouts(servers.builder());
+    let strict = servers.builder().min_replicas(1).build()?;
+    let require = |count: u32| {
+        servers.servers[0].query::<()>(&format!("CONFIG SET min-replicas-to-write {count}"));
+    };
+    assert_eq!(severity(&plain, "no spare replica"), None);
+    assert_eq!(severity(&strict, "no spare replica"), Some(Advisory));
+    require(1);
+    assert_eq!(severity(&plain, "no spare replica"), Some(Advisory));
+    require(2);
+    assert_eq!(severity(&plain, "too few replicas"), Some(Unsafe));
+    require(0);
+
+    servers.servers[1].kill()?;
+    eventually("the replica is missed", || {
+        severity(&plain, "has no replica") == Some(Advisory)
+    });
+    assert_eq!(severity(&strict, "too few replicas"), Some(Unsafe));
+    Ok(())
+}
+
+#[test]
+fn counts_the_replicas_of_every_shard() -> TestResult {
+    let cluster = ClusterFixture::start(2, 1);
+    let client = cluster.builder().min_replicas(1).build()?;
+    let is_reported = |shard: usize, problem: &str| {
+        let port = cluster.nodes[shard].server.port();
+        severity(&client, &format!(":{port}/0 has {problem}")).is_some()
+    };
+    for shard in 0..2 {
+        eventually("the shard is reported", || {
+            is_reported(shard, "no spare replica")
+        });
+    }
+    cluster.nodes[3].server.kill()?;
+    eventually("the replica is missed", || {
+        is_reported(1, "too few replicas")
+    });
+    assert!(!is_reported(0, "too few replicas"));
+    Ok(())
+}
+
+#[test]
+fn reports_a_list_of_sentinels_that_is_short_or_has_a_dead_one() -> TestResult {
+    let servers = SentinelFixture::start();
+    let listing = |count: usize| {
+        let urls = servers.sentinels[..count].iter().map(Server::url);
+        client_with_long_timeouts(Client::builder().sentinel(SERVICE_NAME, urls))
+    };
+    let expected = "lists only 1 of the 3 sentinels";
+    assert_eq!(severity(&listing(1), expected), Some(Advisory));
+    assert_eq!(severity(&listing(3), "sentinels"), None);
+    assert_eq!(severity(&listing(3), "cannot be examined"), None);
+    servers.sentinels[2].kill()?;
+    assert_eq!(severity(&listing(3), "cannot be examined"), Some(Advisory));
+    Ok(())
+}
+
+#[test]
+fn reports_a_majority_that_cannot_spare_a_member() {
+    let (redlock, cluster) = (RedlockFixture::start(2), ClusterFixture::start(2, 0));
+    let primary = Server::start().unwrap();
+    let sentinel = start_sentinel(primary.port(), 1, 60_000);
+    let sentinel_builder = Client::builder().sentinel(SERVICE_NAME, [sentinel.url()]);
+    for builder in [redlock.builder(), cluster.builder(), sentinel_builder] {
+        let client = client_with_long_timeouts(builder);
+        assert_eq!(severity(&client, "fewer than three"), Some(Advisory));
+    }
+}
+
+#[test]
+fn reports_a_failover_that_is_too_slow_for_the_ttl() -> TestResult {
+    let cluster = ClusterFixture::start(1, 0);
+    cluster.nodes[0].query::<()>("CONFIG SET cluster-node-timeout 30000");
+    let primary = Server::start()?;
+    let sentinel = start_sentinel(primary.port(), 1, 30_000);
+    let sentinel_builder = Client::builder().sentinel(SERVICE_NAME, [sentinel.url()]);
+    for builder in [cluster.builder(), sentinel_builder] {
+        for (ttl, expected) in [(59, Some(Advisory)), (60, None)] {
+            let client = builder.clone().io_timeout(TIMEOUT).ttl(secs(ttl)).build()?;
+            assert_eq!(severity(&client, "before a failover"), expected);
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn reports_a_migrating_slot() {
+    let cluster = ClusterFixture::start(2, 0);
+    let client = client_with_long_timeouts(cluster.builder());
+    assert_eq!(severity(&client, "being migrated"), None);
+    cluster.begin_migration(7, 0, 1);
+    assert_eq!(severity(&client, "being migrated (7)"), Some(Unsafe));
+    cluster.finish_migration(7, 1);
+    assert_eq!(severity(&client, "being migrated"), None);
+}
+
+#[test]
+fn reports_a_standalone_client_on_a_cluster_node() {
+    let cluster = ClusterFixture::start(1, 0);
+    let standalone = client_with_long_timeouts(cluster.nodes[0].builder());
+    assert_eq!(severity(&standalone, "is a cluster node"), Some(Unsafe));
+    let client = client_with_long_timeouts(cluster.builder());
+    assert_eq!(severity(&client, "is a cluster node"), None);
+}
+
+#[test]
 fn reports_clock_skew_and_an_old_version() {
     let (redis, client) = healthy_server();
     let (now, _): (u64, u64) = redis.query("TIME");

@@ -106,6 +106,23 @@ fn covers_every_cluster_shard_or_fails() -> TestResult {
     Ok(())
 }
 
+/// Redis 6.0 has no `HELLO` without arguments, and an ACL may deny `INFO`.
+#[test]
+fn standalone_client_does_not_list_one_shard_of_a_cluster() {
+    let cluster = ClusterFixture::start(2, 0);
+    let node = &cluster.nodes[0];
+    let client = client_with_long_timeouts(node.builder());
+    for command in ["HELLO", "INFO"] {
+        let rejected = reply_with("-ERR wrong number of arguments");
+        let rule = node.proxy.always(named(command), rejected);
+        for result in [client.list("*").map(drop), client.jobs("*").map(drop)] {
+            let error = assert_err(result, ErrorKind::Unsupported);
+            assert_eq!(error.hint(), Some("connect with cluster()"));
+        }
+        rule.remove();
+    }
+}
+
 #[test]
 fn redlock_omits_locks_without_a_quorum() -> TestResult {
     let redlock = RedlockFixture::start(3);

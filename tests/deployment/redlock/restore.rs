@@ -64,6 +64,45 @@ fn holder_of_a_bare_majority_survives_the_loss_of_a_minority(
     Ok(())
 }
 
+/// Acquires `job` while the last node is unreachable. That node returns only after the holder has
+/// stopped asking for its vote, and the first node is dead by then.
+fn lose_the_majority(redlock: &RedlockFixture, mutex: &leasehold::Mutex) -> MutexGuard {
+    let node = &redlock.nodes[2];
+    let refused = inject(node, "acquire", Action::DisconnectBeforeRequest);
+    let withheld = inject(node, "restore", Action::DisconnectBeforeRequest);
+    let guard = mutex.lock().unwrap();
+    assert!(refused.wait_hit(TIMEOUT) && withheld.wait_hit(TIMEOUT));
+    redlock.nodes[0].server.kill().unwrap();
+    // The remaining rounds take less than a second.
+    thread::sleep(secs(1));
+    withheld.remove();
+    guard
+}
+
+#[test]
+fn failed_renewal_restores_a_vote() -> TestResult {
+    let (redlock, client) = start(3);
+    let guard = lose_the_majority(&redlock, &client.mutex("job").with_ttl(secs(12)));
+    eventually("the lease is renewed", || {
+        guard.check().unwrap();
+        client.metrics().renewals > 0
+    });
+    Ok(guard.unlock()?)
+}
+
+#[test]
+fn fixed_lease_regains_a_vote_in_time_to_be_extended() -> TestResult {
+    let (redlock, client) = start(3);
+    let mutex = client.mutex("job").with_options(fixed_lease(secs(10)));
+    let guard = lose_the_majority(&redlock, &mutex);
+    eventually("the vote is restored", || {
+        guard.check().unwrap();
+        vote(&redlock.nodes[2], "job").is_some()
+    });
+    guard.lease().extend(secs(60))?;
+    Ok(guard.unlock()?)
+}
+
 #[test]
 fn release_succeeds_although_a_node_dies_before_the_vote_is_restored() -> TestResult {
     let (redlock, client) = start(3);
@@ -209,6 +248,25 @@ fn node_that_never_had_the_vote_refuses_it_after_force_unlock() -> TestResult {
     assert_refused_everywhere(&redlock, &node.first_request("restore", "job"));
     assert!(keys_without_ttl(&mut node.connection()).is_empty());
     Ok(())
+}
+
+#[rstest]
+fn node_that_never_had_the_vote_refuses_it_after_the_release(#[values(false, true)] panics: bool) {
+    let (redlock, client) = start(3);
+    let node = &redlock.nodes[2];
+    let withheld = inject(node, "restore", Action::DisconnectBeforeRequest);
+    let guard = win_narrowly(&redlock, &client.mutex("job"));
+    assert!(withheld.wait_hit(TIMEOUT));
+    if panics {
+        drop_while_panicking(guard);
+    } else {
+        drop(guard);
+    }
+    assert!(client.flush(TIMEOUT));
+    assert_refused_everywhere(&redlock, &node.first_request("restore", "job"));
+    assert!(keys_without_ttl(&mut node.connection()).is_empty());
+    let next = client.mutex("job").try_lock_for(TIMEOUT).unwrap();
+    assert_eq!(panicked_token(next.lease()).is_some(), panics);
 }
 
 #[rstest]

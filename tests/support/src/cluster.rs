@@ -43,7 +43,14 @@ impl ClusterFixture {
             "0",
         ];
         let count = primaries * (1 + replicas);
-        let nodes: Vec<_> = (0..count).map(|_| ProxiedServer::with_args(args)).collect();
+        let nodes = (0..count).map(|_| ProxiedServer::with_args(args)).collect();
+        ClusterFixture::form(nodes, primaries)
+    }
+
+    /// Joins new `nodes` into `primaries` shards of equal size, and waits until they are ready.
+    pub fn form(nodes: Vec<ProxiedServer>, primaries: usize) -> ClusterFixture {
+        let count = nodes.len();
+        let replicas = count / primaries - 1;
         let fixture = ClusterFixture { nodes, primaries };
         let first_slot = |n: usize| u16::try_from(usize::from(SLOTS) * n / primaries).unwrap();
         for (n, node) in fixture.nodes.iter().enumerate() {

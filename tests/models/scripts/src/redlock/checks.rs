@@ -240,7 +240,7 @@ impl Checks {
             let message = format!("{node} confirms a token without voting for its owner");
             state.fail(Property::Tokens, message);
         }
-        if request.script == "redlock/release" && reply.status() == Some("held") {
+        if request.script == "redlock/release" {
             state.endings.insert((node, request.owner().into()));
         }
         // The holder may count on any node that confirms a renewal.

@@ -1,0 +1,131 @@
+//! The smallest redundant deployments on which `doctor` finds nothing survive the death of any one
+//! server. `observability::doctor` shows what it finds on smaller ones.
+
+use leasehold::MutexGuard;
+use tempfile::TempDir;
+use test_support::prelude::*;
+
+const TTL: Duration = secs(30);
+const DETECTION_MS: &str = "3000";
+
+/// Waits until `doctor` finds nothing at all. That includes high latency, so these tests need a
+/// machine that is not overloaded.
+#[track_caller]
+fn wait_until_approved(client: &Client) {
+    let start = Instant::now();
+    loop {
+        let findings = client.doctor();
+        if findings.as_ref().is_ok_and(Vec::is_empty) {
+            return;
+        }
+        assert!(start.elapsed() < secs(90), "{findings:#?}");
+        thread::sleep(ms(200));
+    }
+}
+
+/// Holds the locks `names`, and kills each of `servers` until all of them have been renewed without
+/// it. Only `doctor` decides when the deployment is ready for the next kill.
+fn kill_each_in_turn<'a>(
+    builder: ClientBuilder,
+    names: &[String],
+    servers: impl IntoIterator<Item = &'a Server>,
+    after_restart: impl Fn(&Client),
+) -> TestResult {
+    let builder = builder.ttl(TTL);
+    let (holder, operator) = (builder.clone().build()?, builder.build()?);
+    wait_until_approved(&operator);
+    let locks = names.iter().map(|name| holder.mutex(name).lock());
+    let guards = locks.collect::<leasehold::Result<Vec<MutexGuard>>>()?;
+
+    for (index, server) in servers.into_iter().enumerate() {
+        println!("killing server {index}");
+        server.kill()?;
+        let killed_at = Instant::now();
+        for guard in &guards {
+            eventually_within(2 * TTL, "the lease is renewed", || {
+                guard.check().unwrap();
+                // Only a renewal that was sent after the kill moves the deadline this far.
+                killed_at.elapsed() + guard.lease().remaining() > TTL
+            });
+        }
+        server.restart()?;
+        after_restart(&operator);
+        wait_until_approved(&operator);
+    }
+    for guard in guards {
+        guard.lease().verify()?;
+        guard.unlock()?;
+    }
+    Ok(())
+}
+
+/// Returns the arguments of a server that keeps its data in `directory` across restarts.
+fn persistent(directory: &TempDir) -> Vec<&str> {
+    let mut args = vec!["--dir", directory.path().to_str().unwrap()];
+    args.extend(["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
+    args
+}
+
+fn directories(count: usize) -> Vec<TempDir> {
+    (0..count).map(|_| TempDir::new().unwrap()).collect()
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn approved_sentinel_deployment_survives_each_kill() -> TestResult {
+    let directories = directories(3);
+    let start = |index: usize, extra: &[&str]| {
+        let mut args = persistent(&directories[index]);
+        args.extend(["--min-replicas-to-write", "1"]);
+        Server::start_with(args.iter().chain(extra))
+    };
+    let primary = start(0, &[])?;
+    let port = primary.port().to_string();
+    let replica_of = ["--replicaof", "127.0.0.1", &port];
+    let servers = [primary, start(1, &replica_of)?, start(2, &replica_of)?];
+    eventually("the replicas are online", || {
+        let info: String = servers[0].query("INFO replication");
+        info.matches("state=online").count() == 2
+    });
+
+    let start_sentinel = |id: usize| {
+        Server::start_sentinel(&format!(
+            "sentinel myid {id:040}\n\
+             sentinel monitor {SERVICE_NAME} 127.0.0.1 {port} 2\n\
+             sentinel down-after-milliseconds {SERVICE_NAME} {DETECTION_MS}\n\
+             sentinel failover-timeout {SERVICE_NAME} 4000\n"
+        ))
+    };
+    let sentinels = [start_sentinel(1)?, start_sentinel(2)?, start_sentinel(3)?];
+    let builder = Client::builder().sentinel(SERVICE_NAME, sentinels.iter().map(Server::url));
+    // The sentinels go first, because a restart resets their configuration to the first primary.
+    let victims = sentinels.iter().chain(&servers);
+    kill_each_in_turn(builder.min_replicas(1), &["job".into()], victims, |_| ())
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn approved_cluster_survives_each_kill() -> TestResult {
+    let directories = directories(9);
+    let nodes = directories.iter().map(|directory| {
+        let mut args = persistent(directory);
+        args.extend(["--cluster-enabled", "yes"]);
+        args.extend(["--cluster-node-timeout", DETECTION_MS]);
+        ProxiedServer::with_args(args)
+    });
+    let cluster = ClusterFixture::form(nodes.collect(), 3);
+    let names = [0, 1, 2].map(|shard| cluster.name_on("job", shard));
+    let victims = cluster.nodes.iter().map(|node| &*node.server);
+    kill_each_in_turn(cluster.builder().min_replicas(1), &names, victims, |_| ())
+}
+
+#[test]
+#[ignore = "takes half a minute"]
+fn approved_redlock_deployment_survives_each_kill() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let victims = redlock.nodes.iter().map(|node| &*node.server);
+    kill_each_in_turn(redlock.builder(), &["job".into()], victims, |operator| {
+        // This stands for the two minutes that the quarantine takes.
+        eventually("the quarantine ends", || operator.end_quarantine().is_ok());
+    })
+}
