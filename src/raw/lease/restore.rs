@@ -1,19 +1,20 @@
 //! When the watchdog of a Redlock holder asks for the votes that it lacks.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::time::{Duration, Instant};
 
 use super::state::LeaseState;
 use crate::timing::{MAX_RESTORE_PAUSE, RESTORE_DELAY, RESTORE_ROUNDS};
-use crate::util::clock::BootTime;
 use crate::util::random;
 
-/// Runs a few rounds a moment after the acquire, and again once the watchdog notices that the
-/// lease has been renewed or extended. A round sends nothing if every node has the vote.
+/// Runs a few rounds a moment after the acquire, and again whenever the watchdog goes back to
+/// sleep. That includes a failed renewal, which may have failed for lack of these very votes. A
+/// round sends nothing if every node has the vote.
 pub(super) struct Restorer<'a> {
     lease: &'a LeaseState,
-    /// The deadline of the lease when `rounds` was planned.
-    deadline: BootTime,
+    /// Precedes only the first rounds.
+    initial_delay: Duration,
     rounds: VecDeque<Instant>,
 }
 
@@ -22,19 +23,26 @@ impl<'a> Restorer<'a> {
     pub(super) fn new(lease: &'a LeaseState) -> Option<Self> {
         lease.owner().attempt.is_some().then(|| Self {
             lease,
-            deadline: lease.deadline.get(),
-            rounds: plan(Instant::now() + RESTORE_DELAY),
+            initial_delay: RESTORE_DELAY,
+            rounds: VecDeque::new(),
         })
     }
 
+    /// Plans the rounds for the sleep that the watchdog is about to begin.
+    pub(super) fn plan_rounds(&mut self) {
+        self.rounds = plan(Instant::now() + mem::take(&mut self.initial_delay));
+    }
+
+    /// Returns how long the watchdog may sleep. A fixed lease has no renewals to wake it, but needs
+    /// its votes in order to be extended.
+    pub(super) fn max_sleep(&self) -> Duration {
+        (self.lease.remaining() / 3).max(RESTORE_DELAY)
+    }
+
     /// Returns the time until the next round, if one is planned.
-    pub(super) fn time_until_due(&mut self) -> Option<Duration> {
-        let (deadline, now) = (self.lease.deadline.get(), Instant::now());
-        if deadline != self.deadline {
-            self.deadline = deadline;
-            self.rounds = plan(now);
-        }
-        Some(self.rounds.front()?.saturating_duration_since(now))
+    pub(super) fn time_until_due(&self) -> Option<Duration> {
+        let due = self.rounds.front()?;
+        Some(due.saturating_duration_since(Instant::now()))
     }
 
     pub(super) fn run_round(&mut self) {

@@ -97,13 +97,16 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
     }
 }
 
-/// Waits for `delay`, unless the watchdog is stopped. Restores missing Redlock votes meanwhile.
+/// Waits for up to `delay`, unless the watchdog is stopped. Restores missing Redlock votes
+/// meanwhile.
 fn sleep(mut delay: Duration, stop: &Signal, restorer: Option<&mut Restorer>) -> ControlFlow<()> {
     let wait = |timeout| match stop.receiver.recv_timeout(timeout) {
         Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(()),
         _ => ControlFlow::Break(()),
     };
     if let Some(restorer) = restorer {
+        restorer.plan_rounds();
+        delay = delay.min(restorer.max_sleep());
         let until = Instant::now() + delay;
         while let Some(pause) = restorer.time_until_due().filter(|pause| *pause < delay) {
             wait(pause)?;

@@ -157,8 +157,8 @@ impl Client {
             {
                 world.checks.on_renew(world, self.id, nodes, sent_at);
                 valid_until = sent_at + ttl * 99 / 100;
-                rounds = plan_restores(world, world.now());
             }
+            rounds = plan_restores(world, world.now());
             // Frequent renewals in the storm stand for a short TTL.
             renew_at = sent_at + if world.strikes(50) { ttl / 30 } else { ttl / 3 };
         }
