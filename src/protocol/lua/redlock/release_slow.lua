@@ -8,20 +8,27 @@ if value == COOLDOWN_PREFIX .. owner then
 end
 
 local has_vote = attempt_of(value, owner) ~= nil
--- If the vote has expired, record the ending anyway unless somebody has had a vote since.
-if has_vote or had_last_vote(record, owner) then
-  record_ending(record, crash)
-  if not crash then
-    -- A node that misses this release will report a crash, which this entry refutes.
-    record_latest(record, 'released', owner, token)
-  end
-  retain_record(record, crash, cooldown_ms, REDLOCK_RETENTION_MS)
-end
-
 local queue = open_queue(waiters, queue_key, wake)
 if not has_vote then
+  -- Delete first: Redis allows that when out of memory, and then the writes that follow.
   leave_queue(queue, wake, owner)
 end
+
+-- If the vote has expired, record the ending anyway unless somebody has had a vote since.
+local was_last_holder = has_vote or had_last_vote(record, owner)
+if was_last_holder then
+  record_ending(record, crash)
+end
+-- Either entry makes restore.lua refuse this holder. A node that lacks the vote needs it most,
+-- because it is the one that the holder asks. `released` also refutes the crash that a node will
+-- report if it misses this release, so only a clean release may write it.
+record_latest(record, crash and 'revoked' or 'released', owner, token)
+if was_last_holder then
+  retain_record(record, crash, cooldown_ms, REDLOCK_RETENTION_MS)
+elseif redis.call('PTTL', record) < tonumber(REDLOCK_RETENTION_MS) then
+  redis.call('PEXPIRE', record, REDLOCK_RETENTION_MS)
+end
+
 if has_vote and cooldown_ms > 0 then
   redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', format_integer(cooldown_ms))
   queue.notify_head()

@@ -30,9 +30,8 @@ local function ends_lease(entry)
 end
 
 local _, holder, crash, released = read_record(record)
-local panicked = field(crash, 'cause') == 'panicked' and crash
 local revoked = redis.call('HGET', record, 'revoked')
-if ends_lease(released) or ends_lease(panicked) or ends_lease(revoked) then
+if ends_lease(released) or ends_lease(revoked) then
   return 'not_held'
 end
 

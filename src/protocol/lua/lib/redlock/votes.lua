@@ -5,7 +5,8 @@
 -- - A waiter stays in the queue while the lock is reserved for it. The reservation follows the head
 --   of the queue, whose order changes when a waiter's ticket arrives.
 -- - The record also has `ticket`, which belongs to the last waiter that was granted the vote, and
---   the entries `released` and `revoked`, for the latest holders that ended in those ways.
+--   two entries: `released` for the latest holder that released the lock cleanly, and `revoked` for
+--   the latest one that was force-unlocked or reported a crash with its release.
 
 -- Returns the attempt number if `value` is a vote for `owner`, and otherwise nil.
 local function attempt_of(value, owner)

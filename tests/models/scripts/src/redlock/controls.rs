@@ -18,6 +18,8 @@ use super::world::World;
 use crate::server::Server;
 
 const MAX_SEEDS: u64 = 20_000;
+const RECORD_RELEASE: &str =
+    "record_latest(record, crash and 'revoked' or 'released', owner, token)";
 
 #[track_caller]
 fn assert_violates(property: Property, first: u64, server: &Server, rule: Option<Rule>) {
@@ -192,12 +194,20 @@ fn restore_must_not_follow_a_release() {
 
 #[test]
 fn restore_must_not_follow_a_panic() {
-    with_mutation(Finality, 2486, "ends_lease(panicked) or ", "");
+    let new = format!("if not crash then {RECORD_RELEASE} end");
+    with_mutation(Finality, 0, RECORD_RELEASE, &new);
+}
+
+#[test]
+fn restore_must_not_follow_a_release_that_found_no_vote() {
+    let new = format!("if was_last_holder then {RECORD_RELEASE} end");
+    with_mutation(Finality, 0, RECORD_RELEASE, &new);
 }
 
 #[test]
 fn restore_must_not_undo_force_unlock() {
-    with_mutation(Finality, 23, " or ends_lease(revoked)", "");
+    let old = "record_latest(record, 'revoked', owner, token)";
+    with_mutation(Finality, 23, old, "");
 }
 
 #[test]
