@@ -281,6 +281,14 @@ impl Backend {
         }
     }
 
+    /// Returns `true` only if the lock has neither a lease nor a waiter.
+    pub(crate) fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure> {
+        match &self.topology {
+            Topology::Redlock(redlock) => redlock.is_idle(inspect, budget),
+            _ => Ok(self.execute(inspect, budget)?.is_idle()),
+        }
+    }
+
     pub(crate) fn force_unlock(&self, command: &ForceUnlock) -> Result<Ownership, Failure> {
         match &self.topology {
             Topology::Redlock(redlock) => redlock.force_unlock(command, self.budget()),

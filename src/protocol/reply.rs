@@ -163,6 +163,13 @@ pub(crate) struct Snapshot {
     pub(crate) limit: Option<u32>,
 }
 
+impl Snapshot {
+    /// Whether the lock has neither a lease nor a waiter.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.leases.is_empty() && self.waiter_count == 0
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseEntry {
     /// The stored owner ID, or whatever another program wrote.

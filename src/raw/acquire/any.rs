@@ -98,8 +98,7 @@ impl Search<'_> {
     fn try_unless_awaited(&self, gate: &Arc<Keys>) -> Result<Option<RawGuard>> {
         let backend = &self.first.client.backend;
         let budget = self.call.cap(backend.budget(), backend.grace(gate));
-        let gate = backend.inspect(&Inspect(gate.clone()), budget)?;
-        if gate.leases.is_empty() && gate.waiter_count == 0 {
+        if backend.is_idle(&Inspect(gate.clone()), budget)? {
             Ok(self.try_each(false)?)
         } else {
             Ok(None)

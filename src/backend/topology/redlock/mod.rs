@@ -323,6 +323,35 @@ impl Redlock {
         Err(self.no_quorum(failures))
     }
 
+    /// Returns whether a quorum finds the lock [idle](Snapshot::is_idle).
+    ///
+    /// A wrong `false` only sends the caller to the queue. So if a quorum has replied but does not
+    /// agree, the remaining nodes get little time.
+    pub(crate) fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure> {
+        let votes = self.broadcast(inspect, budget)?;
+        let mut deadline = budget.deadline() + REPORT_GRACE;
+        let mut idle = 0;
+        let mut busy = 0;
+        let mut failures = Vec::new();
+        while let Some(vote) = recv_parked(&votes, Some(deadline)) {
+            match vote {
+                Ok(snapshot) if snapshot.is_idle() => idle += 1,
+                Ok(_) => busy += 1,
+                Err(failure) => failures.push(failure),
+            }
+            if idle >= self.quorum() || busy > self.minority() {
+                return Ok(idle >= self.quorum());
+            }
+            if idle + busy >= self.quorum() {
+                deadline = deadline.min(Instant::now() + MAX_OPTIONAL_WAIT);
+            }
+        }
+        if idle + busy < self.quorum() {
+            return Err(self.no_quorum(failures));
+        }
+        Ok(false)
+    }
+
     /// Returns the round-trip time of the slowest node in the fastest quorum.
     pub(crate) fn ping(&self) -> Result<Duration, Failure> {
         let (mut times, mut failures) = (Vec::new(), Vec::new());
