@@ -244,6 +244,11 @@ impl Error {
         self.update(|inner| (inner.hint, inner.remedy) = (Some(hint), Some(remedy)))
     }
 
+    /// Advises a client that has reached a cluster node without knowing it.
+    pub(crate) fn suggesting_cluster(self) -> Self {
+        self.suggesting(Remedy::Cluster, "connect with cluster()")
+    }
+
     pub(crate) fn with_hint_of(self, other: &Self) -> Self {
         self.update(|inner| (inner.hint, inner.remedy) = (other.hint(), other.remedy()))
     }

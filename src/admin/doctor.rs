@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use redis::InfoDict;
 use uuid::Uuid;
 
-use super::query;
+use super::{is_cluster, query};
 use crate::backend::{Backend, Node};
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::protocol::{self, LockKind, MutexClaim};
@@ -321,8 +321,4 @@ impl NodeChecks<'_> {
             recommends: None,
         }
     }
-}
-
-fn is_cluster(info: &InfoDict) -> bool {
-    info.get("cluster_enabled") == Some(1)
 }

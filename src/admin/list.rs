@@ -1,9 +1,12 @@
 //! Finds locks by scanning for their auxiliary keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+
+use redis::{InfoDict, Value};
 
 use super::inspect::{LockInfo, inspect, inspect_set};
-use super::query;
+use super::{is_cluster, query};
+use crate::backend::{Backend, Node, TopologyKind};
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Keys, LockKind};
 use crate::raw::{ClientHandle, RawLock};
@@ -45,6 +48,11 @@ fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
     let mut names = BTreeSet::new();
     for node in backend.primaries()? {
         node.ping(backend.budget())?;
+        if backend.topology_kind() != TopologyKind::Cluster && is_cluster_node(backend, &node)? {
+            let address = node.address();
+            let message = format!("{address} is a cluster node, and has only one shard's locks");
+            return Err(Error::new(ErrorKind::Unsupported, message).suggesting_cluster());
+        }
         for glob in Keys::globs(namespace, pattern) {
             let mut cursor = "0".to_owned();
             loop {
@@ -66,4 +74,17 @@ fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
         }
     }
     Ok(names)
+}
+
+/// Asks with `HELLO`, which needs no ACL permission, and before Redis 6.2 with `INFO`. Returns
+/// `false` if the server supports neither.
+fn is_cluster_node(backend: &Backend, node: &Node) -> Result<bool> {
+    if let Ok(hello) = query::<HashMap<String, Value>>(backend, node, &["HELLO"]) {
+        return Ok(hello.get("mode") == Some(&Value::BulkString("cluster".into())));
+    }
+    match query::<InfoDict>(backend, node, &["INFO", "cluster"]) {
+        Ok(info) => Ok(is_cluster(&info)),
+        Err(error) if error.is_retryable() => Err(error),
+        Err(_) => Ok(false),
+    }
 }

@@ -15,7 +15,7 @@ pub use inspect::{LockInfo, LockState, Permits};
 pub(crate) use inspect::{inspect, inspect_set};
 pub use job::Attempt;
 pub(crate) use list::{job_names, list};
-use redis::FromRedisValue;
+use redis::{FromRedisValue, InfoDict};
 pub(crate) use status::status;
 pub use status::{JobState, JobStatus};
 
@@ -100,4 +100,8 @@ fn query<T: FromRedisValue>(backend: &Backend, node: &Node, command: &[&str]) ->
         }
         Err(failure) => Err(failure.error),
     }
+}
+
+fn is_cluster(info: &InfoDict) -> bool {
+    info.get("cluster_enabled") == Some(1)
 }

@@ -8,6 +8,10 @@ use redis::{ErrorKind as RedisKind, RedisError, ServerErrorKind};
 use super::in_flight::InFlight;
 use crate::error::{Delivery, Error, ErrorKind, Remedy};
 
+/// What to do about a slot that is being migrated.
+pub(crate) const MIGRATION_HINT: &str = "wait until the migration has finished; if it was \
+    interrupted, finish it with `redis-cli --cluster fix`";
+
 /// A failed request.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
@@ -285,7 +289,7 @@ const KINDS_BY_TEXT: [(&[&str], ErrorKind); 6] = [
     ),
     (&["OOM"], ErrorKind::OutOfMemory),
     (
-        &["BUSY", "LOADING", "MISCONF", "NOREPLICAS", "CLUSTERDOWN"],
+        &["BUSY", "LOADING", "MISCONF", "CLUSTERDOWN"],
         ErrorKind::Unavailable,
     ),
     (
@@ -322,25 +326,30 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
         ..rejected(Cause::Disconnected, error)
     };
     let target = || source.redirect_node().unwrap_or_default().0.to_owned();
-    let redirected = || {
+    let cluster_node = || {
         error(ErrorKind::Unsupported)
             .with_suffix(", so it is a cluster node")
-            .suggesting(Remedy::Cluster, "connect with cluster()")
+            .suggesting_cluster()
+    };
+    let migrating = || {
+        let error = error(ErrorKind::Unavailable).with_suffix(", so the slot is being migrated");
+        rejected(Cause::Migrating, error.with_hint(MIGRATION_HINT))
     };
     match source.kind() {
         RedisKind::Server(ServerErrorKind::NoScript) => {
             rejected(Cause::NoScript, error(ErrorKind::Script))
         }
-        RedisKind::Server(ServerErrorKind::Moved) => rejected(Cause::Moved(target()), redirected()),
-        RedisKind::Server(ServerErrorKind::Ask) => rejected(Cause::Ask(target()), redirected()),
-        RedisKind::Server(ServerErrorKind::TryAgain) => {
-            rejected(Cause::Migrating, error(ErrorKind::Unavailable))
+        RedisKind::Server(ServerErrorKind::Moved) => {
+            rejected(Cause::Moved(target()), cluster_node())
         }
+        RedisKind::Server(ServerErrorKind::Ask) => rejected(Cause::Ask(target()), cluster_node()),
+        // A cluster client never sends keys from several slots, except in a user's transaction.
+        _ if mentions(&["CROSSSLOT", "not allowed in cluster mode"]) => {
+            Failure::not_applied(cluster_node())
+        }
+        RedisKind::Server(ServerErrorKind::TryAgain) => migrating(),
         // A script deleted a key of a migrating slot and then accessed it again.
-        _ if mentions(&["non local key"]) => {
-            rejected(Cause::Migrating, error(ErrorKind::Unavailable))
-                .with_delivery(Delivery::MaybeApplied)
-        }
+        _ if mentions(&["non local key"]) => migrating().with_delivery(Delivery::MaybeApplied),
         // The server closes the connection after this reply.
         _ if mentions(&["max number of clients"]) => turned_away(error(ErrorKind::Unavailable)),
         _ if is_from_replica(source) => {
@@ -361,6 +370,17 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
                 Cause::Quarantined,
                 Error::unavailable(message).with_hint(hint),
             )
+        }
+        _ if code == "NORUNID" => {
+            let message =
+                format!("{address} has no run_id in INFO, so a restart cannot be detected");
+            let hint = "Redlock and the restart quarantine need a server that reports a run_id, \
+                        such as Redis or Valkey";
+            Failure::not_applied(Error::new(ErrorKind::Unsupported, message).with_hint(hint))
+        }
+        _ if mentions(&["NOREPLICAS"]) => {
+            let hint = "check that the replicas are connected, or lower min-replicas-to-write";
+            Failure::not_applied(error(ErrorKind::Unavailable).with_hint(hint))
         }
         _ if mentions(&UNAUTHENTICATED) => {
             let message = format!("{address} requires a password, but none was given (NOAUTH)");

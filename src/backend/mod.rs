@@ -66,7 +66,7 @@ pub(crate) use budget::{Budget, Timeouts};
 pub(crate) use config::{AddressMapping, NodeConfig, Scheduler};
 pub use connection::{ConnectionManager, Credentials, ManagedConnection};
 pub(crate) use connection::{CredentialsProvider, Endpoint, Tls};
-pub(crate) use failure::{Cause, Failure};
+pub(crate) use failure::{Cause, Failure, MIGRATION_HINT};
 pub(crate) use in_flight::InFlight;
 pub(crate) use node::{Commit, Node, Notifications, Subscription, Wakeup};
 pub use topology::TopologyKind;

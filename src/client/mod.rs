@@ -163,7 +163,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Returns an error if a node is unreachable or denies access.
+    /// Returns an error rather than an incomplete list: if a node is unreachable or denies access,
+    /// if the cluster slot of a matching lock is being migrated, or if the server is a cluster node
+    /// and the client was not built with [`cluster`](ClientBuilder::cluster).
     pub fn list(&self, pattern: &str) -> Result<Vec<LockInfo>> {
         admin::list(&self.inner, pattern)
     }

@@ -5,7 +5,7 @@ use redis::{RedisError, Value};
 use super::pools::{Pooled, Pools};
 use crate::backend::budget::Budget;
 use crate::backend::connection::ManagedConnection;
-use crate::backend::failure::{Cause, Failure, Limit};
+use crate::backend::failure::{Cause, Failure, Limit, MIGRATION_HINT};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::{Keys, Route, Transaction};
 
@@ -131,10 +131,13 @@ fn rejection(
     let failure = connection.handle_error(error);
     match failure.cause {
         // The lock and the data may be on different nodes, so wait for the migration to finish.
-        Cause::Ask(_) => Failure {
-            cause: Cause::Migrating,
-            ..Failure::not_applied(Error::unavailable("the lock's slot is being migrated"))
-        },
+        Cause::Ask(_) => {
+            let error = Error::unavailable("the lock's slot is being migrated");
+            Failure {
+                cause: Cause::Migrating,
+                ..Failure::not_applied(error.with_hint(MIGRATION_HINT))
+            }
+        }
         _ => failure.with_delivery(Delivery::NotApplied),
     }
 }

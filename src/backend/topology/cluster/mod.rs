@@ -50,7 +50,8 @@ impl Cluster {
             .collect::<Result<Vec<_>>>()?;
         if let Some(seed) = seeds.iter().find(|seed| seed.db() != 0) {
             return Err(Error::invalid(format!(
-                "{} selects a database, but a cluster has only database 0",
+                "{} selects a database, but leasehold supports only database 0 on a cluster; \
+                 to keep locks apart, use a namespace",
                 seed.address()
             )));
         }

@@ -1,4 +1,5 @@
--- Returns the error reply 'QUARANTINE <seconds left>', or nil if the node may grant locks.
+-- Returns the error reply 'QUARANTINE <seconds left>', or nil if the node may grant locks. A node
+-- whose restarts cannot be detected gets the error reply 'NORUNID'.
 --
 -- A restarted or flushed node may have lost leases, so it grants nothing until they have expired.
 -- The marker is an entry that begins with `since` (ms) and the `run_id` that was first seen then.
@@ -9,6 +10,9 @@ local function check_quarantine(marker, quarantine_ms, now_us)
   -- A plain search is much cheaper than trying the pattern at every position.
   local position = string.find(info, 'run_id:', 1, true)
   local run_id = string.match(info, '^run_id:(%x+)', position)
+  if not run_id then
+    return {err = 'NORUNID INFO has no run_id'}
+  end
 
   local since_ms, seen = string.match(redis.call('GET', marker) or '', '^since=(%d+) run_id=(%x+)')
   if not since_ms or seen ~= run_id then
