@@ -1,13 +1,13 @@
 //! Detects server settings that can break locks.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant, SystemTime};
 
-use redis::InfoDict;
+use redis::{FromRedisValue, InfoDict};
 use uuid::Uuid;
 
 use super::{is_cluster, query};
-use crate::backend::{Backend, Node};
+use crate::backend::{Backend, Cause, MIGRATION_HINT, Node, Sentinel, TopologyKind};
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::protocol::{self, LockKind, MutexClaim};
 use crate::raw::{ClientHandle, Queueing, RawLock};
@@ -16,6 +16,11 @@ use crate::wait::Wait;
 const PROBE_NAME: &str = "leasehold-doctor";
 const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(10);
 const MAX_CLOCK_SKEW_SECS: f64 = 1.0;
+/// A replica acknowledges every second, but stays listed for a minute after its host has died. This
+/// is the default of `min-replicas-max-lag`.
+const MAX_REPLICA_LAG_SECS: u64 = 10;
+/// The smallest group that still has a majority without one of its members.
+const MIN_VOTERS: usize = 3;
 
 /// A problem reported by [`Client::doctor`](crate::Client::doctor).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +35,17 @@ pub struct Finding {
     pub remedy: String,
     #[cfg_attr(feature = "serde", serde(skip))]
     pub(crate) recommends: Option<Remedy>,
+}
+
+impl Finding {
+    fn advisory(message: impl Into<String>, remedy: &str) -> Self {
+        Self {
+            severity: Severity::Advisory,
+            message: message.into(),
+            remedy: remedy.to_owned(),
+            recommends: None,
+        }
+    }
 }
 
 /// How serious a [`Finding`] is.
@@ -62,11 +78,7 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     let mut run_ids = HashSet::new();
     for (node, ping) in nodes.iter().zip(pings) {
-        let mut checks = NodeChecks {
-            backend,
-            node,
-            findings: Vec::new(),
-        };
+        let mut checks = NodeChecks::new(client, node);
         if let Err(error) = ping
             .map_err(Error::from)
             .and_then(|_| checks.run(&mut run_ids))
@@ -79,9 +91,58 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         }
         findings.append(&mut checks.findings);
     }
+    if let Some(sentinel) = backend.sentinel() {
+        findings.extend(check_sentinels(client, sentinel));
+    }
+    findings.extend(check_majority(backend, nodes.len()));
     findings.extend(probe(client).err());
     findings.sort_by_key(|finding| finding.severity != Severity::Unsafe);
     Ok(findings)
+}
+
+/// Checks each sentinel that the client lists, and that it lists all of them.
+fn check_sentinels(client: &ClientHandle, sentinel: &Sentinel) -> Vec<Finding> {
+    let nodes = sentinel.nodes();
+    let mut findings = Vec::new();
+    let mut total = 0;
+    for node in &nodes {
+        let mut checks = NodeChecks::new(client, node);
+        let peers = checks.check_sentinel(sentinel.service());
+        total = total.max(peers.unwrap_or(0) + 1);
+        findings.append(&mut checks.findings);
+    }
+    let listed = nodes.len();
+    if listed < total {
+        findings.push(Finding::advisory(
+            format!("this client lists only {listed} of the {total} sentinels"),
+            "list each sentinel by its own address, so that the client follows their majority; if \
+             some no longer exist, run SENTINEL RESET on the others",
+        ));
+    } else if listed < MIN_VOTERS {
+        findings.push(Finding::advisory(
+            "with fewer than three sentinels, no lock is granted or renewed while one is down",
+            "run three sentinels on separate machines",
+        ));
+    }
+    findings
+}
+
+/// Checks that the `primaries` have a majority without one of them, where that is needed.
+fn check_majority(backend: &Backend, primaries: usize) -> Option<Finding> {
+    if primaries >= MIN_VOTERS {
+        return None;
+    }
+    match backend.topology_kind() {
+        TopologyKind::Standalone | TopologyKind::Sentinel => None,
+        TopologyKind::Cluster => Some(Finding::advisory(
+            "with fewer than three primaries, a cluster cannot elect a replacement for one",
+            "run three shards, unless a managed service performs the failovers",
+        )),
+        TopologyKind::Redlock => Some(Finding::advisory(
+            "with fewer than three Redlock nodes, no lock is granted or renewed while one is down",
+            "run three or five nodes on separate machines",
+        )),
+    }
 }
 
 /// Tests the ACL and the server's Lua by acquiring, renewing and releasing a lock.
@@ -116,33 +177,66 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
 struct NodeChecks<'a> {
     backend: &'a Backend,
     node: &'a Node,
+    /// The client's default TTL.
+    ttl: Duration,
     findings: Vec<Finding>,
 }
 
-impl NodeChecks<'_> {
+impl<'a> NodeChecks<'a> {
+    fn new(client: &'a ClientHandle, node: &'a Node) -> Self {
+        Self {
+            backend: &client.backend,
+            node,
+            ttl: client.settings.defaults.lease.ttl(),
+            findings: Vec::new(),
+        }
+    }
+
     fn run(&mut self, run_ids: &mut HashSet<String>) -> Result<()> {
         self.check_latency()?;
         self.check_clock()?;
         self.check_vote();
-        match query(self.backend, self.node, &["INFO"]) {
-            Ok(info) => {
-                self.check_identity(&info, run_ids);
-                self.check_version(&info);
-                self.check_memory(&info);
-                self.check_persistence(&info);
-                self.check_replication(&info);
-                self.check_cluster(&info)
-            }
+        let Some(info) = self.query_if_allowed(&["INFO"])? else {
+            return Ok(());
+        };
+        self.check_identity(&info, run_ids);
+        self.check_version(&info);
+        self.check_memory(&info);
+        self.check_persistence(&info);
+        if self.backend.topology_kind() == TopologyKind::Cluster {
+            self.check_replication(&info);
+            self.check_cluster()?;
+        } else if is_cluster(&info) {
+            let problem = "is a cluster node, and has only one shard's locks";
+            self.suggest(Remedy::Cluster, problem, "connect with cluster()");
+        } else {
+            self.check_replication(&info);
+        }
+        Ok(())
+    }
+
+    /// Reports a missing ACL permission for `command`, and then returns `None`.
+    fn query_if_allowed<T: FromRedisValue>(&mut self, command: &[&str]) -> Result<Option<T>> {
+        match query(self.backend, self.node, command) {
+            Ok(reply) => Ok(Some(reply)),
             Err(error) if error.kind() == ErrorKind::Unsupported => {
+                let permission = command.join("|").to_lowercase();
                 self.report(
                     Severity::Advisory,
-                    "does not let this user call INFO",
-                    "grant +info to enable the remaining checks",
+                    &format!("does not let this user call {}", command.join(" ")),
+                    &format!("grant +{permission} to enable the remaining checks"),
                 );
-                Ok(())
+                Ok(None)
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns a numeric setting, if `CONFIG` is available. Managed services disable it.
+    fn setting(&self, name: &str) -> Option<u64> {
+        let reply = query(self.backend, self.node, &["CONFIG", "GET", name]);
+        let mut settings: HashMap<String, u64> = reply.ok()?;
+        settings.remove(name)
     }
 
     fn check_latency(&mut self) -> Result<()> {
@@ -186,11 +280,12 @@ impl NodeChecks<'_> {
         };
         let request = protocol::check_quarantine(quarantine).eval();
         if let Err(failure) = self.node.query(&request, backend.budget()) {
-            self.report(
-                Severity::Advisory,
-                &format!("cannot vote: {}", failure.error.message()),
-                "do not restart another node until this one votes again",
-            );
+            let remedy = match failure.error.hint() {
+                Some(hint) if failure.cause != Cause::Quarantined => hint,
+                _ => "do not restart another node until this one votes again",
+            };
+            let problem = format!("cannot vote: {}", failure.error.message());
+            self.report(Severity::Advisory, &problem, remedy);
         }
     }
 
@@ -247,7 +342,8 @@ impl NodeChecks<'_> {
     fn check_persistence(&mut self, info: &InfoDict) {
         if info.get("aof_enabled") == Some(0) && self.backend.config.quarantine().is_none() {
             let problem = "has no append-only file, so a restart loses all locks";
-            if is_cluster(info) {
+            // Cluster has no quarantine. With Sentinel, it would stop acquires after each failover.
+            if is_cluster(info) || self.backend.sentinel().is_some() {
                 self.report(Severity::Unsafe, problem, "set appendonly yes");
             } else {
                 let remedy = "set appendonly yes, or use restart_quarantine in all clients";
@@ -261,42 +357,126 @@ impl NodeChecks<'_> {
             let remedy = "connect to the primary, or use sentinel()";
             self.suggest(Remedy::Sentinel, "is a replica", remedy);
         }
-        if info.get("connected_slaves").unwrap_or(0) == 0 {
-            return;
-        }
-        let is_redlock = self.backend.is_redlock();
-        if self.backend.config.min_replicas == 0 {
-            let problem = "has replicas that may lack the latest locks after a failover";
-            if is_redlock {
+        let has_replicas = info.get("connected_slaves").unwrap_or(0) > 0;
+        let problem = "has replicas that may lack the latest locks after a failover";
+        if self.backend.is_redlock() {
+            if has_replicas {
                 let remedy = "Redlock nodes must have no replicas: remove them";
                 self.report(Severity::Unsafe, problem, remedy);
-            } else {
-                let remedy = "use min_replicas(1), and fence your writes";
-                self.suggest(Remedy::MinReplicas, problem, remedy);
             }
+            return;
         }
+
         // INFO includes this field only while `min-replicas-to-write` is in effect.
-        if !info.contains_key(&"min_slaves_good_slaves") && !is_cluster(info) && !is_redlock {
+        let required_by_server = if info.contains_key(&"min_slaves_good_slaves") {
+            self.setting("min-replicas-to-write").unwrap_or(1)
+        } else {
+            0
+        };
+        self.check_replica_count(count_working_replicas(info), required_by_server);
+        if has_replicas && self.backend.config.min_replicas == 0 {
+            let remedy = "run at least two replicas, and then use min_replicas(1) (with only one, \
+                          all locks expire while either server is down); also fence your writes";
+            self.suggest(Remedy::MinReplicas, problem, remedy);
+        }
+        if has_replicas && required_by_server == 0 && !is_cluster(info) {
             self.report(
                 Severity::Advisory,
                 "would keep accepting writes after its replica is promoted",
-                "set min-replicas-to-write 1 on every server (writes then fail while no replica is \
-                 connected), and pause writes before SENTINEL FAILOVER: see \"Planned failover\" \
-                 in the guide",
+                "run at least two replicas, and then set min-replicas-to-write 1 on every server \
+                 (with only one, all locks expire while either server is down); also pause writes \
+                 before SENTINEL FAILOVER: see \"Planned failover\" in the guide",
             );
         }
     }
 
-    fn check_cluster(&mut self, info: &InfoDict) -> Result<()> {
-        if is_cluster(info)
-            && !query::<String>(self.backend, self.node, &["CLUSTER", "INFO"])?
-                .contains("cluster_state:ok")
+    /// Whichever server dies, the primary has one replica less, because a failover uses one up.
+    fn check_replica_count(&mut self, working: u64, required_by_server: u64) {
+        let required = required_by_server.max(self.backend.config.min_replicas.into());
+        let setting = if required == required_by_server {
+            "min-replicas-to-write"
+        } else {
+            "this client"
+        };
+        let count = format!("{working} connected, and {setting} requires {required}");
+        let remedy = format!("connect replicas until there are {}", required + 1);
+        let fails_over = self.backend.topology_kind() != TopologyKind::Standalone;
+        if working < required {
+            let problem =
+                format!("has too few replicas ({count}), so it grants and renews no lock");
+            self.report(Severity::Unsafe, &problem, &remedy);
+        } else if working == required && required > 0 {
+            let problem = format!(
+                "has no spare replica ({count}), so its locks expire if it or a replica fails"
+            );
+            self.report(Severity::Advisory, &problem, &remedy);
+        } else if working == 0 && fails_over {
+            let problem = "has no replica, so its locks expire if it fails";
+            self.report(Severity::Advisory, problem, "connect two replicas");
+        }
+    }
+
+    /// Returns how many other sentinels this one knows, if it can tell.
+    fn check_sentinel(&mut self, service: &str) -> Option<usize> {
+        let command = ["SENTINEL", "MASTER", service];
+        let state: HashMap<String, String> = match query(self.backend, self.node, &command) {
+            Ok(state) => state,
+            Err(error) => {
+                self.report(
+                    Severity::Advisory,
+                    &format!("cannot be examined: {error}"),
+                    "check that this sentinel is running, and grants +sentinel|master to this user",
+                );
+                return None;
+            }
+        };
+        let setting = "down-after-milliseconds";
+        if let Some(millis) = state.get(setting).and_then(|text| text.parse().ok()) {
+            self.check_failure_detection(setting, millis);
+        }
+        state.get("num-other-sentinels")?.parse().ok()
+    }
+
+    /// When a primary fails, a lease may have only two thirds of its TTL left. That has to cover
+    /// the election as well.
+    fn check_failure_detection(&mut self, setting: &str, millis: u64) {
+        let detection = Duration::from_millis(millis);
+        let ttl = self.ttl;
+        if detection > ttl / 2 {
+            self.report(
+                Severity::Advisory,
+                &format!(
+                    "waits {detection:?} before a failover, so a lock with a TTL of {ttl:?} may \
+                     expire first"
+                ),
+                &format!("lower {setting} to half the TTL or less, or use a longer TTL"),
+            );
+        }
+    }
+
+    fn check_cluster(&mut self) -> Result<()> {
+        let setting = "cluster-node-timeout";
+        if let Some(millis) = self.setting(setting) {
+            self.check_failure_detection(setting, millis);
+        }
+        if let Some(state) = self.query_if_allowed::<String>(&["CLUSTER", "INFO"])?
+            && !state.contains("cluster_state:ok")
         {
             self.report(
                 Severity::Unsafe,
                 "reports that its cluster is down",
                 "check CLUSTER NODES",
             );
+        }
+        if let Some(nodes) = self.query_if_allowed::<String>(&["CLUSTER", "NODES"])? {
+            let slots = migrating_slots(&nodes).join(", ");
+            if !slots.is_empty() {
+                let problem = format!(
+                    "has slots that are being migrated ({slots}), whose locks cannot be acquired \
+                     or listed"
+                );
+                self.report(Severity::Unsafe, &problem, MIGRATION_HINT);
+            }
         }
         Ok(())
     }
@@ -320,5 +500,49 @@ impl NodeChecks<'_> {
             remedy: remedy.to_owned(),
             recommends: None,
         }
+    }
+}
+
+/// Counts the replicas that have finished their initial sync and are acknowledging writes.
+fn count_working_replicas(info: &InfoDict) -> u64 {
+    let is_working = |replica: &String| {
+        let mut fields = replica.split(',');
+        let lag = fields.find_map(|field| field.strip_prefix("lag=")?.parse::<u64>().ok());
+        replica.contains("state=online") && lag.unwrap_or(0) <= MAX_REPLICA_LAG_SECS
+    };
+    let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
+    replicas.filter(is_working).count() as u64
+}
+
+/// Returns the slots that `CLUSTER NODES` shows as `[SLOT->-TARGET]` or `[SLOT-<-SOURCE]`. A node
+/// shows only its own.
+fn migrating_slots(nodes: &str) -> Vec<&str> {
+    let words = nodes.split_whitespace();
+    let markers = words.filter_map(|word| word.strip_prefix('['));
+    markers
+        .filter_map(|marker| marker.split_once("->-").or(marker.split_once("-<-")))
+        .map(|(slot, _)| slot)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_that_is_syncing_or_lagging_does_not_count() {
+        let info = InfoDict::new(
+            "connected_slaves:3\r\n\
+             slave0:ip=::1,port=1,state=wait_bgsave,offset=0,lag=0\r\n\
+             slave1:ip=::1,port=2,state=online,offset=9,lag=11\r\n\
+             slave2:ip=::1,port=3,state=online,offset=9,lag=10\r\n",
+        );
+        assert_eq!(count_working_replicas(&info), 1);
+    }
+
+    #[test]
+    fn slots_migrate_in_both_directions() {
+        let nodes = "a1 [::1]:1@2 myself,master - 0 0 1 connected 0-99 [7->-b2] [100-<-b2]\n";
+        assert_eq!(migrating_slots(nodes), ["7", "100"]);
     }
 }

@@ -127,6 +127,13 @@ impl Backend {
         matches!(self.topology, Topology::Redlock(_))
     }
 
+    pub(crate) fn sentinel(&self) -> Option<&Sentinel> {
+        match &self.topology {
+            Topology::Sentinel(sentinel) => Some(sentinel),
+            _ => None,
+        }
+    }
+
     /// Starts the default budget for one operation.
     pub(crate) fn budget(&self) -> Budget {
         self.config.timeouts.budget()

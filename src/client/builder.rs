@@ -225,6 +225,11 @@ impl ClientBuilder {
     /// Redis replicates asynchronously, so a failover can promote a replica that has not yet
     /// received a lock. Waiting for replicas reduces that risk, but does not eliminate it.
     ///
+    /// **Run at least one more replica than you require,** in every shard of a cluster. Renewals
+    /// wait for replicas too, and a failover uses one up. With `min_replicas(1)` and only one
+    /// replica, the failure of either server therefore stops all acquires, and every held lock
+    /// expires. [`Client::doctor`] checks this.
+    ///
     /// If too few replicas acknowledge an acquire, it is rolled back and retried, as in any outage.
     /// When the retries run out, it fails with [`Replication`](crate::ErrorKind::Replication).
     ///

@@ -171,7 +171,8 @@ impl Client {
     }
 
     /// Checks the servers for settings that can break locks, such as an eviction policy or a lack
-    /// of persistence.
+    /// of persistence. With Sentinel, Cluster or Redlock, it also checks that there are enough
+    /// servers for locks to survive the failure of one.
     ///
     /// Each [`Finding`] describes a problem and suggests a fix. The most severe come first, and an
     /// empty list means that no problem was found.

@@ -123,6 +123,15 @@ impl Sentinel {
         })
     }
 
+    pub(crate) fn service(&self) -> &str {
+        &self.service
+    }
+
+    /// Returns the sentinels that the client was configured with.
+    pub(crate) fn nodes(&self) -> Vec<&Node> {
+        self.sentinels.iter().map(|one| &*one.node).collect()
+    }
+
     pub(crate) fn execute<C: Command>(
         &self,
         command: &C,

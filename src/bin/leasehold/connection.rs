@@ -87,7 +87,8 @@ pub(crate) struct Flags {
     /// [env: LEASEHOLD_LABEL]
     #[arg(long, global = true, value_name = "TEXT")]
     label: Option<String>,
-    /// Number of replicas that must acknowledge a lease [env: LEASEHOLD_MIN_REPLICAS]
+    /// Number of replicas that must acknowledge a lease; run one more, or locks expire when a
+    /// server fails [env: LEASEHOLD_MIN_REPLICAS]
     #[arg(long, global = true, value_name = "NUMBER", value_parser = NonEmptyStringValueParser::new())]
     min_replicas: Option<String>,
     /// Refuse locks for --max-ttl plus one minute after a server restart (set on every client)

@@ -144,7 +144,10 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
         Remedy::ForgetSchedule => {
             "pass the same schedule as before, or remove it with 'leasehold forget'"
         }
-        Remedy::MinReplicas => "use --min-replicas 1, and fence your writes",
+        Remedy::MinReplicas => {
+            "run at least two replicas, and then use --min-replicas 1 (with only one, all locks \
+             expire while either server is down); also fence your writes"
+        }
         Remedy::Password => {
             "use --password-file, or put it in the URL, as in redis://:PASSWORD@host"
         }
