@@ -6,10 +6,12 @@
 pub use ::std::*;
 
 mod channel;
+mod condvar;
 mod mutex;
 pub mod thread;
 
 pub use channel::{Receiver, Select, SelectedOperation, Sender, bounded, never, unbounded};
+pub use condvar::Condvar;
 pub use crossbeam_channel::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
 pub use mutex::{Mutex, Mutex as FairMutex};
 pub use shuttle_parking_lot_impl::{MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
