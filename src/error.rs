@@ -473,6 +473,8 @@ pub enum LossReason {
     Released,
     /// The write guard was downgraded. The read guard has a lease of its own.
     Downgraded,
+    /// A second has passed since the process called [`Client::exit`](crate::Client::exit).
+    Exiting,
     /// This process is a forked child of the holder.
     Forked,
 }
@@ -488,6 +490,7 @@ impl fmt::Display for LossReason {
             Self::Abandoned => "abandoned by its holder",
             Self::Released => "already released",
             Self::Downgraded => "downgraded to a read lock",
+            Self::Exiting => "given up because the process is exiting",
             Self::Forked => "held by the parent of this forked process",
         })
     }

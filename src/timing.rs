@@ -61,6 +61,12 @@ pub(crate) const MIN_GRACE: Duration = Duration::from_millis(10);
 /// reply. A rollback should not be left to the background, because the process may exit.
 pub(crate) const FINAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long the leases of a client last once its process has begun to exit.
+pub(crate) const EXIT_LEASE: Duration = Duration::from_secs(1);
+
+/// How long that process waits for its last requests.
+pub(crate) const MAX_EXIT_DELAY: Duration = Duration::from_millis(500);
+
 /// The number of local handoffs per grant. Each takes the next fencing token, so the acquire script
 /// leaves a gap of one more.
 pub(crate) const MAX_HANDOFFS: u32 = 31;
@@ -89,6 +95,8 @@ const _: () = {
     assert!(MAX_BLOCK.as_millis() < ROLLBACK_REPEAT_DELAY.as_millis());
     // So does the repetition that is meant for a new primary.
     assert!(ROLLBACK_REPEAT_DELAY.as_millis() < FAILOVER_DELAY.as_millis());
+    // An exiting process has ended before its leases do, and before a delayed error is returned.
+    assert!(MAX_EXIT_DELAY.as_millis() < EXIT_LEASE.as_millis());
     // After an outage, a late outcome usually arrives before the next acquire.
     assert!(RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
 };

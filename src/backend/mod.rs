@@ -32,6 +32,7 @@
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
 //! | `leasehold-dns` | 1 per node, during a lookup | A DNS lookup has no timeout. |
 //! | `leasehold-auth` | 1 per call to a credentials provider | Neither has a provider. |
+//! | `leasehold-exit` | 1 per lost lock, during an exit | Shortens a lease that has no watchdog. |
 //! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |
 //!
 //! # Connections
@@ -77,7 +78,7 @@ use self::node::BlockingConnection;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Holder, Inspect, Keys, Ownership,
-    PrimaryCheck, Renew, RestoreVote, Snapshot, Transaction,
+    PrimaryCheck, Renew, RestoreVote, Shorten, Snapshot, Transaction,
 };
 use crate::timing::{FAILOVER_DELAY, MIN_GRACE, ROLLBACK_REPEAT_DELAY};
 
@@ -238,6 +239,13 @@ impl Backend {
             Topology::Cluster(cluster) => cluster.renew(renew, budget),
             Topology::Redlock(redlock) => redlock.renew(renew, budget),
             _ => self.execute(renew, budget),
+        }
+    }
+
+    pub(crate) fn shorten(&self, shorten: &Shorten, budget: Budget) -> Result<Ownership, Failure> {
+        match &self.topology {
+            Topology::Redlock(redlock) => redlock.shorten(shorten, budget),
+            _ => self.execute(shorten, budget),
         }
     }
 

@@ -141,13 +141,57 @@ impl Client {
     ///   is [`max_ttl`](ClientBuilder::max_ttl) instead.
     pub fn flush(&self, timeout: Duration) -> bool {
         let start = Instant::now();
-        while self.inner.background.has_pending() || self.inner.backend.has_pending() {
+        while !self.inner.is_flushed() {
             if start.elapsed() >= timeout {
                 return false;
             }
             thread::sleep(Duration::from_millis(5));
         }
         true
+    }
+
+    /// Terminates the process, and lets this client's locks expire a second later.
+    ///
+    /// Use this in place of [`std::process::exit`], typically to handle Ctrl-C. A process that ends
+    /// without dropping its guards would otherwise keep its locks for up to a full TTL, which is 30
+    /// seconds by default.
+    ///
+    /// The locks are not released, because other threads may still be in their critical sections.
+    /// Their leases are shortened to one second instead, so the next holder sees
+    /// [`Predecessor::Abandoned`](crate::Predecessor::Abandoned) and can repair the interrupted work.
+    /// A permit that enforces a rate limit still lasts until the end of its cooldown. Threads that
+    /// are waiting for a lock leave its queue.
+    ///
+    /// The process ends as soon as the server has confirmed all of that, and after half a second at
+    /// the latest. A lease that could not be shortened by then lasts for its TTL. In the meantime,
+    /// other threads can still release their locks and complete their jobs. A call that fails because
+    /// of the exit first sleeps for a second, so that its error does not end `main` with another
+    /// code. If several threads call this method, the first `code` is used.
+    ///
+    /// This method covers only the locks of this client and its clones, and in a forked child it
+    /// only exits. It does not stop child processes, which can therefore outlive the lease.
+    ///
+    /// Ctrl-C in a terminal also interrupts those children. If you return an error because one of
+    /// them has failed, its guard is dropped as usual, so call
+    /// [`Lease::abandon`](crate::Lease::abandon) first if the work needs repair.
+    ///
+    /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do not
+    /// call it directly from a signal handler. Crates such as `ctrlc` run your handler on a thread.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # mod ctrlc { pub fn set_handler(_: impl Fn()) -> std::io::Result<()> { Ok(()) } }
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = leasehold::Client::open("redis://127.0.0.1/")?;
+    /// let handle = client.clone();
+    /// ctrlc::set_handler(move || handle.exit(130))?;
+    ///
+    /// let _guard = client.mutex("importer").lock()?;
+    /// # Ok(()) }
+    /// ```
+    pub fn exit(&self, code: i32) -> ! {
+        self.inner.exit(code)
     }
 
     /// Lists the locks that are in use and whose names match the Redis glob `pattern`, such as

@@ -17,6 +17,7 @@ mod release;
 mod renew;
 mod reply;
 mod script;
+mod shorten;
 mod transaction;
 
 pub(crate) use acquire::*;
@@ -34,4 +35,5 @@ pub(crate) use release::*;
 pub(crate) use renew::*;
 pub(crate) use reply::*;
 pub(crate) use script::Invocation;
+pub(crate) use shorten::Shorten;
 pub(crate) use transaction::*;

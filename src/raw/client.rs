@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use super::deadlock::LockId;
+use super::exit::Exit;
 use super::lease::{LeaseContext, LeaseRegistry, Starter};
 use super::local_queue::LocalQueues;
 use crate::backend::{Backend, BackgroundWorker};
@@ -53,6 +54,7 @@ impl ClientHandle {
                 backend: Arc::downgrade(&backend),
                 clock: Clock::default(),
                 telemetry,
+                exit: Exit::default(),
                 pid: process::id(),
             }),
             backend,
@@ -95,6 +97,11 @@ impl ClientInner {
                 .with_hint("create the client after the fork"));
         }
         Ok(())
+    }
+
+    /// Whether no release or rollback is left to the background.
+    pub(crate) fn is_flushed(&self) -> bool {
+        !self.background.has_pending() && !self.backend.has_pending()
     }
 
     pub(super) fn lock_id(&self, keys: &Keys) -> LockId {

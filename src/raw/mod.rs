@@ -7,13 +7,14 @@
 //! | `guard` | [`RawGuard`] joins the watchdog and releases the lock |
 //!
 //! The files next to this one hold what the phases share: the `client`, the `request` and its
-//! result, and the process-local tables in `local_queue` and `deadlock`. Every request to a server
-//! goes through [`backend`](crate::backend).
+//! result, the process-local tables in `local_queue` and `deadlock`, and the `exit` that cuts all
+//! three phases short. Every request to a server goes through [`backend`](crate::backend).
 //!
 //! # The states of a lease
 //!
 //! A lease is *held* until its deadline, which counts from the time a request was sent. Renewals
-//! only move the deadline forward. It then ends exactly once, in one of two ways:
+//! only move the deadline forward, and only an exit caps it. The lease ends exactly once, in one of
+//! two ways:
 //!
 //! - It is *finished* by its guard, with a release or a downgrade.
 //! - It is *lost* when its deadline passes, the server denies having it, its own client revokes it,
@@ -45,11 +46,13 @@
 //! 2. The `registrations` of a lease.
 //! 3. The local queues, the wait-for graph or the table of reentrant guards, one at a time.
 //! 4. Leaves, under which no other mutex of a lock is taken: `renewal_failure`, `unrepaired`,
-//!    `spawn_error`, a `Signal`, the `LeaseRegistry`, the metrics and the thread count of a `Worker`.
+//!    `unshortened`, `spawn_error`, a `Signal`, the `LeaseRegistry`, the metrics and the thread
+//!    count of a `Worker`.
 
 mod acquire;
 mod client;
 pub(crate) mod deadlock;
+mod exit;
 mod guard;
 mod lease;
 mod local_queue;

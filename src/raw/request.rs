@@ -109,10 +109,14 @@ impl Acquisition {
     }
 }
 
-/// Returns the client's deadline for a lease requested at `sent_at`. It subtracts 1% and 2 ms
-/// for clock drift.
+/// Returns the client's deadline for a lease requested at `sent_at`.
 pub(super) fn deadline_after(sent_at: BootTime, ttl: Duration) -> BootTime {
-    sent_at + ttl.saturating_sub(ttl / 100 + Duration::from_millis(2))
+    sent_at + ttl.saturating_sub(drift(ttl))
+}
+
+/// Returns how much sooner than the client the server may consider `duration` to have passed.
+pub(super) fn drift(duration: Duration) -> Duration {
+    duration / 100 + Duration::from_millis(2)
 }
 
 #[cfg(test)]

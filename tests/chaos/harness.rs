@@ -5,15 +5,16 @@ use std::path::PathBuf;
 use std::{env, fs, mem};
 
 use fastrand::Rng;
+use rustix::process::Signal;
 use tempfile::TempDir;
 use test_support::prelude::*;
 
 use crate::chaos::checker::check;
 use crate::chaos::deployment::{Deployment, RECOVERY_TIMEOUT, Topology, retry, try_connect};
-use crate::chaos::history::{Damage, History, Journal, Loss, Operation, now};
+use crate::chaos::history::{Damage, History, Journal, Loss, Operation, Time, micros, now};
 use crate::chaos::resource::Resource;
 use crate::chaos::signals;
-use crate::chaos::worker::{self, Config, LOCKS, TTL, Workload};
+use crate::chaos::worker::{self, Config, EXIT_CODE, LOCKS, TTL, Workload};
 
 /// The first worker connects directly, and the others through the proxies. The last one is never
 /// killed, so that its client accumulates any state that leaks.
@@ -24,11 +25,15 @@ const WORKER_WITHOUT_HANDLERS: usize = 1;
 const LATENCY_UNDER_SIGNALS: Duration = ms(10);
 /// A lease has certainly expired this long after its TTL.
 const EXPIRY_MARGIN: Duration = ms(250);
+const EXIT_LEASE: Duration = secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
     KillWorker,
     KillHolder,
+    /// Makes a worker call `Client::exit`. Half of the time, it is paused early on, until its leases
+    /// have expired.
+    Exit,
     PauseWorker,
     /// Pauses a worker until its lease has expired. It writes when it resumes.
     PauseHolder,
@@ -73,6 +78,8 @@ pub(crate) struct Harness {
     /// The ID of the process at each index of `workers`.
     worker_ids: [usize; WORKERS],
     spawned: usize,
+    /// When the process with each ID was told to exit.
+    exits: BTreeMap<usize, Time>,
     workloads: Vec<Workload>,
     pool_size: u32,
     tick: Duration,
@@ -111,6 +118,7 @@ impl Harness {
             workers: Vec::new(),
             worker_ids: [0; WORKERS],
             spawned: 0,
+            exits: BTreeMap::new(),
             workloads: workloads.to_vec(),
             pool_size: pool_size.try_into().unwrap(),
             tick,
@@ -183,13 +191,18 @@ impl Harness {
     pub(crate) fn inject(&mut self, fault: Fault) {
         use Fault::*;
         let index = match fault {
-            KillWorker | KillHolder => self.rng.usize(..WORKERS - 1),
+            KillWorker | KillHolder | Exit => self.rng.usize(..WORKERS - 1),
             MovingPartition => self.rng.usize(1..WORKERS),
             _ => self.rng.usize(..WORKERS),
         };
         let duration = ms(self.rng.u64(100..1000));
-        let needs_holder = matches!(fault, KillHolder | PauseHolder) || fault >= Failover;
-        let thread = self.rng.usize(..self.workloads.len());
+        let needs_holder = matches!(fault, KillHolder | Exit | PauseHolder) || fault >= Failover;
+        let mut thread = self.rng.usize(..self.workloads.len());
+        if fault == Exit {
+            // Only a lease that is longer than `EXIT_LEASE` is shortened.
+            let is_long = |workload: &Workload| workload.ttl() > EXIT_LEASE;
+            thread = self.workloads.iter().position(is_long).unwrap_or(thread);
+        }
         let ttl = self.workloads[thread].ttl();
         let has_holder =
             needs_holder && wait_for_holder(&mut self.workers[index], thread, ttl).is_some();
@@ -203,9 +216,11 @@ impl Harness {
         match fault {
             KillWorker | KillHolder => {
                 self.workers[index].kill();
-                let replacement = self.spawn(index);
-                let stderr = mem::replace(&mut self.workers[index], replacement).stderr();
-                self.errors.extend(stderr.lines().map(String::from));
+                self.replace(index);
+            }
+            Exit => {
+                self.exit(index);
+                self.replace(index);
             }
             PauseWorker => pause_worker(&self.workers[index], 2 * duration),
             PauseHolder => pause_worker(&self.workers[index], ttl + EXPIRY_MARGIN),
@@ -222,6 +237,29 @@ impl Harness {
         }
         self.workers[index].send_line("continue");
         self.journal.comment("recovered");
+    }
+
+    fn replace(&mut self, index: usize) {
+        let replacement = self.spawn(index);
+        let stderr = mem::replace(&mut self.workers[index], replacement).stderr();
+        self.errors.extend(stderr.lines().map(String::from));
+    }
+
+    fn exit(&mut self, index: usize) {
+        let worker = &mut self.workers[index];
+        self.exits.insert(self.worker_ids[index], now());
+        worker.send_line("exit");
+        if self.rng.bool() {
+            thread::sleep(Duration::from_micros(self.rng.u64(..3000)));
+            // The process may already have ended, so this cannot wait for it to stop.
+            worker.signal(Signal::STOP);
+            thread::sleep(EXIT_LEASE + EXPIRY_MARGIN);
+            worker.signal(Signal::CONT);
+        }
+        let status = worker.wait(RECOVERY_TIMEOUT);
+        if status.and_then(|status| status.code()) != Some(EXIT_CODE) {
+            self.errors.push(format!("an exit ended with {status:?}"));
+        }
     }
 
     /// Returns whether this thread of the worker at `index` held a lock on a lost grant.
@@ -292,7 +330,7 @@ impl Harness {
         };
         let mut loss = None;
         match fault {
-            KillWorker | KillHolder | PauseWorker | PauseHolder => unreachable!(),
+            KillWorker | KillHolder | Exit | PauseWorker | PauseHolder => unreachable!(),
             Signals | StopAndContinue | MovingPartition | Latency => unreachable!(),
             RefuseConnections => return deployment.refuse_connections(shard, 2 * duration),
             MaxClients => return deployment.limit_clients(shard, 2 * duration),
@@ -366,7 +404,15 @@ impl Harness {
     /// Returns the operations that have been recorded so far.
     pub(crate) fn operations(&self) -> Vec<Operation> {
         let read = |id| Journal::read(&self.dir.path().join(format!("worker-{id}")));
-        (0..self.spawned).flat_map(read).collect()
+        let mut operations: Vec<Operation> = (0..self.spawned).flat_map(read).collect();
+        // An exit withdraws a later deadline that a lease has reported.
+        for operation in &mut operations {
+            if let Some(&exit) = self.exits.get(&operation.owner.0) {
+                let limit = (exit + micros(EXIT_LEASE)).max(operation.acquired);
+                operation.deadline = operation.deadline.min(limit);
+            }
+        }
+        operations
     }
 
     pub(crate) fn has_injected(&self, fault: Fault) -> bool {

@@ -31,6 +31,7 @@ const MAX_OVERTIME: Duration = secs(600);
 const COMMON_FAULTS: &[Fault] = &[
     KillWorker,
     KillHolder,
+    Exit,
     PauseWorker,
     PauseHolder,
     Signals,

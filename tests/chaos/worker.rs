@@ -4,6 +4,7 @@
 //!
 //! - `hold N` makes thread N keep its next lock and reply with its name, until `continue`.
 //! - `rest` keeps threads from starting an operation, other than for `hold`, until `work`.
+//! - `exit` calls `Client::exit`.
 //! - `finish` lets every thread make more progress. The process then takes turns with the other
 //!   workers on the locks in `QUEUES`, and exits.
 
@@ -28,6 +29,7 @@ pub(crate) const TTL: Duration = secs(1);
 pub(crate) const BLOCKING_LOCK: &str = "blocking";
 /// A request times out after a sixth of the TTL, which must exceed the longest block of 1.1 s.
 const BLOCKING_TTL: Duration = secs(8);
+pub(crate) const EXIT_CODE: i32 = 130;
 pub(crate) const PERMITS: u32 = 4;
 pub(crate) const COUNTER: &str = "{transaction}:counter";
 pub(crate) const LOCKS: [(&str, LockType); 8] = [
@@ -122,6 +124,7 @@ impl Process {
             "continue" => self.holding_thread.store(NO_THREAD, Ordering::SeqCst),
             "rest" => self.is_idle.store(true, Ordering::SeqCst),
             "work" => self.is_idle.store(false, Ordering::SeqCst),
+            "exit" => self.client.exit(EXIT_CODE),
             "finish" => self.finishing.store(true, Ordering::SeqCst),
             _ => {
                 let index = command.strip_prefix("hold ").unwrap().parse().unwrap();

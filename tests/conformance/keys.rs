@@ -249,9 +249,10 @@ fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
         Ok(())
     })?;
     assert!((6..50).contains(&rejected.get()), "{rejected:?}");
-    // These are used only by Redlock or during a slot migration.
+    // These are used only by Redlock, during a slot migration, or when the process exits.
     let exempt = "job/release_completion job/release_history mutex/check_quarantine \
-        mutex/end_quarantine mutex/release_key mutex/release_record";
+        mutex/end_quarantine mutex/release_key mutex/release_record mutex/shorten \
+        permits/shorten";
     called.borrow_mut().extend(exempt.split(' '));
     let redlock = script_names().filter(|name| name.starts_with("redlock/"));
     called.borrow_mut().extend(redlock);

@@ -6,6 +6,8 @@
 //! multi-node behavior belong in the `deployment` suite.
 
 mod acquisition;
+#[cfg(unix)]
+mod exit;
 mod fixture;
 #[cfg(unix)]
 mod fork;

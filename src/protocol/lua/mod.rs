@@ -57,6 +57,7 @@ scripts! {
         mutex/handoff, mutex/grant, mutex/acquire
     ];
     MUTEX_RENEW = "mutex/renew" uses [common];
+    MUTEX_SHORTEN = "mutex/shorten" uses [];
     MUTEX_RELEASE = "mutex/release" uses [] then "mutex/release_slow" uses [
         common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
     ];
@@ -100,6 +101,7 @@ scripts! {
         common, quarantine, queue/operations, queue/enqueue, permits/leases, permits/handoff
     ];
     PERMITS_RENEW = "permits/renew" uses [common, permits/leases];
+    PERMITS_SHORTEN = "permits/shorten" uses [common, permits/leases];
     PERMITS_RELEASE = "permits/release" uses [
         common, queue/operations, permits/leases, permits/handoff
     ];

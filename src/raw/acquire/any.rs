@@ -16,7 +16,6 @@ use std::time::Instant;
 use uuid::Uuid;
 
 use super::call::Call;
-use super::deadline::Deadline;
 use super::lock::RawLock;
 use super::retry::Retry;
 use super::waiter::Waiter;
@@ -38,15 +37,16 @@ pub(crate) fn lock_any(locks: &[RawLock], wait: &Wait) -> Result<RawGuard> {
         .map(|lock| lock.request(Mode::Exclusive))
         .collect::<Result<Vec<_>>>()?;
     let first = &locks[0];
-    let call = first.start(&members[0], wait);
-    let search = Search {
-        first,
-        members,
-        call,
-    };
-    search
-        .run()
-        .map_err(|error| first.report_failure(error, &search.call))
+    first.run(first.start(&members[0], wait), |call| {
+        let search = Search {
+            first,
+            members,
+            call,
+        };
+        search
+            .run()
+            .map_err(|error| first.report_failure(error, call))
+    })
 }
 
 /// One call of [`lock_any`].
@@ -54,12 +54,12 @@ struct Search<'a> {
     /// Stands for the whole set in errors and events.
     first: &'a RawLock,
     members: Vec<AcquireRequest>,
-    call: Call,
+    call: &'a Call,
 }
 
 impl Search<'_> {
     fn run(&self) -> Result<RawGuard> {
-        let (client, call) = (&self.first.client, &self.call);
+        let (client, call) = (&self.first.client, self.call);
         client.starter.ensure_ready()?;
         call.check_cancelled()?;
         if self.candidates().next().is_none() {
@@ -120,7 +120,7 @@ impl Search<'_> {
             },
             is_internal: true,
         };
-        let (call, ended) = (&self.call, Arc::default());
+        let (call, ended) = (self.call, Arc::default());
         match self
             .first
             .acquire(request, MutexClaim, Queueing::Server, call, ended)
@@ -135,20 +135,15 @@ impl Search<'_> {
     fn poll(&self, has_waited: bool) -> Result<RawGuard> {
         let pause = |waited| member_poll_interval(self.members.len(), waited);
         let attempt = |was_busy: bool| self.try_each(has_waited || was_busy);
-        let retry = Retry::new(&self.first.client, &self.members[0].keys, &self.call);
+        let retry = Retry::new(&self.first.client, &self.members[0].keys, self.call);
         retry.poll(pause, || self.busy_error(), attempt)
     }
 
     /// Makes one attempt per member without joining its queue. Returns `None` if all are busy.
     fn try_each(&self, has_waited: bool) -> Result<Option<RawGuard>, Failure> {
         let (client, deadline) = (&self.first.client, self.call.deadline);
-        let attempt = Call {
-            deadline: Deadline {
-                is_immediate: true,
-                ..deadline
-            },
-            cancellations: self.call.cancellations.clone(),
-        };
+        let mut attempt = self.call.clone();
+        attempt.deadline.is_immediate = true;
         let turn = Turn {
             has_waited,
             ..Turn::unqueued()
@@ -164,7 +159,7 @@ impl Search<'_> {
                     let (request, ended) = (member.clone(), Arc::default());
                     let waited = deadline.started_at.elapsed();
                     let guard = RawGuard::new(client, request, acquisition, None, ended, waited);
-                    return Ok(Some(guard));
+                    return Ok(Some(guard.unless_exiting()?));
                 }
                 Err(failure) if failure.error.is_busy() => {}
                 Err(mut failure) => {

@@ -10,22 +10,27 @@ use crate::backend::Budget;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Mode;
-use crate::raw::client::Settings;
+use crate::raw::client::ClientInner;
 use crate::raw::deadlock::{self, Deadlock, LockId, Waiting};
+use crate::raw::exit::Unfinished;
 use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
 
 pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";
 
+#[derive(Clone)]
 pub(super) struct Call {
     pub(super) deadline: Deadline,
     pub(super) cancellations: Vec<Arc<Signal>>,
+    /// Makes an exit wait until the call has left its queue.
+    _unfinished: Unfinished,
 }
 
 impl Call {
     /// Starts a call, deriving its deadline from `wait`, the client's settings and the lease.
-    pub(super) fn start(wait: &Wait, settings: &Settings, lease: LeasePolicy) -> Self {
+    pub(super) fn start(wait: &Wait, client: &ClientInner, lease: LeasePolicy) -> Self {
+        let settings = &client.settings;
         let now = Instant::now();
         let mut deadline = Deadline::without_timeout(now, lease.max_outage());
         if let Until::Now = wait.until {
@@ -43,9 +48,12 @@ impl Call {
             Outages::Unlimited => (None, None),
         };
         let tokens = settings.cancellation.iter().chain(&wait.cancellation);
+        let exit = &client.context.exit;
+        let signals = tokens.map(|token| &token.0).chain([&exit.begun]);
         Self {
             deadline,
-            cancellations: tokens.map(|token| token.0.clone()).collect(),
+            cancellations: signals.cloned().collect(),
+            _unfinished: exit.unfinished(),
         }
     }
 
@@ -146,7 +154,7 @@ mod tests {
     }
 
     fn start(client: &Client, wait: Wait) -> Call {
-        Call::start(&wait, &client.inner.settings, LeasePolicy::Fixed(HOUR))
+        Call::start(&wait, &client.inner, LeasePolicy::Fixed(HOUR))
     }
 
     #[test]

@@ -23,14 +23,15 @@ impl RawLock {
     ) -> Result<T> {
         let call = self.start(&self.request(Mode::Exclusive)?, wait);
         let keys = self.keys()?;
-        let attempt = |_| {
-            call.check_cancelled()?;
-            Ok(attempt(
-                call.cap(self.client.backend.budget(), FINAL_REQUEST_TIMEOUT),
-            )?)
-        };
-        let busy = || still_waiting(call.deadline.is_immediate);
-        let result = Retry::new(&self.client, &keys, &call).poll(backoff, busy, attempt);
+        let result = self.run(call, |call| {
+            let attempt = |_| {
+                call.check_cancelled()?;
+                let budget = call.cap(self.client.backend.budget(), FINAL_REQUEST_TIMEOUT);
+                Ok(attempt(budget)?)
+            };
+            let busy = || still_waiting(call.deadline.is_immediate);
+            Retry::new(&self.client, &keys, call).poll(backoff, busy, attempt)
+        });
         result.map_err(|error| error.or_about(self.subject()))
     }
 }

@@ -79,15 +79,19 @@ impl RawLock {
         wait: &Wait,
     ) -> Result<Admission<RawGuard, C::Done>> {
         let request = self.request(claim.mode())?;
-        let call = self.start(&request, wait);
-        self.acquire(request, claim, queueing, &call, Arc::default())
-            .map_err(|error| self.report_failure(error, &call))
+        self.run(self.start(&request, wait), |call| {
+            self.acquire(request, claim, queueing, call, Arc::default())
+                .map_err(|error| self.report_failure(error, call))
+        })
     }
 
     /// Sleeps for `duration`, unless `wait` or the client is cancelled first.
     pub(crate) fn sleep(&self, duration: Duration, wait: &Wait) -> Result<()> {
         let call = self.start(&self.request(Mode::Exclusive)?, wait);
-        call.recv::<()>(&crossbeam_channel::never(), Some(Instant::now() + duration))?;
+        let until = Some(Instant::now() + duration);
+        self.run(call, |call| {
+            call.recv::<()>(&crossbeam_channel::never(), until)
+        })?;
         Ok(())
     }
 
@@ -122,7 +126,7 @@ impl RawLock {
         // The guard's watchdog renews the lease from here on.
         let waited = call.deadline.started_at.elapsed();
         let guard = RawGuard::new(client, request, acquisition, turn.head, ended, waited);
-        Ok(Admission::Granted(guard))
+        guard.unless_exiting().map(Admission::Granted)
     }
 
     fn check_not_held(&self, request: &AcquireRequest, call: &Call) -> Result<()> {
@@ -173,7 +177,15 @@ impl RawLock {
     }
 
     pub(super) fn start(&self, request: &AcquireRequest, wait: &Wait) -> Call {
-        Call::start(wait, &self.client.settings, request.options.lease)
+        Call::start(wait, &self.client, request.options.lease)
+    }
+
+    /// Runs the `body` of a call, and returns its result to the application.
+    pub(super) fn run<T>(&self, call: Call, body: impl FnOnce(&Call) -> Result<T>) -> Result<T> {
+        let result = body(&call);
+        // An exit waits for the call, so that has to end before its error waits for the exit.
+        drop(call);
+        self.client.context.exit.delay_error(result)
     }
 
     /// Returns the keys, if the name is valid and this process may use the client.

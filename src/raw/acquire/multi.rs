@@ -34,15 +34,17 @@ impl RawMultiGuard {
         let mut call = locks[0].start(&requests[0], wait);
         // Losing an earlier lock interrupts the wait for the next.
         call.cancellations.push(all.ended.clone());
-        for (lock, request) in locks.iter().zip(requests) {
-            if let Err(error) = all.add(lock, request, &call) {
-                let error = lock.report_failure(error, &call);
-                let budget = call.cap(lock.client.backend.budget(), FINAL_REQUEST_TIMEOUT);
-                let _ = all.release_all(|guard| guard.rollback_by(Some(budget.deadline())));
-                return Err(error);
+        locks[0].run(call, |call| {
+            for (lock, request) in locks.iter().zip(requests) {
+                if let Err(error) = all.add(lock, request, call) {
+                    let error = lock.report_failure(error, call);
+                    let budget = call.cap(lock.client.backend.budget(), FINAL_REQUEST_TIMEOUT);
+                    let _ = all.release_all(|guard| guard.rollback_by(Some(budget.deadline())));
+                    return Err(error);
+                }
             }
-        }
-        Ok(all)
+            Ok(all)
+        })
     }
 
     /// Acquires one more lock. The loss of an earlier one takes precedence over other errors.
@@ -50,9 +52,13 @@ impl RawMultiGuard {
         let ended = self.ended.clone();
         match lock.acquire(request, MutexClaim, Queueing::Server, call, ended) {
             Ok(Admission::Granted(guard)) => self.guards.push(guard),
-            Err(error) => return self.check().and(Err(error)),
+            Err(error) => return self.check_promptly().and(Err(error)),
         }
-        self.check()
+        self.check_promptly()
+    }
+
+    fn check_promptly(&self) -> Result<()> {
+        self.leases().try_for_each(Lease::check_promptly)
     }
 
     pub(crate) fn leases(&self) -> impl Iterator<Item = &Lease> {

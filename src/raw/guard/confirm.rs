@@ -14,7 +14,7 @@ impl RawGuard {
     /// because the program may be about to exit. It is sent even if the lease has ended, so the
     /// server must recognize retries and decide whether it still counts.
     pub(crate) fn finish_confirmed(mut self, outcome: Outcome) -> Result<()> {
-        if let Err(lost) = self.lease.check()
+        if let Err(lost) = self.lease.check_promptly()
             && let Some(
                 LossReason::Forked | LossReason::IndeterminateTransaction | LossReason::Abandoned,
             ) = lost.loss_reason()
@@ -22,6 +22,12 @@ impl RawGuard {
             // Nothing may be done under this lease, which an ordinary release reports.
             return self.unlock();
         }
+        let result = self.confirm(outcome);
+        self.lease.delay_error(result)
+    }
+
+    fn confirm(&mut self, outcome: Outcome) -> Result<()> {
+        let _unfinished = self.begin_release();
         let timeout = self.lease.state.policy().ttl().min(MAX_CONFIRM_TIME);
         let give_up_at = Instant::now() + timeout;
         let command = self.release_command(outcome, Duration::ZERO);

@@ -18,8 +18,13 @@ impl RawGuard {
             owner: Owner::generate(Mode::Read),
             ..state.acquisition.holder.clone()
         };
+        // This lasts until the reader has a lease of its own.
+        let unfinished = self.begin_release();
         let ending = self.release_to(&reader);
-        self.report(ending)?;
+        if let Err(error) = self.report(ending) {
+            drop(unfinished);
+            return self.lease.delay_error(Err(error));
+        }
 
         let request = state.request.clone().with_mode(Mode::Read);
         let acquisition = Acquisition {
@@ -37,6 +42,7 @@ impl RawGuard {
             Arc::default(),
             Duration::ZERO,
         );
+        drop(unfinished);
         guard.lease.check()?;
         Ok(guard)
     }

@@ -18,11 +18,12 @@ use std::{fmt, mem};
 
 use super::client::ClientHandle;
 use super::deadlock;
+use super::exit::Unfinished;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
 use crate::backend::{Budget, Failure, Prerequisite};
-use crate::error::{Delivery, Error, LossReason, Result};
+use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Ownership, Release, Rollback};
 use crate::telemetry::EventKind;
 use crate::util::signal::Signal;
@@ -90,6 +91,15 @@ impl RawGuard {
         }
     }
 
+    /// Rolls back a lock that was granted or handed off after the process began to exit.
+    pub(super) fn unless_exiting(self) -> Result<Self> {
+        if !self.client.context.exit.has_begun() {
+            return Ok(self);
+        }
+        let _ = self.rollback();
+        Err(Error::new(ErrorKind::Cancelled, "the process is exiting"))
+    }
+
     pub(crate) fn lease(&self) -> &Lease {
         &self.lease
     }
@@ -106,7 +116,7 @@ impl RawGuard {
     /// Releases the lock, and records the `reason` why the run of a job has failed.
     pub(crate) fn unlock_with(mut self, reason: Option<String>) -> Result<()> {
         let ending = self.release(self.unlock_command(reason), None);
-        self.report(ending)
+        self.lease.delay_error(self.report(ending))
     }
 
     /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
@@ -129,6 +139,8 @@ impl RawGuard {
 
     /// Frees the lock with `command`. Whatever is unfinished at `cutoff` is deferred.
     fn release(&mut self, command: Cleanup, cutoff: Option<Instant>) -> Ending {
+        let _unfinished = self.begin_release();
+
         // 1. Join the watchdog, so that no renewal follows the release.
         let unjoined = self.join_watchdog(self.join_timeout(cutoff));
 
@@ -158,6 +170,17 @@ impl RawGuard {
             self.client.background.submit(command.clone(), None);
         }
         self.conclude(command, reply)
+    }
+
+    /// Makes an exit wait for this release, which makes it unnecessary to shorten the lease.
+    fn begin_release(&self) -> Unfinished {
+        let context = &self.client.context;
+        let release = context.exit.unfinished();
+        // After a fork, the lease's state may be locked forever.
+        if !context.is_forked() {
+            drop(self.lease.state.take_unshortened());
+        }
+        release
     }
 
     /// Stops the watchdog, and returns its thread if it is still in a renewal after `timeout`.

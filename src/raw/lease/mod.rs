@@ -6,6 +6,7 @@
 mod predecessor;
 mod registry;
 mod restore;
+mod shorten;
 mod state;
 mod watchdog;
 
@@ -18,10 +19,10 @@ use crossbeam_channel::Receiver;
 
 pub use self::predecessor::Predecessor;
 pub(super) use self::registry::LeaseRegistry;
+pub(super) use self::shorten::shorten_in_background;
 pub(super) use self::state::{LeaseContext, LeaseState, Registrations};
 pub(crate) use self::watchdog::Starter;
 pub(super) use self::watchdog::WatchdogSlot;
-use super::request::deadline_after;
 use crate::backend::Failure;
 use crate::error::{Error, ErrorKind, LossReason, Result, Subject};
 use crate::fencing::FencingToken;
@@ -119,7 +120,7 @@ impl Lease {
     /// Returns `true` if [`check`](Self::check) would succeed.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.check().is_ok()
+        self.check_promptly().is_ok()
     }
 
     /// Checks that the lock is still held, without contacting the server.
@@ -133,6 +134,11 @@ impl Lease {
     /// [`ErrorKind::Lost`] if the lock is no longer held. [`Error::loss_reason`] returns the cause.
     /// Every later call fails too.
     pub fn check(&self) -> Result<()> {
+        self.delay_error(self.check_promptly())
+    }
+
+    /// Like [`check`](Self::check), but also returns at once while the process is exiting.
+    pub(crate) fn check_promptly(&self) -> Result<()> {
         if self.state.context.is_forked() {
             return Err(self.state.lost(LossReason::Forked));
         }
@@ -143,7 +149,8 @@ impl Lease {
     ///
     /// Call this before a step that cannot be interrupted and should finish while the lock is held.
     /// As long as renewals succeed, a lease has at least about two thirds of its TTL left, so
-    /// `duration` should be shorter than that.
+    /// `duration` should be shorter than that. Only [`Client::exit`](crate::Client::exit) can
+    /// shorten the lease afterward, and it ends the process too.
     ///
     /// # Errors
     ///
@@ -156,12 +163,17 @@ impl Lease {
         if remaining < duration {
             let message = format!("the lease has {remaining:?} left, but {duration:?} is required");
             let error = Error::new(ErrorKind::LeaseTooShort, message).about(self.subject());
-            return Err(match self.state.renewal_error() {
+            return self.delay_error(Err(match self.state.renewal_error() {
                 Some(cause) => error.with_suffix(&format!("; last renewal error: {cause}")),
                 None => error,
-            });
+            }));
         }
         Ok(())
+    }
+
+    /// See [`Exit::delay_error`](super::exit::Exit::delay_error).
+    pub(super) fn delay_error<T>(&self, result: Result<T>) -> Result<T> {
+        self.state.context.exit.delay_error(result)
     }
 
     pub(crate) fn subject(&self) -> Subject<'_> {
@@ -171,7 +183,7 @@ impl Lease {
     /// Returns how long the lease lasts without another renewal, or zero if the lock is not held.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.check()
+        self.check_promptly()
             .map_or(Duration::ZERO, |()| self.state.remaining())
     }
 
@@ -243,10 +255,15 @@ impl Lease {
         check_duration("lease", lease)?;
         check_max_ttl(lease, backend.config.max_ttl)?;
         self.check()?;
-        let sent_at = state.context.clock.now();
-        let reply = backend.renew(&state.renewal(lease), backend.budget());
+        let (renew, deadline) = state.renewal(lease);
+        let reply = backend.renew(&renew, backend.budget());
         let ownership = reply.map_err(Failure::into_write_error)?;
-        state.accept_renewal(ownership, deadline_after(sent_at, lease))
+        self.delay_error(state.accept_renewal(ownership, deadline))?;
+        if state.context.exit.has_begun() {
+            // The lease may have been extended by less than the caller asked for.
+            return self.check_for(lease);
+        }
+        Ok(())
     }
 
     /// Returns a channel that disconnects when the lock is lost or released.

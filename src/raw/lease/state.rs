@@ -11,6 +11,7 @@ use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{Crash, Owner, Ownership, Renew};
 use crate::raw::deadlock;
+use crate::raw::exit::{Exit, Unfinished};
 use crate::raw::local_queue::QueueHead;
 use crate::raw::request::{AcquireRequest, Acquisition, deadline_after};
 use crate::telemetry::{Event, EventKind, Telemetry};
@@ -22,6 +23,7 @@ pub(crate) struct LeaseContext {
     pub(crate) backend: Weak<Backend>,
     pub(crate) clock: Clock,
     pub(crate) telemetry: Telemetry,
+    pub(in crate::raw) exit: Exit,
     /// The process that created the client.
     pub(crate) pid: u32,
 }
@@ -38,13 +40,15 @@ pub(crate) struct LeaseState {
     pub(crate) acquisition: Acquisition,
     pub(crate) predecessor: Predecessor,
     acquired_at: BootTime,
-    /// The server's lease lasts at least until then.
+    /// The server's lease lasts at least until then, unless an exit shortens it.
     pub(crate) deadline: Arc<AtomicBootTime>,
     /// Why renewals are failing, if they are.
     pub(super) renewal_failure: Mutex<Option<Failure>>,
     /// The crash that an ordinary release leaves on record. By default, it leaves none.
     pub(crate) unrepaired: Mutex<Option<Crash>>,
     end_reason: OnceLock<LossReason>,
+    /// Delays an exit. It is taken by the thread that shortens or releases the lease.
+    unshortened: Mutex<Option<Unfinished>>,
     pub(crate) ended: Arc<Signal>,
     pub(crate) registrations: Mutex<Registrations>,
     /// Created along with the watchdog.
@@ -69,6 +73,7 @@ impl LeaseState {
             predecessor: Predecessor::new(acquisition.previous_crash.as_ref(), request.keys.kind),
             acquired_at: context.clock.now(),
             deadline: Arc::new(AtomicBootTime::new(acquisition.deadline)),
+            unshortened: Mutex::new(Some(context.exit.unfinished())),
             context,
             request,
             acquisition,
@@ -103,7 +108,22 @@ impl LeaseState {
     }
 
     pub(crate) fn remaining(&self) -> Duration {
-        self.deadline.get().since(self.context.clock.now())
+        let deadline = self.deadline.get();
+        // The clock is read before the exit. If that has not begun, the server's lease was still long
+        // at `now`. In the other order, this thread could find no exit, be paused until the shortened
+        // lease has expired, and then compare the time with the old deadline.
+        let now = self.context.clock.now();
+        let exit = self.context.exit.deadline();
+        exit.map_or(deadline, |exit| exit.min(deadline)).since(now)
+    }
+
+    pub(crate) fn is_lost_and_unshortened(&self) -> bool {
+        self.end_reason.get().is_some() && self.unshortened.lock().is_some()
+    }
+
+    /// Returns `None` if another thread has already undertaken to shorten or release the lease.
+    pub(in crate::raw) fn take_unshortened(&self) -> Option<Unfinished> {
+        self.unshortened.lock().take()
     }
 
     pub(crate) fn held_for(&self) -> Duration {
@@ -125,7 +145,7 @@ impl LeaseState {
         cooldown.saturating_sub(self.held_for())
     }
 
-    pub(super) fn max_hold_deadline(&self) -> Option<BootTime> {
+    fn max_hold_deadline(&self) -> Option<BootTime> {
         Some(deadline_after(
             self.acquisition.sent_at,
             self.policy().max_hold()?,
@@ -135,6 +155,10 @@ impl LeaseState {
     /// Returns why the lease will end at its current deadline. Only `Expired` can be averted by a
     /// renewal.
     pub(super) fn reason_at_deadline(&self) -> LossReason {
+        let exit = self.context.exit.deadline();
+        if exit.is_some_and(|exit| self.deadline.get() >= exit) {
+            return LossReason::Exiting;
+        }
         match (self.policy(), self.max_hold_deadline()) {
             (LeasePolicy::Fixed(_), _) => LossReason::FixedLeaseExpired,
             (_, Some(max)) if self.deadline.get() >= max => LossReason::MaxHoldExceeded,
@@ -142,8 +166,18 @@ impl LeaseState {
         }
     }
 
-    pub(crate) fn renewal(&self, ttl: Duration) -> Renew {
-        Renew::new(self.request.keys.clone(), self.owner(), ttl)
+    /// Returns a renewal for `ttl` that is about to be sent, and the deadline that it would set.
+    /// Neither goes past the maximum hold time or the deadline of an exit.
+    pub(super) fn renewal(&self, mut ttl: Duration) -> (Renew, BootTime) {
+        let mut deadline = deadline_after(self.context.clock.now(), ttl);
+        let limits = [self.max_hold_deadline(), self.context.exit.deadline()];
+        if let Some(limit) = limits.into_iter().flatten().min() {
+            // The thread may have stalled past `limit` since it checked the lease.
+            ttl = ttl.saturating_sub(deadline.since(limit));
+            deadline = deadline.min(limit);
+        }
+        let renew = Renew::new(self.request.keys.clone(), self.owner(), ttl);
+        (renew, deadline)
     }
 
     /// Moves the deadline to `deadline` if the server has confirmed a renewal in time.

@@ -5,7 +5,6 @@
 
 use std::convert::Infallible;
 use std::fs;
-use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
@@ -15,11 +14,11 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 
 use super::restore::Restorer;
+use super::shorten::shorten_if_exiting;
 use super::state::LeaseState;
 use crate::error::{Error, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Renew;
-use crate::raw::request::deadline_after;
 use crate::telemetry::{EventKind, Telemetry};
 use crate::util::random;
 use crate::util::signal::Signal;
@@ -46,6 +45,8 @@ impl Watchdog {
             .name("leasehold-watchdog".into())
             .spawn(move || {
                 run(&lease, &signal);
+                // The lease may have been lost after the exit looked for such leases.
+                shorten_if_exiting(&lease);
                 drop(running);
             })
             .map_err(Error::spawn_failed)?;
@@ -70,11 +71,19 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
     let mut failures = 0;
     let mut restorer = Restorer::new(lease);
     while lease.check().is_ok() {
+        // The signal of an exit stays ready, so it must not interrupt the sleeps that follow it.
+        let mut exit = Some(&*lease.context.exit.begun);
+        if lease.context.exit.has_begun() {
+            // Doing this here keeps it behind the last renewal that could make the lease long again.
+            shorten_if_exiting(lease);
+            exit = None;
+        }
         let delay = match failures {
             0 => time_until_due(lease),
             _ => jitter(backoff(lease.policy().ttl(), failures, lease.remaining())),
         };
-        if sleep(delay.min(MAX_SLEEP), stop, restorer.as_mut()).is_break() {
+        sleep(delay.min(MAX_SLEEP), stop, exit, restorer.as_mut());
+        if stop.is_sent() {
             return;
         }
         if lease.reason_at_deadline() != LossReason::Expired || !time_until_due(lease).is_zero() {
@@ -97,24 +106,24 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
     }
 }
 
-/// Waits for up to `delay`, unless the watchdog is stopped. Restores missing Redlock votes
+/// Waits for up to `delay`, or until `stop` or `exit` is sent. Restores missing Redlock votes
 /// meanwhile.
-fn sleep(mut delay: Duration, stop: &Signal, restorer: Option<&mut Restorer>) -> ControlFlow<()> {
-    let wait = |timeout| match stop.receiver.recv_timeout(timeout) {
-        Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(()),
-        _ => ControlFlow::Break(()),
-    };
+fn sleep(delay: Duration, stop: &Signal, exit: Option<&Signal>, restorer: Option<&mut Restorer>) {
+    let mut until = Instant::now() + delay;
+    let signals: Vec<_> = exit.into_iter().chain([stop]).collect();
     if let Some(restorer) = restorer {
         restorer.plan_rounds();
-        delay = delay.min(restorer.max_sleep());
-        let until = Instant::now() + delay;
-        while let Some(pause) = restorer.time_until_due().filter(|pause| *pause < delay) {
-            wait(pause)?;
+        until = until.min(Instant::now() + restorer.max_sleep());
+        while let Some(pause) = restorer.time_until_due()
+            && Instant::now() + pause < until
+        {
+            if Signal::wait_for_any(&signals, Instant::now() + pause) {
+                return;
+            }
             restorer.run_round();
-            delay = until.saturating_duration_since(Instant::now());
         }
     }
-    wait(delay)
+    Signal::wait_for_any(&signals, until);
 }
 
 /// A lease is renewed after a third of its TTL. One that cannot be renewed is due at its deadline.
@@ -130,21 +139,14 @@ fn time_until_due(lease: &LeaseState) -> Duration {
 pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
     lease.check()?;
     let backend = lease.backend()?;
-    let sent_at = lease.context.clock.now();
-    let mut ttl = lease.policy().ttl();
-    let mut deadline = deadline_after(sent_at, ttl);
-    if let Some(max) = lease.max_hold_deadline() {
-        // The thread may have stalled past `max` since the check above.
-        ttl = ttl.saturating_sub(deadline.since(max));
-        deadline = deadline.min(max);
-    }
+    let (renew, deadline) = lease.renewal(lease.policy().ttl());
     let timeout = renewal_timeout(lease.policy(), lease.remaining());
     // The request may have to wait for a connection before its own timeout starts.
     let give_up_at = Instant::now() + lease.remaining() * 3 / 4;
     let budget = backend.config.timeouts.budget_until(give_up_at, timeout);
     let renew = Renew {
         withdrawn: Some(stop.clone()),
-        ..lease.renewal(ttl)
+        ..renew
     };
     let ownership = backend.renew(&renew, budget).inspect_err(|failure| {
         // A renewal that was withdrawn has not failed.

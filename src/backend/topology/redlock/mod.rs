@@ -58,7 +58,8 @@ use crate::backend::node::{Node, Notifications};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, ForceUnlock, Grant, Inspect, Keys, LockKind,
-    Ownership, RaiseToken, Renew, RequestVote, RestoreVote, RevokeVote, Snapshot, YieldVote,
+    Ownership, RaiseToken, Renew, RequestVote, RestoreVote, RevokeVote, Shorten, Snapshot,
+    YieldVote,
 };
 use crate::util::worker::recv_parked;
 
@@ -210,6 +211,11 @@ impl Redlock {
     pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
         let votes = self.ask_all(|voter, on_reply| voter.renew(renew.clone(), budget, on_reply));
         self.tally(0, &votes, budget)
+    }
+
+    /// Uses the ordered queues, so that it follows a request that may still win a slow node's vote.
+    pub(crate) fn shorten(&self, shorten: &Shorten, budget: Budget) -> Result<Ownership, Failure> {
+        self.tally(0, &self.broadcast(shorten, budget)?, budget)
     }
 
     /// Asks the nodes that lack the holder's vote to restore it, without waiting for their replies.

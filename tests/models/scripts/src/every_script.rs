@@ -44,6 +44,7 @@ const MUTEX_CALLS: &[Call] = &[
     ),
     ("mutex/renew", "lock,record", "a,500", HELD),
     ("mutex/renew", "lock", "a,100", HELD),
+    ("mutex/shorten", "lock", "a,100", HELD),
     ("mutex/inspect", LOCK, "", SNAPSHOT),
     ("mutex/release", LOCK, "a", HELD),
     ("mutex/acquire", LOCK, "b,5000,me,channel=c", GRANTED),
@@ -94,6 +95,7 @@ const PERMIT_CALLS: &[Call] = &[
     ("permits/acquire", LOCK, "1:b,500,me,channel=c,none,3", BUSY),
     ("permits/renew", "lock,record", "3:a,500", HELD),
     ("permits/renew", "lock,record", "3:a,100", HELD),
+    ("permits/shorten", "lock,record", "3:a,100", HELD),
     ("permits/inspect", LOCK, "", SNAPSHOT),
     ("permits/downgrade", LOCK, "3:a,1:a,owner=1:a", HELD),
     (

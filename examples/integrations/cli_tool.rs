@@ -1,0 +1,82 @@
+//! A CLI tool that takes a lock, says whom it is waiting for, and recovers from Ctrl-C.
+//!
+//! Run it in two terminals, and press Ctrl-C in the one that is exporting:
+//!
+//! ```text
+//! export LEASEHOLD_URL=redis://127.0.0.1:6379/
+//! cargo run -p leasehold-examples --features ctrlc --bin cli_tool -- export.csv
+//! ```
+//!
+//! Without an argument, it demonstrates that on a temporary server.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+use std::process::{self, Command};
+use std::time::Duration;
+use std::{env, thread};
+
+use leasehold::telemetry::EventKind;
+use leasehold::testing::Server; // Only the demonstration needs the `testing` feature.
+use leasehold::{ClientBuilder, Predecessor};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+fn export(path: &Path) -> Result<()> {
+    // A program that has a logger gets this message without an observer, at info level.
+    let client = ClientBuilder::from_env()?
+        .observer(|event| {
+            if let EventKind::Waiting { .. } = event.kind() {
+                eprintln!("{event}");
+            }
+        })
+        .build()?;
+    let handle = client.clone();
+    ctrlc::set_handler(move || handle.exit(130))?;
+
+    let guard = client.mutex("export").lock()?;
+    let partial = path.with_extension("partial");
+    if *guard.predecessor() != Predecessor::Clean && partial.exists() {
+        eprintln!("removing a partial export, because {}", guard.predecessor());
+        fs::remove_file(&partial)?;
+    }
+
+    let mut file = File::create_new(&partial)?;
+    for row in 0..50 {
+        guard.check()?;
+        writeln!(file, "row {row}")?;
+        thread::sleep(Duration::from_millis(100));
+    }
+    fs::rename(&partial, path)?;
+    eprintln!("exported {}", path.display());
+    Ok(guard.unlock()?)
+}
+
+/// Starts two exports, and interrupts the first one while the second is waiting.
+fn demonstrate() -> Result<()> {
+    let server = Server::start()?;
+    let path = env::temp_dir().join(format!("export-{}.csv", process::id()));
+    let mut tool = Command::new(env::current_exe()?);
+    tool.arg(&path).env("LEASEHOLD_URL", server.url());
+
+    let mut first = tool.spawn()?;
+    while !path.with_extension("partial").exists() && first.try_wait()?.is_none() {
+        thread::sleep(Duration::from_millis(10));
+    }
+    let mut second = tool.spawn()?;
+    thread::sleep(Duration::from_secs(3));
+    let interrupt = format!("kill -INT {}", first.id());
+    Command::new("sh").args(["-c", &interrupt]).status()?;
+
+    assert_eq!(first.wait()?.code(), Some(130));
+    assert!(second.wait()?.success());
+    assert_eq!(fs::read_to_string(&path)?.lines().count(), 50);
+    Ok(fs::remove_file(path)?)
+}
+
+fn main() -> Result<()> {
+    match env::args_os().nth(1) {
+        Some(path) => export(path.as_ref()),
+        None => demonstrate(),
+    }
+}

@@ -1,0 +1,16 @@
+-- Shortens a lease on a counted lock. Replies with 'held' or 'not_held'.
+local keys = {leases = KEYS[1], record = KEYS[2]}
+local owner = ARGV[1]
+local ttl_ms = tonumber(ARGV[2])
+
+local state = load_state(keys)
+local expiry_ms = tonumber(redis.call('ZSCORE', keys.leases, owner))
+-- A lease without a holder has been released and is in cooldown, which must not end early.
+if not expiry_ms or not redis.call('HGET', keys.record, 'holder:' .. owner) then
+  return 'not_held'
+end
+-- Redis allows the first `retain` when out of memory, and then the writes that follow.
+retain(state)
+redis.call('ZADD', keys.leases, math.min(state.now_ms + ttl_ms, expiry_ms), owner)
+retain(state)
+return 'held'

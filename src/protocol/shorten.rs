@@ -1,0 +1,51 @@
+//! The command that makes the lease of an exiting process expire soon.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::command::{Command, PrimaryCheck, Route, millis};
+use super::keys::Keys;
+use super::lua;
+use super::record::Owner;
+use super::reply::Ownership;
+use super::script::Invocation;
+
+/// Makes a lease last at most `ttl` from the arrival of the command. A late or repeated copy is
+/// harmless: it never lengthens a lease, and it shortens it less than a prompt one would.
+#[derive(Clone, Debug)]
+pub(crate) struct Shorten {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) owner: Owner,
+    pub(crate) ttl: Duration,
+}
+
+impl Command for Shorten {
+    type Reply = Ownership;
+
+    fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        let keys = &self.keys;
+        let call = if keys.kind.is_exclusive() {
+            lua::MUTEX_SHORTEN.with_keys(&[&keys.lock])
+        } else {
+            lua::PERMITS_SHORTEN.with_keys(&[&keys.lock, &keys.record])
+        };
+        call.arg(self.owner).arg(millis(self.ttl))
+    }
+
+    /// The acquire has opened a connection of this pool, whereas that for renewals may have none.
+    fn route(&self) -> Route {
+        Route::Cleanups
+    }
+
+    fn is_blind(&self) -> bool {
+        true
+    }
+
+    fn primary_check(&self) -> PrimaryCheck {
+        PrimaryCheck::BestEffort
+    }
+}

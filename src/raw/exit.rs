@@ -1,0 +1,117 @@
+//! Shortens the leases of a client before its process exits.
+//!
+//! [`ClientInner::exit`] releases nothing, because other threads may still be in their critical
+//! sections. It makes the leases expire soon instead, as they would after a crash:
+//!
+//! 1. It sets one deadline for the whole client, which caps every lease from then on.
+//! 2. It cancels every wait. A lock that is granted anyway is rolled back.
+//! 3. Each watchdog shortens its lease on the server, to just past that deadline.
+//! 4. The process ends once nothing is [`Unfinished`], or after [`MAX_EXIT_DELAY`].
+//!
+//! Step 1 must come first, because the process can be paused at any point. If the server knew
+//! first, this could happen:
+//!
+//! 1. The server shortens the lease, and the process is paused.
+//! 2. The lease expires, and another process acquires the lock.
+//! 3. This process resumes, and a thread that checks its lease still finds most of the TTL left.
+//!
+//! The other steps only save time. A lease that they miss lasts for its TTL.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use std::{process, thread};
+
+use super::client::ClientInner;
+use super::lease::shorten_in_background;
+use crate::error::Result;
+use crate::timing::{EXIT_LEASE, MAX_EXIT_DELAY};
+use crate::util::clock::BootTime;
+use crate::util::signal::Signal;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Whether a client's process is exiting, and what it is waiting for.
+#[derive(Default)]
+pub(crate) struct Exit {
+    /// Set by the first caller.
+    plan: OnceLock<Plan>,
+    /// Sent after `plan` has been set. It cancels every wait, and wakes the watchdogs.
+    pub(super) begun: Arc<Signal>,
+    /// Cloned by every [`Unfinished`].
+    unfinished: Arc<()>,
+}
+
+struct Plan {
+    deadline: BootTime,
+    code: i32,
+}
+
+/// Delays the exit for the sake of an acquire, a release, or a lease that has not been shortened.
+///
+/// One of these must be created before the previous one is dropped, so that the exit cannot slip in
+/// between. An acquire creates its own before it checks for cancellation, so either the exit waits
+/// for it, or it sends nothing.
+#[derive(Clone)]
+pub(super) struct Unfinished {
+    _count: Arc<()>,
+}
+
+impl Exit {
+    /// Returns when all leases of the client end, once the exit has begun.
+    pub(super) fn deadline(&self) -> Option<BootTime> {
+        self.plan.get().map(|plan| plan.deadline)
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.plan.get().is_some()
+    }
+
+    pub(super) fn unfinished(&self) -> Unfinished {
+        Unfinished {
+            _count: self.unfinished.clone(),
+        }
+    }
+
+    /// Returns `result` to the application, but holds back an error until the process has ended.
+    ///
+    /// The exit makes calls fail. Without this, `main` would return such an error, release its locks
+    /// as if the work were complete, and exit with another code. The caller must have nothing
+    /// [`Unfinished`], or the exit would wait for it in turn.
+    pub(super) fn delay_error<T>(&self, result: Result<T>) -> Result<T> {
+        if result.is_err() && self.has_begun() {
+            // One long sleep would elapse while the process is paused, and then race with the exit.
+            for _ in 0..100 {
+                thread::sleep(EXIT_LEASE / 100);
+            }
+        }
+        result
+    }
+}
+
+impl ClientInner {
+    /// Calls no logger or observer, because the caller may be a panic hook that runs inside of one.
+    pub(crate) fn exit(&self, code: i32) -> ! {
+        if self.context.is_forked() {
+            // The parent still trusts these leases.
+            process::exit(code);
+        }
+        let give_up_at = Instant::now() + MAX_EXIT_DELAY;
+        let exit = &self.context.exit;
+        let deadline = self.context.clock.now() + EXIT_LEASE;
+        let plan = exit.plan.get_or_init(|| Plan { deadline, code });
+        exit.begun.send();
+        // A lost lease has no watchdog, but the server may keep it until its guard is dropped.
+        for lease in self.leases.all() {
+            if lease.is_lost_and_unshortened() {
+                shorten_in_background(lease);
+            }
+        }
+
+        // A failed release is passed to the background before it finishes, so this order misses none.
+        let is_finished = || Arc::strong_count(&exit.unfinished) == 1 && self.is_flushed();
+        while !is_finished() && Instant::now() < give_up_at {
+            thread::sleep(POLL_INTERVAL);
+        }
+        process::exit(plan.code)
+    }
+}

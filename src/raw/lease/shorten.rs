@@ -1,0 +1,34 @@
+//! Shortens a lease on the server, for the sake of an [exit](crate::raw::exit).
+
+use std::sync::Arc;
+use std::thread;
+
+use super::state::LeaseState;
+use crate::protocol::Shorten;
+use crate::raw::request::drift;
+
+/// Sends at most one request for each lease, however many threads call this, and however often.
+pub(super) fn shorten_if_exiting(lease: &LeaseState) {
+    let Some(deadline) = lease.context.exit.deadline() else {
+        return;
+    };
+    if let Some(_unfinished) = lease.take_unshortened()
+        && let Ok(backend) = lease.backend()
+    {
+        // The server counts from the arrival of the request, so its lease outlasts `deadline`.
+        let left = deadline.since(lease.context.clock.now());
+        let shorten = Shorten {
+            keys: lease.request.keys.clone(),
+            owner: lease.owner(),
+            ttl: (left + drift(left)).max(lease.mandatory_cooldown()),
+        };
+        // If this fails, the lease lasts for its TTL.
+        let _ = backend.shorten(&shorten, backend.budget());
+    }
+}
+
+/// Shortens a lease that has no watchdog, without blocking the thread that is exiting.
+pub(in crate::raw) fn shorten_in_background(lease: Arc<LeaseState>) {
+    let builder = thread::Builder::new().name("leasehold-exit".into());
+    let _ = builder.spawn(move || shorten_if_exiting(&lease));
+}

@@ -1,0 +1,457 @@
+//! `Client::exit` ends the process promptly, and its leases a second later.
+
+use std::sync::OnceLock;
+use std::{mem, panic, process};
+
+use leasehold::TryRun;
+use rustix::process::Signal;
+use signal_hook::consts::SIGINT;
+use signal_hook::iterator::Signals;
+use test_support::Action::*;
+
+use crate::conformance::fixture::*;
+
+/// Outlasts every test, and is the longest that Redlock allows by default.
+const TTL: Duration = secs(60);
+const CODE: i32 = 130;
+/// After this long, `exit` stops waiting for the server.
+const MAX_EXIT_DELAY: Duration = ms(500);
+
+/// Starts the program of a child process, which exits on Ctrl-C. Returns a name of its own too.
+fn start_program() -> TestResult<(Client, LockType, String)> {
+    let (builder, kind) = child_env();
+    let client = builder.ttl(TTL).build()?;
+    let mut signals = Signals::new([SIGINT])?;
+    let handle = client.clone();
+    thread::spawn(move || {
+        signals.forever().next();
+        handle.exit(CODE);
+    });
+    Ok((client, kind, name_for(process::id())))
+}
+
+fn name_for(pid: u32) -> String {
+    format!("job-{pid}")
+}
+
+fn idle() -> TestResult {
+    send_line("ready");
+    recv_line();
+    Ok(())
+}
+
+/// Keeps the process alive at the very end of its exit. When the parent sends a line, `last_words`
+/// runs, and its result is sent back.
+#[allow(unsafe_code)]
+fn linger(last_words: impl Fn() -> String + Send + Sync + 'static) {
+    static LAST_WORDS: OnceLock<Box<dyn Fn() -> String + Send + Sync>> = OnceLock::new();
+    extern "C" fn at_exit() {
+        recv_line();
+        send_line(LAST_WORDS.get().unwrap()());
+    }
+    LAST_WORDS.get_or_init(|| Box::new(last_words));
+    // SAFETY: `at_exit` is an ordinary function that takes no arguments.
+    assert_eq!(unsafe { libc::atexit(at_exit) }, 0);
+}
+
+fn sleep_forever() -> TestResult {
+    send_line("ready");
+    loop {
+        thread::park();
+    }
+}
+
+#[track_caller]
+fn assert_exits(child: &mut Child) {
+    let status = child.wait(TIMEOUT).expect("the process is still running");
+    assert_eq!(status.code(), Some(CODE), "{}", child.stderr());
+}
+
+/// Runs `program`, and presses Ctrl-C once it is `ready`. Returns the name of its lock.
+///
+/// That is repeated if the machine was so slow that the exit gave up on the server.
+fn interrupt(program: impl Fn() -> Child, ready: impl Fn()) -> String {
+    repeat_if_missed("the exit ends before its time limit", || {
+        let mut child = program();
+        let name = name_for(child.pid());
+        child.wait_for("ready", TIMEOUT);
+        ready();
+        let start = Instant::now();
+        child.signal(Signal::INT);
+        assert_exits(&mut child);
+        (start.elapsed() < MAX_EXIT_DELAY).then_some(name)
+    })
+}
+
+fn is_shorten(request: &Request) -> bool {
+    request.runs("shorten") || request.runs("permits/shorten")
+}
+
+/// Acquires the lock `name` for the next holder, who must have to wait only for about a second.
+fn succeed(env: &Env, name: &str) -> Result<AnyGuard> {
+    let rival = env.kind.conflicting().of(&env.direct, name);
+    roughly_within(secs(1), || rival.try_lock_for(TIMEOUT))
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn hold() -> TestResult {
+    let (client, kind, name) = start_program()?;
+    let _guard = kind.of(&client, &name).lock()?;
+    idle()
+}
+
+#[apply(all_combinations)]
+fn next_holder_waits_a_second_and_learns_of_the_interruption(env: Env) -> TestResult {
+    let name = interrupt(|| env.spawn(hold), || {});
+    let next = succeed(&env, &name)?;
+    assert_eq!(abandoned_token(&next).is_some(), !env.kind.is_shared());
+    Ok(next.unlock()?)
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn hold_unusual_leases() -> TestResult {
+    let (client, kind, name) = start_program()?;
+    let lock = |suffix| kind.of(&client, &format!("{name}-{suffix}"));
+    let _fixed = lock("fixed").with_options(fixed_lease(TTL)).lock()?;
+    let _limited = lock("limited").with_options(max_hold(TTL)).lock()?;
+    let abandoned = lock("abandoned").lock()?;
+    abandoned.abandon();
+    mem::forget(lock("forgotten").lock()?);
+    idle()
+}
+
+#[apply(all_scripts)]
+fn every_kind_of_lease_is_shortened(env: Env) -> TestResult {
+    let name = interrupt(|| env.spawn(hold_unusual_leases), || {});
+    for suffix in ["fixed", "limited", "abandoned", "forgotten"] {
+        succeed(&env, &format!("{name}-{suffix}"))?.unlock()?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn downgrade_and_update() -> TestResult {
+    let (client, _, name) = start_program()?;
+    let _reader = client.rw_lock(&name).write()?.downgrade()?;
+    let value = client.shared_value::<u32>(name);
+    value.update(|_| idle())?
+}
+
+#[apply(standalone_mutex)]
+fn downgraded_lock_and_shared_value_are_shortened(env: Env) -> TestResult {
+    let name = interrupt(|| env.spawn(downgrade_and_update), || {});
+    roughly_within(secs(1), || {
+        env.direct.rw_lock(&name).write()?.unlock()?;
+        env.direct.shared_value::<u32>(&name).update(|_| ())
+    })?;
+    Ok(())
+}
+
+/// Two threads wait, because one of them may be queued in the process. A failure that reached
+/// either of them would end the process with another code.
+#[test]
+#[ignore = "child process entry point"]
+fn wait() -> TestResult {
+    let (client, kind, _) = start_program()?;
+    send_line("ready");
+    for_each(0..2, |_| {
+        let _ = kind.of(&client, "job").lock();
+        process::exit(1);
+    });
+    Ok(())
+}
+
+#[apply(each_type_and_topology)]
+fn process_that_was_only_waiting_delays_nobody(env: Env) -> TestResult {
+    let holder = env.rival.lock()?;
+    let program = || {
+        eventually("earlier waiters are gone", || env.rival.waiters() == 0);
+        env.spawn(wait)
+    };
+    interrupt(program, || env.wait_until_blocked());
+    assert_eq!(env.rival.waiters(), 0);
+    holder.unlock()?;
+    Ok(env.rival.try_lock()?.unlock()?)
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn run_batch() -> TestResult {
+    let (client, _, name) = start_program()?;
+    let client = &client;
+    let names = |worker: usize| [0, 1].map(|i| format!("{name}:{}", (worker + i) % 12));
+    let work = |worker: usize| -> Result<()> {
+        let hold = || thread::sleep(ms(8));
+        loop {
+            match worker % 3 {
+                0 => client
+                    .mutex(&names(worker)[0])
+                    .lock()
+                    .map(|_guard| hold())?,
+                1 => client
+                    .multi_mutex(names(worker))
+                    .lock()
+                    .map(|_guard| hold())?,
+                _ => client
+                    .multi_mutex(names(worker))
+                    .lock_any()
+                    .map(|_guard| hold())?,
+            }
+        }
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            eventually("the workers run", || client.metrics().acquired > 50);
+            send_line("ready");
+        });
+        for_each(0..32, |worker| {
+            let _ = work(worker);
+            process::exit(1);
+        });
+    });
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn busy_threads_leave_no_long_lease_and_no_waiter(env: Env) -> TestResult {
+    let name = interrupt(|| env.spawn(run_batch), || {});
+    for i in 0..12 {
+        let name = format!("{name}:{i}");
+        assert!(env.query::<i64>(&format!("PTTL {name}")) < 1500, "{name}");
+        assert_eq!(env.direct.mutex(name).inspect()?.waiter_count, 0);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn hold_and_linger() -> TestResult {
+    let (client, kind, _) = start_program()?;
+    let guard = kind.of(&client, "job").lock()?;
+    let lease = guard.lease();
+    linger(move || format!("{:?}", lease.check().map_err(|error| error.loss_reason())));
+    sleep_forever()
+}
+
+#[apply(all_scripts)]
+fn process_that_is_paused_during_its_exit_does_not_trust_its_lease(
+    env: Env,
+    #[values(DelayRequest(ms(100)), DelayReply(ms(100)))] fault: Action,
+) -> TestResult {
+    let rule = env.proxy().once(is_shorten, fault);
+    let mut child = env.spawn(hold_and_linger);
+    child.wait_for("ready", TIMEOUT);
+    child.signal(Signal::INT);
+    assert!(rule.wait_hit(TIMEOUT));
+    child.pause();
+
+    let next = env.rival.try_lock_for(TIMEOUT)?;
+    child.send_line("check");
+    child.resume();
+    assert_eq!(child.recv_line(TIMEOUT), "Err(Some(Exiting))");
+    assert_exits(&mut child);
+    Ok(next.unlock()?)
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn acquire_and_linger() -> TestResult {
+    let (client, kind, _) = start_program()?;
+    linger(String::new);
+    let result = kind.of(&client, "job").lock();
+    send_line(format!("{:?}", error_kind(result)));
+    sleep_forever()
+}
+
+#[apply(all_scripts)]
+fn grant_that_arrives_during_the_exit_is_rolled_back(env: Env) -> TestResult {
+    let kind = env.kind;
+    let is_acquire = move |request: &_| kind.matches_script("acquire", "job", request);
+    let rule = env.proxy().once(is_acquire, DelayReply(ms(1500)));
+    let child = env.spawn(acquire_and_linger);
+    assert!(rule.wait_hit(TIMEOUT));
+    child.signal(Signal::INT);
+    assert_eq!(child.recv_line(TIMEOUT), "Some(Cancelled)");
+    let next = env.rival.try_lock_for(TIMEOUT)?;
+    assert_eq!(*next.predecessor(), Predecessor::Clean);
+    Ok(next.unlock()?)
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn exit_in_fork() -> TestResult {
+    let (client, kind, _) = start_program()?;
+    let guard = kind.of(&client, "job").lock()?;
+    in_fork(|| client.exit(0));
+    guard.check_for(TTL / 2)?;
+    Ok(guard.unlock()?)
+}
+
+#[apply(standalone_mutex)]
+fn forked_child_only_exits(env: Env) {
+    env.spawn(exit_in_fork).assert_success(TIMEOUT);
+    assert_eq!(env.proxy().count(is_shorten), 0);
+}
+
+/// Relies on its lease until that fails, and then does as a `main` that returns an error would.
+#[test]
+#[ignore = "child process entry point"]
+fn work_in_steps() -> TestResult {
+    let (client, kind, name) = start_program()?;
+    let guard = kind.of(&client, &name).lock()?;
+    send_line("ready");
+    while guard.check_for(secs(5)).is_ok() {
+        thread::sleep(ms(1));
+    }
+    process::exit(1)
+}
+
+#[apply(each_type_and_topology)]
+fn frozen_server_does_not_delay_the_exit_or_change_its_code(env: Env) {
+    assert_exits_within_a_second(|| {
+        env.proxy().black_hole(false);
+        let child = env.spawn(work_in_steps);
+        child.wait_for("ready", TIMEOUT);
+        env.proxy().black_hole(true);
+        child
+    });
+}
+
+/// Presses Ctrl-C as soon as `start` returns.
+fn assert_exits_within_a_second(start: impl Fn() -> Child) {
+    let (elapsed, status) = repeat_if_missed("the machine does not stall", || {
+        let mut child = start();
+        unless_stalled(ms(100), || {
+            child.signal(Signal::INT);
+            timed(|| child.wait(TIMEOUT))
+        })
+    });
+    assert_eq!(status.and_then(|status| status.code()), Some(CODE));
+    assert!(elapsed < secs(1), "{elapsed:?}");
+}
+
+/// Blocks every thread that logs.
+struct StuckLogger;
+
+impl log::Log for StuckLogger {
+    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, _: &log::Record<'_>) {
+        let _ = sleep_forever();
+    }
+
+    fn flush(&self) {}
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn hold_with_a_stuck_logger() -> TestResult {
+    let (client, kind, name) = start_program()?;
+    log::set_logger(&StuckLogger).unwrap();
+    log::set_max_level(log::LevelFilter::Trace);
+    let _guard = kind.of(&client, &name).lock()?;
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn stuck_logger_does_not_delay_the_exit(env: Env) {
+    assert_exits_within_a_second(|| {
+        let child = env.spawn(hold_with_a_stuck_logger);
+        child.wait_for("ready", TIMEOUT);
+        child
+    });
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn exit_from_a_panic_hook() -> TestResult {
+    let (builder, kind) = child_env();
+    let client = builder.ttl(TTL).build()?;
+    let _guard = kind.of(&client, &name_for(process::id())).lock()?;
+    panic::set_hook(Box::new(move |_| client.exit(CODE)));
+    let mut signals = Signals::new([SIGINT])?;
+    send_line("ready");
+    signals.forever().next();
+    panic!("a bug");
+}
+
+#[apply(standalone_mutex)]
+fn panic_hook_can_exit(env: Env) -> TestResult {
+    let name = interrupt(|| env.spawn(exit_from_a_panic_hook), || {});
+    assert!(abandoned_token(&succeed(&env, &name)?.lease()).is_some());
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+fn hold_rate_limit() -> TestResult {
+    let (client, _, name) = start_program()?;
+    let limit = client.semaphore(name, 1).with_ttl(secs(7200));
+    let _permit = limit.with_options(hold_at_least(secs(3600))).acquire()?;
+    idle()
+}
+
+#[apply(standalone_mutex)]
+fn permit_of_a_rate_limit_lasts_until_the_end_of_its_cooldown(env: Env) {
+    let name = interrupt(|| env.spawn(hold_rate_limit), || {});
+    let key = LockType::Permit.key(&name);
+    let last: Vec<(String, f64)> = env.query(&format!("ZRANGE {key} -1 -1 WITHSCORES"));
+    let (now, _): (f64, f64) = env.query("TIME");
+    let left = last[0].1 / 1000.0 - now;
+    assert!((3500.0..3602.0).contains(&left), "{left}");
+}
+
+/// Finishes its work as soon as the leases have been capped.
+#[test]
+#[ignore = "child process entry point"]
+fn finish_during_the_exit() -> TestResult {
+    let (client, _, _) = start_program()?;
+    linger(String::new);
+    let run = client.job("job").begin(Wait::default())?.unwrap();
+    let lock = client.rw_lock("cooldown").with_options(hold_at_least(TTL));
+    let writer = lock.write()?;
+    send_line("ready");
+    while run.lease().remaining() > secs(1) {
+        thread::sleep(ms(20));
+    }
+    send_line(format!(
+        "{:?}",
+        [writer.unlock(), run.complete()].map(error_kind)
+    ));
+    sleep_forever()
+}
+
+#[apply(standalone_mutex)]
+fn late_request_undoes_neither_a_completion_nor_a_cooldown(env: Env) -> TestResult {
+    let (errors, requests) =
+        repeat_if_missed("both leases are shortened, and released in time", || {
+            env.query::<()>("FLUSHALL");
+            env.proxy().reset_counts();
+            let child = env.spawn(finish_during_the_exit);
+            child.wait_for("ready", TIMEOUT);
+            child.signal(Signal::INT);
+            let (elapsed, errors) = timed(|| child.recv_line(TIMEOUT));
+            let mut requests = env.proxy().commands();
+            requests.retain(|request| is_shorten(request));
+            let has_hit = requests.len() == 2 && elapsed < ms(900);
+            has_hit.then_some((errors, requests))
+        });
+    assert_eq!(errors, "[None, None]");
+    for request in requests {
+        let mut replay = redis::cmd(request.name());
+        let reply: String = replay
+            .arg(&request.args[1..])
+            .query(&mut env.connection())?;
+        assert_eq!(reply, "not_held");
+    }
+    let writer = env.direct.rw_lock("cooldown");
+    assert_err(writer.try_write_for(ms(1500)), TimedOut);
+    let rerun = env.direct.job("job").try_run(|_| Result::<()>::Ok(()))?;
+    assert_eq!(rerun, TryRun::AlreadyDone);
+    Ok(())
+}
