@@ -31,7 +31,7 @@
 //! | `leasehold-listen` | 1 per node, until 20 to 50 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
 //! | `leasehold-dns` | 1 per node, during a lookup | A DNS lookup has no timeout. |
-//! | `leasehold-auth` | 1 per call to a credentials provider | Neither has a provider. |
+//! | `leasehold-auth` | 1 per call to a credentials provider | A credentials provider has no timeout. |
 //! | `leasehold-exit` | 1 per lost lock, during an exit | Shortens a lease that has no watchdog. |
 //! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |
 //!

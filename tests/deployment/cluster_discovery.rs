@@ -276,7 +276,7 @@ fn idle_client_ignores_another_cluster_at_the_address_of_a_dead_primary() -> Tes
         client
     };
     let clients = [&[new][..], &[old, new], &[old]].map(idle_client);
-    let (stranded, reseeded) = (idle_client(&[new]), idle_client(&[old]));
+    let [stranded, reseeded] = [new, old].map(|seed| idle_client(&[seed]));
 
     old.server.kill()?;
     promote(new);
@@ -285,8 +285,9 @@ fn idle_client_ignores_another_cluster_at_the_address_of_a_dead_primary() -> Tes
         assert_fails(probe(client, "job"), ErrorKind::WouldBlock);
     }
 
-    // Once the whole cluster is gone, only a seed can introduce its successor.
+    // Once the whole cluster is gone, only a majority of the seeds can introduce its successor.
     new.server.kill()?;
+    assert_fails(probe(&clients[1], "job"), ErrorKind::Unavailable);
     let error = assert_fails(probe(&stranded, "job"), ErrorKind::Unavailable);
     assert_contains(format!("{:?}", error.nodes()), "another cluster");
     assert_eq!(old.query::<u32>("DBSIZE"), 0);

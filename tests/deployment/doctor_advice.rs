@@ -6,7 +6,8 @@ use tempfile::TempDir;
 use test_support::prelude::*;
 
 const TTL: Duration = secs(30);
-const DETECTION_MS: &str = "3000";
+/// Half the TTL, which is the most that `doctor` approves.
+const DETECTION_MS: &str = "15000";
 
 /// Waits until `doctor` finds nothing at all. That includes high latency, so these tests need a
 /// machine that is not overloaded.
@@ -71,7 +72,7 @@ fn directories(count: usize) -> Vec<TempDir> {
 }
 
 #[test]
-#[ignore = "takes two minutes"]
+#[ignore = "takes minutes"]
 fn approved_sentinel_deployment_survives_each_kill() -> TestResult {
     let directories = directories(3);
     let start = |index: usize, extra: &[&str]| {
@@ -104,7 +105,7 @@ fn approved_sentinel_deployment_survives_each_kill() -> TestResult {
 }
 
 #[test]
-#[ignore = "takes two minutes"]
+#[ignore = "takes minutes"]
 fn approved_cluster_survives_each_kill() -> TestResult {
     let directories = directories(9);
     let nodes = directories.iter().map(|directory| {

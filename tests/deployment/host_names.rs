@@ -44,8 +44,8 @@ fn every_new_client_connects_wherever_the_dead_address_is(#[case] has_tls: bool)
             };
             for_each(0..10, |thread| {
                 for call in 0..10 {
-                    // The dead address would use up any timeout, so this one may be generous.
-                    let client = builder.clone().connect_timeout(secs(5)).build().unwrap();
+                    // The dead address would use up any timeout, so these may be generous.
+                    let client = client_with_long_timeouts(builder.clone());
                     probe(&client, &format!("{thread}-{call}")).unwrap();
                 }
             });
@@ -61,6 +61,39 @@ fn certificate_must_match_the_name_rather_than_the_address() {
         let builder = Client::builder().url(&format!("rediss://{address}"));
         let error = assert_fails_fast(builder.tls_roots(ca.root_pem()), ErrorKind::AccessDenied);
         assert_contains(error, "certificate is for another host");
+    });
+}
+
+/// The kernel of a frozen host still accepts connections.
+#[test]
+fn new_client_gets_past_an_address_that_never_completes_the_handshake() {
+    with_fake_dns(|| {
+        let (ca, tls) = start_tls(&["2-3.test"]);
+        let hosts = [tls.port; 2].map(Host::start);
+        hosts[0].freeze();
+        let url = format!("rediss://{}:{}", name_of(&hosts), tls.port);
+        let builder = Client::builder().url(&url).tls_roots(ca.root_pem());
+        probe(
+            &builder
+                .connect_timeout(secs(3))
+                .io_timeout(secs(10))
+                .build()?,
+            "job",
+        )
+    });
+}
+
+#[test]
+fn client_does_not_stick_to_an_address_that_rejects_it() {
+    with_fake_dns(|| {
+        let stale = Server::start_with(["--requirepass", "old"])?;
+        let current = Server::start_with(["--requirepass", "new"])?;
+        let port = current.port();
+        let hosts = [&stale, &current].map(|server| Host::forwarding(port, server.port()));
+        let url = format!("redis://:new@{}:{port}", name_of(&hosts));
+        let client = client_with_long_timeouts(Client::builder().url(&url));
+        assert_fails(client.ping(), ErrorKind::AccessDenied);
+        client.ping().map(drop)
     });
 }
 

@@ -274,9 +274,10 @@ impl Endpoint {
         let result = self
             .start_session(stream, peer, &resolver.host, deadline, limit)
             .and_then(|socket| self.log_in(socket, &settings, deadline, limit));
-        match &result {
-            Err(failure) if failure.is_transient() => resolver.avoid(peer),
-            _ => resolver.prefer(peer),
+        if result.is_ok() {
+            resolver.prefer(peer);
+        } else {
+            resolver.avoid(peer);
         }
         result
     }

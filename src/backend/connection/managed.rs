@@ -443,12 +443,14 @@ impl ManagedConnection {
             return failure;
         }
         // A server also closes idle connections, which is no reason to leave its address.
-        if is_replica || failure.cause == Cause::TimedOut || open.working.is_none() {
+        let is_suspicious = is_suspicious(&failure, open.socket.timeout());
+        let is_unresponsive = failure.cause == Cause::TimedOut || open.working.is_none();
+        if is_replica || (is_suspicious && is_unresponsive) {
             endpoint.avoid_peer_of(&open.socket);
         }
         if is_replica {
             endpoint.record_topology_change();
-        } else if is_suspicious(&failure, open.socket.timeout()) {
+        } else if is_suspicious {
             if open.working.is_some() {
                 endpoint.invalidate_connections(open.invalidations);
             } else {

@@ -29,7 +29,7 @@ use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
 
 /// How long an answer may stand in for a slow lookup. This spans the pauses between the attempts of
-/// a waiting call. It is no longer, because the address may get a new owner.
+/// a waiting call. After that, the address may have a new owner.
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(30);
 
 /// The longest wait for a lookup if there is a recent answer.

@@ -291,6 +291,12 @@ impl Node {
             }) if delivery == Delivery::NotApplied || command.is_retry_safe() => {
                 resolve_retry(&self.endpoint, command, delivery, attempt())?
             }
+            Err(failure)
+                if failure.delivery == Delivery::NotApplied
+                    && self.endpoint.may_work_elsewhere(&failure, budget) =>
+            {
+                attempt()?
+            }
             reply => reply?,
         };
         if command.needs_replication(&reply) {

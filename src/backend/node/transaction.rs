@@ -54,7 +54,10 @@ fn run(
 ) -> Result<Commit, Failure> {
     let limit = Limit::Total(budget.remaining());
     let broken = match prepare(pools, connection, transaction, budget) {
-        Err(failure) if failure.cause == Cause::Disconnected => {
+        Err(failure)
+            if failure.cause == Cause::Disconnected
+                || pools.endpoint.may_work_elsewhere(&failure, budget) =>
+        {
             prepare(pools, connection, transaction, budget)
         }
         result => result,

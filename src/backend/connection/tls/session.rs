@@ -151,11 +151,15 @@ fn parse_roots(pem: &[u8]) -> Option<RootCertStore> {
     Some(roots)
 }
 
-/// Returns the system's trust store. It has hundreds of files, so a process reads it only once.
+/// Returns the system's trust store. It has hundreds of files, so it is cached, but only briefly,
+/// because a daemon has to notice a new CA.
 fn system_roots() -> Result<Arc<RootCertStore>> {
-    static ROOTS: Mutex<Option<Arc<RootCertStore>>> = Mutex::new(None);
+    const MAX_AGE: Duration = Duration::from_secs(60);
+    static ROOTS: Mutex<Option<(Arc<RootCertStore>, Instant)>> = Mutex::new(None);
     let mut cached = ROOTS.lock();
-    if let Some(roots) = &*cached {
+    if let Some((roots, loaded_at)) = &*cached
+        && loaded_at.elapsed() < MAX_AGE
+    {
         return Ok(roots.clone());
     }
     let found = rustls_native_certs::load_native_certs();
@@ -171,7 +175,7 @@ fn system_roots() -> Result<Arc<RootCertStore>> {
     let roots = Arc::new(roots);
     // A later attempt may find more, for example once a file descriptor is free.
     if found.errors.is_empty() && !roots.is_empty() {
-        *cached = Some(roots.clone());
+        *cached = Some((roots.clone(), Instant::now()));
     }
     Ok(roots)
 }

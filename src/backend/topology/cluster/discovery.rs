@@ -71,7 +71,7 @@ impl Discovery {
         self.state.lock().map.clone()
     }
 
-    /// Returns a map that `is_fresh`, which any map from a refresh that begins after this call is.
+    /// Returns a map that satisfies `is_fresh`, or one from a refresh that began after this call.
     pub(super) fn refresh(
         self: &Arc<Self>,
         route: Route,

@@ -7,9 +7,11 @@
 //! |---|---|---|
 //! | Is cut off, and may have missed a failover | It says that the cluster is down | If no node has anything better, or three nodes agree |
 //! | Has just woken up after a failover | Its epoch is lower than that of our map | If no node has anything better |
-//! | Belongs to another cluster, which has taken over its address | It lists none of the node IDs in our map | Likewise, but only from a seed |
+//! | Belongs to another cluster, which has taken over its address | It lists none of the node IDs in our map | Likewise, but only if most seeds are such nodes |
 //!
-//! The last exception lets a client follow a cluster that has been rebuilt from scratch.
+//! The last exception lets a client follow a cluster that has been rebuilt from scratch. One seed
+//! among several is not enough: if our own nodes missed a single survey, the client would move to the
+//! stranger for good, and acquire locks there that other clients hold on the real cluster.
 
 use std::sync::Arc;
 use std::thread;
@@ -111,6 +113,13 @@ pub(super) fn run(
         answers.push((trust, member, report));
     }
 
+    let seeds = candidates.iter().filter(|member| member.is_seed).count();
+    let is_stranger = |(trust, ..): &(Trust, _, _)| *trust == Trust::Unrelated;
+    if answers.iter().filter(|answer| is_stranger(answer)).count() <= seeds / 2 {
+        for (_, member, _) in answers.extract_if(.., |answer| is_stranger(answer)) {
+            errors.push(unrelated(&member.node.address()));
+        }
+    }
     let best = answers
         .into_iter()
         .max_by_key(|(trust, _, report)| (*trust, report.epoch));
