@@ -192,6 +192,8 @@ fn request_is_retried_if_its_primary_has_just_been_replaced() -> TestResult {
     let cluster = ClusterFixture::start(1, 1);
     set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
     let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
+    // The clients recognize their cluster by the nodes in its slot map, which omits a new replica.
+    wait_for_replica(old, new);
     let clients = [(); 2].map(|()| cluster.builder().ttl(LONG_TTL).build().unwrap());
     let guard = clients[0].mutex("held").lock()?;
     wait_for_replica(old, new);
