@@ -9,6 +9,9 @@
 //!   would leave the vote in place as well.
 //! - Raising the token matches the attempt number. Any vote for the owner ID shows that the node's
 //!   next grant comes after the raise, which is all that the order of the tokens needs.
+//!
+//! Tracking a restoration like any vote has none either. A node that has recorded the release
+//! refuses a late restoration anyway, and the holders here never roll back instead of releasing.
 
 use std::panic::Location;
 
@@ -55,7 +58,7 @@ fn yield_must_spare_a_later_attempt() {
 fn attempt_must_replace_the_vote_of_an_earlier_one() {
     let old = "if holder and value ~= vote then";
     let new = format!("if stored_attempt then vote = value end\n{old}");
-    with_mutation(Votes, 305, old, &new);
+    with_mutation(Votes, 391, old, &new);
 }
 
 #[test]
@@ -126,7 +129,7 @@ fn exclusion_requires_the_quarantine() {
 
 #[test]
 fn exclusion_requires_the_quarantine_after_restoring_a_snapshot() {
-    with_mutation(Exclusion, 188, " or seen ~= run_id", "");
+    with_mutation(Exclusion, 1249, " or seen ~= run_id", "");
 }
 
 #[test]
@@ -171,11 +174,6 @@ fn redundancy_requires_restoring_votes() {
 }
 
 #[test]
-fn cleanup_requires_tracking_a_restoration() {
-    without_rule(Cleanup, 661, Rule::RestoreIsTracked);
-}
-
-#[test]
 fn restore_must_spare_another_vote() {
     let old = "if not is_unclaimed(value) and owner_of(value) ~= owner then";
     with_mutation(Votes, 284, old, "if false then");
@@ -189,19 +187,19 @@ fn restore_must_respect_the_quarantine() {
 
 #[test]
 fn restore_must_not_follow_a_release() {
-    with_mutation(Finality, 0, "ends_lease(released) or ", "");
+    with_mutation(Finality, 48, "ends_lease(released) or ", "");
 }
 
 #[test]
 fn restore_must_not_follow_a_panic() {
     let new = format!("if not crash then {RECORD_RELEASE} end");
-    with_mutation(Finality, 0, RECORD_RELEASE, &new);
+    with_mutation(Finality, 2378, RECORD_RELEASE, &new);
 }
 
 #[test]
 fn restore_must_not_follow_a_release_that_found_no_vote() {
     let new = format!("if was_last_holder then {RECORD_RELEASE} end");
-    with_mutation(Finality, 0, RECORD_RELEASE, &new);
+    with_mutation(Finality, 170, RECORD_RELEASE, &new);
 }
 
 #[test]

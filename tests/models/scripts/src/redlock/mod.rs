@@ -45,8 +45,6 @@ enum Rule {
     CleanupIsRepeated,
     /// A holder asks for the votes that it lacks.
     Restore,
-    /// What such a request may have stored is cleaned up like any vote.
-    RestoreIsTracked,
 }
 
 fn variable(name: &str) -> Option<u64> {

@@ -186,11 +186,7 @@ impl Voter {
         }
         drop(owners);
         let deadline = world.now() + IO_TIMEOUT;
-        if world.breaks(Rule::RestoreIsTracked) {
-            self.bypass(world, request, false, deadline, |_, _| {});
-        } else {
-            self.send_tracked(world, request, false, deadline, |_, _| {});
-        }
+        self.send_tracked(world, request, false, deadline, |_, _| {});
     }
 
     /// Sends an attempt, a yield or a restoration, and records what it leaves on the node.
