@@ -106,6 +106,18 @@ fn unlock_requires_confirmation_and_names_the_holder(cli: Cli) {
 }
 
 #[rstest]
+fn unlock_frees_a_lock_that_has_lost_its_ttl(cli: Cli) {
+    let _holder = cli.hold("run --ttl 1h");
+    cli.redis("PERSIST job");
+    assert_contains_all(&cli.ok("unlock --force --yes job"), &["mutex revoked"]);
+    cli.ok("run -n --hold-at-least 1h job -- true");
+
+    cli.redis("PERSIST job");
+    assert_contains_all(&cli.ok("unlock --force --yes job"), &["mutex revoked"]);
+    cli.ok("run -n job -- true");
+}
+
+#[rstest]
 fn unlock_revokes_only_the_given_kind(cli: Cli) -> TestResult {
     let _guards = (cli.mutex().lock()?, cli.rw_lock().read()?);
     cli.ok("unlock --force --yes --kind rw-lock job");

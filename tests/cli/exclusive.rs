@@ -120,6 +120,37 @@ fn token_exceeds_that_of_a_writer_that_went_first(cli: Cli) {
     assert!(token > join_thread(writer));
 }
 
+const PRINT_TOKEN: &str = "echo up; echo $LEASEHOLD_FENCING_TOKEN; read line";
+
+/// The two locks have different tokens, and the command knows only one.
+#[rstest]
+#[case::on_renewal("run --ttl 6", "")]
+#[case::on_release("run --ttl 10m", "\n")]
+#[case::any("run --any --ttl 10m", "\n")]
+fn loss_is_reported_with_the_commands_token(cli: Cli, #[case] args: &str, #[case] input: &str) {
+    let mut run = cli.start(args, PRINT_TOKEN);
+    let token = run.stdout.expect("\n");
+    assert!(cli.mutex().force_unlock().unwrap());
+    let log = stderr(run.send(input).finish().code(75));
+    assert_contains_all(&log, &[&format!("(fencing token {token})")]);
+}
+
+#[rstest]
+fn finished_run_is_shown_with_the_commands_token(
+    cli: Cli,
+    #[values("run", "run --hold-at-least 1h")] args: &str,
+) {
+    let mut run = cli.start(args, &format!("{PRINT_TOKEN}; kill -KILL $$"));
+    let token = run.stdout.expect("\n");
+    run.send("\n").finish().code(137);
+    let locks = cli.json("show job");
+    assert!(!locks[0].is_null());
+    for lock in locks.as_array().unwrap() {
+        assert_eq!(lock["fencing_token"].to_string(), token);
+        assert_eq!(lock["predecessor"]["fencing_token"].to_string(), token);
+    }
+}
+
 #[rstest]
 fn cooldown_keeps_out_readers(cli: Cli, #[values("run", "run --any")] mode: &str) {
     cli.ok(&format!("{mode} --hold-at-least 3h job -- true"));

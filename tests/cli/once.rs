@@ -274,6 +274,27 @@ pub(crate) fn distant_nightly() -> String {
 }
 
 #[rstest]
+fn second_schedule_for_one_name_warns_when_it_is_skipped(mut cli: Cli) {
+    cli.set("TZ", "UTC");
+    cli.ok("once --schedule @hourly job -- true");
+    let nightly = format!("--schedule '{}'", distant_nightly());
+    for flags in [&nightly, "--every 365d", "-n --every 365d"] {
+        let warning = cli.fails(&format!("once {flags} job -- echo ran"), 0, "skipping");
+        assert_contains_all(&warning, &["different schedule", "one schedule"]);
+    }
+}
+
+#[rstest]
+fn changed_schedule_runs_at_its_next_occurrence_without_a_warning(mut cli: Cli) {
+    cli.set("TZ", zone_at_hour(9));
+    for hour in [3, 4] {
+        let once = format!("once --schedule '0 {hour} * * *' job -- echo ran");
+        cli.run(&once).success().stdout("ran\n").stderr("");
+        cli.run(&once).success().stdout("").stderr("");
+    }
+}
+
+#[rstest]
 fn rust_and_the_cli_share_occurrences(cli: Cli) -> TestResult {
     let cron = distant_nightly();
     let prefixed = format!("CRON_TZ=Europe/Berlin {cron}");

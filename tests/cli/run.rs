@@ -64,7 +64,7 @@ fn flock_flags_exit_silently_if_a_rust_mutex_is_held(cli: Cli) {
         ("--nb --close", 1, 0),
         ("-xno", 1, 0),
         ("-e -w0", 1, 0),
-        ("--exclusive --timeout .8", 1, 800),
+        ("--exclusive --timeout .8 -E0", 0, 800),
         ("--wait 800ms --conflict-exit-code 0", 0, 800),
     ] {
         let (elapsed, run) = timed(|| cli.run(&format!("run {flags} job --command 'echo ran'")));
@@ -73,6 +73,28 @@ fn flock_flags_exit_silently_if_a_rust_mutex_is_held(cli: Cli) {
     }
     let verbose = cli.run("run --verbose -n job -- true");
     assert_contains_all(&stderr(verbose.code(1)), &["\"job\"", &own_pid()]);
+}
+
+/// Otherwise, it would look like a command that has failed.
+#[rstest]
+#[case::exclusive("run", "run", 1)]
+#[case::shared("run", "run --shared", 1)]
+#[case::any("run", "run --any", 1)]
+#[case::semaphore("run --permits 1", "run --permits 1", 1)]
+#[case::cooldown("run --hold-at-least 1h", "run -E 9", 9)]
+#[case::job("once", "once", 1)]
+fn expired_wait_is_reported_without_a_terminal(
+    cli: Cli,
+    #[case] held: &str,
+    #[case] args: &str,
+    #[case] code: i32,
+) {
+    let mut holder = cli.hold(held);
+    if held.contains("--hold-at-least") {
+        holder.send("\n").finish().success();
+    }
+    let error = cli.fails(&format!("{args} --wait 2 job -- echo ran"), code, "\"job\"");
+    assert_contains_all(&error, &["--wait"]);
 }
 
 #[rstest]

@@ -346,3 +346,62 @@ fn crontab_entry_of_the_guide_prints_only_if_a_job_is_unhealthy(cli: Cli) {
     assert_contains_all(&mail, &["report  failed"]);
     assert!(!mail.contains("backup"), "{mail}");
 }
+
+/// Leaves `job` running on a client that never renews or releases it.
+fn leave_running(cli: &Cli, job: leasehold::Job) {
+    let job = job.with_options(fixed_lease(secs(3600)));
+    std::mem::forget(job.begin(TIMEOUT).unwrap().unwrap().into_sendable());
+    assert_state(cli, "running", 0);
+}
+
+#[track_caller]
+fn assert_overdue_until_unlocked(cli: &Cli, flags: &str) {
+    assert_state(cli, "overdue", 2);
+    assert_contains_all(&cli.ok("unlock --force --yes job"), &["job revoked"]);
+    assert_state(cli, "failed", 2);
+    assert_eq!(cli.ok(&format!("once -n {flags} job -- echo ran")), "ran\n");
+    assert_state(cli, "ok", 0);
+}
+
+#[rstest]
+fn job_whose_lock_has_no_ttl_is_overdue_until_it_is_unlocked(cli: Cli) {
+    leave_running(&cli, cli.client.job("job"));
+    cli.redis("PERSIST {job}:lh:job");
+    assert_contains_all(&cli.ok("show job"), &["expires in      never", &own_pid()]);
+    assert_overdue_until_unlocked(&cli, "");
+}
+
+/// The record of the holder lasts for only a week, but an earlier completion for a year.
+#[rstest]
+fn scheduled_job_whose_lock_has_outlived_its_record_can_be_unlocked(cli: Cli) {
+    let (now, hour) = (SystemTime::now(), secs(3600));
+    let job = cli.client.job("job");
+    let earlier = job.clone().for_occurrence(now - 48 * hour, now + hour);
+    earlier.begin(TIMEOUT).unwrap().unwrap().complete().unwrap();
+    leave_running(&cli, job.for_occurrence(now, now + hour));
+    cli.redis("PERSIST {job}:lh:job");
+    cli.redis("DEL {job}:lh:job:record");
+    assert_overdue_until_unlocked(&cli, "--every 1d");
+}
+
+#[rstest]
+fn job_that_started_in_the_future_is_overdue_until_it_is_unlocked(cli: Cli) {
+    let (history, day) = ("{job}:lh:job:history", secs(86_400));
+    leave_running(&cli, cli.client.job("job"));
+
+    // Store what a server would have stored if its clock had been a day ahead.
+    let token: u64 = cli.server.query("HGET {job}:lh:job:record fencing");
+    let postdated = token + day.as_micros() as u64;
+    let (owner, attempt): (String, String) = cli.server.query(&format!("HGETALL {history}"));
+    let attempt = attempt.replace(&token.to_string(), &postdated.to_string());
+    let store = leasehold::redis::Cmd::hset(history, owner, attempt);
+    store.exec(&mut cli.server.connection()).unwrap();
+    cli.redis(&format!("HSET {{job}}:lh:job:record fencing {postdated}"));
+    let expiry = postdated / 1000 + 30_000;
+    cli.redis(&format!("PEXPIREAT {{job}}:lh:job {expiry}"));
+    assert_overdue_until_unlocked(&cli, "");
+
+    // Tokens stay ahead of the clock, but later runs are healthy.
+    cli.ok("forget job");
+    leave_running(&cli, cli.client.job("job"));
+}

@@ -90,6 +90,27 @@ fn wait_fails_when_the_key_becomes_persistent(env: Env) {
     });
 }
 
+#[apply(all_scripts)]
+fn lock_that_has_lost_its_ttl_can_be_inspected_and_revoked(env: Env) -> TestResult {
+    let lock = env.lock.clone().with_options(fixed_lease(secs(60)));
+    let _guard = lock.lock()?;
+    env.query::<()>(&format!("PERSIST {}", env.kind.key("job")));
+    let info = env.rival.inspect()?;
+    assert_eq!((info.state, info.holder_count), (LockState::Held, 1));
+    // The expiry of a permit does not depend on the TTL of its key.
+    assert_eq!(info.expires_in.is_some(), env.kind.is_counted());
+    assert!(env.rival.force_unlock()?);
+    Ok(on_other_thread(|| env.rival.try_lock()?.unlock())?)
+}
+
+#[apply(standalone_mutex)]
+fn data_that_resembles_an_owner_id_is_not_revoked(env: Env) {
+    let command = "SET KEY 0123456789abcdef0123456789abcdef";
+    assert_preserved(&env, "job", command, || {
+        assert_err(env.lock.force_unlock(), KeyConflict)
+    });
+}
+
 /// Runs one step of a mixed workload. Contention and injected faults make many of them fail.
 fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<()> {
     fn hold<G>(_guard: G) {

@@ -153,6 +153,26 @@ fn release_and_completion_during_a_failover_reach_the_new_primary(
     Ok(())
 }
 
+/// The frozen primary confirms the completion, but that no longer counts.
+#[test]
+fn completion_that_the_new_primary_refuses_is_lost() -> TestResult {
+    let fixture = SentinelFixture::start();
+    let [old, new] = &fixture.servers;
+    let builder = fixture.builder().ttl(secs(3600));
+    let builder = builder.io_timeout(secs(60)).connect_timeout(secs(60));
+    let run = builder.build()?.job("job").begin(TIMEOUT)?.unwrap();
+    let run = run.into_sendable();
+    wait_for_sync(old);
+
+    old.pause()?;
+    let completion = thread::spawn(move || run.into_inner().complete());
+    fixture.wait_for_failover();
+    assert!(new.client().job("job").force_unlock()?);
+    old.resume()?;
+    assert_fails(join_thread(completion), ErrorKind::Lost);
+    Ok(())
+}
+
 /// A busy client last queries the sentinels just before they agree on the new primary.
 #[test]
 fn restarted_former_primary_is_not_used() -> TestResult {

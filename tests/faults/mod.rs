@@ -17,6 +17,7 @@ mod reconnects;
 mod refused_connections;
 mod renewal;
 mod renewal_batches;
+mod repeated_completion;
 mod server_errors;
 #[cfg(target_os = "linux")]
 mod signals;

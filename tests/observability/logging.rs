@@ -205,3 +205,32 @@ fn panicking_logger_does_not_stop_the_subscriber() {
         Ok(join_thread(waiter)?)
     });
 }
+
+#[test]
+fn job_that_is_skipped_because_of_another_schedule_logs_a_warning() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |_, client| {
+        let now = std::time::SystemTime::now();
+        let (hour, day) = (secs(3600), secs(86_400));
+        let completed = (now - hour, now + hour);
+        for (name, (time, next), warnings) in [
+            ("same", completed, 0),
+            ("earlier", (now - 3 * hour, now - hour), 0),
+            ("longer", (now - hour, now + day), 1),
+            ("shorter", (now - hour, now + hour / 2), 1),
+            ("enclosing", (now - day, now + day), 1),
+        ] {
+            let job = client.job(name);
+            let first = job.clone().for_occurrence(completed.0, completed.1);
+            first.begin(TIMEOUT)?.unwrap().complete()?;
+            assert!(job.for_occurrence(time, next).begin(TIMEOUT)?.is_none());
+
+            let log = LOG.lock();
+            let is_warning = |e: &&Entry| e.level == Warn && e.name.as_deref() == Some(name);
+            let logged: Vec<_> = log.iter().filter(is_warning).collect();
+            assert_eq!(logged.len(), warnings, "{name}: {logged:?}");
+            assert!(logged.iter().all(|e| e.message.contains("one schedule")));
+        }
+        Ok(())
+    });
+}
