@@ -208,6 +208,9 @@ pub(crate) struct Job {
     /// By default, leasehold waits for a busy lock indefinitely. However, `run` gives up if Redis
     /// stays unreachable for one TTL (at least 5s and at most 60s). A restart quarantine does not
     /// count as an outage.
+    ///
+    /// If the lock is still busy when the time is up, leasehold says so on standard error. With
+    /// -E 0, it does so only at a terminal, so that cron sends no mail.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "nonblock")]
     wait: Option<Duration>,
     /// Exit status if the lock is busy

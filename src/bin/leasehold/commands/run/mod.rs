@@ -181,11 +181,12 @@ fn acquire(
     }
 }
 
-/// Reports a busy lock at a terminal or with `--verbose`. Otherwise prints nothing, like flock(1),
-/// so that cron sends no mail.
+/// Reports a busy lock. A cron job that passes `--nonblock` or `-E 0` expects one, so it gets no
+/// message, and therefore no mail, unless it also passes `--verbose`.
 fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> Failure {
     let code = job.conflict_exit_code;
-    if !connection.is_verbose() && !stderr().is_terminal() {
+    let is_expected = job.wait_policy() == WaitPolicy::NonBlocking || code == 0;
+    if is_expected && !connection.is_verbose() && !stderr().is_terminal() {
         return Failure::silent(code);
     }
     let name = &job.name;
@@ -195,8 +196,7 @@ fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> 
     }
     let kind = mode.kind();
     let state = match kind.inspect_blocker(client, name) {
-        Ok(info) if info.state == LockState::Cooldown => summary(&info),
-        Ok(info) if info.is_locked() && kind == Kind::Job => {
+        Ok(info) if info.state == LockState::Held && kind == Kind::Job => {
             format!("{}, and still running; {hint}", summary(&info))
         }
         Ok(info) if info.is_locked() => format!("{}; {hint}", summary(&info)),
