@@ -7,7 +7,7 @@ pub use crate::client::parse_duration;
 pub use crate::error::Remedy;
 use crate::inspect::Finding;
 use crate::protocol::Crash;
-use crate::{ClientBuilder, Error, Lease, Result};
+use crate::{ClientBuilder, Error, FencingToken, Lease, Result};
 
 /// Creates a builder as `from_env` does, with `lookup` in place of the environment.
 pub fn builder_from(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientBuilder> {
@@ -37,6 +37,11 @@ pub fn remedy_of(finding: &Finding) -> Option<Remedy> {
 /// Returns why renewals are failing, if they are.
 pub fn renewal_error(lease: &Lease) -> Option<Error> {
     lease.state.renewal_error()
+}
+
+/// Makes later errors and events of `lease` name `token` instead of its own.
+pub fn report_token(lease: &Lease, token: FencingToken) {
+    let _ = lease.state.shared_token.set(token);
 }
 
 /// Makes the next holder see the same predecessor as this one.

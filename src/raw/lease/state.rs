@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::predecessor::Predecessor;
 use crate::backend::{Backend, Failure};
 use crate::error::{Error, LossReason, Result};
+use crate::fencing::FencingToken;
 use crate::options::LeasePolicy;
 use crate::protocol::{Crash, Owner, Ownership, Renew};
 use crate::raw::deadlock;
@@ -46,6 +47,8 @@ pub(crate) struct LeaseState {
     pub(super) renewal_failure: Mutex<Option<Failure>>,
     /// The crash that an ordinary release leaves on record. By default, it leaves none.
     pub(crate) unrepaired: Mutex<Option<Crash>>,
+    /// Replaces the lease's token in errors and events. The CLI presents two leases as one lock.
+    pub(crate) shared_token: OnceLock<FencingToken>,
     end_reason: OnceLock<LossReason>,
     /// Delays an exit. It is taken by the thread that shortens or releases the lease.
     unshortened: Mutex<Option<Unfinished>>,
@@ -79,6 +82,7 @@ impl LeaseState {
             acquisition,
             renewal_failure: Mutex::default(),
             unrepaired: Mutex::default(),
+            shared_token: OnceLock::new(),
             end_reason: OnceLock::new(),
             ended,
             registrations: Mutex::default(),
@@ -261,13 +265,17 @@ impl LeaseState {
         self.renewal_failure.lock().clone().map(Error::from)
     }
 
+    fn reported_token(&self) -> FencingToken {
+        let own = self.acquisition.holder.fencing_token;
+        self.shared_token.get().copied().unwrap_or(own)
+    }
+
     pub(crate) fn lost(&self, reason: LossReason) -> Error {
         let renewal_error = match reason {
             LossReason::Expired | LossReason::Revoked => self.renewal_error(),
             _ => None,
         };
-        Error::lost(reason, self.acquisition.holder.fencing_token, renewal_error)
-            .about(self.request.keys.subject())
+        Error::lost(reason, self.reported_token(), renewal_error).about(self.request.keys.subject())
     }
 
     /// Returns `None` if the lease is internal, and therefore not reported.
@@ -277,7 +285,7 @@ impl LeaseState {
         }
         Some(Event {
             name: self.request.keys.name.clone(),
-            fencing_token: Some(self.acquisition.holder.fencing_token),
+            fencing_token: Some(self.reported_token()),
             kind,
         })
     }

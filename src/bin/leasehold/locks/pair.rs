@@ -1,14 +1,12 @@
 //! Presents the mutex and the write lock of an exclusive `run` as one lock.
 
 use leasehold::inspect::{LockInfo, LockKind, Participant};
-use leasehold::{Client, Result};
+use leasehold::{Client, Predecessor, Result};
 
 /// Returns the kind that represents both locks, if the mutex's holder holds or awaits the write
 /// lock. While it waits, the read-write lock's holders are the ones that are running.
 pub(crate) fn representative(mutex: &LockInfo, rw_lock: &LockInfo) -> Option<LockKind> {
-    if (mutex.kind, rw_lock.kind) != (LockKind::Mutex, LockKind::RwLock)
-        || mutex.name != rw_lock.name
-    {
+    if !belong_together(mutex, rw_lock) {
         return None;
     }
     let holder = mutex.holders.first()?;
@@ -28,9 +26,41 @@ pub(crate) fn representative(mutex: &LockInfo, rw_lock: &LockInfo) -> Option<Loc
     }
 }
 
+fn belong_together(mutex: &LockInfo, rw_lock: &LockInfo) -> bool {
+    (mutex.kind, rw_lock.kind) == (LockKind::Mutex, LockKind::RwLock) && mutex.name == rw_lock.name
+}
+
+/// Gives both locks the tokens that an earlier run passed to its command: the larger of each two.
+fn share_past_tokens(mutex: &mut LockInfo, rw_lock: &mut LockInfo) {
+    if let (Some(first), Some(second)) = (mutex.fencing_token, rw_lock.fencing_token)
+        && mutex.holder_count + rw_lock.holder_count == 0
+    {
+        mutex.fencing_token = Some(first.max(second));
+        rw_lock.fencing_token = mutex.fencing_token;
+    }
+    if let Predecessor::Abandoned {
+        fencing_token: first,
+        holder,
+        ..
+    } = &mut mutex.predecessor
+        && let Predecessor::Abandoned {
+            fencing_token: second,
+            holder: writer,
+            ..
+        } = &mut rw_lock.predecessor
+        && (&holder.host, holder.pid) == (&writer.host, writer.pid)
+    {
+        *first = (*first).max(*second);
+        *second = *first;
+    }
+}
+
 /// Merges each pair into one entry. `locks` must be sorted by name and kind.
 pub(crate) fn merge(mut locks: Vec<LockInfo>) -> Vec<LockInfo> {
     locks.dedup_by(|rw_lock, mutex| {
+        if belong_together(mutex, rw_lock) {
+            share_past_tokens(mutex, rw_lock);
+        }
         let Some(kind) = representative(mutex, rw_lock) else {
             return false;
         };

@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use leasehold::__private::report_token;
 use leasehold::connection::TopologyKind;
 use leasehold::{
     Client, ErrorKind, FencingToken, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard,
@@ -268,6 +269,9 @@ fn pair(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<Guard> {
     if let Err(loss) = pair.lease().check() {
         let _ = pair.rollback();
         return Err(loss);
+    }
+    for lease in pair.leases() {
+        report_token(lease, pair.fencing_token());
     }
     Ok(pair)
 }
