@@ -390,6 +390,19 @@ impl Backend {
             && self.topology.cached_primary(keys).is_some_and(has_stalled)
     }
 
+    /// Returns the address of the primary that last served `keys`, without any I/O.
+    pub(crate) fn last_primary(&self, keys: &Keys) -> Option<Arc<str>> {
+        let node = self.topology.cached_primary(keys)?;
+        Some(node.address())
+    }
+
+    /// Whether `address` is known to serve `keys`. An outdated view of the topology is refreshed.
+    pub(crate) fn is_primary(&self, address: &str, keys: &Keys) -> bool {
+        self.topology
+            .on_primary(&keys.lock, self.budget(), |node, _| Ok(node.address()))
+            .is_ok_and(|current| *current == *address)
+    }
+
     /// Whether requests to slow Redlock nodes are still pending.
     pub(crate) fn has_pending(&self) -> bool {
         matches!(&self.topology, Topology::Redlock(redlock) if redlock.has_pending())

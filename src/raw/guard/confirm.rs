@@ -52,19 +52,34 @@ impl RawGuard {
 
     /// Sends `command` until it is confirmed, and once more if that may have been the work of a
     /// primary that is being replaced.
+    ///
+    /// The second reply counts only if it comes from another primary. The same one can refuse a
+    /// completion that it has recorded:
+    ///
+    /// 1. It confirms the first copy, and frees the lock.
+    /// 2. Other callers run the job so often that this run drops out of the history.
+    /// 3. The second copy finds no trace of the run.
     fn send_confirmed(&self, command: &Cleanup, give_up_at: Instant) -> Result<Ownership, Failure> {
         let backend = &self.client.backend;
+        // Read this first, because another thread may discover a new primary at any time.
+        let primary = backend.last_primary(command.keys());
         let ownership = self.send_until(command, give_up_at)?;
         if !backend.may_have_failed_over(command.keys()) {
             return Ok(ownership);
         }
         thread::sleep(FAILOVER_DELAY);
-        match backend.clean_up(command, backend.budget()) {
+        let repeated = match backend.clean_up(command, backend.budget()) {
+            Ok(repeated) => repeated,
             // A migrating slot cannot tell whether this is a retry, but its primary has not changed.
-            Err(failure) if failure.cause == Cause::Migrating => Ok(ownership),
-            Err(_) => self.send_until(command, give_up_at),
-            reply => reply,
+            Err(failure) if failure.cause == Cause::Migrating => return Ok(ownership),
+            Err(_) => self.send_until(command, give_up_at)?,
+        };
+        if repeated == Ownership::NotHeld
+            && primary.is_some_and(|address| backend.is_primary(&address, command.keys()))
+        {
+            return Ok(ownership);
         }
+        Ok(repeated)
     }
 
     /// Repeats `command` until the server gives a definite answer or `give_up_at` passes.

@@ -19,14 +19,16 @@ local is_retry = has_ended(redis.call('HGET', history, owner))
 local may_be_late = has_succeeded and is_last_holder(record, owner)
 local value = redis.call('GET', lock)
 local ownership = release(lock, record, waiters, queue_key, wake, value, owner, crash, cooldown_ms)
-if ownership == 'not_held' and not is_retry and not may_be_late then
+local now_us = clock_us()
+local old = has_succeeded and read_completion(completion_key, math.floor(now_us / 1000))
+-- This identifies a retry even after later attempts have pushed it out of the history.
+local is_stored = old and old.holder == completion.holder
+if ownership == 'not_held' and not (is_retry or is_stored or may_be_late) then
   return 'not_held'
 end
 
 if has_succeeded and not is_retry then
-  local now_us = clock_us()
-  local old = read_completion(completion_key, math.floor(now_us / 1000))
-  if not old or old.holder ~= completion.holder then
+  if not is_stored then
     store_completion(completion_key, old, completion, now_us)
   end
   local queue, entries = open_queue(waiters, queue_key, wake), redis.call('HGETALL', waiters)
