@@ -384,6 +384,9 @@ pub enum ErrorKind {
     /// The server has reached its `maxmemory` limit.
     OutOfMemory,
     /// One of the lock's keys holds unrelated data, which was left unchanged.
+    ///
+    /// An acquire also fails in this way if the lock's own key has lost its TTL, for example to a
+    /// `PERSIST`. [`force_unlock`](crate::Mutex::force_unlock) frees such a lock.
     KeyConflict,
     /// The data of a `SharedValue` does not parse as its type, or a new value cannot be stored as
     /// JSON. The stored data was left unchanged.
@@ -415,7 +418,8 @@ impl ErrorKind {
             Replication => "check that the replicas are connected, or require fewer of them",
             Script => "check the server's version, and that no other program writes these keys",
             OutOfMemory => "free memory on the server or raise its maxmemory",
-            KeyConflict | InvalidName => "choose another name for the lock",
+            KeyConflict => "choose another name, or force-unlock a lock whose key has lost its TTL",
+            InvalidName => "choose another name for the lock",
             Missed => "check the job's history for an overrun, and this host's clock",
             Exhausted => "fix the cause, and then forget the job or run it without the limit",
             Command | Cancelled | InvalidData | InvalidOptions | Unsupported => return None,

@@ -7,7 +7,7 @@ use super::job;
 use crate::error::{ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::participant::Participant;
-use crate::protocol::{Inspect, LockKind, Occupant, Snapshot};
+use crate::protocol::{Inspect, LeaseEntry, LockKind, MAX_SKEW, Occupant, Snapshot};
 use crate::raw::{Predecessor, RawLock};
 
 const MAX_FOREIGN_CHARS: usize = 60;
@@ -58,6 +58,9 @@ pub struct LockInfo {
     pub fencing_token: Option<FencingToken>,
     /// The time until the last lease expires, unless it is renewed. For a lock in cooldown or a
     /// completed job, this is the time until the cooldown or the completion expires.
+    ///
+    /// This is `None` if the lock is free or never expires. A lock whose key has lost its TTL stays
+    /// locked until its holder renews or releases it, or you force-unlock it.
     #[cfg_attr(
         feature = "serde",
         serde(serialize_with = "crate::util::seconds::duration")
@@ -130,6 +133,7 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job
                 && info.state != LockState::Held
+                && !snapshot.leases.iter().any(is_stuck)
                 && let Some(completion) = job::completion(&job::stored_history(lock)?)
             {
                 info.state = LockState::Completed;
@@ -143,6 +147,15 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
             ..describe(lock.name(), keys.kind, &Snapshot::default())
         }),
         Err(failure) => Err(failure.error.about(lock.subject())),
+    }
+}
+
+/// Returns whether a lease will not end by itself in time, so that a completion must not hide it.
+fn is_stuck(lease: &LeaseEntry) -> bool {
+    match lease.expires_in {
+        // A reservation lasts for seconds, unless the server's clock was ahead when it was made.
+        Some(left) => lease.occupant == Occupant::Reserved && left > MAX_SKEW,
+        None => true,
     }
 }
 
@@ -205,7 +218,7 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
                 total,
             }),
         fencing_token: snapshot.fencing_token,
-        expires_in: leases.iter().map(|lease| lease.expires_in).max(),
+        expires_in: leases.iter().filter_map(|lease| lease.expires_in).max(),
         foreign_value: match state {
             LockState::Foreign => preview(&leases[0].value),
             _ => None,

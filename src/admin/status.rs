@@ -59,8 +59,11 @@ pub enum JobState {
     ///
     /// A job is also overdue if its last completion is dated more than a minute in the future,
     /// which happens when the server's clock has been wrong. Such a job cannot run until that time
-    /// arrives, or until you call [`Job::forget`](crate::Job::forget). A running occurrence with
-    /// such a date is overdue too, and [`Job::force_unlock`](crate::Job::force_unlock) ends it.
+    /// arrives, or until you call [`Job::forget`](crate::Job::forget).
+    ///
+    /// Finally, a job is overdue if its lock would outlast a crash, because the run has such a date
+    /// or the lock's key has lost its TTL. [`Job::force_unlock`](crate::Job::force_unlock) frees
+    /// it.
     Overdue,
     /// An attempt failed, panicked or was abandoned, and none has succeeded since. The job may be
     /// running again. See [`JobStatus::last_failure`].
@@ -126,7 +129,7 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
     let last_failure = last_ended.filter(|entry| entry.outcome != AttemptOutcome::Succeeded);
     let next = last.next_occurrence;
     let lateness = next_call(last).and_then(|due| history.now.checked_sub(due));
-    let state = if is_postdated(&history, last) {
+    let state = if is_lock_stuck(&history, last) || is_completion_postdated(&history) {
         JobState::Overdue
     } else {
         JobState::derive(last.outcome, last_failure.is_some(), lateness, grace_period)
@@ -141,18 +144,30 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
     }))
 }
 
-/// Returns whether a completion or a run from the server's future keeps the job from running.
-fn is_postdated(history: &StoredHistory, last: &HistoryEntry) -> bool {
-    let since_epoch = |millis: Option<u64>| Duration::from_millis(millis.unwrap_or_default());
-    let is_future = |time| time > history.now + MAX_SKEW;
-    if last.outcome == AttemptOutcome::Running && is_future(since_epoch(last.occurrence)) {
+/// Returns whether the job's lock will not expire within its TTL.
+fn is_lock_stuck(history: &StoredHistory, last: &HistoryEntry) -> bool {
+    let Some(expires_in) = history.lock_expires_in else {
         return true;
-    }
+    };
+    // The start of a run is known only from its fencing token, and tokens stay ahead after the
+    // clock has been corrected. The lease of a later, healthy run then ends before that date.
+    let started = last.holder.acquired_at();
+    let started_in_future = is_future(history, started) && history.now + expires_in >= started;
+    let occurrence = Duration::from_millis(last.occurrence.unwrap_or_default());
+    last.outcome == AttemptOutcome::Running && (started_in_future || is_future(history, occurrence))
+}
+
+/// Returns whether a completion from the server's future keeps the job from running.
+fn is_completion_postdated(history: &StoredHistory) -> bool {
     job::completion(history).is_some_and(|completion| {
         let depends_on_date = completion.occurrence.is_some() || completion.expires_in.is_some();
-        let time = since_epoch(completion.occurrence).max(completion.completed_at);
-        depends_on_date && is_future(time)
+        let occurrence = Duration::from_millis(completion.occurrence.unwrap_or_default());
+        depends_on_date && is_future(history, occurrence.max(completion.completed_at))
     })
+}
+
+fn is_future(history: &StoredHistory, time: Duration) -> bool {
+    time > history.now + MAX_SKEW
 }
 
 /// Returns when the call after the attempt `last` is due, since the Unix epoch.

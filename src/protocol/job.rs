@@ -259,16 +259,23 @@ pub(crate) struct StoredHistory {
     /// Newest first.
     pub(crate) entries: Vec<HistoryEntry>,
     pub(crate) completion: Option<StoredCompletion>,
+    /// Zero if the lock is free, and `None` if its key has lost its TTL.
+    pub(crate) lock_expires_in: Option<Duration>,
 }
 
 impl FromRedisValue for StoredHistory {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
-        let (now, mut entries, completion): (_, Vec<HistoryEntry>, _) = from_redis_value(reply)?;
+        let (now, mut entries, completion, lock_ttl): (_, Vec<HistoryEntry>, _, i64) =
+            from_redis_value(reply)?;
         entries.sort_by_key(|entry| Reverse(entry.holder.fencing_token));
         Ok(Self {
             now: Duration::from_micros(now),
             entries,
             completion,
+            lock_expires_in: match lock_ttl {
+                -1 => None,
+                left => Some(Duration::from_millis(left.try_into().unwrap_or(0))),
+            },
         })
     }
 }

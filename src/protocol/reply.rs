@@ -174,7 +174,8 @@ impl Snapshot {
 pub(crate) struct LeaseEntry {
     /// The stored owner ID, or whatever another program wrote.
     pub(crate) value: Vec<u8>,
-    pub(crate) expires_in: Duration,
+    /// `None` if the key has lost its TTL, for example to a `PERSIST`.
+    pub(crate) expires_in: Option<Duration>,
     pub(crate) occupant: Occupant,
 }
 
@@ -210,10 +211,10 @@ impl FromRedisValue for Snapshot {
 
 impl FromRedisValue for LeaseEntry {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        let (value, left, holder): (Vec<u8>, _, _) = from_redis_value(value)?;
+        let (value, left, holder): (Vec<u8>, Option<u64>, _) = from_redis_value(value)?;
         Ok(Self {
             occupant: Occupant::new(&value, holder),
-            expires_in: Duration::from_millis(left),
+            expires_in: left.map(Duration::from_millis),
             value,
         })
     }

@@ -66,7 +66,9 @@ scripts! {
     MUTEX_ROLLBACK = "mutex/rollback" uses [
         common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/rollback
     ];
-    MUTEX_INSPECT = "mutex/inspect" uses [common, queue/operations, queue/list, mutex/record];
+    MUTEX_INSPECT = "mutex/inspect" uses [
+        common, queue/operations, queue/list, mutex/values, mutex/record
+    ];
     MUTEX_FORCE_UNLOCK = "mutex/force_unlock" uses [
         common, queue/operations, mutex/values, mutex/record, mutex/handoff, mutex/ending
     ];

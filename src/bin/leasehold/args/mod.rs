@@ -68,6 +68,9 @@ pub(crate) enum Command {
     /// --every 1h, a run is due an hour after the last one started. If you change a job's schedule,
     /// the old one applies here until the job runs again.
     ///
+    /// A job is also overdue if its lock would outlast a crash, because the key has lost its TTL or
+    /// was written while the server's clock was ahead. Free it with `leasehold unlock --force`.
+    ///
     /// When you retire a scheduled job, run `leasehold forget`, or it stays overdue for a year.
     Status(Status),
     /// Show the last 20 attempts of a job, newest first

@@ -56,10 +56,10 @@ pub(crate) fn summary(info: &LockInfo) -> String {
     }
     match (info.state, &info.foreign_value) {
         (LockState::Reserved, _) => "reserved for the next waiter".into(),
-        (LockState::Cooldown, _) => format!(
-            "in cooldown for another {}",
-            rounded(info.expires_in.unwrap_or_default())
-        ),
+        (LockState::Cooldown, _) => match info.expires_in {
+            Some(left) => format!("in cooldown for another {}", rounded(left)),
+            None => "in a cooldown that never ends".into(),
+        },
         (LockState::Foreign, Some(value)) => format!("another program's key with value {value:?}"),
         (LockState::Foreign, None) => "another program's key".into(),
         (state, _) => state_name(state).into(),
@@ -84,6 +84,15 @@ fn holders(info: &LockInfo) -> String {
     text
 }
 
+/// Returns the time until a lock expires, or `None` if that does not apply.
+fn time_left(info: &LockInfo) -> Option<String> {
+    match info.expires_in {
+        Some(left) => Some(rounded(left)),
+        None if info.is_locked() && info.state != LockState::Foreign => Some("never".into()),
+        None => None,
+    }
+}
+
 /// Returns a lock's cells in the order of [`HEADERS`].
 pub(crate) fn row(info: &LockInfo) -> [String; 7] {
     let duration = |d: Option<Duration>| d.map_or("-".into(), rounded);
@@ -92,7 +101,7 @@ pub(crate) fn row(info: &LockInfo) -> [String; 7] {
         kind_name(info.kind).into(),
         holders(info),
         duration(info.holders.first().map(|holder| age(holder.since))),
-        duration(info.expires_in),
+        time_left(info).unwrap_or("-".into()),
         info.waiter_count.to_string(),
         info.fencing_token
             .map_or("-".into(), |token| token.to_string()),
@@ -118,7 +127,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
         ("kind", Some(kind_name(info.kind).into())),
         ("state", Some(job.map_or(state.into(), status::state))),
         ("value", info.foreign_value.clone()),
-        ("expires in", info.expires_in.map(rounded)),
+        ("expires in", time_left(info)),
         (
             "fencing token",
             info.fencing_token.map(|token| token.to_string()),

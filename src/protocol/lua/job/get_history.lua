@@ -1,4 +1,5 @@
--- Replies with {the server's time (Unix microseconds), the attempts of a job, its completion}.
+-- Replies with {the server's time (Unix microseconds), the attempts of a job, its completion, the
+-- PTTL of its lock}.
 --
 -- The attempts are in no particular order, and each has an `outcome`. The completion is nil, or
 -- {holder, occurrence or nil, ms left or nil if it is permanent, when it completed (Unix us)}.
@@ -18,8 +19,9 @@ for i = 1, #attempts, 2 do
 end
 local now_us = clock_us()
 local stored = read_completion(completion_key, math.floor(now_us / 1000))
-if not stored then
-  return {now_us, reply, false}
+local completion = false
+if stored then
+  local left_ms = not stored.is_permanent and stored.left_ms
+  completion = {stored.holder, stored.occurrence_ms or false, left_ms, stored.completed_us}
 end
-local left_ms = not stored.is_permanent and stored.left_ms
-return {now_us, reply, {stored.holder, stored.occurrence_ms or false, left_ms, stored.completed_us}}
+return {now_us, reply, completion, redis.call('PTTL', lock)}
