@@ -7,7 +7,9 @@ pub use crate::client::parse_duration;
 pub use crate::error::Remedy;
 use crate::inspect::Finding;
 use crate::protocol::Crash;
-use crate::{ClientBuilder, Error, FencingToken, Lease, Result};
+pub use crate::protocol::Skip;
+pub use crate::raw::Admission;
+use crate::{ClientBuilder, Error, FencingToken, Job, JobRun, Lease, Result, Wait};
 
 /// Creates a builder as `from_env` does, with `lookup` in place of the environment.
 pub fn builder_from(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientBuilder> {
@@ -32,6 +34,11 @@ pub fn remedy(error: &Error) -> Option<Remedy> {
 /// Returns what the remedy of `finding` recommends.
 pub fn remedy_of(finding: &Finding) -> Option<Remedy> {
     finding.recommends
+}
+
+/// Begins a run as [`Job::begin`] does, but returns the reason for a skip instead of logging it.
+pub fn begin(job: &Job, wait: Wait) -> Result<Admission<JobRun, Skip>> {
+    job.admit(wait)
 }
 
 /// Returns why renewals are failing, if they are.

@@ -50,10 +50,19 @@ pub(crate) struct RunClaim {
     pub(crate) abandoned: Vec<Owner>,
 }
 
+/// Why a call skips a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Skip {
+    /// An earlier run has completed the job.
+    Completed,
+    /// That run had a different schedule, so it may have done different work.
+    OtherSchedule,
+}
+
 /// Why the caller does not get to run the job.
 #[derive(Clone, Debug)]
 pub(crate) enum RunReply {
-    Completed,
+    Skipped(Skip),
     /// The completion that would skip the job is this far ahead of the server's clock.
     Future(Duration),
     /// The occurrence is this far ahead of the server's clock.
@@ -70,7 +79,8 @@ impl FromRedisValue for RunReply {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
         let millis = |value| redis::from_redis_value_ref(value).map(Duration::from_millis);
         match split_status(&value) {
-            Some((b"completed", [])) => Ok(Self::Completed),
+            Some((b"completed", [])) => Ok(Self::Skipped(Skip::Completed)),
+            Some((b"other_schedule", [])) => Ok(Self::Skipped(Skip::OtherSchedule)),
             Some((b"future", [ahead])) => millis(ahead).map(Self::Future),
             Some((b"premature", [ahead])) => millis(ahead).map(Self::Premature),
             Some((b"missed", [late])) => millis(late).map(Self::Missed),
@@ -86,7 +96,7 @@ impl FromRedisValue for RunReply {
 
 impl Claim for RunClaim {
     type Reply = RunReply;
-    type Done = ();
+    type Done = Skip;
 
     fn mode(&self) -> Mode {
         Mode::Exclusive
@@ -106,9 +116,9 @@ impl Claim for RunClaim {
         run.abandoned.iter().fold(call, Invocation::arg)
     }
 
-    fn conclude(&self, reply: RunReply) -> Result<()> {
+    fn conclude(&self, reply: RunReply) -> Result<Skip> {
         match reply {
-            RunReply::Completed => Ok(()),
+            RunReply::Skipped(skip) => Ok(skip),
             RunReply::Future(ahead) => {
                 let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
                 let message = format!("its last completion is {ahead} ahead of the server's clock");
@@ -158,7 +168,7 @@ impl Claim for RunClaim {
 #[derive(Clone, Debug)]
 pub(crate) struct NewCompletion {
     pub(crate) holder: Holder,
-    pub(crate) occurrence: Option<u64>,
+    pub(crate) occurrence: Option<Occurrence>,
     /// Applies only to the history if the completion `is_permanent`.
     pub(crate) retention: Duration,
     pub(crate) is_permanent: bool,

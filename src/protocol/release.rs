@@ -138,9 +138,10 @@ impl Release {
             return call;
         };
         call.arg(completion.holder.encode())
-            .optional_arg(completion.occurrence)
+            .optional_arg(completion.occurrence.map(|occurrence| occurrence.time))
             .arg(millis(completion.retention))
             .optional_arg(completion.is_permanent.then_some(1))
+            .optional_arg(completion.occurrence.map(|occurrence| occurrence.next))
     }
 
     /// Returns the steps that precede [`lock_key_only`](Self::lock_key_only), in order.

@@ -65,4 +65,5 @@ pub(crate) use guard::reentrant::ReentrantGuard;
 pub(crate) use guard::transaction::transaction;
 pub(crate) use lease::Starter;
 pub use lease::{Lease, Predecessor};
-pub(crate) use request::{Admission, Queueing};
+pub use request::Admission;
+pub(crate) use request::Queueing;

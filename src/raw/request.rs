@@ -46,7 +46,9 @@ impl AcquireRequest {
 }
 
 /// How a wait ended, unless it failed.
-pub(crate) enum Admission<G, D> {
+#[derive(Debug)]
+pub enum Admission<G, D> {
+    /// The caller holds the lock.
     Granted(G),
     /// The server replied that the caller does not need the lock.
     Done(D),

@@ -14,12 +14,14 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{
-    LockKind, MAX_HISTORY, MAX_REASON_LEN, NewCompletion, Occurrence, Outcome, RunClaim, printable,
+    LockKind, MAX_HISTORY, MAX_REASON_LEN, NewCompletion, Occurrence, Outcome, RunClaim, Skip,
+    printable,
 };
 use crate::raw::{Admission, Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
 #[cfg(feature = "cron")]
 use crate::schedule::cron::Crontab;
 use crate::schedule::{Schedule, from_unix_millis};
+use crate::telemetry::isolate;
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{Mutex, MutexGuard};
@@ -147,6 +149,12 @@ impl Job {
     /// [`every_with_offset`](Self::every_with_offset).
     ///
     /// `period` must be a whole number of milliseconds between 50 ms and 365 days.
+    ///
+    /// # One schedule per name
+    ///
+    /// All calls with one name share one completion. If a call is skipped because a run with a
+    /// different schedule has completed, it logs a warning. You can still change a job's schedule:
+    /// the new one applies from its first occurrence after the last completed one.
     ///
     /// # Long runs
     ///
@@ -464,6 +472,25 @@ impl Job {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn begin(&self, wait: impl Into<Wait>) -> Result<Option<JobRun>> {
+        match self.admit(wait.into())? {
+            Admission::Granted(run) => Ok(Some(run)),
+            Admission::Done(Skip::Completed) => Ok(None),
+            Admission::Done(Skip::OtherSchedule) => {
+                let name = self.name();
+                isolate(|| {
+                    log::warn!(
+                        target: "leasehold", name;
+                        "skipping job {name:?}: it was completed under a different schedule; \
+                         a name has one schedule, so give each job its own name"
+                    );
+                });
+                Ok(None)
+            }
+        }
+    }
+
+    /// Like [`begin`](Self::begin), but returns the reason for a skip instead of logging it.
+    pub(crate) fn admit(&self, wait: Wait) -> Result<Admission<JobRun, Skip>> {
         let is_permanent = self.retention == Duration::MAX;
         let retention = if is_permanent { YEAR } else { self.retention };
         check_duration("retention", retention).map_err(|error| error.about(self.raw.subject()))?;
@@ -474,7 +501,6 @@ impl Job {
             let error = Error::invalid(format!("must be between 1 and {MAX_HISTORY}"));
             return Err(error.for_option("max_attempts").about(self.raw.subject()));
         }
-        let wait = wait.into();
         let schedule = self.schedule.as_ref();
         let occurrence = schedule
             .map(|schedule| self.await_occurrence(schedule, &wait))
@@ -503,7 +529,7 @@ impl Job {
         let is_next_due = || wait.obsolete_at.is_some_and(|due| due <= Instant::now());
         let raw = match self.raw.admit(claim, Queueing::Server, &wait) {
             Ok(Admission::Granted(raw)) => raw,
-            Ok(Admission::Done(())) => return Ok(None),
+            Ok(Admission::Done(skip)) => return Ok(Admission::Done(skip)),
             Err(error) if error.kind() == ErrorKind::TimedOut && is_next_due() => {
                 let message = format!(
                     "occurrence missed because the job is still running and the next is due; {}",
@@ -517,11 +543,11 @@ impl Job {
         raw.lease().state.keep_predecessor();
         let completion = NewCompletion {
             holder: raw.lease().state.acquisition.holder.clone(),
-            occurrence: occurrence.map(|occurrence| occurrence.time),
+            occurrence,
             retention,
             is_permanent,
         };
-        Ok(Some(JobRun::new(raw, completion)))
+        Ok(Admission::Granted(JobRun::new(raw, completion)))
     }
 
     fn await_occurrence(&self, schedule: &Schedule, wait: &Wait) -> Result<Occurrence> {
@@ -713,7 +739,8 @@ impl JobRun {
 
     /// Returns the scheduled time that this run belongs to, if the job has a schedule.
     pub fn occurrence(&self) -> Option<SystemTime> {
-        self.completion.occurrence.map(from_unix_millis)
+        let occurrence = self.completion.occurrence?;
+        Some(from_unix_millis(occurrence.time))
     }
 
     /// Marks the job as completed and releases the lock.

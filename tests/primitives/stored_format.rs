@@ -180,6 +180,7 @@ fn job_format_is_stable() -> TestResult {
             "hash {a}:lh:job:record[fencing] MICROS",
             &format!("hash {{a}}:lh:job:completion[holder] {run}"),
             "hash {a}:lh:job:completion[occurrence] MILLIS",
+            "hash {a}:lh:job:completion[next] MILLIS",
             "hash {a}:lh:job:completion[completed] MICROS",
             "hash {a}:lh:job:completion[expires] MILLIS",
             &format!("{attempt} outcome=failed reason=disk%20full ended=MICROS"),

@@ -3,6 +3,7 @@
 -- Replies as mutex/acquire.lua does, with the server's time (Unix microseconds) after a 'busy'
 -- reply, or with one of:
 --   {'completed'}
+--   {'other_schedule'}, which is 'completed' by a caller with a different schedule
 --   {'future', ms until the time of the completion}
 --   {'premature', ms until the occurrence}
 --   {'missed', ms since the next occurrence}
@@ -34,6 +35,16 @@ local function satisfies_caller(completion)
   end
   local was_waiting = queued_us ~= nil and completion.completed_us >= queued_us
   return completion.left_ms > 0 or was_waiting
+end
+
+-- Two occurrences of one schedule either have the same period, or periods that do not overlap. The
+-- `completion` satisfies the caller, so its period starts no earlier.
+local function has_other_schedule(completion)
+  if not occurrence_ms or completion.occurrence_ms >= next_occurrence_ms then
+    return false
+  end
+  return completion.occurrence_ms ~= occurrence_ms
+    or completion.next_occurrence_ms ~= next_occurrence_ms
 end
 
 -- Their rollbacks may still be on their way, and these attempts never ran.
@@ -68,6 +79,9 @@ if completion and satisfies_caller(completion) then
   end
   if is_permanent and not completion.is_permanent then
     make_permanent(completion_key)
+  end
+  if has_other_schedule(completion) then
+    return {'other_schedule'}
   end
   return {'completed'}
 end

@@ -10,7 +10,8 @@ local completion = { -- empty unless the run succeeded
   holder = ARGV[5],
   occurrence_ms = tonumber(optional(ARGV[6])),
   retention_ms = tonumber(ARGV[7]),
-  is_permanent = ARGV[8] ~= nil,
+  is_permanent = optional(ARGV[8]) ~= nil,
+  next_occurrence_ms = tonumber(ARGV[9]),
 }
 
 local has_succeeded = completion.holder ~= nil

@@ -5,7 +5,8 @@ local completion = {
   holder = ARGV[5],
   occurrence_ms = tonumber(optional(ARGV[6])),
   retention_ms = tonumber(ARGV[7]),
-  is_permanent = ARGV[8] ~= nil,
+  is_permanent = optional(ARGV[8]) ~= nil,
+  next_occurrence_ms = tonumber(ARGV[9]),
 }
 
 local now_us = clock_us()

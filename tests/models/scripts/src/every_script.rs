@@ -10,7 +10,8 @@ const QUARANTINED: &str = "lock,record,waiters,queue,wake,marker";
 const JOB: &str = "lock,record,waiters,queue,wake,completion,history";
 const SCHEDULED: &str = "a,500,me,none,none,1800000000000,1800000060000,none,5000";
 const WAITER: &str = "c,500,me,channel=c blocks=own,9000,1";
-const SUCCESS: &str = "a,none,none,outcome=succeeded,token=1 owner=a,1800000000000,5000";
+const SUCCESS: &str =
+    "a,none,none,outcome=succeeded,token=1 owner=a,1800000000000,5000,none,1800000060000";
 const LATER_SUCCESS: &str = "a,none,none,outcome=succeeded,token=2 owner=a,none,5000";
 
 /// A script, its comma-separated keys and arguments, and the start of its reply's debug output.

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use leasehold::__private::report_token;
+use leasehold::__private::{Admission, Skip, begin, report_token};
 use leasehold::connection::TopologyKind;
 use leasehold::{
     Client, ErrorKind, FencingToken, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard,
@@ -119,16 +119,18 @@ impl Guard {
     }
 }
 
-/// Returns `None` if the job is already completed.
 pub(super) fn acquire(
     client: &Client,
     job: &Job,
     mode: Mode,
     policy: WaitPolicy,
-) -> Result<Option<Guard>> {
+) -> Result<Admission<Guard, Skip>> {
     match mode {
-        Mode::Run(lock) => acquire_lock(client, job, lock, policy).map(Some),
-        Mode::Once(options) => Ok(job_handle(client, options).begin(policy)?.map(Guard::Job)),
+        Mode::Run(lock) => acquire_lock(client, job, lock, policy).map(Admission::Granted),
+        Mode::Once(options) => match begin(&job_handle(client, options), policy.into())? {
+            Admission::Granted(run) => Ok(Admission::Granted(Guard::Job(run))),
+            Admission::Done(skip) => Ok(Admission::Done(skip)),
+        },
     }
 }
 

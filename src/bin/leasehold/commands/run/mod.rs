@@ -13,6 +13,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use leasehold::__private::{Admission, Skip};
 use leasehold::inspect::LockState;
 use leasehold::{Client, Predecessor};
 use signal_hook::consts::SIGPIPE;
@@ -66,11 +67,14 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         // Let the library roll back an acquire whose reply was lost.
         client.flush(ROLLBACK_TIMEOUT);
     }
-    let Some(guard) = acquired? else {
-        if let Mode::Once(options) = mode {
-            skipped::explain(connection, &client, options, start);
+    let guard = match acquired? {
+        Admission::Granted(guard) => guard,
+        Admission::Done(skip) => {
+            if let Mode::Once(options) = mode {
+                skipped::explain(connection, &client, options, skip, start);
+            }
+            return Ok(0);
         }
-        return Ok(0);
     };
     export_variables(&mut command, &guard);
     let (is_job, group) = (mode.kind() == Kind::Job, reaper.group);
@@ -152,7 +156,7 @@ fn acquire(
     mode: Mode,
     signals: &Signals,
     progress: Arc<Progress>,
-) -> Result<Option<Guard>> {
+) -> Result<Admission<Guard, Skip>> {
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
     let would_deadlock = nested::wait_would_deadlock(client, job, mode)?;
     let policy = if would_deadlock {
@@ -166,7 +170,7 @@ fn acquire(
     let acquired = lock::acquire(client, job, mode, policy);
     progress.finish();
     if let Ok(signal) = signals.received.try_recv() {
-        if let Ok(Some(guard)) = acquired {
+        if let Ok(Admission::Granted(guard)) = acquired {
             rollback(guard, client);
         }
         if signal.is_from_keyboard {

@@ -6,6 +6,7 @@
 use std::io::{IsTerminal, stderr};
 use std::time::{Duration, SystemTime};
 
+use leasehold::__private::Skip;
 use leasehold::Client;
 use leasehold::inspect::{Attempt, AttemptOutcome};
 
@@ -21,8 +22,21 @@ const MIN_SPREAD: Duration = Duration::from_secs(60);
 const MAX_SPREAD: Duration = Duration::from_secs(600);
 
 /// Reports, if necessary, that the call that began at `start` found the job completed.
-pub(super) fn explain(connection: &Connection, client: &Client, options: &Once, start: SystemTime) {
+pub(super) fn explain(
+    connection: &Connection,
+    client: &Client,
+    options: &Once,
+    skip: Skip,
+    start: SystemTime,
+) {
     let (job, name) = (job_handle(client, options), &options.job.name);
+    if skip == Skip::OtherSchedule {
+        report(&format!(
+            "skipping {name:?}: it was completed under a different schedule or time zone; \
+             a name has one schedule, so give each job its own name"
+        ));
+        return;
+    }
     let is_terminal = stderr().is_terminal();
     let is_interactive = is_terminal || connection.is_verbose();
     let history = job.history().unwrap_or_default();

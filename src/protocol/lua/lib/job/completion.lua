@@ -2,6 +2,7 @@
 --
 -- holder      the entry of the run
 -- occurrence  the latest completed occurrence (Unix ms), if there was a schedule
+-- next        the occurrence after that one (Unix ms)
 -- completed   Unix microseconds
 -- expires     Unix ms. The key lives longer, for queued waiters and for the occurrence.
 --
@@ -14,7 +15,7 @@ local NEVER_MS = 253402300800000
 
 -- Returns the completion, or nil if there is none.
 local function read_completion(key, now_ms)
-  local fields = redis.call('HMGET', key, 'holder', 'occurrence', 'completed', 'expires')
+  local fields = redis.call('HMGET', key, 'holder', 'occurrence', 'completed', 'expires', 'next')
   if not fields[1] then
     return nil
   end
@@ -22,6 +23,7 @@ local function read_completion(key, now_ms)
     holder = fields[1],
     token = tonumber(field(fields[1], 'token')) or 0,
     occurrence_ms = tonumber(fields[2]),
+    next_occurrence_ms = tonumber(fields[5]),
     completed_us = tonumber(fields[3]) or 0,
     left_ms = math.max((tonumber(fields[4]) or 0) - now_ms, 0),
     is_permanent = tonumber(fields[4]) == NEVER_MS,
@@ -34,7 +36,8 @@ local function make_permanent(key)
 end
 
 -- Replaces the `old` completion, which may be nil, unless that is for a later occurrence.
--- `new` has the `holder`, the optional `occurrence_ms`, `retention_ms` and `is_permanent`.
+-- `new` has the `holder`, `retention_ms`, `is_permanent` and, with a schedule, `occurrence_ms` and
+-- `next_occurrence_ms`.
 local function store_completion(key, old, new, now_us)
   local ttl_ms = new.retention_ms + COMPLETION_GRACE_MS
   if old and old.occurrence_ms then
@@ -46,7 +49,8 @@ local function store_completion(key, old, new, now_us)
   redis.call('HSET', key, 'holder', new.holder, 'completed', format_integer(now_us),
     'expires', format_integer(math.floor(now_us / 1000) + new.retention_ms))
   if new.occurrence_ms then
-    redis.call('HSET', key, 'occurrence', format_integer(new.occurrence_ms))
+    redis.call('HSET', key, 'occurrence', format_integer(new.occurrence_ms),
+      'next', format_integer(new.next_occurrence_ms))
   end
   if new.is_permanent or (old and old.is_permanent) then
     make_permanent(key)
