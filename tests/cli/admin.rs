@@ -145,6 +145,22 @@ fn set_permits_applies_until_reset(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+fn idle_semaphore_is_listed_and_shown_while_it_has_an_override(cli: Cli) {
+    cli.ok("set-permits job 2");
+    for command in ["list", "show job"] {
+        assert_contains_all(&cli.ok(command), &["semaphore", "2 of 2", "overridden"]);
+        let locks = cli.json(command);
+        assert_eq!(locks.as_array().unwrap().len(), 1, "{locks}");
+        assert_eq!(locks[0]["permits"]["overridden"], true, "{locks}");
+    }
+
+    cli.ok("set-permits job --reset");
+    assert_eq!(cli.json("list"), serde_json::json!([]));
+    let _holder = cli.hold("run --permits 3");
+    assert_eq!(cli.json("show job")[0]["permits"]["overridden"], false);
+}
+
+#[rstest]
 fn doctor_fails_on_unsafe_configuration(cli: Cli) -> TestResult {
     let findings = cli.run("doctor --json");
     findings.stdout(contains("--restart-quarantine"));

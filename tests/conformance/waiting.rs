@@ -289,3 +289,40 @@ fn standalone_job_completion_wakes_all_waiters() {
         assert!(waiters.into_iter().all(join_thread));
     });
 }
+
+#[apply(each_type_and_topology)]
+fn long_wait_is_reported_once_after_two_seconds(env: Env) -> TestResult {
+    let (sender, messages) = crossbeam_channel::unbounded();
+    let builder = env.builder().observer(move |event| {
+        let _ = sender.send(event.to_string());
+    });
+    let client = client_with_long_timeouts(builder);
+    let holder = env.rival.lock()?;
+    let lock = env.kind.of(&client, "job");
+    // The two seconds count from the first reply, so connecting must not be part of the time.
+    assert_err(try_contend(&lock), WouldBlock);
+    assert!(messages.recv_timeout(TIMEOUT)?.starts_with("failed"));
+
+    let (elapsed, (waiter, message)) = timed(|| {
+        let waiter = Contender::spawn(&lock);
+        (waiter, messages.recv_timeout(TIMEOUT))
+    });
+    let message = message?;
+    assert_in_time(elapsed, secs(2), &message);
+    assert!(
+        message.starts_with("waiting for lock \"job\": "),
+        "{message}"
+    );
+    let pid = format!("/{}/", std::process::id());
+    assert_eq!(message.contains(&pid), !env.kind.is_counted(), "{message}");
+
+    let polls = env.calls("acquire", "job");
+    eventually("the waiter polls again", || {
+        env.calls("acquire", "job") >= polls + 2
+    });
+    holder.unlock()?;
+    waiter.join()?;
+    let message = messages.recv_timeout(TIMEOUT)?;
+    assert!(message.starts_with("acquired"), "{message}");
+    Ok(())
+}

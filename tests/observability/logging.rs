@@ -2,7 +2,7 @@
 
 use std::panic::resume_unwind;
 
-use log::Level::{self, Debug, Warn};
+use log::Level::{self, Debug, Info, Warn};
 use parking_lot::Mutex;
 use rstest::rstest;
 use test_support::prelude::*;
@@ -156,6 +156,87 @@ fn outage_causes_one_warning_however_many_calls_retry() {
         let warnings = Vec::from_iter(log.iter().filter(|entry| entry.level == Warn));
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].message.contains("LOADING"), "{warnings:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn healthy_batch_logs_nothing_at_info_level() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |redis, _| {
+        let client = client_with_long_timeouts(Client::builder().url(redis.server.url()));
+        for_each(0..16, |worker| {
+            for item in (worker..2000).step_by(16) {
+                let guard = client.mutex(format!("item:{item}")).lock().unwrap();
+                guard.unlock().unwrap();
+            }
+        });
+        assert_eq!(logged("released lock"), 2000);
+        let log = LOG.lock();
+        let loud: Vec<_> = log.iter().filter(|entry| entry.level <= Info).collect();
+        assert!(loud.is_empty(), "{loud:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn waiting_is_logged_once_per_name_but_always_observed() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |redis, holder| {
+        let (sender, observed) = crossbeam_channel::unbounded();
+        let client = redis.builder().observer(move |event| {
+            if event.to_string().starts_with("waiting") {
+                let _ = sender.send(());
+            }
+        });
+        let client = client_with_long_timeouts(client);
+        let guard = holder.multi_mutex(["a", "b"]).lock()?;
+        let waiters = ["a", "a", "a", "b"].map(|name| {
+            let mutex = client.fair_mutex(name);
+            thread::spawn(move || mutex.lock().map(drop))
+        });
+        for _ in &waiters {
+            observed.recv_timeout(TIMEOUT)?;
+        }
+        guard.unlock()?;
+        waiters.into_iter().try_for_each(join_thread)?;
+
+        let log = LOG.lock();
+        let waits = log.iter().filter(|e| e.message.starts_with("waiting"));
+        let mut waits: Vec<_> = waits.map(|e| (e.level, e.name.as_deref())).collect();
+        waits.sort();
+        assert_eq!(waits, [(Info, Some("a")), (Info, Some("b"))]);
+        Ok(())
+    });
+}
+
+#[test]
+fn ignored_permit_limit_causes_one_warning_with_the_remedy() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |_, client| {
+        let _permit = client.semaphore("used", 2).acquire()?;
+        let _last_permit = client.semaphore("full", 1).acquire()?;
+        client.semaphore("overridden", 5).set_permits(2)?;
+        client.semaphore("agreed", 2).set_permits(5)?;
+        for _ in 0..10 {
+            client.semaphore("used", 5).acquire()?.release()?;
+            client.semaphore("full", 5).try_acquire().unwrap_err();
+            client.semaphore("overridden", 5).acquire()?.release()?;
+            client.semaphore("agreed", 5).acquire()?.release()?;
+        }
+
+        let log = LOG.lock();
+        let warnings: Vec<_> = log.iter().filter(|entry| entry.level == Warn).collect();
+        let expected = [
+            ("used", "call set_permits()"),
+            ("full", "call set_permits()"),
+            ("overridden", "call reset_permits()"),
+        ];
+        assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
+        for (warning, (name, remedy)) in warnings.into_iter().zip(expected) {
+            assert_eq!(warning.name.as_deref(), Some(name));
+            assert!(warning.message.contains(remedy), "{warning:?}");
+        }
         Ok(())
     });
 }

@@ -8,3 +8,4 @@ mod listing;
 mod logging;
 mod metrics;
 mod observer;
+mod waiting;
