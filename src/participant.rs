@@ -10,7 +10,7 @@ use crate::protocol::{Holder, Identity, LockKind};
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Participant {
-    /// The label of its lock handle or client.
+    /// The label of its lock handle or client, which defaults to the name of the program.
     pub label: Option<String>,
     /// The host name.
     pub host: String,

@@ -22,8 +22,7 @@ pub struct Attempt {
         serde(serialize_with = "crate::util::seconds::timestamp")
     )]
     pub occurrence: Option<SystemTime>,
-    /// The thread that ran the job. Its [`since`](Participant::since) is the start of the run, and
-    /// its [`label`](Participant::label) defaults to the name of the program.
+    /// The thread that ran the job. Its [`since`](Participant::since) is the start of the run.
     pub runner: Participant,
     /// How long the run took, or `None` if the server has not seen it end.
     #[cfg_attr(

@@ -379,8 +379,8 @@ impl ClientBuilder {
     /// Sets the default label that identifies this client's holders and waiters in
     /// [`LockInfo`](crate::inspect::LockInfo).
     ///
-    /// Limited to 128 bytes. [`LockOptions::label`](crate::LockOptions::label) overrides it per
-    /// lock.
+    /// Defaults to the name of the program, and is limited to 128 bytes.
+    /// [`LockOptions::label`](crate::LockOptions::label) overrides it per lock.
     pub fn label(mut self, label: &str) -> Self {
         self.label = Some(label.to_owned());
         self

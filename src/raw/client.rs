@@ -1,9 +1,10 @@
 //! The state that all locks of a client share.
 
 use std::ops::Deref;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{process, thread};
+use std::{env, process, thread};
 
 use super::deadlock::LockId;
 use super::exit::Exit;
@@ -29,6 +30,8 @@ pub(crate) struct ClientInner {
     pub(crate) settings: Settings,
     pub(super) starter: Starter,
     host: Arc<str>,
+    /// The default label. A PID alone means little on another host, or once the process is gone.
+    program: Option<Arc<str>>,
     pub(crate) leases: LeaseRegistry,
 }
 
@@ -62,6 +65,7 @@ impl ClientHandle {
             settings,
             starter,
             host: host_name().into(),
+            program: program_name(),
             leases: LeaseRegistry::default(),
         }))
     }
@@ -120,12 +124,17 @@ impl ClientInner {
             None => format!("{:?}", current.id()),
         };
         Identity {
-            label: options.label.clone(),
+            label: options.label.clone().or_else(|| self.program.clone()),
             host: self.host.clone(),
             pid: self.context.pid,
             thread: thread.into(),
         }
     }
+}
+
+fn program_name() -> Option<Arc<str>> {
+    let path = PathBuf::from(env::args_os().next()?);
+    Some(printable(&path.file_name()?.to_string_lossy(), MAX_LABEL_LEN).into())
 }
 
 #[cfg(unix)]

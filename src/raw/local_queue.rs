@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::request::Acquisition;
 use crate::error::Error;
 use crate::options::LeaseOptions;
-use crate::protocol::Identity;
+use crate::protocol::{Busy, Identity};
 
 /// The queues of one client, by lock key. A queue exists while it has a head.
 #[derive(Default)]
@@ -24,6 +24,8 @@ struct Queue {
     waiters: VecDeque<LocalWaiter>,
     /// Reported by the head, so that the threads behind it can give up in time.
     outage: Option<Outage>,
+    /// The server's last refusal while the head is waiting, so that they can say what for.
+    busy: Option<Busy>,
 }
 
 struct LocalWaiter {
@@ -139,6 +141,11 @@ impl Position {
         self.queues.outage(&self.key)
     }
 
+    /// Returns why the server refuses the head, unless that holds the lock or has yet to ask.
+    pub(super) fn busy(&self) -> Option<Busy> {
+        self.queues.0.lock().get(&self.key)?.busy.clone()
+    }
+
     /// Takes the head position, given the message from `promoted`.
     pub(super) fn into_turn(self, handoff: Option<Acquisition>) -> Turn {
         Turn {
@@ -178,13 +185,21 @@ impl Turn {
     }
 
     pub(super) fn set_outage(&self, outage: Option<Outage>) {
+        self.update_queue(|queue| queue.outage = outage);
+    }
+
+    pub(super) fn set_busy(&self, busy: Option<&Busy>) {
+        self.update_queue(|queue| queue.busy = busy.cloned());
+    }
+
+    fn update_queue(&self, update: impl FnOnce(&mut Queue)) {
         if let Some(QueueHead {
             queues: Some(queues),
             key,
         }) = &self.head
             && let Some(queue) = queues.0.lock().get_mut(key)
         {
-            queue.outage = outage;
+            update(queue);
         }
     }
 }

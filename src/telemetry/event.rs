@@ -44,6 +44,15 @@ pub enum EventKind {
         /// Whether the caller had to wait for another holder.
         contended: bool,
     },
+    /// A call has found the lock busy for two seconds, and keeps waiting.
+    ///
+    /// This happens at most once per call. It is logged at `info` level, but for each name only
+    /// once a minute. An observer receives every event.
+    #[non_exhaustive]
+    Waiting {
+        /// Why the lock is busy, including the holder if that is known. The wording may change.
+        reason: String,
+    },
     /// An attempt to acquire the lock failed because the server is unavailable, and will be
     /// retried.
     ///
@@ -99,6 +108,7 @@ impl fmt::Display for Event {
         }
         match &self.kind {
             EventKind::Acquired { waited, .. } => write!(f, "acquired {lock} after {waited:?}"),
+            EventKind::Waiting { reason } => write!(f, "waiting for {lock}: {reason}"),
             EventKind::AcquireRetrying { error, .. } => write!(f, "retrying {error}"),
             EventKind::AcquireFailed { error, .. } => write!(f, "failed to acquire {error}"),
             EventKind::Renewed => write!(f, "renewed {lock}"),

@@ -78,7 +78,8 @@ impl Metrics {
             EventKind::ReleaseFailed(error) if error.is_lost() => self.releases_refused += 1,
             EventKind::ReleaseFailed(_) => self.release_errors += 1,
             EventKind::StaleWriteRejected => self.stale_writes_rejected += 1,
-            EventKind::AcquireRetrying { .. }
+            EventKind::Waiting { .. }
+            | EventKind::AcquireRetrying { .. }
             | EventKind::Released { .. }
             | EventKind::LimitMismatch { .. } => {}
         }

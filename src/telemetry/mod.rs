@@ -14,6 +14,7 @@ mod event;
 mod export;
 mod metrics;
 mod reporter;
+mod throttle;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,6 +25,7 @@ use parking_lot::Mutex;
 pub use self::event::{Event, EventKind};
 pub use self::metrics::{AcquireFailures, Metrics};
 pub(crate) use self::reporter::{Reporter, isolate};
+use self::throttle::Throttle;
 use crate::error::{ErrorKind, Result};
 
 /// Retries of acquires that are closer together than this belong to the same outage.
@@ -37,6 +39,8 @@ struct Counters {
     /// The part of `events_dropped` that has yet to be exported.
     new_drops: u64,
     last_retry: Option<Instant>,
+    logged_waits: Throttle,
+    logged_mismatches: Throttle,
 }
 
 impl Counters {
@@ -122,6 +126,7 @@ impl Telemetry {
 fn level(event: &Event) -> Option<Level> {
     let level = match &event.kind {
         EventKind::Renewed => return None,
+        EventKind::Waiting { .. } => Level::Info,
         EventKind::Acquired { .. } | EventKind::Released { .. } => Level::Debug,
         // `report` makes the first retry of an outage a warning.
         EventKind::AcquireRetrying { .. } => Level::Debug,
@@ -136,6 +141,16 @@ fn level(event: &Event) -> Option<Level> {
     (level <= log::max_level()).then_some(level)
 }
 
+/// Whether `event` would repeat a recent message. If not, the caller must log it.
+fn is_throttled(event: &Event, counters: &Mutex<Counters>) -> bool {
+    let admit = |throttle: &mut Throttle| throttle.admit(&event.name, Instant::now());
+    match event.kind {
+        EventKind::Waiting { .. } => !admit(&mut counters.lock().logged_waits),
+        EventKind::LimitMismatch { .. } => !admit(&mut counters.lock().logged_mismatches),
+        _ => false,
+    }
+}
+
 fn report(event: &Event, counters: &Mutex<Counters>) {
     #[cfg(feature = "metrics")]
     isolate(|| {
@@ -148,7 +163,9 @@ fn report(event: &Event, counters: &Mutex<Counters>) {
     {
         level = Some(Level::Warn);
     }
-    if let Some(level) = level {
+    if let Some(level) = level
+        && !is_throttled(event, counters)
+    {
         let name = event.name();
         isolate(|| match event.fencing_token.map(|token| token.get()) {
             Some(fencing_token) => {

@@ -219,9 +219,12 @@ fn gate_emits_no_events_and_losing_it_is_not_an_error() -> TestResult {
     guards.remove(2).unlock()?;
     join_thread(waiter)?;
 
-    // A stall can look like an outage.
+    // These two concern the call rather than the gate. A stall can look like an outage.
     let events = std::iter::from_fn(|| events.recv_timeout(TIMEOUT).ok());
-    let mut events = events.filter(|e| !matches!(e.kind(), EventKind::AcquireRetrying { .. }));
+    let mut events = events.filter(|event| {
+        use EventKind::{AcquireRetrying, Waiting};
+        !matches!(event.kind(), AcquireRetrying { .. } | Waiting { .. })
+    });
     let (acquired, released) = (events.next().unwrap(), events.next().unwrap());
     assert_eq!([acquired.name(), released.name()], ["gpu:2"; 2]);
     let (acquired, released) = (acquired.kind(), released.kind());

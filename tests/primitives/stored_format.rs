@@ -134,7 +134,8 @@ fn redlock_format_is_stable() -> TestResult {
 
 #[test]
 fn permits_format_is_stable() -> TestResult {
-    let (server, client) = setup();
+    let server = ProxiedServer::start();
+    let client = server.builder().label("app").build()?;
     let semaphore = client.semaphore("a", 3).with_ttl(HOUR);
     let _permits = semaphore.acquire_many(2)?;
     semaphore.set_permits(4)?;
@@ -149,11 +150,12 @@ fn permits_format_is_stable() -> TestResult {
             "hash {a}:lh:sem:record[fencing] MICROS",
             "hash {a}:lh:sem:record[limit] 4",
             "hash {a}:lh:sem:record[pinned] 1",
-            "hash {a}:lh:sem:record[holder:2:ID] token=MICROS owner=2:ID host=* pid=* thread=*",
+            "hash {a}:lh:sem:record[holder:2:ID] token=MICROS owner=2:ID host=* pid=* thread=* \
+             label=app",
             "hash {a}:lh:rw:record[fencing] MICROS",
             "hash {a}:lh:rw:record[limit] 1000000",
             "hash {a}:lh:rw:record[crashed] cause=expired token=MICROS owner=1000000:ID host=* \
-             pid=* thread=*",
+             pid=* thread=* label=app",
         ],
     );
     Ok(())

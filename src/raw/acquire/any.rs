@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use uuid::Uuid;
 
-use super::call::Call;
+use super::call::{Call, SET_IS_BUSY};
 use super::lock::RawLock;
 use super::retry::Retry;
 use super::waiter::Waiter;
@@ -133,9 +133,24 @@ impl Search<'_> {
 
     /// Tries the members in rounds, until one is granted or the caller gives up.
     fn poll(&self, has_waited: bool) -> Result<RawGuard> {
-        let pause = |waited| member_poll_interval(self.members.len(), waited);
-        let attempt = |was_busy: bool| self.try_each(has_waited || was_busy);
-        let retry = Retry::new(&self.first.client, &self.members[0].keys, self.call);
+        let (client, keys) = (&self.first.client, &self.members[0].keys);
+        let notice = &self.call.notice;
+        let pause = |waited| {
+            let interval = member_poll_interval(self.members.len(), waited);
+            match notice.due() {
+                Some(due) => interval.min(due.saturating_duration_since(Instant::now())),
+                None => interval,
+            }
+        };
+        let attempt = |was_busy: bool| {
+            let guard = self.try_each(has_waited || was_busy)?;
+            if guard.is_none() {
+                notice.on_busy(Instant::now());
+                notice.emit_if_due(client, keys, || SET_IS_BUSY.into());
+            }
+            Ok(guard)
+        };
+        let retry = Retry::new(client, keys, self.call);
         retry.poll(pause, || self.busy_error(), attempt)
     }
 
@@ -180,7 +195,6 @@ impl Search<'_> {
     }
 
     fn busy_error(&self) -> Error {
-        self.call
-            .busy_error("every mutex of its set is held or has earlier waiters")
+        self.call.busy_error(SET_IS_BUSY)
     }
 }

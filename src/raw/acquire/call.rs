@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Select};
 
 use super::deadline::Deadline;
+use super::notice::Notice;
 use crate::backend::Budget;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
@@ -18,11 +19,13 @@ use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
 
 pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";
+pub(super) const SET_IS_BUSY: &str = "every mutex of its set is held or has earlier waiters";
 
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) deadline: Deadline,
     pub(super) cancellations: Vec<Arc<Signal>>,
+    pub(super) notice: Notice,
     /// Makes an exit wait until the call has left its queue.
     _unfinished: Unfinished,
 }
@@ -53,6 +56,7 @@ impl Call {
         Self {
             deadline,
             cancellations: signals.cloned().collect(),
+            notice: Notice::new(deadline.at),
             _unfinished: exit.unfinished(),
         }
     }

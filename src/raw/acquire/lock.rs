@@ -1,17 +1,16 @@
 //! The lock behind every public primitive.
 
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{env, fmt};
 
 use super::call::Call;
 use super::turn::wait_for_turn;
 use super::waiter::Waiter;
 use crate::error::{Error, Result, Subject};
-use crate::options::{LockOptions, MAX_LABEL_LEN};
-use crate::protocol::{Claim, Keys, LockKind, Mode, printable};
+use crate::options::LockOptions;
+use crate::protocol::{Claim, Keys, LockKind, Mode};
 use crate::raw::client::ClientHandle;
 use crate::raw::deadlock::{self, Deadlock};
 use crate::raw::guard::RawGuard;
@@ -156,17 +155,13 @@ impl RawLock {
     /// Validates the name and the options.
     pub(super) fn request(&self, mode: Mode) -> Result<AcquireRequest> {
         let keys = self.keys()?;
-        let mut options = self
+        let options = self
             .options
             .resolve(&self.client.settings.defaults, keys.kind)
             .map_err(|error| error.about(self.subject()))?;
         options
             .validate(self.client.backend.config.max_ttl)
             .map_err(|error| error.about(self.subject()))?;
-        if keys.kind == LockKind::Job {
-            // The history outlives the process, whose PID then no longer identifies it.
-            options.label = options.label.or_else(program_name);
-        }
         let request = AcquireRequest {
             keys,
             mode,
@@ -207,11 +202,6 @@ impl RawLock {
     pub(crate) fn set_options(&mut self, options: LockOptions) {
         self.options.merge(options);
     }
-}
-
-fn program_name() -> Option<Arc<str>> {
-    let path = PathBuf::from(env::args_os().next()?);
-    Some(printable(&path.file_name()?.to_string_lossy(), MAX_LABEL_LEN).into())
 }
 
 impl fmt::Debug for RawLock {

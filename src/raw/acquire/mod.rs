@@ -14,6 +14,7 @@
 //!
 //! `multi` and `any` repeat these steps for a set of mutexes. `condition` waits for a shared value
 //! to change, without any lock. All of them leave it to `retry` to decide what a failure means.
+//! A call that finds its lock busy for long says so through its `notice`.
 
 mod any;
 mod call;
@@ -22,6 +23,7 @@ mod condition;
 mod deadline;
 mod lock;
 mod multi;
+mod notice;
 mod retry;
 mod turn;
 mod wait_state;

@@ -3,7 +3,7 @@
 use std::mem;
 use std::time::{Duration, Instant};
 
-use super::call::{CONTENDED_LOCALLY, Call};
+use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY};
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
 use crate::backend::{
@@ -93,6 +93,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Waits for the lock. After an error, nothing is held or queued.
     pub(super) fn run(mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
         let result = self.poll();
+        if self.last_busy.is_some() {
+            self.turn.set_busy(None);
+        }
         match &result {
             Ok(_) => self.turn.set_outage(None),
             Err(Failure { error, .. }) => {
@@ -170,6 +173,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
         let setback = self.retry.on_busy();
         self.command.claim.on_busy(&busy);
+        self.call.notice.on_busy(Instant::now());
+        self.turn.set_busy(Some(&busy));
         self.last_busy = Some(busy);
         self.check_deadlock()?;
         Ok(setback)
@@ -254,8 +259,22 @@ impl<'a, C: Claim> Waiter<'a, C> {
             return self.call.recv(&crossbeam_channel::never(), Some(until));
         };
         self.client.backend.listen(&self.request.keys);
-        let first = self.call.recv(&notifications.receiver, Some(until))?;
-        Ok(first.max(notifications.receiver.try_iter().max()))
+        let wakeups = &notifications.receiver;
+        let mut first = None;
+        // The event interrupts the pause without causing a poll. During an outage, the last reply
+        // is stale, so the event is left until the server refuses the lock again.
+        if let (Some(due), Some(busy)) = (self.call.notice.due(), &self.last_busy)
+            && due < until
+            && self.retry.outage.is_none()
+        {
+            first = self.call.recv(wakeups, Some(due))?;
+            let (keys, reason) = (&self.request.keys, || describe_busy(busy, self.request));
+            self.call.notice.emit_if_due(self.client, keys, reason);
+        }
+        if first.is_none() {
+            first = self.call.recv(wakeups, Some(until))?;
+        }
+        Ok(first.max(wakeups.try_iter().max()))
     }
 
     /// Whether the last reply says that only a release stands between this waiter and the lock.
@@ -364,23 +383,32 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let Some(busy) = &self.last_busy else {
             return self.call.busy_error(CONTENDED_LOCALLY);
         };
-        let (call, left) = (self.call, busy.expires_in);
-        match (&busy.occupant, self.request.mode) {
-            (Some(Occupant::Holder(Holder { identity, .. })), _) => call.busy_error(&format!(
-                "held by {identity} with {left:.0?} left on its lease"
-            )),
-            (Some(Occupant::Cooldown), _) => call
-                .busy_error(&format!("in cooldown for another {left:.0?}"))
-                .with_hint(None),
-            (Some(Occupant::Reserved), _) => call.busy_error("reserved for the next waiter"),
-            (Some(Occupant::Anonymous), Mode::Exclusive) => {
-                call.busy_error("held through another library")
-            }
-            (None, Mode::Exclusive) => call.busy_error("contended"),
-            (_, Mode::Read) => call.busy_error("a writer holds it or is waiting for it"),
-            (_, Mode::Write) => call.busy_error("held by readers or a writer"),
-            (_, Mode::Permits { .. }) => call.busy_error("not enough permits are available"),
+        let error = self.call.busy_error(&describe_busy(busy, self.request));
+        match busy.occupant {
+            Some(Occupant::Cooldown) => error.with_hint(None),
+            _ => error,
         }
+    }
+}
+
+/// Says what stands between `request` and its lock.
+pub(super) fn describe_busy(busy: &Busy, request: &AcquireRequest) -> String {
+    // Whoever holds the gate of `lock_any` is only an earlier waiter.
+    if request.is_internal {
+        return SET_IS_BUSY.into();
+    }
+    let left = busy.expires_in;
+    match (&busy.occupant, request.mode) {
+        (Some(Occupant::Holder(Holder { identity, .. })), _) => {
+            format!("held by {identity} with {left:.0?} left on its lease")
+        }
+        (Some(Occupant::Cooldown), _) => format!("in cooldown for another {left:.0?}"),
+        (Some(Occupant::Reserved), _) => "reserved for the next waiter".into(),
+        (Some(Occupant::Anonymous), Mode::Exclusive) => "held through another library".into(),
+        (None, Mode::Exclusive) => "contended".into(),
+        (_, Mode::Read) => "a writer holds it or is waiting for it".into(),
+        (_, Mode::Write) => "held by readers or a writer".into(),
+        (_, Mode::Permits { .. }) => "not enough permits are available".into(),
     }
 }
 

@@ -164,7 +164,8 @@ fn acquire(
     } else {
         job.wait_policy()
     };
-    if policy != WaitPolicy::NonBlocking {
+    // With `--verbose`, the library logs the wait instead.
+    if policy != WaitPolicy::NonBlocking && !connection.is_verbose() {
         progress.clone().show(client, job, mode);
     }
     let acquired = lock::acquire(client, job, mode, policy);
