@@ -50,7 +50,7 @@ pub struct LockInfo {
     pub waiters: Vec<Participant>,
     /// The number of waiters, including those that are not listed.
     pub waiter_count: u64,
-    /// The permit counts, if this is a semaphore that is in use or has an explicit limit.
+    /// The permit counts, if this is a semaphore that is in use or has an override.
     pub permits: Option<Permits>,
     /// The most recent fencing token that the server issued. This is `None` once the lock has been
     /// idle for so long that the server has
@@ -124,6 +124,8 @@ pub struct Permits {
     pub available: u32,
     /// The total number of permits.
     pub total: u32,
+    /// Whether [`set_permits`](crate::Semaphore::set_permits) chose the total.
+    pub overridden: bool,
 }
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
@@ -213,9 +215,10 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
         permits: snapshot
             .limit
             .filter(|_| kind == LockKind::Semaphore)
-            .map(|total| Permits {
-                available: used.fold(total, u32::saturating_sub),
-                total,
+            .map(|limit| Permits {
+                available: used.fold(limit.total, u32::saturating_sub),
+                total: limit.total,
+                overridden: limit.is_pinned,
             }),
         fencing_token: snapshot.fencing_token,
         expires_in: leases.iter().filter_map(|lease| lease.expires_in).max(),

@@ -20,7 +20,8 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
             None if client.backend.is_redlock() && kind != LockKind::Mutex => continue,
             None => inspect(&RawLock::new(client, name, kind))?,
         };
-        if info.is_locked() || info.waiter_count > 0 {
+        let has_override = info.permits.is_some_and(|permits| permits.overridden);
+        if info.is_locked() || info.waiter_count > 0 || has_override {
             locks.push(info);
         }
     }

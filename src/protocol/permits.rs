@@ -11,7 +11,7 @@ use super::command::{Command, PrimaryCheck};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode, Owner};
-use super::reply::{Ownership, split_status};
+use super::reply::{Ownership, PermitLimit, split_status};
 use super::script::Invocation;
 use crate::error::{Error, Result};
 
@@ -30,7 +30,7 @@ impl PermitsClaim {
 
 /// The reply to a request for more permits than the semaphore has, with its limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ExceedsLimit(u32);
+pub(crate) struct ExceedsLimit(PermitLimit);
 
 impl FromRedisValue for ExceedsLimit {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
@@ -56,8 +56,16 @@ impl Claim for PermitsClaim {
 
     fn conclude(&self, ExceedsLimit(limit): ExceedsLimit) -> Result<Infallible> {
         let requested = self.0.permits().unwrap_or(1);
-        let message = format!("{requested} permits were requested, but the semaphore has {limit}");
-        Err(Error::invalid(message))
+        let total = limit.total;
+        let message = format!("{requested} permits were requested, but the semaphore has {total}");
+        let hint = if limit.is_pinned {
+            Some("that limit is an override; change it with set_permits() or reset_permits()")
+        } else if self.0.limit() != Some(total) {
+            Some("it is in use with that limit; change it with set_permits()")
+        } else {
+            None
+        };
+        Err(Error::invalid(message).with_hint(hint))
     }
 }
 

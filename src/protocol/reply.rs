@@ -51,10 +51,24 @@ pub(crate) enum AcquireReply<T> {
 pub(crate) struct Grant {
     pub(crate) fencing_token: FencingToken,
     pub(crate) past: PastHolders,
-    /// The limit of a counted lock, unless `set_permits` chose it.
-    pub(crate) implicit_limit: Option<u32>,
+    pub(crate) limit: Option<PermitLimit>,
     /// On Redlock, the attempt that won.
     pub(crate) attempt: Option<u32>,
+}
+
+/// The number of permits that the server enforces. Only a counted lock has one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PermitLimit {
+    pub(crate) total: u32,
+    /// Whether `set_permits` chose it, rather than the first of the current users.
+    pub(crate) is_pinned: bool,
+}
+
+impl FromRedisValue for PermitLimit {
+    fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
+        let (total, is_pinned) = from_redis_value(value)?;
+        Ok(Self { total, is_pinned })
+    }
 }
 
 /// What one node remembers about earlier holders.
@@ -76,6 +90,7 @@ pub(crate) struct Busy {
     /// When the caller was queued, in Unix microseconds on the server's clock. Only the scripts of
     /// jobs and Redlock report it. Redlock orders its queue by this time.
     pub(crate) queued_at: Option<u64>,
+    pub(crate) limit: Option<PermitLimit>,
 }
 
 /// What keeps a lock, or some of its permits, from being free.
@@ -131,7 +146,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     crash: from_redis_value(next())?,
                     released: from_redis_value(next())?,
                 },
-                implicit_limit: from_redis_value(next())?,
+                limit: from_redis_value(next())?,
                 attempt: None,
             })),
             (b"busy", Value::Int(left)) => Ok(Self::Busy(Busy {
@@ -142,6 +157,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     from_redis_value(next())?,
                 )),
                 queued_at: from_redis_value(next())?,
+                limit: from_redis_value(next())?,
             })),
             _ => from_redis_value(value).map(Self::Done),
         }
@@ -160,7 +176,7 @@ pub(crate) struct Snapshot {
     pub(crate) waiters: Vec<QueueEntry>,
     pub(crate) fencing_token: Option<FencingToken>,
     pub(crate) past: PastHolders,
-    pub(crate) limit: Option<u32>,
+    pub(crate) limit: Option<PermitLimit>,
 }
 
 impl Snapshot {

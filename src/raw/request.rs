@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::options::LeaseOptions;
-use crate::protocol::{Crash, Grant, Holder, Identity, Keys, Mode, Owner};
+use crate::protocol::{Crash, Grant, Holder, Identity, Keys, Mode, Owner, PermitLimit};
 use crate::util::clock::BootTime;
 
 /// Which lock to acquire, and how to hold it.
@@ -68,8 +68,7 @@ pub(crate) enum Queueing {
 pub(crate) struct Acquisition {
     pub(crate) holder: Holder,
     pub(crate) previous_crash: Option<Crash>,
-    /// The number of permits that the server enforces, unless `set_permits` chose it.
-    pub(crate) implicit_limit: Option<u32>,
+    pub(crate) limit: Option<PermitLimit>,
     /// Whether the caller had to wait for another holder.
     pub(super) was_contended: bool,
     /// When the request that the server granted was sent.
@@ -101,7 +100,7 @@ impl Acquisition {
             },
             // Permits are independent of each other, so they have no predecessor.
             previous_crash: grant.past.crash.filter(|_| !request.mode.is_semaphore()),
-            implicit_limit: grant.implicit_limit,
+            limit: grant.limit,
             was_contended,
             sent_at: round_trip.start,
             received_at: round_trip.end,

@@ -8,7 +8,7 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, PermitsClaim};
+use crate::protocol::{Claim, LockKind, PermitsClaim};
 use crate::raw::{Lease, Queueing, RawGuard, RawLock};
 use crate::telemetry::EventKind;
 use crate::wait::Wait;
@@ -196,11 +196,9 @@ impl Semaphore {
     pub fn acquire_many_with(&self, n: u32, wait: impl Into<Wait>) -> Result<SemaphorePermit> {
         let claim = PermitsClaim::new(self.nonzero(n)?, self.nonzero(self.permits)?);
         let raw = self.raw.lock(claim, Queueing::Server, &wait.into())?;
-        let (state, requested) = (&raw.lease().state, self.permits);
-        if let Some(actual) = state.acquisition.implicit_limit
-            && actual != requested
-        {
-            state.emit(EventKind::LimitMismatch { requested, actual });
+        let state = &raw.lease().state;
+        if let Some(mismatch) = EventKind::limit_mismatch(claim.mode(), state.acquisition.limit) {
+            state.emit(mismatch);
         }
         Ok(SemaphorePermit { raw, permits: n })
     }
@@ -219,7 +217,8 @@ impl Semaphore {
     ///
     /// Lowering the total does not revoke permits that are held. The override lasts until
     /// [`reset_permits`](Self::reset_permits) is called or the semaphore has been unused for a
-    /// week.
+    /// week. Until then, a handle that was created with another number logs a warning, and
+    /// [`inspect`](Self::inspect) reports the override.
     ///
     /// # Errors
     ///

@@ -90,7 +90,8 @@ fn standalone_semaphore_fails_only_waiters_above_a_lowered_limit() -> TestResult
         waiter
     });
     env.direct.semaphore("job", 3).set_permits(2)?;
-    assert_err(join_thread(large), InvalidOptions);
+    let error = assert_err(join_thread(large), InvalidOptions);
+    assert!(error.to_string().contains("reset_permits()"), "{error}");
     holder.unlock()?;
     Ok(join_thread(small)?)
 }

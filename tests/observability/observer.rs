@@ -58,7 +58,7 @@ fn receives_each_event_in_order() -> TestResult {
     assert_next(&events, ["d acquired", "d released"]);
 
     let _permits = [3, 3, 4].map(|limit| client.semaphore("e", limit).acquire());
-    let mismatch = "e LimitMismatch { requested: 4, actual: 3 }";
+    let mismatch = "e LimitMismatch { requested: 4, actual: 3, overridden: false }";
     assert_next(
         &events,
         ["e acquired", "e acquired", "e acquired", mismatch],

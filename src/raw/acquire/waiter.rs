@@ -19,6 +19,7 @@ use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
 use crate::raw::local_queue::{Outage, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
+use crate::telemetry::{Event, EventKind};
 use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK};
 
 pub(super) struct Waiter<'a, C> {
@@ -173,11 +174,25 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
         let setback = self.retry.on_busy();
         self.command.claim.on_busy(&busy);
+        if self.last_busy.is_none() {
+            self.report_limit_mismatch(&busy);
+        }
         self.call.notice.on_busy(Instant::now());
         self.turn.set_busy(Some(&busy));
         self.last_busy = Some(busy);
         self.check_deadlock()?;
         Ok(setback)
+    }
+
+    /// The limit may be the reason for the refusal, and the caller may never get a permit.
+    fn report_limit_mismatch(&self, busy: &Busy) {
+        if let Some(kind) = EventKind::limit_mismatch(self.request.mode, busy.limit) {
+            self.client.context.telemetry.emit(Event {
+                name: self.request.keys.name.clone(),
+                fencing_token: None,
+                kind,
+            });
+        }
     }
 
     /// Returns an error only if retrying cannot help.
@@ -451,6 +466,7 @@ mod tests {
                 is_head,
                 expires_in: Duration::from_millis(7),
                 queued_at: None,
+                limit: None,
             });
             assert_eq!(waiter.time_until_expiry(), expected);
         }
@@ -500,6 +516,7 @@ mod tests {
                 is_head: true,
                 expires_in: ms(7),
                 queued_at: None,
+                limit: None,
             });
             assert_eq!(waiter.shorten(ms(3)), ms(3));
             assert_eq!(waiter.shorten(POLL_INTERVAL), ms(8));

@@ -201,7 +201,7 @@ impl Redlock {
             Ownership::Held => Ok(Grant {
                 fencing_token,
                 past: reconcile(grants.iter().map(|(_, grant)| &grant.past)),
-                implicit_limit: None,
+                limit: None,
                 attempt: owner.attempt,
             }),
             Ownership::NotHeld => Err(self.no_quorum(Vec::new())),

@@ -94,7 +94,8 @@ pub(crate) enum Command {
     /// permit or a shared lock also shows as cooldown for up to 3 seconds while it is handed off.
     ///
     /// Commands that are waiting with --any are listed as a mutex-set, under the first of their
-    /// names in sort order.
+    /// names in sort order. A semaphore whose limit was overridden with set-permits is listed even
+    /// while it is idle.
     List(List),
     /// Show a lock's holders and waiters, and a job's status
     ///
@@ -327,7 +328,8 @@ pub(crate) struct Lock {
     /// Acquire a semaphore permit, allowing at most NUMBER concurrent commands
     ///
     /// While the semaphore is in use, the limit stored on the server overrides NUMBER. Change it
-    /// with `leasehold set-permits`.
+    /// with `leasehold set-permits`, whose limit also applies while the semaphore is idle. If NUMBER
+    /// is ignored, a warning is printed at a terminal or with --verbose.
     #[arg(long, value_name = "NUMBER", group = "kind", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
     /// Treat NAME as a comma-separated list, and acquire whichever lock is available

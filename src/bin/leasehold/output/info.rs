@@ -79,7 +79,15 @@ fn holders(info: &LockInfo) -> String {
         text += &format!(" and {} more", info.holder_count - 1);
     }
     if let Some(permits) = info.permits {
-        text += &format!(" ({} of {} permits free)", permits.available, permits.total);
+        let note = if permits.overridden {
+            ", limit overridden"
+        } else {
+            ""
+        };
+        text += &format!(
+            " ({} of {} permits free{note})",
+            permits.available, permits.total
+        );
     }
     text
 }
@@ -117,6 +125,10 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
     let permits = info
         .permits
         .map(|permits| format!("{} of {} free", permits.available, permits.total));
+    let limit = info
+        .permits
+        .filter(|permits| permits.overridden)
+        .map(|_| "overridden until 'leasehold set-permits --reset'".into());
     let earlier_failure = job.and_then(|job| {
         let failure = job.last_failure.as_ref();
         failure.filter(|failure| **failure != job.last_attempt)
@@ -133,6 +145,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
             info.fencing_token.map(|token| token.to_string()),
         ),
         ("permits", permits),
+        ("limit", limit),
         ("last success", job.map(status::last_success)),
         (
             "last attempt",

@@ -1,8 +1,8 @@
 -- Acquires permits or joins the queue. Waiters poll by repeating this call.
 --
 -- Replies with one of:
---   {'granted', fencing token, last crash or nil, nil, limit or nil if it is pinned}
---   {'busy', ms until the next lease expires, place in the queue}
+--   {'granted', fencing token, last crash or nil, nil, limit}
+--   {'busy', ms until the next lease expires, place in the queue, nil, nil, nil, limit}
 --   {'exceeds_limit', limit}
 local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEYS[4]}
 local quarantine_marker = KEYS[5] -- only with a quarantine
@@ -19,8 +19,8 @@ local function adopts_limit(state)
     return true
   end
   return state.limit ~= requested_limit
+    and not state.is_pinned
     and redis.call('EXISTS', keys.leases, keys.queue) == 0
-    and not redis.call('HGET', keys.record, 'pinned')
 end
 
 local function ms_until_next_expiry(now_ms)
@@ -41,8 +41,9 @@ if adopts_limit(state) then
   redis.call('HSET', keys.record, 'limit', format_integer(state.limit))
   retain(state)
 end
+local limit = limit_reply(state.limit, state.is_pinned)
 if permit_count(owner) > state.limit then
-  return {'exceeds_limit', state.limit}
+  return {'exceeds_limit', limit}
 end
 
 hand_off_permits(state)
@@ -59,16 +60,14 @@ elseif redis.call('EXISTS', keys.queue) == 0 and fits(state, owner) then
   add_lease(state, owner, now_ms + ttl_ms)
 else
   local left_ms = ms_until_next_expiry(now_ms)
-  return {'busy', left_ms, enqueue(keys.waiters, keys.queue, owner, identity, contact)}
+  local place = enqueue(keys.waiters, keys.queue, owner, identity, contact)
+  return {'busy', left_ms, place, false, false, false, limit}
 end
 
-local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed', 'pinned')
-local last_token, crash, is_pinned = tonumber(fields[1]) or 0, fields[2], fields[3]
+local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed')
+local last_token, crash = tonumber(fields[1]) or 0, fields[2]
 local token = math.max(math.floor(now_ms * 1000), last_token + 1)
 local holder = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity
 redis.call('HSET', keys.record, 'fencing', format_integer(token), 'holder:' .. owner, holder)
 retain(state)
-if is_pinned then
-  return {'granted', token, crash}
-end
-return {'granted', token, crash, false, state.limit}
+return {'granted', token, crash, false, limit}

@@ -33,7 +33,8 @@ if #expiries == 0 then
 end
 
 local is_in_use = #leases > 0 or waiter_count > 0
-if not limit or not (is_in_use or is_pinned) then
-  limit = false
+local limit_in_effect = false
+if limit and (is_in_use or is_pinned) then
+  limit_in_effect = limit_reply(limit, is_pinned)
 end
-return {leases, waiter_count, listed, token, crash, false, limit}
+return {leases, waiter_count, listed, token, crash, false, limit_in_effect}

@@ -3,6 +3,7 @@ local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEY
 local limit = tonumber(optional(ARGV[1]))
 
 local state = load_state(keys)
+state.is_pinned = limit ~= nil
 if limit then
   state.limit = limit
   redis.call('HSET', keys.record, 'limit', format_integer(limit), 'pinned', '1')

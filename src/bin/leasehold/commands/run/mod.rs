@@ -30,7 +30,6 @@ use crate::supervision::descendants::Group;
 use crate::supervision::handle::Reaper;
 use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
-use crate::thread::spawn;
 use lock::{Guard, Mode};
 use progress::Progress;
 use release::{Exit, ROLLBACK_TIMEOUT, abandon, release, rollback};
@@ -60,8 +59,8 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         builder = builder.label(&command.label());
     }
     let progress = Arc::new(Progress::default());
-    let client = connection.build(progress.clone().observe(builder))?;
-    warn_of_overridden_permits(&client, job, mode);
+    let builder = progress.clone().observe(builder, connection.is_verbose());
+    let client = connection.build(builder)?;
     let acquired = acquire(connection, &client, job, mode, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire whose reply was lost.
@@ -123,28 +122,6 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
             rollback(guard, &client);
             Err(failure)
         }
-    }
-}
-
-/// Warns only at a terminal, so that cron sends no mail. With `--verbose` the library logs it.
-fn warn_of_overridden_permits(client: &Client, job: &Job, mode: Mode) {
-    if let Mode::Run(lock) = mode
-        && let Some(permits) = lock.permits
-        && stderr().is_terminal()
-    {
-        let semaphore = client.semaphore(&job.name, permits);
-        // An unresponsive server must not delay the acquire.
-        let _ = spawn("permits", move || {
-            if let Ok(Some(leasehold::inspect::Permits { total: limit, .. })) =
-                semaphore.inspect().map(|info| info.permits)
-                && limit != permits
-            {
-                let name = semaphore.name();
-                report(&format!(
-                    "--permits {permits} is ignored: {name:?} already has a limit of {limit}"
-                ));
-            }
-        });
     }
 }
 

@@ -49,18 +49,39 @@ enum Line {
 impl Progress {
     /// Makes the client report its failed attempts. Without a terminal for the status line, it
     /// prints a single warning instead.
-    pub(super) fn observe(self: Arc<Self>, builder: ClientBuilder) -> ClientBuilder {
+    ///
+    /// It also warns if `--permits` is ignored, but only at a terminal, so that cron sends no mail.
+    /// With `--verbose`, the library logs that.
+    pub(super) fn observe(
+        self: Arc<Self>,
+        builder: ClientBuilder,
+        is_verbose: bool,
+    ) -> ClientBuilder {
         let is_terminal = stderr().is_terminal();
-        let warning = Once::new();
-        builder.observer(move |event: &Event| {
-            let EventKind::AcquireRetrying { outage, error, .. } = event.kind() else {
-                return;
-            };
-            let message = format!("{}; retrying", describe(error));
-            if !is_terminal && *outage >= WARNING_DELAY {
-                warning.call_once(|| report(&message));
+        let outage_warning = Once::new();
+        let permits_warning = Once::new();
+        builder.observer(move |event: &Event| match event.kind() {
+            EventKind::AcquireRetrying { outage, error, .. } => {
+                let message = format!("{}; retrying", describe(error));
+                if !is_terminal && *outage >= WARNING_DELAY {
+                    outage_warning.call_once(|| report(&message));
+                }
+                *self.failure.lock() = Some((Instant::now(), message));
             }
-            *self.failure.lock() = Some((Instant::now(), message));
+            EventKind::LimitMismatch {
+                requested,
+                actual,
+                overridden,
+                ..
+            } if is_terminal && !is_verbose => permits_warning.call_once(|| {
+                report(&describe_mismatch(
+                    event.name(),
+                    *requested,
+                    *actual,
+                    *overridden,
+                ));
+            }),
+            _ => {}
         })
     }
 
@@ -141,6 +162,15 @@ impl Progress {
         let max_width = width.checked_sub(1).unwrap_or(usize::MAX);
         let text: String = text.chars().take(max_width).collect();
         stderr::write(format!("\r{text}\x1b[K"));
+    }
+}
+
+fn describe_mismatch(name: &str, requested: u32, actual: u32, is_overridden: bool) -> String {
+    let problem = format!("--permits {requested} is ignored: {name:?} has a limit of {actual}");
+    if is_overridden {
+        format!("{problem}, which is an override; remove it with 'leasehold set-permits --reset'")
+    } else {
+        format!("{problem} while it is in use; change it with 'leasehold set-permits'")
     }
 }
 

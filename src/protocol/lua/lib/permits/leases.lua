@@ -15,6 +15,11 @@ local function permit_count(owner)
   return tonumber(string.match(owner, '^%d+'))
 end
 
+-- Returns a limit as it appears in replies: {number of permits, 1 if it is pinned or else 0}.
+local function limit_reply(limit, is_pinned)
+  return {limit, is_pinned and 1 or 0}
+end
+
 -- Makes both keys outlive the last lease. It must follow the last change to a lease or the record.
 local function retain(state)
   local leases, record = state.keys.leases, state.keys.record
@@ -55,12 +60,15 @@ local function revoke(state, owner)
   end
 end
 
--- Revokes expired leases, and returns the `keys`, the time `now_ms` and the `limit` (0 if unset).
+-- Revokes expired leases, and returns the `keys`, the time `now_ms`, the `limit` (0 if unset) and
+-- whether that `is_pinned`.
 local function load_state(keys)
+  local stored = redis.call('HMGET', keys.record, 'limit', 'pinned')
   local state = {
     keys = keys,
     now_ms = clock_us() / 1000,
-    limit = tonumber(redis.call('HGET', keys.record, 'limit')) or 0,
+    limit = tonumber(stored[1]) or 0,
+    is_pinned = stored[2] ~= false,
   }
   if redis.call('EXISTS', keys.leases) == 1 then
     local expired = redis.call('ZRANGEBYSCORE', keys.leases, MIN_EXPIRY_SCORE, state.now_ms)
