@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::time::Duration;
+use std::{fmt, slice};
 
 use crossbeam_channel::Receiver;
 
@@ -40,7 +41,32 @@ use crate::raw::{Lease, Predecessor};
 /// client.job("export").run(|run| export(run))?;
 /// # Ok::<(), leasehold::Error>(())
 /// ```
-pub trait Guard: Sealed {
+pub trait Guard: fmt::Debug + Sealed {
+    /// Returns the leases, through which you can name, verify or extend the locks.
+    ///
+    /// A [`MultiMutexGuard`] has one lease per mutex, sorted by name. Every other guard has exactly
+    /// one.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::Guard;
+    ///
+    /// fn verify(guard: &dyn Guard) -> leasehold::Result<()> {
+    ///     for lease in guard.leases() {
+    ///         lease.verify()?;
+    ///         println!("{} is still held", lease.name());
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// verify(&client.mutex("orders").lock()?)?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    fn leases(&self) -> &[Lease];
+
     /// Checks that the lock is still held, without contacting Redis.
     ///
     /// # Errors
@@ -48,12 +74,12 @@ pub trait Guard: Sealed {
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the lock has been lost. A [`MultiMutexGuard`]
     /// fails if any of its locks has been lost.
     fn check(&self) -> Result<()> {
-        self.all_leases().into_iter().try_for_each(Lease::check)
+        self.leases().iter().try_for_each(Lease::check)
     }
 
     /// Returns how long the lock stays held without another renewal, or zero if it has been lost.
     fn remaining(&self) -> Duration {
-        let leases = self.all_leases().into_iter();
+        let leases = self.leases().iter();
         leases.map(Lease::remaining).min().unwrap_or_default()
     }
 
@@ -62,7 +88,7 @@ pub trait Guard: Sealed {
     /// See [`Lease::ended`] for an example.
     fn ended(&self) -> &Receiver<Infallible> {
         // The leases of a `MultiMutex` share one channel.
-        self.all_leases()[0].ended()
+        self.leases()[0].ended()
     }
 }
 
@@ -77,73 +103,69 @@ pub trait Guard: Sealed {
 pub trait FencedGuard: Guard {
     /// Returns the fencing token of this acquisition.
     fn fencing_token(&self) -> FencingToken {
-        self.all_leases()[0].fencing_token()
+        self.leases()[0].fencing_token()
     }
 
     /// Returns how the previous holder left its critical section.
     fn predecessor(&self) -> &Predecessor {
-        self.all_leases()[0].predecessor()
+        self.leases()[0].predecessor()
     }
 }
 
 #[allow(unreachable_pub)]
-pub trait Sealed {
-    /// Returns at least one lease.
-    #[doc(hidden)]
-    fn all_leases(&self) -> Vec<&Lease>;
+pub trait Sealed {}
+
+impl Sealed for JobRun {}
+impl Sealed for MultiMutexGuard {}
+impl Sealed for MutexGuard {}
+impl Sealed for ReentrantMutexGuard {}
+impl Sealed for RwLockReadGuard {}
+impl Sealed for RwLockWriteGuard {}
+impl Sealed for SemaphorePermit {}
+
+impl Guard for JobRun {
+    fn leases(&self) -> &[Lease] {
+        slice::from_ref(self.lease())
+    }
 }
 
-impl Guard for JobRun {}
-impl Guard for MultiMutexGuard {}
-impl Guard for MutexGuard {}
-impl Guard for ReentrantMutexGuard {}
-impl Guard for RwLockReadGuard {}
-impl Guard for RwLockWriteGuard {}
-impl Guard for SemaphorePermit {}
+impl Guard for MultiMutexGuard {
+    fn leases(&self) -> &[Lease] {
+        MultiMutexGuard::leases(self)
+    }
+}
+
+impl Guard for MutexGuard {
+    fn leases(&self) -> &[Lease] {
+        slice::from_ref(self.lease())
+    }
+}
+
+impl Guard for ReentrantMutexGuard {
+    fn leases(&self) -> &[Lease] {
+        slice::from_ref(self.lease())
+    }
+}
+
+impl Guard for RwLockReadGuard {
+    fn leases(&self) -> &[Lease] {
+        slice::from_ref(self.lease())
+    }
+}
+
+impl Guard for RwLockWriteGuard {
+    fn leases(&self) -> &[Lease] {
+        slice::from_ref(self.lease())
+    }
+}
+
+impl Guard for SemaphorePermit {
+    fn leases(&self) -> &[Lease] {
+        slice::from_ref(self.lease())
+    }
+}
 
 impl FencedGuard for JobRun {}
 impl FencedGuard for MutexGuard {}
 impl FencedGuard for ReentrantMutexGuard {}
 impl FencedGuard for RwLockWriteGuard {}
-
-impl Sealed for JobRun {
-    fn all_leases(&self) -> Vec<&Lease> {
-        vec![self.lease()]
-    }
-}
-
-impl Sealed for MultiMutexGuard {
-    fn all_leases(&self) -> Vec<&Lease> {
-        self.leases().collect()
-    }
-}
-
-impl Sealed for MutexGuard {
-    fn all_leases(&self) -> Vec<&Lease> {
-        vec![self.lease()]
-    }
-}
-
-impl Sealed for ReentrantMutexGuard {
-    fn all_leases(&self) -> Vec<&Lease> {
-        vec![self.lease()]
-    }
-}
-
-impl Sealed for RwLockReadGuard {
-    fn all_leases(&self) -> Vec<&Lease> {
-        vec![self.lease()]
-    }
-}
-
-impl Sealed for RwLockWriteGuard {
-    fn all_leases(&self) -> Vec<&Lease> {
-        vec![self.lease()]
-    }
-}
-
-impl Sealed for SemaphorePermit {
-    fn all_leases(&self) -> Vec<&Lease> {
-        vec![self.lease()]
-    }
-}

@@ -277,11 +277,11 @@ impl MultiMutexGuard {
     ///
     /// See [`MutexGuard::transaction`] for guarantees and errors.
     pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
-        transaction(&self.leases().collect::<Vec<_>>(), pipeline)
+        transaction(&self.leases().iter().collect::<Vec<_>>(), pipeline)
     }
 
     /// Returns the leases, sorted by name. Each has its own fencing token and predecessor.
-    pub fn leases(&self) -> impl Iterator<Item = &Lease> {
+    pub fn leases(&self) -> &[Lease] {
         self.raw.leases()
     }
 
@@ -330,7 +330,7 @@ impl MultiMutexGuard {
     pub fn into_sendable(self) -> Sendable<Self> {
         let raw = self.raw;
         raw.unbind();
-        Sendable::new(raw.leases().cloned().collect(), move || Self {
+        Sendable::new(raw.leases().to_vec(), move || Self {
             raw,
             marker: PhantomData,
         })
@@ -339,6 +339,8 @@ impl MultiMutexGuard {
 
 impl fmt::Debug for MultiMutexGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("MultiMutexGuard").field(&self.raw).finish()
+        f.debug_tuple("MultiMutexGuard")
+            .field(&self.leases())
+            .finish()
     }
 }

@@ -7,7 +7,7 @@ use crossbeam_channel::Receiver;
 use redis::{FromRedisValue, Pipeline};
 
 use super::guard::{FencedGuard, Guard, Sealed};
-use super::{MultiMutexGuard, MutexGuard, RwLockWriteGuard};
+use super::{JobRun, MultiMutexGuard, MutexGuard, RwLockWriteGuard};
 #[cfg(doc)]
 use crate::ErrorKind;
 use crate::error::Result;
@@ -58,14 +58,15 @@ pub struct Sendable<G> {
     rebuild: Box<dyn FnOnce() -> G + Send + Sync>,
 }
 
-impl<G: Guard> Guard for Sendable<G> {}
-impl<G: FencedGuard> FencedGuard for Sendable<G> {}
+impl<G> Sealed for Sendable<G> {}
 
-impl<G> Sealed for Sendable<G> {
-    fn all_leases(&self) -> Vec<&Lease> {
-        self.leases.iter().collect()
+impl<G: Guard> Guard for Sendable<G> {
+    fn leases(&self) -> &[Lease] {
+        &self.leases
     }
 }
+
+impl<G: FencedGuard> FencedGuard for Sendable<G> {}
 
 impl<G> Sendable<G> {
     /// The caller must have excluded `leases` from deadlock detection.
@@ -94,7 +95,7 @@ impl<G> Sendable<G> {
     ///
     /// See [`MutexGuard::transaction`] for guarantees and errors.
     pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
-        transaction(&self.all_leases(), pipeline)
+        transaction(&self.leases.iter().collect::<Vec<_>>(), pipeline)
     }
 
     /// Returns the original guard. Its lock remains excluded from deadlock detection.
@@ -149,8 +150,8 @@ impl Sendable<RwLockWriteGuard> {
 
 impl Sendable<MultiMutexGuard> {
     /// Returns the leases, sorted by name. Each has its own fencing token and predecessor.
-    pub fn leases(&self) -> impl Iterator<Item = &Lease> {
-        self.leases.iter()
+    pub fn leases(&self) -> &[Lease] {
+        &self.leases
     }
 
     /// Returns a channel that disconnects as soon as any of the mutexes is lost or released.
@@ -166,6 +167,28 @@ impl Sendable<MultiMutexGuard> {
     /// Same as [`MultiMutexGuard::unlock`].
     pub fn unlock(self) -> Result<()> {
         self.into_inner().unlock()
+    }
+}
+
+impl Sendable<JobRun> {
+    /// Records that the job has succeeded, and releases its lock.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`JobRun::complete`].
+    pub fn complete(self) -> Result<()> {
+        self.into_inner().complete()
+    }
+
+    /// Leaves the job to the next caller and records `reason` in the history.
+    ///
+    /// See [`JobRun::fail`] for how the reason is stored.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`JobRun::fail`].
+    pub fn fail(self, reason: impl fmt::Display) -> Result<()> {
+        self.into_inner().fail(reason)
     }
 }
 

@@ -317,8 +317,7 @@ impl<'a> Worker<'a> {
     fn multi_mutex(&mut self, names: [&str; 2]) -> Result<()> {
         let mutex = self.process.client.multi_mutex(names);
         let guard = mutex.lock_with(random_wait())?;
-        let leases: Vec<_> = guard.leases().collect();
-        let mut both = [0, 1].map(|n| self.acquired(leases[n], Mode::Exclusive, None));
+        let mut both = [0, 1].map(|n| self.acquired(&guard.leases()[n], Mode::Exclusive, None));
         both.iter_mut().for_each(|held| self.work(held));
         self.release(both.each_mut(), || guard.unlock());
         Ok(())

@@ -224,6 +224,10 @@ fn one_function_checks_any_guard() -> TestResult {
         .chain(others);
     for (guard, name) in guards.zip('a'..) {
         guard.check()?;
+        let lease = guard.leases().last().unwrap();
+        assert_eq!(lease.name(), name.to_string());
+        lease.verify()?;
+        assert!(format!("{guard:?}").contains(&format!("\"{name}\"")));
         assert!(!guard.remaining().is_zero() && guard.ended().try_recv().unwrap_err().is_empty());
         assert!(leasehold::testing::lose_by_name(&client, &name.to_string()));
         assert_err(guard.check(), Lost);

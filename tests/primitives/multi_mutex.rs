@@ -11,7 +11,7 @@ fn locked(server: &ProxiedServer) -> Vec<&'static str> {
 /// Locks and unlocks, and returns the fencing tokens.
 fn tokens(multi: &MultiMutex) -> Result<Vec<FencingToken>> {
     let guard = multi.try_lock_for(TIMEOUT)?;
-    Ok(guard.leases().map(Lease::fencing_token).collect())
+    Ok(guard.leases().iter().map(Lease::fencing_token).collect())
 }
 
 #[test]
@@ -22,8 +22,8 @@ fn has_one_lease_per_distinct_name() -> TestResult {
     assert!(locked(&server).is_empty());
     let guard = multi.lock()?;
     assert_eq!(locked(&server), NAMES);
-    assert!(guard.leases().map(Lease::name).eq(NAMES));
-    for (lease, previous) in guard.leases().zip(previous) {
+    assert!(guard.leases().iter().map(Lease::name).eq(NAMES));
+    for (lease, previous) in guard.leases().iter().zip(previous) {
         assert!(lease.fencing_token() > previous);
         lease.verify()?;
     }
@@ -213,7 +213,7 @@ fn fails_if_a_fixed_lease_expires_during_the_wait() {
 fn sendable_guard_covers_every_mutex() -> TestResult {
     let (_server, client) = setup();
     let guard = client.multi_mutex(["b", "a"]).lock()?.into_sendable();
-    assert!(guard.leases().map(Lease::name).eq(["a", "b"]));
+    assert!(guard.leases().iter().map(Lease::name).eq(["a", "b"]));
     guard.check()?;
     lose(guard.leases().last().unwrap());
     assert!(guard.ended().try_recv().unwrap_err().is_disconnected());

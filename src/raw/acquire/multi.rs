@@ -16,9 +16,11 @@ use crate::timing::FINAL_REQUEST_TIMEOUT;
 use crate::util::signal::Signal;
 use crate::wait::Wait;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct RawMultiGuard {
     guards: Vec<RawGuard>,
+    /// The leases of `guards`, which callers borrow as a slice.
+    leases: Vec<Lease>,
     /// Shared by all leases, so it fires when the first one ends.
     ended: Arc<Signal>,
 }
@@ -51,22 +53,25 @@ impl RawMultiGuard {
     fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
         let ended = self.ended.clone();
         match lock.acquire(request, MutexClaim, Queueing::Server, call, ended) {
-            Ok(Admission::Granted(guard)) => self.guards.push(guard),
+            Ok(Admission::Granted(guard)) => {
+                self.leases.push(guard.lease().clone());
+                self.guards.push(guard);
+            }
             Err(error) => return self.check_promptly().and(Err(error)),
         }
         self.check_promptly()
     }
 
     fn check_promptly(&self) -> Result<()> {
-        self.leases().try_for_each(Lease::check_promptly)
+        self.leases.iter().try_for_each(Lease::check_promptly)
     }
 
-    pub(crate) fn leases(&self) -> impl Iterator<Item = &Lease> {
-        self.guards.iter().map(RawGuard::lease)
+    pub(crate) fn leases(&self) -> &[Lease] {
+        &self.leases
     }
 
     pub(crate) fn check(&self) -> Result<()> {
-        self.leases().try_for_each(Lease::check)
+        self.leases.iter().try_for_each(Lease::check)
     }
 
     pub(crate) fn ended(&self) -> &Receiver<Infallible> {

@@ -230,3 +230,15 @@ fn is_independent_of_a_mutex_with_the_same_name() -> TestResult {
     assert!(call(&client.job("job"))?);
     Ok(guard.unlock()?)
 }
+
+#[test]
+fn run_can_fail_or_complete_on_another_thread() -> TestResult {
+    let (_server, job) = setup_job();
+    let run = begin(&job).into_sendable();
+    on_other_thread(move || run.fail("disk full"))?;
+    let run = begin(&job).into_sendable();
+    on_other_thread(move || run.complete())?;
+    assert_eq!(outcomes(&job), [Succeeded, Failed]);
+    assert!(is_completed(&job));
+    Ok(())
+}
