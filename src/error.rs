@@ -26,10 +26,11 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// `Display` names the lock and says what failed and why, so it is all that you need to log.
 /// Because it already includes the cause, [`source`](std::error::Error::source) returns `None`.
 ///
-/// Many errors also have a [`hint`](Self::hint) that suggests a fix. `Debug` prints the hint, along
-/// with the kind and the failures of individual nodes, so an error returned from `main` is
-/// readable. `Display` includes the hint only for [`ErrorKind::InvalidOptions`]. Neither format
-/// ever includes credentials.
+/// Many errors also have a [`hint`](Self::hint) that suggests a fix. `Display` includes it if the
+/// fix is a change to the program or its configuration, as for [`ErrorKind::InvalidOptions`] or
+/// [`ErrorKind::AccessDenied`]. `Debug` always prints the hint, along with the kind and the failures
+/// of individual nodes, so an error returned from `main` is readable. Neither format ever includes
+/// credentials.
 ///
 /// # Examples
 ///
@@ -211,7 +212,7 @@ impl Error {
                 inner.hint = Some(REVOKED_HINT);
             }
             if let Some(error) = renewal_error {
-                inner.message += &format!("; last renewal error: {error}");
+                inner.message += &format!("; last renewal error: {}", error.describe(None));
             }
         })
     }
@@ -291,6 +292,17 @@ impl Error {
         text + self.message()
     }
 
+    /// Whether `Display` includes the hint. Reporters such as anyhow print nothing else, which is
+    /// enough for contention or an outage, but not for a mistake that someone has to correct.
+    fn displays_hint(&self) -> bool {
+        use ErrorKind::*;
+        self.remedy().is_some()
+            || matches!(
+                self.kind(),
+                InvalidOptions | InvalidName | AccessDenied | Unsupported
+            )
+    }
+
     fn update(mut self, f: impl FnOnce(&mut Inner)) -> Self {
         f(Arc::make_mut(&mut self.0));
         self
@@ -300,8 +312,8 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.describe(self.option()))?;
-        match (self.kind(), self.hint()) {
-            (ErrorKind::InvalidOptions, Some(hint)) => write!(f, "; {hint}"),
+        match self.hint() {
+            Some(hint) if self.displays_hint() => write!(f, "; {hint}"),
             _ => Ok(()),
         }
     }
@@ -316,13 +328,30 @@ impl fmt::Debug for Error {
             }
         }
         match self.hint() {
-            Some(hint) if self.kind() != ErrorKind::InvalidOptions => write!(f, "\nhint: {hint}"),
+            Some(hint) if !self.displays_hint() => write!(f, "\nhint: {hint}"),
             _ => Ok(()),
         }
     }
 }
 
 impl std::error::Error for Error {}
+
+impl From<ErrorKind> for Error {
+    /// Creates an error without any details, for example to return it from a test double.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use leasehold::{Error, ErrorKind};
+    ///
+    /// let error = Error::from(ErrorKind::TimedOut);
+    /// assert!(error.is_busy());
+    /// assert_eq!(error.to_string(), "timed out");
+    /// ```
+    fn from(kind: ErrorKind) -> Self {
+        Self::new(kind, kind.to_string())
+    }
+}
 
 /// The failure of one node, as returned by [`Error::nodes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -553,6 +582,27 @@ mod tests {
         let error = Error::new(ErrorKind::InvalidName, "too long").for_lock(&name);
         assert!(error.to_string().len() < 200, "{error}");
         assert_eq!(error.name(), Some(&*name));
+    }
+
+    #[test]
+    fn hint_for_a_mistake_appears_once_in_each_format() {
+        use ErrorKind::*;
+        let mistakes = [InvalidOptions, InvalidName, AccessDenied, Unsupported]
+            .map(|kind| Error::new(kind, "failed").with_hint("fix it"));
+        let with_remedy = Error::unavailable("failed").suggesting(Remedy::Sentinel, "fix it");
+        for error in mistakes.into_iter().chain([with_remedy]) {
+            assert_eq!(error.to_string(), "failed; fix it");
+            let debug = format!("{:?}: failed; fix it", error.kind());
+            assert_eq!(format!("{error:?}"), debug);
+        }
+    }
+
+    /// The CLI prints the message, and has its own wording for remedies.
+    #[test]
+    fn message_of_a_loss_omits_the_hint_of_its_cause() {
+        let cause = Error::unavailable("failed").suggesting(Remedy::Sentinel, "fix it");
+        let lost = Error::lost(LossReason::Expired, FencingToken::new(1), Some(cause));
+        assert!(lost.message().ends_with("error: failed"), "{lost}");
     }
 
     #[test]

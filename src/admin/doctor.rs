@@ -85,7 +85,7 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         {
             checks.report(
                 Severity::Unsafe,
-                &format!("cannot be examined: {error}"),
+                &format!("cannot be examined: {}", error.describe(None)),
                 "run doctor again when it is reachable without a proxy",
             );
         }
@@ -424,7 +424,7 @@ impl<'a> NodeChecks<'a> {
             Err(error) => {
                 self.report(
                     Severity::Advisory,
-                    &format!("cannot be examined: {error}"),
+                    &format!("cannot be examined: {}", error.describe(None)),
                     "check that this sentinel is running, and grants +sentinel|master to this user",
                 );
                 return None;

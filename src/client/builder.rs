@@ -130,8 +130,8 @@ impl ClientBuilder {
     }
 
     /// Uses the standalone server at `url`. See [`Client::open`] for the format.
-    pub fn url(mut self, url: &str) -> Self {
-        self.servers = Some(Servers::Url(url.to_owned()));
+    pub fn url(mut self, url: impl AsRef<str>) -> Self {
+        self.servers = Some(Servers::Url(url.as_ref().to_owned()));
         self
     }
 

@@ -80,7 +80,7 @@ impl Client {
     /// - [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if `url` is not a valid Redis URL.
     /// - [`Unsupported`](crate::ErrorKind::Unsupported) if `url` requires TLS and the `tls` feature
     ///   is disabled.
-    pub fn open(url: &str) -> Result<Client> {
+    pub fn open(url: impl AsRef<str>) -> Result<Client> {
         Client::builder().url(url).build()
     }
 

@@ -92,6 +92,11 @@ pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
     }
 }
 
+/// States what failed, for a message that continues with something other than advice.
+pub(crate) fn problem(error: &Error) -> String {
+    __private::describe(error, None)
+}
+
 /// Returns the flag that sets one of the library's options or environment variables.
 pub(crate) fn flag(option: &str) -> String {
     let flag = match option {

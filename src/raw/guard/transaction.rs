@@ -46,7 +46,8 @@ pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipel
                 for lease in leases {
                     lease.state.lose(LossReason::IndeterminateTransaction);
                 }
-                let message = format!("the transaction may or may not commit: {}", failure.error);
+                let cause = failure.error.describe(None);
+                let message = format!("the transaction may or may not commit: {cause}");
                 return Err(named(
                     Error::new(ErrorKind::Indeterminate, message).with_nodes_of(&failure.error),
                 ));

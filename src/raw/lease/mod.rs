@@ -164,7 +164,9 @@ impl Lease {
             let message = format!("the lease has {remaining:?} left, but {duration:?} is required");
             let error = Error::new(ErrorKind::LeaseTooShort, message).about(self.subject());
             return self.delay_error(Err(match self.state.renewal_error() {
-                Some(cause) => error.with_suffix(&format!("; last renewal error: {cause}")),
+                Some(cause) => {
+                    error.with_suffix(&format!("; last renewal error: {}", cause.describe(None)))
+                }
                 None => error,
             }));
         }

@@ -18,7 +18,7 @@ use super::protocol::{CHECK_INTERVAL, Event, Order, Policy, Request, boot_time};
 use super::reaper::NAME;
 use super::signals::Signals;
 use crate::args::{Job, OnLost};
-use crate::failure::{Failure, LOST, Result, describe};
+use crate::failure::{Failure, LOST, Result, describe, problem};
 use crate::output::stderr::report;
 use crate::output::time::rounded;
 
@@ -279,7 +279,7 @@ impl Supervisor<'_> {
         let (name, remaining) = (self.lease().name(), rounded(self.lease().remaining()));
         let message = format!("lock {name:?} expires in {remaining} because {reason}");
         match renewal_error(self.lease()) {
-            Some(error) => format!("{message}; last renewal error: {error}"),
+            Some(error) => format!("{message}; last renewal error: {}", problem(&error)),
             None => message,
         }
     }

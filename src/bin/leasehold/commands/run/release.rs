@@ -11,7 +11,7 @@ use leasehold::{Client, ErrorKind};
 use super::lock::Guard;
 use super::progress::WARNING_DELAY;
 use crate::args::{Job, OnLost};
-use crate::failure::{LOST, describe};
+use crate::failure::{LOST, describe, problem};
 use crate::output::stderr::{self, report};
 use crate::output::time::rounded;
 use crate::supervision::signals::{Received, Signals};
@@ -110,6 +110,7 @@ pub(super) fn release(
         report(&format!("{message}; the command exited with {code}"));
         return LOST;
     }
+    let error = problem(&error);
     if is_completion {
         report(&format!("{error}; {}", unconfirmed(&name)));
         return code;
