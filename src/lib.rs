@@ -79,9 +79,7 @@
 //!
 //! # Platform support
 //!
-//! The crate requires Rust 1.88 or later. If your compiler is older than 1.95, run
-//! `cargo update scheduled-thread-pool --precise 0.2.7`. Newer releases of that crate, which r2d2
-//! depends on, need a newer compiler but do not declare it.
+//! The crate requires Rust 1.95 or later.
 //!
 //! The crate is tested on x86-64 Linux. It is only type-checked for macOS and Windows, and on
 //! Windows that check excludes the `tls` feature. The `testing` module and the CLI require Unix. On
