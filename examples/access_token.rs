@@ -64,7 +64,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = Server::start()?;
     let mut hosts = Vec::new();
     for _ in 0..10 {
-        let client = Client::open(&server.url())?;
+        let client = Client::open(server.url())?;
         hosts.push(thread::spawn(move || request(&client)));
     }
     for host in hosts {

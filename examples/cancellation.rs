@@ -19,11 +19,11 @@ fn process_order(client: &Client, shutdown: &CancellationToken) -> Result<()> {
 
 fn main() -> Result<()> {
     let server = Server::start()?;
-    let mutex = Client::open(&server.url())?.mutex("order:12345");
+    let mutex = Client::open(server.url())?.mutex("order:12345");
     let guard = mutex.lock()?;
 
     let shutdown = CancellationToken::new();
-    let (client, token) = (Client::open(&server.url())?, shutdown.clone());
+    let (client, token) = (Client::open(server.url())?, shutdown.clone());
     let worker = thread::spawn(move || process_order(&client, &token));
     while mutex.inspect()?.waiter_count == 0 && !worker.is_finished() {
         thread::sleep(Duration::from_millis(10));

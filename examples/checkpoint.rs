@@ -45,7 +45,7 @@ fn work(client: &Client, worker: usize) -> Result<()> {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = Server::start()?;
-    let client = Client::open(&server.url())?;
+    let client = Client::open(server.url())?;
     let checkpoint = client.shared_value::<Checkpoint>("batch:checkpoint");
 
     // An earlier run stopped partway.
@@ -55,7 +55,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("resuming at row {}", checkpoint.get()?.next_row);
 
     for worker in 0..WORKERS {
-        let client = Client::open(&server.url())?;
+        let client = Client::open(server.url())?;
         thread::spawn(move || work(&client, worker).expect("the worker failed"));
     }
     let latch = client.shared_value::<BTreeSet<usize>>("batch:finished");

@@ -42,7 +42,7 @@ fn main() -> Result<()> {
     let server = Server::start()?;
     let mut nodes = HashMap::new();
     for address in ["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"] {
-        let client = Client::open(&server.url())?;
+        let client = Client::open(server.url())?;
         let stop = CancellationToken::new();
         let node_stop = stop.clone();
         let node = thread::spawn(move || run_node(&client, address, &node_stop));
@@ -50,7 +50,7 @@ fn main() -> Result<()> {
     }
 
     // Stop each leader in turn, until every node has been elected.
-    let follower = Client::open(&server.url())?;
+    let follower = Client::open(server.url())?;
     let deadline = Instant::now() + Duration::from_secs(60);
     while !nodes.is_empty() {
         assert!(Instant::now() < deadline, "no leader was elected");

@@ -12,7 +12,7 @@ use leasehold::{Client, ErrorKind, Result};
 
 fn main() -> Result<()> {
     let server = Server::start()?;
-    let client = Client::open(&server.url())?;
+    let client = Client::open(server.url())?;
     reentrant_mutex(&client)?;
     fair_mutex(&client)?;
     rw_lock(&client)?;

@@ -14,7 +14,7 @@ use leasehold::{Client, LockOptions};
 
 fn main() -> leasehold::Result<()> {
     let server = Server::start()?;
-    let client = Client::open(&server.url())?;
+    let client = Client::open(server.url())?;
 
     // Each permit stays unavailable for a full period, even if it is dropped earlier.
     let period = Duration::from_millis(500);

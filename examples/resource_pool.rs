@@ -27,7 +27,7 @@ fn main() -> Result<()> {
     let server = Server::start()?;
     let mut workers = Vec::new();
     for worker in 1..=5 {
-        let client = Client::open(&server.url())?;
+        let client = Client::open(server.url())?;
         workers.push(thread::spawn(move || work(worker, &client)));
     }
     for worker in workers {

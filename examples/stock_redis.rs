@@ -30,7 +30,7 @@ fn sell(client: &Client, order: u32) -> Result<bool> {
 
 fn main() -> Result<()> {
     let server = Server::start()?;
-    let mutex = Client::open(&server.url())?.mutex(LOCK);
+    let mutex = Client::open(server.url())?.mutex(LOCK);
     let stale = mutex.lock()?;
     let () = stale.transaction(redis::pipe().set("stock", 5))?;
     // Simulates a holder that stalls past its TTL, and has yet to notice.
@@ -38,7 +38,7 @@ fn main() -> Result<()> {
 
     let mut buyers = Vec::new();
     for order in 0..8 {
-        let client = Client::open(&server.url())?;
+        let client = Client::open(server.url())?;
         buyers.push(thread::spawn(move || sell(&client, order)));
     }
     let mut sold = 0;
@@ -49,7 +49,7 @@ fn main() -> Result<()> {
 
     let late_write = stale.transaction::<()>(redis::pipe().set("stock", 4));
     assert_eq!(late_write.unwrap_err().kind(), ErrorKind::Lost);
-    assert!(!sell(&Client::open(&server.url())?, 8)?);
+    assert!(!sell(&Client::open(server.url())?, 8)?);
     println!("sold {sold} items, and rejected the stale holder's write");
     Ok(())
 }

@@ -24,7 +24,7 @@ fn drill(db: &Database) -> Result<()> {
     db.recreate_table("drill_stock", "quantity INTEGER")?;
     db.write("INSERT INTO drill_stock VALUES (1)")?;
     let server = Server::start()?;
-    let connect = || Client::builder().url(&server.url()).ttl(TTL).build();
+    let connect = || Client::builder().url(server.url()).ttl(TTL).build();
 
     // An owned guard is exempt from deadlock detection, so this thread can play both holders.
     let first = connect()?.mutex("stock").lock()?.into_sendable();

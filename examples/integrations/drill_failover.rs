@@ -52,7 +52,7 @@ fn drill(db: &Database) -> Result<()> {
     db.recreate_table("drill_stock", "quantity INTEGER, token BIGINT")?;
     db.write("INSERT INTO drill_stock VALUES (10, 0)")?;
     let (primary, replica) = start_servers()?;
-    let builder = |server: &Server| Client::builder().url(&server.url()).ttl(TTL);
+    let builder = |server: &Server| Client::builder().url(server.url()).ttl(TTL);
 
     // Cut the replication link, so that the replica cannot catch up when it resumes.
     replica.pause()?;

@@ -50,7 +50,7 @@ fn drill(db: &Database) -> Result<()> {
     db.recreate_table("drill_result", "token BIGINT")?;
     db.write("INSERT INTO drill_result VALUES (0)")?;
     let server = Server::start()?;
-    let mutex = Client::open(&server.url())?.mutex("settlement");
+    let mutex = Client::open(server.url())?.mutex("settlement");
 
     let mut child = Command::new(env::current_exe()?)
         .args([&server.url(), &db.0])

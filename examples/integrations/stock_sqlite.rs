@@ -43,7 +43,7 @@ fn sell(client: &Client, db: &Connection, item: &str) -> Result<bool> {
 
 fn main() -> Result<()> {
     let server = Server::start()?;
-    let client = Client::open(&server.url())?;
+    let client = Client::open(server.url())?;
     let db = Connection::open_in_memory()?;
     db.execute_batch(
         "CREATE TABLE stock (item TEXT PRIMARY KEY, qty INTEGER NOT NULL, token BIGINT NOT NULL);
@@ -51,7 +51,7 @@ fn main() -> Result<()> {
     )?;
 
     // Simulates another process that reads the row and then stalls until its lease expires.
-    let mutex = Client::open(&server.url())?.mutex("stock:tea");
+    let mutex = Client::open(server.url())?.mutex("stock:tea");
     let mutex = mutex.with_options(LockOptions::new().fixed_lease(Duration::from_secs(1)));
     let stale = mutex.lock()?.into_sendable();
     let stale_qty = claim(&db, stale.lease(), "tea")?;

@@ -54,7 +54,7 @@ impl Server {
     ///
     /// Panics if the client cannot spawn a thread.
     pub fn client(&self) -> Client {
-        Client::open(&self.url()).expect("failed to create a client")
+        Client::open(self.url()).expect("failed to create a client")
     }
 }
 

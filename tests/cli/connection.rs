@@ -45,7 +45,7 @@ fn restart_quarantine_comes_from_variables(mut cli: Cli) {
 
 #[rstest]
 fn lock_is_in_the_database_and_namespace_of_the_environment(mut cli: Cli) {
-    let builder = Client::builder().url(&(cli.server.url() + "2"));
+    let builder = Client::builder().url(cli.server.url() + "2");
     let client = builder.namespace("shop").build().unwrap();
     let _guard = client.mutex("job").lock().unwrap();
     cli.set("LEASEHOLD_URL", cli.server.url() + "?db=2");

@@ -252,7 +252,7 @@ fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
     config.failure_persistence = None;
     TestRunner::new(config).run(&(namespaces, names()), |(namespace, name)| {
         let proxy = Proxy::to(&server.server);
-        let builder = Client::builder().url(&proxy.url()).namespace(&namespace);
+        let builder = Client::builder().url(proxy.url()).namespace(&namespace);
         if let Err(error) = call_every_script(&builder.pool_size(1).build()?, &name) {
             assert_eq!((error.kind(), proxy.round_trips()), (InvalidName, 0));
             rejected.set(rejected.get() + 1);

@@ -92,7 +92,7 @@ fn dead_waiter_is_pruned(env: Env, #[values(0, 1)] position: usize) -> TestResul
     let has_length = |n| [size("ZCARD", "queue"), size("HLEN", "waiters")] == [Some(n); 2];
     let proxy = Proxy::start(format!("127.0.0.1:{}", env.proxy().port()));
     let token = CancellationToken::new();
-    let doomed = Client::builder().url(&proxy.url()).cancelled_by(&token);
+    let doomed = Client::builder().url(proxy.url()).cancelled_by(&token);
     let doomed = env.kind.of(&doomed.build()?, "job");
     let mut waiters = Vec::new();
     for i in 0..2 {

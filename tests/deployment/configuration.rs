@@ -214,7 +214,7 @@ fn user_without_a_password_is_not_replaced_by_the_default_user() -> TestResult {
     let server = Server::start()?;
     server.query::<()>("ACL SETUSER open on nopass ~open +@all");
     server.query::<()>("ACL SETUSER closed on >s3cret ~* +@all");
-    let client = |user| Client::open(&with_credentials(&server.url(), user));
+    let client = |user| Client::open(with_credentials(&server.url(), user));
     assert_fails(client("closed")?.ping(), ErrorKind::AccessDenied);
     assert_fails(probe(&client("open")?, "job"), ErrorKind::AccessDenied);
     client("open")?.ping()?;

@@ -90,7 +90,7 @@ fn configuration_error_says_how_to_fix_it(#[case] builder: ClientBuilder, #[case
 fn missing_password_is_named_for_every_operation() {
     let server = Server::start().unwrap();
     server.query::<()>("CONFIG SET requirepass s3cret");
-    let client = || client_with_long_timeouts(Client::builder().url(&server.url()));
+    let client = || client_with_long_timeouts(Client::builder().url(server.url()));
     for kind in LockType::ALL {
         let error = assert_fails(kind.of(&client(), "job").lock(), ErrorKind::AccessDenied);
         assert_contains(error, "requires a password");
@@ -122,7 +122,7 @@ fn wrong_scheme_suggests_the_other_one() -> TestResult {
         let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
         assert_contains(error, "use rediss://");
     }
-    let client = Client::open(&format!("rediss://localhost:{}", tls.server.port()))?;
+    let client = Client::open(format!("rediss://localhost:{}", tls.server.port()))?;
     let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
     assert_contains(error, "use redis://");
     Ok(())
@@ -151,7 +151,7 @@ fn rejected_certificate_is_explained() {
         ),
     ] {
         let server = TlsServer::start(&ca, &identity, false);
-        let builder = Client::builder().url(&server.url());
+        let builder = Client::builder().url(server.url());
         let client = client_with_long_timeouts(builder.tls_roots(ca.root_pem()));
         assert_contains(message(client.ping()), expected);
     }
@@ -209,7 +209,7 @@ fn slow_credentials_provider_names_its_limit() -> TestResult {
 #[test]
 fn quarantine_says_how_to_end_it() -> TestResult {
     let (redlock, server) = (RedlockFixture::quarantined(3), Server::start()?);
-    let standalone = Client::builder().url(&server.url());
+    let standalone = Client::builder().url(server.url());
     for builder in [redlock.builder(), standalone.restart_quarantine(true)] {
         let message = message(probe(&client_with_long_timeouts(builder), "job"));
         assert_contains(&message, "Client::end_quarantine");
@@ -271,7 +271,7 @@ fn quarantine_explains_that_it_needs_a_run_id() -> TestResult {
         "INFO",
     ];
     let server = Server::start_with(args)?;
-    let standalone = Client::builder().url(&server.url());
+    let standalone = Client::builder().url(server.url());
     let standalone = client_with_long_timeouts(standalone.restart_quarantine(true));
     let redlock = client_with_long_timeouts(Client::builder().redlock([server.url()]));
     let mut results = vec![probe(&redlock, "job"), redlock.end_quarantine()];

@@ -40,7 +40,7 @@ fn every_new_client_connects_wherever_the_dead_address_is(#[case] has_tls: bool)
                 let url = format!("rediss://{name}:{port}");
                 Client::builder().url(&url).tls_roots(ca.root_pem())
             } else {
-                Client::builder().url(&format!("redis://{name}:{port}"))
+                Client::builder().url(format!("redis://{name}:{port}"))
             };
             for_each(0..10, |thread| {
                 for call in 0..10 {
@@ -58,7 +58,7 @@ fn certificate_must_match_the_name_rather_than_the_address() {
     with_fake_dns(|| {
         let (ca, tls) = start_tls(&["other.test", "127.0.0.2", "127.0.0.3"]);
         let (_hosts, address) = dead_then_working(tls.port);
-        let builder = Client::builder().url(&format!("rediss://{address}"));
+        let builder = Client::builder().url(format!("rediss://{address}"));
         let error = assert_fails_fast(builder.tls_roots(ca.root_pem()), ErrorKind::AccessDenied);
         assert_contains(error, "certificate is for another host");
     });
@@ -102,7 +102,7 @@ fn dead_address_does_not_use_up_a_short_connect_timeout() {
     with_fake_dns(|| {
         let server = Server::start()?;
         let (_hosts, address) = dead_then_working(server.port());
-        let builder = Client::builder().url(&format!("redis://{address}"));
+        let builder = Client::builder().url(format!("redis://{address}"));
         let builder = builder.connect_timeout(ms(240));
         repeat_if_stalled(ms(50), || builder.clone().build()?.ping()).map(drop)
     });
@@ -207,7 +207,7 @@ fn established_clients_move_to_another_address_of_their_server() {
     with_fake_dns(|| {
         let server = Server::start()?;
         let port = server.port();
-        let builder = |name: &str| Client::builder().url(&format!("redis://{name}:{port}"));
+        let builder = |name: &str| Client::builder().url(format!("redis://{name}:{port}"));
         try_each([Host::kill as fn(&Host), Host::freeze], |fail| {
             let hosts = [port; 3].map(Host::start);
             assert_clients_survive(&hosts, builder, || fail(&hosts[0]))
@@ -250,7 +250,7 @@ fn call_that_gives_up_says_that_dns_timed_out() {
         let url = |port: u16| format!("redis://{HUNG_NAME}:{port}");
         let builders = [
             Client::builder().url(&url(1)),
-            Client::builder().url(&format!("rediss://{HUNG_NAME}")),
+            Client::builder().url(format!("rediss://{HUNG_NAME}")),
             Client::builder().sentinel(SERVICE_NAME, [1, 2, 3].map(url)),
             Client::builder().cluster([1, 2, 3].map(url)),
             Client::builder().redlock([1, 2, 3].map(url)),

@@ -99,7 +99,7 @@ fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
 #[ignore = "child process entry point"]
 fn connect_slowly() {
     let port = &child_args()[0];
-    let ping = |host| Client::open(&format!("redis://job:s3cret@{host}:{port}"))?.ping();
+    let ping = |host| Client::open(format!("redis://job:s3cret@{host}:{port}"))?.ping();
     // A stall can use up the connect timeout. Dialing every address would do so each time.
     let latency = repeat_if_stalled(ms(100), || ping("six.test")).unwrap();
     assert!(latency >= ms(200), "{latency:?}");
@@ -124,7 +124,7 @@ fn holder_does_not_fall_back_to_a_server_whose_name_has_moved() -> TestResult {
 #[test]
 #[ignore = "child process entry point"]
 fn hold_until_lost() -> TestResult {
-    let client = Client::open(&format!("redis://moving.test:{}", child_args()[0]))?;
+    let client = Client::open(format!("redis://moving.test:{}", child_args()[0]))?;
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
     send_line("locked");
     let _ = guard.lease().ended().recv();

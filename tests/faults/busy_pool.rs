@@ -97,7 +97,7 @@ fn caller_that_waits_for_a_connection_delays_no_timeout_or_renewal() -> TestResu
 #[test]
 fn release_overtakes_the_callers_that_need_their_own_connection() -> TestResult {
     let redis = ProxiedServer::start();
-    let client = client_with_long_timeouts(Client::builder().url(&redis.proxy.url()).pool_size(1));
+    let client = client_with_long_timeouts(Client::builder().url(redis.proxy.url()).pool_size(1));
     let guard = client.mutex("held").lock()?;
     redis.proxy.set_latency(ms(200));
     // Like a transaction, a ping waits for a connection of its own.

@@ -112,7 +112,7 @@ fn reentrant_locks_work_in_thread_local_destructors() {
 fn tls_client_installs_no_crypto_provider() {
     isolated(|| {
         let server = Server::start().unwrap();
-        let client = Client::open(&format!("rediss://127.0.0.1:{}/", server.port())).unwrap();
+        let client = Client::open(format!("rediss://127.0.0.1:{}/", server.port())).unwrap();
         assert!(client.ping().is_err());
         assert!(rustls::crypto::CryptoProvider::get_default().is_none());
     });
@@ -124,7 +124,7 @@ fn five_thousand_threads_share_one_mutex() -> TestResult {
     const THREADS: usize = 5000;
     static COUNTER: parking_lot::Mutex<usize> = parking_lot::Mutex::new(0);
     let server = Server::start()?;
-    let client = client_with_long_timeouts(Client::builder().url(&server.url()));
+    let client = client_with_long_timeouts(Client::builder().url(server.url()));
     let mutex = client.mutex("job").with_ttl(LONG_TTL);
     let gate = mutex.lock()?;
     let (sender, results) = crossbeam_channel::unbounded();

@@ -43,7 +43,7 @@ fn for_each_reply(test: fn(&Proxy, &Client, Action) -> TestResult) {
         let redis = ProxiedServer::start();
         for_each(0..replies.len(), |i| {
             let proxy = Proxy::to(&redis.server);
-            let builder = Client::builder().url(&proxy.url()).ttl(LONG_TTL);
+            let builder = Client::builder().url(proxy.url()).ttl(LONG_TTL);
             let client = builder.namespace(i.to_string().as_str()).build().unwrap();
             test(&proxy, &client, ReplaceReply(replies[i].to_vec())).unwrap();
         });

@@ -20,7 +20,7 @@ fn lock_order(client: &Client, number: usize) {
 #[ignore = "takes four minutes"]
 fn memory_levels_off_at_a_thousand_new_names_a_second() -> TestResult {
     let server = Server::start()?;
-    let client = client_with_long_timeouts(Client::builder().url(&server.url()));
+    let client = client_with_long_timeouts(Client::builder().url(server.url()));
     lock_order(&client, 0);
     let (empty, _) = usage(&server);
 

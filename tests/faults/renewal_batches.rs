@@ -32,8 +32,8 @@ fn hold_locks(deployment: Deployment, count: usize, link: Duration, ttl: Duratio
     let links = Vec::from_iter(primaries.iter().map(|server| Proxy::to(server)));
     links.iter().for_each(|proxy| proxy.set_latency(link));
     let builder = match deployment {
-        Deployment::Standalone => Client::builder().url(&links[0].url()),
-        Deployment::Replicated => Client::builder().url(&links[0].url()).min_replicas(1),
+        Deployment::Standalone => Client::builder().url(links[0].url()),
+        Deployment::Replicated => Client::builder().url(links[0].url()).min_replicas(1),
         Deployment::Redlock => Client::builder().redlock(links.iter().map(Proxy::url)),
     };
     // A large pool only speeds up the acquires. Watchdogs have their own.

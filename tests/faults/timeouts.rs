@@ -176,7 +176,7 @@ fn deadline_covers_connecting() -> TestResult {
     let dial = |_| TcpStream::connect_timeout(&address, ms(200)).ok();
     let backlog: Vec<_> = (0..100).map_while(dial).collect();
     assert!(backlog.len() < 100, "the backlog is not full");
-    assert_single_deadline(Client::builder().url(&server.url()));
+    assert_single_deadline(Client::builder().url(server.url()));
     Ok(())
 }
 

@@ -14,7 +14,7 @@ fn names(client: &Client, pattern: &str) -> Vec<String> {
 #[case::glob_in_namespace(Client::builder().namespace("b[i]l*ling:{x}"))]
 fn lists_held_locks_that_match_the_pattern(#[case] builder: ClientBuilder) -> TestResult {
     let server = Server::start()?;
-    let client = builder.url(&server.url()).label("worker").build()?;
+    let client = builder.url(server.url()).label("worker").build()?;
     let guard = client.mutex("job:1").lock()?;
     let _fair = client.fair_mutex("{job}:2").lock()?;
     let _reader = client.rw_lock("job:1").read()?;

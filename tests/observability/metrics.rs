@@ -65,7 +65,7 @@ fn failed_acquire_is_an_event_with_its_error_and_wait_time() -> TestResult {
     let server = Server::start()?;
     let (sender, events) = unbounded();
     let observer = move |event: &Event| drop(sender.send(event.clone()));
-    let client = Client::builder().url(&server.url()).observer(observer);
+    let client = Client::builder().url(server.url()).observer(observer);
     let client = client_with_long_timeouts(client);
     let _holder = LockType::Mutex.of(&client, "job").hold_in_background();
     assert!(events.recv_timeout(TIMEOUT)?.fencing_token().is_some());

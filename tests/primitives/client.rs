@@ -28,8 +28,8 @@ fn http_server_is_rejected() -> TestResult {
             thread::spawn(move || io::copy(&mut stream, &mut io::sink()));
         }
     });
-    assert!(Client::open(&format!("http://{address}/")).is_err());
-    let mutex = Client::open(&format!("redis://{address}/"))?.mutex("job");
+    assert!(Client::open(format!("http://{address}/")).is_err());
+    let mutex = Client::open(format!("redis://{address}/"))?.mutex("job");
     let message = error_text(mutex.try_lock(), Unavailable);
     assert!(message.contains("Redis protocol"), "{message}");
     Ok(())

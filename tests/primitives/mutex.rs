@@ -68,7 +68,7 @@ mod leader_election {
         // An ordinary wait would give up after five seconds.
         const MAX_WAIT: Duration = secs(7);
         let server = Server::start()?;
-        let builder = Client::builder().url(&server.url());
+        let builder = Client::builder().url(server.url());
         let client = builder.max_wait(MAX_WAIT).build()?;
         server.kill()?;
         let start = Instant::now();

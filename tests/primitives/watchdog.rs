@@ -146,7 +146,7 @@ fn too_many_locks_are_an_error_and_the_others_survive() {
             return Ok(());
         }
         let server = Server::start()?;
-        let client = Client::builder().url(&server.url()).ttl(HOUR).build()?;
+        let client = Client::builder().url(server.url()).ttl(HOUR).build()?;
         let lock = |index: usize| client.mutex(format!("job:{index}")).try_lock_for(TIMEOUT);
         let mut guards = (0..limit).map(lock).collect::<Result<Vec<_>, _>>()?;
         assert!(error_text(lock(limit), Unavailable).contains("vm.max_map_count"));

@@ -39,7 +39,7 @@ fn period_and_offset_select_the_occurrence() {
 fn wait_for_an_imminent_occurrence_is_cancelled_by_the_clients_token() -> TestResult {
     let (server, token) = (ProxiedServer::start(), CancellationToken::new());
     let client = Client::builder()
-        .url(&server.server.url())
+        .url(server.server.url())
         .cancelled_by(&token)
         .build()?;
     token.cancel();

@@ -46,7 +46,7 @@ impl Forwarder {
     }
 
     pub fn client(&self) -> Client {
-        Client::open(&format!("redis://{}/", self.address())).unwrap()
+        Client::open(format!("redis://{}/", self.address())).unwrap()
     }
 }
 

@@ -58,7 +58,7 @@ impl ProxiedServer {
     }
 
     pub fn client(&self) -> Client {
-        Client::open(&self.proxy.url()).unwrap()
+        Client::open(self.proxy.url()).unwrap()
     }
 
     /// Runs a whitespace-separated command such as `PTTL order:1`. Panics on error.
@@ -73,7 +73,7 @@ impl ProxiedServer {
 
     /// Returns a client with the given TTL that bypasses the proxy.
     pub fn direct_client_with_ttl(&self, ttl: Duration) -> Client {
-        let builder = Client::builder().url(&self.server.url()).ttl(ttl);
+        let builder = Client::builder().url(self.server.url()).ttl(ttl);
         builder.build().unwrap()
     }
 
