@@ -24,7 +24,7 @@ struct Queue {
     waiters: VecDeque<LocalWaiter>,
     /// Reported by the head, so that the threads behind it can give up in time.
     outage: Option<Outage>,
-    /// The server's last refusal while the head is waiting, so that they can say what for.
+    /// The server's last refusal of the head, so that the threads behind it can name the holder.
     busy: Option<Busy>,
 }
 

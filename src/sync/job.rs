@@ -21,7 +21,6 @@ use crate::raw::{Admission, Lease, Predecessor, Queueing, RawGuard, RawLock, tra
 #[cfg(feature = "cron")]
 use crate::schedule::cron::Crontab;
 use crate::schedule::{Schedule, from_unix_millis};
-use crate::telemetry::isolate;
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{Mutex, MutexGuard};
@@ -153,8 +152,9 @@ impl Job {
     /// # One schedule per name
     ///
     /// All calls with one name share one completion. If a call is skipped because a run with a
-    /// different schedule has completed, it logs a warning. You can still change a job's schedule:
-    /// the new one applies from its first occurrence after the last completed one.
+    /// different schedule has completed, it logs a warning, at most once a minute. You can still
+    /// change a job's schedule: the new one applies from its first occurrence after the last
+    /// completed one.
     ///
     /// # Long runs
     ///
@@ -476,14 +476,8 @@ impl Job {
             Admission::Granted(run) => Ok(Some(run)),
             Admission::Done(Skip::Completed) => Ok(None),
             Admission::Done(Skip::OtherSchedule) => {
-                let name = self.name();
-                isolate(|| {
-                    log::warn!(
-                        target: "leasehold", name;
-                        "skipping job {name:?}: it was completed under a different schedule; \
-                         a name has one schedule, so give each job its own name"
-                    );
-                });
+                let telemetry = &self.raw.client.context.telemetry;
+                telemetry.warn_of_other_schedule(&self.name().into());
                 Ok(None)
             }
         }

@@ -41,6 +41,7 @@ struct Counters {
     last_retry: Option<Instant>,
     logged_waits: Throttle,
     logged_mismatches: Throttle,
+    logged_schedules: Throttle,
 }
 
 impl Counters {
@@ -102,6 +103,27 @@ impl Telemetry {
         }
         let counters = self.counters.clone();
         self.defer(&self.reporter, move || report(&event, &counters));
+    }
+
+    /// Warns that the job `name` was skipped because of a run with a different schedule.
+    pub(crate) fn warn_of_other_schedule(&self, name: &Arc<str>) {
+        if !self
+            .counters
+            .lock()
+            .logged_schedules
+            .admit(name, Instant::now())
+        {
+            return;
+        }
+        let name = &**name;
+        isolate(|| {
+            log::warn!(
+                target: "leasehold", name;
+                "skipping job {name:?}: it was completed under a different schedule; \
+                 a name has one schedule, so unless you have just changed it, give each job its own \
+                 name"
+            );
+        });
     }
 
     /// Counts an event and queues it for the observer.

@@ -145,6 +145,13 @@ fn set_permits_applies_until_reset(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+fn override_is_reported_without_a_terminal(cli: Cli) {
+    cli.ok("set-permits job 2");
+    let run = cli.run("run --permits 8 job -- sleep 1").success();
+    run.stderr(contains("set-permits --reset"));
+}
+
+#[rstest]
 fn idle_semaphore_is_listed_and_shown_while_it_has_an_override(cli: Cli) {
     cli.ok("set-permits job 2");
     for command in ["list", "show job"] {

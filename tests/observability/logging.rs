@@ -201,6 +201,7 @@ fn waiting_is_logged_once_per_name_but_always_observed() {
         guard.unlock()?;
         waiters.into_iter().try_for_each(join_thread)?;
 
+        eventually("both names are logged", || logged("waiting") >= 2);
         let log = LOG.lock();
         let waits = log.iter().filter(|e| e.message.starts_with("waiting"));
         let mut waits: Vec<_> = waits.map(|e| (e.level, e.name.as_deref())).collect();
@@ -225,12 +226,14 @@ fn ignored_permit_limit_causes_one_warning_with_the_remedy() {
             client.semaphore("agreed", 5).acquire()?.release()?;
         }
 
+        eventually("all are logged", || logged("is ignored") >= 3);
         let log = LOG.lock();
-        let warnings: Vec<_> = log.iter().filter(|entry| entry.level == Warn).collect();
+        let mut warnings: Vec<_> = log.iter().filter(|entry| entry.level == Warn).collect();
+        warnings.sort_by_key(|warning| warning.name.clone());
         let expected = [
-            ("used", "call set_permits()"),
             ("full", "call set_permits()"),
             ("overridden", "call reset_permits()"),
+            ("used", "call set_permits()"),
         ];
         assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
         for (warning, (name, remedy)) in warnings.into_iter().zip(expected) {
@@ -238,6 +241,23 @@ fn ignored_permit_limit_causes_one_warning_with_the_remedy() {
             assert!(warning.message.contains(remedy), "{warning:?}");
         }
         Ok(())
+    });
+}
+
+#[test]
+fn blocked_logger_does_not_hold_up_a_waiter() {
+    let block = |message: &str| {
+        while message.starts_with("waiting") {
+            thread::park();
+        }
+    };
+    with_logger(block, |_, client| {
+        let guard = client.mutex("job").lock()?;
+        let mutex = client.mutex("job");
+        let waiter = thread::spawn(move || mutex.lock()?.unlock());
+        eventually("the wait is logged", || logged("waiting") > 0);
+        guard.unlock()?;
+        Ok(join_thread(waiter)?)
     });
 }
 

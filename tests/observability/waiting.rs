@@ -98,6 +98,8 @@ fn lock_any_reports_each_call_once_and_never_mentions_the_gate() -> TestResult {
     let server = Server::start()?;
     let (client, messages) = observe(&server);
     let guard = server.client().multi_mutex(["a", "b"]).lock()?;
+    // Connects, which precedes the two seconds.
+    client.multi_mutex(["a", "b"]).try_lock_any().unwrap_err();
     let (elapsed, waiters) = timed(|| {
         let waiters = [(); 2].map(|()| {
             let set = client.multi_mutex(["a", "b"]);

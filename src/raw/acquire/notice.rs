@@ -53,6 +53,9 @@ impl Notice {
     }
 
     /// Emits the event for the lock with these `keys`, which is busy because of `reason`.
+    ///
+    /// The logger runs on another thread, because it may block. Another thread could hand the lock
+    /// off to this one in the meantime, and the lease would expire before it got its watchdog.
     pub(super) fn emit_if_due(
         &self,
         client: &ClientInner,
@@ -60,7 +63,7 @@ impl Notice {
         reason: impl FnOnce() -> String,
     ) {
         if self.take_if_due(Instant::now()) {
-            client.context.telemetry.emit(Event {
+            client.context.telemetry.emit_deferred(Event {
                 name: keys.name.clone(),
                 fencing_token: None,
                 kind: EventKind::Waiting { reason: reason() },

@@ -41,8 +41,8 @@ fn wait_for_promotion(
 ) -> Result<Option<Acquisition>> {
     // Only one thread's event is logged, so each of them has to name a holder in another process.
     let reason = || match position.busy() {
-        Some(busy) => describe_busy(&busy, request),
-        None => CONTENDED_LOCALLY.into(),
+        Some(busy) if position.outage().is_none() => describe_busy(&busy, request),
+        _ => CONTENDED_LOCALLY.into(),
     };
     loop {
         let (now, outage) = (Instant::now(), position.outage());

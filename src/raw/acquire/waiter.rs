@@ -187,7 +187,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// The limit may be the reason for the refusal, and the caller may never get a permit.
     fn report_limit_mismatch(&self, busy: &Busy) {
         if let Some(kind) = EventKind::limit_mismatch(self.request.mode, busy.limit) {
-            self.client.context.telemetry.emit(Event {
+            // A logger that blocks must not cost the caller its place in the queue.
+            self.client.context.telemetry.emit_deferred(Event {
                 name: self.request.keys.name.clone(),
                 fencing_token: None,
                 kind,

@@ -53,8 +53,8 @@ impl RawGuard {
     /// Sends `command` until it is confirmed, and once more if that may have been the work of a
     /// primary that is being replaced.
     ///
-    /// The second reply counts only if it comes from another primary. The same one can refuse a
-    /// completion that it has recorded:
+    /// A refusal of the second copy counts only if the primary has changed. The same one can refuse
+    /// a completion that it has recorded:
     ///
     /// 1. It confirms the first copy, and frees the lock.
     /// 2. Other callers run the job so often that this run drops out of the history.

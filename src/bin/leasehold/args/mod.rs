@@ -328,8 +328,8 @@ pub(crate) struct Lock {
     /// Acquire a semaphore permit, allowing at most NUMBER concurrent commands
     ///
     /// While the semaphore is in use, the limit stored on the server overrides NUMBER. Change it
-    /// with `leasehold set-permits`, whose limit also applies while the semaphore is idle. If NUMBER
-    /// is ignored, a warning is printed at a terminal or with --verbose.
+    /// with `leasehold set-permits`, whose limit also applies while the semaphore is idle. If that
+    /// overrides NUMBER, a warning is printed.
     #[arg(long, value_name = "NUMBER", group = "kind", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
     /// Treat NAME as a comma-separated list, and acquire whichever lock is available

@@ -168,7 +168,8 @@ fn acquire(
 fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> Failure {
     let code = job.conflict_exit_code;
     let is_expected = job.wait_policy() == WaitPolicy::NonBlocking || code == 0;
-    if is_expected && !connection.is_verbose() && !stderr().is_terminal() {
+    let is_interactive = connection.is_verbose() || stderr().is_terminal();
+    if is_expected && !is_interactive {
         return Failure::silent(code);
     }
     let name = &job.name;
@@ -178,6 +179,10 @@ fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> 
     }
     let kind = mode.kind();
     let state = match kind.inspect_blocker(client, name) {
+        // The value may be a secret, and this line may end up in a CI log or in cron's mail.
+        Ok(info) if info.state == LockState::Foreign && !is_interactive => {
+            format!("held by another program; {hint}")
+        }
         Ok(info) if info.state == LockState::Held && kind == Kind::Job => {
             format!("{}, and still running; {hint}", summary(&info))
         }

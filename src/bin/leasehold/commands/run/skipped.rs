@@ -33,7 +33,7 @@ pub(super) fn explain(
     if skip == Skip::OtherSchedule {
         report(&format!(
             "skipping {name:?}: it was completed under a different schedule or time zone; \
-             a name has one schedule, so give each job its own name"
+             a name has one schedule, so unless you have just changed it, give each job its own name"
         ));
         return;
     }
