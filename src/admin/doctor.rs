@@ -438,18 +438,18 @@ impl<'a> NodeChecks<'a> {
     }
 
     /// When a primary fails, a lease may have only two thirds of its TTL left. That has to cover
-    /// the election as well.
+    /// the spreading of the news and the election as well, which can take half as long again.
     fn check_failure_detection(&mut self, setting: &str, millis: u64) {
         let detection = Duration::from_millis(millis);
         let ttl = self.ttl;
-        if detection > ttl / 2 {
+        if detection > ttl / 3 {
             self.report(
                 Severity::Advisory,
                 &format!(
                     "waits {detection:?} before a failover, so a lock with a TTL of {ttl:?} may \
                      expire first"
                 ),
-                &format!("lower {setting} to half the TTL or less, or use a longer TTL"),
+                &format!("lower {setting} to a third of the TTL or less, or use a longer TTL"),
             );
         }
     }

@@ -6,8 +6,8 @@ use tempfile::TempDir;
 use test_support::prelude::*;
 
 const TTL: Duration = secs(30);
-/// Half the TTL, which is the most that `doctor` approves.
-const DETECTION_MS: &str = "15000";
+/// A third of the TTL, which is the most that `doctor` approves.
+const DETECTION_MS: &str = "10000";
 
 /// Waits until `doctor` finds nothing at all. That includes high latency, so these tests need a
 /// machine that is not overloaded.
