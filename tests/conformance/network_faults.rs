@@ -250,12 +250,15 @@ fn deadline_holds_when_the_server_is_unresponsive(env: Env) -> TestResult {
         contend_for(&env.lock, TIMEOUT)?;
     }
     let holder = env.rival.lock()?;
-    let start = Instant::now();
-    let waiter = Contender::with(&env.lock, AcquireMethod::For(ms(2400)));
+    let lock = env.lock.clone();
+    let waiter = thread::spawn(move || {
+        let (elapsed, result) = timed(|| lock.try_lock_for(ms(2400)).map(drop));
+        assert_in_time(elapsed, ms(2400), "while queued");
+        result
+    });
     env.wait_until_blocked();
     env.proxy().black_hole(true);
-    assert_err_in(waiter.join(), &[env.outage, TimedOut]);
-    assert_in_time(start.elapsed(), ms(2400), "while queued");
+    assert_err_in(join_thread(waiter), &[env.outage, TimedOut]);
     env.proxy().black_hole(false);
     eventually("the queue is empty", || env.rival.waiters() == 0);
     holder.verify()?;

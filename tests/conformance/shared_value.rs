@@ -130,7 +130,8 @@ fn write_is_fenced(servers: impl Topology) -> TestResult {
 
 #[apply(deployments)]
 fn list_and_force_unlock_see_only_the_lock(servers: impl Topology) -> TestResult {
-    let (value, client) = (value::<u32>(&servers), servers.direct_client());
+    let value = value::<u32>(&servers);
+    let client = client_with_long_timeouts(servers.builder());
     // With an expiry, the data looks like another library's lock.
     value.clone().with_expiry(HOUR).set(&7)?;
     assert!(client.list("*")?.is_empty() && !value.force_unlock()?);

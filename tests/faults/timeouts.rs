@@ -316,16 +316,13 @@ fn locally_queued_thread_keeps_its_own_limit(#[case] wait: Wait, #[case] limit: 
     let client = redis.client_with_ttl(secs(1));
     let outage = redis.proxy.always(is_acquire, DisconnectBeforeRequest);
     let token = CancellationToken::new();
-    let spawn = |wait: Wait| {
-        let (mutex, wait) = (client.mutex("job"), wait.cancelled_by(&token));
-        thread::spawn(move || mutex.lock_with(wait).map(drop))
-    };
-    let head = spawn(Wait::forever());
+    let (mutex, forever) = (client.mutex("job"), Wait::forever().cancelled_by(&token));
+    let head = thread::spawn(move || mutex.lock_with(forever).map(drop));
     assert!(outage.wait_hits(4, TIMEOUT));
-    assert_err(
-        roughly_within(limit, || join_thread(spawn(wait))),
-        Unavailable,
-    );
+    // Spawning can take a second in a busy process, so the thread measures its own call.
+    let mutex = client.mutex("job");
+    let queued = thread::spawn(move || roughly_within(limit, || mutex.lock_with(wait).map(drop)));
+    assert_err(join_thread(queued), Unavailable);
     token.cancel();
     assert_err(join_thread(head), Cancelled);
 }

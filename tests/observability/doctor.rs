@@ -223,7 +223,7 @@ fn reports_a_failover_that_is_too_slow_for_the_ttl() -> TestResult {
     let sentinel = start_sentinel(primary.port(), 1, 30_000);
     let sentinel_builder = Client::builder().sentinel(SERVICE_NAME, [sentinel.url()]);
     for builder in [cluster.builder(), sentinel_builder] {
-        for (ttl, expected) in [(59, Some(Advisory)), (60, None)] {
+        for (ttl, expected) in [(89, Some(Advisory)), (90, None)] {
             let client = builder.clone().io_timeout(TIMEOUT).ttl(secs(ttl)).build()?;
             assert_eq!(severity(&client, "before a failover"), expected);
         }
