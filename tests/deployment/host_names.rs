@@ -142,7 +142,7 @@ fn every_topology_gets_past_a_dead_address() {
             format!("redis://{address}")
         };
         let builders = [
-            Client::builder().url(&url(&standalone)),
+            Client::builder().url(url(&standalone)),
             Client::builder().sentinel(SERVICE_NAME, [url(&sentinel)]),
             Client::builder().cluster([url(&cluster.nodes[0].server)]),
             Client::builder().redlock(redlock.nodes.iter().map(|node| url(&node.server))),
@@ -193,7 +193,7 @@ fn no_lock_is_lost_when_one_of_three_sentinels_behind_a_name_fails() {
             let sentinels = [format!("{name}:{port}")];
             Client::builder().sentinel(SERVICE_NAME, sentinels)
         };
-        let (kill, freeze): (fn(&Host), fn(&Host)) = (Host::kill, Host::freeze);
+        let [kill, freeze]: [fn(&Host); 2] = [Host::kill, Host::freeze];
         let cases = [(0, kill), (1, kill), (2, kill), (0, freeze)];
         try_each(cases, |(victim, fail)| {
             let hosts = [0, 1, 2].map(start_host);
@@ -227,7 +227,7 @@ fn waiting_call_outlasts_slow_dns() {
         let tls_url = format!("rediss://{SLOW_NAME}:{}", tls.port);
         let with_tls = Client::builder().url(&tls_url).tls_roots(ca.root_pem());
         let builders = [
-            Client::builder().url(&url(&tls.server)),
+            Client::builder().url(url(&tls.server)),
             with_tls.clone(),
             with_tls.connect_timeout(secs(30)),
             Client::builder().sentinel(SERVICE_NAME, [url(&sentinel)]),
@@ -236,7 +236,7 @@ fn waiting_call_outlasts_slow_dns() {
         ];
         try_each(builders.into_iter().enumerate(), |(index, builder)| {
             let client = builder.build()?;
-            let guard = client.mutex(&index.to_string()).lock()?;
+            let guard = client.mutex(index.to_string()).lock()?;
             // This needs another connection.
             guard.lease().verify()?;
             Ok(guard.unlock()?)
@@ -249,7 +249,7 @@ fn call_that_gives_up_says_that_dns_timed_out() {
     with_fake_dns(|| {
         let url = |port: u16| format!("redis://{HUNG_NAME}:{port}");
         let builders = [
-            Client::builder().url(&url(1)),
+            Client::builder().url(url(1)),
             Client::builder().url(format!("rediss://{HUNG_NAME}")),
             Client::builder().sentinel(SERVICE_NAME, [1, 2, 3].map(url)),
             Client::builder().cluster([1, 2, 3].map(url)),
@@ -258,7 +258,7 @@ fn call_that_gives_up_says_that_dns_timed_out() {
         try_each(builders, |builder| {
             let client = builder.pool_size(1).build()?;
             let give_up_after = |millis: u64| {
-                let mutex = client.mutex(&millis.to_string());
+                let mutex = client.mutex(millis.to_string());
                 let error = mutex.try_lock_for(ms(millis)).unwrap_err();
                 assert_contains(&error, &format!("DNS lookup of {HUNG_NAME} timed out"));
                 assert!(!format!("{error:?}").contains("redis://"), "{error:?}");
