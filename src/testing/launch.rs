@@ -25,8 +25,14 @@ use super::{TIMEOUT, poll_until};
 /// and removes the working directory.
 ///
 /// A PID can be reused once it is reaped, and shells differ in when they reap. The kill therefore
-/// comes from a subshell that is itself killed as soon as the server exits. The last line kills the
-/// whole process group, which covers a server started by a wrapper script.
+/// comes from a subshell that is itself killed as soon as the server exits. That subshell sleeps
+/// until then, because its own PID could otherwise be reused:
+///
+/// 1. It kills the server and exits. The supervisor reaps it while waiting for the server.
+/// 2. A new thread, probably of the test process, gets its PID.
+/// 3. The supervisor kills that PID, and with it the test process.
+///
+/// The last line kills the whole process group, which covers a server started by a wrapper script.
 const SUPERVISOR_SCRIPT: &str = r#"
 trap '' HUP INT QUIT TERM
 dir=$PWD
@@ -38,6 +44,7 @@ exec >/dev/null
 (
     while read -r _; do :; done <&3
     kill -KILL "$server"
+    command -p sleep 10
 ) &
 killer=$!
 wait "$server"
@@ -172,4 +179,28 @@ fn read_pid(mut exit_socket: &UnixStream) -> io::Result<Pid> {
             "invalid PID from the supervisor",
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs, process};
+
+    use super::*;
+
+    #[test]
+    fn supervisor_signals_no_process_that_has_been_reaped() -> io::Result<()> {
+        let dir = env::temp_dir().join(format!("leasehold-supervisor-{}", process::id()));
+        let log_path = dir.with_extension("log");
+        let log = File::create(&log_path)?;
+        // The shell reaps its two children in either order.
+        for _ in 0..50 {
+            fs::create_dir_all(&dir)?;
+            let args = ["60".into()];
+            Process::start(Path::new("sleep"), &args, &dir, log.try_clone()?)?.kill()?;
+        }
+        let output = fs::read_to_string(&log_path)?;
+        fs::remove_file(&log_path)?;
+        assert!(!output.contains("No such process"), "{output}");
+        Ok(())
+    }
 }
