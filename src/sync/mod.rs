@@ -3,6 +3,7 @@
 mod fair_mutex;
 mod guard;
 mod job;
+mod job_run;
 mod multi_mutex;
 mod mutex;
 mod reentrant_mutex;
@@ -16,7 +17,8 @@ use std::marker::PhantomData;
 
 pub use fair_mutex::FairMutex;
 pub use guard::{FencedGuard, Guard};
-pub use job::{Job, JobRun, TryRun};
+pub use job::{Job, TryRun};
+pub use job_run::JobRun;
 pub use multi_mutex::{MultiMutex, MultiMutexGuard};
 pub use mutex::{Mutex, MutexGuard};
 pub use reentrant_mutex::{ReentrantMutex, ReentrantMutexGuard};

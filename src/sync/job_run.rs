@@ -1,0 +1,173 @@
+//! The guard for one run of a job.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use redis::{FromRedisValue, Pipeline};
+
+use super::{Sendable, ThreadBound};
+use crate::error::{Error, Result};
+use crate::fencing::FencingToken;
+use crate::protocol::{MAX_REASON_LEN, NewCompletion, Outcome, printable};
+use crate::raw::{Lease, Predecessor, RawGuard, transaction};
+use crate::schedule::from_unix_millis;
+#[cfg(doc)]
+use crate::{ErrorKind, Job, MutexGuard};
+
+/// An RAII guard for one run of a [`Job`].
+///
+/// Dropping it without calling [`complete`](Self::complete) leaves the job to the next caller,
+/// who sees the same [`predecessor`](Lease::predecessor) as this run.
+///
+/// The guard is not [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another
+/// thread.
+#[must_use = "if unused, the lock is released immediately"]
+pub struct JobRun {
+    raw: RawGuard,
+    /// What [`complete`](Self::complete) stores.
+    completion: NewCompletion,
+    marker: PhantomData<ThreadBound>,
+}
+
+impl JobRun {
+    pub(super) fn new(raw: RawGuard, completion: NewCompletion) -> Self {
+        Self {
+            raw,
+            completion,
+            marker: PhantomData,
+        }
+    }
+
+    /// Returns the name of the job.
+    pub fn name(&self) -> &str {
+        self.lease().name()
+    }
+
+    /// Checks that the lock is still held, without contacting Redis.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Lease::check`].
+    pub fn check(&self) -> Result<()> {
+        self.lease().check()
+    }
+
+    /// Returns the fencing token of this acquisition.
+    pub fn fencing_token(&self) -> FencingToken {
+        self.lease().fencing_token()
+    }
+
+    /// Returns how the previous holder left its critical section.
+    pub fn predecessor(&self) -> &Predecessor {
+        self.lease().predecessor()
+    }
+
+    /// Returns the lease, which has further methods for monitoring and extending it.
+    pub fn lease(&self) -> &Lease {
+        self.raw.lease()
+    }
+
+    /// Runs `pipeline` as a Redis transaction that commits only if this run still holds the lock.
+    ///
+    /// The transaction and the completion are separate steps, so a crash between them repeats the
+    /// job. Store a checkpoint in the same transaction to make the job idempotent.
+    ///
+    /// # Errors
+    ///
+    /// See [`MutexGuard::transaction`] for guarantees and errors.
+    pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
+        transaction(&[self.raw.lease()], pipeline)
+    }
+
+    /// Returns the scheduled time that this run belongs to, if the job has a schedule.
+    pub fn occurrence(&self) -> Option<SystemTime> {
+        let occurrence = self.completion.occurrence?;
+        Some(from_unix_millis(occurrence.time))
+    }
+
+    /// Marks the job as completed and releases the lock.
+    ///
+    /// An unrecorded completion would make the job run again, so this blocks and retries if Redis
+    /// is unreachable. It gives up after one TTL or five minutes, whichever is shorter. The
+    /// completion counts even if the lease has expired, as long as no other run has begun since.
+    ///
+    /// With Sentinel or Cluster, a primary that has just stalled may be about to be replaced. In
+    /// that case, this waits two seconds and sends the completion again, so that a new primary has
+    /// it too.
+    ///
+    /// # Errors
+    ///
+    /// - [`ErrorKind::Lost`] if the completion was not recorded. This happens if another run has
+    ///   begun, if this run was force-unlocked, if one of its transactions had an indeterminate
+    ///   outcome, or if the server has lost its data.
+    /// - [`ErrorKind::Unavailable`] or [`ErrorKind::Replication`] if the completion is still
+    ///   unconfirmed when this method gives up. Retries continue in the background until the
+    ///   process exits.
+    pub fn complete(self) -> Result<()> {
+        let outcome = Outcome::Completed(Arc::new(self.completion));
+        self.raw.finish_confirmed(outcome)
+    }
+
+    /// Leaves the job to the next caller and records `reason` in the history.
+    ///
+    /// The reason is formatted with `{:#}`, truncated to 200 bytes and stored in Redis, so keep
+    /// secrets out of it. Control characters become spaces.
+    ///
+    /// The next run sees the same [`predecessor`](Lease::predecessor) as this one.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`MutexGuard::unlock`].
+    pub fn fail(self, reason: impl fmt::Display) -> Result<()> {
+        let reason = printable(&format!("{reason:#}"), MAX_REASON_LEN);
+        self.raw.unlock_with(Some(reason))
+    }
+
+    /// Leaves the job to the next caller and removes this attempt from the history.
+    ///
+    /// See [`MutexGuard::release_unused`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`MutexGuard::unlock`].
+    pub fn release_unused(self) -> Result<()> {
+        self.raw.rollback()
+    }
+
+    /// Converts this guard into one that can be sent to another thread.
+    ///
+    /// The lock is then excluded from deadlock detection. See [`Sendable`] for an example.
+    pub fn into_sendable(self) -> Sendable<Self> {
+        let (raw, completion) = (self.raw, self.completion);
+        raw.unbind();
+        Sendable::new(vec![raw.lease().clone()], move || {
+            Self::new(raw, completion)
+        })
+    }
+
+    /// Calls `work`, and ends the run according to its result.
+    pub(super) fn execute<T, E: From<Error> + fmt::Display>(
+        self,
+        work: impl FnOnce(&Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        match work(&self) {
+            Ok(output) => {
+                self.complete()?;
+                Ok(output)
+            }
+            Err(error) => {
+                // The caller needs the closure's error. A failed release is logged.
+                let _ = self.fail(&error);
+                Err(error)
+            }
+        }
+    }
+}
+
+impl fmt::Debug for JobRun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("JobRun").field(self.raw.lease()).finish()
+    }
+}
