@@ -136,7 +136,7 @@ pub(crate) enum Command {
 )]
 pub(crate) struct Run {
     #[command(flatten)]
-    pub(crate) job: Job,
+    pub(crate) common: CommonOptions,
     #[command(flatten)]
     pub(crate) lock: Lock,
 }
@@ -150,7 +150,7 @@ pub(crate) struct Run {
 )]
 pub(crate) struct Once {
     #[command(flatten)]
-    pub(crate) job: Job,
+    pub(crate) common: CommonOptions,
     /// Run once per occurrence of a crontab schedule, such as '0 3 * * *' or @daily
     ///
     /// This does not start a timer. It tells leasehold which scheduled time a call belongs to, so
@@ -188,9 +188,9 @@ pub(crate) struct Once {
     pub(crate) max_attempts: Option<u32>,
 }
 
-/// Options shared by `run` and `once`.
+/// The command, the name of its lock, and the options that `run` and `once` share.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Job {
+pub(crate) struct CommonOptions {
     /// Name of the lock or job
     pub(crate) name: String,
     /// Command to run, with its arguments
@@ -252,7 +252,7 @@ pub(crate) struct Job {
     pub(crate) kill_after: Duration,
 }
 
-impl Job {
+impl CommonOptions {
     /// Returns the length of the lease, whether it is fixed or renewed.
     pub(crate) fn lease_duration(&self) -> Duration {
         self.lease.or(self.ttl).unwrap_or(Duration::from_secs(30))

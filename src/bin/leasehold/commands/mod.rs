@@ -27,9 +27,11 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
     }
     let output = match command {
         Command::Run(options) => {
-            return run::run(connection, &options.job, Mode::Run(options.lock));
+            return run::run(connection, &options.common, Mode::Run(options.lock));
         }
-        Command::Once(options) => return run::run(connection, &options.job, Mode::Once(options)),
+        Command::Once(options) => {
+            return run::run(connection, &options.common, Mode::Once(options));
+        }
         Command::Status(options) => return status::status(connection, options),
         Command::History(options) => history::history(connection, options),
         Command::Forget { name } => forget::forget(connection, name),

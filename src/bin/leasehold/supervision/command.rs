@@ -12,7 +12,7 @@ use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::descendants::Group;
-use crate::args::Job;
+use crate::args::CommonOptions;
 use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, UNAVAILABLE};
 
 /// The library's limit on labels, in bytes.
@@ -27,14 +27,14 @@ pub(crate) struct Command {
 }
 
 impl Command {
-    pub(crate) fn new(job: &Job) -> Command {
-        let (program, arguments) = match job.command.split_first() {
+    pub(crate) fn new(common: &CommonOptions) -> Command {
+        let (program, arguments) = match common.command.split_first() {
             Some((program, arguments)) => (program.clone(), arguments.to_vec()),
             None => {
                 let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
                 (
                     shell.unwrap_or_else(|| "/bin/sh".into()),
-                    vec!["-c".into(), job.script.clone().unwrap_or_default()],
+                    vec!["-c".into(), common.script.clone().unwrap_or_default()],
                 )
             }
         };

@@ -17,7 +17,7 @@ use super::handle::Reaper;
 use super::protocol::{CHECK_INTERVAL, Event, Order, Policy, Request, boot_time};
 use super::reaper::NAME;
 use super::signals::Signals;
-use crate::args::{Job, OnLost};
+use crate::args::{CommonOptions, OnLost};
 use crate::failure::{Failure, LOST, Result, describe, problem};
 use crate::output::stderr::report;
 use crate::output::time::rounded;
@@ -44,15 +44,15 @@ pub(crate) fn supervise(
     reaper: Reaper,
     command: Command,
     leases: [&Lease; 2],
-    job: &Job,
+    common: &CommonOptions,
     is_job: bool,
     signals: &Signals,
 ) -> Result<Outcome> {
     let reaper = reaper.ensure_running()?;
     let policy = Policy {
-        expiry: (job.on_lost != OnLost::Ignore).then(|| expiry(leases)),
-        timeout: job.max_hold,
-        kill_after: job.kill_after,
+        expiry: (common.on_lost != OnLost::Ignore).then(|| expiry(leases)),
+        timeout: common.max_hold,
+        kill_after: common.kill_after,
         is_job,
     };
     let request = Request {
@@ -64,7 +64,7 @@ pub(crate) fn supervise(
     let mut supervisor = Supervisor {
         reaper,
         leases,
-        job,
+        common,
         signals,
         deadline: policy.expiry,
         is_lost: false,
@@ -77,7 +77,7 @@ pub(crate) fn supervise(
 struct Supervisor<'a> {
     reaper: Reaper,
     leases: [&'a Lease; 2],
-    job: &'a Job,
+    common: &'a CommonOptions,
     signals: &'a Signals,
     /// When the reaper's outcome is due, unless the command may outlive the lease. Until the lease
     /// is lost, this is the expiry that the reaper knows.
@@ -95,7 +95,7 @@ impl Supervisor<'_> {
                 Event::Spawned { pid, is_subreaper } => self.reaper.record_spawn(pid, is_subreaper),
                 Event::Notice(notice) => report(&notice),
                 Event::TimedOut => {
-                    let limit = format_duration(self.job.max_hold.unwrap_or_default());
+                    let limit = format_duration(self.common.max_hold.unwrap_or_default());
                     let (name, reason) = (self.lease().name(), format!("timed out after {limit}"));
                     report(&format!("the command for {name:?} {reason} (--max-hold)"));
                     timed_out = Some(Outcome::TimedOut { reason });
@@ -140,7 +140,7 @@ impl Supervisor<'_> {
         loop {
             self.extend_deadline();
             // A renewal sends no notification, and must reach the reaper well before the deadline.
-            let mut timeout = CHECK_INTERVAL.min(self.job.lease_duration() / 10);
+            let mut timeout = CHECK_INTERVAL.min(self.common.lease_duration() / 10);
             if let Some(deadline) = self.deadline {
                 match deadline.checked_sub(boot_time()) {
                     Some(remaining) => timeout = timeout.min(remaining),
@@ -159,7 +159,7 @@ impl Supervisor<'_> {
                     }
                     continue;
                 }
-                timeout = timeout.min(self.lease().remaining().saturating_sub(margin(self.job)));
+                timeout = timeout.min(self.lease().remaining().saturating_sub(margin(self.common)));
             }
             select! {
                 recv(events) -> event => return Ok(event?),
@@ -203,12 +203,12 @@ impl Supervisor<'_> {
     }
 
     fn is_expiring(&self) -> bool {
-        self.lease().check_for(margin(self.job)).is_err()
+        self.lease().check_for(margin(self.common)).is_err()
     }
 
     /// Returns whether the reaper was ordered to stop the command.
     fn is_stopping(&self) -> bool {
-        self.is_lost && self.job.on_lost != OnLost::Ignore
+        self.is_lost && self.common.on_lost != OnLost::Ignore
     }
 
     /// Returns the lease that is lost, or else the one that expires first.
@@ -220,8 +220,8 @@ impl Supervisor<'_> {
     fn handle_loss(&mut self) {
         self.is_lost = true;
         let (now, remaining) = (boot_time(), self.lease().remaining());
-        let (mut grace, action) = match self.job.on_lost {
-            OnLost::Term => (self.job.kill_after, "sending SIGTERM to the command"),
+        let (mut grace, action) = match self.common.on_lost {
+            OnLost::Term => (self.common.kill_after, "sending SIGTERM to the command"),
             OnLost::Kill => (Duration::ZERO, "sending SIGKILL to the command"),
             OnLost::Ignore => (Duration::ZERO, "the command continues without the lock"),
         };
@@ -251,7 +251,7 @@ impl Supervisor<'_> {
             .reaper
             .descendants
             .is_some_and(Descendants::is_command_only);
-        if is_command_only && self.job.on_lost != OnLost::Ignore {
+        if is_command_only && self.common.on_lost != OnLost::Ignore {
             ", but its child processes may keep running"
         } else {
             ""
@@ -260,7 +260,7 @@ impl Supervisor<'_> {
 
     /// Reports a lease that expired before this process could react.
     fn report_expiry(&self) {
-        let reason = match self.job.lease {
+        let reason = match self.common.lease {
             Some(_) => "--lease ran out",
             None => "it was not renewed",
         };
@@ -272,7 +272,7 @@ impl Supervisor<'_> {
     }
 
     fn expiry_message(&self) -> String {
-        let reason = match self.job.lease {
+        let reason = match self.common.lease {
             Some(_) => "--lease is running out",
             None => "it could not be renewed",
         };
@@ -295,11 +295,11 @@ fn expiry(leases: [&Lease; 2]) -> Duration {
 ///
 /// This is `--kill-after`, clamped between a tenth of the lease (at most 3 s) and a third of it. A
 /// healthy lease has two thirds remaining, so it never triggers termination.
-fn margin(job: &Job) -> Duration {
-    if job.on_lost == OnLost::Ignore {
+fn margin(common: &CommonOptions) -> Duration {
+    if common.on_lost == OnLost::Ignore {
         return Duration::ZERO;
     }
-    let lease = job.lease_duration();
+    let lease = common.lease_duration();
     let min = (lease / 10).min(Duration::from_secs(3));
-    job.kill_after.clamp(min, lease / 3)
+    common.kill_after.clamp(min, lease / 3)
 }

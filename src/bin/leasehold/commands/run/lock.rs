@@ -10,7 +10,7 @@ use leasehold::{
     Predecessor, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
 };
 
-use crate::args::{Job, Lock, Once, WaitPolicy};
+use crate::args::{CommonOptions, Lock, Once, WaitPolicy};
 use crate::locks::{Kind, split_names};
 
 /// How long `--any` pauses when every lock that it could get has readers.
@@ -27,10 +27,10 @@ pub(crate) enum Mode<'a> {
 
 impl Mode<'_> {
     /// Returns the names of the locks that would satisfy the run. There is at least one.
-    pub(super) fn names(self, job: &Job) -> Vec<&str> {
+    pub(super) fn names(self, common: &CommonOptions) -> Vec<&str> {
         match self {
-            Self::Run(lock) if lock.any => split_names(&job.name),
-            _ => vec![&job.name],
+            Self::Run(lock) if lock.any => split_names(&common.name),
+            _ => vec![&common.name],
         }
     }
 
@@ -121,12 +121,12 @@ impl Guard {
 
 pub(super) fn acquire(
     client: &Client,
-    job: &Job,
+    common: &CommonOptions,
     mode: Mode,
     policy: WaitPolicy,
 ) -> Result<Admission<Guard, Skip>> {
     match mode {
-        Mode::Run(lock) => acquire_lock(client, job, lock, policy).map(Admission::Granted),
+        Mode::Run(lock) => acquire_lock(client, common, lock, policy).map(Admission::Granted),
         Mode::Once(options) => match begin(&job_handle(client, options), policy.into())? {
             Admission::Granted(run) => Ok(Admission::Granted(Guard::Job(run))),
             Admission::Done(skip) => Ok(Admission::Done(skip)),
@@ -136,8 +136,8 @@ pub(super) fn acquire(
 
 pub(super) fn job_handle(client: &Client, options: &Once) -> leasehold::Job {
     let mut once = client
-        .job(&options.job.name)
-        .with_options(limits(&options.job));
+        .job(&options.common.name)
+        .with_options(limits(&options.common));
     if let Some(retention) = options.keep {
         once = once.with_retention(retention);
     }
@@ -152,12 +152,17 @@ pub(super) fn job_handle(client: &Client, options: &Once) -> leasehold::Job {
     }
 }
 
-fn acquire_lock(client: &Client, job: &Job, lock: Lock, policy: WaitPolicy) -> Result<Guard> {
+fn acquire_lock(
+    client: &Client,
+    common: &CommonOptions,
+    lock: Lock,
+    policy: WaitPolicy,
+) -> Result<Guard> {
     let cooldown = |options: LockOptions| match lock.hold_at_least {
         Some(duration) => options.hold_at_least(duration),
         None => options,
     };
-    let (name, options) = (&job.name, cooldown(limits(job)));
+    let (name, options) = (&common.name, cooldown(limits(common)));
     if let Some(permits) = lock.permits {
         let semaphore = client.semaphore(name, permits).with_options(options);
         semaphore.acquire_with(policy).map(Guard::Semaphore)
@@ -173,33 +178,33 @@ fn acquire_lock(client: &Client, job: &Job, lock: Lock, policy: WaitPolicy) -> R
             .with_options(cooldown(LockOptions::new()));
         let rw_lock = client.rw_lock(name).with_options(options);
         let rw_lock = (client.topology() != TopologyKind::Redlock).then_some(&rw_lock);
-        acquire_exclusive(job, &mutex, rw_lock, policy)
+        acquire_exclusive(common, &mutex, rw_lock, policy)
     }
 }
 
 /// Acquires the mutex, which excludes Rust programs, and then the write lock, which excludes
 /// readers.
 fn acquire_exclusive(
-    job: &Job,
+    common: &CommonOptions,
     mutex: &Mutex,
     rw_lock: Option<&RwLock>,
     policy: WaitPolicy,
 ) -> Result<Guard> {
     let lock_mutex = |options| mutex.clone().with_options(options).lock_with(policy);
     let Some(rw_lock) = rw_lock else {
-        return lock_mutex(limits(job)).map(Guard::Mutex);
+        return lock_mutex(limits(common)).map(Guard::Mutex);
     };
     let mut options = LockOptions::new();
 
     // Waiting for readers would use up a limited hold time, so such a mutex does not wait for them.
-    if job.lease.is_some() || job.max_hold.is_some() {
-        let guard = lock_mutex(limits(job))?;
+    if common.lease.is_some() || common.max_hold.is_some() {
+        let guard = lock_mutex(limits(common))?;
         match add_write_lock(guard, rw_lock, Wait::immediate()) {
             Err(error) if error.is_retryable() && policy != WaitPolicy::NonBlocking => {}
             result => return result,
         }
         // Start over with a renewed mutex, and let the write lock enforce the limit.
-        if let Some(lease) = job.lease {
+        if let Some(lease) = common.lease {
             options = options.ttl(lease);
         }
     }
@@ -283,10 +288,10 @@ fn pair(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<Guard> {
 /// The reaper enforces `--max-hold`. The library's limit only frees the lock if that fails or this
 /// process hangs, so it must not cut the grace period short. It adds one TTL for starting and
 /// killing the command, and 2% because the library deducts 1% for clock drift.
-fn limits(job: &Job) -> LockOptions {
+fn limits(common: &CommonOptions) -> LockOptions {
     let backstop =
-        |timeout: Duration| (timeout + job.kill_after) * 102 / 100 + job.lease_duration();
-    match (job.lease, job.max_hold.map(backstop)) {
+        |timeout: Duration| (timeout + common.kill_after) * 102 / 100 + common.lease_duration();
+    match (common.lease, common.max_hold.map(backstop)) {
         (Some(lease), _) => LockOptions::new().fixed_lease(lease),
         (None, Some(max)) if max <= MAX_HOLD => LockOptions::new().max_hold(max),
         (None, _) => LockOptions::new(),

@@ -18,7 +18,7 @@ use leasehold::inspect::LockState;
 use leasehold::{Client, Predecessor};
 use signal_hook::consts::SIGPIPE;
 
-use crate::args::{Job, WaitPolicy};
+use crate::args::{CommonOptions, WaitPolicy};
 use crate::connection::Connection;
 use crate::failure::{Failure, LOST, Result, TIMED_OUT, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
@@ -35,11 +35,11 @@ use progress::Progress;
 use release::{Exit, ROLLBACK_TIMEOUT, abandon, release, rollback};
 
 /// Returns the exit status of the command, unless it timed out or the lock was lost.
-pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> {
+pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -> Result<u8> {
     let start = SystemTime::now();
-    if matches!(mode, Mode::Run(lock) if !lock.any) && job.name.contains(',') {
+    if matches!(mode, Mode::Run(lock) if !lock.any) && common.name.contains(',') {
         let hint = "only --any treats it as a list";
-        report(&format!("{:?} names a single lock; {hint}", job.name));
+        report(&format!("{:?} names a single lock; {hint}", common.name));
     }
     // Install handlers first, so that a signal cannot leak the lock.
     let signals = Signals::listen().map_err(|e| {
@@ -50,9 +50,9 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     })?;
     // Its startup overlaps with connecting.
     let reaper = Reaper::spawn()?;
-    let mut command = Command::new(job);
+    let mut command = Command::new(common);
     let mut builder = connection.builder()?.cancelled_by(&signals.cancellation);
-    if let Some(ttl) = job.ttl {
+    if let Some(ttl) = common.ttl {
         builder = builder.ttl(ttl);
     }
     if !connection.has_label() {
@@ -61,7 +61,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     let progress = Arc::new(Progress::default());
     let builder = progress.clone().observe(builder, connection.is_verbose());
     let client = connection.build(builder)?;
-    let acquired = acquire(connection, &client, job, mode, &signals, progress);
+    let acquired = acquire(connection, &client, common, mode, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire whose reply was lost.
         client.flush(ROLLBACK_TIMEOUT);
@@ -77,7 +77,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
     };
     export_variables(&mut command, &guard);
     let (is_job, group) = (mode.kind() == Kind::Job, reaper.group);
-    match supervise(reaper, command, guard.leases(), job, is_job, &signals) {
+    match supervise(reaper, command, guard.leases(), common, is_job, &signals) {
         Ok(Outcome::Exited(status)) => {
             let mut exit = exit(status);
             // The work of a job that exits with 0 after a termination signal may be unfinished.
@@ -85,13 +85,13 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
                 && status.success()
                 && let Some(signal) = signals.termination()
             {
-                let name = &job.name;
+                let name = &common.name;
                 report(&format!(
                     "job {name:?} was interrupted by signal {signal} and is not completed"
                 ));
                 exit = Exit::new(exit_code(signal), format!("interrupted by signal {signal}"));
             }
-            let code = release(guard, &client, job, &signals, exit);
+            let code = release(guard, &client, common, &signals, exit);
             if let Some(signal) = status.signal()
                 && group == Group::Inherited
             {
@@ -101,7 +101,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         }
         Ok(Outcome::TimedOut { reason }) => {
             let exit = Exit::crash(TIMED_OUT, reason);
-            Ok(release(guard, &client, job, &signals, exit))
+            Ok(release(guard, &client, common, &signals, exit))
         }
         Ok(Outcome::LockLost) => {
             abandon(guard, &client);
@@ -115,7 +115,7 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
         // A command that is missing from cron's PATH must appear in the history.
         Err(failure) if is_job && failure.code != LOST => {
             let exit = Exit::new(failure.code, failure.message.clone().unwrap_or_default());
-            release(guard, &client, job, &signals, exit);
+            release(guard, &client, common, &signals, exit);
             Err(failure)
         }
         Err(failure) => {
@@ -129,23 +129,23 @@ pub(super) fn run(connection: &Connection, job: &Job, mode: Mode) -> Result<u8> 
 fn acquire(
     connection: &Connection,
     client: &Client,
-    job: &Job,
+    common: &CommonOptions,
     mode: Mode,
     signals: &Signals,
     progress: Arc<Progress>,
 ) -> Result<Admission<Guard, Skip>> {
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
-    let would_deadlock = nested::wait_would_deadlock(client, job, mode)?;
+    let would_deadlock = nested::wait_would_deadlock(client, common, mode)?;
     let policy = if would_deadlock {
         WaitPolicy::NonBlocking
     } else {
-        job.wait_policy()
+        common.wait_policy()
     };
     // With `--verbose`, the library logs the wait instead.
     if policy != WaitPolicy::NonBlocking && !connection.is_verbose() {
-        progress.clone().show(client, job, mode);
+        progress.clone().show(client, common, mode);
     }
-    let acquired = lock::acquire(client, job, mode, policy);
+    let acquired = lock::acquire(client, common, mode, policy);
     progress.finish();
     if let Ok(signal) = signals.received.try_recv() {
         if let Ok(Admission::Granted(guard)) = acquired {
@@ -157,22 +157,27 @@ fn acquire(
         return Err(Failure::silent(exit_code(signal.number)));
     }
     match acquired {
-        Err(e) if e.is_busy() && would_deadlock => Err(nested::deadlock(&job.name)),
-        Err(e) if e.is_busy() => Err(conflict(connection, client, job, mode)),
+        Err(e) if e.is_busy() && would_deadlock => Err(nested::deadlock(&common.name)),
+        Err(e) if e.is_busy() => Err(conflict(connection, client, common, mode)),
         acquired => Ok(acquired?),
     }
 }
 
 /// Reports a busy lock. A cron job that passes `--nonblock` or `-E 0` expects one, so it gets no
 /// message, and therefore no mail, unless it also passes `--verbose`.
-fn conflict(connection: &Connection, client: &Client, job: &Job, mode: Mode) -> Failure {
-    let code = job.conflict_exit_code;
-    let is_expected = job.wait_policy() == WaitPolicy::NonBlocking || code == 0;
+fn conflict(
+    connection: &Connection,
+    client: &Client,
+    common: &CommonOptions,
+    mode: Mode,
+) -> Failure {
+    let code = common.conflict_exit_code;
+    let is_expected = common.wait_policy() == WaitPolicy::NonBlocking || code == 0;
     let is_interactive = connection.is_verbose() || stderr().is_terminal();
     if is_expected && !is_interactive {
         return Failure::silent(code);
     }
-    let name = &job.name;
+    let name = &common.name;
     let hint = "increase --wait or retry later";
     if matches!(mode, Mode::Run(lock) if lock.any) {
         return Failure::new(code, format!("all of the locks {name:?} are busy; {hint}"));

@@ -11,7 +11,7 @@ use rustix::system::uname;
 use serde::{Deserialize, Serialize};
 
 use super::lock::Mode;
-use crate::args::{Job, WaitPolicy};
+use crate::args::{CommonOptions, WaitPolicy};
 use crate::failure::{Failure, Result, USAGE};
 
 /// The environment variable that lists the enclosing runs, as JSON.
@@ -47,25 +47,34 @@ pub(super) fn runs(lock: &str) -> String {
 }
 
 /// Returns whether the wait could end only after an enclosing run has released its lock.
-pub(super) fn wait_would_deadlock(client: &Client, job: &Job, mode: Mode) -> Result<bool> {
-    for name in mode.names(job) {
-        if !is_blocked_by_enclosing_run(client, job, mode, name)? {
+pub(super) fn wait_would_deadlock(
+    client: &Client,
+    common: &CommonOptions,
+    mode: Mode,
+) -> Result<bool> {
+    for name in mode.names(common) {
+        if !is_blocked_by_enclosing_run(client, common, mode, name)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn is_blocked_by_enclosing_run(client: &Client, job: &Job, mode: Mode, name: &str) -> Result<bool> {
+fn is_blocked_by_enclosing_run(
+    client: &Client,
+    common: &CommonOptions,
+    mode: Mode,
+    name: &str,
+) -> Result<bool> {
     let mut runs = enclosing_runs();
     // Either name may include the namespace.
     runs.retain(|run| run.lock.ends_with(name) || name.ends_with(&run.lock));
-    if runs.is_empty() || job.wait_policy() == WaitPolicy::NonBlocking {
+    if runs.is_empty() || common.wait_policy() == WaitPolicy::NonBlocking {
         return Ok(false);
     }
     let info = match mode.kind().inspect_blocker(client, name) {
         Ok(info) => info,
-        Err(error) if job.wait_policy() == WaitPolicy::Forever => return Err(error.into()),
+        Err(error) if common.wait_policy() == WaitPolicy::Forever => return Err(error.into()),
         // The timeout bounds an undetected deadlock.
         Err(_) => return Ok(false),
     };

@@ -13,7 +13,7 @@ use rustix::process::getpgrp;
 use rustix::termios::{tcgetpgrp, tcgetwinsize};
 
 use super::lock::Mode;
-use crate::args::Job;
+use crate::args::CommonOptions;
 use crate::failure::describe;
 use crate::locks::Kind;
 use crate::output::info::summary;
@@ -92,10 +92,10 @@ impl Progress {
     }
 
     /// Shows the status line at a terminal, until [`finish`](Self::finish) is called.
-    pub(super) fn show(self: Arc<Self>, client: &Client, job: &Job, mode: Mode) {
+    pub(super) fn show(self: Arc<Self>, client: &Client, common: &CommonOptions, mode: Mode) {
         if stderr().is_terminal() {
             let client = client.clone();
-            let names: Vec<_> = mode.names(job).into_iter().map(str::to_owned).collect();
+            let names: Vec<_> = mode.names(common).into_iter().map(str::to_owned).collect();
             let kind = mode.kind();
             // Progress reporting is best effort.
             let _ = spawn("progress", move || self.refresh(&client, kind, &names));

@@ -10,7 +10,7 @@ use leasehold::{Client, ErrorKind};
 
 use super::lock::Guard;
 use super::progress::WARNING_DELAY;
-use crate::args::{Job, OnLost};
+use crate::args::{CommonOptions, OnLost};
 use crate::failure::{LOST, describe, problem};
 use crate::output::stderr::{self, report};
 use crate::output::time::rounded;
@@ -72,7 +72,7 @@ pub(super) fn abandon(guard: Guard, client: &Client) {
 pub(super) fn release(
     guard: Guard,
     client: &Client,
-    job: &Job,
+    common: &CommonOptions,
     signals: &Signals,
     exit: Exit,
 ) -> u8 {
@@ -103,7 +103,7 @@ pub(super) fn release(
         return code;
     };
     if error.is_lost() || error.kind() == ErrorKind::Indeterminate {
-        if job.on_lost == OnLost::Ignore {
+        if common.on_lost == OnLost::Ignore {
             return code;
         }
         let message = describe(&error);

@@ -29,7 +29,7 @@ pub(super) fn explain(
     skip: Skip,
     start: SystemTime,
 ) {
-    let (job, name) = (job_handle(client, options), &options.job.name);
+    let (job, name) = (job_handle(client, options), &options.common.name);
     if skip == Skip::OtherSchedule {
         report(&format!(
             "skipping {name:?}: it was completed under a different schedule or time zone; \
