@@ -9,8 +9,8 @@ use crate::fencing::FencingToken;
 const MAX_DISPLAYED_CHARS: usize = 100;
 
 const REVOKED_HINT: &str = "stop working: another process may hold the lock; unless it was \
-    force-unlocked or its key was overwritten, suspect eviction, a restart or a failover, and \
-    check the server with doctor()";
+    force-unlocked or its key was overwritten, suspect a server that was frozen for longer than \
+    the lease, eviction, a restart or a failover, and check the server with doctor()";
 
 /// A specialized `Result` type for lock operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -488,8 +488,8 @@ impl fmt::Display for ErrorKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LossReason {
-    /// The server no longer has this holder's lease. It was force-unlocked, deleted or evicted, or
-    /// was lost in a restart or failover.
+    /// The server no longer has this holder's lease. It was force-unlocked, deleted or evicted,
+    /// expired while the server was frozen, or was lost in a restart or failover.
     Revoked,
     /// The lease expired before a renewal succeeded.
     Expired,

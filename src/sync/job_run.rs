@@ -93,6 +93,9 @@ impl JobRun {
     /// is unreachable. It gives up after one TTL or five minutes, whichever is shorter. The
     /// completion counts even if the lease has expired, as long as no other run has begun since.
     ///
+    /// If Redis is frozen for longer than the lease, a caller that is waiting for the job may begin
+    /// its run before the completion arrives. The job then runs again, although this run succeeded.
+    ///
     /// With Sentinel or Cluster, a primary that has just stalled may be about to be replaced. In
     /// that case, this waits two seconds and sends the completion again, so that a new primary has
     /// it too.
@@ -103,8 +106,9 @@ impl JobRun {
     ///   begun, if this run was force-unlocked, if one of its transactions had an indeterminate
     ///   outcome, or if the server has lost its data.
     /// - [`ErrorKind::Unavailable`] or [`ErrorKind::Replication`] if the completion is still
-    ///   unconfirmed when this method gives up. Retries continue in the background until the
-    ///   process exits.
+    ///   unconfirmed when this method gives up. Retries continue in the background for ten
+    ///   minutes, or for [`max_ttl`](crate::ClientBuilder::max_ttl) if the client has one. They
+    ///   stop earlier if the process exits.
     pub fn complete(self) -> Result<()> {
         let outcome = Outcome::Completed(Arc::new(self.completion));
         self.raw.finish_confirmed(outcome)

@@ -121,7 +121,8 @@ fn advice(error: &Error) -> Option<&'static str> {
     match error.kind() {
         ErrorKind::Lost if error.loss_reason() == Some(LossReason::Revoked) => Some(
             "another process may hold the lock; unless it was force-unlocked or its key was \
-             overwritten, suspect eviction, a restart or a failover, and run 'leasehold doctor'",
+             overwritten, suspect a server that was frozen for longer than the lease, eviction, \
+             a restart or a failover, and run 'leasehold doctor'",
         ),
         ErrorKind::Lost => Some("another process may hold the lock"),
         ErrorKind::Exhausted => Some("to try again, run 'leasehold forget' or omit --max-attempts"),
