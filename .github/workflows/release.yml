@@ -5,10 +5,25 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
-  release:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Install Rust
+        run: |
+          rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
+          rustup default 1.95.0
+      - run: .ci/run
+      - run: .ci/run package
+
+  build:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
@@ -31,7 +46,26 @@ jobs:
         run: |
           docker load --input target/dist/*.image.tar.gz
           docker run --rm "leasehold:${GITHUB_REF_NAME#v}" --version
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist/*.tar.gz*
+          if-no-files-found: error
+
+  # Only this job has write access, so it must run no third-party action and none of our code.
+  draft:
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
       - name: Draft the release
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create --draft --verify-tag "$GITHUB_REF_NAME" target/dist/*.tar.gz*
+          GH_REPO: ${{ github.repository }}
+        run: gh release create --draft --verify-tag "$GITHUB_REF_NAME" dist/*.tar.gz*
