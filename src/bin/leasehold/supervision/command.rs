@@ -52,11 +52,21 @@ impl Command {
     /// Returns the program for display. Arguments are omitted because they may contain secrets,
     /// and a quoting mistake makes them, or a `PASSWORD=…`, part of the program's name.
     fn display(&self) -> String {
-        let program = self.program.to_string_lossy();
-        match program.split_once([' ', '\t', '\n', '=']) {
-            Some((start, _)) if !Path::new(&self.program).exists() => format!("{start}…"),
-            _ => program.into(),
+        match self.first_word_if_quoted() {
+            Some(word) => format!("{word}…"),
+            None => self.program.to_string_lossy().into(),
         }
+    }
+
+    /// Returns the first word of the program's name if that name is really a quoted shell command,
+    /// as in `-- 'make all'`. The path of an existing file is not one, even if it contains a space.
+    fn first_word_if_quoted(&self) -> Option<String> {
+        let program = self.program.to_string_lossy();
+        let (word, _) = program.split_once([' ', '\t', '\n', '='])?;
+        if Path::new(&self.program).exists() {
+            return None;
+        }
+        Some(word.into())
     }
 
     /// Returns the program's file name as the holder's label.
@@ -72,7 +82,7 @@ impl Command {
 
     /// Runs in the reaper.
     pub(super) fn spawn(&self, group: Group) -> io::Result<Pid> {
-        let (program, arguments) = (&self.program, self.arguments.iter().cloned());
+        let program = &self.program;
         let spawn = |program: OsString, arguments: Vec<OsString>| {
             let mut command = process::Command::new(program);
             command.args(arguments).envs(self.variables.clone());
@@ -91,7 +101,7 @@ impl Command {
         match spawn(path, self.arguments.clone()) {
             // Like flock(1), fall back to the shell for a script without a shebang.
             Err(e) if Errno::from_io_error(&e) == Some(Errno::NOEXEC) => {
-                let script = iter::once(resolve(program)).chain(arguments);
+                let script = iter::once(resolve(program)).chain(self.arguments.iter().cloned());
                 spawn("/bin/sh".into(), script.collect())
             }
             spawned => spawned,
@@ -100,13 +110,14 @@ impl Command {
 
     /// Explains an error from [`spawn`](Self::spawn).
     pub(super) fn explain(&self, error: &io::Error) -> Failure {
-        let (path, program) = (Path::new(&self.program), self.display());
+        let path = Path::new(&self.program);
+        let program = self.display();
         let (code, message) = match error.kind() {
             ErrorKind::NotFound if program.contains('/') && path.exists() => (
                 NOT_FOUND,
                 "interpreter not found; check the #! line, including for a CRLF line ending",
             ),
-            ErrorKind::NotFound if program.ends_with('…') => (
+            ErrorKind::NotFound if self.first_word_if_quoted().is_some() => (
                 NOT_FOUND,
                 "not found; to pass a shell command as one string, use -c instead of --",
             ),
