@@ -181,7 +181,8 @@ impl Descendants {
         };
         let mut rest = process_table();
         rest.retain(|process| self.since.is_none_or(|since| process.birth >= since));
-        let (mut found, mut parents) = (Vec::new(), vec![root]);
+        let mut found = Vec::new();
+        let mut parents = vec![root];
         while let Some(parent) = parents.pop() {
             for child in rest.extract_if(.., |process| process.parent == Some(parent)) {
                 parents.push(child.pid);
@@ -199,7 +200,8 @@ fn notice(signal: &str, processes: &[Entry]) -> Option<String> {
 /// Lists names and PIDs. Arguments are omitted because they may contain secrets.
 fn names(processes: &[Entry]) -> Option<String> {
     let name = |process: &Entry| format!("{} (PID {})", escape(&process.name), process.pid);
-    let names = Vec::from_iter(processes.iter().take(MAX_NAMES).map(name)).join(", ");
+    let names: Vec<_> = processes.iter().take(MAX_NAMES).map(name).collect();
+    let names = names.join(", ");
     match processes.len() {
         0 => None,
         1..=MAX_NAMES => Some(names),
@@ -280,7 +282,9 @@ fn parse_stat(pid: Pid, stat: &[u8]) -> Option<Entry> {
     let stat = String::from_utf8_lossy(stat);
     let (name, after_name) = stat.split_once('(')?.1.rsplit_once(')')?;
     let mut fields = after_name.split_whitespace();
-    let (state, parent, group) = (fields.next()?, fields.next()?, fields.next()?);
+    let state = fields.next()?;
+    let parent = fields.next()?;
+    let group = fields.next()?;
     Some(Entry {
         pid,
         name: name.into(),

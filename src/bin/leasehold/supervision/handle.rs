@@ -89,6 +89,8 @@ impl Reaper {
             // Survive a SIGKILL to this process's group.
             command.process_group(0);
         }
+        // Lock before spawning. Otherwise, the reaper could exit before its PID is recorded, and
+        // `reap_orphans` could reap it. This handle would then signal a PID that may be reused.
         let mut pid = REAPER_PID.lock();
         let child = command.spawn()?;
         *pid = Some(Pid::from_child(&child));
@@ -133,10 +135,14 @@ impl Reaper {
     }
 
     pub(super) fn record_spawn(&mut self, pid: i32, is_subreaper: bool) {
-        let root = is_subreaper.then(|| Pid::from_child(&self.child));
+        let root = if is_subreaper {
+            Some(Pid::from_child(&self.child))
+        } else {
+            None
+        };
         self.descendants = Pid::from_raw(pid).map(|command| Descendants {
             // Only the reaper learns when this PID becomes free for reuse, so prefer the root.
-            command: root.is_none().then_some(command),
+            command: if is_subreaper { None } else { Some(command) },
             ..Descendants::new(root, self.group, command)
         });
     }
@@ -150,6 +156,8 @@ impl Reaper {
         // Do not wait for the reaper's exit, which may be slow.
         known.signal(Target::All, Signal::KILL);
         let _ = self.child.kill();
+        // Read the reaper's start time before reaping it, which removes it from `/proc`. Without
+        // that time, a sidecar that this process inherited would be killed too.
         let since = reaper.and_then(descendants::cutoff);
         // The kernel reparents a process's children before it reports its exit.
         let _ = self.child.wait();
@@ -163,6 +171,9 @@ impl Reaper {
     }
 
     /// Stops the reaper, and leaves any remaining descendants running.
+    ///
+    /// The kill must precede the drop, which closes the socket. A reaper that saw EOF would
+    /// conclude that `leasehold` has died, and would kill the daemons that the command left behind.
     pub(super) fn detach(mut self) {
         let _ = self.child.kill();
     }

@@ -34,6 +34,18 @@ pub(super) struct Lifecycle {
     phase: Phase,
 }
 
+/// How far the command is from being killed. The table shows the next phase after each event, and a
+/// dash means that the phase stays the same.
+///
+/// | Phase      | Termination signal | Exit with survivors    | Timeout  | Stop order           |
+/// |------------|--------------------|------------------------|----------|----------------------|
+/// | `Running`  | `Signaled`         | `Detached` or `KillAt` | `KillAt` | `KillAt`             |
+/// | `Detached` | `Signaled`         | -                      | -        | `KillAt`             |
+/// | `Signaled` | -                  | `KillAt`               | `KillAt` | `KillAt`             |
+/// | `KillAt`   | -                  | -                      | -        | The earlier `KillAt` |
+///
+/// The lifecycle finishes when all processes are gone, when the time in `KillAt` arrives, or when
+/// the lease expires. The expiry does not apply in `Detached`, or after a stop order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Running,
@@ -80,7 +92,12 @@ impl Lifecycle {
                     Phase::KillAt(earlier) => Phase::KillAt(earlier.min(kill_at)),
                     _ => Phase::KillAt(kill_at),
                 };
-                (now < kill_at).then_some(Action::Terminate(Target::All))
+                if now < kill_at {
+                    Some(Action::Terminate(Target::All))
+                } else {
+                    // SIGKILL is already due, and the next poll sends it.
+                    None
+                }
             }
         }
     }
@@ -133,7 +150,7 @@ impl Lifecycle {
     }
 
     fn may_leave_daemons(&self, status: ExitStatus) -> bool {
-        status.success() || status.signal().is_none() && !self.policy.is_job
+        status.success() || (status.signal().is_none() && !self.policy.is_job)
     }
 
     fn terminate(&mut self, target: Target, now: Duration) -> Action {

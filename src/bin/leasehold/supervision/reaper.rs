@@ -56,10 +56,15 @@ fn run(socket: &UnixStream) -> io::Result<Event> {
     let (read, write) = UnixStream::pair()?;
     let handled = signals::forwarded().chain([SIGCHLD]);
     let mut signals = SignalDelivery::with_pipe(read, write, WithOrigin::default(), handled)?;
+    // Both the handlers and the subreaper must be in place before the spawn. The command may signal
+    // its parent at once, or start a daemon, which would otherwise be adopted out of our reach.
     let root = become_subreaper();
     let mut orders = BufReader::new(socket);
     let request: Request = receive(&mut orders).ok_or(ErrorKind::UnexpectedEof)?;
-    let (group, policy) = (request.group, request.policy);
+    let group = request.group;
+    let policy = request.policy;
+    // The request can outlast its lease: `leasehold` sends it, this process is stopped, and another
+    // host acquires the expired lock. The command would then start beside that host's.
     if policy.expiry.is_some_and(|expiry| expiry <= boot_time()) {
         return Ok(Event::Expired);
     }
@@ -75,7 +80,8 @@ fn run(socket: &UnixStream) -> io::Result<Event> {
         // in the same session would make the kernel assume that a shell can resume a stopped job.
         let _ = setsid();
     }
-    let (pid, is_subreaper) = (command.as_raw_nonzero().get(), root.is_some());
+    let pid = command.as_raw_nonzero().get();
+    let is_subreaper = root.is_some();
     // If `leasehold` is gone, the socket also reaches EOF.
     let _ = send(socket, &Event::Spawned { pid, is_subreaper });
     let mut reaper = Reaper {
@@ -113,6 +119,11 @@ impl Reaper<'_> {
         let mut status = None;
         loop {
             // Read the clock first, so that an empty socket proves that no order came before `now`.
+            // In the opposite order, a healthy command could be killed:
+            //
+            // 1. This process finds the socket empty, and is then stopped.
+            // 2. `leasehold` renews the lease, and sends the new expiry.
+            // 3. This process resumes, reads the clock, and finds that the old expiry has passed.
             let now = boot_time();
             let input = self.orders.fill_buf();
             let action = if input.is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
@@ -164,6 +175,9 @@ impl Reaper<'_> {
 
     /// Passes this process's signals to `leasehold`, which is what `kill $PPID` means in a command.
     /// A signal from the terminal, which has no sender, has reached `leasehold` already.
+    ///
+    /// If `leasehold` dies, this process gets a new parent, and the old PID may be reused.
+    /// Comparing the two keeps the signal from reaching an unrelated process.
     fn relay_signals(&mut self) {
         for origin in self.signals.pending() {
             if origin.signal != SIGCHLD

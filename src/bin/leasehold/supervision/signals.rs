@@ -64,10 +64,14 @@ impl Signals {
                     number,
                     is_from_keyboard: KEYBOARD.contains(&number) && origin.process.is_none(),
                 };
+                // Record it before sending it. The supervisor may forward the signal and get a
+                // `Detached` event that crossed it, and must then know to keep waiting.
                 if signal.is_termination() {
                     first_termination.get_or_init(|| number);
                 }
                 if debounce.admits(signal, Instant::now()) {
+                    // Send before canceling. Otherwise, the main thread could wake from its wait,
+                    // find no signal in the channel, and report the cancellation as an error.
                     let _ = send.send(signal);
                     cancel.cancel();
                 }

@@ -50,7 +50,11 @@ pub(crate) fn supervise(
 ) -> Result<Outcome> {
     let reaper = reaper.ensure_running()?;
     let policy = Policy {
-        expiry: (common.on_lost != OnLost::Ignore).then(|| expiry(leases)),
+        expiry: if common.on_lost == OnLost::Ignore {
+            None
+        } else {
+            Some(expiry(leases))
+        },
         timeout: common.max_hold,
         kill_after: common.kill_after,
         is_job,
@@ -96,11 +100,18 @@ impl Supervisor<'_> {
                 Event::Notice(notice) => report(&notice),
                 Event::TimedOut => {
                     let limit = format_duration(self.common.max_hold.unwrap_or_default());
-                    let (name, reason) = (self.lease().name(), format!("timed out after {limit}"));
+                    let name = self.lease().name();
+                    let reason = format!("timed out after {limit}");
                     report(&format!("the command for {name:?} {reason} (--max-hold)"));
                     timed_out = Some(Outcome::TimedOut { reason });
                 }
-                // Another outcome follows once the reaper gets the order that this one crossed.
+                // This event can cross an order:
+                //
+                // 1. The command exits and leaves processes behind, which the reaper reports.
+                // 2. Before it reads that report, this process gets a signal or loses the lock.
+                //
+                // Returning now would kill the reaper, and those processes would live on. Instead,
+                // wait for the outcome that follows once the reaper has obeyed the order.
                 Event::Detached { .. } if self.is_stopping() => {}
                 Event::Detached { .. } if self.signals.termination().is_some() => {}
                 Event::Exited { .. } | Event::Expired if self.is_stopping() => {
@@ -135,7 +146,8 @@ impl Supervisor<'_> {
 
     /// Sends orders until the reaper replies. Fails if it dies or misses the deadline.
     fn next_event(&mut self) -> std::result::Result<Event, RecvTimeoutError> {
-        let (events, nothing) = (self.reaper.events.clone(), never());
+        let events = self.reaper.events.clone();
+        let nothing = never();
         let mut lost = self.leases.map(Lease::ended);
         loop {
             self.extend_deadline();
@@ -151,7 +163,13 @@ impl Supervisor<'_> {
             }
             if !self.is_lost && self.reaper.descendants.is_some() {
                 if self.is_expiring() {
-                    // After a suspension, the outcome or a renewal may be about to arrive.
+                    // After a suspension, the outcome or a renewal may be about to arrive:
+                    //
+                    // 1. This process is stopped, and the command succeeds in the meantime.
+                    // 2. It resumes shortly before the expiry, and this thread runs first.
+                    //
+                    // Without this wait, it would report a loss before the other threads could
+                    // read the outcome or renew the lease.
                     match events.recv_timeout(CATCH_UP_TIMEOUT.min(self.lease().remaining() / 10)) {
                         Err(RecvTimeoutError::Timeout) if self.is_expiring() => self.handle_loss(),
                         Err(RecvTimeoutError::Timeout) => {}
@@ -219,7 +237,9 @@ impl Supervisor<'_> {
 
     fn handle_loss(&mut self) {
         self.is_lost = true;
-        let (now, remaining) = (boot_time(), self.lease().remaining());
+        // As in `expiry`, reading the clock first keeps a stall from postponing the kill.
+        let now = boot_time();
+        let remaining = self.lease().remaining();
         let (mut grace, action) = match self.common.on_lost {
             OnLost::Term => (self.common.kill_after, "sending SIGTERM to the command"),
             OnLost::Kill => (Duration::ZERO, "sending SIGKILL to the command"),
@@ -264,7 +284,8 @@ impl Supervisor<'_> {
             Some(_) => "--lease ran out",
             None => "it was not renewed",
         };
-        let (name, others) = (self.lease().name(), self.warning_about_children());
+        let name = self.lease().name();
+        let others = self.warning_about_children();
         report(&format!(
             "lock {name:?} expired because {reason} while leasehold was suspended or stalled; \
              sent SIGKILL to the command{others}"
@@ -276,7 +297,8 @@ impl Supervisor<'_> {
             Some(_) => "--lease is running out",
             None => "it could not be renewed",
         };
-        let (name, remaining) = (self.lease().name(), rounded(self.lease().remaining()));
+        let name = self.lease().name();
+        let remaining = rounded(self.lease().remaining());
         let message = format!("lock {name:?} expires in {remaining} because {reason}");
         match renewal_error(self.lease()) {
             Some(error) => format!("{message}; last renewal error: {}", problem(&error)),
