@@ -12,11 +12,43 @@
 //! the functions of their slow path only afterward. The simulator checks that the fast path is
 //! redundant: without it, every sequence of calls has the same replies and leaves the same keys.
 //!
-//! Outside of arithmetic, the scripts convert numbers explicitly, because some other servers embed
-//! Lua 5.4. They must also renew and release on a server that is out of memory, which accepts any
-//! write once the script has made one that cannot allocate.
+//! The files of a script are concatenated, so a slow path sees the variables of its fast path.
+//! Comments are not removed. A rollback, a shortening and a deferred release send their whole
+//! source with every call, so keep the comments in their files short.
 //!
 //! The tests compile this file too, so it depends only on `std`.
+//!
+//! # The states of an exclusive lock
+//!
+//! | Value of the key | State | Ends when |
+//! |---|---|---|
+//! | None | Free | An acquire takes the lock, or reserves it for the first waiter |
+//! | `OWNER` | Held | The owner releases it or rolls back |
+//! | `reserved OWNER` | Handed off to a waiter | That waiter claims it or rolls back |
+//! | `cooldown OWNER` | Released, but not yet available | The key expires |
+//!
+//! Each of these values also ends if it expires or is force-unlocked. No script runs when a key
+//! expires, so the next acquire does what is left to do: it records the crash of a holder, and
+//! hands the lock off. `lib/redlock/votes.lua` describes how a Redlock node differs.
+//!
+//! # Conventions
+//!
+//! **Numbers.** Arguments and many replies of Redis are strings, and converting them is a
+//! significant part of a script's cost. A number that is mostly passed on to commands therefore
+//! stays a string. Lua converts a string in arithmetic, as in `ttl_ms + CRASH_RETENTION_MS`.
+//! Everywhere else, the scripts convert explicitly, because some other servers embed Lua 5.4.
+//!
+//! **Missing values.** Redis passes a nil reply to Lua as `false`. A script returns `false` for a
+//! nil in the middle of an array, because Lua's `nil` would end the array.
+//!
+//! **Out of memory.** Renewals and releases must work on a server that is out of memory. Such a
+//! server rejects a write that can allocate, such as `SET` or `HSET`, only if it is the script's
+//! first write. These scripts therefore begin with one that cannot, such as `DEL` or `PEXPIRE`.
+//!
+//! **Replication.** `WAIT` covers only the writes that were made up to the last one on its own
+//! connection. If a request is applied but its reply is lost, the retry on a new connection may
+//! find nothing left to do, and `WAIT` could succeed although no replica has the first write. A
+//! script whose reply needs replication therefore writes on a retry too.
 
 use std::sync::OnceLock;
 

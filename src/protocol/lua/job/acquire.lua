@@ -29,10 +29,13 @@ local FIRST_ABANDONED = 13 -- from here on, the owner IDs that the caller has gi
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
 
+-- Whether the caller can skip the job because of this completion.
 local function satisfies_caller(completion)
   if occurrence_ms then
     return completion.occurrence_ms ~= nil and completion.occurrence_ms >= occurrence_ms
   end
+  -- A run that completed while the caller was waiting for it counts even after its retention has
+  -- ended. With a short retention, the waiters would otherwise run the job one after another.
   local was_waiting = queued_us ~= nil and completion.completed_us >= queued_us
   return completion.left_ms > 0 or was_waiting
 end
@@ -47,7 +50,9 @@ local function has_other_schedule(completion)
     or completion.next_occurrence_ms ~= next_occurrence_ms
 end
 
--- Their rollbacks may still be on their way, and these attempts never ran.
+-- If the reply to a grant is lost, the caller sends a rollback and retries under a new owner ID.
+-- The retry can overtake the rollback. It would then wait for the caller's own lease, or count an
+-- attempt that never ran toward `max_attempts`, so it performs those rollbacks itself.
 for i = FIRST_ABANDONED, #ARGV do
   redis.call('HDEL', history, ARGV[i])
   roll_back(lock, record, waiters, queue_key, wake, ARGV[i])
@@ -59,6 +64,8 @@ if occurrence_ms and occurrence_ms - now_ms > MAX_SKEW_MS then
   return {'premature', occurrence_ms - now_ms}
 end
 
+-- The caller may be in the queue, or have the lock reserved for it. The calls to `roll_back` below
+-- remove it, and pass such a reservation on to the next waiter.
 local completion = read_completion(completion_key, now_ms)
 -- Without an occurrence, the caller would mistake an earlier night's completion for tonight's, and
 -- its attempt would hide that the job is overdue.
@@ -72,8 +79,14 @@ if completion and satisfies_caller(completion) then
   roll_back(lock, record, waiters, queue_key, wake, owner)
   -- A wrong date must not disable the job silently until that date has come.
   local ahead_ms = math.max(completion.completed_us / 1000, completion.occurrence_ms or 0) - now_ms
-  local is_same_run = completion.occurrence_ms == occurrence_ms
-    and (occurrence_ms or completion.is_permanent)
+  -- No date matters if the completion is for this very occurrence or, without a schedule, if it is
+  -- permanent. The caller would skip the job even if the clock had always been right.
+  local is_same_run
+  if occurrence_ms then
+    is_same_run = completion.occurrence_ms == occurrence_ms
+  else
+    is_same_run = completion.is_permanent
+  end
   if ahead_ms > MAX_SKEW_MS and not is_same_run then
     return {'future', ahead_ms}
   end

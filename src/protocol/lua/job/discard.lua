@@ -4,7 +4,7 @@ local completion_key, history = KEYS[1], KEYS[2]
 local completed_token = optional(ARGV[1])
 local last_token = tonumber(ARGV[2])
 
--- A server that is out of memory accepts the writes below only after a first one.
+-- This deletes nothing. A server that is out of memory accepts it, and then the writes below.
 redis.call('HDEL', history, '')
 
 local changed = 0

@@ -6,7 +6,8 @@
 local lock, history, completion_key = KEYS[1], KEYS[2], KEYS[3]
 
 local current_owner = redis.call('GET', lock)
-local attempts, reply = redis.call('HGETALL', history), {}
+local attempts = redis.call('HGETALL', history)
+local reply = {}
 for i = 1, #attempts, 2 do
   local owner, attempt = attempts[i], attempts[i + 1]
   if has_ended(attempt) then

@@ -15,8 +15,11 @@ local completion = { -- empty unless the run succeeded
 }
 
 local has_succeeded = completion.holder ~= nil
+-- If the reply to the first request was lost, its retry finds the lock released. It must still
+-- reply with 'held', or the caller would report a recorded outcome as lost.
 local is_retry = has_ended(redis.call('HGET', history, owner))
--- A completion counts after the lease has expired if nobody has acquired the lock since.
+-- A completion counts after the lease has expired if nobody has acquired the lock since. This must
+-- be read before `release`, which removes the holder from the record.
 local may_be_late = has_succeeded and is_last_holder(record, owner)
 local value = redis.call('GET', lock)
 local ownership = release(lock, record, waiters, queue_key, wake, value, owner, crash, cooldown_ms)
@@ -28,11 +31,14 @@ if ownership == 'not_held' and not (is_retry or is_stored or may_be_late) then
   return 'not_held'
 end
 
+-- A retry stores nothing, or it would bring back a completion that has been forgotten since.
 if has_succeeded and not is_retry then
   if not is_stored then
     store_completion(completion_key, old, completion, now_us)
   end
-  local queue, entries = open_queue(waiters, queue_key, wake), redis.call('HGETALL', waiters)
+  -- The completion may end the wait of every waiter, not only that of the head.
+  local queue = open_queue(waiters, queue_key, wake)
+  local entries = redis.call('HGETALL', waiters)
   for i = 1, #entries, 2 do
     queue.notify(entries[i], entries[i + 1])
   end

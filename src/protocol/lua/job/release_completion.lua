@@ -11,7 +11,8 @@ local completion = {
 
 local now_us = clock_us()
 local old = read_completion(key, math.floor(now_us / 1000))
--- The lock does not protect this script, so a late copy must not replace a newer completion.
+-- This script cannot check the lock. If it is delayed until a later run has completed the job, only
+-- the fencing tokens keep it from replacing that run's completion.
 if not old or old.token < tonumber(field(completion.holder, 'token')) then
   store_completion(key, old, completion, now_us)
 end

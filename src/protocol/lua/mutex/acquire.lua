@@ -16,8 +16,11 @@ if is_uncontended then
   local past = redis.call('HMGET', record, 'fencing', 'holder', 'crashed')
   local time = redis.call('TIME')
   local token = time[1] * 1000000 + time[2]
+  -- The slow path handles a `holder` that has expired, an earlier crash, and a clock that is not
+  -- far enough past the last token.
   if not past[2] and not past[3] and token >= (tonumber(past[1]) or 0) + TOKEN_GAP then
-    -- Joining the digits is much cheaper than formatting the number.
+    -- Joining the digits is much cheaper than formatting the number. TIME returns the microseconds
+    -- without leading zeros, so they are padded to six digits.
     local digits = time[1] .. string.sub('00000' .. time[2], -6)
     redis.call('SET', lock, owner, 'PX', ttl_ms)
     redis.call('HSET', record, 'fencing', digits, 'holder', 'owner=' .. owner .. ' ' .. identity)

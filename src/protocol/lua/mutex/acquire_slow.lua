@@ -1,4 +1,5 @@
--- Continues acquire.lua in every case that its fast path does not handle.
+-- Continues acquire.lua in every case that its fast path does not handle. Both files are parts of
+-- one script, so this one uses the keys and arguments that acquire.lua names, and its `value`.
 local contact = optional(ARGV[4])
 local quarantine_ms = optional(ARGV[5])
 

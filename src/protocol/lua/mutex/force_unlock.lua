@@ -3,6 +3,7 @@
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local expected_value = ARGV[1]
 
+-- The holder that the operator saw may have released the lock since. Spare its successor.
 if redis.call('GET', lock) ~= expected_value then
   return 'not_held'
 end

@@ -20,7 +20,8 @@ end
 
 local waiter_count, listed = list_waiters(waiters, queue_key)
 local token, holder, crash, released = read_record(record)
-local value, left_ms = redis.call('GET', lock), redis.call('PTTL', lock)
+local value = redis.call('GET', lock)
+local left_ms = redis.call('PTTL', lock)
 if left_ms == -1 and not is_lock(value, holder) then
   return {err = 'WRONGTYPE the key has no expiry'}
 end

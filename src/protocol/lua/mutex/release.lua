@@ -8,6 +8,7 @@ local is_uncontended = is_plain and value == owner and redis.call('EXISTS', queu
 if is_uncontended then
   local token = tonumber(redis.call('HGET', record, 'fencing')) or 0
   local time = redis.call('TIME')
+  -- A token that is ahead of the clock needs a longer retention, which the slow path computes.
   if token <= time[1] * 1000000 + time[2] then
     redis.call('DEL', lock)
     redis.call('HDEL', record, 'holder', 'crashed')

@@ -1,4 +1,5 @@
--- Continues release.lua in every case that its fast path does not handle.
+-- Continues release.lua in every case that its fast path does not handle. Both files are parts of
+-- one script, so this one uses the keys that release.lua names, and its `owner` and `value`.
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
 

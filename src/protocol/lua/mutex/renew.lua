@@ -7,7 +7,8 @@ local ttl_ms = tonumber(ARGV[2])
 if redis.call('GET', lock) ~= owner then
   return 'not_held'
 end
--- Always write, so that WAIT covers a retry too.
+-- A delayed renewal can arrive after a longer extension, so never shorten the lease. Write even if
+-- that changes nothing, so that WAIT covers a retry too.
 local left_ms = math.max(ttl_ms, redis.call('PTTL', lock))
 if record then
   redis.call('PEXPIRE', record, format_integer(left_ms + CRASH_RETENTION_MS))

@@ -57,6 +57,8 @@ if redis.call('ZSCORE', keys.leases, owner) then
     open_queue(keys.waiters, keys.queue).notify_head()
   end
 elseif redis.call('EXISTS', keys.queue) == 0 and fits(state, owner) then
+  -- A newcomer may take free permits only if nobody is waiting. Otherwise, a stream of small
+  -- requests could starve a large one, such as a writer.
   add_lease(state, owner, now_ms + ttl_ms)
 else
   local left_ms = ms_until_next_expiry(now_ms)
@@ -65,7 +67,8 @@ else
 end
 
 local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed')
-local last_token, crash = tonumber(fields[1]) or 0, fields[2]
+local last_token = tonumber(fields[1]) or 0
+local crash = fields[2]
 local token = math.max(math.floor(now_ms * 1000), last_token + 1)
 local holder = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity
 redis.call('HSET', keys.record, 'fencing', format_integer(token), 'holder:' .. owner, holder)

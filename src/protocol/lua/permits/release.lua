@@ -5,7 +5,9 @@ local owner = ARGV[1]
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
 
--- `load_state` records a crash for a holder whose lease has expired, so the order matters.
+-- If the lease has already expired, `load_state` records a crash for a holder that is still in the
+-- record. A clean release removes the holder first, to prevent that. One that reports a crash must
+-- let it happen, because the code below stores `crash` only for a lease that was still held.
 local state
 if crash then
   state = load_state(keys)

@@ -28,6 +28,7 @@ local has_queue = redis.call('EXISTS', queue_key) == 1
 local is_uncontended = not value and not has_queue and not ticket_us
 if is_uncontended then
   local past = redis.call('HMGET', record, 'fencing', 'holder', 'crashed', 'released')
+  -- A `holder` without a vote has expired. The slow path reports that, or an earlier crash.
   if not past[2] and not past[3] then
     local token = math.max(token_us, (tonumber(past[1]) or 0) + TOKEN_GAP)
     local holder = 'owner=' .. vote .. ' ' .. identity

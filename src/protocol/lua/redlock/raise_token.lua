@@ -4,6 +4,8 @@ local lock, record = KEYS[1], KEYS[2]
 local vote = ARGV[1]
 local token = tonumber(ARGV[2])
 
+-- The vote proves that this node will issue the next holder's token after the raise. A node without
+-- it may already have issued a lower one, so it must not count toward the quorum.
 if redis.call('GET', lock) ~= vote then
   return 'not_held'
 end

@@ -10,8 +10,9 @@ local is_uncontended = is_plain and redis.call('EXISTS', queue_key) == 0
 if is_uncontended and string.find(value or '', owner .. '#', 1, true) == 1 then
   local past = redis.call('HMGET', record, 'fencing', 'released')
   local time = redis.call('TIME')
-  -- Tokens have 16 digits, so these entries are ordered by their tokens.
   local released = 'token=' .. token .. ' owner=' .. owner
+  -- The slow path handles a token that is ahead of the clock, which needs a longer retention, and a
+  -- `released` that names a later holder. Tokens have 16 digits, so the entries sort by token.
   if (tonumber(past[1]) or 0) <= time[1] * 1000000 + time[2] and (past[2] or '') < released then
     -- Delete first: Redis allows that when out of memory, and then the writes that follow.
     redis.call('DEL', lock)

@@ -1,9 +1,11 @@
--- Continues release.lua in every case that its fast path does not handle.
+-- Continues release.lua in every case that its fast path does not handle. Both files are parts of
+-- one script, so this one uses the keys that release.lua names, and its `owner`, `token` and
+-- `value`.
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
 
 if value == COOLDOWN_PREFIX .. owner then
-  -- This is a retry.
+  -- This is a retry, and the first request has started the cooldown.
   return 'held'
 end
 
@@ -26,6 +28,7 @@ record_latest(record, crash and 'revoked' or 'released', owner, token)
 if was_last_holder then
   retain_record(record, crash, cooldown_ms, REDLOCK_RETENTION_MS)
 elseif redis.call('PTTL', record) < tonumber(REDLOCK_RETENTION_MS) then
+  -- The entry may have created the record. A longer expiry belongs to another holder or its crash.
   redis.call('PEXPIRE', record, REDLOCK_RETENTION_MS)
 end
 

@@ -9,6 +9,8 @@ local ticket_us = tonumber(ARGV[7])
 
 local value = redis.call('GET', lock)
 local stored_attempt = attempt_of(value, owner)
+-- This request may be delayed until the caller's next attempt has won the lock. Giving back that
+-- attempt's vote could leave the holder without a majority while it still trusts its lease.
 if stored_attempt and stored_attempt > attempt then
   return 'ok'
 end

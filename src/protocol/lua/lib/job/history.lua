@@ -30,15 +30,18 @@ end
 -- Returns the number of unforgotten attempts at `occurrence_ms` since the last success, and the
 -- latest of them. `occurrence_ms` is nil without a schedule. No attempt may be running.
 local function count_failures(history, occurrence_ms)
-  local attempts, last_success = redis.call('HGETALL', history), 0
+  local attempts = redis.call('HGETALL', history)
+  local last_success = 0
   for i = 2, #attempts, 2 do
     if field(attempts[i], 'outcome') == 'succeeded' then
       last_success = math.max(last_success, token_of(attempts[i]))
     end
   end
-  local count, latest = 0, nil
+  local count = 0
+  local latest = nil
   for i = 2, #attempts, 2 do
     local attempt = attempts[i]
+    -- Without a schedule, both sides are nil, so all unscheduled attempts match.
     local is_same_occurrence = tonumber(field(attempt, 'occurrence')) == occurrence_ms
     if is_same_occurrence and token_of(attempt) > last_success
       and not field(attempt, 'forgotten') then

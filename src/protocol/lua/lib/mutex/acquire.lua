@@ -5,10 +5,12 @@ local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl
   local last_token, holder, crash = read_record(record)
   if not value then
     if holder then
+      -- A release would have removed the holder from the record, so its lease has expired.
       crash = record_expiry(record, holder)
       holder = false
     end
-    -- The first waiter may be the caller.
+    -- A lock that expires is not handed off, so it can be free while others are waiting. Hand it
+    -- off now, or a newcomer would overtake them. The first waiter may be the caller.
     value = hand_off(lock, waiters, queue_key, wake)
   end
 
@@ -24,7 +26,8 @@ local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl
   local token = grant(lock, record, value, owner, ttl_ms, identity, last_token, clock_us())
   if value then
     if contact and string.find(contact, ' blocks=', 1, true) then
-      -- The caller may not have consumed its wakeup.
+      -- The handoff pushed a wakeup, which remains if the caller was not blocked at the time. It
+      -- would end the next waiter's block at once, and run its claim while the lock is held.
       redis.call('DEL', wake)
     end
     alert_head(waiters, queue_key, wake, ttl_ms)

@@ -2,7 +2,8 @@
 -- and `ttl_ms` is a string.
 local function grant(lock, record, value, owner, ttl_ms, identity, last_token, now_us)
   if value == owner then
-    -- A repeated call may arrive late, and must not shorten a lease that has been extended.
+    -- A copy of the call may arrive after the holder has extended its lease. The original TTL would
+    -- then make the lock expire while the holder still trusts it.
     ttl_ms = format_integer(math.max(tonumber(ttl_ms), redis.call('PTTL', lock)))
   end
   if value then

@@ -24,7 +24,8 @@ end
 local function retain(state)
   local leases, record = state.keys.leases, state.keys.record
   local last = redis.call('ZRANGE', leases, '-1', '-1', 'WITHSCORES')
-  local owner, end_ms = last[1] or '', math.max(tonumber(last[2]) or 0, state.now_ms)
+  local owner = last[1] or ''
+  local end_ms = math.max(tonumber(last[2]) or 0, state.now_ms)
   local fields = redis.call('HMGET', record, 'fencing', 'crashed', 'pinned', 'holder:' .. owner)
   local token, crash, is_pinned, holder = fields[1], fields[2], fields[3], fields[4]
   -- Only a holder of all permits can leave a crash behind, and its lease is the only one.

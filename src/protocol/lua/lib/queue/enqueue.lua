@@ -8,20 +8,27 @@ local function enqueue(waiters, queue_key, owner, identity, contact)
   if not contact then
     return 'unqueued'
   end
-  local now_us = format_integer(clock_us())
-  local is_new = redis.call('ZADD', queue_key, 'NX', now_us, owner) == 1
-  local poll = 'polled=' .. string.sub(now_us, 1, -4)
-  redis.call('HSET', waiters, owner, poll .. ' ' .. contact .. ' ' .. identity)
+  -- Formatting a number is costly, so the time is formatted once. Dropping its last three digits
+  -- converts it from microseconds to milliseconds.
+  local now_us_text = format_integer(clock_us())
+  local now_ms_text = string.sub(now_us_text, 1, -4)
+  -- With NX, a waiter that is already in the queue keeps its position.
+  local is_new = redis.call('ZADD', queue_key, 'NX', now_us_text, owner) == 1
+  redis.call('HSET', waiters, owner, 'polled=' .. now_ms_text .. ' ' .. contact .. ' ' .. identity)
   redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
   redis.call('PEXPIRE', waiters, QUEUE_TTL_MS)
 
   -- The common case under contention: if even the head has only just arrived, nobody is dead.
   local head = redis.call('ZRANGE', queue_key, '0', '0', 'WITHSCORES')
-  if (clock_us() - head[2]) / 1000 < POLL_INTERVAL_MS then
+  -- The reply is {owner ID, arrival time}. The time is a string, which the subtraction converts.
+  local head_waited_ms = (clock_us() - head[2]) / 1000
+  if head_waited_ms < POLL_INTERVAL_MS then
     return head[1] == owner and 'head' or 'behind'
   end
 
-  -- Every dead waiter is ahead of the head or behind a live waiter, so polls prune them all.
+  -- `queue.first` prunes the dead waiters that it passes. Each poll prunes those directly behind
+  -- the caller, and those at the front. Every run of dead waiters is either at the front or behind
+  -- a live waiter, so together the polls prune them all, and none has to scan the whole queue.
   local queue = open_queue(waiters, queue_key)
   if not is_new then
     queue.first(redis.call('ZSCORE', queue_key, owner))
