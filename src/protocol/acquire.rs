@@ -75,7 +75,9 @@ impl<C> Acquire<C> {
         wake_key: WakeKey,
     ) -> Invocation {
         let mut keys = self.keys.all();
-        keys.extend(self.quarantine.map(|_| QUARANTINE_KEY));
+        if self.quarantine.is_some() {
+            keys.push(QUARANTINE_KEY);
+        }
         script
             .with_keys(&keys)
             .arg(self.owner)
@@ -85,15 +87,17 @@ impl<C> Acquire<C> {
             .optional_arg(self.quarantine.map(millis))
     }
 
-    /// Encodes how to notify this waiter.
+    /// Encodes how to notify this waiter. Returns `None` for a caller that does not join the queue.
     fn contact(&self, wake_key: WakeKey) -> Option<String> {
         let channel = self.channel.as_deref()?;
+        if !self.may_block {
+            return Some(format!("channel={channel}"));
+        }
         let blocks = match wake_key {
-            _ if !self.may_block => "",
-            WakeKey::Shared => " blocks=shared",
-            WakeKey::Own => " blocks=own",
+            WakeKey::Shared => "shared",
+            WakeKey::Own => "own",
         };
-        Some(format!("channel={channel}{blocks}"))
+        Some(format!("channel={channel} blocks={blocks}"))
     }
 }
 
@@ -116,7 +120,8 @@ impl<C: Claim> Command for Acquire<C> {
         }
     }
 
-    /// A late copy would take the lock again after its release.
+    /// A resent copy could be granted first. If the original then arrived after the release, it
+    /// would take the lock again, for an owner that would never release it.
     fn is_retry_safe(&self) -> bool {
         false
     }

@@ -15,10 +15,10 @@ pub(super) fn keys_of<'a>(name: &[u8], args: &[&'a [u8]]) -> Vec<&'a [u8]> {
         range(index + 1, count.unwrap_or(0))
     };
     // Returns the arguments after `keyword`, which cannot appear before `start`.
-    let after = |keyword: &str, start: usize| {
+    let after = |keyword: &str, start: usize| -> Vec<&'a [u8]> {
         let is_keyword = |arg: &&[u8]| arg.eq_ignore_ascii_case(keyword.as_bytes());
         let rest = args.iter().skip(start).copied();
-        Vec::from_iter(rest.skip_while(|arg| !is_keyword(arg)).skip(1))
+        rest.skip_while(|arg| !is_keyword(arg)).skip(1).collect()
     };
     let first = range(0, 1);
 

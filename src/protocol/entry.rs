@@ -2,7 +2,8 @@
 //!
 //! An entry is a list of `name=value` fields, separated by spaces and in any order. Two entries can
 //! be joined by concatenation. Readers ignore fields that they do not know, so a later version can
-//! add some. `field` in `lua/lib/common.lua` is the scripts' reader.
+//! add some. If a name occurs twice, the first field counts, which `lua/lib/mutex/record.lua`
+//! relies on. `field` in `lua/lib/common.lua` is the scripts' reader.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ impl Entry {
 
     /// Returns the value of a field that was written with [`escape`].
     pub(super) fn text(&self, name: &str) -> Option<Arc<str>> {
+        // This reverses the order of `escape`, or a literal `%20` would come back as a space.
         let text = self.get(name)?.replace("%20", " ").replace("%25", "%");
         Some(text.into())
     }

@@ -104,16 +104,19 @@ impl Claim for RunClaim {
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         let run = &acquire.claim;
-        let call = acquire
+        let mut call = acquire
             .invoke(&lua::JOB_ACQUIRE)
             .optional_arg(run.occurrence.map(|occurrence| occurrence.time))
             .optional_arg(run.occurrence.map(|occurrence| occurrence.next))
             .optional_arg(run.queued_at)
             .arg(millis(run.history_retention))
             .optional_arg(run.max_attempts)
-            .optional_arg(run.starts_any_time.then_some(1))
-            .optional_arg(run.is_permanent.then_some(1));
-        run.abandoned.iter().fold(call, Invocation::arg)
+            .flag(run.starts_any_time)
+            .flag(run.is_permanent);
+        for owner in &run.abandoned {
+            call = call.arg(owner);
+        }
+        call
     }
 
     fn conclude(&self, reply: RunReply) -> Result<Skip> {
@@ -153,7 +156,11 @@ impl Claim for RunClaim {
     }
 
     fn on_busy(&mut self, busy: &Busy) {
-        self.queued_at = self.queued_at.or(busy.queued_at);
+        // Keep the earliest time, so that every run that completes during the wait counts.
+        if self.queued_at.is_none() {
+            self.queued_at = busy.queued_at;
+        }
+        // The script has rolled these back before it replied.
         self.abandoned.clear();
     }
 
@@ -283,6 +290,7 @@ impl FromRedisValue for StoredHistory {
             entries,
             completion,
             lock_expires_in: match lock_ttl {
+                // `PTTL` replies with -1 for a key without a TTL, and with -2 for a missing key.
                 -1 => None,
                 left => Some(Duration::from_millis(left.try_into().unwrap_or(0))),
             },

@@ -38,7 +38,8 @@ pub enum LockKind {
 impl LockKind {
     /// Returns how an error refers to the lock of this kind that is called `name`.
     pub(crate) fn subject(self, name: &str) -> Subject<'_> {
-        (if self == Self::Job { "job" } else { "lock" }, name)
+        let noun = if self == Self::Job { "job" } else { "lock" };
+        (noun, name)
     }
 
     /// Whether the lock is stored as a string containing the owner ID of its sole holder.
@@ -61,8 +62,14 @@ pub(crate) struct Keys {
     pub(crate) queue: String,
     /// The list on which the head of the queue may block. Only an exclusive lock has one.
     pub(crate) wake: Option<String>,
-    /// The completion and the history of a `Job`.
-    job: Option<[String; 2]>,
+    job: Option<JobKeys>,
+}
+
+/// The keys that only a `Job` has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct JobKeys {
+    completion: String,
+    history: String,
 }
 
 impl Keys {
@@ -86,6 +93,19 @@ impl Keys {
             LockKind::Job => suffixed(&base, "job"),
             LockKind::SharedValue => suffixed(&base, "value"),
         };
+        let wake = if kind.is_exclusive() {
+            Some(format!("{base}:wake"))
+        } else {
+            None
+        };
+        let job = if kind == LockKind::Job {
+            Some(JobKeys {
+                completion: format!("{base}:completion"),
+                history: format!("{base}:history"),
+            })
+        } else {
+            None
+        };
         Ok(Keys {
             name,
             kind,
@@ -93,9 +113,8 @@ impl Keys {
             record,
             waiters: format!("{base}:waiters"),
             queue: format!("{base}:queue"),
-            wake: kind.is_exclusive().then(|| format!("{base}:wake")),
-            job: (kind == LockKind::Job)
-                .then(|| [format!("{base}:completion"), format!("{base}:history")]),
+            wake,
+            job,
         })
     }
 
@@ -103,6 +122,7 @@ impl Keys {
     pub(crate) fn set_id(members: &[Arc<Keys>]) -> String {
         let mut set = String::new();
         for member in members {
+            // The length keeps the encoding unambiguous, because a name can contain any separator.
             set += &format!("{}:{}", member.lock.len(), member.lock);
         }
         // This is SHA-1, so all versions and platforms agree on it.
@@ -143,16 +163,19 @@ impl Keys {
     pub(crate) fn all(&self) -> Vec<&str> {
         let mut keys = vec![&*self.lock, &self.record, &self.waiters, &self.queue];
         keys.extend(self.wake.as_deref());
-        keys.extend(self.job.iter().flatten().map(String::as_str));
+        if let Some(job) = &self.job {
+            keys.push(&job.completion);
+            keys.push(&job.history);
+        }
         keys
     }
 
     pub(super) fn completion(&self) -> &str {
-        &self.job.as_ref().expect("the lock is a job")[0]
+        &self.job.as_ref().expect("the lock is a job").completion
     }
 
     pub(super) fn history(&self) -> &str {
-        &self.job.as_ref().expect("the lock is a job")[1]
+        &self.job.as_ref().expect("the lock is a job").history
     }
 
     /// Returns the Redis Cluster hash slot of `key`.
@@ -237,7 +260,7 @@ fn validate_name(name: &str, full: &str) -> Result<()> {
 fn hash_tag(key: &str) -> Option<&str> {
     let (_, rest) = key.split_once('{')?;
     let (tag, _) = rest.split_once('}')?;
-    (!tag.is_empty()).then_some(tag)
+    if tag.is_empty() { None } else { Some(tag) }
 }
 
 #[cfg(test)]

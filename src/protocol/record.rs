@@ -137,7 +137,8 @@ impl Identity {
     }
 
     pub(super) fn encode(&self) -> String {
-        let (host, thread) = (escape(&self.host), escape(&self.thread));
+        let host = escape(&self.host);
+        let thread = escape(&self.thread);
         let mut entry = format!("host={host} pid={} thread={thread}", self.pid);
         if let Some(label) = &self.label {
             entry += &format!(" label={}", escape(label));
@@ -179,7 +180,8 @@ impl Holder {
     }
 
     pub(super) fn encode(&self) -> String {
-        let (token, owner) = (self.fencing_token, self.owner);
+        let token = self.fencing_token;
+        let owner = self.owner;
         format!("token={token} owner={owner} {}", self.identity.encode())
     }
 

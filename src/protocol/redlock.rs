@@ -18,6 +18,7 @@ use crate::fencing::FencingToken;
 #[derive(Clone, Debug)]
 pub(crate) struct RequestVote<C> {
     pub(crate) acquire: Acquire<C>,
+    /// Increases with each attempt of one owner ID, so that a node can recognize a late request.
     pub(crate) attempt: u32,
     /// The waiter's position in every node's queue, in Unix microseconds.
     pub(crate) ticket: Option<u64>,
@@ -108,7 +109,10 @@ impl Command for RemoveVote {
     }
 
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
-        matches!(&self.0, Cleanup::Release(release) if release.is_ambiguous_after_retry(reply))
+        match &self.0 {
+            Cleanup::Release(release) => release.is_ambiguous_after_retry(reply),
+            Cleanup::Rollback(_) => false,
+        }
     }
 
     fn on_key_conflict(&self) -> Option<Ownership> {
@@ -145,7 +149,8 @@ impl Command for RestoreVote {
             .arg(millis(self.quarantine))
     }
 
-    /// A late copy could take the vote again after a rollback.
+    /// A late copy could take the vote again after a rollback. Unlike a release, a rollback leaves
+    /// no entry in the record that would make the node refuse.
     fn is_retry_safe(&self) -> bool {
         false
     }

@@ -102,11 +102,16 @@ impl Release {
         outcome: Outcome,
         cooldown: Duration,
     ) -> Self {
+        let cooldown_until = if cooldown.is_zero() {
+            None
+        } else {
+            Some(Instant::now() + cooldown)
+        };
         Self {
             keys,
             owner: holder.owner,
             outcome,
-            cooldown_until: (!cooldown.is_zero()).then(|| Instant::now() + cooldown),
+            cooldown_until,
             fencing_token: holder.fencing_token,
             is_deferred: false,
             part: Part::All,
@@ -117,12 +122,16 @@ impl Release {
         matches!(self.outcome, Outcome::Completed(_))
     }
 
+    /// Returns what is left of the cooldown, so that a retry does not start it over.
     fn cooldown(&self) -> Duration {
-        self.cooldown_until.map_or(Duration::ZERO, |until| {
-            until.saturating_duration_since(Instant::now())
-        })
+        match self.cooldown_until {
+            Some(until) => until.saturating_duration_since(Instant::now()),
+            None => Duration::ZERO,
+        }
     }
 
+    /// Calls `script` with the arguments of a release. Every part gets all of them, so each has the
+    /// same position in all scripts.
     pub(super) fn invoke(&self, script: &'static Script, keys: &[&str]) -> Invocation {
         let cooldown_ms = millis(self.cooldown());
         let call = script
@@ -140,11 +149,14 @@ impl Release {
         call.arg(completion.holder.encode())
             .optional_arg(completion.occurrence.map(|occurrence| occurrence.time))
             .arg(millis(completion.retention))
-            .optional_arg(completion.is_permanent.then_some(1))
+            .flag(completion.is_permanent)
             .optional_arg(completion.occurrence.map(|occurrence| occurrence.next))
     }
 
     /// Returns the steps that precede [`lock_key_only`](Self::lock_key_only), in order.
+    ///
+    /// The steps are not atomic, so the lock is freed last. A waiter that acquired it in between
+    /// would find no completion and run the job again, or would report this holder as crashed.
     pub(crate) fn other_keys(&self) -> Vec<Self> {
         let mut steps = Vec::new();
         if self.is_completion() {
@@ -203,7 +215,8 @@ impl Command for Release {
         self.is_deferred
     }
 
-    /// Only a cooldown leaves evidence of the first attempt.
+    /// If the first attempt freed the lock and its reply was lost, the retry gets `NotHeld`, as
+    /// if the lease had expired. Only a cooldown leaves evidence of the first attempt.
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
         *reply == Ownership::NotHeld && self.cooldown().is_zero()
     }
@@ -277,9 +290,9 @@ mod tests {
 
     #[test]
     fn release_needs_replication_only_for_an_accepted_completion() {
-        let (holder, cooldown) = (Holder::parse(""), Duration::ZERO);
+        let holder = Holder::parse("");
         let outcome = Outcome::Crashed(Crash::Expired(holder.clone()));
-        let mut release = Release::new(keys(), &holder, outcome, cooldown);
+        let mut release = Release::new(keys(), &holder, outcome, Duration::ZERO);
         assert!(!release.needs_replication(&Held));
         release.outcome = Outcome::Completed(Arc::new(NewCompletion {
             holder: Holder::parse(""),
@@ -292,8 +305,10 @@ mod tests {
 
     #[test]
     fn rollback_needs_no_replication_and_tolerates_a_key_conflict() {
-        let (keys, owner) = (keys(), Holder::parse("").owner);
-        let rollback = Rollback { keys, owner };
+        let rollback = Rollback {
+            keys: keys(),
+            owner: Holder::parse("").owner,
+        };
         assert!(!rollback.needs_replication(&Held));
         assert_eq!(rollback.on_key_conflict(), Some(NotHeld));
     }

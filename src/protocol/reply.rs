@@ -120,9 +120,11 @@ impl Occupant {
             return Self::Reserved;
         }
         let owner = parse_owner(value);
-        recorded
-            .filter(|holder| Some(holder.owner) == owner)
-            .map_or(Self::Anonymous, Self::Holder)
+        // The record can name an expired holder while another library has the lock.
+        match recorded {
+            Some(holder) if Some(holder.owner) == owner => Self::Holder(holder),
+            _ => Self::Anonymous,
+        }
     }
 
     /// Omits what differs between the Redlock nodes that have voted for one holder.
@@ -137,6 +139,8 @@ impl Occupant {
 impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
         let (status, fields) = split_status(&value).ok_or("expected a status")?;
+        // The scripts omit trailing fields that are nil. Each call to `next` takes one field, so
+        // the initializers below must stay in the order of the reply.
         let mut fields = fields.iter().cloned();
         let mut next = || fields.next().unwrap_or(Value::Nil);
         match (status, next()) {

@@ -40,7 +40,8 @@ impl Invocation {
     }
 
     /// Appends an argument that the script reads with `optional`. An absent one is sent as `none`
-    /// if later arguments need it to keep their positions.
+    /// if later arguments need it to keep their positions, and is otherwise not sent at all. The
+    /// fast path of `mutex/release.lua` relies on that.
     pub(super) fn optional_arg(mut self, arg: Option<impl ToRedisArgs>) -> Self {
         match arg {
             Some(arg) => self.arg(arg),
@@ -51,9 +52,16 @@ impl Invocation {
         }
     }
 
+    /// Appends an optional argument whose presence is all that the script checks.
+    pub(super) fn flag(self, is_set: bool) -> Self {
+        let arg = if is_set { Some(1) } else { None };
+        self.optional_arg(arg)
+    }
+
     /// Returns the ACL patterns that allow the keys, such as `~app:*` and `~{app:*`.
     pub(crate) fn key_patterns(&self) -> Vec<String> {
         let mut patterns = Vec::new();
+        // The keys follow `EVALSHA`, the hash and their count.
         for arg in self.evalsha.args_iter().skip(3).take(self.key_count) {
             if let redis::Arg::Simple(key) = arg {
                 let key = String::from_utf8_lossy(key);
@@ -74,13 +82,16 @@ impl Invocation {
         }
     }
 
+    /// Returns the request that names the script by its hash, which fails unless it is cached.
     pub(crate) fn evalsha(&self) -> Vec<u8> {
         self.evalsha.get_packed_command()
     }
 
+    /// Returns the request that includes the script's source.
     pub(crate) fn eval(&self) -> Vec<u8> {
         let mut eval = redis::cmd("EVAL");
         eval.arg(self.source);
+        // Everything after `EVALSHA` and the hash is the same in both requests.
         for arg in self.evalsha.args_iter().skip(2) {
             if let redis::Arg::Simple(bytes) = arg {
                 eval.arg(bytes);
@@ -101,7 +112,8 @@ mod tests {
     /// Returns the source of each file in `lua/lib`.
     fn shared_files() -> Vec<String> {
         let root = concat!(env!("CARGO_MANIFEST_DIR"), "/src/protocol/lua/lib");
-        let (mut paths, mut sources) = (vec![PathBuf::from(root)], Vec::new());
+        let mut paths = vec![PathBuf::from(root)];
+        let mut sources = Vec::new();
         while let Some(path) = paths.pop() {
             match fs::read_dir(&path) {
                 Ok(entries) => paths.extend(entries.map(|entry| entry.unwrap().path())),
@@ -142,7 +154,10 @@ mod tests {
     #[test]
     fn scripts_include_what_they_use() {
         let files = shared_files();
-        let shared = BTreeSet::from_iter(files.iter().flat_map(|source| definitions(source)));
+        let shared: BTreeSet<_> = files
+            .iter()
+            .flat_map(|source| definitions(source))
+            .collect();
         assert!(shared.contains("hand_off") && shared.contains("RESERVED_PREFIX"));
         for script in lua::ALL {
             let mut defined = BTreeSet::new();

@@ -61,17 +61,19 @@ impl<'a> Transaction<'a> {
 
     /// Returns the index of a fence that the replies to [`prepare`](Self::prepare) do not confirm.
     pub(crate) fn broken_fence(&self, replies: &[Value]) -> Option<usize> {
-        let time = from_redis_value_ref::<(f64, f64)>(&replies[1]);
-        let now = time.map_or(f64::INFINITY, |(seconds, micros)| {
-            seconds * 1e3 + micros / 1e3
-        });
+        // The replies are those to `WATCH`, to `TIME`, and then one for each fence.
+        let now_ms = match from_redis_value_ref::<(f64, f64)>(&replies[1]) {
+            Ok((seconds, micros)) => seconds * 1e3 + micros / 1e3,
+            // Without the time, no expiry can be confirmed to lie in the future.
+            Err(_) => f64::INFINITY,
+        };
         let is_held = |fence: &Fence, reply| {
             if fence.keys.kind.is_exclusive() {
                 from_redis_value_ref::<String>(reply)
                     .is_ok_and(|value| Owner::parse(&value) == Some(fence.owner))
             } else {
                 // An expired writer stays in the sorted set until the next script removes it.
-                from_redis_value_ref::<f64>(reply).is_ok_and(|expiry| expiry > now)
+                from_redis_value_ref::<f64>(reply).is_ok_and(|expiry_ms| expiry_ms > now_ms)
             }
         };
         self.fences
@@ -93,20 +95,11 @@ impl<'a> Transaction<'a> {
 
     /// Converts the results of a successful `EXEC` as `Pipeline::query` would.
     pub(crate) fn decode<T: FromRedisValue>(&self, mut results: Vec<Value>) -> Result<T> {
+        // Drop the result of the `EXISTS` that `commit` has appended.
         results.truncate(self.pipeline.len());
-        let failed = results
-            .iter()
-            .enumerate()
-            .find_map(|(index, result)| match result {
-                Value::ServerError(error) => Some(format!(
-                    "command {} failed: {} {}",
-                    index + 1,
-                    error.code(),
-                    error.details().unwrap_or("")
-                )),
-                _ => None,
-            });
+        let failed = describe_first_error(&results);
         if self.pipeline.is_transaction() {
+            // An atomic pipeline expects its results as the reply to its own `EXEC`.
             results = vec![Value::Array(results)];
         }
         // The conversion error is dropped because it quotes the data, which may be secret.
@@ -127,18 +120,34 @@ impl<'a> Transaction<'a> {
     }
 }
 
+fn describe_first_error(results: &[Value]) -> Option<String> {
+    for (index, result) in results.iter().enumerate() {
+        if let Value::ServerError(error) = result {
+            let number = index + 1;
+            let code = error.code();
+            let details = error.details().unwrap_or("");
+            return Some(format!("command {number} failed: {code} {details}"));
+        }
+    }
+    None
+}
+
 /// Rejects a command that is forbidden, or that uses a key of one of the locks.
 fn check_command(command: &Cmd, fences: &[Fence]) -> Result<()> {
-    let words = Vec::from_iter(command.args_iter().map(|arg| match arg {
-        Arg::Simple(bytes) => bytes,
-        // The cursor of a scan.
-        _ => b"0",
-    }));
+    let words: Vec<&[u8]> = command
+        .args_iter()
+        .map(|arg| match arg {
+            Arg::Simple(bytes) => bytes,
+            // The cursor of a scan.
+            _ => b"0",
+        })
+        .collect();
     let Some((name, args)) = words.split_first() else {
         return Err(Error::invalid("a command in the transaction is empty"));
     };
     // Redis compares some command names only up to the first NUL.
     let name = name.split(|byte| *byte == 0).next().unwrap_or(name);
+    // `Pipeline::load_script` adds this command, which is harmless.
     if let Some(subcommand) = args.first()
         && name.eq_ignore_ascii_case(b"SCRIPT")
         && subcommand.eq_ignore_ascii_case(b"LOAD")
