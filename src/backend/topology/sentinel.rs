@@ -2,6 +2,19 @@
 //!
 //! The Sentinel client of redis-rs 1.8 has no timeouts or majority check. An unresponsive sentinel
 //! could stall a renewal past its deadline, and a partitioned one could keep naming an old primary.
+//!
+//! A primary does not know that the sentinels have replaced it. After a freeze, a partition or a
+//! restart, it accepts writes until one of them demotes it. The client therefore runs a *discovery*
+//! before it sends a request: it asks all sentinels, and points its one [`Node`] at the address
+//! that a majority names. The request's [`PrimaryCheck`] says whether an earlier discovery will do:
+//!
+//! | Check | Accepts a discovery that began | Without a majority, the request |
+//! |---|---|---|
+//! | `Always` | No earlier than the check | Fails |
+//! | `Recent` | Within [`MAX_DISCOVERY_AGE`] | Fails |
+//! | `BestEffort` | Within [`MAX_DISCOVERY_AGE`] | Goes to the last known primary |
+//!
+//! No check accepts a discovery that began before the primary last failed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,9 +43,12 @@ pub(crate) struct Sentinel {
     address_mapping: AddressMapping,
     clock: Clock,
     sentinels: Vec<SentinelNode>,
-    /// When the last successful discovery began. Held by the thread that runs one.
+    /// Admits one thread at a time to [`Self::discover`]. Those that wait here can usually share
+    /// the result of the thread ahead of them, so a crowd of callers sends few queries.
+    discovering: Mutex<()>,
+    /// When the last successful discovery began.
     confirmed_at: Mutex<Option<BootTime>>,
-    /// When the primary last failed, which invalidates earlier answers.
+    /// When a request to the primary last had a transient failure.
     failed_at: Mutex<Option<BootTime>>,
     /// The round-trip time of the slowest sentinel among those that last agreed on the primary.
     discovery_latency: Mutex<Duration>,
@@ -83,7 +99,8 @@ impl Sentinel {
             ));
         }
         let primary = Endpoint::parse(&with_scheme(service), tls)?;
-        let (service, db) = (primary.host(), primary.db());
+        let service = primary.host();
+        let db = primary.db();
         let urls: Vec<_> = sentinels
             .iter()
             .map(|url| with_port(with_scheme(url)))
@@ -102,6 +119,7 @@ impl Sentinel {
             )));
         }
         let description = format!("primary {service}/{db} of {}", join_addresses(&endpoints));
+        // The credentials provider is for the primary. A sentinel's credentials are in its URL.
         let sentinel_config = NodeConfig {
             credentials: None,
             ..config.clone()
@@ -117,6 +135,7 @@ impl Sentinel {
             service,
             clock: Clock::default(),
             sentinels: endpoints.into_iter().map(monitor).collect(),
+            discovering: Mutex::default(),
             confirmed_at: Mutex::default(),
             failed_at: Mutex::default(),
             discovery_latency: Mutex::default(),
@@ -147,7 +166,10 @@ impl Sentinel {
         *self.discovery_latency.lock() + self.primary.endpoint.health.latency()
     }
 
-    /// Calls `request` with the primary, and once more if that turns out to have been demoted.
+    /// Calls `request` with the primary.
+    ///
+    /// If it was not applied because the connection is broken or leads to a replica, the primary
+    /// may have changed, so the request gets one more attempt after a new discovery.
     pub(crate) fn on_primary<T>(
         &self,
         check: PrimaryCheck,
@@ -156,11 +178,11 @@ impl Sentinel {
     ) -> Result<T, Failure> {
         let attempt = || {
             self.check_primary(check, budget)?;
-            request(&self.primary).inspect_err(|failure| {
-                if failure.is_transient() {
-                    *self.failed_at.lock() = Some(self.clock.now());
-                }
-            })
+            let result = request(&self.primary);
+            if result.as_ref().is_err_and(Failure::is_transient) {
+                *self.failed_at.lock() = Some(self.clock.now());
+            }
+            result
         };
         match attempt() {
             Err(Failure {
@@ -176,7 +198,11 @@ impl Sentinel {
         let result = match check {
             PrimaryCheck::Always => self.discover(Duration::ZERO, budget),
             PrimaryCheck::Recent => self.discover(MAX_DISCOVERY_AGE, budget),
-            PrimaryCheck::BestEffort => self.discover(MAX_DISCOVERY_AGE, budget.half()).or(Ok(())),
+            PrimaryCheck::BestEffort => {
+                // Unresponsive sentinels must leave time for the request itself.
+                let _ = self.discover(MAX_DISCOVERY_AGE, budget.half());
+                Ok(())
+            }
         };
         result.map_err(Failure::not_applied)
     }
@@ -185,56 +211,88 @@ impl Sentinel {
     fn discover(&self, max_age: Duration, budget: Budget) -> Result<()> {
         let called_at = self.clock.now();
         let timeout = budget.io_timeout();
-        let Some(mut confirmed_at) = self.confirmed_at.try_lock_for(timeout) else {
-            let stalled = |sentinel: &SentinelNode| sentinel.node.endpoint.stalled_lookup();
-            if let Some(failure) = self.sentinels.iter().find_map(stalled) {
-                return Err(failure.with_limit(Limit::Io(timeout)).error);
-            }
-            let message = format!("timed out waiting for the sentinels{}", Limit::Io(timeout));
-            return Err(Error::unavailable(message));
+        let Some(_discovering) = self.discovering.try_lock_for(timeout) else {
+            return Err(self.discovery_timed_out(Limit::Io(timeout)));
         };
-        let now = self.clock.now();
-        let failed_at = *self.failed_at.lock();
-        if let Some(at) = *confirmed_at
-            && (at >= called_at || now.since(at) < max_age)
-            && failed_at.is_none_or(|failed_at| at > failed_at)
-        {
+        let began_at = self.clock.now();
+        if self.is_confirmed(called_at, began_at, max_age) {
             return Ok(());
         }
         let (host, port) = self.find_majority(budget)?;
         let (host, port) = self.address_mapping.apply(&host, port)?;
         self.primary.endpoint.move_to(&host, port);
-        *confirmed_at = Some(now);
+        // The answers are only known to be as recent as the questions. A failure or a check that
+        // came while they were on their way must not take them for later news.
+        *self.confirmed_at.lock() = Some(began_at);
         Ok(())
+    }
+
+    /// Whether the last discovery is good enough for a caller that arrived at `called_at`.
+    fn is_confirmed(&self, called_at: BootTime, now: BootTime, max_age: Duration) -> bool {
+        let Some(confirmed_at) = *self.confirmed_at.lock() else {
+            return false;
+        };
+        // A failure may be the first sign of a failover, however recent the answer is:
+        //
+        // 1. The sentinels name A, and the client remembers that.
+        // 2. A goes down, and a request fails. B is promoted, and another client locks there.
+        // 3. A restarts as a primary, and would grant the same lock.
+        //
+        // Discarding the answer in step 2 makes the next request ask the sentinels again.
+        let failed_at = *self.failed_at.lock();
+        if failed_at.is_some_and(|failed_at| failed_at >= confirmed_at) {
+            return false;
+        }
+        // A discovery that began while the caller was waiting for its turn is as good as its own.
+        confirmed_at >= called_at || now.since(confirmed_at) < max_age
+    }
+
+    /// Returns the error of a caller that has waited too long for the discovery of another thread.
+    fn discovery_timed_out(&self, limit: Limit) -> Error {
+        let stalled = |sentinel: &SentinelNode| sentinel.node.endpoint.stalled_lookup();
+        match self.sentinels.iter().find_map(stalled) {
+            Some(failure) => failure.with_limit(limit).error,
+            None => Error::unavailable(format!("timed out waiting for the sentinels{limit}")),
+        }
     }
 
     /// Asks all sentinels at once, and returns as soon as a majority agree.
     fn find_majority(&self, budget: Budget) -> Answer {
+        // Each discovery has a channel of its own, so a late answer to an earlier one cannot count.
         let (sender, replies) = unbounded();
         let ask = |index: usize| {
-            let (sender, service) = (sender.clone(), self.service.clone());
+            let sender = sender.clone();
+            let service = self.service.clone();
             let node = self.sentinels[index].node.clone();
             self.sentinels[index].submit(Box::new(move || {
                 let _ = sender.send((index, query_primary(&node, &service, budget)));
             }));
         };
-        (0..self.sentinels.len()).for_each(ask);
+        for index in 0..self.sentinels.len() {
+            ask(index);
+        }
 
+        // The latest answer of each sentinel, so that one that is asked twice still has one vote.
         let mut answers: Vec<Option<Answer>> = vec![None; self.sentinels.len()];
         while answers.iter().any(Option::is_none) && !budget.remaining().is_zero() {
             let pause = budget.capped_at(Instant::now() + RETRY_DELAY);
-            if let Some((index, answer)) = recv_parked(&replies, Some(pause.deadline())) {
-                answers[index] = Some(answer);
-                if let Some(Ok(primary)) = &answers[index]
-                    && let Some(latency) = self.majority_latency(primary, &answers)
-                {
-                    *self.discovery_latency.lock() = latency;
-                    return Ok(primary.clone());
+            let Some((index, answer)) = recv_parked(&replies, Some(pause.deadline())) else {
+                // The sentinels learn of a failover one after another. If two of three disagree and
+                // the third is frozen, waiting for it would use up the budget, although the two may
+                // agree a moment later. Ask those that have named a primary again.
+                for (index, answer) in answers.iter().enumerate() {
+                    if matches!(answer, Some(Ok(_))) {
+                        ask(index);
+                    }
                 }
-            } else {
-                // During a failover, those that disagree may agree before the others have answered.
-                let has_named_one = |index: &usize| matches!(answers[*index], Some(Ok(_)));
-                (0..answers.len()).filter(has_named_one).for_each(ask);
+                continue;
+            };
+            answers[index] = Some(answer);
+            if let Some(Ok(primary)) = &answers[index]
+                && let Some(latency) = self.majority_latency(primary, &answers)
+            {
+                *self.discovery_latency.lock() = latency;
+                return Ok(primary.clone());
             }
         }
         Err(self.no_majority(answers))
@@ -252,10 +310,13 @@ impl Sentinel {
                 latencies.push(sentinel.node.endpoint.health.latency());
             }
         }
-        let has_majority = latencies.len() > self.sentinels.len() / 2;
-        latencies.into_iter().max().filter(|_| has_majority)
+        if latencies.len() <= self.sentinels.len() / 2 {
+            return None;
+        }
+        latencies.into_iter().max()
     }
 
+    /// Returns an error that lists each sentinel's answer. A missing one counts as a timeout.
     fn no_majority(&self, answers: Vec<Option<Answer>>) -> Error {
         let mut summary = Error::unavailable("no majority of the sentinels agrees on a primary");
         let mut errors = Vec::new();
@@ -273,7 +334,10 @@ impl Sentinel {
             }
         }
         // Retrying does not fix a wrong service name or password.
-        let permanent = Vec::from_iter(errors.iter().filter(|error| !error.is_retryable()));
+        let permanent: Vec<_> = errors
+            .iter()
+            .filter(|error| !error.is_retryable())
+            .collect();
         if permanent.len() > self.sentinels.len() / 2 {
             return permanent[0].clone();
         }
@@ -403,7 +467,7 @@ mod tests {
     #[test]
     fn wait_for_a_concurrent_discovery_times_out() {
         let sentinel = confirmed();
-        let _in_progress = sentinel.confirmed_at.lock();
+        let _in_progress = sentinel.discovering.lock();
         assert!(sentinel.discover(Duration::MAX, TIMEOUTS.budget()).is_err());
     }
 }
