@@ -1,4 +1,8 @@
 //! Server addresses and connection establishment.
+//!
+//! All connections to a node share one [`Endpoint`]. On Sentinel, a failover keeps the endpoint and
+//! changes its address, so the pools, the batchers and the listener all follow the primary without
+//! being told.
 
 use std::net::{SocketAddr, TcpStream};
 #[cfg(unix)]
@@ -34,9 +38,11 @@ pub(crate) struct Endpoint {
     address: Mutex<Arc<str>>,
     /// Cleared while the host is a Sentinel service name, which must never be dialed.
     is_discovered: AtomicBool,
-    /// Counts broken connections. Those opened before the last one are replaced on their next use.
+    /// Counts the failures that put all connections in doubt. Those opened before the last one are
+    /// replaced on their next use.
     invalidations: AtomicU64,
-    /// Connections opened before the last change are not even used as a fallback.
+    /// Counts the moves to a new primary, and the replies from a replica. Connections opened before
+    /// the last one are not even used as a fallback.
     topology_changes: AtomicU64,
     /// `None` for a Unix socket. It is replaced while `info` is locked, whenever the host changes.
     resolver: Mutex<Option<Arc<Resolver>>>,
@@ -118,15 +124,20 @@ impl Endpoint {
     pub(crate) fn move_to(&self, host: &str, port: u16) {
         let mut info = self.info.lock();
         let addr = with_host(info.addr(), host, port);
-        if !self.is_discovered.swap(true, Ordering::AcqRel) || *info.addr() != addr {
+        // A thread in `connect` may see this flag while the host is still the service name. It
+        // locks `info` before it reads the resolver, so it waits until both have been replaced.
+        let was_discovered = self.is_discovered.swap(true, Ordering::AcqRel);
+        if !was_discovered || *info.addr() != addr {
             *info = info.clone().set_addr(addr);
             *self.address.lock() = address_of(&info);
             *self.resolver.lock() = resolver_for(info.addr());
             self.record_topology_change();
+            // The old primary's timeout must not keep releases from the new one.
             self.health.clear_timeout();
         }
     }
 
+    /// Returns the host, which is empty for a Unix socket.
     pub(crate) fn host(&self) -> String {
         match self.info.lock().addr() {
             ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host.clone(),
@@ -150,7 +161,7 @@ impl Endpoint {
         self.topology_changes.load(Ordering::Acquire)
     }
 
-    /// Retires all connections, because they may lead to a former primary.
+    /// Makes all connections obsolete, because they may lead to a former primary.
     pub(super) fn record_topology_change(&self) {
         self.topology_changes.fetch_add(1, Ordering::AcqRel);
     }
@@ -166,7 +177,9 @@ impl Endpoint {
 
     /// Makes the next connection try the host's other addresses before the peer of `socket`.
     pub(super) fn avoid_peer_of(&self, socket: &Socket) {
-        if let (Some(resolver), Some(peer)) = (self.resolver(), socket.peer) {
+        if let Some(resolver) = self.resolver()
+            && let Some(peer) = socket.peer
+        {
             resolver.avoid(peer);
         }
     }
@@ -184,8 +197,14 @@ impl Endpoint {
         self.resolver.lock().clone()
     }
 
-    /// Invalidates all connections, because the rest are likely stale when one fails. Does nothing
-    /// if that has happened since the failed one was opened, after `seen` invalidations.
+    /// Invalidates all connections, because the rest are likely stale when one fails.
+    ///
+    /// `seen` is the count of invalidations from when the failed connection was opened. If there
+    /// has been another since, this does nothing, so that one outage counts once:
+    ///
+    /// 1. The server restarts while requests are in flight on connections A and B.
+    /// 2. A fails, invalidates all connections, and reconnects.
+    /// 3. B fails for the same reason, and would invalidate the socket that A has just opened.
     pub(crate) fn invalidate_connections(&self, seen: u64) {
         let next = seen + 1;
         let _ =
@@ -200,8 +219,9 @@ impl Endpoint {
     /// Adds the likely cause to the failure of a request or connection attempt that had `limit`.
     pub(super) fn explain(&self, failure: Failure, limit: Limit) -> Failure {
         let failure = failure.with_limit(limit);
-        // Any reply proves that the URL has the right scheme.
-        if !self.health.latency().is_zero() || self.host().is_empty() {
+        // Any reply proves that the URL has the right scheme, and a Unix socket has no TLS.
+        let has_replied = !self.health.latency().is_zero();
+        if has_replied || self.host().is_empty() {
             return failure;
         }
         failure.with_scheme_advice(self.has_tls())
@@ -219,8 +239,10 @@ impl Endpoint {
     /// Returns a timeout that blames DNS, if new connections are waiting for a lookup.
     pub(crate) fn stalled_lookup(&self) -> Option<Failure> {
         let resolver = self.resolver()?;
-        let is_stalled = resolver.is_blocking_connections();
-        is_stalled.then(|| self.unresolved(&resolver.host, ResolveError::TimedOut))
+        if !resolver.is_blocking_connections() {
+            return None;
+        }
+        Some(self.unresolved(&resolver.host, ResolveError::TimedOut))
     }
 
     fn unresolved(&self, host: &str, error: ResolveError) -> Failure {
@@ -254,6 +276,7 @@ impl Endpoint {
         }
         let deadline = Instant::now() + timeout.max(MIN_TIMEOUT);
         let limit = Limit::Connect(timeout);
+        // Both are read under the lock that `move_to` holds, so that they describe the same host.
         let (info, resolver) = {
             let info = self.info.lock();
             (info.clone(), self.resolver())
@@ -347,7 +370,8 @@ impl Endpoint {
         Ok(settings)
     }
 
-    /// A provider has no timeout, so it runs on a thread that can be abandoned.
+    /// Asks `provider` for credentials. It has no timeout, so it runs on a thread that is abandoned
+    /// at `deadline`.
     fn call_provider(
         &self,
         provider: &CredentialsProvider,
@@ -372,10 +396,13 @@ impl Endpoint {
             // A process that has run out of threads must still renew its leases.
             return provider.get();
         };
-        receiver.recv_deadline(deadline).unwrap_or_else(|_| {
-            self.abandoned.lock().push(thread);
-            Err(timed_out())
-        })
+        match receiver.recv_deadline(deadline) {
+            Ok(result) => result,
+            Err(_) => {
+                self.abandoned.lock().push(thread);
+                Err(timed_out())
+            }
+        }
     }
 }
 
@@ -429,19 +456,13 @@ pub(crate) fn join_addresses(endpoints: &[Endpoint]) -> String {
 
 /// Parses the URLs of nodes that vote, and therefore must be distinct.
 pub(crate) fn parse_voters(urls: &[String], tls: &Tls) -> Result<Vec<Endpoint>> {
+    // This omits the database, because the databases of one server fail together.
+    let server_of = |endpoint: &Endpoint| endpoint.info.lock().addr().to_string();
     let mut endpoints: Vec<Endpoint> = Vec::new();
     for url in urls {
         let endpoint = Endpoint::parse(url, tls)?;
-        // The databases of one server fail together.
-        let server = endpoint.info.lock().addr().to_string();
-        let is_same = |other: &Endpoint| {
-            other
-                .info
-                .lock()
-                .addr()
-                .to_string()
-                .eq_ignore_ascii_case(&server)
-        };
+        let server = server_of(&endpoint);
+        let is_same = |other: &Endpoint| server_of(other).eq_ignore_ascii_case(&server);
         if endpoints.iter().any(is_same) {
             return Err(Error::invalid(format!("{server} is listed twice"))
                 .with_hint("list independent servers; another database is not another server"));

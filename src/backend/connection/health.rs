@@ -1,4 +1,14 @@
 //! What recent requests have revealed about a node.
+//!
+//! The conditions below are independent, so a node can be in several at once.
+//!
+//! | Condition | Begins when | Ends | Effect |
+//! |---|---|---|---|
+//! | Timed out | [`Health::record_timeout`] is called | With any reply, or a move to a new primary | For the first [`RECOVERY_DELAY`], the node is *unresponsive*, and releases may be left to the background |
+//! | Stalled | The same, or a reply takes much longer than the previous one | After [`FAILOVER_DELAY`] | On Sentinel and Cluster, a release is repeated although it has succeeded |
+//! | Refusing | Connecting fails, or a new socket fails before it has served a request | When a new socket serves one | Requests share the sockets that are still open |
+//!
+//! Missing a timeout below [`MIN_MEANINGFUL_TIMEOUT`] does not begin a refusal.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +22,11 @@ pub(crate) struct Health(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// When a release last used up its full timeout, unless the node has replied since.
+    /// When [`Health::record_timeout`] was last called, unless the node has replied since.
     timed_out_at: Option<Instant>,
-    /// When a request last timed out, or took much longer than usual.
+    /// When [`Health::record_timeout`] was last called, or a reply took much longer than usual.
     stalled_at: Option<Instant>,
-    /// The last two round-trip times.
+    /// The last two round-trip times, the latest first.
     round_trips: [Option<Duration>; 2],
     refusal: Option<Refusal>,
 }
@@ -26,6 +36,7 @@ struct State {
 struct Refusal {
     /// The first failure, until it has been logged.
     error: Option<Error>,
+    /// When the next request may try to connect before it looks for an open socket.
     redial_at: Instant,
 }
 
@@ -34,22 +45,34 @@ impl Health {
     pub(super) fn record_reply(&self, round_trip: Option<Duration>) {
         let mut state = self.0.lock();
         state.timed_out_at = None;
-        if let (Some(time), Some(usual)) = (round_trip, state.round_trips[0])
-            && time > MIN_MEANINGFUL_TIMEOUT + 2 * usual
-        {
+        let Some(round_trip) = round_trip else {
+            return;
+        };
+        let previous = state.round_trips[0];
+        if previous.is_some_and(|usual| round_trip > MIN_MEANINGFUL_TIMEOUT + 2 * usual) {
             state.stalled_at = Some(Instant::now());
         }
-        if round_trip.is_some() {
-            state.round_trips = [round_trip, state.round_trips[0]];
-        }
+        state.round_trips = [Some(round_trip), previous];
     }
 
+    /// Records that a release or a rollback has used up a full I/O timeout, or that a release has
+    /// waited that long for a renewal. The timeouts of other requests are not recorded.
     pub(crate) fn record_timeout(&self) {
-        let (mut state, now) = (self.0.lock(), Some(Instant::now()));
-        (state.timed_out_at, state.stalled_at) = (now, now);
+        let mut state = self.0.lock();
+        let now = Instant::now();
+        state.timed_out_at = Some(now);
+        state.stalled_at = Some(now);
     }
 
     /// Whether the node has stalled so recently that the client would not know of a failover yet.
+    ///
+    /// A successful reply proves little in that case:
+    ///
+    /// 1. The primary freezes, and a release waits in its socket.
+    /// 2. A replica is promoted, with its copy of the lock.
+    /// 3. The old primary resumes, and confirms the release.
+    ///
+    /// Unless the release is repeated, the lock stays on the new primary until it expires.
     pub(crate) fn has_just_stalled(&self, now: Instant) -> bool {
         let stalled_at = self.0.lock().stalled_at;
         stalled_at.is_some_and(|at| now < at + FAILOVER_DELAY)
@@ -59,6 +82,7 @@ impl Health {
         self.0.lock().timed_out_at = None;
     }
 
+    /// Begins a refusal. One that has already begun keeps its error and its schedule.
     pub(super) fn record_refusal(&self, error: &Error) {
         self.0.lock().refusal.get_or_insert_with(|| Refusal {
             error: Some(error.clone()),
@@ -79,8 +103,11 @@ impl Health {
         self.0.lock().refusal.as_mut()?.error.take()
     }
 
-    /// Returns whether the caller should try to connect, which may take up to `timeout`. During a
-    /// refusal only one request does at a time, so that a slow failure does not delay the others.
+    /// Returns whether the caller should try to connect before it looks for an open socket.
+    ///
+    /// During a refusal, only one request at a time does, so that a slow failure does not delay the
+    /// others. Its claim lasts for the `timeout` of its attempt and a pause after that. It expires
+    /// by itself, so the caller has nothing to give back.
     pub(crate) fn claim_dial(&self, now: Instant, timeout: Duration) -> bool {
         if let Some(refusal) = &mut self.0.lock().refusal {
             if now < refusal.redial_at {
@@ -91,11 +118,13 @@ impl Health {
         true
     }
 
-    /// Whether a release has timed out and the node has not replied since, however long ago.
+    /// Whether a timeout was recorded, however long ago, and the node has not replied since.
     pub(crate) fn has_timed_out(&self) -> bool {
         self.0.lock().timed_out_at.is_some()
     }
 
+    /// Like [`has_timed_out`](Self::has_timed_out), but only for [`RECOVERY_DELAY`]. After that,
+    /// the node gets another chance.
     pub(crate) fn is_unresponsive(&self, now: Instant) -> bool {
         let timed_out_at = self.0.lock().timed_out_at;
         timed_out_at.is_some_and(|at| now < at + RECOVERY_DELAY)

@@ -2,6 +2,12 @@
 //!
 //! A pooled connection parks its socket when it is checked in, and takes it back when it is checked
 //! out. In between, a connection that cannot open a socket of its own may borrow it.
+//!
+//! | A socket is | Who can take it | It is closed when |
+//! |---|---|---|
+//! | In use | Nobody | Its user drops it |
+//! | Parked in a [`Slot`] | The slot's connection, or a borrower | The slot's connection is dropped |
+//! | Retired | A borrower | A new socket has served a request |
 
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -16,9 +22,10 @@ pub(super) struct IdleSockets<T> {
     slots: Mutex<Vec<Weak<Slot<T>>>>,
     /// Sockets that belong to no connection. They stay open until a new one is known to work.
     retired: Mutex<Vec<T>>,
-    /// Held by the thread that gets the next available socket.
+    /// Held by the borrower that gets the next available socket. The others wait for their turn.
     search: Mutex<()>,
-    /// Tells that thread to look again.
+    /// Tells that thread to look again. The channel buffers one message, so a socket that is parked
+    /// after the thread has looked, but before it has begun to wait, still wakes it.
     changed: (Sender<()>, Receiver<()>),
     /// Cloned by every socket that has served a request, whether it is idle or not.
     working: Arc<()>,
@@ -36,16 +43,24 @@ impl<T> IdleSockets<T> {
     }
 
     pub(super) fn new_slot(&self) -> Arc<Slot<T>> {
-        let (slot, mut slots) = (Arc::default(), self.slots.lock());
+        let slot = Arc::default();
+        let mut slots = self.slots.lock();
         slots.retain(|slot| slot.strong_count() > 0);
         slots.push(Arc::downgrade(&slot));
         slot
     }
 
-    /// Returns `socket` to the slot of the connection that opened it, if possible.
+    /// Returns `socket` to the slot of the connection that opened it, or else retires it.
     pub(super) fn park(&self, socket: T, home: Option<Arc<Slot<T>>>) {
+        // While a borrower is waiting, the slot would starve it:
+        //
+        // 1. A busy connection parks the only socket, and wakes the borrower.
+        // 2. The connection is checked out again, and takes its socket back.
+        // 3. The borrower runs, finds nothing, and waits again.
+        //
+        // A retired socket is out of reach in step 2, so its connection has to wait its turn.
         let homeless = match home {
-            // A busy connection would take its socket back before a waiting thread could run.
+            // The slot is occupied if its connection has opened another socket in the meantime.
             Some(slot) if !self.search.is_locked() => slot.lock().replace(socket),
             _ => Some(socket),
         };
@@ -61,7 +76,8 @@ impl<T> IdleSockets<T> {
         self.retired.lock().push(socket);
     }
 
-    /// Records that a new socket works. It must keep the returned handle while it is open.
+    /// Records that a new socket works, which makes the retired ones unnecessary. The socket must
+    /// keep the returned handle while it is open.
     pub(super) fn record_working(&self) -> Arc<()> {
         self.retired.lock().clear();
         self.working.clone()
@@ -74,7 +90,13 @@ impl<T> IdleSockets<T> {
 
     /// Takes any socket. If all of them are in use, waits until `deadline` for one to be parked.
     pub(super) fn take(&self, deadline: Instant) -> Option<T> {
-        // The caller may have just closed the socket that the current search is waiting for.
+        // A socket can be closed without a check-in, which is what normally notifies:
+        //
+        // 1. Another borrower holds `search`, and waits for the only socket, which we are using.
+        // 2. That socket breaks, and we come here for another.
+        //
+        // We would wait for `search`, and its holder for a socket that no longer exists, until one
+        // of us times out. This makes it notice that none is left.
         self.notify();
         let timeout = deadline.saturating_duration_since(Instant::now());
         let _search = self.search.try_lock_for(timeout)?;

@@ -1,4 +1,18 @@
 //! Lazy, self-repairing connections, and their r2d2 manager.
+//!
+//! To r2d2, a [`ManagedConnection`] never fails. It is a holder for a socket, which the request
+//! that needs it opens or replaces, on its own thread and within its own deadline.
+//!
+//! | The socket | Meaning | The next request |
+//! |---|---|---|
+//! | Is missing | It was never opened, has failed, or has been borrowed | Connects |
+//! | Is fresh | None of the rows below applies | Uses it |
+//! | Is due for replacement | It is [`MAX_AGE`] old, or the failure of another socket has invalidated it | Connects, and may fall back on it if that fails |
+//! | Is obsolete | The primary has changed since it was opened | Connects, and never falls back on it |
+//!
+//! Sockets belong to many threads, so nothing visits them all to mark them. The [`Endpoint`] counts
+//! invalidations and topology changes instead, and each socket remembers the counts that it began
+//! with.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -105,7 +119,8 @@ impl r2d2::ManageConnection for ConnectionManager {
 pub struct ManagedConnection {
     manager: ConnectionManager,
     open: Option<Open>,
-    /// Holds the socket instead of `open` while the connection is in its pool.
+    /// Holds the socket instead of `open` while the connection is in its pool, so that another
+    /// connection can borrow it. It is created with the first socket.
     slot: Option<Arc<Slot<Open>>>,
 }
 
@@ -114,14 +129,17 @@ struct Open {
     socket: Socket,
     /// The slot of the connection that opened it.
     home: Weak<Slot<Open>>,
+    /// The endpoint's count of invalidations just before the socket was opened.
     invalidations: u64,
+    /// The endpoint's count of topology changes at the same time.
     topology_changes: u64,
     /// Set once a request has succeeded. A server at its connection limit accepts a socket first,
     /// and only then refuses it.
     working: Option<Arc<()>>,
     /// Waives the checks of age and invalidation until the next check-in.
     is_fallback: bool,
-    since: Instant,
+    opened_at: Instant,
+    /// When the last reply arrived, or else when the socket was opened.
     last_used: Instant,
     /// When the current request was sent, until its first reply arrives.
     sent_at: Option<Instant>,
@@ -158,38 +176,45 @@ impl ManagedConnection {
 
     /// Takes the parked socket back, unless another connection has borrowed it.
     pub(crate) fn check_out(&mut self) {
-        if let (None, Some(slot)) = (&self.open, &self.slot) {
+        if self.open.is_none()
+            && let Some(slot) = &self.slot
+        {
             self.open = slot.lock().take();
         }
     }
 
+    /// Parks the socket. A borrowed one goes back to the connection that opened it.
     fn check_in(&mut self) {
         if let Some(mut open) = self.open.take() {
             open.is_fallback = false;
             let home = open.home.upgrade();
             self.manager.idle.park(open, home);
         }
+        // Without a socket too, because a borrower may be waiting for the one that was just closed.
         self.manager.idle.notify();
     }
 
-    /// Whether the connection is open, and neither aged nor invalidated.
+    /// Whether the connection has a socket that is fresh, or that it has chosen to fall back on.
     pub(crate) fn is_usable(&self, now: Instant) -> bool {
-        self.open.as_ref().is_some_and(|open| {
-            let is_fresh = open.invalidations == self.endpoint().invalidations()
-                && now.duration_since(open.since) < MAX_AGE;
-            open.topology_changes == self.endpoint().topology_changes()
-                && (is_fresh || open.is_fallback)
-        })
+        let Some(open) = &self.open else {
+            return false;
+        };
+        let is_fresh = open.invalidations == self.endpoint().invalidations()
+            && now.duration_since(open.opened_at) < MAX_AGE;
+        let is_obsolete = open.topology_changes != self.endpoint().topology_changes();
+        !is_obsolete && (is_fresh || open.is_fallback)
     }
 
     /// Makes this connection usable with any working socket, even one that is due for replacement.
     /// If there is none, the connection is closed.
     pub(crate) fn try_fall_back(&mut self, budget: Budget) -> bool {
-        let (idle, deadline) = (self.manager.idle.clone(), budget.deadline());
-        while !budget.remaining().is_zero()
-            && let Some(open) = self.open.take().or_else(|| idle.take(deadline))
-        {
-            // After a topology change, it may lead to a former primary.
+        while !budget.remaining().is_zero() {
+            let own = self.open.take();
+            let Some(open) = own.or_else(|| self.manager.idle.take(budget.deadline())) else {
+                break;
+            };
+            // After a topology change, or once the host name has moved, the socket may lead to a
+            // former primary. Skipping it closes it.
             if open.topology_changes != self.endpoint().topology_changes()
                 || !self.endpoint().resolves_to(&open.socket)
             {
@@ -199,7 +224,8 @@ impl ManagedConnection {
                 is_fallback: true,
                 ..open
             });
-            // This closes a dead socket, on which a release would be indeterminate.
+            // This closes a dead socket, on which a release would be indeterminate. An error reply
+            // leaves the socket open, and shows just as well that it is alive.
             let _ = self.send_follow_up(&redis::cmd("PING").get_packed_command(), budget);
             if self.open.is_some() {
                 return true;
@@ -208,19 +234,26 @@ impl ManagedConnection {
         false
     }
 
+    /// Opens a new socket, unless the current one is usable. A failure is never applied.
     pub(crate) fn ensure_connected(&mut self, budget: Budget) -> Result<(), Failure> {
         if self.is_usable(Instant::now()) {
             return Ok(());
         }
+        // If the server refuses a new socket, the old one may be the only way to renew a lease.
         if let Some(old) = self.open.take()
             && old.working.is_some()
         {
             self.manager.idle.retire(old);
         }
-        let (invalidations, topology_changes) = (
-            self.endpoint().invalidations(),
-            self.endpoint().topology_changes(),
-        );
+        // Read the counts before connecting, because a failover can overtake the attempt:
+        //
+        // 1. This thread begins to connect to the old primary.
+        // 2. Another thread moves the endpoint to the new one, and counts a topology change.
+        // 3. The attempt succeeds.
+        //
+        // With the count from after step 3, the socket would pass for one to the new primary.
+        let invalidations = self.endpoint().invalidations();
+        let topology_changes = self.endpoint().topology_changes();
         let timeout = budget.connect_timeout();
         let socket = match self.endpoint().connect(timeout) {
             Ok(socket) => socket,
@@ -242,19 +275,26 @@ impl ManagedConnection {
             topology_changes,
             working: None,
             is_fallback: false,
-            since: now,
+            opened_at: now,
             last_used: now,
             sent_at: None,
         });
         Ok(())
     }
 
-    /// Pings an idle connection and discards it if it was closed. A request sent on such a
-    /// connection would have an indeterminate outcome.
+    /// Pings an idle socket, and discards it if the server has closed it.
+    ///
+    /// Writing to such a socket usually succeeds, and only the read fails. That looks the same as a
+    /// server that ran the request and then hung up, so the outcome would be indeterminate.
+    ///
+    /// Only a timeout is an error. After any other failure, the caller still has time to connect.
     pub(crate) fn validate(&mut self, budget: Budget) -> Result<(), Failure> {
         let now = Instant::now();
-        let is_idle = |open: &Open| now.duration_since(open.last_used) >= MAX_IDLE;
-        if !self.open.as_ref().is_some_and(is_idle) || !self.is_usable(now) {
+        let Some(open) = &self.open else {
+            return Ok(());
+        };
+        let is_idle = now.duration_since(open.last_used) >= MAX_IDLE;
+        if !is_idle || !self.is_usable(now) {
             return Ok(());
         }
         let ping = redis::cmd("PING").get_packed_command();
@@ -265,6 +305,7 @@ impl ManagedConnection {
             reply => reply,
         };
         match reply {
+            // Whatever became of the `PING`, the caller's own request has not been sent.
             Err(failure) if failure.cause == Cause::TimedOut => {
                 Err(failure.with_delivery(Delivery::NotApplied))
             }
@@ -291,8 +332,10 @@ impl ManagedConnection {
         budget: Budget,
     ) -> Vec<Result<Value, Failure>> {
         let mut fatal = self.write(&requests.concat(), budget).err();
-        let read = |_| self.read_pipelined(&mut fatal);
-        requests.iter().map(read).collect()
+        requests
+            .iter()
+            .map(|_| self.read_pipelined(&mut fatal))
+            .collect()
     }
 
     /// Like [`send_batch`](Self::send_batch), for a blocking command and any behind it.
@@ -309,13 +352,19 @@ impl ManagedConnection {
         requests.map(|_| self.read_pipelined(&mut fatal))
     }
 
-    /// Reads one reply of a pipeline. A failure that closes the socket is `fatal` to the rest.
+    /// Reads one reply of a pipeline.
+    ///
+    /// A failure that closes the socket is stored in `fatal`, and becomes the result of the
+    /// remaining requests. They have already been written, so the server may have run them even if
+    /// it rejected this one.
     fn read_pipelined(&mut self, fatal: &mut Option<Failure>) -> Result<Value, Failure> {
         if let Some(failure) = fatal {
             return Err(failure.clone());
         }
         let reply = self.read();
-        if let (Err(failure), None) = (&reply, &self.open) {
+        if let Err(failure) = &reply
+            && self.open.is_none()
+        {
             // A server that turns the connection away has run none of its remaining requests.
             let delivery = if failure.is_turned_away {
                 Delivery::NotApplied
@@ -379,6 +428,7 @@ impl ManagedConnection {
         Ok(start.elapsed())
     }
 
+    /// Writes `request`, and sets the timeout for reading its replies. It never connects.
     fn write(&mut self, request: &[u8], budget: Budget) -> Result<(), Failure> {
         // An earlier request in the same batch may have closed the socket.
         let Some(open) = &mut self.open else {
@@ -390,7 +440,8 @@ impl ManagedConnection {
             });
         };
         let mut timeout = budget.io_timeout();
-        // A timeout closes the socket, which cannot be replaced during a refusal.
+        // A timeout closes the socket, which cannot be replaced during a refusal. One caller that
+        // is nearly out of time must not cost every lease its last connection, so it waits longer.
         if open.working.is_some() && self.manager.endpoint.health.is_refusing() {
             timeout = timeout.max(MIN_MEANINGFUL_TIMEOUT);
         }
@@ -402,12 +453,14 @@ impl ManagedConnection {
             .map_err(|error| self.handle_error(error))
     }
 
+    /// Reads one reply. An error reply is a [`Failure`].
     fn read(&mut self) -> Result<Value, Failure> {
         self.read_raw()?
             .extract_error()
             .map_err(|error| self.handle_error(error))
     }
 
+    /// Reads one reply, and updates the node's health. An error reply is returned as a value.
     fn read_raw(&mut self) -> Result<Value, Failure> {
         let open = self.open.as_mut().expect("connected");
         let reply = match open.socket.recv() {
@@ -425,10 +478,23 @@ impl ManagedConnection {
         Ok(reply)
     }
 
-    /// Classifies `error`, and closes the socket if a late reply could be mistaken for the next.
+    /// Classifies `error`, and draws the conclusions for this socket and for the node's others.
+    ///
+    /// The socket is closed unless the server has replied and would serve another request. After a
+    /// timeout, the reply may still arrive, and the next request would take it for its own.
+    ///
+    /// | Failure (the first row that applies) | This socket | The others |
+    /// |---|---|---|
+    /// | An ordinary error reply | Stays open | Are unaffected |
+    /// | Any, on an obsolete socket | Is closed | Are unaffected |
+    /// | The server says that it is a replica | Is closed | Become obsolete |
+    /// | A timeout below [`MIN_MEANINGFUL_TIMEOUT`] | Is closed | Are unaffected |
+    /// | Any, before the socket has served a request | Is closed | Are shared, as a refusal begins |
+    /// | Any other | Is closed | Become due for replacement |
     pub(crate) fn handle_error(&mut self, error: redis::RedisError) -> Failure {
         let endpoint = &self.manager.endpoint;
-        let (is_reply, is_replica) = (error.code().is_some(), is_from_replica(&error));
+        let is_reply = error.code().is_some();
+        let is_replica = is_from_replica(&error);
         let failure = endpoint.classify(error);
         let is_disconnected = failure.cause == Cause::Disconnected;
         if is_reply && !is_disconnected {
@@ -442,22 +508,26 @@ impl ManagedConnection {
             // This says nothing about the current primary.
             return failure;
         }
-        // A server also closes idle connections, which is no reason to leave its address.
-        let is_suspicious = is_suspicious(&failure, open.socket.timeout());
-        let is_unresponsive = failure.cause == Cause::TimedOut || open.working.is_none();
-        if is_replica || (is_suspicious && is_unresponsive) {
+        if is_replica {
+            endpoint.avoid_peer_of(&open.socket);
+            endpoint.record_topology_change();
+            return failure;
+        }
+        if !is_suspicious(&failure, open.socket.timeout()) {
+            return failure;
+        }
+        if open.working.is_none() {
+            // The server accepts connections but does not serve them. Older ones may work.
+            endpoint.avoid_peer_of(&open.socket);
+            endpoint.health.record_refusal(&failure.error);
+            return failure;
+        }
+        // A healthy server also closes idle connections, so only a timeout counts against its
+        // address.
+        if failure.cause == Cause::TimedOut {
             endpoint.avoid_peer_of(&open.socket);
         }
-        if is_replica {
-            endpoint.record_topology_change();
-        } else if is_suspicious {
-            if open.working.is_some() {
-                endpoint.invalidate_connections(open.invalidations);
-            } else {
-                // The server accepts connections but does not serve them. Older ones may work.
-                endpoint.health.record_refusal(&failure.error);
-            }
-        }
+        endpoint.invalidate_connections(open.invalidations);
         failure
     }
 }

@@ -43,6 +43,8 @@ impl Socket {
     /// Sets the timeout of each later read and write.
     pub(super) fn set_timeout(&mut self, timeout: Duration) -> RedisResult<()> {
         let timeout = timeout.max(MIN_TIMEOUT);
+        // A timeout that comes from a deadline differs a little each time. Keeping one that is up
+        // to 2% too long saves two system calls.
         let is_close = self.timeout >= timeout && self.timeout - self.timeout / 50 <= timeout;
         if is_close {
             return Ok(());

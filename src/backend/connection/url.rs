@@ -51,7 +51,9 @@ pub(crate) fn parse(text: &str) -> Result<ConnectionInfo> {
     })?;
 
     let mut settings = info.redis_settings().clone();
-    let (mut db, mut username, mut password) = (None, None, None);
+    let mut db = None;
+    let mut username = None;
+    let mut password = None;
     match info.addr() {
         ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => {
             // Probably an option such as `password=…`, which must be neither resolved nor printed.
@@ -73,11 +75,10 @@ pub(crate) fn parse(text: &str) -> Result<ConnectionInfo> {
     }
     for (name, value) in url.query_pairs() {
         match &*name {
-            "db" => set(
-                "database",
-                &mut db,
-                value.parse().map_err(|_| invalid_db())?,
-            )?,
+            "db" => {
+                let number = value.parse().map_err(|_| invalid_db())?;
+                set("database", &mut db, number)?;
+            }
             "user" | "username" => set("username", &mut username, value.into_owned())?,
             "pass" | "password" => set("password", &mut password, value.into_owned())?,
             _ => check_ignorable(&name.to_lowercase(), &value.to_lowercase(), is_tls)?,
@@ -116,9 +117,16 @@ fn invalid_db() -> Error {
 /// Errors omit the parameter's name, which may be the rest of a password that contains `&`.
 fn check_ignorable(name: &str, value: &str, is_tls: bool) -> Result<()> {
     let find = |words: &'static str| words.split(' ').find(|word| name.contains(word));
-    let db = (name.starts_with("db") || name.ends_with("db")).then_some("db");
-    // Some clients separate parameters with `;`, so a value with `=` may hide any of them.
-    let nested = value.contains('=').then_some("=");
+    let target_word = if let Some(word) = find(TARGET_WORDS) {
+        Some(word)
+    } else if name.starts_with("db") || name.ends_with("db") {
+        Some("db")
+    } else if value.contains('=') {
+        // Some clients separate parameters with `;`, so a value with `=` may hide any of them.
+        Some("=")
+    } else {
+        None
+    };
     let repeats_scheme = matches!(name, "ssl" | "tls") && value == is_tls.to_string();
     if repeats_scheme || (is_tls && TLS_DEFAULTS.contains(&(name, value))) {
         Ok(())
@@ -126,7 +134,7 @@ fn check_ignorable(name: &str, value: &str, is_tls: bool) -> Result<()> {
         let error = Error::invalid("TLS cannot be configured through the URL's query parameters");
         let hint = "use rediss://, with tls_roots, tls_identity or tls_insecure if necessary";
         Err(error.suggesting(Remedy::TlsOptions, hint))
-    } else if let Some(word) = find(TARGET_WORDS).or(db).or(nested) {
+    } else if let Some(word) = target_word {
         let message = format!("the URL has an unknown query parameter that contains {word:?}");
         let hint = "use db, username or password, or remove it; in a password, encode & as %26";
         Err(Error::invalid(message).with_hint(hint))
