@@ -1,4 +1,13 @@
 //! How long an operation may take.
+//!
+//! One operation can have many steps: finding the primary, waiting for a pooled connection,
+//! connecting, the request, and a retry. If each had a timeout of its own, their sum could outlast
+//! the lease that the operation is meant to renew. They share one [`Budget`] instead, which gives
+//! each step the shortest of three limits:
+//!
+//! - The timeout that the client is configured with, from [`Timeouts`].
+//! - A limit on each round trip, so that several attempts fit into a short lease.
+//! - The time until the deadline of the whole operation.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +30,8 @@ impl Timeouts {
     /// that in total.
     pub(crate) fn budget_within(self, max_round_trip: Duration) -> Budget {
         let io = self.io.min(max_round_trip);
-        let total = (io + io.max(self.connect)).min(max_round_trip.saturating_mul(2));
+        let connect_or_retry = io.max(self.connect);
+        let total = (io + connect_or_retry).min(max_round_trip.saturating_mul(2));
         self.budget_until(Instant::now() + total, max_round_trip)
     }
 
@@ -36,6 +46,8 @@ impl Timeouts {
 }
 
 /// The time available for one operation, including discovery, checkout, connecting and retries.
+///
+/// Its deadline is a point in time, so all copies run out together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
     timeouts: Timeouts,
@@ -45,6 +57,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
+    /// Moves the deadline to `deadline`, unless it is already earlier.
     pub(crate) fn capped_at(self, deadline: Instant) -> Self {
         Self {
             deadline: self.deadline.min(deadline),
@@ -65,18 +78,23 @@ impl Budget {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
+    /// Returns the timeout for a round trip that starts now. It is zero after the deadline.
     pub(crate) fn io_timeout(self) -> Duration {
         let timeout = self.timeouts.io.min(self.max_round_trip);
         timeout.min(self.remaining())
     }
 
+    /// Returns the timeout for connecting and authenticating, starting now.
     pub(super) fn connect_timeout(self) -> Duration {
         let two_round_trips = self.max_round_trip.saturating_mul(2);
         let timeout = self.timeouts.connect.min(two_round_trips);
         timeout.min(self.remaining())
     }
 
-    /// Returns how long to wait for a pooled connection, leaving time for a round trip if possible.
+    /// Returns how long to wait for a pooled connection.
+    ///
+    /// That leaves time for a round trip afterward, unless less than two I/O timeouts remain. The
+    /// wait then gets one of them, or whatever is left.
     pub(super) fn checkout_timeout(self) -> Duration {
         let round_trip = self.io_timeout();
         self.remaining().saturating_sub(round_trip).max(round_trip)

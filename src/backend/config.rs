@@ -60,7 +60,8 @@ impl Scheduler {
         // `ScheduledThreadPool` has no fallible constructor, and even a caught panic is printed. A
         // trial spawn avoids that unless another thread takes the last free slot in between.
         let trial = thread::Builder::new().spawn(|| ());
-        let _ = trial.map_err(Error::spawn_failed)?.join();
+        let trial = trial.map_err(Error::spawn_failed)?;
+        let _ = trial.join();
         let builder = ScheduledThreadPool::builder()
             .num_threads(1)
             .thread_name_pattern("leasehold-pool");

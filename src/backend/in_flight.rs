@@ -9,6 +9,14 @@
 //! | `Withdrawn` | The caller gives up first | |
 //! | `Sent` | The pipeline is about to be written | It may be applied until the pipeline ends |
 //! | Finished | The [`SendPermit`] is dropped | It has been applied, or its socket is closed |
+//!
+//! The caller's timeout races with the thread that sends the pipeline. If the caller merely looked
+//! at the stage, this could happen:
+//!
+//! 1. The caller of an acquire times out, sees `Queued`, and concludes that it needs no rollback.
+//! 2. The thread sends the acquire, and the server grants a lock that nobody will release.
+//!
+//! Both sides therefore leave `Queued` under one mutex, and whichever comes first decides.
 
 use std::sync::{Arc, Weak};
 

@@ -9,6 +9,15 @@
 //! A batcher with one thread sends its requests in order, except that one whose script is not
 //! cached is sent again after the rest of its batch. Results are reported in execution order,
 //! unless they have to wait for replicas.
+//!
+//! Each thread repeats these steps:
+//!
+//! 1. Wait for a request, and then for a connection.
+//! 2. Add the requests that have arrived in the meantime, and let the next thread begin step 1.
+//! 3. Open the connection if necessary, write the requests that are still wanted, and read the
+//!    replies. Resend those whose script was not cached, with its source.
+//! 4. Report the results. Those that need replicas follow after one `WAIT`.
+//! 5. If the connection broke, repeat steps 3 and 4 once for the requests that allow it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -132,11 +141,14 @@ impl Batcher {
             return Err(timed_out);
         }
         // The request may have finished since the deadline.
-        results.try_recv().unwrap_or(Err(Failure {
+        if let Ok(result) = results.try_recv() {
+            return result;
+        }
+        Err(Failure {
             delivery: Delivery::MaybeApplied,
             in_flight: Some(request),
             ..timed_out
-        }))
+        })
     }
 
     /// Adds `command` to the next batch, and passes the result to `report`. That happens on
@@ -150,6 +162,8 @@ impl Batcher {
         let endpoint = self.pipeliner.pools.endpoint.clone();
         let outstanding = self.outstanding.clone();
         let entry = Entry::new(endpoint, command, budget, move |result| {
+            // Stop counting first. The caller may submit its next request as soon as it has this
+            // result, and would otherwise start a thread that it does not need.
             drop(outstanding);
             report(result);
         });
@@ -180,6 +194,7 @@ impl Batcher {
 }
 
 impl Pipeliner {
+    /// Sends one batch after another, until the batcher has been dropped and `queue` is empty.
     fn run(&self, queue: &Receiver<Entry>) {
         loop {
             let collecting = self.collecting.lock();
@@ -198,6 +213,7 @@ impl Pipeliner {
         }
     }
 
+    /// Sends a batch of one entry on the current thread.
     fn run_once(&self, entry: Entry) {
         if let Some((connection, batch)) = self.check_out(entry) {
             self.serve(connection, batch, &crossbeam_channel::never());
@@ -211,6 +227,7 @@ impl Pipeliner {
             first.fail(self.timed_out());
             return None;
         }
+        // The connection is for the whole batch, so the budget of `first` does not limit the wait.
         let budget = self.pools.timeouts.budget();
         match self.pools.checkout(self.kind.route(), budget) {
             Ok(connection) => Some((connection, vec![first])),
@@ -248,13 +265,17 @@ impl Pipeliner {
         if retries.is_empty() {
             return;
         }
-        for (entry, failure) in self.attempt(&mut connection, retries, &crossbeam_channel::never())
-        {
+        // No new entry may join the last attempt, because it would not get a retry of its own.
+        let no_more = crossbeam_channel::never();
+        for (entry, failure) in self.attempt(&mut connection, retries, &no_more) {
             entry.fail(failure);
         }
     }
 
-    /// Sends `batch` once. Returns the entries that have failed without being finished.
+    /// Sends `batch` once, together with any entries that reach `queue` while it connects.
+    ///
+    /// Returns the failed entries whose callers have not been told yet, so that they can be
+    /// retried.
     fn attempt(
         &self,
         connection: &mut Pooled,
@@ -276,7 +297,11 @@ impl Pipeliner {
         for (entry, reply) in self.run_scripts(connection, batch, timeout) {
             match reply {
                 Err(failure) if entry.can_retry(&failure) => failed.push((entry, failure)),
-                reply => unreplicated.extend(entry.finish(reply)),
+                reply => {
+                    if let Some(pending) = entry.finish(reply) {
+                        unreplicated.push(pending);
+                    }
+                }
             }
         }
         self.replicate(connection, unreplicated, timeout);
@@ -339,6 +364,8 @@ impl Pipeliner {
         request: impl Fn(&Entry) -> Vec<u8>,
         timeout: Duration,
     ) -> Vec<(Entry, Result<Value, Failure>)> {
+        // Mark the entries as late as possible. Until then, a caller that gives up can withdraw its
+        // request, and knows that it was not applied.
         let mut outgoing = Vec::with_capacity(batch.len());
         for entry in batch {
             if entry.try_mark_sent() {
@@ -356,6 +383,7 @@ impl Pipeliner {
         outgoing.into_iter().zip(replies).collect()
     }
 
+    /// Returns the time limit for each round trip of `batch`.
     fn timeout(&self, batch: &[Entry]) -> Duration {
         let timeouts = batch.iter().map(|entry| entry.budget.max_round_trip);
         shared_timeout(self.kind, timeouts, self.min_shared_timeout())

@@ -32,6 +32,7 @@ const MIN_LATENCY: Duration = Duration::from_micros(400);
 pub(crate) struct BlockingPool {
     pool: Pool<ConnectionManager>,
     pools: Arc<Pools>,
+    /// When blocking last failed to work. Waiters then do without it for [`SUSPENSION`].
     suspended_at: Mutex<Option<Instant>>,
 }
 
@@ -54,9 +55,12 @@ impl BlockingPool {
 
     /// Returns a connection, which may not be open yet, unless all of them are in use.
     pub(crate) fn try_get(self: &Arc<Self>) -> Option<BlockingConnection> {
-        let (pool, mut connection) = (self.clone(), self.pool.try_get()?);
+        let mut connection = self.pool.try_get()?;
         connection.check_out();
-        Some(BlockingConnection { pool, connection })
+        Some(BlockingConnection {
+            pool: self.clone(),
+            connection,
+        })
     }
 
     fn suspend(&self) {
@@ -82,7 +86,11 @@ impl BlockingConnection {
     }
 
     /// Sends `acquire`, to be run when `wake_key` is pushed to or the block times out.
+    ///
     /// `is_queued` says whether the waiter could still expect a wakeup when the reply has arrived.
+    ///
+    /// This neither loads a missing script nor follows a redirect. After a failure that was not
+    /// applied, the caller should send an ordinary acquire.
     pub(crate) fn claim<R, C: Command<Reply = AcquireReply<R>>>(
         mut self,
         acquire: &C,
@@ -99,9 +107,12 @@ impl BlockingConnection {
         let reply = parse_reply(self.connection.endpoint(), acquire, reply);
 
         let is_broken = match &wakeup {
-            // If the lock was granted without a wakeup, its last holder was not allowed to push.
+            // The block timed out. If the lock was granted all the same, it became free without a
+            // push, for example because its last holder is not allowed to push. Blocking then only
+            // delays the claim.
             Ok(Value::Nil) => matches!(reply, Ok(AcquireReply::Granted(_))) && is_queued(),
             Ok(_) => false,
+            // A redirect concerns this lock's slot, and says nothing about blocking on this node.
             Err(failure) => !matches!(failure.cause, Cause::Moved(_) | Cause::Ask(_)),
         };
         if is_broken {

@@ -1,4 +1,8 @@
 //! One request in a pipeline, without the type of its command.
+//!
+//! A pipeline mixes commands with different reply types. An [`Entry`] therefore copies what the
+//! batcher needs to know about its command, and keeps the typed part in a closure. The batcher must
+//! end every entry with [`Entry::finish`] or [`Entry::fail`], or its caller gets no result.
 
 use std::sync::Arc;
 
@@ -22,11 +26,13 @@ pub(super) struct Entry {
     is_retry_safe: bool,
     /// The delivery of an earlier copy, whose connection broke.
     earlier: Delivery,
-    /// Sent once the caller no longer wants the request to be sent.
+    /// The signal with which the caller cancels the request. It is checked before each write.
     cancelled: Option<Arc<Signal>>,
     on_reply: OnReply,
 }
 
+/// Takes the delivery of an earlier copy and the raw reply. It either reports the result, or
+/// returns it as [`Unreplicated`].
 type OnReply = Box<dyn FnOnce(Delivery, Result<Value, Failure>) -> Option<Unreplicated> + Send>;
 
 /// A reply that counts only once it is replicated. Calling it with the result of the `WAIT` passes
@@ -94,6 +100,12 @@ impl Entry {
     }
 
     /// Whether the request may be sent again on a new connection after `failure`.
+    ///
+    /// An acquire may only if it was certainly not applied. Otherwise:
+    ///
+    /// 1. The connection breaks while the first copy is delayed, for example in a proxy.
+    /// 2. The second copy is granted, and the caller later releases the lock.
+    /// 3. The first copy arrives, and takes the lock for an owner that is gone.
     pub(super) fn can_retry(&self, failure: &Failure) -> bool {
         let is_safe = self.is_retry_safe || failure.delivery == Delivery::NotApplied;
         failure.cause == Cause::Disconnected && is_safe

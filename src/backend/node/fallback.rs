@@ -29,12 +29,15 @@ pub(super) fn connect(
     if !dials_first && fall_back(connection, budget, reporter) {
         return Ok(());
     }
-    match connection.ensure_connected(budget) {
-        Err(_) if dials_first && fall_back(connection, budget, reporter) => Ok(()),
-        result => result,
+    // Without a socket to fall back on, even a request that has no claim has to dial.
+    let result = connection.ensure_connected(budget);
+    if result.is_err() && dials_first && fall_back(connection, budget, reporter) {
+        return Ok(());
     }
+    result
 }
 
+/// Spends at most one I/O timeout on finding an open socket, and returns whether there is one.
 fn fall_back(connection: &mut ManagedConnection, budget: Budget, reporter: &Reporter) -> bool {
     let budget = budget.capped_at(Instant::now() + budget.io_timeout());
     let has_socket = connection.try_fall_back(budget);

@@ -179,7 +179,8 @@ impl Node {
         }
     }
 
-    /// Calls `request` with an open connection, and once more if that turns out to be broken.
+    /// Calls `request` with an open connection. It gets a second attempt if that connection turns
+    /// out to be broken, or if it times out and the host has another address.
     fn run_idempotent<T>(
         &self,
         route: Route,
@@ -259,6 +260,7 @@ impl Node {
         budget: Budget,
         request: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
+        // Decide this first, because the request uses up the budget.
         let tests_health = route == Route::Cleanups && budget.has_full_io_timeout();
         let result = request();
         if tests_health && matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
@@ -267,6 +269,15 @@ impl Node {
         result
     }
 
+    /// Executes `command` on `connection`, and waits for replicas if its reply needs that.
+    ///
+    /// The command gets at most one more attempt, on another socket:
+    ///
+    /// | The first attempt | It was not applied | It may have been applied |
+    /// |---|---|---|
+    /// | Was disconnected | Retried | Retried if the command [allows it](Command::is_retry_safe) |
+    /// | Timed out | Retried if the host has another address, and time is left | Fails |
+    /// | Failed in another way | Fails | Fails |
     fn execute_on<C: Command>(
         &self,
         mut connection: Pooled,
@@ -274,6 +285,7 @@ impl Node {
         command: &C,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
+        // A blind command must be written even if no reply arrives, so it cannot wait for a `PING`.
         if !command.is_blind() {
             connection.validate(budget)?;
         }
@@ -316,7 +328,7 @@ impl Node {
         scripts: impl Iterator<Item = Invocation>,
         budget: Budget,
     ) -> usize {
-        let requests = Vec::from_iter(scripts.map(|script| script.evalsha()));
+        let requests: Vec<_> = scripts.map(|script| script.evalsha()).collect();
         let replies = self.run_idempotent(Route::Cleanups, budget, |connection| {
             Ok(connection.send_batch(&requests, budget))
         });
@@ -324,6 +336,7 @@ impl Node {
         replies.iter().take_while(|reply| reply.is_ok()).count()
     }
 
+    /// Sends the script of `command`, and again with its source if the server has not cached it.
     fn run_script<C: Command>(
         &self,
         command: &C,

@@ -54,14 +54,16 @@ impl OrderedQueues {
         budget: Budget,
         report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
     ) {
-        let (load, lock) = (self.load.clone(), command.keys().lock.clone());
+        let load = self.load.clone();
+        let lock = command.keys().lock.clone();
         let latency = self.pools.endpoint.health.latency();
         let choose = |lengths: &[usize]| {
             let busy_since = |queue: usize| self.queues[queue].busy_since();
             choose_queue(lengths, busy_since, latency, Instant::now())
         };
         let Some(queue) = self.load.lock().add(&lock, choose) else {
-            return report(Err(self.pools.endpoint.timed_out(Delivery::NotApplied)));
+            report(Err(self.pools.endpoint.timed_out(Delivery::NotApplied)));
+            return;
         };
         self.queues[queue].submit(command, budget, move |result| {
             load.lock().remove(&lock);
@@ -119,8 +121,8 @@ enum Prospect {
     /// Its pipeline was sent at this time. The one that was sent first should return first.
     Busy(Instant),
     /// Its pipeline should have returned two round trips ago, and it has this many requests. A
-    /// pipeline on a dead connection is always the oldest, so without this, it would
-    /// attract every new lock.
+    /// pipeline on a dead connection is always the oldest, so without this, it would attract every
+    /// new lock.
     Overdue(usize),
 }
 

@@ -65,8 +65,13 @@ pub(super) struct Pools {
 
 /// A pool that serves its callers in FIFO order, except that cleanups go first.
 ///
-/// In r2d2, a new caller takes a returned connection before a waiting one has woken up, and that
-/// one then goes to the back of the queue. Under load, some callers never get a connection.
+/// r2d2 by itself can starve a caller:
+///
+/// 1. A connection is returned, and r2d2 wakes the caller that has waited longest.
+/// 2. A new caller takes that connection before the woken one runs.
+/// 3. The woken one finds the pool empty, and goes to the back of the queue.
+///
+/// Here, only the holder of `turn` may ask r2d2, so the new caller in step 2 has to queue.
 struct FairPool {
     pool: Pool<ConnectionManager>,
     /// Held by the one caller that waits in r2d2, where it performs no I/O. The others wait here.
@@ -96,17 +101,30 @@ impl FairPool {
 
     /// Like [`add_demand`](Self::add_demand), unless every connection is already spoken for.
     fn try_add_demand(&self) -> Option<Demand> {
-        let add = |demand| (demand < self.pool.max_size()).then_some(demand + 1);
+        let size = self.pool.max_size();
+        let add = |demand| {
+            if demand < size {
+                Some(demand + 1)
+            } else {
+                None
+            }
+        };
         self.demand
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .ok()?;
         Some(Demand(self.demand.clone()))
     }
 
+    /// Waits until `deadline` for a connection.
+    ///
     /// A caller whose turn has not come by `deadline` still takes an idle connection, because the
     /// one ahead may merely have been preempted.
     fn get(&self, route: Route, deadline: Instant) -> Option<PooledConnection<ConnectionManager>> {
-        let _backlog = (route != Route::Cleanups).then(|| self.backlog.try_lock_until(deadline));
+        let _backlog = if route == Route::Cleanups {
+            None
+        } else {
+            self.backlog.try_lock_until(deadline)
+        };
         let _turn = self.turn.try_lock_until(deadline);
         let remaining = deadline.saturating_duration_since(Instant::now());
         self.pool.get_timeout(remaining).ok()
@@ -175,23 +193,27 @@ impl Pools {
     ) -> Result<Pooled, Failure> {
         let pool = self.pool(route);
         let timeout = budget.checkout_timeout();
-        let mut connection = pool.get(route, Instant::now() + timeout).ok_or_else(|| {
-            let limit = Limit::Total(timeout);
-            if let Some(failure) = self.endpoint.stalled_lookup() {
-                return failure.with_limit(limit);
-            }
-            let address = self.endpoint.address();
-            let message = format!("timed out waiting for a pooled connection to {address}{limit}");
-            Failure {
-                cause: Cause::TimedOut,
-                ..Failure::not_applied(Error::unavailable(message).on_node(&address))
-            }
-        })?;
+        let Some(mut connection) = pool.get(route, Instant::now() + timeout) else {
+            return Err(self.checkout_timed_out(Limit::Total(timeout)));
+        };
         connection.check_out();
         Ok(Pooled {
             connection,
             _demand: demand,
         })
+    }
+
+    fn checkout_timed_out(&self, limit: Limit) -> Failure {
+        // If the requests that have the connections are waiting for DNS, that is the real cause.
+        if let Some(failure) = self.endpoint.stalled_lookup() {
+            return failure.with_limit(limit);
+        }
+        let address = self.endpoint.address();
+        let message = format!("timed out waiting for a pooled connection to {address}{limit}");
+        Failure {
+            cause: Cause::TimedOut,
+            ..Failure::not_applied(Error::unavailable(message).on_node(&address))
+        }
     }
 
     /// Opens `connection` if necessary.
@@ -200,6 +222,8 @@ impl Pools {
     }
 
     /// Waits until `min_replicas` replicas have acknowledged the writes made on `connection`.
+    ///
+    /// The primary already has those writes, so every failure says that they may have been applied.
     pub(super) fn wait_for_replicas(
         &self,
         connection: &mut ManagedConnection,
@@ -209,6 +233,8 @@ impl Pools {
         if required == 0 {
             return Ok(());
         }
+        // The server should give up before the socket does, because a timeout closes the socket.
+        // To `WAIT`, zero means forever.
         let timeout = (budget.io_timeout() / 2).as_millis().max(1);
         let wait = redis::cmd("WAIT")
             .arg(required)

@@ -1,6 +1,21 @@
 //! Dispatches pub/sub notifications to waiting threads.
 //!
 //! A notification is only a hint to poll, so it can safely be lost, delayed or duplicated.
+//!
+//! A client has one channel, its [`Subscription`], and each message on it names the owner ID of one
+//! waiter. Every node has a [`Listener`], whose thread subscribes to that channel while waiters
+//! need it:
+//!
+//! | State | `is_subscribed` | Next state |
+//! |---|---|---|
+//! | Stopped | `false` | Subscribing, when a waiter calls [`Listener::listen`] |
+//! | Subscribing | `false` | Listening, or Backing off if it fails |
+//! | Listening | `true` | Backing off if the connection fails, or Stopped if idle |
+//! | Backing off | `false` | Subscribing after a delay, or Stopped if idle |
+//!
+//! The thread is idle once no waiter has asked for it for [`IDLE_TIMEOUT`]. It holds the
+//! subscription only weakly while it waits for a message, so it also stops once the client has been
+//! dropped.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -88,7 +103,11 @@ impl Subscription {
         self.shared.channel.clone()
     }
 
-    /// Registers a waiter. Call this before sending `owner` to the server, or a wakeup may be lost.
+    /// Registers a waiter. Call this before sending `owner` to the server.
+    ///
+    /// Notifications arrive on another connection, so one can overtake the reply that says that the
+    /// waiter is queued. If nobody has registered its owner ID by then, it is discarded, and the
+    /// lock stays unused until the waiter's next poll.
     pub(crate) fn register(&self, owner: Owner) -> Notifications {
         let (sender, receiver) = unbounded();
         self.shared.waiters.lock().insert(owner, sender.clone());
@@ -131,8 +150,11 @@ impl Listener {
 
     /// Spawns the thread, or keeps it from exiting for another [`IDLE_TIMEOUT`].
     pub(crate) fn listen(&self, subscription: &Subscription) {
+        // This must precede `start`. A thread that is about to exit then either sees the new time
+        // and stays, or has already left, in which case `start` spawns another.
         *self.state.needed_at.lock() = Instant::now();
-        let (shared, state) = (Arc::downgrade(&subscription.shared), self.state.clone());
+        let shared = Arc::downgrade(&subscription.shared);
+        let state = self.state.clone();
         // If the spawn fails, waiters fall back to polling.
         let _ = self
             .worker
@@ -141,6 +163,7 @@ impl Listener {
 }
 
 impl ListenerState {
+    /// Opens a connection outside the pools, and subscribes it to the client's channel.
     fn subscribe(&self, client: &Shared) -> Result<ManagedConnection, Failure> {
         let mut connection = ManagedConnection::new(ConnectionManager::new(self.endpoint.clone()));
         let subscribe = redis::cmd("SUBSCRIBE")
@@ -152,6 +175,15 @@ impl ListenerState {
     }
 
     /// Marks an idle subscription as inactive, and returns whether it was idle.
+    ///
+    /// This must run inside [`Inbox::exit_if`], which keeps a successor from starting. If the
+    /// thread cleared the flag afterward, this could happen:
+    ///
+    /// 1. The thread decides to exit.
+    /// 2. A waiter starts a new thread, which subscribes and sets the flag.
+    /// 3. The old thread clears it.
+    ///
+    /// Waiters would then poll at the fast rate although notifications arrive.
     fn unsubscribe_if_idle(&self) -> bool {
         let is_idle = self.needed_at.lock().elapsed() > IDLE_TIMEOUT;
         if is_idle {
@@ -165,11 +197,14 @@ impl ListenerState {
 fn run_listener(shared: &Weak<Shared>, state: &ListenerState, inbox: &Inbox<()>) {
     let mut delay = Duration::ZERO;
     while let Err(failure) = listen(shared, state, inbox) {
-        if state.is_subscribed.swap(false, Ordering::AcqRel) {
+        let was_subscribed = state.is_subscribed.swap(false, Ordering::AcqRel);
+        if was_subscribed {
+            // The last attempt worked, so the backoff starts over.
             delay = Duration::ZERO;
         }
         isolate(|| log::debug!(target: "leasehold", "subscription interrupted: {}", failure.error));
         delay = next_delay(delay, &failure);
+        // Nothing is ever sent on this queue, so this is a sleep that ends if the node is dropped.
         let is_dropped = inbox.messages.recv_timeout(delay) == Err(RecvTimeoutError::Disconnected);
         if is_dropped || inbox.exit_if(|| state.unsubscribe_if_idle()) {
             return;
@@ -189,12 +224,15 @@ fn next_delay(previous: Duration, failure: &Failure) -> Duration {
     (2 * previous).clamp(RECOVERY_DELAY, SUSPENSION)
 }
 
-/// Returns `Ok` when the listener is no longer needed.
+/// Subscribes, and dispatches messages until that fails or the listener is no longer needed.
 fn listen(shared: &Weak<Shared>, state: &ListenerState, inbox: &Inbox<()>) -> Result<(), Failure> {
     let Some(client) = shared.upgrade() else {
         return Ok(());
     };
     let mut connection = state.subscribe(&client)?;
+    // A waiter joins the queue without waiting for the subscription, and the server discards a
+    // message that has no subscriber. A lock that was released before now may therefore be reserved
+    // for a waiter that has not heard of it.
     client.wake_all();
     let timeouts = client.timeouts;
     drop(client);
@@ -209,18 +247,16 @@ fn listen(shared: &Weak<Shared>, state: &ListenerState, inbox: &Inbox<()>) -> Re
         let Some(client) = shared.upgrade() else {
             return Ok(());
         };
-        match message {
-            Some(message) => {
-                last_message = Instant::now();
-                client.notify(&message.get_payload::<String>().unwrap_or_default());
-            }
-            None if inbox.exit_if(|| state.unsubscribe_if_idle()) => return Ok(()),
-            // Subscribe on a new connection before closing the old one.
-            None if !connection.is_usable(Instant::now()) => {
-                connection = state.subscribe(&client)?;
-                last_message = Instant::now();
-            }
-            None => {}
+        if let Some(message) = message {
+            last_message = Instant::now();
+            client.notify(&message.get_payload::<String>().unwrap_or_default());
+        } else if inbox.exit_if(|| state.unsubscribe_if_idle()) {
+            return Ok(());
+        } else if !connection.is_usable(Instant::now()) {
+            // The connection is due for replacement, or may lead to a former primary. A message
+            // that reaches only the old one during the switch is left to the waiter's next poll.
+            connection = state.subscribe(&client)?;
+            last_message = Instant::now();
         }
     }
 }
@@ -280,7 +316,7 @@ mod tests {
         ] {
             subscription.shared.notify(&message);
         }
-        let wakeups = Vec::from_iter(notifications.receiver.try_iter());
+        let wakeups: Vec<_> = notifications.receiver.try_iter().collect();
         assert_eq!(wakeups, [Wakeup::Next, Wakeup::Notified]);
         Ok(())
     }

@@ -7,6 +7,7 @@ use crate::backend::failure::Failure;
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::Command;
 
+/// Converts `reply` to the command's type, and adds the command's keys to an error about them.
 pub(super) fn parse_reply<C: Command>(
     endpoint: &Endpoint,
     command: &C,
@@ -44,6 +45,14 @@ fn is_denied_key(error: &Error) -> bool {
 }
 
 /// Interprets the result of a retry, given the delivery of the `earlier` attempts.
+///
+/// A retry can find the effect of its own first attempt:
+///
+/// 1. A release deletes the lock, and the connection breaks before the reply arrives.
+/// 2. The retry finds no lock, and replies that it is not held.
+///
+/// Passing that on would report a lost lease to a caller that held it to the end. The lease may
+/// also really have been lost, so the outcome is indeterminate.
 pub(crate) fn resolve_retry<C: Command>(
     endpoint: &Endpoint,
     command: &C,

@@ -1,4 +1,12 @@
 //! One attempt at a fenced transaction on one node.
+//!
+//! An attempt takes two round trips, which [`Transaction`] builds. The first watches and checks the
+//! locks, and contains none of the application's commands, so it is safe to repeat. The second
+//! contains those commands and `EXEC`, and is sent at most once.
+//!
+//! `WATCH` and `MULTI` belong to the socket, so both round trips have to use the same one, and it
+//! must not return to the pool in between. If it went back inside a `MULTI`, the server would queue
+//! the next caller's script instead of running it.
 
 use redis::{RedisError, Value};
 
@@ -21,6 +29,7 @@ pub(crate) enum Commit {
     NotHeld(usize),
 }
 
+/// Runs the transaction once, and leaves its connection fit for the next request.
 pub(super) fn attempt(
     pools: &Pools,
     transaction: &Transaction,
@@ -30,17 +39,20 @@ pub(super) fn attempt(
     let result = run(pools, &mut connection, transaction, budget);
     match result {
         Ok(Commit::Committed(_)) => {
-            if let Err(failure) = pools.wait_for_replicas(&mut connection, pools.timeouts.budget())
-            {
+            // The `EXEC` may have outlasted `budget`, so the `WAIT` gets one of its own.
+            let budget = pools.timeouts.budget();
+            if let Err(failure) = pools.wait_for_replicas(&mut connection, budget) {
                 return Ok(Commit::Unreplicated(failure.into_write_error()));
             }
         }
+        // `EXEC` ends the `WATCH` and the `MULTI`, even if it aborts.
         Ok(Commit::Aborted) => {}
         // A late reply to `EXEC` may be pending.
         Err(Failure {
             delivery: Delivery::MaybeApplied,
             ..
         }) => connection.close(),
+        // The attempt may have stopped between `MULTI` and `EXEC`.
         Ok(_) | Err(_) => connection.reset(budget),
     }
     result
@@ -53,7 +65,7 @@ fn run(
     budget: Budget,
 ) -> Result<Commit, Failure> {
     let limit = Limit::Total(budget.remaining());
-    let broken = match prepare(pools, connection, transaction, budget) {
+    let prepared = match prepare(pools, connection, transaction, budget) {
         Err(failure)
             if failure.cause == Cause::Disconnected
                 || pools.endpoint.may_work_elsewhere(&failure, budget) =>
@@ -62,7 +74,9 @@ fn run(
         }
         result => result,
     };
-    if let Some(index) = broken.map_err(|failure| failure.with_delivery(Delivery::NotApplied))? {
+    // Whatever became of the first round trip, the application's commands have not been sent.
+    let broken_fence = prepared.map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
+    if let Some(index) = broken_fence {
         return Ok(Commit::NotHeld(index));
     }
     // An `EXEC` that times out ends the lease, so it gets a full I/O timeout or is not sent.
@@ -76,17 +90,21 @@ fn run(
         Some(Value::Array(results)) => Ok(Commit::Committed(results)),
         Some(Value::Nil) => Ok(Commit::Aborted),
         Some(Value::ServerError(abort)) => {
+            // `EXECABORT` only says that a command could not be queued. That command's own reply
+            // says why.
             let cause = replies
                 .into_iter()
                 .find_map(|reply| reply.extract_error().err());
             let failure = rejection(connection, transaction, cause.unwrap_or(abort.into()));
-            Err(match (&failure.cause, failure.error.kind()) {
+            let kind = failure.error.kind();
+            if failure.cause == Cause::Other
+                && matches!(kind, ErrorKind::Script | ErrorKind::Unsupported)
+            {
                 // One of the application's commands is malformed or unknown.
-                (Cause::Other, ErrorKind::Script | ErrorKind::Unsupported) => {
-                    Failure::not_applied(Error::new(ErrorKind::Command, failure.error.message()))
-                }
-                _ => failure,
-            })
+                let error = Error::new(ErrorKind::Command, failure.error.message());
+                return Err(Failure::not_applied(error));
+            }
+            Err(failure)
         }
         _ => Err(Failure::maybe_applied(Error::new(
             ErrorKind::Script,
@@ -95,6 +113,7 @@ fn run(
     }
 }
 
+/// Makes the first round trip. Returns the index of a fence that does not hold, if there is one.
 fn prepare(
     pools: &Pools,
     connection: &mut Pooled,
@@ -121,11 +140,12 @@ fn rejection(
     error: RedisError,
 ) -> Failure {
     let slot = Keys::slot_of(&transaction.fences[0].keys.lock);
-    if error.code() == Some("CROSSSLOT")
-        || error
-            .redirect_node()
-            .is_some_and(|(_, other)| other != slot)
-    {
+    // A redirect for another slot is about one of the application's keys, so following it would
+    // only lead away from the lock.
+    let redirects_other_slot = error
+        .redirect_node()
+        .is_some_and(|(_, other)| other != slot);
+    if error.code() == Some("CROSSSLOT") || redirects_other_slot {
         return Failure::not_applied(
             Error::invalid("the keys of a transaction must share the lock's hash slot")
                 .with_hint("give the lock name and the keys one hash tag, such as {stock}"),
