@@ -72,6 +72,9 @@ impl Discovery {
     }
 
     /// Returns a map that satisfies `is_fresh`, or one from a refresh that began after this call.
+    ///
+    /// A refresh that is already running may have got its answer before the failover that the
+    /// caller has just run into. Unless its map satisfies `is_fresh`, the caller begins another.
     pub(super) fn refresh(
         self: &Arc<Self>,
         route: Route,
@@ -120,6 +123,7 @@ impl Discovery {
             return;
         }
         self.begin_refresh(&mut state, route, budget);
+        // The state was unlocked, so the refresh may have finished, and notified nobody.
         if state.is_refreshing {
             self.finished.wait_until(&mut state, budget.deadline());
         }
@@ -132,6 +136,7 @@ impl Discovery {
         route: Route,
         budget: Budget,
     ) {
+        // Set this before unlocking, so that other callers wait instead of beginning one too.
         state.is_refreshing = true;
         MutexGuard::unlocked(state, || {
             let discovery = self.clone();
@@ -148,11 +153,16 @@ impl Discovery {
         let began_at = self.clock.now();
         let result = self.fetch_map(began_at, route, budget);
         let mut state = self.state.lock();
-        let result = result.map(|map| {
-            let has_slots = |member: &_| map.primaries.iter().any(|own| Arc::ptr_eq(own, member));
-            state.slotless.retain(|member| !has_slots(member));
-            state.map = Some(Arc::new(map));
-        });
+        let result = match result {
+            Ok(map) => {
+                let has_slots =
+                    |member: &_| map.primaries.iter().any(|own| Arc::ptr_eq(own, member));
+                state.slotless.retain(|member| !has_slots(member));
+                state.map = Some(Arc::new(map));
+                Ok(())
+            }
+            Err(error) => Err(error),
+        };
         state.last_refresh = Some((began_at, result));
         state.is_refreshing = false;
         self.finished.notify_all();

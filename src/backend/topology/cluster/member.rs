@@ -42,6 +42,7 @@ impl Member {
 
     pub(super) fn record_success(&self, sent_at: BootTime) {
         let mut history = self.history.lock();
+        // Concurrent requests can finish in any order.
         history.served_at = history.served_at.max(Some(sent_at));
     }
 
@@ -65,7 +66,8 @@ impl Member {
 
     /// Whether a request has failed or been redirected at `time` or later.
     pub(super) fn is_doubted_since(&self, time: BootTime) -> bool {
-        self.history.lock().doubted_at >= Some(time)
+        let doubted_at = self.history.lock().doubted_at;
+        doubted_at.is_some_and(|at| at >= time)
     }
 
     /// Makes this node the last to be asked for the slot map.

@@ -101,8 +101,12 @@ impl Cluster {
                     // `ASKING` applies only to the next command on its connection.
                     Addressing::Asking => node.execute_alone(addressing, command, budget),
                 };
-                resolve_retry(&node.endpoint, command, earlier, result)
-                    .inspect_err(|failure| earlier = failure.delivery)
+                let result = resolve_retry(&node.endpoint, command, earlier, result);
+                if let Err(failure) = &result {
+                    // The next attempt has to know whether this one may have been applied.
+                    earlier = failure.delivery;
+                }
+                result
             },
         )
     }
@@ -166,6 +170,7 @@ impl Cluster {
         })
     }
 
+    /// Calls `request` with `member`, and then with each node that it is redirected to.
     fn follow_redirects<T>(
         &self,
         mut member: Arc<Member>,
@@ -184,12 +189,12 @@ impl Cluster {
                 Err(failure) => failure,
             };
             self.learn_from(&failure, &member);
-            let target;
-            (target, addressing) = match &failure.cause {
+            let (target, next_addressing) = match &failure.cause {
                 Cause::Moved(target) => (target, Addressing::Direct),
                 Cause::Ask(target) => (target, Addressing::Asking),
                 _ => return Err(failure),
             };
+            addressing = next_addressing;
             redirects += 1;
             member = match self.discovery.redirect_target(target, &member) {
                 Some(next) if redirects < MAX_REDIRECTS && !budget.remaining().is_zero() => next,

@@ -91,6 +91,9 @@ impl Report {
 
     /// Whether this node has missed a failover that the `earlier` one knew of.
     pub(super) fn is_behind(&self, earlier: &Self) -> bool {
-        self.epoch.is_some() && self.epoch < earlier.epoch
+        match (self.epoch, earlier.epoch) {
+            (Some(epoch), Some(known)) => epoch < known,
+            _ => false,
+        }
     }
 }

@@ -115,7 +115,9 @@ pub(super) fn run(
 
     let seeds = candidates.iter().filter(|member| member.is_seed).count();
     let is_stranger = |(trust, ..): &(Trust, _, _)| *trust == Trust::Unrelated;
-    if answers.iter().filter(|answer| is_stranger(answer)).count() <= seeds / 2 {
+    // Only seeds are left among the strangers. Reject them, unless they are most of the seeds.
+    let strangers = answers.iter().filter(|answer| is_stranger(answer)).count();
+    if strangers <= seeds / 2 {
         for (_, member, _) in answers.extract_if(.., |answer| is_stranger(answer)) {
             errors.push(unrelated(&member.node.address()));
         }
