@@ -59,8 +59,8 @@ struct Search<'a> {
 
 impl Search<'_> {
     fn run(&self) -> Result<RawGuard> {
-        let (client, call) = (&self.first.client, self.call);
-        client.starter.ensure_ready()?;
+        let call = self.call;
+        self.first.client.starter.ensure_ready()?;
         call.check_cancelled()?;
         if self.candidates().next().is_none() {
             return Err(call.deadlock_error(Deadlock::AlreadyHeld));
@@ -68,17 +68,36 @@ impl Search<'_> {
         if call.deadline.is_immediate {
             return self.poll(false);
         }
-        let keys = Vec::from_iter(self.members.iter().map(|member| member.keys.clone()));
-        let gate = Arc::new(keys[0].gate(&Keys::set_id(&keys)));
-        let has_time = || !call.deadline.has_passed(Instant::now());
-        let has_waited = match self.try_unless_awaited(&gate) {
-            Ok(Some(guard)) => return Ok(guard),
-            Ok(None) if has_time() => true,
-            Ok(None) => return Err(self.busy_error()),
-            Err(error) if error.is_retryable() && has_time() => false,
-            Err(error) => return Err(error),
-        };
-        let gate = self.enter_gate(gate)?;
+
+        let gate = self.gate_keys();
+        match self.try_unless_awaited(&gate) {
+            Ok(Some(guard)) => Ok(guard),
+            Ok(None) => {
+                if call.deadline.has_passed(Instant::now()) {
+                    return Err(self.busy_error());
+                }
+                self.wait_at_gate(gate, true)
+            }
+            Err(error) => {
+                if !error.is_retryable() || call.deadline.has_passed(Instant::now()) {
+                    return Err(error);
+                }
+                // The wait at the gate retries during an outage, as any acquire does.
+                self.wait_at_gate(gate, false)
+            }
+        }
+    }
+
+    fn gate_keys(&self) -> Arc<Keys> {
+        let members = self.members.iter();
+        let keys: Vec<_> = members.map(|member| member.keys.clone()).collect();
+        Arc::new(keys[0].gate(&Keys::set_id(&keys)))
+    }
+
+    /// Queues for the gate, and polls the members while holding it. `has_waited` says whether the
+    /// call has already found the set busy, in which case its acquisition counts as contended.
+    fn wait_at_gate(&self, keys: Arc<Keys>, has_waited: bool) -> Result<RawGuard> {
+        let gate = self.enter_gate(keys)?;
         let result = self.poll(has_waited);
         // If this fails, the gate is released in the background or expires.
         let _ = gate.rollback_by(Some(Instant::now() + FINAL_REQUEST_TIMEOUT));
@@ -89,12 +108,14 @@ impl Search<'_> {
     fn candidates(&self) -> impl Iterator<Item = &AcquireRequest> {
         let client = &self.first.client;
         self.members.iter().filter(|member| {
-            let (lock, now) = (client.lock_id(&member.keys), client.context.clock.now());
+            let lock = client.lock_id(&member.keys);
+            let now = client.context.clock.now();
             !deadlock::is_held_by_current_thread(&lock, now)
         })
     }
 
-    /// Tries each member once, unless that would overtake a caller at the `gate`.
+    /// Tries each member once, unless that would overtake a caller at the `gate`. Returns `None` if
+    /// there is such a caller, or if every member is busy.
     fn try_unless_awaited(&self, gate: &Arc<Keys>) -> Result<Option<RawGuard>> {
         let backend = &self.first.client.backend;
         let budget = self.call.cap(backend.budget(), backend.grace(gate));
@@ -120,12 +141,11 @@ impl Search<'_> {
             },
             is_internal: true,
         };
-        let (call, ended) = (self.call, Arc::default());
-        match self
-            .first
-            .acquire(request, MutexClaim, Queueing::Server, call, ended)
-        {
+        let first = self.first;
+        let ended = Arc::default();
+        match first.acquire(request, MutexClaim, Queueing::Server, self.call, ended) {
             Ok(Admission::Granted(gate)) => Ok(gate),
+            // The application does not know of the gate, so the error describes the set.
             Err(error) if error.is_busy() => Err(self.busy_error()),
             Err(error) => Err(error),
         }
@@ -133,7 +153,8 @@ impl Search<'_> {
 
     /// Tries the members in rounds, until one is granted or the caller gives up.
     fn poll(&self, has_waited: bool) -> Result<RawGuard> {
-        let (client, keys) = (&self.first.client, &self.members[0].keys);
+        let client = &self.first.client;
+        let keys = &self.members[0].keys;
         let notice = &self.call.notice;
         let pause = |waited| {
             let interval = member_poll_interval(self.members.len(), waited);
@@ -156,22 +177,25 @@ impl Search<'_> {
 
     /// Makes one attempt per member without joining its queue. Returns `None` if all are busy.
     fn try_each(&self, has_waited: bool) -> Result<Option<RawGuard>, Failure> {
-        let (client, deadline) = (&self.first.client, self.call.deadline);
+        let client = &self.first.client;
+        let deadline = self.call.deadline;
         let mut attempt = self.call.clone();
         attempt.deadline.is_immediate = true;
         let turn = Turn {
             has_waited,
             ..Turn::unqueued()
         };
-        // In a fixed order, the busy members would gather at the front, and a broken resource that
-        // is released quickly would get every caller. A random start would still meet long runs.
+        // The members are shuffled. In a fixed order, the busy ones would gather at the front, and
+        // a broken resource that is released quickly would get every caller. Starting at a random
+        // point in that order would still lead through long runs of busy members.
         let mut members: Vec<_> = self.candidates().collect();
         members.sort_by_cached_key(|_| Uuid::new_v4());
         for member in members {
             attempt.check_cancelled()?;
             match Waiter::new(client, member, MutexClaim, &attempt, &turn).run() {
                 Ok(Admission::Granted(acquisition)) => {
-                    let (request, ended) = (member.clone(), Arc::default());
+                    let request = member.clone();
+                    let ended = Arc::default();
                     let waited = deadline.started_at.elapsed();
                     let guard = RawGuard::new(client, request, acquisition, None, ended, waited);
                     return Ok(Some(guard.unless_exiting()?));
@@ -184,9 +208,8 @@ impl Search<'_> {
             }
             // The round at the deadline gets as much extra time as one request would.
             let grace = client.backend.grace(&member.keys);
-            if deadline
-                .cutoff
-                .is_some_and(|at| Instant::now() >= at + grace)
+            if let Some(cutoff) = deadline.cutoff
+                && Instant::now() >= cutoff + grace
             {
                 break;
             }

@@ -21,9 +21,11 @@ use crate::wait::{Outages, Until, Wait};
 pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";
 pub(super) const SET_IS_BUSY: &str = "every mutex of its set is held or has earlier waiters";
 
+/// The state of one call by the application, which may wait for several locks in turn.
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) deadline: Deadline,
+    /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
     pub(super) notice: Notice,
     /// Makes an exit wait until the call has left its queue.
@@ -41,17 +43,22 @@ impl Call {
         } else {
             let timeout = wait.deadline(now, settings.max_wait);
             deadline.at = timeout.into_iter().chain(wait.obsolete_at).min();
+            // A timeout that has already passed would leave no time for the first attempt.
             deadline.cutoff = timeout.filter(|at| *at > now);
         }
-        (deadline.max_outage_before_contact, deadline.max_outage) = match wait.outages {
-            Outages::Limited => (deadline.max_outage, deadline.max_outage),
+        match wait.outages {
+            Outages::Limited => {}
             Outages::UnlimitedAfterContact { at_least } => {
-                (Some(lease.max_outage().max(at_least)), None)
+                deadline.max_outage_before_contact = Some(lease.max_outage().max(at_least));
+                deadline.max_outage = None;
             }
-            Outages::Unlimited => (None, None),
-        };
-        let tokens = settings.cancellation.iter().chain(&wait.cancellation);
+            Outages::Unlimited => {
+                deadline.max_outage_before_contact = None;
+                deadline.max_outage = None;
+            }
+        }
         let exit = &client.context.exit;
+        let tokens = settings.cancellation.iter().chain(&wait.cancellation);
         let signals = tokens.map(|token| &token.0).chain([&exit.begun]);
         Self {
             deadline,
@@ -61,12 +68,16 @@ impl Call {
         }
     }
 
-    /// Caps `budget` at `grace` past the caller's timeout.
+    /// Caps `budget` at `grace` past the caller's timeout, or at `grace` from now if that has
+    /// already passed.
     pub(super) fn cap(&self, budget: Budget, grace: Duration) -> Budget {
-        self.deadline
-            .cutoff
-            .and_then(|cutoff| cutoff.max(Instant::now()).checked_add(grace))
-            .map_or(budget, |cutoff| budget.capped_at(cutoff))
+        let Some(cutoff) = self.deadline.cutoff else {
+            return budget;
+        };
+        match cutoff.max(Instant::now()).checked_add(grace) {
+            Some(end) => budget.capped_at(end),
+            None => budget,
+        }
     }
 
     pub(super) fn check_cancelled(&self) -> Result<()> {
@@ -76,7 +87,8 @@ impl Call {
         Ok(())
     }
 
-    /// Blocks until a message arrives, `until` passes (`None`), or the wait is cancelled.
+    /// Blocks until a message arrives. Returns `None` if `until` passes first or the channel is
+    /// disconnected, and fails if the wait is cancelled.
     pub(super) fn recv<T>(
         &self,
         messages: &Receiver<T>,
@@ -92,8 +104,10 @@ impl Call {
             None => Some(select.select()),
         };
         let Some(ready) = ready else { return Ok(None) };
+        // The cancellations were added first, so the index past their end is that of `messages`.
         match self.cancellations.get(ready.index()) {
             Some(signal) => {
+                // `Select` panics if the selected operation is not completed.
                 let _ = ready.recv(&signal.receiver);
                 Err(cancelled())
             }
@@ -128,6 +142,8 @@ impl Call {
         deadlock::register_waiter(waiting, now).map_err(|deadlock| self.deadlock_error(deadlock))
     }
 
+    /// Returns the error for a wait that could never end. A call that does not wait cannot
+    /// deadlock, so it finds the lock busy instead.
     pub(super) fn deadlock_error(&self, deadlock: Deadlock) -> Error {
         let message = match deadlock {
             Deadlock::AlreadyHeld => "already held by the current thread",

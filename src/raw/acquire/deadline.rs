@@ -10,11 +10,13 @@ pub(super) struct Deadline {
     pub(super) is_immediate: bool,
     /// When the wait times out, if ever.
     pub(super) at: Option<Instant>,
-    /// When requests in flight are cut short. `None` for a zero timeout, which gets a full attempt.
+    /// The time after which a request in flight gets only a short grace period. It is `None`
+    /// without a timeout, and also for a zero timeout, which gets one full attempt.
     pub(super) cutoff: Option<Instant>,
     /// How long the servers may be unavailable. `None` is unlimited.
     pub(super) max_outage: Option<Duration>,
-    /// Applies instead until they have replied, because the address may simply be wrong.
+    /// Replaces `max_outage` until the servers have replied once, because their address may simply
+    /// be wrong.
     pub(super) max_outage_before_contact: Option<Duration>,
 }
 
@@ -36,6 +38,7 @@ impl Deadline {
     }
 
     /// Returns when to give up if the servers stay unavailable, as they have been `since` then.
+    /// Any part of the outage that preceded the wait does not count.
     pub(super) fn during_outage(&self, since: Instant, has_contact: bool) -> Option<Instant> {
         let limit = if has_contact {
             self.max_outage

@@ -55,19 +55,22 @@ impl RawLock {
         Ok(guard)
     }
 
+    /// Like [`lock`](Self::lock), but shares the guard that the current thread already has, if any.
+    ///
+    /// If that guard's lease has been lost, this fails instead of acquiring a new one, because the
+    /// outer critical section is no longer protected.
     pub(crate) fn lock_reentrant(
         &self,
         claim: impl Claim<Done = Infallible>,
         queueing: Queueing,
         wait: &Wait,
     ) -> Result<ReentrantGuard> {
-        match ReentrantGuard::find(&self.client, &*self.keys()?) {
-            Some(guard) => {
-                guard.lease().check()?;
-                Ok(guard)
-            }
-            None => self.lock(claim, queueing, wait).map(ReentrantGuard::new),
+        let keys = self.keys()?;
+        if let Some(guard) = ReentrantGuard::find(&self.client, &keys) {
+            guard.lease().check()?;
+            return Ok(guard);
         }
+        self.lock(claim, queueing, wait).map(ReentrantGuard::new)
     }
 
     /// Acquires the lock, unless the server replies that `claim` does not need it.
@@ -152,7 +155,7 @@ impl RawLock {
         error
     }
 
-    /// Validates the name and the options.
+    /// Validates the name and the options, and combines them with the client's defaults.
     pub(super) fn request(&self, mode: Mode) -> Result<AcquireRequest> {
         let keys = self.keys()?;
         let options = self
@@ -178,7 +181,8 @@ impl RawLock {
     /// Runs the `body` of a call, and returns its result to the application.
     pub(super) fn run<T>(&self, call: Call, body: impl FnOnce(&Call) -> Result<T>) -> Result<T> {
         let result = body(&call);
-        // An exit waits for the call, so that has to end before its error waits for the exit.
+        // An exit waits for every call to end, and `delay_error` waits for the exit. If the call
+        // were still alive, each would wait for the other until the exit timed out.
         drop(call);
         self.client.context.exit.delay_error(result)
     }

@@ -16,6 +16,7 @@ use crate::timing::FINAL_REQUEST_TIMEOUT;
 use crate::util::signal::Signal;
 use crate::wait::Wait;
 
+/// The guards of a set of mutexes that are held together.
 #[derive(Default)]
 pub(crate) struct RawMultiGuard {
     guards: Vec<RawGuard>,
@@ -27,6 +28,9 @@ pub(crate) struct RawMultiGuard {
 
 impl RawMultiGuard {
     /// Acquires `locks` in order, or none of them. There must be at least one.
+    ///
+    /// Each lock is held during the wait for the next, so all callers must use the same order.
+    /// Otherwise, two of them could each hold the lock that the other is waiting for.
     pub(crate) fn acquire(locks: &[RawLock], wait: &Wait) -> Result<Self> {
         let requests = locks
             .iter()
@@ -49,7 +53,7 @@ impl RawMultiGuard {
         })
     }
 
-    /// Acquires one more lock. The loss of an earlier one takes precedence over other errors.
+    /// Acquires one more lock, and checks that the earlier ones are still held.
     fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
         let ended = self.ended.clone();
         match lock.acquire(request, MutexClaim, Queueing::Server, call, ended) {
@@ -57,11 +61,18 @@ impl RawMultiGuard {
                 self.leases.push(guard.lease().clone());
                 self.guards.push(guard);
             }
-            Err(error) => return self.check_promptly().and(Err(error)),
+            Err(error) => {
+                // The loss of an earlier lock cancels this wait. The caller needs to hear of the
+                // loss, rather than of a cancellation that it never asked for.
+                self.check_promptly()?;
+                return Err(error);
+            }
         }
         self.check_promptly()
     }
 
+    /// Like [`check`](Self::check), but for use during the call. An exit waits for the call, so an
+    /// error must not wait for the exit.
     fn check_promptly(&self) -> Result<()> {
         self.leases.iter().try_for_each(Lease::check_promptly)
     }
@@ -90,16 +101,18 @@ impl RawMultiGuard {
         self.release_all(RawGuard::rollback)
     }
 
-    /// Releases every lock and returns the most serious error.
+    /// Releases every lock, even after an error, and returns the most serious error.
     fn release_all(self, release: impl Fn(RawGuard) -> Result<()>) -> Result<()> {
-        self.guards
-            .into_iter()
-            .filter_map(|guard| release(guard).err())
-            .min_by_key(|error| match error.kind() {
-                ErrorKind::Lost => 0,
-                ErrorKind::Indeterminate => 1,
-                _ => 2,
-            })
-            .map_or(Ok(()), Err)
+        let guards = self.guards.into_iter();
+        let errors = guards.filter_map(|guard| release(guard).err());
+        let most_serious = errors.min_by_key(|error| match error.kind() {
+            ErrorKind::Lost => 0,
+            ErrorKind::Indeterminate => 1,
+            _ => 2,
+        });
+        match most_serious {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }

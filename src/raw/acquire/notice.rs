@@ -22,9 +22,12 @@ pub(super) struct Notice {
     timeout: Option<Instant>,
 }
 
+/// A notice passes through these states in order, and never goes back.
 #[derive(Clone, Copy)]
 enum State {
+    /// The call has not found a lock busy yet.
     Uncontended,
+    /// The event is due at this time, unless the call has timed out by then.
     Due(Instant),
     Emitted,
 }
@@ -54,8 +57,11 @@ impl Notice {
 
     /// Emits the event for the lock with these `keys`, which is busy because of `reason`.
     ///
-    /// The logger runs on another thread, because it may block. Another thread could hand the lock
-    /// off to this one in the meantime, and the lease would expire before it got its watchdog.
+    /// The logger runs on another thread, because it may block. If it ran on this one:
+    ///
+    /// 1. This thread blocks in the logger while it is in the local queue.
+    /// 2. The holder stops its watchdog, and hands the lock off to this thread.
+    /// 3. The lease expires, because it gets a new watchdog only when this thread continues.
     pub(super) fn emit_if_due(
         &self,
         client: &ClientInner,

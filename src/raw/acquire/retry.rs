@@ -33,12 +33,13 @@ impl<'a> Retry<'a> {
         }
     }
 
+    /// Records that the lock is contended. The server has replied, so any outage has ended.
     pub(super) fn on_busy(&mut self) -> Setback {
         self.outage = None;
         Setback::Busy
     }
 
-    /// Returns an error only if retrying cannot help.
+    /// Records and classifies a failed attempt. Returns an error only if retrying cannot help.
     pub(super) fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
         if !failure.is_transient() {
             return Err(failure.error);
@@ -62,10 +63,13 @@ impl<'a> Retry<'a> {
         }
     }
 
+    /// Emits `AcquireRetrying` if there is an outage.
     pub(super) fn report_outage(&self) {
-        if let (Some(since), Some(failure)) = (self.state.unavailable_since, &self.outage) {
-            let (outage, error) = (since.elapsed(), failure.error.clone());
-            let error = error.or_about(self.keys.subject());
+        if let Some(since) = self.state.unavailable_since
+            && let Some(failure) = &self.outage
+        {
+            let outage = since.elapsed();
+            let error = failure.error.clone().or_about(self.keys.subject());
             self.client.context.telemetry.emit(Event {
                 name: self.keys.name.clone(),
                 fencing_token: None,
@@ -77,8 +81,10 @@ impl<'a> Retry<'a> {
     /// Repeats `attempt` until it returns `Some`, for a wait that gets no notifications. The last
     /// attempt is made at the deadline.
     ///
-    /// An attempt learns whether an earlier one found the lock busy, and must roll itself back.
-    /// `pause` maps the time spent so far to the pause before the next one.
+    /// - `attempt` is told whether an earlier attempt found the lock busy. If it fails, it must
+    ///   roll itself back, so its failure counts as not applied.
+    /// - `pause` maps the time spent so far to the pause after an attempt that returned `None`.
+    /// - `busy` returns the error for a call that runs out of time while the lock is busy.
     pub(super) fn poll<T>(
         mut self,
         pause: impl Fn(Duration) -> Duration,

@@ -15,44 +15,55 @@ pub(super) fn wait_for_turn(
     request: &AcquireRequest,
     call: &Call,
 ) -> Result<Turn> {
-    let (key, options) = (&request.keys.lock, &request.options);
+    let key = &request.keys.lock;
+    let options = &request.options;
     if let Some(turn) = client.local_queues.try_enter(key) {
         return Ok(turn);
     }
     if call.deadline.is_immediate {
         return Err(call.busy_error(CONTENDED_LOCALLY));
     }
-    let (lock, now) = (client.lock_id(&request.keys), client.context.clock.now());
+    let lock = client.lock_id(&request.keys);
+    let now = client.context.clock.now();
     let _waiting = call.register_waiter(lock, request.mode, now)?;
     let identity = client.identity(options);
     let position = client.local_queues.join(key, options.clone(), identity);
     call.notice.on_busy(Instant::now());
     match wait_for_promotion(client, request, &position, call) {
         Ok(handoff) => Ok(position.into_turn(handoff)),
+        // If the lock was handed off just as the wait ended, the call succeeds after all. The
+        // previous holder has sent no release, so only this thread can free the lock.
         Err(error) => position.leave().ok_or(error),
     }
 }
 
+/// Blocks until the thread becomes the head, and returns the lock if it was handed off.
+///
+/// The thread sends no requests while it waits, so it learns of an outage from the head.
 fn wait_for_promotion(
     client: &ClientInner,
     request: &AcquireRequest,
     position: &Position,
     call: &Call,
 ) -> Result<Option<Acquisition>> {
-    // Only one thread's event is logged, so each of them has to name a holder in another process.
+    // Of the threads that wait for one lock, only one gets its event logged. That need not be the
+    // head, so each of them names the holder that the server has reported to the head.
     let reason = || match position.busy() {
         Some(busy) if position.outage().is_none() => describe_busy(&busy, request),
         _ => CONTENDED_LOCALLY.into(),
     };
     loop {
-        let (now, outage) = (Instant::now(), position.outage());
-        // Without an outage, wake up in time for one that begins now.
+        let now = Instant::now();
+        let outage = position.outage();
+        // Nothing wakes this thread when an outage begins, so it assumes that one begins now.
         let since = outage.as_ref().map_or(now, |outage| outage.since);
         let give_up_at = call.deadline.during_outage(since, true);
         let wake_at = give_up_at.into_iter().chain(call.notice.due()).min();
         if let Some(handoff) = call.recv(&position.promoted, wake_at)? {
             return Ok(handoff);
         }
+        // `now` is deliberately the time before the sleep. An outage may have ended since then, or
+        // never have begun, so a limit that was reached while sleeping is computed again first.
         if give_up_at.is_some_and(|at| at <= now) {
             return Err(match outage {
                 Some(outage) => outage.error,
