@@ -12,16 +12,9 @@
 //!
 //! # The states of a lease
 //!
-//! A lease is *held* until its deadline, which counts from the time a request was sent. Renewals
-//! only move the deadline forward, and only an exit caps it. The lease ends exactly once, in one of
-//! two ways:
-//!
-//! - It is *finished* by its guard, with a release or a downgrade.
-//! - It is *lost* when its deadline passes, the server denies having it, its own client revokes it,
-//!   a transaction under it is indeterminate, or its holder abandons it. Whichever thread notices
-//!   first records the reason.
-//!
-//! Both signal `ended` and are final, so a late reply never revives a lease.
+//! A lease is *held* until its deadline, which renewals move forward. It ends exactly once: either
+//! its guard *finishes* it, with a release or a downgrade, or it is *lost*. Both are final, so a
+//! late reply never revives a lease. `lease/state.rs` has the table of states.
 //!
 //! # Releasing
 //!

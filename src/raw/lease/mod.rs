@@ -160,17 +160,15 @@ impl Lease {
     pub fn check_for(&self, duration: Duration) -> Result<()> {
         self.check()?;
         let remaining = self.state.remaining();
-        if remaining < duration {
-            let message = format!("the lease has {remaining:?} left, but {duration:?} is required");
-            let error = Error::new(ErrorKind::LeaseTooShort, message).about(self.subject());
-            return self.delay_error(Err(match self.state.renewal_error() {
-                Some(cause) => {
-                    error.with_suffix(&format!("; last renewal error: {}", cause.describe(None)))
-                }
-                None => error,
-            }));
+        if remaining >= duration {
+            return Ok(());
         }
-        Ok(())
+        let message = format!("the lease has {remaining:?} left, but {duration:?} is required");
+        let mut error = Error::new(ErrorKind::LeaseTooShort, message).about(self.subject());
+        if let Some(cause) = self.state.renewal_error() {
+            error = error.with_suffix(&format!("; last renewal error: {}", cause.describe(None)));
+        }
+        self.delay_error(Err(error))
     }
 
     /// See [`Exit::delay_error`](super::exit::Exit::delay_error).
@@ -185,8 +183,11 @@ impl Lease {
     /// Returns how long the lease lasts without another renewal, or zero if the lock is not held.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.check_promptly()
-            .map_or(Duration::ZERO, |()| self.state.remaining())
+        if self.is_held() {
+            self.state.remaining()
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Confirms with the server that the lock is still held.
@@ -202,15 +203,15 @@ impl Lease {
         let backend = state.backend()?;
         let leases = match backend.inspect(&inspect, backend.budget()) {
             Ok(snapshot) => snapshot.leases,
+            // Unrelated data has replaced the lock, so nobody holds it.
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => Vec::new(),
             Err(failure) => return Err(failure.error.about(self.subject())),
         };
-        if !leases
-            .iter()
-            .any(|entry| entry.owner() == Some(state.owner()))
-        {
+        let owner = state.owner();
+        if !leases.iter().any(|entry| entry.owner() == Some(owner)) {
             state.lose(LossReason::Revoked);
         }
+        // Even if the server had the lease, it may have ended while the reply was on its way.
         self.check()
     }
 

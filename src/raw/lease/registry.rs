@@ -1,4 +1,4 @@
-//! The leases of one client, so that it can end those that it revokes.
+//! The leases of one client, so that it can end those that it revokes, and find them in an exit.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -17,9 +17,18 @@ pub(crate) struct LeaseRegistry(Mutex<Registry>);
 
 #[derive(Default)]
 struct Registry {
+    /// A release does not remove its entry. Dead entries are pruned when the vector is full.
     leases: Vec<Weak<LeaseState>>,
-    /// Newest first. A grant or a local handoff may still be on its way to the thread that will
-    /// register it.
+    /// The owner IDs that were revoked most recently, newest first.
+    ///
+    /// They are remembered because a revocation can overtake the lease that it revokes:
+    ///
+    /// 1. The server grants the lock to thread A, or another thread hands it off to A.
+    /// 2. Thread B calls `force_unlock`, which finds no lease of A's here.
+    /// 3. Thread A registers its lease, and would trust it until its first renewal.
+    ///
+    /// Both fields are behind one mutex, so either `revoke` finds the lease, or `register` finds
+    /// its owner ID.
     revoked: Vec<Owner>,
 }
 
@@ -35,6 +44,7 @@ impl LeaseRegistry {
         }
         leases.push(Arc::downgrade(state));
         if registry.revoked.contains(&state.owner()) {
+            // A loss calls the logger, which must not run under this mutex.
             drop(registry);
             state.lose(LossReason::Revoked);
         }
@@ -49,12 +59,14 @@ impl LeaseRegistry {
         registry.revoked = revoked;
         drop(registry);
         for lease in self.all() {
+            // `check` ends a lease that is past its deadline, so that it is reported as expired.
             if owners.contains(&lease.owner()) && lease.check().is_ok() {
                 lease.lose(LossReason::Revoked);
             }
         }
     }
 
+    /// Returns every lease that is still referenced, including those that have ended.
     pub(crate) fn all(&self) -> Vec<Arc<LeaseState>> {
         let registry = self.0.lock();
         registry.leases.iter().filter_map(Weak::upgrade).collect()

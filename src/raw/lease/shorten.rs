@@ -7,7 +7,10 @@ use super::state::LeaseState;
 use crate::protocol::Shorten;
 use crate::raw::request::drift;
 
-/// Sends at most one request for each lease, however many threads call this, and however often.
+/// Asks the server to end `lease` just after the deadline of the exit, if one has begun.
+///
+/// Only the thread that takes the lease's `Unfinished` sends a request, so there is at most one,
+/// and none once a release has begun. The exit waits until that thread has dropped it.
 pub(super) fn shorten_if_exiting(lease: &LeaseState) {
     let Some(deadline) = lease.context.exit.deadline() else {
         return;
@@ -30,5 +33,6 @@ pub(super) fn shorten_if_exiting(lease: &LeaseState) {
 /// Shortens a lease that has no watchdog, without blocking the thread that is exiting.
 pub(in crate::raw) fn shorten_in_background(lease: Arc<LeaseState>) {
     let builder = thread::Builder::new().name("leasehold-exit".into());
+    // If this fails, the lease lasts for its TTL.
     let _ = builder.spawn(move || shorten_if_exiting(&lease));
 }

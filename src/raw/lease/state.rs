@@ -1,4 +1,24 @@
 //! The state of a held lock, shared by its guard, its watchdog and clones of its `Lease`.
+//!
+//! A lease is in one of four states, which follow from `end_reason` and the time that remains:
+//!
+//! | State | `end_reason` | Meaning | Next state |
+//! |---|---|---|---|
+//! | Held | Unset | Time remains, so `check` succeeds | Any other |
+//! | Overdue | Unset | No time remains, but no thread has noticed | Lost, at the next `check` |
+//! | Finished | `Released` or `Downgraded` | The guard gave the lease up while it was held | None |
+//! | Lost | Any other reason | The lease ended while its guard was alive | None |
+//!
+//! The deadline counts from the time a request was sent. Renewals only move it forward, and only an
+//! exit caps it. Besides passing its deadline, a lease is lost when the server denies having it,
+//! its own client revokes it, a transaction under it is indeterminate, or its holder abandons it.
+//!
+//! Any thread can end a lease, and several may try at once. The one that sets `end_reason` signals
+//! `ended`, and the others return its reason. Nothing clears `end_reason`, so a late reply never
+//! revives a lease.
+//!
+//! `LossReason::Forked` is not a state, and is never stored. In a forked child, a mutex may have
+//! been locked by a thread that no longer exists, so the child must not try to end the lease.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -35,6 +55,7 @@ impl LeaseContext {
     }
 }
 
+/// One acquisition of a lock. The module's documentation lists its states.
 pub(crate) struct LeaseState {
     pub(crate) context: Arc<LeaseContext>,
     pub(crate) request: AcquireRequest,
@@ -49,16 +70,22 @@ pub(crate) struct LeaseState {
     pub(crate) unrepaired: Mutex<Option<Crash>>,
     /// Replaces the lease's token in errors and events. The CLI presents two leases as one lock.
     pub(crate) shared_token: OnceLock<FencingToken>,
+    /// Set once, by the thread that finishes the lease or first notices its loss.
     end_reason: OnceLock<LossReason>,
     /// Delays an exit. It is taken by the thread that shortens or releases the lease.
     unshortened: Mutex<Option<Unfinished>>,
+    /// Sent after `end_reason` has been set, so a thread that it wakes finds the reason.
     pub(crate) ended: Arc<Signal>,
     pub(crate) registrations: Mutex<Registrations>,
-    /// Created along with the watchdog.
+    /// Lets a loss stop the watchdog. It is created just before the watchdog is spawned, so a loss
+    /// that does not find it is seen by the watchdog's first `check` instead.
     pub(super) stop_watchdog: OnceLock<Arc<Signal>>,
 }
 
-/// A lease's entries in process-local tables. They are dropped on loss, even if the guard lives on.
+/// A lease's entries in process-local tables.
+///
+/// They are dropped on loss, even if the guard lives on. Otherwise, a thread that is stuck with a
+/// lost lock would keep the other threads of its client from acquiring it.
 #[derive(Default)]
 pub(crate) struct Registrations {
     pub(crate) deadlock: Option<deadlock::Entry>,
@@ -111,16 +138,25 @@ impl LeaseState {
             .ok_or_else(|| self.lost(LossReason::Released))
     }
 
+    /// Returns the time until the deadline, whether or not the lease has ended for another reason.
     pub(crate) fn remaining(&self) -> Duration {
         let deadline = self.deadline.get();
-        // The clock is read before the exit. If that has not begun, the server's lease was still long
-        // at `now`. In the other order, this thread could find no exit, be paused until the shortened
-        // lease has expired, and then compare the time with the old deadline.
+        // The clock must be read before the exit. In the other order:
+        //
+        // 1. This thread finds no exit, and is paused.
+        // 2. An exit begins and shortens the lease, which then expires on the server.
+        // 3. This thread reads the clock, and finds that the old deadline is still far away.
+        //
+        // In this order, finding no exit proves that the server's lease was still long at `now`.
         let now = self.context.clock.now();
-        let exit = self.context.exit.deadline();
-        exit.map_or(deadline, |exit| exit.min(deadline)).since(now)
+        match self.context.exit.deadline() {
+            Some(exit) => deadline.min(exit).since(now),
+            None => deadline.since(now),
+        }
     }
 
+    /// Whether an exit has to shorten this lease without the help of a watchdog. A release takes
+    /// `unshortened` before it finishes the lease, so only a lost lease can have ended with it.
     pub(crate) fn is_lost_and_unshortened(&self) -> bool {
         self.end_reason.get().is_some() && self.unshortened.lock().is_some()
     }
@@ -150,34 +186,42 @@ impl LeaseState {
     }
 
     fn max_hold_deadline(&self) -> Option<BootTime> {
-        Some(deadline_after(
-            self.acquisition.sent_at,
-            self.policy().max_hold()?,
-        ))
+        let max_hold = self.policy().max_hold()?;
+        Some(deadline_after(self.acquisition.sent_at, max_hold))
     }
 
     /// Returns why the lease will end at its current deadline. Only `Expired` can be averted by a
     /// renewal.
     pub(super) fn reason_at_deadline(&self) -> LossReason {
-        let exit = self.context.exit.deadline();
-        if exit.is_some_and(|exit| self.deadline.get() >= exit) {
+        if let Some(exit) = self.context.exit.deadline()
+            && self.deadline.get() >= exit
+        {
             return LossReason::Exiting;
         }
-        match (self.policy(), self.max_hold_deadline()) {
-            (LeasePolicy::Fixed(_), _) => LossReason::FixedLeaseExpired,
-            (_, Some(max)) if self.deadline.get() >= max => LossReason::MaxHoldExceeded,
-            _ => LossReason::Expired,
+        if let LeasePolicy::Fixed(_) = self.policy() {
+            return LossReason::FixedLeaseExpired;
         }
+        if let Some(max) = self.max_hold_deadline()
+            && self.deadline.get() >= max
+        {
+            return LossReason::MaxHoldExceeded;
+        }
+        LossReason::Expired
     }
 
     /// Returns a renewal for `ttl` that is about to be sent, and the deadline that it would set.
     /// Neither goes past the maximum hold time or the deadline of an exit.
+    ///
+    /// The deadline counts from now rather than from the reply. The server starts the TTL at some
+    /// point in between, so only the earlier time is certain not to outlast the server's lease.
     pub(super) fn renewal(&self, mut ttl: Duration) -> (Renew, BootTime) {
         let mut deadline = deadline_after(self.context.clock.now(), ttl);
         let limits = [self.max_hold_deadline(), self.context.exit.deadline()];
         if let Some(limit) = limits.into_iter().flatten().min() {
-            // The thread may have stalled past `limit` since it checked the lease.
-            ttl = ttl.saturating_sub(deadline.since(limit));
+            // The excess can be more than `ttl`, if the thread has stalled past `limit` since it
+            // checked the lease.
+            let excess = deadline.since(limit);
+            ttl = ttl.saturating_sub(excess);
             deadline = deadline.min(limit);
         }
         let renew = Renew::new(self.request.keys.clone(), self.owner(), ttl);
@@ -189,8 +233,11 @@ impl LeaseState {
         if reply == Ownership::NotHeld {
             return Err(self.lose(LossReason::Revoked));
         }
-        // A reply that arrives after the old deadline must not revive the lease.
+        // A reply that arrives after the old deadline must not revive the lease, even if no other
+        // thread has noticed the expiry yet.
         self.check()?;
+        // Two threads can extend a lease at once, and handle their replies in either order. The
+        // server keeps the later expiry, so the client keeps the later deadline.
         self.deadline.raise(deadline);
         Ok(())
     }
@@ -202,22 +249,30 @@ impl LeaseState {
 
     /// Like [`check`](Self::check), but reports a newly detected loss through `report`.
     pub(super) fn check_with(&self, report: fn(&Telemetry, Event)) -> Result<()> {
-        match self.end_reason.get() {
-            Some(reason) => Err(self.lost(*reason)),
-            None if self.remaining().is_zero() => {
-                Err(self.lose_with(self.reason_at_deadline(), report))
-            }
-            None => Ok(()),
+        if let Some(reason) = self.end_reason.get() {
+            return Err(self.lost(*reason));
         }
+        if self.remaining().is_zero() {
+            return Err(self.lose_with(self.reason_at_deadline(), report));
+        }
+        Ok(())
     }
 
-    /// Marks the lock as lost. If the lease has already ended, the earlier reason stands.
+    /// Marks the lock as lost, and returns the error that says so. If the lease has already ended,
+    /// the earlier reason stands.
     pub(crate) fn lose(&self, reason: LossReason) -> Error {
         self.lose_with(reason, Telemetry::report)
     }
 
     fn lose_with(&self, reason: LossReason, report: fn(&Telemetry, Event)) -> Error {
-        // Unregister first, so that a thread that learns of the loss can lock again.
+        // The registrations are dropped before the loss becomes visible. In the other order:
+        //
+        // 1. This thread sets `end_reason`.
+        // 2. The holder's `check` fails, so it tries to acquire the lock again.
+        // 3. It finds its own entry in the wait-for graph, and fails with `Deadlock`.
+        //
+        // If the lease has already ended, they are left alone, because `finish` may be about to
+        // take the queue head for its release.
         if self.end_reason.get().is_none() {
             drop(self.unregister());
         }
@@ -228,7 +283,8 @@ impl LeaseState {
         if let Some(event) = &event {
             self.context.telemetry.record(event);
         }
-        // A logger that blocks must not delay the signal.
+        // The signals come after `record`, so that a thread that they wake finds the loss in the
+        // metrics. They come before `report`, because that may call a logger that blocks.
         self.ended.send();
         if let Some(stop) = self.stop_watchdog.get() {
             stop.send();
@@ -251,10 +307,14 @@ impl LeaseState {
         Ok(self.unregister().queue_head)
     }
 
+    /// Ends the lease, or fails with the earlier reason if it has already ended.
     fn set_end_reason(&self, reason: LossReason) -> Result<()> {
-        self.end_reason
-            .set(reason)
-            .map_err(|_| self.lost(*self.end_reason.wait()))
+        if self.end_reason.set(reason).is_err() {
+            // The cell is full, so this does not block.
+            let earlier = *self.end_reason.wait();
+            return Err(self.lost(earlier));
+        }
+        Ok(())
     }
 
     fn unregister(&self) -> Registrations {
@@ -270,6 +330,8 @@ impl LeaseState {
         self.shared_token.get().copied().unwrap_or(own)
     }
 
+    /// Returns the error for a lease that ended for `reason`. Unlike [`lose`](Self::lose), this
+    /// changes nothing.
     pub(crate) fn lost(&self, reason: LossReason) -> Error {
         let renewal_error = match reason {
             LossReason::Expired | LossReason::Revoked => self.renewal_error(),

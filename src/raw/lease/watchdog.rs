@@ -2,6 +2,17 @@
 //!
 //! Spawning and joining a thread costs about as much as an uncontended lock and unlock, so the
 //! client's [`Starter`] spawns watchdogs only for locks that are still held a moment later.
+//!
+//! A guard therefore owns a [`WatchdogSlot`] rather than a thread. The slot has three states:
+//!
+//! | State | Meaning | The starter | The release |
+//! |---|---|---|---|
+//! | `Pending` | There is no thread yet | Spawns it, if the lease is held | Has nothing to join |
+//! | `Running` | The thread has been spawned | Is done with the slot | Stops and joins it |
+//! | `Stopped` | The release has begun | Spawns nothing | Happens only once |
+//!
+//! The thread exits by itself when its lease is lost, but the slot stays `Running` until the
+//! release.
 
 use std::convert::Infallible;
 use std::fs;
@@ -24,6 +35,7 @@ use crate::util::random;
 use crate::util::signal::Signal;
 use crate::util::worker::Worker;
 
+/// A lock that is released sooner than this never gets a thread.
 const SPAWN_DELAY: Duration = Duration::from_millis(5);
 /// Timers stop while the machine is suspended but leases do not, so sleeps are capped.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
@@ -45,7 +57,11 @@ impl Watchdog {
             .name("leasehold-watchdog".into())
             .spawn(move || {
                 run(&lease, &signal);
-                // The lease may have been lost after the exit looked for such leases.
+                // An exit shortens the leases that are already lost, and leaves the others to
+                // their watchdogs. This covers a lease that is lost in between:
+                //
+                // 1. The exit finds the lease held, and skips it.
+                // 2. The holder abandons it, so `run` returns before it has seen the exit.
                 shorten_if_exiting(&lease);
                 drop(running);
             })
@@ -57,6 +73,7 @@ impl Watchdog {
         })
     }
 
+    /// Returns the thread if it has not finished within `timeout`.
     fn stop_and_join(self, timeout: Duration) -> Option<JoinHandle<()>> {
         self.stop.send();
         if self.finished.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
@@ -67,26 +84,37 @@ impl Watchdog {
     }
 }
 
+/// Renews `lease` until it ends or `stop` is sent.
+///
+/// A lease that cannot be renewed, such as a fixed one, needs this loop too. Its `check` notices
+/// the deadline, and so wakes the threads that are waiting for the lease to end.
 fn run(lease: &LeaseState, stop: &Arc<Signal>) {
     let mut failures = 0;
     let mut restorer = Restorer::new(lease);
     while lease.check().is_ok() {
-        // The signal of an exit stays ready, so it must not interrupt the sleeps that follow it.
-        let mut exit = Some(&*lease.context.exit.begun);
-        if lease.context.exit.has_begun() {
-            // Doing this here keeps it behind the last renewal that could make the lease long again.
+        let exit = if lease.context.exit.has_begun() {
+            // The watchdog shortens its own lease, between two renewals. If the exiting thread did
+            // it, a renewal could undo its work:
+            //
+            // 1. The watchdog prepares a renewal for a full TTL.
+            // 2. The exit begins, and its request reaches the server first.
+            // 3. The renewal arrives, and makes the lease long again.
             shorten_if_exiting(lease);
-            exit = None;
-        }
-        let delay = match failures {
-            0 => time_until_due(lease),
-            _ => jitter(backoff(lease.policy().ttl(), failures, lease.remaining())),
+            // The signal stays ready, so it would end every later sleep at once.
+            None
+        } else {
+            Some(&*lease.context.exit.begun)
+        };
+        let delay = if failures == 0 {
+            time_until_due(lease)
+        } else {
+            jitter(backoff(lease.policy().ttl(), failures, lease.remaining()))
         };
         sleep(delay.min(MAX_SLEEP), stop, exit, restorer.as_mut());
         if stop.is_sent() {
             return;
         }
-        if lease.reason_at_deadline() != LossReason::Expired || !time_until_due(lease).is_zero() {
+        if !is_renewal_due(lease) {
             continue;
         }
         let event = match renew(lease, stop) {
@@ -101,13 +129,14 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
             }
         };
         if let Some(event) = lease.event(event) {
+            // A logger that blocked this thread would let the lease expire.
             lease.context.telemetry.emit_deferred(event);
         }
     }
 }
 
 /// Waits for up to `delay`, or until `stop` or `exit` is sent. Restores missing Redlock votes
-/// meanwhile.
+/// meanwhile, and returns early if it is time to plan more rounds of that.
 fn sleep(delay: Duration, stop: &Signal, exit: Option<&Signal>, restorer: Option<&mut Restorer>) {
     let mut until = Instant::now() + delay;
     let signals: Vec<_> = exit.into_iter().chain([stop]).collect();
@@ -126,16 +155,28 @@ fn sleep(delay: Duration, stop: &Signal, exit: Option<&Signal>, restorer: Option
     Signal::wait_for_any(&signals, until);
 }
 
+/// Whether a renewal would move the deadline. It would not if the lease is fixed, or if it already
+/// lasts until its maximum hold time or the deadline of an exit.
+fn is_renewable(lease: &LeaseState) -> bool {
+    lease.reason_at_deadline() == LossReason::Expired
+}
+
+fn is_renewal_due(lease: &LeaseState) -> bool {
+    is_renewable(lease) && time_until_due(lease).is_zero()
+}
+
 /// A lease is renewed after a third of its TTL. One that cannot be renewed is due at its deadline.
 fn time_until_due(lease: &LeaseState) -> Duration {
-    match lease.reason_at_deadline() {
-        LossReason::Expired => lease
-            .remaining()
-            .saturating_sub(lease.policy().ttl() * 2 / 3),
-        _ => lease.remaining(),
+    if is_renewable(lease) {
+        let margin = lease.policy().ttl() * 2 / 3;
+        lease.remaining().saturating_sub(margin)
+    } else {
+        lease.remaining()
     }
 }
 
+/// Sends one renewal, and moves the deadline if the server confirms it in time. Sending `stop`
+/// withdraws a request that is still waiting for a connection.
 pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
     lease.check()?;
     let backend = lease.backend()?;
@@ -169,17 +210,18 @@ fn renewal_timeout(policy: LeasePolicy, remaining: Duration) -> Duration {
 fn backoff(ttl: Duration, failures: u32, remaining: Duration) -> Duration {
     let min = (ttl / 60).max(Duration::from_millis(1));
     let doubled = min * (1 << (failures - 1).min(4));
-    doubled
-        .min(ttl / 6)
-        .min(remaining / 3)
-        .max(min)
-        .min(remaining)
+    let max = (ttl / 6).min(remaining / 3);
+    // `max` drops below `min` near the deadline, where `clamp` would panic.
+    let delay = doubled.min(max).max(min);
+    // The watchdog has to be awake at the deadline, in order to signal the loss.
+    delay.min(remaining)
 }
 
 /// Shortens `delay` by up to a quarter.
 ///
-/// The renewals of a batch fail together. If they retried together too, one that never gets a reply,
-/// as behind a proxy that has lost a shard, would hold up the others until all of them expire.
+/// The renewals of a batch fail together. If they retried together too, one that never gets a
+/// reply, as behind a proxy that has lost a shard, would hold up the others until all of them
+/// expire.
 fn jitter(delay: Duration) -> Duration {
     delay - random::up_to(delay / 4)
 }
@@ -204,7 +246,9 @@ fn max_slots() -> usize {
     static LIMIT: OnceLock<usize> = OnceLock::new();
     *LIMIT.get_or_init(|| {
         let mappings = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
-        mappings.trim().parse().unwrap_or(usize::MAX) / 8
+        // Other systems do not have this file, and get no limit.
+        let mappings: usize = mappings.trim().parse().unwrap_or(usize::MAX);
+        mappings / 8
     })
 }
 
@@ -215,8 +259,16 @@ enum SlotState {
 }
 
 impl WatchdogSlot {
+    /// Spawns the watchdog, unless the lease has ended or its release has begun.
     fn start(&self) -> Result<()> {
+        // The slot stays locked until the thread is stored in it. Otherwise:
+        //
+        // 1. The starter finds the slot pending.
+        // 2. The guard is dropped, finds no thread to join, and begins its release.
+        // 3. The starter spawns a watchdog that nobody joins.
         let mut state = self.0.lock();
+        // If this finds the lease expired, the logger must run elsewhere. Blocking the starter
+        // would leave every later lock of the client without a watchdog.
         if let SlotState::Pending(lease) = &*state
             && lease.check_with(Telemetry::report_deferred).is_ok()
         {
@@ -239,7 +291,8 @@ impl WatchdogSlot {
 /// The thread that spawns a client's watchdogs. It never renews or calls application code.
 pub(crate) struct Starter {
     worker: Worker<Weak<WatchdogSlot>>,
-    /// Set while a watchdog cannot be spawned.
+    /// Set while a watchdog cannot be spawned. A spawn fails only after its acquire has returned,
+    /// so the error is reported to the acquires that follow.
     spawn_error: Arc<Mutex<Option<Error>>>,
 }
 
@@ -264,9 +317,13 @@ impl Starter {
             let hint = "hold fewer locks at once, or raise vm.max_map_count";
             return Err(Error::unavailable(message).with_hint(hint));
         }
-        self.spawn_error.lock().clone().map_or(Ok(()), Err)
+        match &*self.spawn_error.lock() {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
+    /// Returns a slot in which the watchdog of `lease` is spawned a moment from now.
     pub(crate) fn watch(&self, lease: Arc<LeaseState>) -> Arc<WatchdogSlot> {
         SLOTS.fetch_add(1, Ordering::Relaxed);
         let slot = Arc::new(WatchdogSlot(Mutex::new(SlotState::Pending(lease))));
@@ -275,10 +332,13 @@ impl Starter {
     }
 }
 
+/// The body of the starter's thread. A slot whose spawn fails stays in the batch, and is retried
+/// until it succeeds or the lease ends.
 fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Option<Error>>) {
     while let Ok(first) = slots.recv() {
         let mut batch = vec![first];
         while !batch.is_empty() {
+            // Slots that arrive during the sleep wait for the next one, so each gets a full delay.
             batch.extend(slots.try_iter());
             thread::sleep(SPAWN_DELAY);
             let mut last_error = None;
