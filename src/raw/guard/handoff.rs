@@ -1,4 +1,7 @@
 //! A release that passes the lock to the next thread of the same client, without a round trip.
+//!
+//! The server does not learn of a handoff. The next thread continues the same lease, with the same
+//! owner ID and deadline, but gets a fencing token, a guard and a watchdog of its own.
 
 use std::time::Duration;
 
@@ -24,10 +27,12 @@ pub(super) fn try_hand_off(
     let previous = &lease.acquisition;
     head.try_hand_off(&lease.request.options, |identity| Acquisition {
         holder: Holder {
+            // The server leaves a gap after each token, with room for `MAX_HANDOFFS` of these.
             fencing_token: FencingToken::new(previous.holder.fencing_token.get() + 1),
             owner: previous.holder.owner,
             identity,
         },
+        // No release records this on the server, so the next thread is told directly.
         previous_crash: outcome.crash().cloned(),
         was_contended: true,
         deadline: lease.deadline.get(),
@@ -36,9 +41,11 @@ pub(super) fn try_hand_off(
     })
 }
 
-/// Whether `lease` is as good as a new one. A hold limit or a cooldown needs the server.
+/// Whether `lease` is as good as a new one to the next thread.
 fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
-    let (options, acquisition) = (&lease.request.options, &lease.acquisition);
+    let options = &lease.request.options;
+    let acquisition = &lease.acquisition;
+    // A fixed lease or a maximum hold time counts from the grant, so part of it is used up.
     let LeasePolicy::Renewed {
         ttl,
         max_hold: None,
@@ -46,8 +53,14 @@ fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
     else {
         return false;
     };
-    options.hold_at_least.is_none()
-        && lease.context.clock.now().since(acquisition.received_at) < window
-        && acquisition.handoffs < MAX_HANDOFFS
-        && lease.remaining() > ttl / 2
+    // A cooldown is enforced by the server, which needs a release to start it.
+    if options.hold_at_least.is_some() {
+        return false;
+    }
+    let since_grant = lease.context.clock.now().since(acquisition.received_at);
+    if since_grant >= window || acquisition.handoffs >= MAX_HANDOFFS {
+        return false;
+    }
+    // The next thread's watchdog needs time to start and renew the lease.
+    lease.remaining() > ttl / 2
 }

@@ -15,9 +15,13 @@ use crate::raw::lease::Lease;
 /// A thread, a client ID, and the key of a lock.
 type Key = (ThreadId, usize, Arc<str>);
 
-/// Not a thread-local, which would be inaccessible from the destructors of other thread-locals.
+/// The reentrant guards of every thread.
+///
+/// This is not a thread-local, because that could be inaccessible from the destructor of another
+/// thread-local, which may own a guard.
 static HELD: LazyLock<Mutex<HashMap<Key, Weak<Shared>>>> = LazyLock::new(Mutex::default);
 
+/// One acquisition. Its strong count is the number of guards that share it.
 #[derive(Debug)]
 struct Shared {
     _entry: Entry,
@@ -31,10 +35,15 @@ struct Entry(Key);
 impl Drop for Entry {
     fn drop(&mut self) {
         let mut held = HELD.lock();
-        // A downgrade may have replaced the entry of a lost read guard.
-        if held
-            .get(&self.0)
-            .is_some_and(|guard| guard.strong_count() == 0)
+        // The key may belong to a newer guard by now:
+        //
+        // 1. A thread loses a read lock, but keeps its guard.
+        // 2. It acquires the write lock and downgrades it, which registers under the same key.
+        // 3. It drops the old guard.
+        //
+        // Removing the key would keep the thread from reentering its new read lock.
+        if let Some(shared) = held.get(&self.0)
+            && shared.strong_count() == 0
         {
             held.remove(&self.0);
         }
@@ -77,6 +86,7 @@ impl ReentrantGuard {
         self.release_if_last(RawGuard::rollback)
     }
 
+    /// Calls `release` if this is the last guard. Any other guard only reports a loss.
     fn release_if_last(self, release: fn(RawGuard) -> Result<()>) -> Result<()> {
         match Arc::try_unwrap(self.0) {
             Ok(last) => release(last.guard),
