@@ -87,7 +87,8 @@ impl Deref for ClientHandle {
 impl Drop for ClientHandle {
     fn drop(&mut self) {
         if self.context.is_forked() {
-            // The threads and connections belong to the parent.
+            // The threads and connections belong to the parent, so the child must leave them alone.
+            // Leaking a reference keeps `ClientInner` from ever being dropped here.
             std::mem::forget(self.0.clone());
         }
     }
@@ -134,7 +135,8 @@ impl ClientInner {
 
 fn program_name() -> Option<Arc<str>> {
     let path = PathBuf::from(env::args_os().next()?);
-    Some(printable(&path.file_name()?.to_string_lossy(), MAX_LABEL_LEN).into())
+    let name = path.file_name()?.to_string_lossy();
+    Some(printable(&name, MAX_LABEL_LEN).into())
 }
 
 #[cfg(unix)]

@@ -1,5 +1,10 @@
 //! In-process deadlock detection using a wait-for graph.
 //!
+//! The graph records which threads hold each lock, and which lock each thread is waiting for. A
+//! thread that is about to wait follows these edges, and fails if they lead back to itself. One
+//! mutex covers both adding the edge and the search, so if two threads close a cycle at the same
+//! time, the second one sees the edge of the first.
+//!
 //! Cycles that span processes are not detected. A wait with a deadline ends by itself, so it is
 //! never part of a cycle.
 
@@ -38,7 +43,8 @@ pub(crate) struct Waiting {
 struct Holding {
     thread: ThreadId,
     mode: Mode,
-    /// The entry is ignored once this deadline has passed.
+    /// The deadline of the lease, which renewals move. An expired lease stays in the graph until a
+    /// thread notices the loss, but it blocks nobody, so it is ignored once this has passed.
     deadline: Arc<AtomicBootTime>,
 }
 
@@ -58,7 +64,9 @@ pub(crate) enum Deadlock {
 pub(crate) struct Entry {
     thread: ThreadId,
     lock: LockId,
-    /// The lease deadline of a holder, or `None` for a waiter.
+    /// The lease deadline of a holder, or `None` for a waiter. Its address identifies the holder's
+    /// [`Holding`], because a thread can have several for one lock, such as an expired one and its
+    /// replacement.
     deadline: Option<Arc<AtomicBootTime>>,
 }
 
@@ -87,7 +95,8 @@ pub(crate) fn register_waiter(waiting: Waiting, now: BootTime) -> Result<Entry, 
     if graph.is_held_by(&lock, thread, now) {
         return Err(Deadlock::AlreadyHeld);
     }
-    // Inserted first, because a waiting writer blocks the readers behind it.
+    // The search starts from this entry, and may also end at it: a waiting writer blocks the
+    // readers behind it, although it holds nothing.
     graph.waits.insert(thread, waiting);
     if graph.is_in_cycle(thread, now) {
         graph.waits.remove(&thread);
@@ -111,16 +120,13 @@ pub(crate) fn is_held_by_current_thread(lock: &LockId, now: BootTime) -> bool {
 pub(crate) fn entries(server: &str) -> usize {
     let graph = GRAPH.lock();
     let is_on_server = |lock: &&LockId| *lock.server == *server;
-    graph.holders.keys().filter(is_on_server).count()
-        + graph
-            .waits
-            .values()
-            .map(|waiting| &waiting.lock)
-            .filter(is_on_server)
-            .count()
+    let held = graph.holders.keys();
+    let awaited = graph.waits.values().map(|waiting| &waiting.lock);
+    held.chain(awaited).filter(is_on_server).count()
 }
 
 impl WaitForGraph {
+    /// Returns the holders of `lock` whose leases have not expired.
     fn holders(&self, lock: &LockId, now: BootTime) -> impl Iterator<Item = &Holding> {
         let holders = self.holders.get(lock).into_iter().flatten();
         holders.filter(move |holder| now < holder.deadline.get())
@@ -133,20 +139,19 @@ impl WaitForGraph {
 
     /// Returns the threads that `thread` cannot continue without.
     fn blockers(&self, thread: ThreadId, now: BootTime) -> Vec<ThreadId> {
-        let Some(waiting) = self
-            .waits
-            .get(&thread)
-            .filter(|waiting| !waiting.has_deadline)
-        else {
+        let Some(waiting) = self.waits.get(&thread) else {
             return Vec::new();
         };
+        if waiting.has_deadline {
+            return Vec::new();
+        }
         let holders = self.holders(&waiting.lock, now);
         if waiting.mode != Mode::Read {
             return holders.map(|holder| holder.thread).collect();
         }
         // A reader waits for other readers only through a writer that is queued between them.
         let writers = holders.filter(|holder| holder.mode == Mode::Write);
-        let mut blockers = Vec::from_iter(writers.map(|holder| holder.thread));
+        let mut blockers: Vec<_> = writers.map(|holder| holder.thread).collect();
         for (waiter, other) in &self.waits {
             if other.lock == waiting.lock && other.mode == Mode::Write {
                 blockers.push(*waiter);
@@ -155,6 +160,7 @@ impl WaitForGraph {
         blockers
     }
 
+    /// Whether `thread` is among its own blockers, directly or through other threads.
     fn is_in_cycle(&self, thread: ThreadId, now: BootTime) -> bool {
         let mut seen = Vec::new();
         let mut next = self.blockers(thread, now);

@@ -37,7 +37,7 @@ pub(crate) struct Exit {
     plan: OnceLock<Plan>,
     /// Sent after `plan` has been set. It cancels every wait, and wakes the watchdogs.
     pub(super) begun: Arc<Signal>,
-    /// Cloned by every [`Unfinished`].
+    /// Cloned by every [`Unfinished`], so a strong count of one means that there is none.
     unfinished: Arc<()>,
 }
 
@@ -48,9 +48,12 @@ struct Plan {
 
 /// Delays the exit for the sake of an acquire, a release, or a lease that has not been shortened.
 ///
-/// One of these must be created before the previous one is dropped, so that the exit cannot slip in
-/// between. An acquire creates its own before it checks for cancellation, so either the exit waits
-/// for it, or it sends nothing.
+/// A lock passes from its acquire to its lease, and then to its release. Each must create its own
+/// `Unfinished` before the previous one is dropped. Otherwise, the exit could find none in between,
+/// and end the process while the server still has a long lease.
+///
+/// An acquire creates its own before it checks for cancellation, so either the exit waits for it,
+/// or it sends nothing.
 #[derive(Clone)]
 pub(super) struct Unfinished {
     _count: Arc<()>,
@@ -74,12 +77,14 @@ impl Exit {
 
     /// Returns `result` to the application, but holds back an error until the process has ended.
     ///
-    /// The exit makes calls fail. Without this, `main` would return such an error, release its locks
-    /// as if the work were complete, and exit with another code. The caller must have nothing
+    /// The exit makes calls fail. Without this, `main` would return such an error, release its
+    /// locks as if the work were complete, and exit with another code. The caller must have nothing
     /// [`Unfinished`], or the exit would wait for it in turn.
     pub(super) fn delay_error<T>(&self, result: Result<T>) -> Result<T> {
         if result.is_err() && self.has_begun() {
-            // One long sleep would elapse while the process is paused, and then race with the exit.
+            // If the process were paused, one long sleep would elapse in the meantime, and this
+            // thread would race with the exit when both resume. A pause uses up only one of these
+            // short sleeps.
             for _ in 0..100 {
                 thread::sleep(EXIT_LEASE / 100);
             }
@@ -89,7 +94,10 @@ impl Exit {
 }
 
 impl ClientInner {
-    /// Calls no logger or observer, because the caller may be a panic hook that runs inside of one.
+    /// Shortens the client's leases, and ends the process.
+    ///
+    /// This calls no logger or observer, because the caller may be a panic hook that runs inside of
+    /// one.
     pub(crate) fn exit(&self, code: i32) -> ! {
         if self.context.is_forked() {
             // The parent still trusts these leases.
@@ -107,7 +115,12 @@ impl ClientInner {
             }
         }
 
-        // A failed release is passed to the background before it finishes, so this order misses none.
+        // A release that fails is passed to the background before it drops its `Unfinished`, so the
+        // count must be read first. In the other order:
+        //
+        // 1. This thread finds nothing in the background.
+        // 2. A release fails, is passed to the background, and drops its `Unfinished`.
+        // 3. This thread finds nothing unfinished, and ends the process before the retry.
         let is_finished = || Arc::strong_count(&exit.unfinished) == 1 && self.is_flushed();
         while !is_finished() && Instant::now() < give_up_at {
             thread::sleep(POLL_INTERVAL);

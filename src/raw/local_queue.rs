@@ -2,6 +2,18 @@
 //!
 //! Only the head of a queue talks to the server. It may hand the lock off to the next thread
 //! without a round trip.
+//!
+//! A thread's state in a queue is given by the value that it owns:
+//!
+//! | Value | The thread | Ends with |
+//! |---|---|---|
+//! | [`Position`] | Waits to be promoted to the head | `into_turn`, or `leave` if it gives up |
+//! | [`Turn`] | Is the head, and is acquiring the lock | A new lease, or a drop if that fails |
+//! | [`QueueHead`] in a lease | Is the head, and holds the lock | `try_hand_off`, or a drop |
+//!
+//! A queue has exactly one head. A thread becomes the head as soon as its promotion is sent, even
+//! if it has not woken up yet. Every promotion is sent under the mutex that removes the thread from
+//! `waiters`, so a thread with a `Position` is always either in that list or promoted.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -44,13 +56,18 @@ pub(super) struct Outage {
 
 /// A thread's turn to acquire the lock.
 pub(super) struct Turn {
+    /// `None` if the thread bypasses the local queue.
     pub(super) head: Option<QueueHead>,
     /// The lock, if the previous thread handed it off.
     pub(super) handoff: Option<Acquisition>,
+    /// Whether the call has already had to wait, which makes its acquisition count as contended.
     pub(super) has_waited: bool,
 }
 
-/// A thread's place behind the head of a queue. It must end with `into_turn` or `leave`.
+/// A thread's place behind the head of a queue.
+///
+/// It must end with `into_turn` or `leave`. If it were just dropped, its entry would still be
+/// promoted, and the queue would be stuck behind a head that does not exist.
 #[must_use]
 pub(super) struct Position {
     queues: Arc<LocalQueues>,
@@ -63,7 +80,7 @@ pub(super) struct Position {
 
 /// The head position of a queue. Dropping it promotes the next thread.
 pub(crate) struct QueueHead {
-    /// `None` after a handoff.
+    /// `None` after a handoff, which has already promoted the next thread.
     queues: Option<Arc<LocalQueues>>,
     key: Arc<str>,
 }
@@ -98,6 +115,8 @@ impl LocalQueues {
                 promote: promote.clone(),
             });
         } else {
+            // The queue has emptied since the caller's `try_enter`, so no head is left to promote
+            // this thread.
             queues.insert(key.clone(), Queue::default());
             let _ = promote.try_send(None);
         }
@@ -141,7 +160,8 @@ impl Position {
         self.queues.outage(&self.key)
     }
 
-    /// Returns why the server refuses the head, unless that holds the lock or has yet to ask.
+    /// Returns why the server refuses the head, or `None` if the head holds the lock or has not
+    /// been refused yet.
     pub(super) fn busy(&self) -> Option<Busy> {
         self.queues.0.lock().get(&self.key)?.busy.clone()
     }
@@ -162,9 +182,24 @@ impl Position {
                 .waiters
                 .retain(|waiter| !waiter.promote.same_channel(&self.promote));
         }
-        let handoff = self.promoted.try_recv().ok()?;
-        // Dropping a turn promotes the next thread instead.
-        Some(self.into_turn(handoff)).filter(|turn| turn.handoff.is_some())
+        // The thread may have been promoted after it stopped waiting:
+        //
+        // 1. Its wait times out or is cancelled.
+        // 2. The head finds it at the front of the queue, and promotes it.
+        // 3. It gets here, and has no entry left to remove.
+        //
+        // It is the head now, and the threads behind it would wait forever if it just returned. No
+        // promotion can be sent once the entry is gone, so one look at the channel is enough.
+        let Ok(handoff) = self.promoted.try_recv() else {
+            return None;
+        };
+        let turn = self.into_turn(handoff);
+        if turn.handoff.is_none() {
+            // This promotes the next thread.
+            drop(turn);
+            return None;
+        }
+        Some(turn)
     }
 }
 
@@ -193,11 +228,9 @@ impl Turn {
     }
 
     fn update_queue(&self, update: impl FnOnce(&mut Queue)) {
-        if let Some(QueueHead {
-            queues: Some(queues),
-            key,
-        }) = &self.head
-            && let Some(queue) = queues.0.lock().get_mut(key)
+        if let Some(head) = &self.head
+            && let Some(queues) = &head.queues
+            && let Some(queue) = queues.0.lock().get_mut(&head.key)
         {
             update(queue);
         }
@@ -206,6 +239,9 @@ impl Turn {
 
 impl QueueHead {
     /// Passes this position and the lock to the next thread, if that asked for the same `options`.
+    /// Returns whether it did.
+    ///
+    /// `successor` builds that thread's acquisition. It runs while the queues are locked.
     pub(super) fn try_hand_off(
         &mut self,
         options: &LeaseOptions,
@@ -216,10 +252,9 @@ impl QueueHead {
         };
         let mut queues = queues.0.lock();
         let queue = queues.get_mut(&self.key).expect("a head has a queue");
-        if queue.waiters.front().map(|next| &next.options) != Some(options) {
+        let Some(next) = queue.waiters.pop_front_if(|next| next.options == *options) else {
             return false;
-        }
-        let next = queue.waiters.pop_front().expect("checked above");
+        };
         // A waiter keeps its receiver until it has left the queue, so this cannot fail.
         let _ = next.promote.try_send(Some(successor(next.identity)));
         drop(queues);
@@ -232,12 +267,12 @@ impl Drop for QueueHead {
     fn drop(&mut self) {
         let Some(queues) = &self.queues else { return };
         let mut queues = queues.0.lock();
-        match queues
-            .get_mut(&self.key)
-            .and_then(|queue| queue.waiters.pop_front())
+        if let Some(queue) = queues.get_mut(&self.key)
+            && let Some(next) = queue.waiters.pop_front()
         {
-            Some(next) => drop(next.promote.try_send(None)),
-            None => drop(queues.remove(&self.key)),
+            let _ = next.promote.try_send(None);
+        } else {
+            queues.remove(&self.key);
         }
     }
 }
@@ -256,7 +291,8 @@ mod tests {
             hold_at_least: None,
             label: None,
         };
-        let (queues, key) = (Arc::<LocalQueues>::default(), "a".into());
+        let queues = Arc::<LocalQueues>::default();
+        let key = "a".into();
         let head = queues.try_enter(&key).unwrap();
         let [cancelled, last] =
             [(); 2].map(|()| queues.join(&key, options.clone(), Identity::default()));

@@ -29,12 +29,17 @@ impl AcquireRequest {
 
     /// Returns the cooldown that applies even if the holder dies, which keeps a rate limit intact.
     pub(super) fn mandatory_cooldown(&self) -> Option<Duration> {
-        self.options
-            .hold_at_least
-            .filter(|_| self.mode.is_semaphore())
+        if self.mode.is_semaphore() {
+            self.options.hold_at_least
+        } else {
+            None
+        }
     }
 
-    /// Returns the TTL to ask the server for. It covers a mandatory cooldown after a slow grant.
+    /// Returns the TTL to ask the server for.
+    ///
+    /// If the holder dies, only this TTL enforces a mandatory cooldown. The TTL starts at the
+    /// grant, but the cooldown starts when the reply arrives, so the TTL allows for a slow reply.
     pub(super) fn server_ttl(&self, io_timeout: Duration) -> Duration {
         let lease = self.options.lease;
         let Some(cooldown) = self.mandatory_cooldown() else {
@@ -92,14 +97,19 @@ impl Acquisition {
         was_contended: bool,
     ) -> Self {
         owner.attempt = grant.attempt;
+        // Permits are independent of each other, so they have no predecessor.
+        let previous_crash = if request.mode.is_semaphore() {
+            None
+        } else {
+            grant.past.crash
+        };
         Self {
             holder: Holder {
                 fencing_token: grant.fencing_token,
                 owner,
                 identity,
             },
-            // Permits are independent of each other, so they have no predecessor.
-            previous_crash: grant.past.crash.filter(|_| !request.mode.is_semaphore()),
+            previous_crash,
             limit: grant.limit,
             was_contended,
             sent_at: round_trip.start,
