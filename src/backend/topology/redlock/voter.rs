@@ -1,9 +1,27 @@
-//! One Redlock node, and the requests that are on their way to it.
+//! Sends one Redlock node its requests, and makes sure that they leave nothing behind.
 //!
-//! The requests of one lock share an ordered queue. They therefore reach the node in order even
-//! when the caller has moved on with the votes of other nodes. A cleanup can still overtake a
-//! blocked claim, or a request whose script was not cached. That request then finds its owner ID
-//! gone, and is rolled back. Renewals have a queue of their own.
+//! A caller holds a lock once a majority of the nodes, a *quorum*, has granted it. Each grant is a
+//! *vote*. If a node refuses a caller that wants to wait, it adds it to the lock's *wait queue*. A
+//! caller asks under a random *owner ID*, in numbered *attempts*, and *yields* the votes of an
+//! attempt that fails. Every owner ID ends with a *cleanup*, which removes its vote and its place
+//! in the wait queue. That is a release if the caller has used the lock, and otherwise a rollback.
+//!
+//! The caller moves on as soon as a quorum has replied, so it may begin its cleanup while a slow
+//! node has yet to see its first request. A vote that is granted after the cleanup belongs to
+//! nobody, and keeps the node from voting for anyone else until it expires. To prevent that, a
+//! [`Voter`] keeps an [`OwnerState`] for each owner ID, and sends the requests of each lock through
+//! one *ordered queue*. A cleanup therefore normally runs last, but there are exceptions:
+//!
+//! | The cleanup can overtake a request if | Defense |
+//! |---|---|
+//! | The cleanup fails at once, as when the backlog is full | [`PendingRequest::settle`] |
+//! | The request is sent again, because its script was not cached | [`PendingRequest::settle`] |
+//! | The request is a blocked claim | [`Voter::clean_up`], then [`PendingRequest::settle`] |
+//! | The request has failed, but is still in the network | [`Trace::Indeterminate`] |
+//!
+//! A *blocked claim* is an attempt that the next waiter sends in advance. It waits on the node
+//! behind a `BLPOP` until the lock is released, so it needs a connection of its own. Renewals also
+//! bypass the ordered queues, but they never create a vote.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,22 +45,36 @@ use crate::timing::{RECOVERY_DELAY, ROLLBACK_REPEAT_DELAY};
 use crate::util::worker::Worker;
 
 /// Receives a node's reply.
+///
+/// It usually runs on another thread, but a request that fails at once calls it on the current one.
+/// Never hold a mutex that it needs while submitting a request.
 pub(super) trait Report<R>: FnOnce(Result<R, Failure>) + Send + 'static {}
 
 impl<R, F: FnOnce(Result<R, Failure>) + Send + 'static> Report<R> for F {}
 
-/// What the requests of one owner ID may have left on the node.
+/// What the requests of one owner ID may have left on the node, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Trace {
     #[default]
     Nothing,
-    /// A vote or a place in the queue.
+    /// A vote or a place in the wait queue. One confirmed cleanup removes it for good.
     Stored,
-    /// A request has failed, but may still arrive, even after a cleanup.
+    /// A request has failed, but may still arrive, so one confirmed cleanup is not enough:
+    ///
+    /// 1. An attempt times out or loses its connection while it is still in the network.
+    /// 2. The cleanup arrives on a new connection, finds nothing to remove, and is confirmed.
+    /// 3. The attempt arrives, and the node grants it.
+    ///
+    /// No reply tells us of that vote. The background worker therefore follows the cleanup with a
+    /// rollback, which it repeats after a delay.
+    ///
+    /// It would be unsafe to roll back as soon as the request fails. The caller may win on the
+    /// other nodes, and a renewal may then count the vote that the rollback is about to remove.
     Indeterminate,
 }
 
 impl Trace {
+    /// Returns the trace of one request. `is_stored` is whether a reply means that it has left one.
     fn of<R>(result: &Result<R, Failure>, is_stored: bool) -> Self {
         match result {
             Ok(_) if is_stored => Self::Stored,
@@ -52,21 +84,128 @@ impl Trace {
     }
 }
 
+/// What one owner ID has on the node, and on its way there.
+///
+/// The first three fields, and whether [`Voter::owners`] has an entry at all, decide what a cleanup
+/// has to do:
+///
+/// | State | `pending` | `trace` | `is_blocked` | [`Voter::clean_up`] removes the entry |
+/// |---|---|---|---|---|
+/// | Untouched | 0 | `Nothing` | `false` | At once, and may skip a rollback |
+/// | Settled | 0 | Any other | `false` | When the cleanup has a result |
+/// | In flight | 1 or more | Any | `false` | When the cleanup has a result |
+/// | Blocked | 1 or more | Any | `true` | At once |
+/// | Absent | | | | There is none. It acts as for Untouched. |
+///
+/// These are the transitions:
+///
+/// | From | Event | To |
+/// |---|---|---|
+/// | Absent, Untouched, Settled | A request joins the ordered queue | In flight |
+/// | Any but Blocked | A blocked claim is sent | Blocked |
+/// | Blocked | The claim has a result, and other requests are pending | In flight |
+/// | In flight, Blocked | The last pending request has a result | Untouched or Settled |
+/// | Any | The cleanup removes the entry | Absent |
+/// | Absent | A request has a result | Absent, with a rollback if it has left a trace |
+///
+/// An owner ID is absent before its first request and after its cleanup, and it is never used
+/// again. A result that finds no entry therefore knows that the cleanup has not waited for it.
+///
+/// The last two fields do not affect the cleanup. They say whether a holder has this node's vote:
+///
+/// | `vote` | `is_missing` | Meaning |
+/// |---|---|---|
+/// | The attempt that won | `false` | The node has the vote, as far as we know. |
+/// | The attempt that won | `true` | The node has lost the vote, for example in a restart. |
+/// | An earlier one, or `None` | Any | The node has never confirmed the vote. |
 #[derive(Clone, Copy, Default)]
 struct OwnerState {
+    /// The worst trace of any request so far. Not even a yield lowers it.
     trace: Trace,
-    /// The number of requests whose result is outstanding.
+    /// The number of requests whose result is outstanding, other than renewals and cleanups.
     pending: u32,
-    /// Whether one of them is a blocked claim, which a cleanup can overtake.
+    /// Whether one of them is a blocked claim. A caller makes at most one.
     is_blocked: bool,
     /// The latest attempt for which the node has voted.
     vote: Option<u32>,
-    /// Whether a renewal has since found that vote missing.
+    /// Whether a renewal has since found the holder's vote missing.
     is_missing: bool,
 }
 
-/// The result of the most recent request that has one. Results arrive out of order, and the timeout
-/// of an old connection must not hide that a newer one works.
+impl OwnerState {
+    /// Whether the owner ID has nothing on the node, and nothing on its way there.
+    fn is_untouched(&self) -> bool {
+        self.pending == 0 && self.trace == Trace::Nothing
+    }
+
+    /// Whether the node should be asked to restore the vote of a holder that won with `attempt`.
+    ///
+    /// A pending request may be about to win that vote. Waiting for its result also keeps the
+    /// watchdog from adding to the backlog of a slow node in every round.
+    fn needs_restore(&self, attempt: Option<u32>) -> bool {
+        let has_vote = self.vote == attempt && !self.is_missing;
+        !has_vote && self.pending == 0
+    }
+
+    fn record_renewal(&mut self, attempt: Option<u32>, ownership: Ownership) {
+        if ownership == Ownership::NotHeld {
+            self.is_missing = true;
+        } else {
+            self.is_missing = false;
+            // This is news if the reply that granted the vote was lost.
+            self.vote = attempt;
+        }
+    }
+}
+
+/// A request that [`OwnerState::pending`] counts until it is [settled](Self::settle).
+#[must_use]
+struct PendingRequest {
+    voter: Arc<Voter>,
+    keys: Arc<Keys>,
+    owner: Owner,
+    is_blocked: bool,
+}
+
+impl PendingRequest {
+    /// Records the `trace` that the request has left, and the attempt for which it won the `vote`.
+    ///
+    /// Call this before reporting the result, so that a caller that acts on it finds it recorded.
+    fn settle(self, trace: Trace, vote: Option<u32>) {
+        if let Some(state) = self.voter.owners.lock().get_mut(&self.owner) {
+            state.trace = state.trace.max(trace);
+            // The result of a blocked claim can follow that of a later attempt.
+            state.vote = state.vote.max(vote);
+            if vote.is_some() {
+                state.is_missing = false;
+            }
+            state.pending -= 1;
+            if self.is_blocked {
+                state.is_blocked = false;
+            }
+            return;
+        }
+
+        // The entry is gone, so the cleanup may have overtaken this request:
+        //
+        // 1. The request is delayed, and the caller wins or gives up without this node.
+        // 2. The cleanup finds nothing to remove, or fails before it is sent. As far as it knows,
+        //    this request has left no trace.
+        // 3. The request arrives, and the node grants it or adds it to the wait queue.
+        //
+        // Nobody else would remove what it has left, so it sends a rollback of its own. That cannot
+        // take a vote from a holder, because an owner ID ends with its cleanup.
+        if trace != Trace::Nothing {
+            let rollback = Cleanup::Rollback(Rollback {
+                keys: self.keys,
+                owner: self.owner,
+            });
+            self.voter.send_cleanup(rollback, trace, drop);
+        }
+    }
+}
+
+/// The result of the most recently submitted request that has one.
 #[derive(Default)]
 struct LatestResult {
     submitted_at: Option<Instant>,
@@ -76,6 +215,14 @@ struct LatestResult {
 
 impl LatestResult {
     fn record(&mut self, submitted_at: Instant, failure: Option<&Failure>) {
+        // Different locks use different connections, so results arrive out of order:
+        //
+        // 1. A request is sent on a connection that is dead.
+        // 2. A later request succeeds on a new connection.
+        // 3. The first request times out.
+        //
+        // That timeout would make a healthy node look failed, so that attempts and cleanups would
+        // not wait for it. Likewise, an old success must not hide a newer failure.
         if Some(submitted_at) >= self.submitted_at {
             self.submitted_at = Some(submitted_at);
             self.failure = failure.map(|failure| (Instant::now(), failure.clone()));
@@ -83,15 +230,16 @@ impl LatestResult {
     }
 }
 
-/// Every outstanding request holds a reference to its voter.
+/// One client's view of one node, shared by all of its locks.
 pub(super) struct Voter {
     pub(super) node: Arc<Node>,
     timeouts: Timeouts,
     queues: OrderedQueues,
     /// The threads that wait for the replies to blocked claims.
     blockers: Worker<Box<dyn FnOnce() + Send>>,
+    /// Retries cleanups on this node alone, outside the ordered queues.
     background: BackgroundWorker<Node>,
-    /// The owner IDs that still need a release or a rollback.
+    /// The owner IDs that still need a cleanup. The keys have no attempt number.
     owners: Mutex<HashMap<Owner, OwnerState>>,
     latest: Mutex<LatestResult>,
 }
@@ -110,41 +258,55 @@ impl Voter {
         }
     }
 
+    /// Whether a request or a background cleanup is unfinished, so that `Client::flush` must wait.
+    ///
+    /// Every outstanding request but a renewal holds a reference to its voter, and `Redlock` holds
+    /// the only other one. Without that count, a program could flush and exit while its release is
+    /// still queued for a slow node, and the vote would stay there. A request hands its cleanup to
+    /// the background worker before it drops its reference, so the count has to be read first.
     pub(super) fn has_pending(self: &Arc<Self>) -> bool {
         Arc::strong_count(self) > 1 || self.background.has_pending()
     }
 
     /// Returns the round-trip time, or `None` if the last request failed.
     pub(super) fn latency(&self) -> Option<Duration> {
-        let has_failed = self.latest.lock().failure.is_some();
-        (!has_failed).then(|| self.node.endpoint.health.latency())
+        if self.latest.lock().failure.is_some() {
+            return None;
+        }
+        Some(self.node.endpoint.health.latency())
     }
 
-    /// Returns the failure with which the node has just refused a connection, if none is open.
-    fn refusal(&self) -> Option<Failure> {
-        let (at, failure) = self.latest.lock().failure.clone()?;
+    /// Returns the failure with which the node has just refused a connection, if none is open and
+    /// another try would fail in the same way, as with a wrong password or a connection limit.
+    fn connection_refusal(&self) -> Option<Failure> {
+        let (failed_at, failure) = self.latest.lock().failure.clone()?;
         let will_repeat = failure.is_turned_away || !failure.is_transient();
-        let is_current = at.elapsed() < RECOVERY_DELAY && self.node.is_unreachable();
-        (will_repeat && is_current).then(|| failure.with_delivery(Delivery::NotApplied))
+        let is_current = failed_at.elapsed() < RECOVERY_DELAY && self.node.is_unreachable();
+        if will_repeat && is_current {
+            Some(failure.with_delivery(Delivery::NotApplied))
+        } else {
+            None
+        }
     }
 
-    /// Queues `command`, as [`OrderedQueues::submit`] does.
+    /// Sends `command` after the earlier requests for its lock, without waiting for the result.
     pub(super) fn submit<C: Command>(
         self: &Arc<Self>,
         command: C,
         budget: Budget,
         report: impl Report<C::Reply>,
     ) {
-        // Locks still succeed on the other nodes, so no caller would slow down the reconnects.
-        if let Some(failure) = self.refusal() {
+        // Locks still succeed on the other nodes, so no caller backs off, and a node that refuses
+        // connections would be dialed again for every request. This result is not recorded in
+        // `latest`, so the node gets another chance after `RECOVERY_DELAY`.
+        if let Some(failure) = self.connection_refusal() {
             return report(Err(failure));
         }
-        let (voter, submitted_at) = (self.clone(), Instant::now());
+        let voter = self.clone();
+        let submitted_at = Instant::now();
         self.queues.submit(command, budget, move |result| {
-            voter
-                .latest
-                .lock()
-                .record(submitted_at, result.as_ref().err());
+            let failure = result.as_ref().err();
+            voter.latest.lock().record(submitted_at, failure);
             report(result);
         });
     }
@@ -158,14 +320,21 @@ impl Voter {
         budget: Budget,
         report: impl Report<AcquireReply<NoReply>>,
     ) {
-        let connection = may_block.then(|| self.prepare_to_block()).flatten();
+        let connection = if may_block {
+            self.prepare_to_block()
+        } else {
+            None
+        };
         let Acquire { keys, owner, .. } = &request.acquire;
-        let settle = self.track(keys, *owner, connection.is_some());
-        let (joins_queue, attempt) = (request.acquire.channel.is_some(), request.attempt);
+        let pending = self.track(keys, *owner, connection.is_some());
+        let joins_queue = request.acquire.channel.is_some();
+        let attempt = request.attempt;
         let report = move |result: Result<AcquireReply<NoReply>, Failure>| {
-            let is_granted = matches!(result, Ok(AcquireReply::Granted(_)));
-            let trace = Trace::of(&result, joins_queue || is_granted);
-            settle(trace, is_granted.then_some(attempt));
+            if matches!(result, Ok(AcquireReply::Granted(_))) {
+                pending.settle(Trace::Stored, Some(attempt));
+            } else {
+                pending.settle(Trace::of(&result, joins_queue), None);
+            }
             report(result);
         };
         match connection {
@@ -178,47 +347,61 @@ impl Voter {
         }
     }
 
-    /// Sends a yield without waiting for it. If it fails, the next attempt or the cleanup yields.
+    /// Gives back the vote of an attempt that has lost, without waiting for the result. If that
+    /// fails, the next attempt replaces the vote, or the cleanup removes it.
     pub(super) fn yield_vote<C: Claim>(self: &Arc<Self>, command: YieldVote<C>) {
         let acquire = &command.0.acquire;
-        let settle = self.track(&acquire.keys, acquire.owner, false);
+        let pending = self.track(&acquire.keys, acquire.owner, false);
+        // A yield puts a waiter back in the wait queue, so it can leave a trace too.
         let joins_queue = acquire.channel.is_some();
-        let report = move |result| settle(Trace::of(&result, joins_queue), None);
+        let report = move |result| pending.settle(Trace::of(&result, joins_queue), None);
         self.submit(command, self.timeouts.budget(), report);
     }
 
-    /// Sends the second round of an attempt. It counts as a request of its owner ID, because the
-    /// cleanup would otherwise mistake it for a backlog and not wait for this node.
+    /// Sends the second round of an attempt that has won, which stores the agreed fencing token.
+    ///
+    /// It leaves nothing to clean up, but must count as pending all the same:
+    ///
+    /// 1. This node's vote is late, and the second round is queued behind it.
+    /// 2. The caller gets the lock from the other nodes, and releases it.
+    /// 3. [`is_worth_awaiting`](Self::is_worth_awaiting) finds more requests in the queues than the
+    ///    owner ID has pending, and mistakes that for a backlog.
+    ///
+    /// The release would return without this node, and a program that then exits would leave the
+    /// late vote behind.
     pub(super) fn raise_token(
         self: &Arc<Self>,
         command: RaiseToken,
         budget: Budget,
         report: impl Report<Ownership>,
     ) {
-        let settle = self.track(&command.keys, command.owner.without_attempt(), false);
+        let pending = self.track(&command.keys, command.owner.without_attempt(), false);
         self.submit(command, budget, move |result| {
-            settle(Trace::Nothing, None);
+            pending.settle(Trace::Nothing, None);
             report(result);
         });
     }
 
-    /// Sends a renewal, and notes whether the node has the vote, even if the reply comes too late
-    /// for the caller.
+    /// Sends a renewal, and records whether the node has the vote.
+    ///
+    /// That has to happen here, because the caller stops listening once a quorum has replied. If
+    /// this node has lost the vote and nobody records it, the vote is never restored, and the lock
+    /// survives one failure fewer.
     pub(super) fn renew(
         self: &Arc<Self>,
         renew: Renew,
         budget: Budget,
         report: impl Report<Ownership>,
     ) {
-        let (voter, owner) = (Arc::downgrade(self), renew.owner);
+        // A strong reference would make `has_pending` wait for a renewal, which needs no cleanup.
+        let voter = Arc::downgrade(self);
+        let owner = renew.owner;
         self.node.renewals.submit(renew, budget, move |result| {
-            if let (Ok(ownership), Some(voter)) = (&result, voter.upgrade())
+            if let Ok(ownership) = &result
+                && let Some(voter) = voter.upgrade()
                 && let Some(state) = voter.owners.lock().get_mut(&owner.without_attempt())
             {
-                state.is_missing = *ownership == Ownership::NotHeld;
-                if !state.is_missing {
-                    state.vote = owner.attempt;
-                }
+                state.record_renewal(owner.attempt, *ownership);
             }
             report(result);
         });
@@ -226,26 +409,28 @@ impl Voter {
 
     /// Asks the node to restore a holder's vote, unless it has it or may be about to grant it.
     ///
-    /// Only the watchdog calls this. It is joined before the cleanup begins, so the cleanup follows
-    /// this request in the queue.
+    /// Only the watchdog, the thread that renews the lease, calls this. It is joined before the
+    /// cleanup begins, so the cleanup follows this request in the ordered queue. For the same
+    /// reason, the entry cannot disappear between the check and `track`, which would recreate it.
     pub(super) fn restore_vote(self: &Arc<Self>, command: &RestoreVote) {
-        let (owner, attempt) = (
-            command.holder.owner.without_attempt(),
-            command.holder.owner.attempt,
-        );
-        let lacks_vote =
-            |state: &OwnerState| (state.vote != attempt || state.is_missing) && state.pending == 0;
-        if !self.owners.lock().get(&owner).is_some_and(lacks_vote) {
+        let owner = command.holder.owner.without_attempt();
+        let attempt = command.holder.owner.attempt;
+        let state = self.owners.lock().get(&owner).copied();
+        if !state.is_some_and(|state| state.needs_restore(attempt)) {
             return;
         }
-        let settle = self.track(&command.keys, owner, false);
+        let pending = self.track(&command.keys, owner, false);
         self.submit(command.clone(), self.timeouts.budget(), move |result| {
-            let is_held = matches!(result, Ok(Ownership::Held));
-            settle(Trace::of(&result, is_held), attempt.filter(|_| is_held));
+            if matches!(result, Ok(Ownership::Held)) {
+                pending.settle(Trace::Stored, attempt);
+            } else {
+                pending.settle(Trace::of(&result, false), None);
+            }
         });
     }
 
-    /// Returns a connection for a blocked claim. A thread is free whenever a connection is.
+    /// Returns a connection for a blocked claim, or `None` if the attempt should be an ordinary
+    /// request. There are as many threads as connections, so a claim does not wait for another.
     fn prepare_to_block(&self) -> Option<BlockingConnection> {
         if self.latency().is_none() || !self.node.favors_blocking() {
             return None;
@@ -255,61 +440,59 @@ impl Voter {
                 claim();
             }
         });
-        started.ok().and_then(|()| self.node.blocking.try_get())
+        if started.is_err() {
+            return None;
+        }
+        self.node.blocking.try_get()
     }
 
-    /// Sends a blocked claim, or an ordinary request if that does not work.
+    /// Sends a blocked claim, or an ordinary request if that does not work. Waits for the reply.
     fn claim<C: Claim>(
         &self,
         connection: BlockingConnection,
         request: &RequestVote<C>,
         budget: Budget,
     ) -> Result<AcquireReply<NoReply>, Failure> {
-        // The caller may win on other nodes, and release before this claim has arrived.
+        // If a claim is granted although nothing ended its `BLPOP`, the connection concludes that
+        // wakeups do not work on this node, and suspends blocked claims. `is_queued` rules out a
+        // harmless cause:
+        //
+        // 1. The caller wins on the other nodes, and releases before this claim has arrived.
+        // 2. The release takes it out of this node's wait queue, so nobody will wake it.
+        // 3. The `BLPOP` times out, and the claim finds the lock free.
         let is_queued = || self.owners.lock().contains_key(&request.acquire.owner);
-        if let (Some(connection), Some(wake_key)) = (connection.open(budget), request.wake_key()) {
+        if let Some(connection) = connection.open(budget)
+            && let Some(wake_key) = request.wake_key()
+        {
             match connection.claim(request, &wake_key, is_queued, budget) {
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
                 result => return result,
             }
         }
-        // A cleanup does not wait for this request, so a timeout has to close its socket.
+        // No cleanup waits for this request, so a timeout has to close its socket. A pipeline that
+        // it shared with others would stay open, and could deliver it after the last rollback.
         self.node.execute_alone(Addressing::Direct, request, budget)
     }
 
-    /// Records that a request is about to be sent. The returned function records what it has left,
-    /// and the attempt for which it has won the vote.
-    fn track(
-        self: &Arc<Self>,
-        keys: &Arc<Keys>,
-        owner: Owner,
-        is_blocked: bool,
-    ) -> impl FnOnce(Trace, Option<u32>) + Send + use<> {
-        let (voter, keys) = (self.clone(), keys.clone());
+    /// Counts a request of `owner` as pending. Call this before sending the request, because a
+    /// result that finds no entry takes the owner ID to have ended, and rolls back its vote.
+    fn track(self: &Arc<Self>, keys: &Arc<Keys>, owner: Owner, is_blocked: bool) -> PendingRequest {
         let mut owners = self.owners.lock();
         let state = owners.entry(owner).or_default();
         state.pending += 1;
-        state.is_blocked |= is_blocked;
-        move |trace, vote| {
-            if let Some(state) = voter.owners.lock().get_mut(&owner) {
-                state.trace = state.trace.max(trace);
-                state.vote = state.vote.max(vote);
-                state.is_missing &= vote.is_none();
-                state.pending -= 1;
-                if is_blocked {
-                    state.is_blocked = false;
-                }
-                return;
-            }
-            // The cleanup may have overtaken this request. No holder counts on its vote, because an
-            // owner ID ends with its cleanup.
-            if trace != Trace::Nothing {
-                voter.send_cleanup(Cleanup::Rollback(Rollback { keys, owner }), trace, drop);
-            }
+        if is_blocked {
+            state.is_blocked = true;
+        }
+        PendingRequest {
+            voter: self.clone(),
+            keys: keys.clone(),
+            owner,
+            is_blocked,
         }
     }
 
-    /// Whether the node has ever voted for the attempt with which `holder` won.
+    /// Whether the node has ever voted for the attempt with which `holder` won, even if it has
+    /// lost that vote since.
     pub(super) fn has_voted_for(&self, holder: Owner) -> bool {
         let owners = self.owners.lock();
         owners
@@ -318,27 +501,48 @@ impl Voter {
     }
 
     /// Whether `cleanup` is needed here and likely to be confirmed soon.
+    ///
+    /// The caller waits briefly for such a node even after a quorum has confirmed, because the
+    /// program may exit next, before the cleanup has been sent here. If it waited for every node,
+    /// one that is down or frozen would slow down each release.
     pub(super) fn is_worth_awaiting(&self, cleanup: &Cleanup) -> bool {
         let owner = cleanup.owner().without_attempt();
         let state = self.owners.lock().get(&owner).copied().unwrap_or_default();
-        // A node that is still busy with other requests has fallen behind the quorum.
+        // A pending request may be a vote that is only slightly late. If the node is still busy
+        // with the requests of others too, it has fallen behind the quorum.
         let is_expected = state.pending > 0 && self.queues.outstanding() <= state.pending as usize;
         self.latency().is_some() && (state.trace == Trace::Stored || is_expected)
     }
 
-    /// Sends a release or a rollback, and continues in the background if anything may remain.
+    /// Ends an owner ID with a release or a rollback, and continues in the background if anything
+    /// may remain. [`OwnerState`] lists the cases.
     pub(super) fn clean_up(self: &Arc<Self>, cleanup: Cleanup, report: impl Report<Ownership>) {
         let owner = cleanup.owner().without_attempt();
         let mut owners = self.owners.lock();
         let state = owners.get(&owner).copied().unwrap_or_default();
-        let is_untouched = state.pending == 0 && state.trace == Trace::Nothing;
-        // A blocked claim may run after this cleanup, so it must find its owner gone.
-        if is_untouched || state.is_blocked {
+        // The cleanup may be skipped below, and then no result would ever remove this entry.
+        if state.is_untouched() {
+            owners.remove(&owner);
+        }
+        // A blocked claim has its own connection and thread, so its result can be handled before
+        // that of a cleanup that ran first:
+        //
+        // 1. The cleanup arrives, and finds no vote to remove. Its reply is delayed.
+        // 2. The claim wakes up, and the node grants it. The entry records `Trace::Stored`.
+        // 3. The cleanup's reply arrives, and seems to confirm that this vote is gone.
+        //
+        // Nobody would remove that vote. Removing the entry now makes the claim find its owner ID
+        // gone in step 2, and send a rollback of its own.
+        if state.is_blocked {
             owners.remove(&owner);
         }
         drop(owners);
+
         // After a plain refusal, as for most failures of `try_lock`, there is nothing to roll back.
-        if is_untouched && self.latency().is_some() && matches!(cleanup, Cleanup::Rollback(_)) {
+        // A node whose last request failed is still asked, so that it counts toward the quorum only
+        // if it replies. A release is always sent, because the node records that the lease ended.
+        let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
+        if state.is_untouched() && self.latency().is_some() && is_rollback {
             report(Ok(Ownership::NotHeld));
         } else {
             self.send_cleanup(cleanup, state.trace, report);
@@ -347,20 +551,32 @@ impl Voter {
 
     /// Sends `cleanup`, given the `trace` that its owner ID is known to have left.
     ///
-    /// The reply removes the owner ID from `owners`. By then, the requests ahead of it in the queue
-    /// have added their traces, so the entry tells whether to continue in the background. Where no
-    /// such request matters, [`clean_up`](Self::clean_up) has already removed the entry.
+    /// `trace` is incomplete while requests are ahead of the cleanup in the ordered queue:
+    ///
+    /// 1. The cleanup is queued behind an attempt that has no result yet, so `trace` is `Nothing`.
+    /// 2. The node grants that attempt, or the attempt times out.
+    /// 3. The cleanup fails, or overtakes the attempt that timed out.
+    ///
+    /// Going by `trace` alone, nothing would be sent again, and the vote would stay. The entry
+    /// therefore remains in `owners` until the cleanup has a result, and collects those traces.
+    ///
+    /// The caller may have its quorum by then and never see a failure, so it is up to this voter to
+    /// hand the cleanup to the background worker.
     fn send_cleanup(
         self: &Arc<Self>,
         cleanup: Cleanup,
         trace: Trace,
         report: impl Report<Ownership>,
     ) {
-        let (voter, command) = (self.clone(), RemoveVote(cleanup.clone()));
-        // The request continues if the caller has less time.
+        let voter = self.clone();
+        let command = RemoveVote(cleanup.clone());
+        // The cleanup gets a full budget, so that it still reaches a slow node after a caller with
+        // less time has stopped waiting.
         self.submit(command, self.timeouts.budget(), move |result| {
             let (keys, owner) = (cleanup.keys().clone(), cleanup.owner().without_attempt());
             let state = voter.owners.lock().remove(&owner).unwrap_or_default();
+            // If too many nodes time out, further releases go straight to the background. Without
+            // this record, a program that drops many guards would wait out a timeout for each.
             if matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
                 voter.node.endpoint.health.record_timeout();
             }
@@ -393,7 +609,8 @@ impl CleanupTarget for Node {
         self.pipeline(cleanups.iter().map(script), budget)
     }
 
-    /// Even if a cleanup has removed a vote, another attempt may still be on its way.
+    /// Even if a cleanup has removed a vote, another attempt may still be on its way, as described
+    /// at [`Trace::Indeterminate`]. One that arrives after the repetition too is left to expire.
     fn repeat_after(&self, _: &Cleanup) -> Option<Duration> {
         Some(ROLLBACK_REPEAT_DELAY)
     }
