@@ -1,12 +1,24 @@
 //! The [Redlock] algorithm: a lock is held if a majority of independent nodes grant it.
 //!
-//! Two additions: a restarted node does not vote until the longest lease has expired
-//! (`lib/quarantine.lua`), and a quorum stores the fencing token before the lock counts.
+//! Each grant is a *vote*, and a majority is a *quorum*. An operation asks all nodes at once, and
+//! returns as soon as their replies decide it, so a slow minority costs little. The requests to the
+//! remaining nodes continue on other threads.
+//!
+//! | File | Responsibility |
+//! |---|---|
+//! | This one | Sends each operation to the nodes, and combines their replies into one. |
+//! | `decider` | Decides whether an attempt to acquire has won, has lost, or needs more votes. |
+//! | `collector` | Feeds the votes to the decider, and blocks the caller until it has decided. |
+//! | `voter` | Talks to one node, and cleans up after the requests that no caller waits for. |
+//!
+//! We make two additions for safety. A restarted node does not vote until the longest lease has
+//! expired (`lib/quarantine.lua`), and a quorum stores the fencing token before the lock counts.
 //!
 //! # Order
 //!
-//! Every node keeps the queue, in the same order, so a release reserves the lock for the same
-//! waiter on all of them. This is Maekawa's quorum algorithm, with timestamps to resolve splits.
+//! Every node keeps the queue of waiters, in the same order, so a release reserves the lock for the
+//! same waiter on all of them. This is Maekawa's quorum algorithm, with timestamps to resolve
+//! splits.
 //!
 //! 1. An *attempt* asks all nodes at once. A node that refuses enqueues the caller.
 //! 2. The latest of those first positions is the caller's *ticket*, which all later requests carry.
@@ -14,15 +26,12 @@
 //!    first waiter. A split vote therefore resolves in favor of the earliest ticket.
 //! 4. The caller waits for a notification from any node, or for its next poll.
 //!
-//! The `decider` makes these decisions, the `collector` feeds it the votes, and each `voter` talks to one
-//! node.
-//!
 //! # Missing votes
 //!
 //! A holder may have won with a bare majority, and a node that restarts forgets its vote. So that
 //! the lock survives the next failure, the watchdog asks such nodes to *restore* the vote. That
-//! never extends the lease. A restored vote counts only when a later renewal finds it, so the holder
-//! has a majority at every moment. `redlock/restore.lua` says when a node refuses.
+//! never extends the lease. A restored vote counts only when a later renewal finds it, so the
+//! holder has a majority at every moment. `redlock/restore.lua` says when a node refuses.
 //!
 //! # Safety
 //!
@@ -63,10 +72,11 @@ use crate::protocol::{
 };
 use crate::util::worker::recv_parked;
 
-/// The time after a deadline in which workers can still report why they failed.
+/// How long to wait for replies after a deadline. A request to a node times out at about the same
+/// moment as its caller, whose error could otherwise not say which nodes failed, or why.
 const REPORT_GRACE: Duration = Duration::from_millis(10);
 
-/// The replies to one request.
+/// The replies to one request, in order of arrival. Disconnects once every node has reported.
 type Votes<R> = Receiver<Result<R, Failure>>;
 
 /// Receives one node's reply.
@@ -74,10 +84,44 @@ type OnReply<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
 
 /// A count in which the nodes that failed would have decided whether the lock is held.
 struct Undecided {
+    /// The number of nodes that replied, whether or not they had the lock.
     replies: usize,
     failures: Vec<Failure>,
 }
 
+/// Waits for a chosen set of callbacks to finish.
+///
+/// Nothing is ever sent on the channel. It disconnects when the last sender is dropped.
+struct Latch {
+    sender: crossbeam_channel::Sender<()>,
+    receiver: Receiver<()>,
+}
+
+/// Keeps a [`Latch`] closed until it is dropped.
+struct LatchGuard {
+    _sender: crossbeam_channel::Sender<()>,
+}
+
+impl Latch {
+    fn new() -> Self {
+        let (sender, receiver) = bounded(0);
+        Self { sender, receiver }
+    }
+
+    fn guard(&self) -> LatchGuard {
+        LatchGuard {
+            _sender: self.sender.clone(),
+        }
+    }
+
+    /// Blocks until every guard has been dropped, or until `deadline`.
+    fn wait(self, deadline: Instant) {
+        drop(self.sender);
+        recv_parked(&self.receiver, Some(deadline));
+    }
+}
+
+/// The nodes of one client. A node is identified by its index in `voters`.
 pub(crate) struct Redlock {
     pub(crate) description: Arc<str>,
     voters: Vec<Arc<Voter>>,
@@ -121,18 +165,24 @@ impl Redlock {
             let on_reply = collector.on_reply(attempt, node, blocks, notifications);
             voter.request_vote(request.clone(), blocks, budget, on_reply);
         }
-        // The release that ends a block sends notifications too, which say nothing new.
-        let interrupts = notifications.filter(|_| !blocks);
+        // A notification normally means that a new attempt has better prospects than this one. But
+        // the release that ends a block sends notifications too, and giving up because of them
+        // would yield the votes that the claim is just winning.
+        let interrupts = if blocks { None } else { notifications };
         match collector.wait(interrupts, budget.deadline()) {
             Decision::Won => {
+                // The replies must be unlocked during the second round. A late vote needs that
+                // mutex, on the very thread that has to send the second round to its node.
                 let grants = collector.replies().grants.clone();
                 self.agree_on_token(&request, &grants, budget)
                     .map(AcquireReply::Granted)
             }
             Decision::Lost(nodes) => {
+                // A waiter's first attempt has just chosen the ticket, which the yield delivers.
                 request.ticket = collector.replies().decider.ticket();
                 // The rollback of a caller that gives up now serves as its yield.
-                if notifications.is_some() || collector.retry_in.is_some() {
+                let tries_again = notifications.is_some() || collector.retry_in.is_some();
+                if tries_again {
                     for node in nodes {
                         self.voters[node].yield_vote(YieldVote(request.clone()));
                     }
@@ -148,6 +198,7 @@ impl Redlock {
         let replies = collector.replies();
         let mut failures = replies.failures.clone();
         let mut reachable = replies.count();
+        // If the attempt was decided early, a node that has not replied yet may well be healthy.
         for node in replies.decider.missing() {
             if budget.remaining().is_zero() {
                 let endpoint = &self.voters[node].node.endpoint;
@@ -166,8 +217,14 @@ impl Redlock {
         failure
     }
 
-    /// Stores the highest fencing token on a quorum. Any two quorums share a node, so the next
-    /// holder's token is higher.
+    /// Makes sure that a quorum has stored the highest fencing token among `grants`.
+    ///
+    /// Each node issues tokens from its own clock, so taking the highest one is not enough:
+    ///
+    /// 1. A holder wins on nodes A and B, and takes the token of A, whose clock is ahead.
+    /// 2. The next holder wins on B and C, which have never seen that token, and gets a lower one.
+    ///
+    /// Any two quorums share a node, so once a quorum has stored the token, the next one is higher.
     fn agree_on_token<C>(
         &self,
         request: &RequestVote<C>,
@@ -181,31 +238,32 @@ impl Redlock {
             .expect("a quorum is not empty");
         let mut owner = request.acquire.owner;
         owner.attempt = Some(request.attempt);
-        let raise = RaiseToken {
-            keys: request.acquire.keys.clone(),
-            owner,
-            fencing_token,
-        };
-        // Nodes that issued this token have stored it. If they are a quorum, nothing is sent.
+        // Nodes that issued this token have stored it. Usually they are a quorum already.
         let issuers: Vec<_> = grants
             .iter()
             .filter(|(_, grant)| grant.fencing_token == fencing_token)
             .map(|(node, _)| *node)
             .collect();
-        let others = (0..self.voters.len())
-            .filter(|node| issuers.len() < self.quorum() && !issuers.contains(node));
-        let votes = self.ask(others, |voter, on_reply| {
-            voter.raise_token(raise.clone(), budget, on_reply);
-        });
-        match self.tally(issuers.len(), &votes, budget)? {
-            Ownership::Held => Ok(Grant {
+        if issuers.len() < self.quorum() {
+            let raise = RaiseToken {
+                keys: request.acquire.keys.clone(),
+                owner,
                 fencing_token,
-                past: reconcile(grants.iter().map(|(_, grant)| &grant.past)),
-                limit: None,
-                attempt: owner.attempt,
-            }),
-            Ownership::NotHeld => Err(self.no_quorum(Vec::new())),
+            };
+            let others = (0..self.voters.len()).filter(|node| !issuers.contains(node));
+            let votes = self.ask(others, |voter, on_reply| {
+                voter.raise_token(raise.clone(), budget, on_reply);
+            });
+            if self.tally(issuers.len(), &votes, budget)? == Ownership::NotHeld {
+                return Err(self.no_quorum(Vec::new()));
+            }
         }
+        Ok(Grant {
+            fencing_token,
+            past: reconcile(grants.iter().map(|(_, grant)| &grant.past)),
+            limit: None,
+            attempt: owner.attempt,
+        })
     }
 
     pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
@@ -213,9 +271,11 @@ impl Redlock {
         self.tally(0, &votes, budget)
     }
 
-    /// Uses the ordered queues, so that it follows a request that may still win a slow node's vote.
+    /// Shortens a lease. Unlike a renewal, this uses the ordered queues. It could otherwise reach a
+    /// slow node before the holder's own attempt, which would then store a vote for the full TTL.
     pub(crate) fn shorten(&self, shorten: &Shorten, budget: Budget) -> Result<Ownership, Failure> {
-        self.tally(0, &self.broadcast(shorten, budget)?, budget)
+        let votes = self.broadcast(shorten, budget)?;
+        self.tally(0, &votes, budget)
     }
 
     /// Asks the nodes that lack the holder's vote to restore it, without waiting for their replies.
@@ -225,27 +285,32 @@ impl Redlock {
         }
     }
 
-    /// Sends a release or a rollback to every node. Waits for a quorum, and briefly for the other
-    /// nodes that granted the lock, so that the program can exit afterward.
+    /// Sends a release or a rollback to every node. A rollback reports `Held` whether or not it
+    /// finds the lock.
+    ///
+    /// This waits twice: for a quorum, which decides the result, and then briefly for the other
+    /// nodes that probably have a vote. The program may exit right afterward, and a cleanup that is
+    /// still queued by then would leave its vote behind.
     pub(crate) fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         check_supported(cleanup.keys())?;
         let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
-        // Disconnects when the last node that granted has replied.
-        let (outstanding, finished) = bounded::<()>(0);
-        let has_lost_a_vote = &Arc::new(AtomicBool::new(false));
-        let votes = self.ask_all(move |voter, on_reply| {
-            let (had_vote, has_lost_a_vote) = (
-                voter.has_voted_for(cleanup.owner()),
-                has_lost_a_vote.clone(),
-            );
-            let awaited = voter
-                .is_worth_awaiting(cleanup)
-                .then(|| outstanding.clone());
+        let stragglers = Latch::new();
+        // Whether a node that had voted for the holder no longer has that vote. `Relaxed` suffices,
+        // because a callback sets this before it sends its reply through the channel.
+        let has_lost_a_vote = Arc::new(AtomicBool::new(false));
+        let votes = self.ask_all(|voter, on_reply| {
+            // Both questions come first, because the cleanup makes the voter forget the owner ID.
+            let had_vote = voter.has_voted_for(cleanup.owner());
+            let awaited = if voter.is_worth_awaiting(cleanup) {
+                Some(stragglers.guard())
+            } else {
+                None
+            };
+            let has_lost_a_vote = has_lost_a_vote.clone();
             voter.clean_up(cleanup.clone(), move |vote| {
                 if had_vote && matches!(vote, Ok(Ownership::NotHeld)) {
                     has_lost_a_vote.store(true, Ordering::Relaxed);
                 }
-                // A rollback succeeds whether or not it finds the lock.
                 match vote {
                     Ok(_) if is_rollback => on_reply(Ok(Ownership::Held)),
                     vote => on_reply(vote),
@@ -255,21 +320,37 @@ impl Redlock {
         });
         let ownership = match self.count(0, &votes, budget) {
             Ok(ownership) => ownership,
-            Err(Undecided { replies, failures }) => {
-                let failure = self.no_quorum(failures);
-                let is_suspect = has_lost_a_vote.load(Ordering::Relaxed)
-                    || failure.error.kind() != ErrorKind::Quorum;
-                if replies < self.quorum() || is_suspect {
-                    return Err(failure);
-                }
-                // The holder had won with the vote of a node that has failed since. The lock is
-                // free on a quorum, and nothing suggests that it was lost.
-                Ownership::Held
+            Err(undecided) => {
+                self.resolve_cleanup(undecided, has_lost_a_vote.load(Ordering::Relaxed))?
             }
         };
         let grace = budget.capped_at(Instant::now() + MAX_OPTIONAL_WAIT);
-        recv_parked(&finished, Some(grace.deadline()));
+        stragglers.wait(grace.deadline());
         Ok(ownership)
+    }
+
+    /// Returns the result of a cleanup for which no quorum has said either `Held` or `NotHeld`.
+    ///
+    /// That can happen to a holder that has done nothing wrong:
+    ///
+    /// 1. It wins on nodes A and B, while a rival has the vote of C.
+    /// 2. A fails before the vote of C has been restored.
+    /// 3. The release gets `Held` from B, `NotHeld` from C, and an error from A.
+    ///
+    /// Redlock is meant to hide the failure of one node. The release has reached a quorum, and C
+    /// never had the vote, so nothing suggests that the lock was lost. That counts as `Held`.
+    fn resolve_cleanup(
+        &self,
+        undecided: Undecided,
+        has_lost_a_vote: bool,
+    ) -> Result<Ownership, Failure> {
+        let failure = self.no_quorum(undecided.failures);
+        // An ambiguous release or a failure in this process is more than a node that is down.
+        let has_specific_cause = failure.error.kind() != ErrorKind::Quorum;
+        if undecided.replies < self.quorum() || has_lost_a_vote || has_specific_cause {
+            return Err(failure);
+        }
+        Ok(Ownership::Held)
     }
 
     /// Like [`clean_up`](Self::clean_up), without waiting for any node.
@@ -284,49 +365,55 @@ impl Redlock {
         command: &ForceUnlock,
         budget: Budget,
     ) -> Result<Ownership, Failure> {
-        self.tally(
-            0,
-            &self.broadcast(&RevokeVote(command.clone()), budget)?,
-            budget,
-        )
+        let votes = self.broadcast(&RevokeVote(command.clone()), budget)?;
+        self.tally(0, &votes, budget)
     }
 
     /// Returns the state that a quorum agrees on, with the longest of their queues. If all nodes
     /// reply and there is no such state, the lock is free.
     pub(crate) fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
-        fn value(snapshot: &Snapshot) -> Option<&[u8]> {
-            Some(&snapshot.leases.first()?.value)
-        }
-
-        let waiters = |snapshot: &&Snapshot| snapshot.waiter_count;
         let votes = self.broadcast(inspect, budget)?;
-        let (mut snapshots, mut failures) = (Vec::new(), Vec::new());
+        let mut snapshots = Vec::new();
+        let mut failures = Vec::new();
         let deadline = budget.deadline() + REPORT_GRACE;
         while let Some(vote) = recv_parked(&votes, Some(deadline)) {
             match vote {
                 Ok(snapshot) => snapshots.push(snapshot),
                 Err(failure) => failures.push(failure),
             }
-            let has_quorum = |a: &&Snapshot| {
-                snapshots.iter().filter(|b| value(a) == value(b)).count() >= self.quorum()
-            };
-            let mut snapshot = match snapshots.iter().filter(has_quorum).max_by_key(waiters) {
-                Some(agreed) => agreed.clone(),
-                None if snapshots.len() < self.voters.len() => continue,
-                None => Snapshot {
-                    leases: Vec::new(),
-                    ..snapshots
-                        .iter()
-                        .max_by_key(waiters)
-                        .cloned()
-                        .unwrap_or_default()
-                },
-            };
-            snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
-            snapshot.fencing_token = snapshots.iter().filter_map(|s| s.fencing_token).max();
-            return Ok(snapshot);
+            if let Some(mut snapshot) = self.agreed_snapshot(&snapshots) {
+                snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
+                snapshot.fencing_token = snapshots.iter().filter_map(|s| s.fencing_token).max();
+                return Ok(snapshot);
+            }
         }
         Err(self.no_quorum(failures))
+    }
+
+    /// Chooses the snapshot for [`inspect`](Self::inspect), or returns `None` if that takes more
+    /// replies.
+    fn agreed_snapshot(&self, snapshots: &[Snapshot]) -> Option<Snapshot> {
+        fn value(snapshot: &Snapshot) -> Option<&[u8]> {
+            Some(&snapshot.leases.first()?.value)
+        }
+
+        let waiters = |snapshot: &&Snapshot| snapshot.waiter_count;
+        let has_quorum = |a: &&Snapshot| {
+            let agreeing = snapshots.iter().filter(|b| value(a) == value(b));
+            agreeing.count() >= self.quorum()
+        };
+        if let Some(agreed) = snapshots.iter().filter(has_quorum).max_by_key(waiters) {
+            return Some(agreed.clone());
+        }
+        if snapshots.len() < self.voters.len() {
+            return None;
+        }
+        // The vote is split, so nobody holds the lock.
+        let longest_queue = snapshots.iter().max_by_key(waiters);
+        Some(Snapshot {
+            leases: Vec::new(),
+            ..longest_queue.cloned().unwrap_or_default()
+        })
     }
 
     /// Returns whether a quorum finds the lock [idle](Snapshot::is_idle).
@@ -345,8 +432,11 @@ impl Redlock {
                 Ok(_) => busy += 1,
                 Err(failure) => failures.push(failure),
             }
-            if idle >= self.quorum() || busy > self.minority() {
-                return Ok(idle >= self.quorum());
+            if idle >= self.quorum() {
+                return Ok(true);
+            }
+            if busy > self.minority() {
+                return Ok(false);
             }
             if idle + busy >= self.quorum() {
                 deadline = deadline.min(Instant::now() + MAX_OPTIONAL_WAIT);
@@ -360,7 +450,8 @@ impl Redlock {
 
     /// Returns the round-trip time of the slowest node in the fastest quorum.
     pub(crate) fn ping(&self) -> Result<Duration, Failure> {
-        let (mut times, mut failures) = (Vec::new(), Vec::new());
+        let mut times = Vec::new();
+        let mut failures = Vec::new();
         for voter in &self.voters {
             match voter.node.ping(self.timeouts.budget()) {
                 Ok(time) => times.push(time),
@@ -389,6 +480,9 @@ impl Redlock {
     }
 
     /// Whether waiting for a quorum would only end in another timeout.
+    ///
+    /// Too many nodes must be failing, and at least one must have timed out recently. Nodes that
+    /// are merely unreachable do not suffice, and an old timeout is worth testing again.
     pub(crate) fn is_unresponsive(&self, now: Instant) -> bool {
         let nodes = || self.voters.iter().map(|voter| &voter.node);
         let is_failing =
@@ -400,13 +494,15 @@ impl Redlock {
     /// Estimates the round-trip time of the slowest node in the fastest healthy quorum. If there is
     /// no such quorum, any node may be needed.
     pub(crate) fn latency(&self) -> Duration {
-        let mut healthy = Vec::from_iter(self.voters.iter().filter_map(|voter| voter.latency()));
+        let mut healthy: Vec<_> = self.voters.iter().filter_map(|v| v.latency()).collect();
         // A node that has never replied has a latency of zero.
         healthy.retain(|latency| !latency.is_zero());
         healthy.sort_unstable();
-        let latency = healthy.get(self.quorum() - 1).copied();
+        if let Some(latency) = healthy.get(self.quorum() - 1) {
+            return *latency;
+        }
         let all = self.voters.iter().map(|v| v.node.endpoint.health.latency());
-        latency.or_else(|| all.max()).unwrap_or_default()
+        all.max().unwrap_or_default()
     }
 
     fn quorum(&self) -> usize {
@@ -418,6 +514,8 @@ impl Redlock {
         self.voters.len() - self.quorum()
     }
 
+    /// Sends `command` to every node. No voter tracks it, so it must not leave anything that needs
+    /// a cleanup.
     fn broadcast<C: Command>(
         &self,
         command: &C,
@@ -431,18 +529,18 @@ impl Redlock {
         self.ask(0..self.voters.len(), send)
     }
 
+    /// Calls `send` for each of `nodes`, and returns the channel on which their replies arrive.
     fn ask<R: Send + 'static>(
         &self,
         nodes: impl Iterator<Item = usize>,
         send: impl Fn(&Arc<Voter>, OnReply<R>),
     ) -> Votes<R> {
+        // There is room for every reply, so a node's thread never blocks on the caller.
         let (sender, votes) = bounded(self.voters.len());
         for node in nodes {
             let sender = sender.clone();
-            send(
-                &self.voters[node],
-                Box::new(move |vote| drop(sender.send(vote))),
-            );
+            let on_reply: OnReply<R> = Box::new(move |vote| drop(sender.send(vote)));
+            send(&self.voters[node], on_reply);
         }
         votes
     }
@@ -458,14 +556,18 @@ impl Redlock {
             .map_err(|undecided| self.no_quorum(undecided.failures))
     }
 
-    /// Counts `votes` until the outcome is certain, or too many nodes have failed.
+    /// Counts `votes` until the outcome is certain, a quorum has failed, or `budget` runs out.
+    ///
+    /// A node that fails may still have the vote, so it counts for neither side. The lock is
+    /// `NotHeld` only if so many nodes say so that the others cannot form a quorum.
     fn count(
         &self,
         mut held: usize,
         votes: &Votes<Ownership>,
         budget: Budget,
     ) -> Result<Ownership, Undecided> {
-        let (mut not_held, mut failures) = (0, Vec::new());
+        let mut not_held = 0;
+        let mut failures = Vec::new();
         while held < self.quorum()
             && not_held <= self.minority()
             && failures.len() < self.quorum()
@@ -489,6 +591,10 @@ impl Redlock {
         }
     }
 
+    /// Combines the `failures` of single nodes into that of the operation.
+    ///
+    /// The result is always `MaybeApplied`, because other nodes may have applied the request. That
+    /// is what makes a failed acquire roll back the votes that it did win.
     fn no_quorum(&self, failures: Vec<Failure>) -> Failure {
         // A specific cause is more useful than a count: one that a quorum shares, an ambiguous
         // release, or a failure in this process.
