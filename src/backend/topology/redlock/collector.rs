@@ -1,4 +1,15 @@
-//! Collects the votes on one caller's attempts, which arrive on other threads.
+//! Collects the votes on one caller's attempts to acquire a Redlock.
+//!
+//! An *attempt* asks every node for its vote. The replies arrive on the nodes' threads, while the
+//! caller blocks until the [`Decider`] has seen enough of them:
+//!
+//! 1. The caller [begins](VoteCollector::begin) an attempt, and gives each node a
+//!    [callback](VoteCollector::on_reply).
+//! 2. Each callback records its reply in the shared [`Replies`], and signals the caller.
+//! 3. The caller [waits](VoteCollector::wait), and consults the decider after every signal.
+//!
+//! The caller does not wait for every node, so a callback may run after its attempt has been
+//! decided, during a later attempt, or after the call has returned.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,15 +26,18 @@ use crate::util::random;
 /// What Redlock remembers between the attempts of one call.
 pub(crate) struct VoteCollector {
     replies: Arc<Mutex<Replies>>,
-    /// Signaled whenever a vote arrives.
+    /// Signaled after a vote has been recorded. The channel keeps one signal, so a vote that
+    /// arrives between the caller's look at `replies` and its sleep still wakes it.
     arrivals: (Sender<()>, Receiver<()>),
-    /// When a caller that does not wait should try again, because nobody has won the last attempt.
+    /// The pause after which a caller that does not wait should try again, because the last attempt
+    /// split the vote and nobody may have won.
     pub(crate) retry_in: Option<Duration>,
 }
 
 /// The replies to the current attempt.
 pub(super) struct Replies {
     pub(super) decider: Decider<Option<Occupant>>,
+    /// Each grant, with the index of its node.
     pub(super) grants: Vec<(usize, Grant)>,
     refusals: Vec<Busy>,
     pub(super) failures: Vec<Failure>,
@@ -49,7 +63,7 @@ impl VoteCollector {
         self.replies.lock()
     }
 
-    /// Begins an attempt, and returns its number and the ticket.
+    /// Begins an attempt. Returns its number, and the caller's [ticket](Decider::ticket).
     pub(super) fn begin(
         &self,
         latencies: impl Iterator<Item = Option<Duration>>,
@@ -58,10 +72,12 @@ impl VoteCollector {
         replies.grants.clear();
         replies.refusals.clear();
         replies.failures.clear();
-        (replies.decider.begin(latencies), replies.decider.ticket())
+        let attempt = replies.decider.begin(latencies);
+        (attempt, replies.decider.ticket())
     }
 
-    /// Returns the function that records one node's reply to `attempt`.
+    /// Returns the function that records one node's reply to `attempt`. `blocks` is whether that is
+    /// a blocked claim, which waits on the node for the lock to be released.
     pub(super) fn on_reply(
         &self,
         attempt: u32,
@@ -69,13 +85,23 @@ impl VoteCollector {
         blocks: bool,
         notifications: Option<&Notifications>,
     ) -> impl FnOnce(Result<AcquireReply<NoReply>, Failure>) + Send + use<> {
-        let (replies, arrived) = (self.replies.clone(), self.arrivals.0.clone());
+        let replies = self.replies.clone();
+        let arrived = self.arrivals.0.clone();
         let wakeups = notifications.map(|notifications| notifications.sender.clone());
         move |reply| {
             let mut replies = replies.lock();
-            // A yield can overtake a blocked claim. The next attempt then yields in its place.
+            // A blocked claim has its own connection, so the yield can overtake it:
+            //
+            // 1. The attempt loses on the other nodes, and the caller yields its votes.
+            // 2. The yield arrives here, and finds no vote to give back.
+            // 3. The claim wakes up, and the node grants it.
+            //
+            // That stray vote would be denied to all others until the caller's next poll. Waking
+            // the caller starts another attempt now, which either wins with the vote or yields it.
             let is_granted = matches!(reply, Ok(AcquireReply::Granted(_)));
             let is_stray = blocks && is_granted && replies.decider.has_lost(attempt);
+            // A late quorum shows that the lock was free. A node does not notify the caller of a
+            // reservation that its own yield has caused, so it too would sleep until its next poll.
             let has_late_quorum = replies.record(attempt, node, reply);
             drop(replies);
             if (is_stray || has_late_quorum)
@@ -87,8 +113,9 @@ impl VoteCollector {
         }
     }
 
-    /// Blocks until the attempt is decided, which it is at `deadline` at the latest. `interrupts`
-    /// ends the wait for a deciding vote.
+    /// Blocks until the attempt is decided, which it is at `deadline` at the latest, so the result
+    /// is never `Pending`. Once a quorum has replied, a notification on `interrupts` ends the wait
+    /// for the other nodes.
     pub(super) fn wait(
         &mut self,
         interrupts: Option<&Notifications>,
@@ -96,10 +123,14 @@ impl VoteCollector {
     ) -> Decision {
         let start = Instant::now();
         let decision = self.decide(interrupts.map(|n| &n.receiver), deadline);
-        // Competitors keep splitting the vote unless their pauses differ by more than a round trip.
-        let pause = || random::up_to(3 * start.elapsed());
         let may_retry = self.replies().decider.may_retry();
-        self.retry_in = may_retry.then(pause);
+        self.retry_in = if may_retry {
+            // Competitors keep splitting the vote unless their pauses differ by more than a round
+            // trip, which is about as long as this attempt took.
+            Some(random::up_to(3 * start.elapsed()))
+        } else {
+            None
+        };
         decision
     }
 
@@ -109,7 +140,8 @@ impl VoteCollector {
             if now >= deadline {
                 return self.replies().decider.decide_now(now);
             }
-            // The waiter consumes the notification, after the yield.
+            // The notification stays in its channel. The waiter consumes it after the yield, and
+            // would otherwise sleep through the very release that ended this attempt.
             let is_notified = wakeups.is_some_and(|wakeups| !wakeups.is_empty());
             let due = match self.replies().decider.decide(now, is_notified) {
                 Decision::Pending(due) => due,
@@ -117,19 +149,22 @@ impl VoteCollector {
             };
             let mut select = Select::new();
             select.recv(&self.arrivals.1);
+            // A channel that already has a notification is always ready, and would make this spin.
             if let Some(wakeups) = wakeups
                 && !is_notified
             {
                 select.recv(wakeups);
             }
-            let _ = select.ready_deadline(due.map_or(deadline, |due| due.min(deadline)));
+            let wake_at = due.map_or(deadline, |due| due.min(deadline));
+            let _ = select.ready_deadline(wake_at);
             let _ = self.arrivals.1.try_recv();
         }
     }
 }
 
 impl Replies {
-    /// Returns whether this reply would have won the attempt, had it come in time.
+    /// Records `reply`, unless it belongs to an earlier attempt. Returns whether the attempt has
+    /// lost, but would have won if its votes had come in time.
     fn record(
         &mut self,
         attempt: u32,
@@ -139,6 +174,7 @@ impl Replies {
         let vote = match &reply {
             Ok(AcquireReply::Granted(_)) => Vote::Granted,
             Ok(AcquireReply::Busy(busy)) => Vote::Refused {
+                // Nodes may have issued different fencing tokens to the same holder.
                 occupant: busy.occupant.clone().map(Occupant::without_token),
                 position: busy.queued_at,
             },
@@ -158,8 +194,10 @@ impl Replies {
 
     /// Combines the refusals into the reply that a single node would give.
     pub(super) fn busy(&self, quorum: usize) -> Busy {
+        // The caller needs only this many of the nodes that refused. The lock is therefore within
+        // reach once that many have seen it expire, and the caller is next if that many say so.
         let needed = quorum.saturating_sub(self.grants.len());
-        let mut expiries = Vec::from_iter(self.refusals.iter().map(|busy| busy.expires_in));
+        let mut expiries: Vec<_> = self.refusals.iter().map(|busy| busy.expires_in).collect();
         expiries.sort_unstable();
         Busy {
             occupant: self.decider.occupant().cloned().flatten(),
@@ -177,17 +215,27 @@ impl Replies {
 }
 
 /// Keeps the latest crash that the nodes report, unless one of them saw a clean release by the
-/// same or a later holder. A node that missed a release mistakes it for a crash.
+/// same or a later holder.
+///
+/// One node's report of a crash proves nothing:
+///
+/// 1. A holder releases the lock on a quorum, but cannot reach this node.
+/// 2. Its vote expires there, which is all that the node ever sees of a crash.
+/// 3. The next holder gets this node's vote, and would be told that its predecessor crashed.
+///
+/// Any two quorums share a node, so another of the `reports` has seen the release.
 pub(super) fn reconcile<'a>(reports: impl Iterator<Item = &'a PastHolders> + Clone) -> PastHolders {
     let releases = reports.clone().filter_map(|past| past.released.as_ref());
     let crash = reports
         .filter_map(|past| past.crash.as_ref())
         .filter(|crash| {
             let crashed = crash.holder();
-            releases.clone().all(|released| {
-                released.fencing_token < crashed.fencing_token
-                    && released.owner != crashed.owner.without_attempt()
-            })
+            // A late vote can have a higher token than its holder, so compare the owner IDs too.
+            let is_refuted = releases.clone().any(|released| {
+                released.fencing_token >= crashed.fencing_token
+                    || released.owner == crashed.owner.without_attempt()
+            });
+            !is_refuted
         })
         .max_by_key(|crash| crash.holder().fencing_token);
     PastHolders {

@@ -1,5 +1,24 @@
-//! The decisions of one caller that wants a Redlock. Votes and the time go in, and the next step
-//! comes out, so that a simulation can run this file. It depends only on `std`.
+//! Decides whether an attempt to acquire a Redlock has won, has lost, or needs more votes.
+//!
+//! An *attempt* asks every node for its vote, and wins if a majority, or *quorum*, grants it. A
+//! caller that loses *yields* its votes, so that somebody else can win. A node that has neither
+//! replied nor failed is *missing*. [`Decider::decide`] applies the first row that matches:
+//!
+//! | Votes so far | Decision |
+//! |---|---|
+//! | A quorum has granted, and the attempt has not lost before | `Won` |
+//! | So many nodes have failed that no quorum can reply | `NoQuorum` |
+//! | A waiter has needed a failed node's reply for too long | `NoQuorum` |
+//! | Less than a quorum has replied | `Pending` |
+//! | The missing votes are worth waiting for, and no notification has arrived | `Pending` |
+//! | Otherwise | `Lost` |
+//!
+//! Each node that refuses a waiter proposes a position in its queue. When the waiter first loses,
+//! it takes the largest proposal as its *ticket*, which becomes its position on every node. All
+//! nodes then favor the same waiter, so a split vote does not repeat forever.
+//!
+//! Votes and the time go in, and the next step comes out. The simulation in `tests/models` compiles
+//! this very file, so it must do no I/O, read no clock, and depend only on `std`.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +54,7 @@ pub(super) enum Decision {
     NoQuorum,
 }
 
-/// Lasts for one call, even if that continues under a new owner ID.
+/// The state of one caller. It lasts for one call, even if that continues under a new owner ID.
 #[derive(Debug)]
 pub(super) struct Decider<O> {
     /// Whether the caller joins the queue.
@@ -44,12 +63,22 @@ pub(super) struct Decider<O> {
     ticket: Option<u64>,
     /// The number of the current attempt, starting at 1.
     attempt: u32,
+    /// Each node's vote on the current attempt, or `None` while it is missing.
     votes: Vec<Option<Vote<O>>>,
-    /// How long each node's vote is worth waiting for, once a quorum has replied.
+    /// How long each node's vote is worth waiting for, once a quorum has replied. Zero marks a node
+    /// whose last request failed.
     timeouts: Vec<Duration>,
-    first_reply_at: Option<Instant>,
+    /// When a waiter first had a reply, but needed a failed node for a quorum.
+    stranded_at: Option<Instant>,
+    /// When a quorum had first replied without granting the lock.
     quorum_replied_at: Option<Instant>,
-    /// Set once the attempt may have been yielded. It must then never win.
+    /// Set once the attempt may have been yielded. It must then never win:
+    ///
+    /// 1. Node A grants, B refuses, and C is late. The caller gives up, and yields on A and C.
+    /// 2. The grant of C arrives, which makes a quorum.
+    /// 3. The yields arrive, and A and C vote for somebody else.
+    ///
+    /// Had the attempt won in step 2, the lock would now have two holders.
     is_lost: bool,
 }
 
@@ -61,12 +90,13 @@ impl<O: PartialEq> Decider<O> {
             attempt: 0,
             votes: Vec::new(),
             timeouts: Vec::new(),
-            first_reply_at: None,
+            stranded_at: None,
             quorum_replied_at: None,
             is_lost: false,
         }
     }
 
+    /// Returns the caller's position in every node's queue, once it has lost as a waiter.
     pub(super) fn ticket(&self) -> Option<u64> {
         self.ticket
     }
@@ -74,10 +104,13 @@ impl<O: PartialEq> Decider<O> {
     /// Begins an attempt and returns its number. `latencies` has each node's round-trip time, or
     /// `None` if its last request failed.
     pub(super) fn begin(&mut self, latencies: impl Iterator<Item = Option<Duration>>) -> u32 {
-        let timeout = |latency| 2 * latency + STRAGGLER_GRACE;
-        self.timeouts = Vec::from_iter(latencies.map(|l| l.map_or(Duration::ZERO, timeout)));
-        self.votes = Vec::from_iter(self.timeouts.iter().map(|_| None));
-        self.first_reply_at = None;
+        let timeout = |latency: Option<Duration>| match latency {
+            Some(latency) => 2 * latency + STRAGGLER_GRACE,
+            None => Duration::ZERO,
+        };
+        self.timeouts = latencies.map(timeout).collect();
+        self.votes = self.timeouts.iter().map(|_| None).collect();
+        self.stranded_at = None;
         self.quorum_replied_at = None;
         self.is_lost = false;
         self.attempt += 1;
@@ -85,6 +118,9 @@ impl<O: PartialEq> Decider<O> {
     }
 
     /// Records a node's reply. Returns `false` if it belongs to an earlier attempt.
+    ///
+    /// Such a reply must not count. The caller has yielded or rolled back that attempt, so the node
+    /// may have given the vote to somebody else since.
     pub(super) fn record(&mut self, attempt: u32, node: usize, vote: Vote<O>) -> bool {
         if attempt != self.attempt {
             return false;
@@ -105,8 +141,10 @@ impl<O: PartialEq> Decider<O> {
 
     /// Returns the next step. `is_notified` means that a new attempt has better prospects.
     pub(super) fn decide(&mut self, now: Instant, is_notified: bool) -> Decision {
-        let (quorum, grants) = (self.quorum(), self.grants());
-        let (replies, missing) = (grants + self.occupants().count(), self.missing().count());
+        let quorum = self.quorum();
+        let grants = self.grants();
+        let replies = grants + self.occupants().count();
+        let missing = self.missing().count();
         if grants >= quorum && !self.is_lost {
             return Decision::Won;
         }
@@ -116,7 +154,8 @@ impl<O: PartialEq> Decider<O> {
         if replies < quorum {
             return self.await_quorum(now, replies);
         }
-        let due = *self.quorum_replied_at.get_or_insert(now) + self.straggler_timeout();
+        let quorum_replied_at = *self.quorum_replied_at.get_or_insert(now);
+        let due = quorum_replied_at + self.straggler_timeout();
         if now < due && !is_notified {
             return Decision::Pending(Some(due));
         }
@@ -131,17 +170,25 @@ impl<O: PartialEq> Decider<O> {
         }
     }
 
-    /// Decides how long to wait for a quorum of replies. A waiter that needs a failed node for that
-    /// holds up the others, attempt after attempt, so it leaves soon. A late reply shows that the
+    /// Decides how long to wait for a quorum of replies.
+    ///
+    /// That is normally until the caller's deadline, but a waiter that is cut off from a quorum
+    /// would hold up the others:
+    ///
+    /// 1. A node that it can still reach gives it the vote, or keeps it first in the queue.
+    /// 2. It waits for the nodes that have failed before, until its requests time out.
+    /// 3. It tries again with the same ticket, which puts it ahead of the others once more.
+    ///
+    /// Such a waiter therefore gives up after a short time, in which a reply can still show that a
     /// node has recovered.
     fn await_quorum(&mut self, now: Instant, replies: usize) -> Decision {
-        let healthy = self
-            .missing()
-            .filter(|node| !self.timeouts[*node].is_zero());
-        if !self.waits || replies == 0 || replies + healthy.count() >= self.quorum() {
+        let is_healthy = |node: &usize| !self.timeouts[*node].is_zero();
+        let expected = self.missing().filter(is_healthy).count();
+        let is_stranded = self.waits && replies > 0 && replies + expected < self.quorum();
+        if !is_stranded {
             return Decision::Pending(None);
         }
-        let due = *self.first_reply_at.get_or_insert(now) + MAX_OPTIONAL_WAIT;
+        let due = *self.stranded_at.get_or_insert(now) + MAX_OPTIONAL_WAIT;
         if now < due {
             Decision::Pending(Some(due))
         } else {
@@ -149,17 +196,20 @@ impl<O: PartialEq> Decider<O> {
         }
     }
 
-    /// Returns how long to wait for the missing votes.
+    /// Returns how long to wait for the missing votes, once a quorum has replied.
     fn straggler_timeout(&self) -> Duration {
-        let timeout = self.missing().map(|node| self.timeouts[node]).max();
-        let timeout = timeout.unwrap_or_default();
-        if self.grants() + self.missing().count() >= self.quorum() {
+        let timeouts = self.missing().map(|node| self.timeouts[node]);
+        let timeout = timeouts.max().unwrap_or_default();
+        let can_still_win = self.grants() + self.missing().count() >= self.quorum();
+        if can_still_win {
+            // If a near node has a stale vote, a distant one decides. Giving up before its reply
+            // would lose every attempt, although the lock is free.
             timeout
         } else if self.grants() > 0 || self.needs_ticket() {
-            // Others are waiting for the yield.
+            // Others are waiting for the yield, which frees these votes or delivers the ticket.
             Duration::ZERO
         } else {
-            // A node that refuses needs no yield.
+            // Waiting holds up nobody, and saves the yield to a node that turns out to refuse.
             timeout.min(MAX_OPTIONAL_WAIT)
         }
     }
@@ -175,13 +225,18 @@ impl<O: PartialEq> Decider<O> {
                 Vote::Granted | Vote::Failed => None,
             });
             self.ticket = positions.max();
+            // Even a node that refused needs the yield, which moves the waiter to its ticket.
             return nodes.collect();
         }
+        // A node that has failed or is missing may have granted the vote without our knowing.
         let has_refused = |node: &usize| matches!(self.votes[*node], Some(Vote::Refused { .. }));
         nodes.filter(|node| !has_refused(node)).collect()
     }
 
     /// Whether a caller that does not wait should try again, because nobody may have won.
+    ///
+    /// If several such callers each win a minority and give up, all of them report a free lock as
+    /// busy. The retries are limited, because a stale vote and a failed node look the same.
     pub(super) fn may_retry(&self) -> bool {
         let is_split = self.grants() > 0 && self.occupant().is_none();
         !self.waits && self.is_lost && is_split && self.attempt <= MAX_SPLIT_RETRIES
@@ -211,6 +266,7 @@ impl<O: PartialEq> Decider<O> {
         votes.filter(|vote| **vote == Vote::Granted).count()
     }
 
+    /// Returns the occupant that each refusal names.
     fn occupants(&self) -> impl Iterator<Item = &O> {
         self.votes.iter().flatten().filter_map(|vote| match vote {
             Vote::Refused { occupant, .. } => Some(occupant),
