@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// A holder can be paused, lose its lock, and then overwrite the work of the next holder. A fencing
 /// token lets your database reject that late write. Before you read a row, save your token in it,
 /// unless it already has a larger one. Then write only if the row still has your token. [Fence your
-/// writes](crate::guide::limits#fence-your-writes) shows how to do this in SQL.
+/// writes](crate::guide::fencing) shows how to do this in SQL.
 ///
 /// A token always fits in an `i64`, so you can store it in a `BIGINT` column. Only tokens of the
 /// same lock are comparable.

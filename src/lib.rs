@@ -43,7 +43,8 @@
 //! any of them. Use [`Wait`] to set a timeout or to cancel a wait, and [`LockOptions`] to configure
 //! the lease.
 //!
-//! The [`guide`] has a tutorial, and covers deployment, error handling, monitoring and the design.
+//! The [`guide`] has a tutorial, and covers [configuration](guide::configuration), deployment,
+//! error handling, monitoring and the design.
 //!
 //! # Differences from `std::sync`
 //!
@@ -58,7 +59,7 @@
 //! A process can still be paused between a check and the write that follows it. Where correctness
 //! matters, have the data store reject such a late write, which is called *fencing*. For data in
 //! Redis, write through [`MutexGuard::transaction`]. For any other store, use
-//! [`MutexGuard::fencing_token`]. [Fence your writes](guide::limits#fence-your-writes) shows how.
+//! [`MutexGuard::fencing_token`]. [Fencing](guide::fencing) shows how.
 //!
 //! # Cargo features
 //!

@@ -425,7 +425,7 @@ impl ClientBuilder {
     /// connections are busy, the requests that arrive in the meantime are sent together, in one
     /// pipeline.
     ///
-    /// A [transaction](crate::guide::transactions) needs a connection to itself, so this is also the
+    /// A [transaction](crate::guide::fencing) needs a connection to itself, so this is also the
     /// number of transactions that can run at once. That includes the reads and writes of a
     /// `SharedValue`.
     ///

@@ -16,13 +16,18 @@ pub mod tutorial {}
 pub mod choosing {}
 
 #[doc = include_str!("rustdoc_links.txt")]
+#[doc = include_str!("configuration.md")]
+pub mod configuration {}
+
+#[doc = include_str!("rustdoc_links.txt")]
 #[doc = include_str!("diagrams/rustdoc_links.txt")]
 #[doc = include_str!("limits.md")]
 pub mod limits {}
 
 #[doc = include_str!("rustdoc_links.txt")]
-#[doc = include_str!("transactions.md")]
-pub mod transactions {}
+#[doc = include_str!("diagrams/rustdoc_links.txt")]
+#[doc = include_str!("fencing.md")]
+pub mod fencing {}
 
 #[doc = include_str!("rustdoc_links.txt")]
 #[doc = include_str!("diagrams/rustdoc_links.txt")]

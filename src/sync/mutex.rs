@@ -340,7 +340,7 @@ impl MutexGuard {
     /// [`Pipeline::query`] on a RESP2 connection.
     ///
     /// Your keys are used as they are, without the client's namespace. In a cluster, they must all
-    /// be in the lock's hash slot. See [Fenced transactions](crate::guide::transactions).
+    /// be in the lock's hash slot. See [Fenced transactions](crate::guide::fencing#data-in-redis).
     ///
     /// A transaction takes two round trips: one to `WATCH` the lock and check its owner, and one to
     /// `EXEC`. If a renewal or a slot migration aborts the transaction, it is retried, for at most

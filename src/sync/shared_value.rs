@@ -25,7 +25,7 @@ use crate::{ClientBuilder, Mutex};
 /// [`update`](Self::update) acquires a lock, reads the value, calls your closure, writes the result
 /// and releases the lock. If a process stalls and loses the lock along the way, it gets an error
 /// instead of overwriting a newer value, because the read and the write are [fenced
-/// transactions](crate::guide::transactions).
+/// transactions](crate::guide::fencing#data-in-redis).
 ///
 /// Unlike the mutex in `std`, this type takes a closure rather than returning a guard, because
 /// dropping a guard could not report a failed write.

@@ -1,4 +1,4 @@
-//! The tutorial's batch, shared among processes of which one is killed.
+//! The guide's batch of jobs, shared among processes of which one is killed.
 
 use leasehold::{Job, JobRun, redis};
 
