@@ -10,7 +10,7 @@ use crate::libraries::{CONFIGS, Config, Role};
 use crate::protocol::Result;
 use crate::results::Results;
 use crate::scenarios::Metric::{self, LongestWait, ServerCpuPerLock, Throughput};
-use crate::scenarios::Scenario::{self, Contended, NewNames};
+use crate::scenarios::Scenario::{self, Batch64, Contended};
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
@@ -21,10 +21,21 @@ struct Panel {
     metric: Metric,
 }
 
+/// The configurations that one row of the chart shows.
+struct Row {
+    label: &'static str,
+    contended: &'static Config,
+    /// A library's result for the batch appears only in its first row.
+    batch: Option<&'static Config>,
+}
+
+/// The middle thread count. It has no hold, which would hide the differences between libraries.
+const BATCH: Scenario = Batch64;
+
 /// Each of these stands above two panels.
 const GROUPS: [&str; 2] = [
-    "All clients want the same lock",
-    "Every lock has a new name",
+    "8 clients compete for one lock",
+    "64 threads each lock their own items",
 ];
 
 /// The CPU time is that of uncontended locks. Under contention it would flatter leasehold, because
@@ -45,13 +56,13 @@ const PANELS: [Panel; 4] = [
     Panel {
         title: "Locks per second",
         subtitle: "higher is better",
-        scenario: NewNames,
+        scenario: BATCH,
         metric: Throughput,
     },
     Panel {
         title: "Server CPU per lock",
         subtitle: "µs, lower is better",
-        scenario: NewNames,
+        scenario: BATCH,
         metric: ServerCpuPerLock,
     },
 ];
@@ -69,7 +80,8 @@ const MAX_BAR_WIDTH: f64 = 105.0;
 const ROWS_Y: i32 = 84;
 const ROW_HEIGHT: i32 = 28;
 const BAR_HEIGHT: i32 = 18;
-const FOOTER_HEIGHT: i32 = 56;
+const FOOTER_HEIGHT: i32 = 76;
+const FOOTER_LINE_HEIGHT: i32 = 20;
 
 pub(crate) fn render(results: &Results) -> Result<String> {
     let rows = select_rows(results);
@@ -85,74 +97,124 @@ pub(crate) fn render(results: &Results) -> Result<String> {
             let rule = [(x, 26), (x + 2 * PANEL_WIDTH - 16, 26)];
             root.draw(&PathElement::new(rule, PEER))?;
         }
-        for (row, config) in rows.iter().enumerate() {
-            let (y, style) = (row_center(row), font(config.role == Role::Leasehold));
-            root.draw_text(&config.label.replace('`', ""), &style, (0, y))?;
-            root.draw_text(config.toolchain.language(), &style, (LANGUAGE_X, y))?;
+        for (index, row) in rows.iter().enumerate() {
+            let y = row_center(index);
+            let style = font(row.contended.role == Role::Leasehold);
+            root.draw_text(&row.label.replace('`', ""), &style, (0, y))?;
+            root.draw_text(row.contended.toolchain.language(), &style, (LANGUAGE_X, y))?;
         }
         for (index, panel) in (0..).zip(&PANELS) {
             let (_, area) = root.split_horizontally(PANELS_X + PANEL_WIDTH * index);
             draw_panel(&area, results, &rows, panel)?;
         }
-        let setup = format!(
-            "Medians for eight clients and one server, on {}. A contended lock is held for 1 ms.",
+        let left = format!(
+            "Left: each client holds the lock for about 1 ms. The server is on {}.",
             results.network()
         );
-        root.draw_text(&setup, &font(false), (0, height - 32))?;
-        let settings = "leasehold uses its defaults. Each peer uses its fastest contended \
-            settings, and any others that halve its longest wait.";
-        root.draw_text(settings, &font(false), (0, height - 12))?;
+        let footnote = [
+            left.as_str(),
+            "Right: the threads share one client and release each lock at once. The network \
+            delay is twice as long.",
+            "leasehold uses its default settings. The other libraries use the fastest settings \
+            that we tried for each workload.",
+        ];
+        let mut y = row_top(rows.len()) + 24;
+        for line in footnote {
+            root.draw_text(line, &font(false), (0, y))?;
+            y += FOOTER_LINE_HEIGHT;
+        }
         root.present()?;
     }
     Ok(svg)
 }
 
-/// Returns leasehold's `Mutex`, followed by the peers' best configurations, fastest first.
-fn select_rows(results: &Results) -> Vec<&'static Config> {
-    let mut peers: Vec<_> = CONFIGS
-        .iter()
-        .filter(|config| config.is_peer())
-        .filter_map(|config| {
-            let median = |metric| results.median(config, Contended, metric);
-            Some((config, median(Throughput)?, median(LongestWait)?))
-        })
-        .collect();
-    peers.sort_by(|a, b| b.1.total_cmp(&a.1));
+/// Returns leasehold's `Mutex`, followed by the peers, fastest under contention first.
+///
+/// A peer's first row has its fastest configuration for each workload. A slower configuration gets
+/// another row if it at least halves the longest wait.
+fn select_rows(results: &Results) -> Vec<Row> {
+    let longest_wait = |config: &Config| {
+        let median = results.median(config, Contended, LongestWait);
+        median.unwrap_or(f64::INFINITY)
+    };
+    let contended = rank_peers(results, Contended);
+    let batch = rank_peers(results, BATCH);
 
-    let mut rows = vec![Config::mutex()];
-    for (index, &(config, _, wait)) in peers.iter().enumerate() {
-        let is_redundant = peers[..index].iter().any(|&(faster, _, faster_wait)| {
-            faster.library() == config.library() && wait > faster_wait / 2.0
-        });
-        if !is_redundant {
-            rows.push(config);
+    let mutex = Config::mutex();
+    let mut rows = vec![Row {
+        label: mutex.label,
+        contended: mutex,
+        batch: Some(mutex),
+    }];
+    for (index, &config) in contended.iter().enumerate() {
+        let library = config.library();
+        let shortest_so_far = contended[..index]
+            .iter()
+            .copied()
+            .filter(|faster| faster.library() == library)
+            .map(longest_wait)
+            .min_by(f64::total_cmp);
+        match shortest_so_far {
+            None => rows.push(Row {
+                label: library,
+                contended: config,
+                batch: batch.iter().copied().find(|c| c.library() == library),
+            }),
+            Some(wait) if longest_wait(config) < wait / 2.0 => rows.push(Row {
+                label: config.label,
+                contended: config,
+                batch: None,
+            }),
+            Some(_) => {}
         }
     }
     rows
 }
 
-fn draw_panel(area: &Area, results: &Results, rows: &[&Config], panel: &Panel) -> Result<()> {
+/// Returns the peers' configurations that ran `scenario`, fastest first. Those that failed in every
+/// round come last.
+fn rank_peers(results: &Results, scenario: Scenario) -> Vec<&'static Config> {
+    let throughput = |config: &Config| results.median(config, scenario, Throughput).unwrap_or(0.0);
+    let mut peers: Vec<&'static Config> = CONFIGS
+        .iter()
+        .filter(|config| config.is_peer())
+        .filter(|config| results.records(config.id, scenario).next().is_some())
+        .collect();
+    peers.sort_by(|&a, &b| throughput(b).total_cmp(&throughput(a)));
+    peers
+}
+
+fn draw_panel(area: &Area, results: &Results, rows: &[Row], panel: &Panel) -> Result<()> {
     area.draw_text(panel.title, &font(true), (0, ROWS_Y - 38))?;
     area.draw_text(panel.subtitle, &font(false), (0, ROWS_Y - 19))?;
 
-    let spread = |config: &&Config| {
-        let series = results.series(config.id, panel.scenario, panel.metric);
-        series.spread()
-    };
-    let spreads: Vec<_> = rows.iter().map(spread).collect();
-    let max = spreads
-        .iter()
-        .flatten()
-        .fold(10.0, |max, s| s.median.max(max));
-    let x = |value: f64| (value / max * MAX_BAR_WIDTH).round().max(1.0) as i32;
-
-    for (row, (config, spread)) in rows.iter().zip(spreads).enumerate() {
-        let Some(spread) = spread else {
+    let mut bars = Vec::new();
+    for (index, row) in rows.iter().enumerate() {
+        let y = row_center(index);
+        let config = if panel.scenario == BATCH {
+            row.batch
+        } else {
+            Some(row.contended)
+        };
+        let Some(config) = config else {
+            area.draw_text("not run", &font(false), (0, y))?;
             continue;
         };
-        let is_leasehold = config.role == Role::Leasehold;
+        let series = results.series(config.id, panel.scenario, panel.metric);
+        if let Some(spread) = series.spread() {
+            bars.push((y, config.role == Role::Leasehold, spread));
+        } else if results.failures(config, panel.scenario) > 0 {
+            area.draw_text("failed", &font(false), (0, y))?;
+        } else {
+            area.draw_text("not run", &font(false), (0, y))?;
+        }
+    }
+
+    let medians = bars.iter().map(|(_, _, spread)| spread.median);
+    let max = medians.fold(10.0, f64::max);
+    for (y, is_leasehold, spread) in bars {
         let color = if is_leasehold { LEASEHOLD } else { PEER };
-        let (end, y) = (x(spread.median), row_center(row));
+        let end = (spread.median / max * MAX_BAR_WIDTH).round().max(1.0) as i32;
         let corners = [(0, y - BAR_HEIGHT / 2), (end, y + BAR_HEIGHT / 2)];
         area.draw(&Rectangle::new(corners, color.filled()))?;
         let label = spread.round(spread.median);
