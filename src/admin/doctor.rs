@@ -66,7 +66,7 @@ pub enum Severity {
 pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
     client.check_not_forked()?;
     let backend = &*client.backend;
-    let nodes = backend.primaries()?;
+    let nodes = backend.nodes()?;
     let pings: Vec<_> = nodes
         .iter()
         .map(|node| node.ping(backend.budget()))

@@ -130,7 +130,10 @@ pub struct Permits {
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
     let (backend, keys) = (&lock.client.backend, lock.keys()?);
-    match backend.inspect(&Inspect(keys.clone()), backend.budget()) {
+    match backend
+        .store()
+        .inspect(&Inspect(keys.clone()), backend.budget())
+    {
         Ok(snapshot) => {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job
@@ -165,7 +168,7 @@ fn is_stuck(lease: &LeaseEntry) -> bool {
 pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
     let gate = Inspect(Arc::new(first.keys()?.gate(set_id)));
     let backend = &first.client.backend;
-    let snapshot = backend.inspect(&gate, backend.budget());
+    let snapshot = backend.store().inspect(&gate, backend.budget());
     let snapshot = snapshot.map_err(|failure| failure.error.for_lock(first.name()))?;
     let gate = describe(first.name(), LockKind::Mutex, &snapshot);
 

@@ -47,7 +47,7 @@ type Found = (String, LockKind, Option<String>);
 fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
     let (backend, namespace) = (&client.backend, &client.settings.namespace);
     let mut names = BTreeSet::new();
-    for node in backend.primaries()? {
+    for node in backend.nodes()? {
         node.ping(backend.budget())?;
         if backend.topology_kind() != TopologyKind::Cluster && is_cluster_node(backend, &node)? {
             let address = node.address();

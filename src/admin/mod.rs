@@ -33,6 +33,7 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     own.retain(|lease| lease.request.keys.lock == keys.lock);
     let mut owners: HashSet<_> = own.into_iter().map(|lease| lease.owner()).collect();
     let snapshot = backend
+        .store()
         .inspect(&Inspect(keys.clone()), backend.budget())
         .map_err(|failure| failure.error.about(lock.subject()))?;
     let mut values = Vec::new();
@@ -51,7 +52,8 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
             fencing_token: snapshot.fencing_token.unwrap_or(FencingToken::new(0)),
         };
         ownership = backend
-            .force_unlock(&command)
+            .store()
+            .force_unlock(&command, backend.budget())
             .map_err(|failure| failure.into_write_error().about(lock.subject()))?;
     }
     registry.revoke(&owners);
@@ -74,7 +76,7 @@ pub(crate) fn end_quarantine(client: &ClientInner) -> Result<()> {
             "this client uses neither Redlock nor a restart quarantine",
         ));
     }
-    for node in backend.primaries()? {
+    for node in backend.nodes()? {
         node.query(&protocol::end_quarantine().eval(), backend.budget())?;
     }
     Ok(())

@@ -1,4 +1,19 @@
 //! The background worker, which retries releases and rollbacks until they are confirmed.
+//!
+//! A *cleanup* is a release, or the rollback of an acquire. If it never reaches the server, the lock
+//! stays unavailable until its lease expires. A caller cannot wait out an outage, so it submits the
+//! cleanup here and returns. The table in [`cleanup`](super::cleanup) says when that happens, and
+//! what the worker does after each attempt.
+//!
+//! One thread serves all cleanups, and exits when it is idle. Each cleanup passes these states:
+//!
+//! | State | Fields of [`Pending`] | Ends when |
+//! |---|---|---|
+//! | Blocked | `prerequisite` is set | The prerequisite has finished |
+//! | Due | `due` has passed | An attempt is confirmed, or fails for good |
+//! | Awaiting its repetition | `is_repeat`, and `due` is in the future | `due` passes. It is then due again, but is not repeated a second time |
+//!
+//! In any state, a cleanup is dropped at `expires_at`. `Client::flush` waits until none is left.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -6,12 +21,13 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::budget::{Budget, Timeouts};
+use super::cleanup::{FollowUp, Hazard, Sender, follow_up};
 use super::config::NodeConfig;
 use super::failure::Failure;
 use super::in_flight::InFlight;
 use super::node::MAX_PIPELINE;
 use crate::protocol::{Cleanup, Keys};
-use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
+use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};
 use crate::util::worker::{Inbox, Worker};
 
 /// One unresponsive node delays the cleanups on all others by this much.
@@ -28,12 +44,12 @@ pub(crate) trait CleanupTarget: Send + Sync + 'static {
 
     fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure>;
 
-    /// Pipelines `cleanups` to a node that has just confirmed one. Returns how many succeeded before
-    /// the first failure.
+    /// Pipelines `cleanups` to a node that has just confirmed one. Returns how many succeeded
+    /// before the first failure.
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize;
 
-    /// Returns when to send `cleanup` a second time, unless one confirmation settles it.
-    fn repeat_after(&self, cleanup: &Cleanup) -> Option<Duration>;
+    /// Returns what could undo `cleanup` after the worker has had it confirmed.
+    fn deferred_hazard(&self, cleanup: &Cleanup) -> Hazard;
 }
 
 pub(crate) struct BackgroundWorker<T> {
@@ -41,13 +57,18 @@ pub(crate) struct BackgroundWorker<T> {
     timeouts: Timeouts,
     lifetime: Duration,
     worker: Worker<Pending>,
-    /// Cloned by every pending cleanup.
+    /// Cloned by every pending cleanup, so the reference count includes those that are still in the
+    /// channel, in a request, or awaiting their repetition.
     pending: Arc<()>,
 }
 
 /// Something that has to finish before a cleanup is sent, because it could undo that cleanup.
 pub(crate) enum Prerequisite {
-    /// A watchdog that is still in a renewal.
+    /// The thread that renews the lease, which the guard could not join in time.
+    ///
+    /// The rest of the crate assumes that a lease sends nothing after its release. On Redlock, for
+    /// example, a watchdog that is still running could ask a node to restore a vote that the
+    /// release has just removed.
     Watchdog(JoinHandle<()>),
     /// A request that may grant the lock, and whose caller has stopped waiting for it.
     ///
@@ -72,7 +93,9 @@ impl Prerequisite {
 struct Pending {
     cleanup: Cleanup,
     prerequisite: Option<Prerequisite>,
+    /// The earliest time for the next attempt.
     due: Instant,
+    /// When to give up, so that a server that never returns does not keep the thread alive.
     expires_at: Instant,
     is_repeat: bool,
     _pending: Arc<()>,
@@ -95,6 +118,9 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
 
     /// Waits for `prerequisite`, if there is one, and then sends `cleanup` until it is confirmed.
     pub(crate) fn submit(&self, mut cleanup: Cleanup, prerequisite: Option<Prerequisite>) {
+        // The server may be receiving our requests although its replies are lost. A deferred
+        // release therefore depends on no reply: it carries its whole script, and does not wait
+        // for a `PING`. A rollback is always sent that way.
         if let Cleanup::Release(release) = &mut cleanup {
             release.is_deferred = true;
         }
@@ -109,8 +135,12 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
                 _pending: self.pending.clone(),
             });
         }
-        let (target, timeouts) = (self.target.clone(), self.timeouts);
-        // Keeps the queue connected, so that cleanups finish after the client is dropped.
+        // The cleanup must be in the channel before the thread is started. Otherwise, an idle
+        // thread could exit in between, and nobody would send it until the next submission.
+        let target = self.target.clone();
+        let timeouts = self.timeouts;
+        // The thread outlives the client if it has to. Without a sender of its own, it would then
+        // find the channel disconnected, and spin instead of sleeping until a cleanup is due.
         let sender = self.worker.sender().clone();
         // If the spawn fails, the next submission tries again.
         let _ = self.worker.start(move |inbox| {
@@ -125,13 +155,17 @@ fn run(target: &impl CleanupTarget, timeouts: Timeouts, inbox: &Inbox<Pending>) 
     let mut cleanups: Vec<Pending> = Vec::new();
     loop {
         let next_due = cleanups.iter().map(|cleanup| cleanup.due).min();
-        cleanups
-            .extend(submitted.recv_deadline(next_due.unwrap_or_else(|| Instant::now() + MAX_IDLE)));
+        let wake_at = next_due.unwrap_or_else(|| Instant::now() + MAX_IDLE);
+        if let Ok(pending) = submitted.recv_deadline(wake_at) {
+            cleanups.push(pending);
+        }
         cleanups.extend(submitted.try_iter());
         if cleanups.is_empty() && inbox.exit_if(|| submitted.is_empty()) {
             return;
         }
 
+        // A failure ends the round for its node. Grouping by node keeps one dead primary of a
+        // cluster from holding up the cleanups on the others.
         let now = Instant::now();
         let mut by_node = BTreeMap::<_, VecDeque<_>>::new();
         for pending in cleanups.extract_if(.., |pending| pending.is_ready(now)) {
@@ -157,36 +191,45 @@ fn send_all(
     let budget = || timeouts.budget_within(REQUEST_TIMEOUT);
     let mut later = Vec::new();
     while let Some(first) = due.pop_front() {
-        match target.send_cleanup(&first.cleanup, budget()) {
-            Ok(()) => {
-                later.extend(first.confirm(target));
-                if due.is_empty() {
-                    break;
-                }
-                let batch = due.iter().take(MAX_PIPELINE).map(|next| &next.cleanup);
-                let confirmed = target.pipeline_cleanups(&Vec::from_iter(batch), budget());
-                later.extend(
-                    due.drain(..confirmed)
-                        .filter_map(|next| next.confirm(target)),
-                );
-            }
-            Err(failure) if failure.is_transient() || failure.is_turned_away => {
-                // A node that turns one cleanup away does so with all, so do not dial for each. The
-                // pause delays other nodes no more than an unresponsive one does.
-                thread::sleep(if failure.is_turned_away {
-                    RECOVERY_DELAY
-                } else {
-                    RETRY_DELAY
-                });
-                // A cleanup that keeps failing must not starve the others.
+        let result = target.send_cleanup(&first.cleanup, budget());
+        let hazard = target.deferred_hazard(&first.cleanup);
+        match follow_up(Sender::Unattended, &result, hazard) {
+            FollowUp::Done => {}
+            FollowUp::Repeat(delay) => later.extend(first.repeat_once(delay)),
+            FollowUp::Retry => {
+                // The others would probably fail too, so they wait for the next round. This one
+                // goes last, because the fault may be its own, as in a slot that is being migrated.
+                // If it always went first, the others would never be sent.
                 due.push_back(first);
+                thread::sleep(retry_delay(&result));
                 break;
             }
-            Err(_) => later.extend(first.repeat_once(ROLLBACK_REPEAT_DELAY)),
+        }
+        if result.is_err() || due.is_empty() {
+            continue;
+        }
+        let batch = due.iter().take(MAX_PIPELINE);
+        let batch: Vec<_> = batch.map(|next| &next.cleanup).collect();
+        let confirmed = target.pipeline_cleanups(&batch, budget());
+        for pending in due.drain(..confirmed) {
+            let hazard = target.deferred_hazard(&pending.cleanup);
+            if let FollowUp::Repeat(delay) = follow_up(Sender::Unattended, &Ok(()), hazard) {
+                later.extend(pending.repeat_once(delay));
+            }
         }
     }
     later.extend(due);
     later
+}
+
+/// Returns how long to pause after an attempt that has to be retried.
+fn retry_delay(result: &Result<(), Failure>) -> Duration {
+    match result {
+        // A node that turns connections away replies at once, so we would dial it ten times a
+        // second. The longer pause delays other nodes no more than an unresponsive one does.
+        Err(failure) if failure.is_turned_away => RECOVERY_DELAY,
+        _ => RETRY_DELAY,
+    }
 }
 
 impl Pending {
@@ -204,15 +247,13 @@ impl Pending {
         self.due <= now
     }
 
-    /// Returns the cleanup if it must be repeated although it has succeeded.
-    fn confirm(self, target: &impl CleanupTarget) -> Option<Self> {
-        let delay = target.repeat_after(&self.cleanup)?;
-        self.repeat_once(delay)
-    }
-
+    /// Returns the cleanup, due after `delay`, unless its last attempt was already the repetition.
     fn repeat_once(self, delay: Duration) -> Option<Self> {
+        if self.is_repeat {
+            return None;
+        }
         let due = Instant::now() + delay;
-        (!self.is_repeat).then(|| Self {
+        Some(Self {
             due,
             // The repetition is attempted even if the first one came at the last moment.
             expires_at: self.expires_at.max(due + REQUEST_TIMEOUT),

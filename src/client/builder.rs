@@ -8,7 +8,7 @@ use redis::ConnectionInfo;
 
 use crate::backend::{
     AddressMapping, Backend, Cluster, ConnectionManager, Credentials, CredentialsProvider,
-    Endpoint, Node, NodeConfig, Redlock, Scheduler, Sentinel, Timeouts, Tls, Topology,
+    Endpoint, Node, NodeConfig, Primaries, Redlock, Scheduler, Sentinel, Timeouts, Tls, Topology,
 };
 use crate::client::Client;
 use crate::client::env::Variables;
@@ -602,7 +602,7 @@ impl ClientBuilder {
             )
         })?;
         let tls = &self.tls;
-        let standalone = |node| Topology::Standalone(Arc::new(node));
+        let standalone = |node| Topology::Primaries(Primaries::Standalone(Arc::new(node)));
         Ok(match servers {
             Servers::Url(url) => standalone(Node::new(Endpoint::parse(url, tls)?, config)),
             Servers::Connection(info) => {
@@ -620,9 +620,13 @@ impl ClientBuilder {
                 ))
             }
             Servers::Sentinel(service, urls) => {
-                Topology::Sentinel(Sentinel::new(service, urls, tls, config)?)
+                let sentinel = Sentinel::new(service, urls, tls, config)?;
+                Topology::Primaries(Primaries::Sentinel(sentinel))
             }
-            Servers::Cluster(urls) => Topology::Cluster(Cluster::new(urls, tls, config)?),
+            Servers::Cluster(urls) => {
+                let cluster = Cluster::new(urls, tls, config)?;
+                Topology::Primaries(Primaries::Cluster(cluster))
+            }
             Servers::Redlock(urls) => Topology::Redlock(Redlock::new(urls, tls, config)?),
         })
     }

@@ -240,7 +240,8 @@ impl Client {
     /// - [`AccessDenied`](crate::ErrorKind::AccessDenied) if authentication fails.
     pub fn ping(&self) -> Result<Duration> {
         self.inner.check_not_forked()?;
-        Ok(self.inner.backend.ping()?)
+        let backend = &self.inner.backend;
+        Ok(backend.store().ping(backend.budget())?)
     }
 
     /// Ends the [restart quarantine](ClientBuilder::restart_quarantine) of newly provisioned

@@ -106,7 +106,7 @@ impl ClientInner {
 
     /// Whether no release or rollback is left to the background.
     pub(crate) fn is_flushed(&self) -> bool {
-        !self.background.has_pending() && !self.backend.has_pending()
+        !self.background.has_pending() && !self.backend.store().has_pending()
     }
 
     pub(super) fn lock_id(&self, keys: &Keys) -> LockId {

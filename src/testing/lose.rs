@@ -11,12 +11,13 @@ pub fn lose(lease: &Lease) {
     let state = &lease.state;
     if let Ok(backend) = lease.check().and_then(|()| state.backend()) {
         state.lose(LossReason::Revoked);
-        // If this fails, the lease expires on the server.
-        let _ = backend.force_unlock(&ForceUnlock {
+        let command = ForceUnlock {
             keys: state.request.keys.clone(),
             values: vec![state.owner().to_string().into()],
             fencing_token: lease.fencing_token(),
-        });
+        };
+        // If this fails, the lease expires on the server.
+        let _ = backend.store().force_unlock(&command, backend.budget());
     }
 }
 

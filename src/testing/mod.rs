@@ -76,7 +76,7 @@ pub fn queued(client: &Client) -> usize {
 /// Returns the number of requests that found the pool of `client` exhausted, and have no result yet.
 #[doc(hidden)]
 pub fn pipelined(client: &Client) -> usize {
-    let nodes = client.inner.backend.primaries().unwrap_or_default();
+    let nodes = client.inner.backend.nodes().unwrap_or_default();
     nodes.iter().map(|node| node.pipelined()).sum()
 }
 

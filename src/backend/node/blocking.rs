@@ -137,7 +137,7 @@ mod tests {
         let nodes = Client::open("redis://127.0.0.1:1/")?
             .inner
             .backend
-            .primaries()?;
+            .nodes()?;
         let (pool, start) = (&nodes[0].blocking, Instant::now());
         assert!(pool.is_worthwhile(MIN_LATENCY, start));
         assert!(!pool.is_worthwhile(MIN_LATENCY / 2, start));

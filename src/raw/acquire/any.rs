@@ -119,7 +119,7 @@ impl Search<'_> {
     fn try_unless_awaited(&self, gate: &Arc<Keys>) -> Result<Option<RawGuard>> {
         let backend = &self.first.client.backend;
         let budget = self.call.cap(backend.budget(), backend.grace(gate));
-        if backend.is_idle(&Inspect(gate.clone()), budget)? {
+        if backend.store().is_idle(&Inspect(gate.clone()), budget)? {
             Ok(self.try_each(false)?)
         } else {
             Ok(None)

@@ -1,14 +1,33 @@
 //! Repeats the acquire script until the server grants the lock or the caller gives up.
+//!
+//! A [`Waiter`] makes *attempts* under a random *owner ID*. If the lock is busy and the caller
+//! wants to wait, the server adds that ID to the lock's queue. The waiter then sleeps until the
+//! server notifies it or its next *poll* is due, and makes another attempt. Polls make up for lost
+//! notifications, and show the server that the waiter is alive. `wait_state` decides how long to
+//! sleep and when to give up.
+//!
+//! Near the head of the queue, an attempt can be a *blocked claim*: it is sent in advance, and the
+//! server runs it as soon as the lock is released. That saves one round trip.
+//!
+//! # Leaving nothing behind
+//!
+//! A request that fails may still have been granted or queued, or may be so later. The waiter
+//! removes whatever an owner ID has left with a *rollback*, and never uses that ID again:
+//!
+//! | `delivery` | `retry.outage` | The server may have | The rollback is |
+//! |---|---|---|---|
+//! | `NotApplied` | Any | Nothing | Skipped |
+//! | `MaybeApplied` | `None` | A grant, or a place in the queue | Sent once, unless it fails |
+//! | `MaybeApplied` | `Some` | Those, or a request that has yet to arrive | Repeated in the background |
 
-use std::mem;
 use std::time::{Duration, Instant};
 
 use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY};
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
 use crate::backend::{
-    Blocker, Budget, Failure, InFlight, Notifications, Prerequisite, Subscription, VoteCollector,
-    Wakeup,
+    Acquirer, Budget, Failure, FollowUp, Hazard, InFlight, Notifications, Prerequisite, Sender,
+    Subscription, Wakeup, follow_up,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
@@ -22,15 +41,14 @@ use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::telemetry::{Event, EventKind};
 use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK};
 
-pub(super) struct Waiter<'a, C> {
+pub(super) struct Waiter<'a, C: Claim> {
     client: &'a ClientInner,
     request: &'a AcquireRequest,
     call: &'a Call,
     turn: &'a Turn,
     command: Acquire<C>,
     retry: Retry<'a>,
-    /// `None` except on Redlock.
-    collector: Option<VoteCollector>,
+    acquirer: Box<dyn Acquirer<C> + 'a>,
     /// `None` if the caller does not wait.
     queue: Option<(&'a Subscription, Notifications)>,
     /// Whether the server may have queued or granted the current owner ID.
@@ -38,15 +56,17 @@ pub(super) struct Waiter<'a, C> {
     /// The last request of the current owner ID, if it timed out in a pipeline.
     in_flight: Option<InFlight>,
     block: Block,
+    /// The server's latest refusal. It is stale during an outage.
     last_busy: Option<Busy>,
     deadlock_entry: Option<deadlock::Entry>,
 }
 
 /// A waiter makes at most one blocked claim. A longer wait gains little from saving a round trip.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Block {
     Unused,
     /// The next attempt is the blocked claim.
-    Ready(Blocker),
+    Ready,
     Spent,
 }
 
@@ -59,8 +79,14 @@ impl<'a, C: Claim> Waiter<'a, C> {
         turn: &'a Turn,
     ) -> Self {
         let config = &client.backend.config;
-        let subscription = (!call.deadline.is_immediate).then_some(&client.backend.subscription);
         let owner = Owner::generate(request.mode);
+        // Register before the first attempt, because a notification can overtake its reply.
+        let queue = if call.deadline.is_immediate {
+            None
+        } else {
+            let subscription = &client.backend.subscription;
+            Some((subscription, subscription.register(owner)))
+        };
         let mut retry = Retry::new(client, &request.keys, call);
         retry.state.was_busy = turn.has_waited;
         retry.state.unavailable_since = turn.outage().map(|outage| outage.since);
@@ -74,15 +100,17 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 owner,
                 identity: client.identity(&request.options),
                 ttl: request.server_ttl(config.timeouts.io),
-                channel: subscription.map(Subscription::channel),
+                channel: queue
+                    .as_ref()
+                    .map(|(subscription, _)| subscription.channel()),
                 may_block: false,
                 quarantine: config.quarantine(),
                 is_poll: false,
                 claim,
             },
             retry,
-            collector: client.backend.vote_collector(subscription.is_some()),
-            queue: subscription.map(|subscription| (subscription, subscription.register(owner))),
+            acquirer: client.backend.acquirer(queue.is_some()),
+            queue,
             delivery: Delivery::NotApplied,
             in_flight: None,
             block: Block::Unused,
@@ -99,26 +127,40 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
         match &result {
             Ok(_) => self.turn.set_outage(None),
-            Err(Failure { error, .. }) => {
-                self.roll_back(self.rollback_timeout(error.kind() == ErrorKind::Cancelled))
+            // Without a rollback, a grant whose reply was lost would keep everybody out for a TTL.
+            // A place in the queue would delay the next waiter, because the server reserves the
+            // lock for the head of the queue.
+            Err(failure) => {
+                let is_cancelled = failure.error.kind() == ErrorKind::Cancelled;
+                self.roll_back(self.rollback_timeout(is_cancelled));
             }
         }
         result
     }
 
     fn poll(&mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
-        let (clock, lease) = (&self.client.context.clock, self.request.options.lease);
+        let clock = &self.client.context.clock;
+        let lease = self.request.options.lease;
         loop {
-            let (budget, sent_at) = (self.budget(lease.max_round_trip()), clock.now());
-            let reply = self.send(budget)?;
+            let budget = self.budget(lease.max_round_trip());
+            let blocks = self.block == Block::Ready;
+            let sent_at = clock.now();
+            let reply = self.send(budget);
+            if blocks {
+                self.check_cancelled_during_block(&reply)?;
+            }
             let latency = clock.now().since(sent_at);
             let setback = match reply {
+                // The lease began on the server at some time after the request was sent. If the
+                // reply took most of the TTL, the caller would enter its critical section with a
+                // lease that is about to expire, or that has already passed to somebody else.
                 Ok(AcquireReply::Granted(_)) if latency >= lease.initial_ttl() * 9 / 10 => {
                     self.on_failure(late_grant(lease.initial_ttl()))?
                 }
                 Ok(AcquireReply::Granted(grant)) => {
                     let who = (self.command.owner, self.command.identity.clone());
-                    let (when, was_busy) = (sent_at..clock.now(), self.retry.state.was_busy);
+                    let when = sent_at..clock.now();
+                    let was_busy = self.retry.state.was_busy;
                     let acquisition = Acquisition::new(self.request, who, grant, when, was_busy);
                     return Ok(Admission::Granted(acquisition));
                 }
@@ -128,48 +170,53 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
                 Err(failure) => self.on_failure(failure)?,
             };
-            match self
-                .collector
-                .as_ref()
-                .and_then(|collector| collector.retry_in)
+            // Redlock's nodes can split their votes so that nobody wins. Even a caller that does
+            // not wait then tries again, because all contenders would otherwise report a free lock
+            // as busy.
+            if let Some(pause) = self.acquirer.retry_in()
+                && !self.call.deadline.has_passed(Instant::now())
             {
-                // Nobody has won a split vote, so even a caller that does not wait tries again.
-                Some(pause) if !self.call.deadline.has_passed(Instant::now()) => {
-                    self.recv(Instant::now() + pause)?;
-                }
-                _ => self.prepare_retry(setback)?,
+                self.recv(Instant::now() + pause)?;
+            } else {
+                self.prepare_retry(setback)?;
             }
         }
     }
 
-    /// Makes one attempt. The outer error means that the wait was cancelled during a block.
-    fn send(&mut self, budget: Budget) -> Result<Result<AcquireReply<C::Reply>, Failure>> {
+    /// Makes one attempt.
+    fn send(&mut self, budget: Budget) -> Result<AcquireReply<C::Reply>, Failure> {
         self.command.may_block = self.may_block();
-        let blocker = match mem::replace(&mut self.block, Block::Spent) {
-            Block::Ready(blocker) => Some(blocker),
-            block => {
-                self.block = block;
-                None
-            }
-        };
-        let blocks = blocker.is_some();
-        let notifications = self.queue.as_ref().map(|(_, notifications)| notifications);
-        let (backend, collector) = (&self.client.backend, self.collector.as_mut());
-        // A block is never interrupted, so that its claim does not run after the rollback.
-        let reply = backend.acquire(&self.command, collector, notifications, blocker, budget);
-        if blocks && let Err(cancelled) = self.call.check_cancelled() {
-            if let Err(failure) = reply {
-                // The claim may still arrive, which the rollback has to know.
-                self.on_failure(failure)?;
-            }
-            return Err(cancelled);
+        if self.block == Block::Ready {
+            self.block = Block::Spent;
         }
-        Ok(reply)
+        let notifications = self.queue.as_ref().map(|(_, notifications)| notifications);
+        self.acquirer.attempt(&self.command, notifications, budget)
+    }
+
+    /// Fails if the call was cancelled while it waited for the `reply` to a blocked claim, even if
+    /// that has granted the lock. The rollback then frees it.
+    ///
+    /// A cancellation cannot interrupt the block itself. The claim would stay on the server, and
+    /// could be granted after its rollback.
+    fn check_cancelled_during_block(
+        &mut self,
+        reply: &Result<AcquireReply<C::Reply>, Failure>,
+    ) -> Result<()> {
+        let Err(cancelled) = self.call.check_cancelled() else {
+            return Ok(());
+        };
+        // A claim that has failed may still be granted. Recording the failure makes `roll_back`
+        // repeat the rollback, instead of trusting one that may have come too early.
+        if let Err(failure) = reply {
+            self.on_failure(failure.clone())?;
+        }
+        Err(cancelled)
     }
 
     fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
-        // A minority of Redlock nodes may have granted the lock.
-        if self.queue.is_some() || self.collector.is_some() {
+        // A refusal needs a rollback too if it has put the caller in the queue. On Redlock, it
+        // always does, because a minority of the nodes may have granted the lock.
+        if self.queue.is_some() || self.acquirer.refusal_needs_rollback() {
             self.delivery = Delivery::MaybeApplied;
         }
         let setback = self.retry.on_busy();
@@ -198,11 +245,13 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     /// Returns an error only if retrying cannot help.
     fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
+        // A request that was never sent does not undo what an earlier one has left.
         self.delivery = self.delivery.max(failure.delivery);
         self.in_flight = failure.in_flight.clone();
         self.retry.on_failure(failure)
     }
 
+    /// Enters this thread into the process's wait-for graph, and fails if that closes a cycle.
     fn check_deadlock(&mut self) -> Result<()> {
         // A permit does not belong to a thread.
         if self.deadlock_entry.is_some() || self.request.mode.is_semaphore() {
@@ -217,13 +266,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Blocks until the next attempt is due, or fails if there will be none.
     fn prepare_retry(&mut self, setback: Setback) -> Result<(), Failure> {
         let action = self.retry.state.on(setback, Instant::now());
-        let outage = self
-            .retry
-            .state
-            .outage_start()
-            .zip(self.retry.outage.clone().map(Error::from));
-        self.turn
-            .set_outage(outage.map(|(since, error)| Outage { since, error }));
+        // The threads that wait behind this one never contact the server, so they learn of an
+        // outage from us. Otherwise, each would begin to count it only when its turn came.
+        self.turn.set_outage(self.outage());
         let delay = match action {
             Action::Pause(delay) => delay,
             Action::Restart(delay) => {
@@ -246,7 +291,16 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
+    fn outage(&self) -> Option<Outage> {
+        let since = self.retry.state.outage_start()?;
+        let error = self.retry.outage.as_ref()?.error.clone();
+        Some(Outage { since, error })
+    }
+
     /// Sleeps for at most `delay`. Returns `Next` only after preparing a blocked claim.
+    ///
+    /// `Next` says that this waiter is at the head of the queue, while somebody else still holds the
+    /// lock. An ordinary attempt would be refused, so it goes back to sleep if it cannot block.
     fn wait_for_next_attempt(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
         let until = Instant::now() + self.shorten(delay);
         let mut wakeup = if self.awaits_only_a_release() {
@@ -262,7 +316,10 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
     fn shorten(&self, mut delay: Duration) -> Duration {
-        delay = delay.min(self.time_until_expiry().unwrap_or(delay));
+        if let Some(expiry) = self.time_until_expiry() {
+            delay = delay.min(expiry);
+        }
+        // Without a subscription, only a poll can discover a release.
         if !self.client.backend.is_subscribed(&self.request.keys) && self.retry.outage.is_none() {
             delay = delay.min(FAST_POLL_INTERVAL);
         }
@@ -277,20 +334,23 @@ impl<'a, C: Claim> Waiter<'a, C> {
         self.client.backend.listen(&self.request.keys);
         let wakeups = &notifications.receiver;
         let mut first = None;
-        // The event interrupts the pause without causing a poll. During an outage, the last reply
-        // is stale, so the event is left until the server refuses the lock again.
+        // The `Waiting` event interrupts the pause without causing a poll. During an outage, the
+        // last reply is stale, so the event is left until the server refuses the lock again.
         if let (Some(due), Some(busy)) = (self.call.notice.due(), &self.last_busy)
             && due < until
             && self.retry.outage.is_none()
         {
             first = self.call.recv(wakeups, Some(due))?;
-            let (keys, reason) = (&self.request.keys, || describe_busy(busy, self.request));
+            let keys = &self.request.keys;
+            let reason = || describe_busy(busy, self.request);
             self.call.notice.emit_if_due(self.client, keys, reason);
         }
         if first.is_none() {
             first = self.call.recv(wakeups, Some(until))?;
         }
-        Ok(first.max(wakeups.try_iter().max()))
+        // One attempt answers all the wakeups so far, so none of them may cause another.
+        let others = wakeups.try_iter().max();
+        Ok(first.max(others))
     }
 
     /// Whether the last reply says that only a release stands between this waiter and the lock.
@@ -305,7 +365,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     fn may_block(&self) -> bool {
         let lease = self.request.options.lease;
         let timeout = self.budget(lease.max_round_trip()).io_timeout();
-        matches!(self.block, Block::Unused)
+        self.block == Block::Unused
             && self.client.backend.favors_blocking(&self.request.keys)
             && can_afford_block(lease, timeout.saturating_sub(self.grace()))
     }
@@ -322,30 +382,43 @@ impl<'a, C: Claim> Waiter<'a, C> {
             return false;
         }
         let budget = self.budget(self.request.options.lease.max_round_trip());
-        match backend.connect_for_blocking(&self.request.keys, budget) {
-            // Connecting may have used up the time.
-            Some(blocker) if self.may_block() => self.block = Block::Ready(blocker),
-            _ => return false,
+        if !self.acquirer.prepare_to_block(&self.request.keys, budget) {
+            return false;
         }
+        // Connecting may have used up the time.
+        if !self.may_block() {
+            self.acquirer.cancel_block();
+            return false;
+        }
+        self.block = Block::Ready;
         true
     }
 
     /// Returns when to poll for the end of the current lease or cooldown, which the server does not
     /// announce. That time is unknown after a failure.
     fn time_until_expiry(&self) -> Option<Duration> {
-        let busy = self
-            .last_busy
-            .as_ref()
-            .filter(|_| self.retry.outage.is_none())?;
+        if self.retry.outage.is_some() {
+            return None;
+        }
+        let busy = self.last_busy.as_ref()?;
         let expiry = busy.expires_in + Duration::from_millis(1);
-        Some(if busy.is_head {
-            expiry
+        // Only the head can get the lock, so a short lease must not make the whole queue poll fast.
+        if busy.is_head {
+            Some(expiry)
         } else {
-            expiry.max(FAST_POLL_INTERVAL)
-        })
+            Some(expiry.max(FAST_POLL_INTERVAL))
+        }
     }
 
-    /// Rolls back and continues with a new owner ID, since the old request may still arrive.
+    /// Rolls back, and continues with a new owner ID.
+    ///
+    /// The old ID cannot be used again, because its rollback may still be on its way:
+    ///
+    /// 1. An attempt times out. Its rollback is delayed, or is due to be repeated.
+    /// 2. The next attempt uses the same ID, and the server grants it.
+    /// 3. The rollback arrives, finds that ID in the lock, and frees it.
+    ///
+    /// Another caller could then acquire the lock while this one still trusts its lease.
     fn restart(&mut self, timeout: Duration) {
         self.roll_back(timeout);
         self.delivery = Delivery::NotApplied;
@@ -356,6 +429,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
+    /// Removes whatever the current owner ID may have left on the server.
     fn roll_back(&mut self, timeout: Duration) {
         if self.delivery == Delivery::NotApplied {
             return;
@@ -364,17 +438,27 @@ impl<'a, C: Claim> Waiter<'a, C> {
             keys: self.request.keys.clone(),
             owner: self.command.owner,
         });
-        let result = self
-            .client
-            .backend
-            .clean_up(&rollback, self.budget(timeout));
-        // A failed request may arrive after its rollback, so the rollback is repeated.
-        if result.is_err() || self.retry.outage.is_some() {
+        let store = self.client.backend.store();
+        let result = store.clean_up(&rollback, self.budget(timeout));
+        // If a request has failed, even a confirmed rollback may have overtaken it:
+        //
+        // 1. The request is delayed in the network, and times out.
+        // 2. The rollback arrives on another connection, and finds nothing to remove.
+        // 3. The request arrives, and the server grants the lock.
+        //
+        // Nobody would release that lock, so the background worker repeats the rollback later.
+        let hazard = if self.retry.outage.is_some() {
+            Hazard::LateAcquire
+        } else {
+            Hazard::None
+        };
+        if follow_up(Sender::Unattended, &result, hazard) != FollowUp::Done {
             let in_flight = self.in_flight.take().map(Prerequisite::Request);
             self.client.background.submit(rollback, in_flight);
         }
     }
 
+    /// Starts the budget for one request, which may outlast the caller's deadline only briefly.
     fn budget(&self, max_round_trip: Duration) -> Budget {
         let timeouts = self.client.backend.config.timeouts;
         self.call

@@ -4,10 +4,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Ending, RawGuard};
-use crate::backend::{Cause, Failure};
-use crate::error::{Delivery, ErrorKind, LossReason, Result};
+use crate::backend::{Cause, Failure, FollowUp, Hazard, Sender, follow_up};
+use crate::error::{Delivery, LossReason, Result};
 use crate::protocol::{Cleanup, Outcome, Ownership};
-use crate::timing::{FAILOVER_DELAY, MAX_CONFIRM_TIME, RETRY_DELAY};
+use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
 
 impl RawGuard {
     /// Releases the lock with an outcome that is costly to lose. It is retried on this thread,
@@ -33,21 +33,24 @@ impl RawGuard {
         let command = self.release_command(outcome, Duration::ZERO);
 
         let unjoined = self.join_watchdog(timeout.max(self.client.backend.config.timeouts.io));
-        let ended = self.lease.state.finish(LossReason::Released).map(drop);
+        // The next local thread gets its turn at once, and waits on the server if it has to.
+        let earlier_loss = self.lease.state.finish(LossReason::Released).err();
         let ending = if unjoined.is_some() {
             self.defer(command, unjoined, self.unresponsive())
         } else {
             let reply = self.send_confirmed(&command, give_up_at);
-            self.conclude(command, reply)
+            // `send_confirmed` has already dealt with a failover.
+            self.conclude(command, reply, Hazard::None)
         };
-        let Err(lost) = ended else {
-            return self.report(ending);
-        };
-        // The loss was this lease's last event, so nothing more is reported.
-        if let Ending::Revoked = ending {
-            return Err(lost);
+
+        // A loss is a lease's last event, so nothing is emitted after one. The caller still learns
+        // whether the outcome counted.
+        match (earlier_loss, ending) {
+            (None, ending) => self.report(ending),
+            // The server has refused the outcome, and the loss says why.
+            (Some(loss), Ending::Revoked) => Err(loss),
+            (Some(_), ending) => self.result_of(ending),
         }
-        self.result_of(ending)
     }
 
     /// Sends `command` until it is confirmed, and once more if that may have been the work of a
@@ -61,25 +64,30 @@ impl RawGuard {
     /// 3. The second copy finds no trace of the run.
     fn send_confirmed(&self, command: &Cleanup, give_up_at: Instant) -> Result<Ownership, Failure> {
         let backend = &self.client.backend;
+        let keys = command.keys();
+        let primaries = backend.primaries()?;
         // Read this first, because another thread may discover a new primary at any time.
-        let primary = backend.last_primary(command.keys());
-        let ownership = self.send_until(command, give_up_at)?;
-        if !backend.may_have_failed_over(command.keys()) {
-            return Ok(ownership);
-        }
-        thread::sleep(FAILOVER_DELAY);
-        let repeated = match backend.clean_up(command, backend.budget()) {
-            Ok(repeated) => repeated,
+        let first_primary = primaries.cached_primary(keys).map(|node| node.address());
+
+        let first = self.send_until(command, give_up_at);
+        let hazard = backend.store().release_hazard(keys);
+        let FollowUp::Repeat(delay) = follow_up(Sender::Completion, &first, hazard) else {
+            return first;
+        };
+        thread::sleep(delay);
+        let second = match backend.store().clean_up(command, backend.budget()) {
+            Ok(second) => second,
             // A migrating slot cannot tell whether this is a retry, but its primary has not changed.
-            Err(failure) if failure.cause == Cause::Migrating => return Ok(ownership),
+            Err(failure) if failure.cause == Cause::Migrating => return first,
             Err(_) => self.send_until(command, give_up_at)?,
         };
-        if repeated == Ownership::NotHeld
-            && primary.is_some_and(|address| backend.is_primary(&address, command.keys()))
+        if second == Ownership::NotHeld
+            && let Some(address) = first_primary
+            && primaries.is_primary(&address, keys, backend.budget())
         {
-            return Ok(ownership);
+            return first;
         }
-        Ok(repeated)
+        Ok(second)
     }
 
     /// Repeats `command` until the server gives a definite answer or `give_up_at` passes.
@@ -87,17 +95,16 @@ impl RawGuard {
         let backend = &self.client.backend;
         let mut delivery = Delivery::NotApplied;
         loop {
-            let failure = match backend.clean_up(command, backend.budget()) {
-                Ok(ownership) => return Ok(ownership),
-                Err(failure) => failure.after(delivery),
-            };
-            let may_succeed =
-                failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
+            let result = backend.store().clean_up(command, backend.budget());
+            let result = result.map_err(|failure| failure.after(delivery));
+            let next = follow_up(Sender::Completion, &result, Hazard::None);
             let left = give_up_at.saturating_duration_since(Instant::now());
-            if !may_succeed || left.is_zero() {
-                return Err(failure);
+            match result {
+                Err(failure) if next == FollowUp::Retry && !left.is_zero() => {
+                    delivery = failure.delivery;
+                }
+                result => return result,
             }
-            delivery = failure.delivery;
             thread::sleep(RETRY_DELAY.min(left));
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Ending, RawGuard};
-use crate::backend::Prerequisite;
+use crate::backend::{Hazard, Prerequisite};
 use crate::error::{LossReason, Result};
 use crate::protocol::{Downgrade, Holder, Mode, Owner};
 use crate::raw::request::Acquisition;
@@ -18,7 +18,8 @@ impl RawGuard {
             owner: Owner::generate(Mode::Read),
             ..state.acquisition.holder.clone()
         };
-        // This lasts until the reader has a lease of its own.
+        // This lasts until the reader has a lease of its own. An exit in between would otherwise
+        // find nothing to wait for, and leave the read lock held for its full TTL.
         let unfinished = self.begin_release();
         let ending = self.release_to(&reader);
         if let Err(error) = self.report(ending) {
@@ -51,7 +52,8 @@ impl RawGuard {
     fn release_to(&mut self, reader: &Holder) -> Ending {
         let release_writer = self.unlock_command(None);
         let unjoined = self.join_watchdog(self.join_timeout(None));
-        let (state, backend) = (&self.lease.state, &self.client.backend);
+        let state = &self.lease.state;
+        let backend = &self.client.backend;
         if let Err(lost) = state.finish(LossReason::Downgraded) {
             return self.free_lost(release_writer, unjoined, lost);
         }
@@ -64,9 +66,11 @@ impl RawGuard {
             reader: reader.clone(),
         };
         match backend.execute(&command, backend.budget()) {
-            Ok(ownership) => self.conclude(release_writer, Ok(ownership)),
+            Ok(ownership) => self.conclude(release_writer, Ok(ownership), Hazard::None),
             Err(failure) => {
-                // Either of the two may hold the lock now.
+                // Either of the two may hold the lock now, so both are freed. If the downgrade is
+                // still in a pipeline, the reader's rollback waits for it, because it would
+                // otherwise run before there is a reader to remove.
                 let background = &self.client.background;
                 let in_flight = failure.in_flight.clone().map(Prerequisite::Request);
                 background.submit(release_writer, None);

@@ -22,7 +22,7 @@ use super::exit::Unfinished;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use crate::backend::{Budget, Failure, Prerequisite};
+use crate::backend::{Budget, Failure, FollowUp, Hazard, Prerequisite, Sender, follow_up};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Ownership, Release, Rollback};
 use crate::telemetry::EventKind;
@@ -70,10 +70,16 @@ impl RawGuard {
             ended,
         ));
         // A permit does not belong to a thread.
-        let deadlock = (!state.request.mode.is_semaphore()).then(|| {
+        let deadlock = if state.request.mode.is_semaphore() {
+            None
+        } else {
             let lock = client.lock_id(&state.request.keys);
-            deadlock::register_holder(lock, state.request.mode, state.deadline.clone())
-        });
+            Some(deadlock::register_holder(
+                lock,
+                state.request.mode,
+                state.deadline.clone(),
+            ))
+        };
         *state.registrations.lock() = Registrations {
             deadlock,
             queue_head,
@@ -130,8 +136,11 @@ impl RawGuard {
             self.rollback_command(acquisition.holder.owner)
         } else {
             // The server has yet to learn how the previous thread's critical section ended.
-            let (reason, crash) = (None, acquisition.previous_crash.clone());
-            self.release_command(Outcome::Released { reason, crash }, Duration::ZERO)
+            let outcome = Outcome::Released {
+                reason: None,
+                crash: acquisition.previous_crash.clone(),
+            };
+            self.release_command(outcome, Duration::ZERO)
         };
         let ending = self.release(command, cutoff);
         self.report(ending)
@@ -154,7 +163,8 @@ impl RawGuard {
         }
 
         // 3. Send the script, unless the next local thread can take the lock over as it is.
-        //    Otherwise, that thread waits until this function drops `queue_head`.
+        //    Otherwise, that thread waits until this function drops `queue_head`, so that its
+        //    acquire does not overtake the release and find the lock busy.
         let window = self.client.settings.local_handoff;
         if let (Some(head), Cleanup::Release(release)) = (&mut queue_head, &command)
             && handoff::try_hand_off(head, &self.lease.state, &release.outcome, window)
@@ -165,14 +175,16 @@ impl RawGuard {
             // No time is left, or the server is known to be unresponsive.
             return self.defer(command, None, self.unresponsive());
         };
-        let reply = self.client.backend.clean_up(&command, budget);
-        if reply.is_ok() && self.client.backend.may_have_failed_over(command.keys()) {
-            self.client.background.submit(command.clone(), None);
-        }
-        self.conclude(command, reply)
+        let store = self.client.backend.store();
+        let reply = store.clean_up(&command, budget);
+        let hazard = store.release_hazard(command.keys());
+        self.conclude(command, reply, hazard)
     }
 
     /// Makes an exit wait for this release, which makes it unnecessary to shorten the lease.
+    ///
+    /// The release is counted before the lease stops being counted. In the other order, an exit
+    /// could find nothing unfinished in between, and leave the lock held for its full TTL.
     fn begin_release(&self) -> Unfinished {
         let context = &self.client.context;
         let release = context.exit.unfinished();
@@ -191,8 +203,11 @@ impl RawGuard {
             mem::forget((watchdog, self.lease.state.clone()));
             return None;
         }
-        let (unjoined, backend) = (watchdog.stop_and_join(timeout), &self.client.backend);
-        // The watchdog of a lost lease may be in the logger rather than in a renewal.
+        let unjoined = watchdog.stop_and_join(timeout);
+        let backend = &self.client.backend;
+        // A renewal that outlasts a full timeout shows that the server is unresponsive, which
+        // spares the next guard the same wait. The watchdog of a lost lease shows nothing, because
+        // it may be in the logger rather than in a renewal.
         if unjoined.is_some() && timeout >= backend.config.timeouts.io && self.lease.is_held() {
             backend.record_timeout(&self.lease.state.request.keys);
         }
@@ -201,27 +216,36 @@ impl RawGuard {
 
     /// Returns how long to wait for a renewal that is in flight.
     fn join_timeout(&self, cutoff: Option<Instant>) -> Duration {
-        self.budget(cutoff)
-            .map_or(Duration::ZERO, Budget::io_timeout)
+        match self.budget(cutoff) {
+            Some(budget) => budget.io_timeout(),
+            None => Duration::ZERO,
+        }
     }
 
     /// Returns `None` if there is no time left, or if the server is unresponsive. Dropping many
     /// guards then costs only one timeout.
     fn budget(&self, cutoff: Option<Instant>) -> Option<Budget> {
         let backend = &self.client.backend;
-        if self.client.context.is_forked()
-            || backend.is_unresponsive(&self.lease.state.request.keys)
+        let keys = &self.lease.state.request.keys;
+        if self.client.context.is_forked() || backend.store().is_unresponsive(keys, Instant::now())
         {
             return None;
         }
-        let budget = cutoff.map_or(backend.budget(), |cutoff| {
-            backend.budget().capped_at(cutoff)
-        });
-        (!budget.remaining().is_zero()).then_some(budget)
+        let mut budget = backend.budget();
+        if let Some(cutoff) = cutoff {
+            budget = budget.capped_at(cutoff);
+        }
+        if budget.remaining().is_zero() {
+            return None;
+        }
+        Some(budget)
     }
 
     /// Frees a lost lock in the background. The server may still have the lease, for example if
     /// only its replies were lost.
+    ///
+    /// The critical section has outlasted its lease, so the release reports a crash. The next holder
+    /// then checks the work, as it would if the lease had simply expired.
     fn free_lost(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, lost: Error) -> Ending {
         let state = &self.lease.state;
         let crash = Outcome::Crashed(Crash::Expired(state.acquisition.holder.clone()));
@@ -237,6 +261,7 @@ impl RawGuard {
         Ending::AlreadyLost(lost)
     }
 
+    /// Leaves `command` to the background worker, which first joins the watchdog if it is `unjoined`.
     fn defer(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, cause: Error) -> Ending {
         let watchdog = unjoined.map(Prerequisite::Watchdog);
         self.client.background.submit(command, watchdog);
@@ -244,12 +269,27 @@ impl RawGuard {
         Ending::Deferred(cause.with_delivery(Delivery::MaybeApplied).with_hint(hint))
     }
 
-    fn conclude(&self, command: Cleanup, reply: Result<Ownership, Failure>) -> Ending {
+    /// Turns the `reply` to `command` into an ending, and hands the command to the background worker
+    /// if it has to be sent again.
+    fn conclude(
+        &self,
+        command: Cleanup,
+        reply: Result<Ownership, Failure>,
+        hazard: Hazard,
+    ) -> Ending {
+        let is_done = follow_up(Sender::Guard, &reply, hazard) == FollowUp::Done;
         match reply {
-            Ok(Ownership::Held) => Ending::Released,
-            Ok(Ownership::NotHeld) => Ending::Revoked,
-            Err(failure) if failure.is_transient() => self.defer(command, None, failure.error),
-            Err(failure) => Ending::Failed(failure.into_write_error()),
+            Ok(ownership) => {
+                if !is_done {
+                    self.client.background.submit(command, None);
+                }
+                match ownership {
+                    Ownership::Held => Ending::Released,
+                    Ownership::NotHeld => Ending::Revoked,
+                }
+            }
+            Err(failure) if is_done => Ending::Failed(failure.into_write_error()),
+            Err(failure) => self.defer(command, None, failure.error),
         }
     }
 
@@ -294,7 +334,8 @@ impl RawGuard {
 
     fn release_command(&self, outcome: Outcome, cooldown: Duration) -> Cleanup {
         let state = &self.lease.state;
-        let (keys, holder) = (state.request.keys.clone(), &state.acquisition.holder);
+        let keys = state.request.keys.clone();
+        let holder = &state.acquisition.holder;
         Cleanup::Release(Release::new(keys, holder, outcome, cooldown))
     }
 
@@ -304,9 +345,8 @@ impl RawGuard {
     }
 
     fn unresponsive(&self) -> Error {
-        self.client
-            .backend
-            .unresponsive(&self.lease.state.request.keys)
+        let keys = &self.lease.state.request.keys;
+        self.client.backend.store().unresponsive_error(keys)
     }
 }
 

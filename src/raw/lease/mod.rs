@@ -201,7 +201,7 @@ impl Lease {
         let state = &self.state;
         let inspect = Inspect(state.request.keys.clone());
         let backend = state.backend()?;
-        let leases = match backend.inspect(&inspect, backend.budget()) {
+        let leases = match backend.store().inspect(&inspect, backend.budget()) {
             Ok(snapshot) => snapshot.leases,
             // Unrelated data has replaced the lock, so nobody holds it.
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => Vec::new(),
@@ -259,7 +259,7 @@ impl Lease {
         check_max_ttl(lease, backend.config.max_ttl)?;
         self.check()?;
         let (renew, deadline) = state.renewal(lease);
-        let reply = backend.renew(&renew, backend.budget());
+        let reply = backend.store().renew(&renew, backend.budget());
         let ownership = reply.map_err(Failure::into_write_error)?;
         self.delay_error(state.accept_renewal(ownership, deadline))?;
         if state.context.exit.has_begun() {

@@ -189,12 +189,15 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
         withdrawn: Some(stop.clone()),
         ..renew
     };
-    let ownership = backend.renew(&renew, budget).inspect_err(|failure| {
-        // A renewal that was withdrawn has not failed.
-        if !stop.is_sent() {
-            failure.record_in(&mut lease.renewal_failure.lock());
-        }
-    })?;
+    let ownership = backend
+        .store()
+        .renew(&renew, budget)
+        .inspect_err(|failure| {
+            // A renewal that was withdrawn has not failed.
+            if !stop.is_sent() {
+                failure.record_in(&mut lease.renewal_failure.lock());
+            }
+        })?;
     lease.accept_renewal(ownership, deadline)?;
     *lease.renewal_failure.lock() = None;
     Ok(())

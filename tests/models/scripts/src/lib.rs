@@ -9,7 +9,7 @@
 #[path = "../../../../src/raw/acquire/deadline.rs"]
 mod deadline;
 #[allow(dead_code)]
-#[path = "../../../../src/backend/topology/redlock/decider.rs"]
+#[path = "../../../../src/backend/redlock/decider.rs"]
 mod decider;
 mod every_script;
 mod fast_paths;

@@ -24,14 +24,14 @@ use crate::protocol::{AcquireReply, Busy, Grant, NoReply, Occupant, PastHolders}
 use crate::util::random;
 
 /// What Redlock remembers between the attempts of one call.
-pub(crate) struct VoteCollector {
+pub(super) struct VoteCollector {
     replies: Arc<Mutex<Replies>>,
     /// Signaled after a vote has been recorded. The channel keeps one signal, so a vote that
     /// arrives between the caller's look at `replies` and its sleep still wakes it.
     arrivals: (Sender<()>, Receiver<()>),
     /// The pause after which a caller that does not wait should try again, because the last attempt
     /// split the vote and nobody may have won.
-    pub(crate) retry_in: Option<Duration>,
+    pub(super) retry_in: Option<Duration>,
 }
 
 /// The replies to the current attempt.
@@ -45,7 +45,7 @@ pub(super) struct Replies {
 
 impl VoteCollector {
     /// `waits` is whether the caller joins the queue.
-    pub(crate) fn new(waits: bool) -> Self {
+    pub(super) fn new(waits: bool) -> Self {
         let replies = Replies {
             decider: Decider::new(waits),
             grants: Vec::new(),

@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 
 use crate::backend::background::{BackgroundWorker, CleanupTarget};
 use crate::backend::budget::{Budget, Timeouts};
+use crate::backend::cleanup::{FollowUp, Hazard, Sender, follow_up};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::{
@@ -41,7 +42,7 @@ use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RaiseToken,
     RemoveVote, Renew, RequestVote, RestoreVote, Rollback, YieldVote,
 };
-use crate::timing::{RECOVERY_DELAY, ROLLBACK_REPEAT_DELAY};
+use crate::timing::RECOVERY_DELAY;
 use crate::util::worker::Worker;
 
 /// Receives a node's reply.
@@ -573,23 +574,39 @@ impl Voter {
         // The cleanup gets a full budget, so that it still reaches a slow node after a caller with
         // less time has stopped waiting.
         self.submit(command, self.timeouts.budget(), move |result| {
-            let (keys, owner) = (cleanup.keys().clone(), cleanup.owner().without_attempt());
+            let owner = cleanup.owner().without_attempt();
             let state = voter.owners.lock().remove(&owner).unwrap_or_default();
             // If too many nodes time out, further releases go straight to the background. Without
             // this record, a program that drops many guards would wait out a timeout for each.
             if matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
                 voter.node.endpoint.health.record_timeout();
             }
-            match (trace.max(state.trace), &result) {
-                (Trace::Nothing, _) | (Trace::Stored, Ok(_)) => {}
-                (_, Err(_)) => voter.background.submit(cleanup, None),
-                (Trace::Indeterminate, Ok(_)) => {
-                    let rollback = Cleanup::Rollback(Rollback { keys, owner });
-                    voter.background.submit(rollback, None);
-                }
-            }
+            voter.follow_up(cleanup, trace.max(state.trace), &result);
             report(result);
         });
+    }
+
+    /// Hands `cleanup` to the background worker, unless its `result` settles the `trace`.
+    fn follow_up(&self, cleanup: Cleanup, trace: Trace, result: &Result<Ownership, Failure>) {
+        let hazard = match trace {
+            // There is nothing to remove, so it does not matter whether the cleanup arrived.
+            Trace::Nothing => return,
+            Trace::Stored => Hazard::None,
+            Trace::Indeterminate => Hazard::LateAcquire,
+        };
+        if follow_up(Sender::Unattended, result, hazard) == FollowUp::Done {
+            return;
+        }
+        if result.is_err() {
+            self.background.submit(cleanup, None);
+            return;
+        }
+        // The node has recorded how the lease ended, so only a late vote remains to be removed.
+        let rollback = Rollback {
+            keys: cleanup.keys().clone(),
+            owner: cleanup.owner().without_attempt(),
+        };
+        self.background.submit(Cleanup::Rollback(rollback), None);
     }
 }
 
@@ -611,8 +628,8 @@ impl CleanupTarget for Node {
 
     /// Even if a cleanup has removed a vote, another attempt may still be on its way, as described
     /// at [`Trace::Indeterminate`]. One that arrives after the repetition too is left to expire.
-    fn repeat_after(&self, _: &Cleanup) -> Option<Duration> {
-        Some(ROLLBACK_REPEAT_DELAY)
+    fn deferred_hazard(&self, _: &Cleanup) -> Hazard {
+        Hazard::LateAcquire
     }
 }
 

@@ -1,0 +1,97 @@
+//! The rule for sending a *cleanup*, which is a release or a rollback, again.
+//!
+//! A cleanup that gets lost leaves the lock unavailable until its lease expires. One that arrives
+//! twice does no harm, because it affects only its own owner ID, which is never used again. So
+//! whoever has sent a cleanup passes the result to [`follow_up`], which applies this table:
+//!
+//! | Result | `Guard` | `Completion` | `Unattended` |
+//! |---|---|---|---|
+//! | Confirmed, with no [`Hazard`] | Done | Done | Done |
+//! | Confirmed, with a hazard | Repeat | Repeat | Repeat |
+//! | Transient failure, such as a timeout | Retry | Retry | Retry |
+//! | Indeterminate reply to a second copy | Done | Retry | Repeat |
+//! | Connection refused for lack of a password | Done | Done | Retry |
+//! | Any other error | Done | Done | Repeat |
+//!
+//! The columns are the kinds of [`Sender`]. To *retry* is to send the cleanup until its result
+//! changes or the time runs out. To *repeat* is to send it only once more, after a delay.
+//!
+//! A completion is sent again on the caller's thread. Everybody else leaves that to the
+//! `background` worker, which sends the cleanup at once and then applies the table itself.
+//!
+//! A cleanup that has no result yet goes straight to that worker. That happens if it must wait for
+//! a [`Prerequisite`](super::Prerequisite), if the caller has no time left, if the server is known
+//! to be unresponsive, if the lease is already lost, and after a failed downgrade.
+
+use std::time::Duration;
+
+use super::failure::Failure;
+use crate::error::ErrorKind;
+use crate::timing::{FAILOVER_DELAY, ROLLBACK_REPEAT_DELAY};
+
+/// On whose behalf a cleanup was sent. This decides which failures are final.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// A guard, which reports a failure to the program.
+    Guard,
+    /// A job's completion, which is costly to lose. The server recognizes a copy that it has
+    /// already recorded, so another attempt can settle an indeterminate one.
+    Completion,
+    /// A waiter's rollback, one Redlock node, or the background worker. Nobody would hear of a
+    /// failure, so even one that looks final is worth another attempt.
+    Unattended,
+}
+
+/// What could still undo a cleanup that the server has confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hazard {
+    None,
+    /// An acquire has failed without a reply, and the cleanup may have overtaken it:
+    ///
+    /// 1. The acquire is delayed in the network, and its caller times out.
+    /// 2. The cleanup arrives on another connection, and finds nothing to remove.
+    /// 3. The acquire arrives, and the server grants a lock that nobody will release.
+    LateAcquire,
+    /// The confirmation may have come from a primary that is being replaced:
+    ///
+    /// 1. The primary stalls, and a replica that has the lock is promoted.
+    /// 2. The old primary resumes, and confirms the cleanup before it learns of the failover.
+    /// 3. The new primary never hears of the cleanup, and keeps the lock.
+    Failover,
+}
+
+/// What to do with a cleanup after one attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum FollowUp {
+    /// The result stands, whether it is a success or a failure.
+    Done,
+    /// Send it again until the result changes.
+    Retry,
+    /// Send it once more after this delay, unless this attempt was already the repetition.
+    Repeat(Duration),
+}
+
+/// Applies the table above. The `hazard` matters only if the cleanup was confirmed.
+pub(crate) fn follow_up<T>(
+    sender: Sender,
+    result: &Result<T, Failure>,
+    hazard: Hazard,
+) -> FollowUp {
+    let Err(failure) = result else {
+        return match hazard {
+            Hazard::None => FollowUp::Done,
+            Hazard::LateAcquire => FollowUp::Repeat(ROLLBACK_REPEAT_DELAY),
+            Hazard::Failover => FollowUp::Repeat(FAILOVER_DELAY),
+        };
+    };
+    if failure.is_transient() {
+        return FollowUp::Retry;
+    }
+    match sender {
+        Sender::Completion if failure.error.kind() == ErrorKind::Indeterminate => FollowUp::Retry,
+        Sender::Guard | Sender::Completion => FollowUp::Done,
+        Sender::Unattended if failure.is_turned_away => FollowUp::Retry,
+        Sender::Unattended => FollowUp::Repeat(ROLLBACK_REPEAT_DELAY),
+    }
+}

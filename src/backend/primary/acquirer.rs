@@ -1,0 +1,98 @@
+//! The attempts of one call to acquire a lock from its primary.
+
+use std::time::Duration;
+
+use super::Primaries;
+use crate::backend::budget::Budget;
+use crate::backend::config::NodeConfig;
+use crate::backend::failure::Failure;
+use crate::backend::node::{BlockingConnection, Notifications};
+use crate::backend::store::{Acquirer, LockStore};
+use crate::error::{Delivery, Error};
+use crate::protocol::{
+    Acquire, AcquireReply, Claim, Command, Keys, Ownership, PrimaryCheck, Renew,
+};
+
+pub(crate) struct PrimaryAcquirer<'a> {
+    primaries: &'a Primaries,
+    config: &'a NodeConfig,
+    /// Set if the next attempt is a blocked claim.
+    blocking: Option<Box<BlockingConnection>>,
+}
+
+impl<'a> PrimaryAcquirer<'a> {
+    pub(crate) fn new(primaries: &'a Primaries, config: &'a NodeConfig) -> Self {
+        Self {
+            primaries,
+            config,
+            blocking: None,
+        }
+    }
+
+    /// Waits until the replicas have a lock that was granted to a poll.
+    ///
+    /// All polls share one connection, which `WAIT` would block. A renewal writes the lock again
+    /// on another connection, and waits for the replicas there.
+    fn replicate<C>(&self, acquire: &Acquire<C>, budget: Budget) -> Result<(), Failure> {
+        let renew = Renew::new(acquire.keys.clone(), acquire.owner, acquire.ttl);
+        match self.primaries.renew(&renew, budget) {
+            Ok(Ownership::Held) => Ok(()),
+            Ok(Ownership::NotHeld) => Err(Failure::maybe_applied(Error::unavailable(
+                "the lock disappeared before it was replicated",
+            ))),
+            // Whatever became of the renewal, the grant needs a rollback.
+            Err(failure) => Err(failure.with_delivery(Delivery::MaybeApplied)),
+        }
+    }
+
+    fn connect_for_blocking(&self, keys: &Keys, budget: Budget) -> Option<BlockingConnection> {
+        // A blocked claim bypasses `Primaries::execute`, which would otherwise make this check.
+        if let Primaries::Sentinel(sentinel) = self.primaries {
+            sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?;
+        }
+        let node = self.primaries.cached_primary(keys)?;
+        node.blocking.try_get()?.open(budget)
+    }
+}
+
+impl<C: Claim> Acquirer<C> for PrimaryAcquirer<'_> {
+    fn attempt(
+        &mut self,
+        acquire: &Acquire<C>,
+        _: Option<&Notifications>,
+        budget: Budget,
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
+        if let Some(connection) = self.blocking.take()
+            && let Some(wake_key) = &acquire.keys.wake
+        {
+            match connection.claim(acquire, wake_key, || true, budget) {
+                // The ordinary path deals with a missing script or a redirect.
+                Err(failure) if failure.delivery == Delivery::NotApplied => {}
+                result => return result,
+            }
+        }
+        let reply = self.primaries.execute(acquire, budget)?;
+        if acquire.is_poll && self.config.min_replicas > 0 && acquire.needs_replication(&reply) {
+            self.replicate(acquire, budget)?;
+        }
+        Ok(reply)
+    }
+
+    fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool {
+        self.blocking = self.connect_for_blocking(keys, budget).map(Box::new);
+        self.blocking.is_some()
+    }
+
+    fn cancel_block(&mut self) {
+        self.blocking = None;
+    }
+
+    fn refusal_needs_rollback(&self) -> bool {
+        false
+    }
+
+    /// One node cannot split its vote.
+    fn retry_in(&self) -> Option<Duration> {
+        None
+    }
+}

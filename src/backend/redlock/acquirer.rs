@@ -1,0 +1,181 @@
+//! The attempts of one call to acquire a lock from a quorum.
+
+use std::mem;
+use std::time::Duration;
+
+use super::collector::{VoteCollector, reconcile};
+use super::decider::Decision;
+use super::{Redlock, check_supported};
+use crate::backend::budget::Budget;
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::Notifications;
+use crate::backend::store::Acquirer;
+use crate::error::Delivery;
+use crate::protocol::{
+    Acquire, AcquireReply, Claim, Grant, Keys, Ownership, RaiseToken, RequestVote, YieldVote,
+};
+
+pub(crate) struct RedlockAcquirer<'a> {
+    redlock: &'a Redlock,
+    collector: VoteCollector,
+    /// Whether the next attempt is a blocked claim.
+    blocks: bool,
+}
+
+impl<'a> RedlockAcquirer<'a> {
+    /// `waits` is whether the caller joins the queue.
+    pub(crate) fn new(redlock: &'a Redlock, waits: bool) -> Self {
+        Self {
+            redlock,
+            collector: VoteCollector::new(waits),
+            blocks: false,
+        }
+    }
+
+    /// Returns the failure of an attempt to which too few nodes have replied.
+    fn explain(&self, budget: Budget) -> Failure {
+        let replies = self.collector.replies();
+        let mut failures = replies.failures.clone();
+        let mut reachable = replies.count();
+        // If the attempt was decided early, a node that has not replied yet may well be healthy.
+        for node in replies.decider.missing() {
+            if budget.remaining().is_zero() {
+                let endpoint = &self.redlock.voters[node].node.endpoint;
+                failures.push(endpoint.timed_out(Delivery::MaybeApplied));
+            } else {
+                reachable += 1;
+            }
+        }
+        // If the quarantines are all that stands in the way, the caller can wait for their end.
+        let is_quarantined = |failure: &&Failure| failure.cause == Cause::Quarantined;
+        let quarantined = failures.iter().filter(is_quarantined).count();
+        let mut failure = self.redlock.no_quorum(failures);
+        if quarantined > 0 && reachable + quarantined >= self.redlock.quorum() {
+            failure.cause = Cause::Quarantined;
+        }
+        failure
+    }
+
+    /// Makes sure that a quorum has stored the highest fencing token among `grants`.
+    ///
+    /// Each node issues tokens from its own clock, so taking the highest one is not enough:
+    ///
+    /// 1. A holder wins on nodes A and B, and takes the token of A, whose clock is ahead.
+    /// 2. The next holder wins on B and C, which have never seen that token, and gets a lower one.
+    ///
+    /// Any two quorums share a node, so once a quorum has stored the token, the next one is higher.
+    fn agree_on_token<C>(
+        &self,
+        request: &RequestVote<C>,
+        grants: &[(usize, Grant)],
+        budget: Budget,
+    ) -> Result<Grant, Failure> {
+        let fencing_token = grants
+            .iter()
+            .map(|(_, grant)| grant.fencing_token)
+            .max()
+            .expect("a quorum is not empty");
+        let mut owner = request.acquire.owner;
+        owner.attempt = Some(request.attempt);
+        // Nodes that issued this token have stored it. Usually they are a quorum already.
+        let issuers: Vec<_> = grants
+            .iter()
+            .filter(|(_, grant)| grant.fencing_token == fencing_token)
+            .map(|(node, _)| *node)
+            .collect();
+        if issuers.len() < self.redlock.quorum() {
+            let raise = RaiseToken {
+                keys: request.acquire.keys.clone(),
+                owner,
+                fencing_token,
+            };
+            let others = (0..self.redlock.voters.len()).filter(|node| !issuers.contains(node));
+            let votes = self.redlock.ask(others, |voter, on_reply| {
+                voter.raise_token(raise.clone(), budget, on_reply);
+            });
+            if self.redlock.tally(issuers.len(), &votes, budget)? == Ownership::NotHeld {
+                return Err(self.redlock.no_quorum(Vec::new()));
+            }
+        }
+        Ok(Grant {
+            fencing_token,
+            past: reconcile(grants.iter().map(|(_, grant)| &grant.past)),
+            limit: None,
+            attempt: owner.attempt,
+        })
+    }
+}
+
+impl<C: Claim> Acquirer<C> for RedlockAcquirer<'_> {
+    /// Unless the lock is granted, the caller must roll back when it gives up, and also after a
+    /// failure.
+    fn attempt(
+        &mut self,
+        acquire: &Acquire<C>,
+        notifications: Option<&Notifications>,
+        budget: Budget,
+    ) -> Result<AcquireReply<C::Reply>, Failure> {
+        let blocks = mem::take(&mut self.blocks);
+        check_supported(&acquire.keys)?;
+        let latencies = self.redlock.voters.iter().map(|voter| voter.latency());
+        let (attempt, ticket) = self.collector.begin(latencies);
+        let mut request = RequestVote {
+            acquire: acquire.clone(),
+            attempt,
+            ticket,
+        };
+        for (node, voter) in self.redlock.voters.iter().enumerate() {
+            let on_reply = self
+                .collector
+                .on_reply(attempt, node, blocks, notifications);
+            voter.request_vote(request.clone(), blocks, budget, on_reply);
+        }
+        // A notification normally means that a new attempt has better prospects than this one. But
+        // the release that ends a block sends notifications too, and giving up because of them
+        // would yield the votes that the claim is just winning.
+        let interrupts = if blocks { None } else { notifications };
+        match self.collector.wait(interrupts, budget.deadline()) {
+            Decision::Won => {
+                // The replies must be unlocked during the second round. A late vote needs that
+                // mutex, on the very thread that has to send the second round to its node.
+                let grants = self.collector.replies().grants.clone();
+                self.agree_on_token(&request, &grants, budget)
+                    .map(AcquireReply::Granted)
+            }
+            Decision::Lost(nodes) => {
+                // A waiter's first attempt has just chosen the ticket, which the yield delivers.
+                request.ticket = self.collector.replies().decider.ticket();
+                // The rollback of a caller that gives up now serves as its yield.
+                let tries_again = notifications.is_some() || self.collector.retry_in.is_some();
+                if tries_again {
+                    for node in nodes {
+                        self.redlock.voters[node].yield_vote(YieldVote(request.clone()));
+                    }
+                }
+                Ok(AcquireReply::Busy(
+                    self.collector.replies().busy(self.redlock.quorum()),
+                ))
+            }
+            Decision::NoQuorum | Decision::Pending(_) => Err(self.explain(budget)),
+        }
+    }
+
+    /// Each node connects on a thread of its own, once the attempt has begun.
+    fn prepare_to_block(&mut self, _: &Keys, _: Budget) -> bool {
+        self.blocks = true;
+        true
+    }
+
+    fn cancel_block(&mut self) {
+        self.blocks = false;
+    }
+
+    /// A minority of the nodes may have granted the lock.
+    fn refusal_needs_rollback(&self) -> bool {
+        true
+    }
+
+    fn retry_in(&self) -> Option<Duration> {
+        self.collector.retry_in
+    }
+}

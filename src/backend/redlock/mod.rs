@@ -1,0 +1,580 @@
+//! The [Redlock] algorithm: a lock is held if a majority of independent nodes grant it.
+//!
+//! Each grant is a *vote*, and a majority is a *quorum*. An operation asks all nodes at once, and
+//! returns as soon as their replies decide it, so a slow minority costs little. The requests to the
+//! remaining nodes continue on other threads.
+//!
+//! | File | Responsibility |
+//! |---|---|
+//! | This one | Sends each operation to the nodes, and combines their replies into one. |
+//! | `acquirer` | Makes one caller's attempts to acquire, and agrees on the fencing token. |
+//! | `decider` | Decides whether an attempt to acquire has won, has lost, or needs more votes. |
+//! | `collector` | Feeds the votes to the decider, and blocks the caller until it has decided. |
+//! | `voter` | Talks to one node, and cleans up after the requests that no caller waits for. |
+//!
+//! We make two additions for safety. A restarted node does not vote until the longest lease has
+//! expired (`lib/quarantine.lua`), and a quorum stores the fencing token before the lock counts.
+//!
+//! # Order
+//!
+//! Every node keeps the queue of waiters, in the same order, so a release reserves the lock for the
+//! same waiter on all of them. This is Maekawa's quorum algorithm, with timestamps to resolve
+//! splits.
+//!
+//! 1. An *attempt* asks all nodes at once. A node that refuses enqueues the caller.
+//! 2. The latest of those first positions is the caller's *ticket*, which all later requests carry.
+//! 3. Without a quorum, the caller *yields* its votes, and each node reserves the lock for its
+//!    first waiter. A split vote therefore resolves in favor of the earliest ticket.
+//! 4. The caller waits for a notification from any node, or for its next poll.
+//!
+//! # Missing votes
+//!
+//! A holder may have won with a bare majority, and a node that restarts forgets its vote. So that
+//! the lock survives the next failure, the watchdog asks such nodes to *restore* the vote. That
+//! never extends the lease. A restored vote counts only when a later renewal finds it, so the
+//! holder has a majority at every moment. `redlock/restore.lua` says when a node refuses.
+//!
+//! # Safety
+//!
+//! No delayed request may remove a vote that a holder counts on. That includes a vote whose reply
+//! was lost, because a later renewal would count it.
+//!
+//! - Each vote is stored with the number of its attempt. A yield leaves later attempts alone, and a
+//!   holder counts only the votes for the attempt that won.
+//! - An attempt that has been yielded anywhere never wins.
+//! - A release or a rollback removes the vote of any attempt, so its owner ID is never used again.
+//!
+//! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
+
+mod acquirer;
+mod collector;
+mod decider;
+mod voter;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, bounded};
+
+pub(super) use self::acquirer::RedlockAcquirer;
+use self::collector::reconcile;
+use self::decider::MAX_OPTIONAL_WAIT;
+use self::voter::Voter;
+use crate::backend::background::CleanupTarget;
+use crate::backend::budget::{Budget, Timeouts};
+use crate::backend::cleanup::Hazard;
+use crate::backend::config::NodeConfig;
+use crate::backend::connection::{Tls, join_addresses, parse_voters};
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::Node;
+use crate::backend::store::{LockStore, TopologyKind};
+use crate::error::{Delivery, Error, ErrorKind, Result};
+use crate::protocol::{
+    Cleanup, Command, ForceUnlock, Inspect, Keys, LockKind, Ownership, Renew, RestoreVote,
+    RevokeVote, Shorten, Snapshot,
+};
+use crate::util::worker::recv_parked;
+
+/// How long to wait for replies after a deadline. A request to a node times out at about the same
+/// moment as its caller, whose error could otherwise not say which nodes failed, or why.
+const REPORT_GRACE: Duration = Duration::from_millis(10);
+
+/// The replies to one request, in order of arrival. Disconnects once every node has reported.
+type Votes<R> = Receiver<Result<R, Failure>>;
+
+/// Receives one node's reply.
+type OnReply<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
+
+/// A count in which the nodes that failed would have decided whether the lock is held.
+struct Undecided {
+    /// The number of nodes that replied, whether or not they had the lock.
+    replies: usize,
+    failures: Vec<Failure>,
+}
+
+/// Waits for a chosen set of callbacks to finish.
+///
+/// Nothing is ever sent on the channel. It disconnects when the last sender is dropped.
+struct Latch {
+    sender: crossbeam_channel::Sender<()>,
+    receiver: Receiver<()>,
+}
+
+/// Keeps a [`Latch`] closed until it is dropped.
+struct LatchGuard {
+    _sender: crossbeam_channel::Sender<()>,
+}
+
+impl Latch {
+    fn new() -> Self {
+        let (sender, receiver) = bounded(0);
+        Self { sender, receiver }
+    }
+
+    fn guard(&self) -> LatchGuard {
+        LatchGuard {
+            _sender: self.sender.clone(),
+        }
+    }
+
+    /// Blocks until every guard has been dropped, or until `deadline`.
+    fn wait(self, deadline: Instant) {
+        drop(self.sender);
+        recv_parked(&self.receiver, Some(deadline));
+    }
+}
+
+/// The nodes of one client. A node is identified by its index in `voters`.
+pub(crate) struct Redlock {
+    description: Arc<str>,
+    voters: Vec<Arc<Voter>>,
+    timeouts: Timeouts,
+}
+
+impl Redlock {
+    pub(crate) fn new(urls: &[String], tls: &Tls, config: &NodeConfig) -> Result<Self> {
+        let endpoints = parse_voters(urls, tls)?;
+        if endpoints.is_empty() {
+            return Err(Error::invalid("no Redlock node was specified"));
+        }
+        Ok(Self {
+            description: format!("Redlock {}", join_addresses(&endpoints)).into(),
+            voters: endpoints
+                .into_iter()
+                .map(|endpoint| Arc::new(Voter::new(Node::new(endpoint, config), config)))
+                .collect(),
+            timeouts: config.timeouts,
+        })
+    }
+
+    /// Asks the nodes that lack the holder's vote to restore it, without waiting for their replies.
+    pub(crate) fn restore_votes(&self, command: &RestoreVote) {
+        for voter in &self.voters {
+            voter.restore_vote(command);
+        }
+    }
+
+    /// Returns the result of a cleanup for which no quorum has said either `Held` or `NotHeld`.
+    ///
+    /// That can happen to a holder that has done nothing wrong:
+    ///
+    /// 1. It wins on nodes A and B, while a rival has the vote of C.
+    /// 2. A fails before the vote of C has been restored.
+    /// 3. The release gets `Held` from B, `NotHeld` from C, and an error from A.
+    ///
+    /// Redlock is meant to hide the failure of one node. The release has reached a quorum, and C
+    /// never had the vote, so nothing suggests that the lock was lost. That counts as `Held`.
+    fn resolve_cleanup(
+        &self,
+        undecided: Undecided,
+        has_lost_a_vote: bool,
+    ) -> Result<Ownership, Failure> {
+        let failure = self.no_quorum(undecided.failures);
+        // An ambiguous release or a failure in this process is more than a node that is down.
+        let has_specific_cause = failure.error.kind() != ErrorKind::Quorum;
+        if undecided.replies < self.quorum() || has_lost_a_vote || has_specific_cause {
+            return Err(failure);
+        }
+        Ok(Ownership::Held)
+    }
+
+    /// Chooses the snapshot for [`inspect`](Self::inspect), or returns `None` if that takes more
+    /// replies.
+    fn agreed_snapshot(&self, snapshots: &[Snapshot]) -> Option<Snapshot> {
+        fn value(snapshot: &Snapshot) -> Option<&[u8]> {
+            Some(&snapshot.leases.first()?.value)
+        }
+
+        let waiters = |snapshot: &&Snapshot| snapshot.waiter_count;
+        let has_quorum = |a: &&Snapshot| {
+            let agreeing = snapshots.iter().filter(|b| value(a) == value(b));
+            agreeing.count() >= self.quorum()
+        };
+        if let Some(agreed) = snapshots.iter().filter(has_quorum).max_by_key(waiters) {
+            return Some(agreed.clone());
+        }
+        if snapshots.len() < self.voters.len() {
+            return None;
+        }
+        // The vote is split, so nobody holds the lock.
+        let longest_queue = snapshots.iter().max_by_key(waiters);
+        Some(Snapshot {
+            leases: Vec::new(),
+            ..longest_queue.cloned().unwrap_or_default()
+        })
+    }
+
+    fn all_nodes(&self) -> Vec<Arc<Node>> {
+        self.voters.iter().map(|voter| voter.node.clone()).collect()
+    }
+
+    fn quorum(&self) -> usize {
+        self.voters.len() / 2 + 1
+    }
+
+    /// Returns how many nodes a quorum can do without.
+    fn minority(&self) -> usize {
+        self.voters.len() - self.quorum()
+    }
+
+    /// Sends `command` to every node. No voter tracks it, so it must not leave anything that needs
+    /// a cleanup.
+    fn broadcast<C: Command>(
+        &self,
+        command: &C,
+        budget: Budget,
+    ) -> Result<Votes<C::Reply>, Failure> {
+        check_supported(command.keys())?;
+        Ok(self.ask_all(|voter, on_reply| voter.submit(command.clone(), budget, on_reply)))
+    }
+
+    fn ask_all<R: Send + 'static>(&self, send: impl Fn(&Arc<Voter>, OnReply<R>)) -> Votes<R> {
+        self.ask(0..self.voters.len(), send)
+    }
+
+    /// Calls `send` for each of `nodes`, and returns the channel on which their replies arrive.
+    fn ask<R: Send + 'static>(
+        &self,
+        nodes: impl Iterator<Item = usize>,
+        send: impl Fn(&Arc<Voter>, OnReply<R>),
+    ) -> Votes<R> {
+        // There is room for every reply, so a node's thread never blocks on the caller.
+        let (sender, votes) = bounded(self.voters.len());
+        for node in nodes {
+            let sender = sender.clone();
+            let on_reply: OnReply<R> = Box::new(move |vote| drop(sender.send(vote)));
+            send(&self.voters[node], on_reply);
+        }
+        votes
+    }
+
+    /// Returns what a quorum says about a lock, given `held` nodes that are known to hold it.
+    fn tally(
+        &self,
+        held: usize,
+        votes: &Votes<Ownership>,
+        budget: Budget,
+    ) -> Result<Ownership, Failure> {
+        self.count(held, votes, budget)
+            .map_err(|undecided| self.no_quorum(undecided.failures))
+    }
+
+    /// Counts `votes` until the outcome is certain, a quorum has failed, or `budget` runs out.
+    ///
+    /// A node that fails may still have the vote, so it counts for neither side. The lock is
+    /// `NotHeld` only if so many nodes say so that the others cannot form a quorum.
+    fn count(
+        &self,
+        mut held: usize,
+        votes: &Votes<Ownership>,
+        budget: Budget,
+    ) -> Result<Ownership, Undecided> {
+        let mut not_held = 0;
+        let mut failures = Vec::new();
+        while held < self.quorum()
+            && not_held <= self.minority()
+            && failures.len() < self.quorum()
+            && let Some(vote) = recv_parked(votes, Some(budget.deadline() + REPORT_GRACE))
+        {
+            match vote {
+                Ok(Ownership::Held) => held += 1,
+                Ok(Ownership::NotHeld) => not_held += 1,
+                Err(failure) => failures.push(failure),
+            }
+        }
+        if held >= self.quorum() {
+            Ok(Ownership::Held)
+        } else if not_held > self.minority() {
+            Ok(Ownership::NotHeld)
+        } else {
+            Err(Undecided {
+                replies: held + not_held,
+                failures,
+            })
+        }
+    }
+
+    /// Combines the `failures` of single nodes into that of the operation.
+    ///
+    /// The result is always `MaybeApplied`, because other nodes may have applied the request. That
+    /// is what makes a failed acquire roll back the votes that it did win.
+    fn no_quorum(&self, failures: Vec<Failure>) -> Failure {
+        // A specific cause is more useful than a count: one that a quorum shares, an ambiguous
+        // release, or a failure in this process.
+        let count = |kind| {
+            failures
+                .iter()
+                .filter(|other| other.error.kind() == kind)
+                .count()
+        };
+        let specific = failures.iter().find(|failure| match failure.error.kind() {
+            ErrorKind::Indeterminate => true,
+            ErrorKind::Unavailable => failure.error.nodes().is_empty(),
+            kind => count(kind) >= self.quorum(),
+        });
+        if let Some(failure) = specific {
+            return failure.clone().with_delivery(Delivery::MaybeApplied);
+        }
+
+        let summary = format!(
+            "no quorum of {} out of {} nodes",
+            self.quorum(),
+            self.voters.len()
+        );
+        let error = match failures.first() {
+            Some(first) => {
+                let message = format!("{summary}: {}", first.error.message());
+                Error::new(ErrorKind::Quorum, message).with_hint_of(&first.error)
+            }
+            None => Error::new(ErrorKind::Quorum, format!("{summary} agreed in time")),
+        };
+        let mut combined = Failure::maybe_applied(error);
+        for failure in &failures {
+            combined.error = combined.error.with_nodes_of(&failure.error);
+            // Reconnecting may restore the quorum, so an acquire should retry immediately.
+            if failure.cause == Cause::Disconnected {
+                combined.cause = Cause::Disconnected;
+            }
+        }
+        combined
+    }
+}
+
+impl LockStore for Redlock {
+    fn kind(&self) -> TopologyKind {
+        TopologyKind::Redlock
+    }
+
+    fn description(&self) -> Arc<str> {
+        self.description.clone()
+    }
+
+    fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
+        let votes = self.ask_all(|voter, on_reply| voter.renew(renew.clone(), budget, on_reply));
+        self.tally(0, &votes, budget)
+    }
+
+    /// Shortens a lease. Unlike a renewal, this uses the ordered queues. It could otherwise reach a
+    /// slow node before the holder's own attempt, which would then store a vote for the full TTL.
+    fn shorten(&self, shorten: &Shorten, budget: Budget) -> Result<Ownership, Failure> {
+        let votes = self.broadcast(shorten, budget)?;
+        self.tally(0, &votes, budget)
+    }
+
+    /// Sends a release or a rollback to every node. A rollback reports `Held` whether or not it
+    /// finds the lock.
+    ///
+    /// This waits twice: for a quorum, which decides the result, and then briefly for the other
+    /// nodes that probably have a vote. The program may exit right afterward, and a cleanup that is
+    /// still queued by then would leave its vote behind.
+    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
+        check_supported(cleanup.keys())?;
+        let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
+        let stragglers = Latch::new();
+        // Whether a node that had voted for the holder no longer has that vote. `Relaxed` suffices,
+        // because a callback sets this before it sends its reply through the channel.
+        let has_lost_a_vote = Arc::new(AtomicBool::new(false));
+        let votes = self.ask_all(|voter, on_reply| {
+            // Both questions come first, because the cleanup makes the voter forget the owner ID.
+            let had_vote = voter.has_voted_for(cleanup.owner());
+            let awaited = if voter.is_worth_awaiting(cleanup) {
+                Some(stragglers.guard())
+            } else {
+                None
+            };
+            let has_lost_a_vote = has_lost_a_vote.clone();
+            voter.clean_up(cleanup.clone(), move |vote| {
+                if had_vote && matches!(vote, Ok(Ownership::NotHeld)) {
+                    has_lost_a_vote.store(true, Ordering::Relaxed);
+                }
+                match vote {
+                    Ok(_) if is_rollback => on_reply(Ok(Ownership::Held)),
+                    vote => on_reply(vote),
+                }
+                drop(awaited);
+            });
+        });
+        let ownership = match self.count(0, &votes, budget) {
+            Ok(ownership) => ownership,
+            Err(undecided) => {
+                self.resolve_cleanup(undecided, has_lost_a_vote.load(Ordering::Relaxed))?
+            }
+        };
+        let grace = budget.capped_at(Instant::now() + MAX_OPTIONAL_WAIT);
+        stragglers.wait(grace.deadline());
+        Ok(ownership)
+    }
+
+    fn force_unlock(&self, command: &ForceUnlock, budget: Budget) -> Result<Ownership, Failure> {
+        let votes = self.broadcast(&RevokeVote(command.clone()), budget)?;
+        self.tally(0, &votes, budget)
+    }
+
+    /// Returns the state that a quorum agrees on, with the longest of their queues. If all nodes
+    /// reply and there is no such state, the lock is free.
+    fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
+        let votes = self.broadcast(inspect, budget)?;
+        let mut snapshots = Vec::new();
+        let mut failures = Vec::new();
+        let deadline = budget.deadline() + REPORT_GRACE;
+        while let Some(vote) = recv_parked(&votes, Some(deadline)) {
+            match vote {
+                Ok(snapshot) => snapshots.push(snapshot),
+                Err(failure) => failures.push(failure),
+            }
+            if let Some(mut snapshot) = self.agreed_snapshot(&snapshots) {
+                snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
+                snapshot.fencing_token = snapshots.iter().filter_map(|s| s.fencing_token).max();
+                return Ok(snapshot);
+            }
+        }
+        Err(self.no_quorum(failures))
+    }
+
+    /// Returns whether a quorum finds the lock [idle](Snapshot::is_idle).
+    ///
+    /// A wrong `false` only sends the caller to the queue. So if a quorum has replied but does not
+    /// agree, the remaining nodes get little time.
+    fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure> {
+        let votes = self.broadcast(inspect, budget)?;
+        let mut deadline = budget.deadline() + REPORT_GRACE;
+        let mut idle = 0;
+        let mut busy = 0;
+        let mut failures = Vec::new();
+        while let Some(vote) = recv_parked(&votes, Some(deadline)) {
+            match vote {
+                Ok(snapshot) if snapshot.is_idle() => idle += 1,
+                Ok(_) => busy += 1,
+                Err(failure) => failures.push(failure),
+            }
+            if idle >= self.quorum() {
+                return Ok(true);
+            }
+            if busy > self.minority() {
+                return Ok(false);
+            }
+            if idle + busy >= self.quorum() {
+                deadline = deadline.min(Instant::now() + MAX_OPTIONAL_WAIT);
+            }
+        }
+        if idle + busy < self.quorum() {
+            return Err(self.no_quorum(failures));
+        }
+        Ok(false)
+    }
+
+    /// Returns the round-trip time of the slowest node in the fastest quorum. The nodes are asked
+    /// in turn, so each gets a budget of its own.
+    fn ping(&self, _: Budget) -> Result<Duration, Failure> {
+        let mut times = Vec::new();
+        let mut failures = Vec::new();
+        for voter in &self.voters {
+            match voter.node.ping(self.timeouts.budget()) {
+                Ok(time) => times.push(time),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        times.sort_unstable();
+        times
+            .get(self.quorum() - 1)
+            .copied()
+            .ok_or_else(|| self.no_quorum(failures))
+    }
+
+    /// Whether a quorum could take a blocked claim.
+    fn favors_blocking(&self, _: &Keys) -> bool {
+        let willing = self.voters.iter().filter(|v| v.node.favors_blocking());
+        willing.count() >= self.quorum()
+    }
+
+    fn nodes(&self, _: Budget) -> Result<Vec<Arc<Node>>> {
+        Ok(self.all_nodes())
+    }
+
+    fn cached_nodes(&self, _: &Keys) -> Vec<Arc<Node>> {
+        self.all_nodes()
+    }
+
+    fn has_pending(&self) -> bool {
+        self.voters.iter().any(Voter::has_pending)
+    }
+
+    /// Whether waiting for a quorum would only end in another timeout.
+    ///
+    /// Too many nodes must be failing, and at least one must have timed out recently. Nodes that
+    /// are merely unreachable do not suffice, and an old timeout is worth testing again.
+    fn is_unresponsive(&self, _: &Keys, now: Instant) -> bool {
+        let nodes = || self.voters.iter().map(|voter| &voter.node);
+        let is_failing =
+            |node: &&Arc<Node>| node.endpoint.health.has_timed_out() || node.is_unreachable();
+        nodes().any(|node| node.endpoint.health.is_unresponsive(now))
+            && nodes().filter(is_failing).count() > self.minority()
+    }
+
+    /// Estimates the round-trip time of the slowest node in the fastest healthy quorum. If there is
+    /// no such quorum, any node may be needed.
+    fn latency(&self, _: &Keys) -> Duration {
+        let mut healthy: Vec<_> = self.voters.iter().filter_map(|v| v.latency()).collect();
+        // A node that has never replied has a latency of zero.
+        healthy.retain(|latency| !latency.is_zero());
+        healthy.sort_unstable();
+        if let Some(latency) = healthy.get(self.quorum() - 1) {
+            return *latency;
+        }
+        let all = self.voters.iter().map(|v| v.node.endpoint.health.latency());
+        all.max().unwrap_or_default()
+    }
+
+    fn unresponsive_error(&self, _: &Keys) -> Error {
+        Error::new(
+            ErrorKind::Quorum,
+            format!("{} is unresponsive", self.description),
+        )
+    }
+
+    /// Each voter follows up on its own node.
+    fn release_hazard(&self, _: &Keys) -> Hazard {
+        Hazard::None
+    }
+}
+
+impl CleanupTarget for Redlock {
+    fn node_address(&self, _: &Keys) -> Arc<str> {
+        self.description.clone()
+    }
+
+    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
+        self.clean_up(cleanup, budget).map(drop)
+    }
+
+    /// Waits for no reply. Each voter pipelines the cleanups, and continues by itself if they fail.
+    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], _: Budget) -> usize {
+        for &cleanup in cleanups {
+            for voter in &self.voters {
+                voter.clean_up(cleanup.clone(), drop);
+            }
+        }
+        cleanups.len()
+    }
+
+    /// Each voter follows up on its own node.
+    fn deferred_hazard(&self, _: &Cleanup) -> Hazard {
+        Hazard::None
+    }
+}
+
+fn check_supported(keys: &Keys) -> Result<(), Failure> {
+    if keys.kind != LockKind::Mutex {
+        return Err(unsupported());
+    }
+    Ok(())
+}
+
+pub(super) fn unsupported() -> Failure {
+    let message = "Redlock supports only mutexes";
+    Failure::not_applied(
+        Error::new(ErrorKind::Unsupported, message)
+            .with_hint("use a standalone server, Sentinel or Cluster"),
+    )
+}

@@ -1,0 +1,111 @@
+//! What the two kinds of deployment have in common.
+//!
+//! A lock is stored either on one primary (`primary`) or on a quorum of nodes (`redlock`). Both
+//! implement the traits below, so the layers above need not know which one they use.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::background::CleanupTarget;
+use super::budget::Budget;
+use super::cleanup::Hazard;
+use super::failure::Failure;
+use super::node::{Node, Notifications};
+use crate::error::{Error, Result};
+use crate::protocol::{
+    Acquire, AcquireReply, Claim, Cleanup, ForceUnlock, Inspect, Keys, Ownership, Renew, Shorten,
+    Snapshot,
+};
+
+/// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
+///
+/// The [guide](crate::guide::servers) compares their guarantees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum TopologyKind {
+    /// One primary at a fixed address.
+    Standalone,
+    /// One primary, discovered through [Sentinel](crate::ClientBuilder::sentinel).
+    Sentinel,
+    /// A [Redis Cluster](crate::ClientBuilder::cluster).
+    Cluster,
+    /// Independent [Redlock](crate::ClientBuilder::redlock) nodes, which support only mutexes.
+    Redlock,
+}
+
+/// The operations that every deployment supports, other than acquiring.
+pub(crate) trait LockStore: CleanupTarget {
+    fn kind(&self) -> TopologyKind;
+
+    /// Identifies the deployment. Contains no credentials.
+    fn description(&self) -> Arc<str>;
+
+    fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure>;
+
+    fn shorten(&self, shorten: &Shorten, budget: Budget) -> Result<Ownership, Failure>;
+
+    /// Sends a release or a rollback. A rollback reports `Held` whether or not it finds the lock.
+    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure>;
+
+    fn force_unlock(&self, command: &ForceUnlock, budget: Budget) -> Result<Ownership, Failure>;
+
+    fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure>;
+
+    /// Returns `true` only if the lock has neither a lease nor a waiter.
+    fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure>;
+
+    /// Measures the time of one round trip.
+    fn ping(&self, budget: Budget) -> Result<Duration, Failure>;
+
+    /// Returns every node that stores locks. An outdated view of the topology is refreshed.
+    fn nodes(&self, budget: Budget) -> Result<Vec<Arc<Node>>>;
+
+    // The remaining methods perform no I/O.
+
+    /// Returns the nodes that last stored `keys`.
+    fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>>;
+
+    /// Estimates the round-trip time of a request for `keys`. It is zero before the first reply.
+    fn latency(&self, keys: &Keys) -> Duration;
+
+    /// Whether a blocked claim for `keys` is likely to save time. See `node/blocking.rs`.
+    fn favors_blocking(&self, keys: &Keys) -> bool;
+
+    /// Whether a release to the server of `keys` has just timed out, and no reply has arrived
+    /// since.
+    fn is_unresponsive(&self, keys: &Keys, now: Instant) -> bool;
+
+    /// Returns the error for a request that was not sent because of earlier timeouts.
+    fn unresponsive_error(&self, keys: &Keys) -> Error;
+
+    /// Returns what could undo a release of `keys` that has just been confirmed.
+    fn release_hazard(&self, keys: &Keys) -> Hazard;
+
+    /// Whether the store is still sending requests for callers that have already returned.
+    fn has_pending(&self) -> bool;
+}
+
+/// Makes the attempts of one call, and keeps what the deployment must remember between them.
+pub(crate) trait Acquirer<C: Claim> {
+    /// Makes one attempt. After [`prepare_to_block`](Self::prepare_to_block), the server first
+    /// waits for the lock to be released.
+    fn attempt(
+        &mut self,
+        acquire: &Acquire<C>,
+        notifications: Option<&Notifications>,
+        budget: Budget,
+    ) -> Result<AcquireReply<C::Reply>, Failure>;
+
+    /// Makes the next attempt a blocked claim. Returns `false` if no connection is available.
+    fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool;
+
+    /// Undoes [`prepare_to_block`](Self::prepare_to_block).
+    fn cancel_block(&mut self);
+
+    /// Whether a refused attempt needs a rollback even if it has not joined the queue.
+    fn refusal_needs_rollback(&self) -> bool;
+
+    /// Returns when a caller that does not wait should try again, if nobody has won the last
+    /// attempt.
+    fn retry_in(&self) -> Option<Duration>;
+}
