@@ -208,8 +208,8 @@ impl ClientBuilder {
     ///
     /// A lock stays held as long as a majority of the nodes have it. About a second after the
     /// acquire, and again after each renewal, the holder restores the lock on any node that lacks
-    /// it. A held lock can therefore survive the failure of any minority of the nodes, and a
-    /// rolling restart. The [guide](crate::guide::servers#redlock) explains how to operate the
+    /// it. Once every node has it, the lock survives the failure of any minority of the nodes. The
+    /// [guide](crate::guide::servers#redlock) says how long that can take, and how to operate the
     /// nodes.
     ///
     /// When several clients ask for a lock at the same moment, they can split the nodes so that
