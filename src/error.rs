@@ -28,9 +28,9 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// Many errors also have a [`hint`](Self::hint) that suggests a fix. `Display` includes it if the
 /// fix is a change to the program or its configuration, as for [`ErrorKind::InvalidOptions`] or
-/// [`ErrorKind::AccessDenied`]. `Debug` always prints the hint, along with the kind and the failures
-/// of individual nodes, so an error returned from `main` is readable. Neither format ever includes
-/// credentials.
+/// [`ErrorKind::AccessDenied`]. `Debug` always prints the hint, along with the kind and the
+/// failures of individual nodes, so an error returned from `main` is readable. Neither format ever
+/// includes credentials.
 ///
 /// # Examples
 ///

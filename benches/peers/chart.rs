@@ -29,7 +29,8 @@ struct Row {
     batch: Option<&'static Config>,
 }
 
-/// The middle thread count. It has no hold, which would hide the differences between libraries.
+/// The middle thread count. It releases each lock at once, because a hold would hide the
+/// differences between libraries.
 const BATCH: Scenario = Batch64;
 
 /// Each of these stands above two panels.

@@ -1,9 +1,9 @@
 //! The background worker, which retries releases and rollbacks until they are confirmed.
 //!
-//! A *cleanup* is a release, or the rollback of an acquire. If it never reaches the server, the lock
-//! stays unavailable until its lease expires. A caller cannot wait out an outage, so it submits the
-//! cleanup here and returns. The table in [`cleanup`](super::cleanup) says when that happens, and
-//! what the worker does after each attempt.
+//! A *cleanup* is a release, or the rollback of an acquire. If it never reaches the server, the
+//! lock stays unavailable until its lease expires. A caller cannot wait out an outage, so it
+//! submits the cleanup here and returns. The table in [`cleanup`](super::cleanup) says when that
+//! happens, and what the worker does after each attempt.
 //!
 //! One thread serves all cleanups, and exits when it is idle. Each cleanup passes these states:
 //!
@@ -21,7 +21,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::budget::{Budget, Timeouts};
-use super::cleanup::{FollowUp, Hazard, Sender, follow_up};
+use super::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use super::config::NodeConfig;
 use super::failure::Failure;
 use super::in_flight::InFlight;
@@ -120,7 +120,8 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
     pub(crate) fn submit(&self, mut cleanup: Cleanup, prerequisite: Option<Prerequisite>) {
         // The server may be receiving our requests although its replies are lost. A deferred
         // release therefore depends on no reply: it carries its whole script, and does not wait
-        // for a `PING`. A rollback is always sent that way.
+        // for a `PING`. The same goes for every rollback. Only the pipeline that follows a
+        // confirmation relies on the script cache.
         if let Cleanup::Release(release) = &mut cleanup {
             release.is_deferred = true;
         }
@@ -164,8 +165,8 @@ fn run(target: &impl CleanupTarget, timeouts: Timeouts, inbox: &Inbox<Pending>) 
             return;
         }
 
-        // A failure ends the round for its node. Grouping by node keeps one dead primary of a
-        // cluster from holding up the cleanups on the others.
+        // A failure that has to be retried ends the round for its node. Grouping by node keeps one
+        // dead primary of a cluster from holding up the cleanups on the others.
         let now = Instant::now();
         let mut by_node = BTreeMap::<_, VecDeque<_>>::new();
         for pending in cleanups.extract_if(.., |pending| pending.is_ready(now)) {
@@ -193,7 +194,7 @@ fn send_all(
     while let Some(first) = due.pop_front() {
         let result = target.send_cleanup(&first.cleanup, budget());
         let hazard = target.deferred_hazard(&first.cleanup);
-        match follow_up(Sender::Unattended, &result, hazard) {
+        match follow_up(Origin::Unattended, &result, hazard) {
             FollowUp::Done => {}
             FollowUp::Repeat(delay) => later.extend(first.repeat_once(delay)),
             FollowUp::Retry => {
@@ -213,7 +214,7 @@ fn send_all(
         let confirmed = target.pipeline_cleanups(&batch, budget());
         for pending in due.drain(..confirmed) {
             let hazard = target.deferred_hazard(&pending.cleanup);
-            if let FollowUp::Repeat(delay) = follow_up(Sender::Unattended, &Ok(()), hazard) {
+            if let FollowUp::Repeat(delay) = follow_up(Origin::Unattended, &Ok(()), hazard) {
                 later.extend(pending.repeat_once(delay));
             }
         }

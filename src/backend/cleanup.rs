@@ -13,15 +13,17 @@
 //! | Connection refused for lack of a password | Done | Done | Retry |
 //! | Any other error | Done | Done | Repeat |
 //!
-//! The columns are the kinds of [`Sender`]. To *retry* is to send the cleanup until its result
+//! The columns are the kinds of [`Origin`]. To *retry* is to send the cleanup until its result
 //! changes or the time runs out. To *repeat* is to send it only once more, after a delay.
 //!
-//! A completion is sent again on the caller's thread. Everybody else leaves that to the
-//! `background` worker, which sends the cleanup at once and then applies the table itself.
+//! A guard, a waiter and a Redlock node do not send the cleanup again themselves. Unless it is
+//! done, they submit it to the `background` worker, which sends it at once and applies the table to
+//! that result. A completion is sent again on the caller's thread until its time runs out, and is
+//! then treated like a guard's release.
 //!
-//! A cleanup that has no result yet goes straight to that worker. That happens if it must wait for
-//! a [`Prerequisite`](super::Prerequisite), if the caller has no time left, if the server is known
-//! to be unresponsive, if the lease is already lost, and after a failed downgrade.
+//! A guard skips its own attempt, and submits the cleanup right away, if it could not join its
+//! watchdog or if a downgrade has failed. An ordinary release also skips it if no time is left, if
+//! the server is known to be unresponsive, or if the lease is already lost.
 
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ use crate::timing::{FAILOVER_DELAY, ROLLBACK_REPEAT_DELAY};
 
 /// On whose behalf a cleanup was sent. This decides which failures are final.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sender {
+pub(crate) enum Origin {
     /// A guard, which reports a failure to the program.
     Guard,
     /// A job's completion, which is costly to lose. The server recognizes a copy that it has
@@ -68,13 +70,14 @@ pub(crate) enum FollowUp {
     Done,
     /// Send it again until the result changes.
     Retry,
-    /// Send it once more after this delay, unless this attempt was already the repetition.
+    /// Send it once more after this delay, unless this attempt was already the repetition. Only
+    /// the worker and a completion use the delay.
     Repeat(Duration),
 }
 
 /// Applies the table above. The `hazard` matters only if the cleanup was confirmed.
 pub(crate) fn follow_up<T>(
-    sender: Sender,
+    origin: Origin,
     result: &Result<T, Failure>,
     hazard: Hazard,
 ) -> FollowUp {
@@ -88,10 +91,10 @@ pub(crate) fn follow_up<T>(
     if failure.is_transient() {
         return FollowUp::Retry;
     }
-    match sender {
-        Sender::Completion if failure.error.kind() == ErrorKind::Indeterminate => FollowUp::Retry,
-        Sender::Guard | Sender::Completion => FollowUp::Done,
-        Sender::Unattended if failure.is_turned_away => FollowUp::Retry,
-        Sender::Unattended => FollowUp::Repeat(ROLLBACK_REPEAT_DELAY),
+    match origin {
+        Origin::Completion if failure.error.kind() == ErrorKind::Indeterminate => FollowUp::Retry,
+        Origin::Guard | Origin::Completion => FollowUp::Done,
+        Origin::Unattended if failure.is_turned_away => FollowUp::Retry,
+        Origin::Unattended => FollowUp::Repeat(ROLLBACK_REPEAT_DELAY),
     }
 }

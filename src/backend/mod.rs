@@ -71,7 +71,7 @@ use std::time::Duration;
 
 pub(crate) use background::{BackgroundWorker, Prerequisite};
 pub(crate) use budget::{Budget, Timeouts};
-pub(crate) use cleanup::{FollowUp, Hazard, Sender, follow_up};
+pub(crate) use cleanup::{FollowUp, Hazard, Origin, follow_up};
 pub(crate) use config::{AddressMapping, NodeConfig, Scheduler};
 pub use connection::{ConnectionManager, Credentials, ManagedConnection};
 pub(crate) use connection::{CredentialsProvider, Endpoint, Tls};

@@ -1,7 +1,7 @@
 //! What the two kinds of deployment have in common.
 //!
 //! A lock is stored either on one primary (`primary`) or on a quorum of nodes (`redlock`). Both
-//! implement the traits below, so the layers above need not know which one they use.
+//! implement the traits below, so acquiring, renewing and releasing work the same way on both.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ pub(crate) trait LockStore: CleanupTarget {
     /// Returns `true` only if the lock has neither a lease nor a waiter.
     fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure>;
 
-    /// Measures the time of one round trip.
+    /// Measures the time of one round trip. On Redlock, each node gets a full budget of its own.
     fn ping(&self, budget: Budget) -> Result<Duration, Failure>;
 
     /// Returns every node that stores locks. An outdated view of the topology is refreshed.

@@ -164,9 +164,9 @@ impl Client {
     ///
     /// The process ends as soon as the server has confirmed all of that, and after half a second at
     /// the latest. A lease that could not be shortened by then lasts for its TTL. In the meantime,
-    /// other threads can still release their locks and complete their jobs. A call that fails because
-    /// of the exit first sleeps for a second, so that its error does not end `main` with another
-    /// code. If several threads call this method, the first `code` is used.
+    /// other threads can still release their locks and complete their jobs. A call that fails
+    /// because of the exit first sleeps for a second, so that its error does not end `main` with
+    /// another code. If several threads call this method, the first `code` is used.
     ///
     /// This method covers only the locks of this client and its clones, and in a forked child it
     /// only exits. It does not stop child processes, which can therefore outlive the lease.
@@ -175,8 +175,9 @@ impl Client {
     /// them has failed, its guard is dropped as usual, so call
     /// [`Lease::abandon`](crate::Lease::abandon) first if the work needs repair.
     ///
-    /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do not
-    /// call it directly from a signal handler. Crates such as `ctrlc` run your handler on a thread.
+    /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do
+    /// not call it directly from a signal handler. Crates such as `ctrlc` run your handler on a
+    /// thread.
     ///
     /// # Examples
     ///

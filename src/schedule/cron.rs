@@ -1,7 +1,7 @@
 //! Finds the occurrences of a cron expression, by the rules of Vixie cron and cronie.
 //!
-//! Kubernetes also accepts `?` and `5/15`, which are translated. An expression whose day fields mean
-//! something else there is rejected.
+//! Kubernetes also accepts `?` and `5/15`, which are translated. An expression whose day fields
+//! mean something else there is rejected.
 
 use std::{array, env};
 

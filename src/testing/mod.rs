@@ -73,7 +73,8 @@ pub fn queued(client: &Client) -> usize {
     client.inner.local_queues.waiting()
 }
 
-/// Returns the number of requests that found the pool of `client` exhausted, and have no result yet.
+/// Returns the number of requests that found the pool of `client` exhausted, and have no result
+/// yet.
 #[doc(hidden)]
 pub fn pipelined(client: &Client) -> usize {
     let nodes = client.inner.backend.nodes().unwrap_or_default();

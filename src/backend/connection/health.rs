@@ -55,8 +55,9 @@ impl Health {
         state.round_trips = [Some(round_trip), previous];
     }
 
-    /// Records that a release or a rollback has used up a full I/O timeout, or that a release has
-    /// waited that long for a renewal. The timeouts of other requests are not recorded.
+    /// Records that a request on `Route::Cleanups` has used up a full I/O timeout, that a Redlock
+    /// cleanup has timed out or found the backlog full, or that a release has waited a full timeout
+    /// for a renewal. The timeouts of other requests are not recorded.
     pub(crate) fn record_timeout(&self) {
         let mut state = self.0.lock();
         let now = Instant::now();

@@ -403,9 +403,9 @@ impl Pipeliner {
 /// Returns the time limit for a round trip of a batch whose entries have these `timeouts`.
 ///
 /// That is the longest of them, because a caller with less time can stop waiting by itself.
-/// Renewals are different: if the connection is dead, the most urgent one needs it to be replaced in
-/// time for a retry. That renewal sets the limit, which is raised toward `floor` so that one nearly
-/// expired lease does not fail the whole batch.
+/// Renewals are different: if the connection is dead, the most urgent one needs it to be replaced
+/// in time for a retry. That renewal sets the limit, which is raised toward `floor` so that one
+/// nearly expired lease does not fail the whole batch.
 fn shared_timeout(
     kind: BatchKind,
     timeouts: impl Iterator<Item = Duration> + Clone,

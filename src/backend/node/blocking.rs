@@ -25,7 +25,8 @@ use crate::timing::{BLOCK_TIMEOUT, SUSPENSION};
 
 /// How many claims of one client can be blocked on a node at once.
 pub(crate) const BLOCKING_POOL_SIZE: u32 = 2;
-/// Below this round-trip time, the additional commands cost more than the round trip that they save.
+/// Below this round-trip time, the additional commands cost more than the round trip that they
+/// save.
 const MIN_LATENCY: Duration = Duration::from_micros(400);
 
 /// The connections that may block. Nothing else uses them, so nothing else is delayed.

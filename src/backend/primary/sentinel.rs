@@ -14,7 +14,8 @@
 //! | `Recent` | Within [`MAX_DISCOVERY_AGE`] | Fails |
 //! | `BestEffort` | Within [`MAX_DISCOVERY_AGE`] | Goes to the last known primary |
 //!
-//! No check accepts a discovery that began before the primary last failed.
+//! Once a request through [`Sentinel::on_primary`] has had a transient failure, no check accepts a
+//! discovery that began before it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,7 +49,7 @@ pub(crate) struct Sentinel {
     discovering: Mutex<()>,
     /// When the last successful discovery began.
     confirmed_at: Mutex<Option<BootTime>>,
-    /// When a request to the primary last had a transient failure.
+    /// When a request through `on_primary` last had a transient failure.
     failed_at: Mutex<Option<BootTime>>,
     /// The round-trip time of the slowest sentinel among those that last agreed on the primary.
     discovery_latency: Mutex<Duration>,
@@ -298,7 +299,8 @@ impl Sentinel {
         Err(self.no_majority(answers))
     }
 
-    /// Returns the latency of the slowest sentinel that has named `primary`, if they are a majority.
+    /// Returns the latency of the slowest sentinel that has named `primary`, if they are a
+    /// majority.
     fn majority_latency(
         &self,
         primary: &(String, u16),

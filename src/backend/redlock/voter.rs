@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 
 use crate::backend::background::{BackgroundWorker, CleanupTarget};
 use crate::backend::budget::{Budget, Timeouts};
-use crate::backend::cleanup::{FollowUp, Hazard, Sender, follow_up};
+use crate::backend::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::{
@@ -112,7 +112,8 @@ impl Trace {
 /// An owner ID is absent before its first request and after its cleanup, and it is never used
 /// again. A result that finds no entry therefore knows that the cleanup has not waited for it.
 ///
-/// The last two fields do not affect the cleanup. They say whether a holder has this node's vote:
+/// The last two fields do not affect what a cleanup sends. They say whether a holder has this
+/// node's vote:
 ///
 /// | `vote` | `is_missing` | Meaning |
 /// |---|---|---|
@@ -581,20 +582,20 @@ impl Voter {
             if matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
                 voter.node.endpoint.health.record_timeout();
             }
-            voter.follow_up(cleanup, trace.max(state.trace), &result);
+            voter.defer_if_needed(cleanup, trace.max(state.trace), &result);
             report(result);
         });
     }
 
     /// Hands `cleanup` to the background worker, unless its `result` settles the `trace`.
-    fn follow_up(&self, cleanup: Cleanup, trace: Trace, result: &Result<Ownership, Failure>) {
+    fn defer_if_needed(&self, cleanup: Cleanup, trace: Trace, result: &Result<Ownership, Failure>) {
         let hazard = match trace {
             // There is nothing to remove, so it does not matter whether the cleanup arrived.
             Trace::Nothing => return,
             Trace::Stored => Hazard::None,
             Trace::Indeterminate => Hazard::LateAcquire,
         };
-        if follow_up(Sender::Unattended, result, hazard) == FollowUp::Done {
+        if follow_up(Origin::Unattended, result, hazard) == FollowUp::Done {
             return;
         }
         if result.is_err() {

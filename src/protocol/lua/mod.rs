@@ -13,8 +13,8 @@
 //! redundant: without it, every sequence of calls has the same replies and leaves the same keys.
 //!
 //! The files of a script are concatenated, so a slow path sees the variables of its fast path.
-//! Comments are not removed. A rollback, a shortening and a deferred release send their whole
-//! source with every call, so keep the comments in their files short.
+//! Comments are not removed. A rollback, a shortening and a deferred release usually send their
+//! whole source, so keep the comments in their files short.
 //!
 //! The tests compile this file too, so it depends only on `std`.
 //!

@@ -149,8 +149,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Asserts the action for each `(milliseconds, setback, action)` step, and returns the reason for
-    /// giving up at `until`.
+    /// Asserts the action for each `(milliseconds, setback, action)` step, and returns the reason
+    /// for giving up at `until`.
     fn check(until: Option<u32>, is_try: bool, steps: &[(u32, Setback, Action)]) -> Option<Reason> {
         let start = Instant::now();
         let until = until.map(|ms| start + ms * MS);

@@ -26,7 +26,7 @@ use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY};
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
 use crate::backend::{
-    Acquirer, Budget, Failure, FollowUp, Hazard, InFlight, Notifications, Prerequisite, Sender,
+    Acquirer, Budget, Failure, FollowUp, Hazard, InFlight, Notifications, Origin, Prerequisite,
     Subscription, Wakeup, follow_up,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
@@ -170,9 +170,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
                 Err(failure) => self.on_failure(failure)?,
             };
-            // Redlock's nodes can split their votes so that nobody wins. Even a caller that does
-            // not wait then tries again, because all contenders would otherwise report a free lock
-            // as busy.
+            // Redlock's nodes can split their votes so that nobody wins. A caller that does not
+            // wait then tries again a few times, because all contenders would otherwise report a
+            // free lock as busy. A queued caller takes the ordinary path.
             if let Some(pause) = self.acquirer.retry_in()
                 && !self.call.deadline.has_passed(Instant::now())
             {
@@ -205,8 +205,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let Err(cancelled) = self.call.check_cancelled() else {
             return Ok(());
         };
-        // A claim that has failed may still be granted. Recording the failure makes `roll_back`
-        // repeat the rollback, instead of trusting one that may have come too early.
+        // A claim that has timed out or lost its connection may still be granted. Recording the
+        // failure makes `roll_back` repeat the rollback, which may have come too early.
         if let Err(failure) = reply {
             self.on_failure(failure.clone())?;
         }
@@ -214,8 +214,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
-        // A refusal needs a rollback too if it has put the caller in the queue. On Redlock, it
-        // always does, because a minority of the nodes may have granted the lock.
+        // A refusal needs a rollback too if it has put the caller in the queue. On Redlock,
+        // every refusal needs one, because a minority of the nodes may have granted the lock.
         if self.queue.is_some() || self.acquirer.refusal_needs_rollback() {
             self.delivery = Delivery::MaybeApplied;
         }
@@ -299,8 +299,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     /// Sleeps for at most `delay`. Returns `Next` only after preparing a blocked claim.
     ///
-    /// `Next` says that this waiter is at the head of the queue, while somebody else still holds the
-    /// lock. An ordinary attempt would be refused, so it goes back to sleep if it cannot block.
+    /// `Next` says that this waiter is at the head of the queue, while somebody else still holds
+    /// the lock. An ordinary attempt would be refused, so it goes back to sleep if it cannot block.
     fn wait_for_next_attempt(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
         let until = Instant::now() + self.shorten(delay);
         let mut wakeup = if self.awaits_only_a_release() {
@@ -440,7 +440,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         });
         let store = self.client.backend.store();
         let result = store.clean_up(&rollback, self.budget(timeout));
-        // If a request has failed, even a confirmed rollback may have overtaken it:
+        // After a transient failure, even a confirmed rollback may have overtaken the request:
         //
         // 1. The request is delayed in the network, and times out.
         // 2. The rollback arrives on another connection, and finds nothing to remove.
@@ -452,7 +452,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         } else {
             Hazard::None
         };
-        if follow_up(Sender::Unattended, &result, hazard) != FollowUp::Done {
+        if follow_up(Origin::Unattended, &result, hazard) != FollowUp::Done {
             let in_flight = self.in_flight.take().map(Prerequisite::Request);
             self.client.background.submit(rollback, in_flight);
         }

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Ending, RawGuard};
-use crate::backend::{Cause, Failure, FollowUp, Hazard, Sender, follow_up};
+use crate::backend::{Cause, Failure, FollowUp, Hazard, Origin, follow_up};
 use crate::error::{Delivery, LossReason, Result};
 use crate::protocol::{Cleanup, Outcome, Ownership};
 use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
@@ -33,13 +33,15 @@ impl RawGuard {
         let command = self.release_command(outcome, Duration::ZERO);
 
         let unjoined = self.join_watchdog(timeout.max(self.client.backend.config.timeouts.io));
-        // The next local thread gets its turn at once, and waits on the server if it has to.
+        // A job has no local queue, so only the error matters. The outcome is sent even after a
+        // loss.
         let earlier_loss = self.lease.state.finish(LossReason::Released).err();
         let ending = if unjoined.is_some() {
             self.defer(command, unjoined, self.unresponsive())
         } else {
             let reply = self.send_confirmed(&command, give_up_at);
-            // `send_confirmed` has already dealt with a failover.
+            // `send_confirmed` has dealt with a failover. If it ran out of time instead, the
+            // outcome is now left to the background, like any other release.
             self.conclude(command, reply, Hazard::None)
         };
 
@@ -71,14 +73,16 @@ impl RawGuard {
 
         let first = self.send_until(command, give_up_at);
         let hazard = backend.store().release_hazard(keys);
-        let FollowUp::Repeat(delay) = follow_up(Sender::Completion, &first, hazard) else {
+        let FollowUp::Repeat(delay) = follow_up(Origin::Completion, &first, hazard) else {
             return first;
         };
         thread::sleep(delay);
         let second = match backend.store().clean_up(command, backend.budget()) {
             Ok(second) => second,
-            // A migrating slot cannot tell whether this is a retry, but its primary has not changed.
+            // A migrating slot cannot tell whether this is a retry, but its primary has not
+            // changed.
             Err(failure) if failure.cause == Cause::Migrating => return first,
+            // The first confirmation may be void, so any other failure starts the attempts anew.
             Err(_) => self.send_until(command, give_up_at)?,
         };
         if second == Ownership::NotHeld
@@ -97,7 +101,7 @@ impl RawGuard {
         loop {
             let result = backend.store().clean_up(command, backend.budget());
             let result = result.map_err(|failure| failure.after(delivery));
-            let next = follow_up(Sender::Completion, &result, Hazard::None);
+            let next = follow_up(Origin::Completion, &result, Hazard::None);
             let left = give_up_at.saturating_duration_since(Instant::now());
             match result {
                 Err(failure) if next == FollowUp::Retry && !left.is_zero() => {

@@ -66,6 +66,7 @@ impl RawGuard {
             reader: reader.clone(),
         };
         match backend.execute(&command, backend.budget()) {
+            // A downgrade is not a cleanup, and is not repeated after a failover.
             Ok(ownership) => self.conclude(release_writer, Ok(ownership), Hazard::None),
             Err(failure) => {
                 // Either of the two may hold the lock now, so both are freed. If the downgrade is

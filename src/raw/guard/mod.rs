@@ -22,7 +22,7 @@ use super::exit::Unfinished;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use crate::backend::{Budget, Failure, FollowUp, Hazard, Prerequisite, Sender, follow_up};
+use crate::backend::{Budget, Failure, FollowUp, Hazard, Origin, Prerequisite, follow_up};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Ownership, Release, Rollback};
 use crate::telemetry::EventKind;
@@ -98,6 +98,10 @@ impl RawGuard {
     }
 
     /// Rolls back a lock that was granted or handed off after the process began to exit.
+    ///
+    /// Cancelling a wait does not stop a grant that is already on its way. The caller would begin
+    /// its critical section just before the process ends, and the next holder would be told of
+    /// abandoned work that need never have started.
     pub(super) fn unless_exiting(self) -> Result<Self> {
         if !self.client.context.exit.has_begun() {
             return Ok(self);
@@ -244,8 +248,8 @@ impl RawGuard {
     /// Frees a lost lock in the background. The server may still have the lease, for example if
     /// only its replies were lost.
     ///
-    /// The critical section has outlasted its lease, so the release reports a crash. The next holder
-    /// then checks the work, as it would if the lease had simply expired.
+    /// The critical section has outlasted its lease, so the release reports a crash. The next
+    /// holder then checks the work, as it would if the lease had simply expired.
     fn free_lost(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, lost: Error) -> Ending {
         let state = &self.lease.state;
         let crash = Outcome::Crashed(Crash::Expired(state.acquisition.holder.clone()));
@@ -261,7 +265,8 @@ impl RawGuard {
         Ending::AlreadyLost(lost)
     }
 
-    /// Leaves `command` to the background worker, which first joins the watchdog if it is `unjoined`.
+    /// Leaves `command` to the background worker, which first joins the watchdog if it is
+    /// `unjoined`.
     fn defer(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, cause: Error) -> Ending {
         let watchdog = unjoined.map(Prerequisite::Watchdog);
         self.client.background.submit(command, watchdog);
@@ -269,15 +274,15 @@ impl RawGuard {
         Ending::Deferred(cause.with_delivery(Delivery::MaybeApplied).with_hint(hint))
     }
 
-    /// Turns the `reply` to `command` into an ending, and hands the command to the background worker
-    /// if it has to be sent again.
+    /// Turns the `reply` to `command` into an ending, and hands the command to the background
+    /// worker if it has to be sent again.
     fn conclude(
         &self,
         command: Cleanup,
         reply: Result<Ownership, Failure>,
         hazard: Hazard,
     ) -> Ending {
-        let is_done = follow_up(Sender::Guard, &reply, hazard) == FollowUp::Done;
+        let is_done = follow_up(Origin::Guard, &reply, hazard) == FollowUp::Done;
         match reply {
             Ok(ownership) => {
                 if !is_done {

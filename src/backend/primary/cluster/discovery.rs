@@ -129,7 +129,8 @@ impl Discovery {
         }
     }
 
-    /// Begins a refresh. The caller's `budget` applies only if it has to run on the caller's thread.
+    /// Begins a refresh. The caller's `budget` applies only if it has to run on the caller's
+    /// thread.
     fn begin_refresh(
         self: &Arc<Self>,
         state: &mut MutexGuard<'_, State>,

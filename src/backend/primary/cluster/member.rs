@@ -84,7 +84,8 @@ impl Member {
     ///
     /// Seeds go first, because the address of a discovered node may have a new owner. Nodes that
     /// were passed over take turns at the end, for a while. Afterward, a seed that was passed over
-    /// still follows the other seeds, so that a dead one does not delay every call of an idle client.
+    /// still follows the other seeds, so that a dead one does not delay every call of an idle
+    /// client.
     pub(super) fn rank(&self, now: BootTime) -> impl Ord + use<> {
         let passed_over_at = self.history.lock().passed_over_at;
         let recently = passed_over_at.filter(|at| now.since(*at) < SUSPENSION);

@@ -10,8 +10,8 @@
 //! | Belongs to another cluster, which has taken over its address | It lists none of the node IDs in our map | Likewise, but only if most seeds are such nodes |
 //!
 //! The last exception lets a client follow a cluster that has been rebuilt from scratch. One seed
-//! among several is not enough: if our own nodes missed a single survey, the client would move to the
-//! stranger for good, and acquire locks there that other clients hold on the real cluster.
+//! among several is not enough: if our own nodes missed a single survey, the client would move to
+//! the stranger for good, and acquire locks there that other clients hold on the real cluster.
 
 use std::sync::Arc;
 use std::thread;

@@ -160,7 +160,7 @@ fn resolve(program: &OsStr) -> OsString {
             .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
     };
     let is_path = program.as_encoded_bytes().contains(&b'/');
-    let path = env::var_os("PATH").filter(|_| !is_path);
+    let path = if is_path { None } else { env::var_os("PATH") };
     // An empty entry means the working directory. `./` keeps a name from being parsed as a flag.
     let mut candidates = path
         .iter()

@@ -117,6 +117,15 @@ impl Descendants {
 
     /// Repeats SIGKILL until all processes are gone, and returns a message that names them. After
     /// [`KILL_TIMEOUT`], the error names the survivors.
+    ///
+    /// One round is not enough for processes outside the command's group:
+    ///
+    /// 1. `list` finds process A.
+    /// 2. A forks B.
+    /// 3. SIGKILL reaches only A.
+    ///
+    /// B would keep working after the lock is released. The root adopts it, so a later round finds
+    /// it.
     pub(super) fn kill(&mut self) -> Result<Option<String>, String> {
         let deadline = Instant::now() + KILL_TIMEOUT;
         let mut killed = None;
@@ -126,7 +135,9 @@ impl Descendants {
             }
             self.signal(Target::All, Signal::KILL);
             // Listing them first would delay the signal. They remain as zombies until reaped.
-            killed = killed.or_else(|| notice("SIGKILL", &self.list()));
+            if killed.is_none() {
+                killed = notice("SIGKILL", &self.list());
+            }
             thread::sleep(KILL_INTERVAL);
             self.reap();
         }
@@ -137,6 +148,11 @@ impl Descendants {
     pub(super) fn reap(&mut self) -> Option<ExitStatus> {
         let mut exit = None;
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            // Reaping frees the PID, so it must be forgotten now. Otherwise:
+            //
+            // 1. The command exits, but its children keep this process waiting.
+            // 2. The kernel gives the PID to an unrelated process.
+            // 3. A later `signal` kills that process.
             if self.command == Some(pid) {
                 self.command = None;
                 exit = Some(ExitStatus::from_raw(status.as_raw()));
@@ -147,8 +163,14 @@ impl Descendants {
 
     /// Returns whether all processes are gone. If there is a root, it must be this process.
     ///
-    /// A listing can miss a process, but not its ancestor among our children, which stays listed
-    /// until we reap it. Asking the kernel is still better, because `/proc` may be restricted.
+    /// A listing is not a snapshot, so it can miss a process:
+    ///
+    /// 1. The scan reads the directory, which contains A.
+    /// 2. A forks B and exits, so the scan finds no living process.
+    ///
+    /// B's ancestor among our own children stays listed until we reap it, if only as a zombie. That
+    /// is why this uses `list` rather than `living`. Asking the kernel is still better, because
+    /// `/proc` may be restricted.
     pub(super) fn are_gone(&self) -> bool {
         match (self.root, self.group) {
             (Some(_), _) if self.since.is_some() => self.list().is_empty(),
@@ -229,6 +251,9 @@ fn has_zombie() -> Result<bool, Errno> {
 }
 
 /// Reaps this process's exited children, apart from one whose PID must remain valid.
+///
+/// If that one were reaped, the kernel could give its PID to an unrelated process, which a later
+/// signal would then hit.
 pub(super) fn reap_except(spared: Option<Pid>) {
     if has_zombie() == Ok(true) {
         for child in children().iter().filter(|child| Some(child.pid) != spared) {
@@ -285,10 +310,12 @@ fn parse_stat(pid: Pid, stat: &[u8]) -> Option<Entry> {
     let state = fields.next()?;
     let parent = fields.next()?;
     let group = fields.next()?;
+    // This is field 22 in proc_pid_stat(5), and `group` was field 5.
+    let start_time = fields.nth(16)?.parse().ok()?;
     Some(Entry {
         pid,
         name: name.into(),
-        birth: (fields.nth(16)?.parse().ok()?, pid.as_raw_nonzero().get()),
+        birth: (start_time, pid.as_raw_nonzero().get()),
         parent: parse_pid(parent),
         group: parse_pid(group),
         is_zombie: state == "Z",

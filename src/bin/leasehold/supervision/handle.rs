@@ -63,7 +63,8 @@ impl Reaper {
     }
 
     fn try_spawn() -> io::Result<Self> {
-        let is_detached = File::open("/dev/tty").is_err() || has_nohup() && !stdin().is_terminal();
+        let has_terminal = File::open("/dev/tty").is_ok();
+        let is_detached = !has_terminal || (has_nohup() && !stdin().is_terminal());
         let group = if is_detached {
             Group::Dedicated
         } else {

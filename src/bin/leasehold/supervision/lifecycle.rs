@@ -35,7 +35,7 @@ pub(super) struct Lifecycle {
 }
 
 /// How far the command is from being killed. The table shows the next phase after each event, and a
-/// dash means that the phase stays the same.
+/// dash means that the variant stays the same.
 ///
 /// | Phase      | Termination signal | Exit with survivors    | Timeout  | Stop order           |
 /// |------------|--------------------|------------------------|----------|----------------------|
@@ -112,6 +112,7 @@ impl Lifecycle {
         status: Option<ExitStatus>,
         are_gone: bool,
     ) -> Action {
+        // A command that is still running when the lifecycle finishes is about to be killed.
         let wait_status = status.map_or(SIGKILL, ExitStatus::into_raw);
         let mut timeout = CHECK_INTERVAL;
         if let Some(status) = status {

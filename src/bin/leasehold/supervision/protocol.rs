@@ -4,7 +4,11 @@
 //! replies with [`Event`]s. EOF, which the kernel delivers however `leasehold` exits, tells the
 //! reaper to kill all its descendants. To spare them, `leasehold` kills the reaper first.
 //!
-//! Deadlines are readings of [`boot_time`], so that a delayed message cannot extend them.
+//! Deadlines are readings of [`boot_time`] rather than durations. With a duration:
+//!
+//! 1. `leasehold` sends "20 s remain" while the reaper is stopped.
+//! 2. The lease expires, and another host acquires the lock.
+//! 3. The reaper resumes, reads the order, and lets the command run for 20 s more.
 
 use std::io::{self, BufRead, Write};
 use std::os::unix::net::UnixStream;
@@ -57,7 +61,11 @@ pub(super) enum Event {
     Spawned { pid: i32, is_subreaper: bool },
     /// The command has run for too long and is being terminated. The outcome follows.
     TimedOut,
-    /// Tells the user which processes were signaled. Printing this could block the reaper.
+    /// Tells the user which processes were signaled. If the reaper printed this itself:
+    ///
+    /// 1. The command fills the stderr pipe, which nobody reads.
+    /// 2. The reaper blocks while it prints the notice of a SIGTERM.
+    /// 3. The lease expires, and the reaper never sends SIGKILL.
     Notice(String),
     /// The command has exited, and its descendants may live on. This is the outcome, unless it
     /// crosses an order that ends them.

@@ -76,7 +76,8 @@ impl Guard {
         }
     }
 
-    /// Returns the larger token of a pair, which exceeds those of the earlier holders of both locks.
+    /// Returns the larger token of a pair, which exceeds those of the earlier holders of both
+    /// locks.
     pub(super) fn fencing_token(&self) -> FencingToken {
         let [first, second] = self.leases().map(Lease::fencing_token);
         first.max(second)
@@ -162,7 +163,8 @@ fn acquire_lock(
         Some(duration) => options.hold_at_least(duration),
         None => options,
     };
-    let (name, options) = (&common.name, cooldown(limits(common)));
+    let name = &common.name;
+    let options = cooldown(limits(common));
     if let Some(permits) = lock.permits {
         let semaphore = client.semaphore(name, permits).with_options(options);
         semaphore.acquire_with(policy).map(Guard::Semaphore)

@@ -76,7 +76,8 @@ pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -
         }
     };
     export_variables(&mut command, &guard);
-    let (is_job, group) = (mode.kind() == Kind::Job, reaper.group);
+    let is_job = mode.kind() == Kind::Job;
+    let group = reaper.group;
     match supervise(reaper, command, guard.leases(), common, is_job, &signals) {
         Ok(Outcome::Exited(status)) => {
             let mut exit = exit(status);
@@ -227,7 +228,8 @@ fn exit(status: ExitStatus) -> Exit {
         let code = status.code().unwrap_or(-1) as u8;
         return Exit::new(code, format!("exit code {code}"));
     };
-    let (code, reason) = (exit_code(signal), format!("killed by signal {signal}"));
+    let code = exit_code(signal);
+    let reason = format!("killed by signal {signal}");
     // A reader that has seen enough, such as `head`, ends a command in the ordinary way.
     if signal == SIGPIPE {
         Exit::new(code, reason)

@@ -50,8 +50,8 @@ impl Progress {
     /// Makes the client report its failed attempts. Without a terminal for the status line, it
     /// prints a single warning instead.
     ///
-    /// It also warns if `--permits` is ignored. Unless an override is the cause, that ends by itself,
-    /// so it is not worth a mail from cron. With `--verbose`, the library logs it.
+    /// It also warns if `--permits` is ignored. Unless an override is the cause, that ends by
+    /// itself, so it is not worth a mail from cron. With `--verbose`, the library logs it.
     pub(super) fn observe(
         self: Arc<Self>,
         builder: ClientBuilder,

@@ -58,8 +58,8 @@ pub(super) fn rollback(guard: Guard, client: &Client) {
     }
 }
 
-/// Releases a lock that was lost or about to expire. The lease may still be valid, but the next holder
-/// must not find a clean predecessor.
+/// Releases a lock that was lost or about to expire. The lease may still be valid, but the next
+/// holder must not find a clean predecessor.
 pub(super) fn abandon(guard: Guard, client: &Client) {
     for lease in guard.leases() {
         lease.abandon();

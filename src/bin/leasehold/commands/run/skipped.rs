@@ -29,7 +29,8 @@ pub(super) fn explain(
     skip: Skip,
     start: SystemTime,
 ) {
-    let (job, name) = (job_handle(client, options), &options.common.name);
+    let job = job_handle(client, options);
+    let name = &options.common.name;
     if skip == Skip::OtherSchedule {
         report(&format!(
             "skipping {name:?}: it was completed under a different schedule or time zone; \
