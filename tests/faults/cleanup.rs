@@ -72,6 +72,23 @@ fn cleanup_is_retried_until_confirmed_and_outlives_the_client() -> TestResult {
     Ok(())
 }
 
+/// A node can keep rejecting one cleanup, as it does while the keys of a slot are being migrated.
+#[test]
+fn cleanup_that_keeps_failing_does_not_hold_up_the_others() -> TestResult {
+    let (redis, client) = setup();
+    let (stuck, other) = (client.mutex("stuck").lock()?, client.mutex("other").lock()?);
+    let stuck_release = runs_on("release", "stuck");
+    redis.proxy.always(stuck_release, DisconnectBeforeRequest);
+    let outage = redis.proxy.always(is_release, DisconnectBeforeRequest);
+    assert_err(stuck.unlock(), Unavailable);
+    assert_err(other.unlock(), Unavailable);
+
+    outage.remove();
+    wait_until_free(&redis, "other");
+    assert!(redis.exists("stuck"));
+    Ok(())
+}
+
 #[test]
 fn flush_waits_for_background_releases() -> TestResult {
     let (redis, client) = setup();
@@ -292,18 +309,25 @@ fn shortened_timeout_does_not_make_the_server_unresponsive() -> TestResult {
     Ok(guard.unlock()?)
 }
 
-#[test]
-fn rollback_is_repeated_in_case_the_acquire_arrives_late() -> TestResult {
+/// The first rollback is the waiter's own, and the second is the background worker's.
+#[rstest]
+fn acquire_that_arrives_after_its_rollback_is_rolled_back_again(
+    #[values(1, 2)] earlier_rollbacks: usize,
+) -> TestResult {
     let redis = ProxiedServer::start();
     let client = client_with_long_timeouts(redis.builder());
-    // The first round also loads the script.
-    for _ in 0..2 {
-        redis.proxy.reset_counts();
-        redis.proxy.once(is_acquire, DisconnectBeforeRequest);
-        client.mutex("job").lock()?.unlock()?;
-        assert!(client.flush(TIMEOUT));
-    }
-    assert!(redis.proxy.count(is_rollback) >= 2);
+    let proxy = &redis.proxy;
+    proxy.once(is_acquire, DisconnectBeforeRequest);
+    let earlier = proxy.rule(is_rollback, DelayReply(ms(0)), Times::N(earlier_rollbacks));
+    let later = proxy.always(is_rollback, DisconnectBeforeRequest);
+    client.mutex("job").lock()?.unlock()?;
+    assert!(earlier.wait_hits(earlier_rollbacks, TIMEOUT));
+
+    redis.replay(&redis.first_request("acquire", "job"));
+    assert!(redis.exists("job"));
+    later.remove();
+    assert!(client.flush(TIMEOUT));
+    assert!(!redis.exists("job"), "the late grant was left behind");
     Ok(())
 }
 

@@ -134,15 +134,22 @@ fn nodes_may_deny_blpop(#[values(1, 3)] denying: usize) -> TestResult {
 }
 
 #[rstest]
-fn cancelled_claim_leaves_nothing_behind(#[values(false, true)] is_late: bool) -> TestResult {
+#[case::punctual_claim(false, ms(0))]
+#[case::late_claim(true, ms(0))]
+#[case::late_claim_is_answered_before_the_rollback(true, secs(2))]
+fn cancelled_claim_leaves_nothing_behind(
+    #[case] is_late: bool,
+    #[case] rollback_reply_delay: Duration,
+) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let client = remote_client(&redlock)?;
     let holder = rotated_client(&redlock, 0);
     let guard = holder.mutex("job").lock()?;
     assert!(holder.flush(TIMEOUT));
+    let proxy = &redlock.nodes[0].proxy;
+    proxy.once(is_rollback, Action::DelayReply(rollback_reply_delay));
     if is_late {
         // The claim reaches this node after the rollback and the release, and gets its vote.
-        let proxy = &redlock.nodes[0].proxy;
         proxy.once(named("BLPOP"), Action::DelayRequest(secs(1)));
     }
     let token = CancellationToken::new();

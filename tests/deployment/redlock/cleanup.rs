@@ -37,25 +37,44 @@ fn node_whose_reply_was_lost_is_not_rolled_back_under_the_holder() -> TestResult
     Ok(())
 }
 
-/// The acquire reaches one node after the first cleanup, which therefore finds nothing.
+/// The acquire reaches one node after the first cleanups, which therefore find nothing.
 #[rstest]
-fn cleanup_is_repeated_where_a_vote_was_indeterminate(#[values(false, true)] used: bool) {
+fn cleanup_is_repeated_where_a_vote_was_indeterminate(
+    #[values(false, true)] used: bool,
+    #[values(1, 2)] earlier_cleanups: usize,
+) -> TestResult {
     let (redlock, client) = start(3);
+    // A release that finds its script missing is sent twice, which would upset the count below.
+    client.mutex("other").lock()?.unlock()?;
+    assert!(client.flush(TIMEOUT));
+
     let late = &redlock.nodes[2];
     let withheld = inject_once(late, "acquire", Action::DisconnectBeforeRequest);
-    let guard = client.mutex("job").lock().unwrap();
+    let is_cleanup = |r: &Request| is_release(r) || is_rollback(r);
+    let times = Times::N(earlier_cleanups);
+    let earlier = late
+        .proxy
+        .rule(is_cleanup, Action::DelayReply(ms(0)), times);
+    let later = inject(late, "rollback", Action::DisconnectBeforeRequest);
+    let guard = client.mutex("job").lock()?;
     assert!(withheld.wait_hit(TIMEOUT));
-    let script = if used { "release" } else { "rollback" };
-    let cleanups = late.watch(|r: &Request| is_release(r) || is_rollback(r));
     if used {
-        guard.unlock().unwrap();
+        guard.unlock()?;
     } else {
-        guard.release_unused().unwrap();
+        guard.release_unused()?;
     }
+    assert!(earlier.wait_hits(earlier_cleanups, TIMEOUT));
+
+    late.replay(&late.first_request("acquire", "job"));
+    assert!(late.exists("job"));
+    later.remove();
     assert!(client.flush(TIMEOUT));
-    assert!(cleanups.hits() >= 2, "{}", cleanups.hits());
+    assert!(!late.exists("job"), "the late vote was left behind");
+
+    let script = if used { "release" } else { "rollback" };
     let punctual = redlock.nodes[0].proxy.count(runs_on(script, "job"));
     assert_eq!(punctual, 1);
+    Ok(())
 }
 
 /// A node that is 20 ms late for two locks has a backlog, and a cleanup does not wait for it.

@@ -282,6 +282,19 @@ fn delayed_request_does_not_follow_the_release(#[values(false, true)] panics: bo
 }
 
 #[test]
+fn delayed_request_does_not_replace_the_vote_of_the_next_holder() -> TestResult {
+    let (redlock, rival) = start(3);
+    let (_guard, request) = capture_restore(&redlock);
+    redlock.nodes.iter().for_each(|node| node.query("DEL job"));
+    let next = rival.mutex("job").try_lock()?;
+    wait_for_copies(&redlock, 3);
+    for node in &redlock.nodes {
+        node.replay(&request);
+    }
+    Ok(next.lease().verify()?)
+}
+
+#[test]
 fn delayed_request_does_not_hide_a_holder_in_between() -> TestResult {
     let (redlock, rival) = start(3);
     let (_guard, request) = capture_restore(&redlock);
