@@ -13,7 +13,8 @@
 //! | Due | `due` has passed | An attempt is confirmed, or fails for good |
 //! | Awaiting its repetition | `is_repeat`, and `due` is in the future | `due` passes. It is then due again, but is not repeated a second time |
 //!
-//! In any state, a cleanup is dropped at `expires_at`. `Client::flush` waits until none is left.
+//! In any state, a cleanup is dropped at the end of the first round after `expires_at`, and its
+//! lease is left to expire. `Client::flush` waits until every cleanup is finished or dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -116,11 +117,11 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
         Arc::strong_count(&self.pending) > 1
     }
 
-    /// Waits for `prerequisite`, if there is one, and then sends `cleanup` until it is confirmed.
+    /// Hands `cleanup` to the worker, which sends it once `prerequisite` has finished.
     pub(crate) fn submit(&self, mut cleanup: Cleanup, prerequisite: Option<Prerequisite>) {
-        // The server may be receiving our requests although its replies are lost. A deferred
-        // release therefore depends on no reply: it carries its whole script, and does not wait
-        // for a `PING`. The same goes for every rollback. Only the pipeline that follows a
+        // The server may be receiving our requests although its replies are lost. This flag makes a
+        // release independent of any reply, as a rollback always is: it carries its whole script,
+        // and skips the `PING` that checks an idle connection. Only the pipeline that follows a
         // confirmation relies on the script cache.
         if let Cleanup::Release(release) = &mut cleanup {
             release.is_deferred = true;
@@ -136,14 +137,13 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
                 _pending: self.pending.clone(),
             });
         }
-        // The cleanup must be in the channel before the thread is started. Otherwise, an idle
-        // thread could exit in between, and nobody would send it until the next submission.
         let target = self.target.clone();
         let timeouts = self.timeouts;
         // The thread outlives the client if it has to. Without a sender of its own, it would then
         // find the channel disconnected, and spin instead of sleeping until a cleanup is due.
         let sender = self.worker.sender().clone();
-        // If the spawn fails, the next submission tries again.
+        // This has to follow the `send` above. Otherwise, an idle thread could exit in between, and
+        // the cleanup would wait for the next submission, as it does if the spawn fails.
         let _ = self.worker.start(move |inbox| {
             run(&*target, timeouts, &inbox);
             drop(sender);
@@ -165,8 +165,9 @@ fn run(target: &impl CleanupTarget, timeouts: Timeouts, inbox: &Inbox<Pending>) 
             return;
         }
 
-        // A failure that has to be retried ends the round for its node. Grouping by node keeps one
-        // dead primary of a cluster from holding up the cleanups on the others.
+        // A failure that has to be retried ends the round for its node. With the cleanups grouped
+        // by node, a dead primary of a cluster costs the others only one timeout per round, however
+        // many cleanups are waiting for it.
         let now = Instant::now();
         let mut by_node = BTreeMap::<_, VecDeque<_>>::new();
         for pending in cleanups.extract_if(.., |pending| pending.is_ready(now)) {

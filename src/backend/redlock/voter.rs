@@ -207,7 +207,8 @@ impl PendingRequest {
     }
 }
 
-/// The result of the most recently submitted request that has one.
+/// The result of the most recently submitted request that has one. It covers only the ordered
+/// queues, and therefore neither renewals nor blocked claims.
 #[derive(Default)]
 struct LatestResult {
     submitted_at: Option<Instant>,
@@ -241,7 +242,7 @@ pub(super) struct Voter {
     blockers: Worker<Box<dyn FnOnce() + Send>>,
     /// Retries cleanups on this node alone, outside the ordered queues.
     background: BackgroundWorker<Node>,
-    /// The owner IDs that still need a cleanup. The keys have no attempt number.
+    /// The owner IDs that still need a cleanup. They are stored without an attempt number.
     owners: Mutex<HashMap<Owner, OwnerState>>,
     latest: Mutex<LatestResult>,
 }
@@ -270,7 +271,7 @@ impl Voter {
         Arc::strong_count(self) > 1 || self.background.has_pending()
     }
 
-    /// Returns the round-trip time, or `None` if the last request failed.
+    /// Returns the round-trip time, or `None` if the [`LatestResult`] is a failure.
     pub(super) fn latency(&self) -> Option<Duration> {
         if self.latest.lock().failure.is_some() {
             return None;
@@ -448,7 +449,8 @@ impl Voter {
         self.node.blocking.try_get()
     }
 
-    /// Sends a blocked claim, or an ordinary request if that does not work. Waits for the reply.
+    /// Sends a blocked claim, and waits for the reply. If blocking does not work, it sends the same
+    /// attempt without the `BLPOP`, which still bypasses the ordered queue.
     fn claim<C: Claim>(
         &self,
         connection: BlockingConnection,
@@ -471,8 +473,8 @@ impl Voter {
                 result => return result,
             }
         }
-        // No cleanup waits for this request, so a timeout has to close its socket. A pipeline that
-        // it shared with others would stay open, and could deliver it after the last rollback.
+        // The request needs a connection of its own, which a timeout closes. A pipeline that it
+        // shared with others would stay open, and could deliver it after the last rollback.
         self.node.execute_alone(Addressing::Direct, request, budget)
     }
 
@@ -541,8 +543,9 @@ impl Voter {
         drop(owners);
 
         // After a plain refusal, as for most failures of `try_lock`, there is nothing to roll back.
-        // A node whose last request failed is still asked, so that it counts toward the quorum only
-        // if it replies. A release is always sent, because the node records that the lease ended.
+        // A node whose last request failed is not skipped, so that it counts toward the quorum only
+        // if it replies. Nor is a release ever skipped, because it reports whether the node had the
+        // vote, and tells the node how the lease ended.
         let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
         if state.is_untouched() && self.latency().is_some() && is_rollback {
             report(Ok(Ownership::NotHeld));
@@ -559,8 +562,9 @@ impl Voter {
     /// 2. The node grants that attempt, or the attempt times out.
     /// 3. The cleanup fails, or overtakes the attempt that timed out.
     ///
-    /// Going by `trace` alone, nothing would be sent again, and the vote would stay. The entry
-    /// therefore remains in `owners` until the cleanup has a result, and collects those traces.
+    /// Going by `trace` alone, nothing would be sent again, and the vote would stay. An entry that
+    /// is in flight therefore remains in `owners` until the cleanup has a result, and collects
+    /// those traces.
     ///
     /// The caller may have its quorum by then and never see a failure, so it is up to this voter to
     /// hand the cleanup to the background worker.
@@ -590,7 +594,8 @@ impl Voter {
     /// Hands `cleanup` to the background worker, unless its `result` settles the `trace`.
     fn defer_if_needed(&self, cleanup: Cleanup, trace: Trace, result: &Result<Ownership, Failure>) {
         let hazard = match trace {
-            // There is nothing to remove, so it does not matter whether the cleanup arrived.
+            // The node has no vote to remove, and a pending request rolls itself back. If the node
+            // has missed a release, it merely lacks the record of a lease that it never granted.
             Trace::Nothing => return,
             Trace::Stored => Hazard::None,
             Trace::Indeterminate => Hazard::LateAcquire,

@@ -11,8 +11,13 @@
 //!
 //! # Leaving nothing behind
 //!
-//! A request that fails may still have been granted or queued, or may be so later. The waiter
-//! removes whatever an owner ID has left with a *rollback*, and never uses that ID again:
+//! A request that fails after it was sent may still have been granted or queued, or may be so
+//! later. The waiter removes whatever an owner ID has left with a *rollback*, and never uses that
+//! ID again. It keeps its ID after a refusal, and after a request that is known not to have run.
+//!
+//! Two fields decide what the rollback has to do. `delivery` says whether any request of the owner
+//! ID may have left something. `retry.outage` is set during an *outage*, which lasts from a
+//! transient failure, such as a timeout, until the server next refuses the lock as busy.
 //!
 //! | `delivery` | `retry.outage` | The server may have | The rollback is |
 //! |---|---|---|---|
@@ -119,7 +124,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
-    /// Waits for the lock. After an error, nothing is held or queued.
+    /// Waits for the lock. Before it returns an error, it rolls back.
     pub(super) fn run(mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
         let result = self.poll();
         if self.last_busy.is_some() {
@@ -153,7 +158,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
             let setback = match reply {
                 // The lease began on the server at some time after the request was sent. If the
                 // reply took most of the TTL, the caller would enter its critical section with a
-                // lease that is about to expire, or that has already passed to somebody else.
+                // lease that is about to expire, or that has already passed to somebody else. The
+                // request's timeout does not prevent that if this process was paused. Such a grant
+                // counts as a transient failure, so a caller that waits rolls back and tries again.
                 Ok(AcquireReply::Granted(_)) if latency >= lease.initial_ttl() * 9 / 10 => {
                     self.on_failure(late_grant(lease.initial_ttl()))?
                 }
@@ -196,8 +203,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Fails if the call was cancelled while it waited for the `reply` to a blocked claim, even if
     /// that has granted the lock. The rollback then frees it.
     ///
-    /// A cancellation cannot interrupt the block itself. The claim would stay on the server, and
-    /// could be granted after its rollback.
+    /// A cancellation does not interrupt the block itself. If it did, the claim would stay on the
+    /// server, and could be granted after its rollback.
     fn check_cancelled_during_block(
         &mut self,
         reply: &Result<AcquireReply<C::Reply>, Failure>,
@@ -247,6 +254,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
         // A request that was never sent does not undo what an earlier one has left.
         self.delivery = self.delivery.max(failure.delivery);
+        // No earlier request is forgotten here. One that is left in flight is the last of its owner
+        // ID, and the rollback that follows takes it.
         self.in_flight = failure.in_flight.clone();
         self.retry.on_failure(failure)
     }
@@ -283,7 +292,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
         };
         self.retry.report_outage();
         let wakeup = self.wait_for_next_attempt(delay)?;
-        // A notified waiter is likely to get the lock, so it does not wait for a batch.
+        // The backend collects the polls of all waiters in batches. A notified waiter is likely to
+        // get the lock, so its attempt is sent at once.
         self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
         match self.retry.state.expired(Instant::now()) {
             Some(reason) => Err(self.retry.give_up(reason, || self.busy_error())),
@@ -373,8 +383,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
     fn prepare_to_block(&mut self) -> bool {
         let backend = &self.client.backend;
-        // The server pushes to the wake key only if the last request asked for it. A server that
-        // refuses subscriptions may be a proxy, which would hang up on `BLPOP`.
+        // A blocked claim waits behind a `BLPOP`, which a release ends only if the last request has
+        // asked for that. A server that refuses subscriptions may be a proxy, which would hang up
+        // on `BLPOP`.
         let is_ready = self.command.may_block
             && self.retry.outage.is_none()
             && backend.is_subscribed(&self.request.keys);
@@ -469,8 +480,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
         self.client.backend.grace(&self.request.keys)
     }
 
-    /// During an outage, the rollback is unlikely to succeed in the foreground. A cancelled
-    /// process is about to exit, so it waits all the same.
+    /// During an outage, the rollback is unlikely to succeed in the foreground. A cancelled call
+    /// waits all the same, because its program is probably shutting down, and may exit before the
+    /// background worker has sent anything.
     fn rollback_timeout(&self, is_cancelled: bool) -> Duration {
         if is_cancelled || self.retry.outage.is_none() {
             FINAL_REQUEST_TIMEOUT.max(self.grace())
@@ -513,7 +525,10 @@ pub(super) fn describe_busy(busy: &Busy, request: &AcquireRequest) -> String {
 }
 
 /// Whether the longest block fits into a request's `timeout`, which already reflects the TTL and
-/// the caller's deadline. A lease counts from before the block, so only renewals make up for it.
+/// the caller's deadline.
+///
+/// A lease counts from before the block, so the caller loses that time. Renewals make up for it,
+/// but not under a `max_hold`, which counts from the same moment.
 fn can_afford_block(lease: LeasePolicy, timeout: Duration) -> bool {
     matches!(lease, LeasePolicy::Renewed { max_hold: None, .. }) && timeout > MAX_BLOCK
 }

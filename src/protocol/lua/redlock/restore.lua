@@ -1,9 +1,11 @@
 -- Restores a holder's vote on a node that never granted it, or no longer has it. Replies with
--- 'held' if the node now has the vote, and otherwise with 'not_held' or the quarantine's error.
+-- an error during the quarantine, and otherwise with 'held' or 'not_held' for the vote.
 --
 -- A client holds a Redlock lock while a majority of the nodes store its vote, 'OWNER#ATTEMPT', in
 -- the key `lock`. It asks for its missing votes so that it survives the next failure of a node, and
--- counts a restored vote once a later renewal finds it.
+-- counts a restored vote once a later renewal finds it. A client whose lease has run out never
+-- renews it again. A vote that is restored after that gives it nothing, and only keeps this node
+-- from voting for others until the client's cleanup arrives or `left_ms` has passed.
 --
 -- The client believed that its lease was valid when it sent this request. That may be false by now,
 -- because the request can be delayed for any length of time, and because a client learns of
@@ -14,7 +16,8 @@
 -- holder    the client that last got the vote, until it gives the vote back or is seen to expire
 -- crashed   the last client whose vote expired or who crashed, to be reported to the next holder
 -- released  the latest holder that released the lock cleanly
--- revoked   the latest holder that was force-unlocked, or reported a crash with its release
+-- revoked   the latest holder that was force-unlocked, or whose release told the next holder
+--           of a crash, such as a panic
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local quarantine_marker = KEYS[6]
 local vote = ARGV[1]
@@ -42,14 +45,14 @@ if value == vote then
   return 'held'
 end
 
--- Never overwrite another client's vote, or a cooldown:
+-- Never overwrite another client's vote, or a cooldown that keeps a released lock unavailable:
 --
 -- 1. A's request is delayed, and A's lease ends.
 -- 2. B acquires the lock with a bare majority that includes this node.
 -- 3. A's request arrives.
 --
--- Replacing the vote would leave B without a majority while it still trusts its lease, so a third
--- client could acquire the lock too.
+-- Replacing the vote would leave B without a majority while it still trusts its lease. Once A's
+-- vote had gone again, a third client could acquire the lock too.
 --
 -- Two values are safe to replace. One is a reservation for a waiter, which `is_unclaimed` treats as
 -- no value, because nobody counts it as a vote. The other is a vote for another attempt by the same
@@ -70,7 +73,9 @@ end
 -- the token that it read from the nodes, and it may have read them before the holder raised it.
 --
 -- A later holder whose lease expired is not detected, because it leaves neither entry. The node
--- cannot tell it from a contender that won only a minority of the votes and then died.
+-- cannot tell it from a contender that won only a minority of the votes and then died. This gap is
+-- accepted, because B can acquire during A's lease only if nodes have lost votes that A counted on,
+-- and the algorithm does not promise mutual exclusion then.
 local function ends_lease(entry)
   return field(entry, 'owner') == owner or token_in(entry) >= tonumber(token)
 end
