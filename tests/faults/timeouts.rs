@@ -21,7 +21,8 @@ enum Fault {
     Paused,
     Refused,
     BlackHole,
-    NoReplyTo(&'static str),
+    NoReplyToCommand(&'static str),
+    NoReplyToScript(&'static str),
 }
 
 impl Fault {
@@ -33,9 +34,11 @@ impl Fault {
                 redis.proxy.partition();
             }
             Self::BlackHole => redis.proxy.black_hole(true),
-            Self::NoReplyTo(name) => {
-                let matches = move |r: &Request| r.name() == name || r.runs(name);
-                redis.proxy.always(matches, DropReply);
+            Self::NoReplyToCommand(name) => {
+                redis.proxy.always(named(name), DropReply);
+            }
+            Self::NoReplyToScript(name) => {
+                redis.proxy.always(|r| r.runs(name), DropReply);
             }
         }
     }
@@ -77,9 +80,9 @@ fn unresponsive_nodes(server: &Server) -> [Proxy; 4] {
 #[case::paused(Fault::Paused)]
 #[case::refused(Fault::Refused)]
 #[case::black_hole(Fault::BlackHole)]
-#[case::stalled_subscribe(Fault::NoReplyTo("SUBSCRIBE"))]
-#[case::stalled_acquire(Fault::NoReplyTo("acquire"))]
-#[case::stalled_dequeue(Fault::NoReplyTo("rollback"))]
+#[case::stalled_subscribe(Fault::NoReplyToCommand("SUBSCRIBE"))]
+#[case::stalled_acquire(Fault::NoReplyToScript("acquire"))]
+#[case::stalled_dequeue(Fault::NoReplyToScript("rollback"))]
 fn timeout_holds_despite_a_fault(#[case] fault: Fault, #[values(false, true)] mid_wait: bool) {
     let redis = ProxiedServer::start();
     let _holder = hold_job(&redis);
