@@ -56,7 +56,7 @@ pub(crate) enum Hazard {
     LateAcquire,
     /// The confirmation may have come from a primary that is being replaced:
     ///
-    /// 1. The primary stalls, and a replica that has the lock is promoted.
+    /// 1. The primary stalls, and a replica that stores the lock is promoted.
     /// 2. The old primary resumes, and confirms the cleanup before it learns of the failover.
     /// 3. The new primary never hears of the cleanup, and keeps the lock.
     Failover,

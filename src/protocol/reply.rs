@@ -120,7 +120,7 @@ impl Occupant {
             return Self::Reserved;
         }
         let owner = parse_owner(value);
-        // The record can name an expired holder while another library has the lock.
+        // The record can name an expired holder while another library holds the lock.
         match recorded {
             Some(holder) if Some(holder.owner) == owner => Self::Holder(holder),
             _ => Self::Anonymous,

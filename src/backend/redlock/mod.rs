@@ -88,7 +88,7 @@ type OnReply<R> = Box<dyn FnOnce(Result<R, Failure>) + Send>;
 
 /// A count in which the nodes that failed would have decided whether the lock is held.
 struct Undecided {
-    /// The number of nodes that replied, whether or not they had the lock.
+    /// The number of nodes that replied, whether or not they stored the lock.
     replies: usize,
     failures: Vec<Failure>,
 }

@@ -82,7 +82,7 @@ impl RawGuard {
             // A migrating slot cannot tell whether this is a retry, but its primary has not
             // changed.
             Err(failure) if failure.cause == Cause::Migrating => return first,
-            // The first confirmation may be void, so any other failure starts the attempts anew.
+            // The first confirmation may be stale, so any other failure restarts the attempts.
             Err(_) => self.send_until(command, give_up_at)?,
         };
         if second == Ownership::NotHeld
