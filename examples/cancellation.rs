@@ -23,7 +23,8 @@ fn main() -> Result<()> {
     let guard = mutex.lock()?;
 
     let shutdown = CancellationToken::new();
-    let (client, token) = (Client::open(server.url())?, shutdown.clone());
+    let client = Client::open(server.url())?;
+    let token = shutdown.clone();
     let worker = thread::spawn(move || process_order(&client, &token));
     while mutex.inspect()?.waiter_count == 0 && !worker.is_finished() {
         thread::sleep(Duration::from_millis(10));

@@ -87,7 +87,8 @@ fn multi_mutex(client: &Client) -> Result<()> {
     let accounts = client.multi_mutex(["account:7", "account:3"]);
     let guard = accounts.lock()?;
     for lease in guard.leases() {
-        let (name, token) = (lease.name(), lease.fencing_token());
+        let name = lease.name();
+        let token = lease.fencing_token();
         println!("MultiMutex: locked {name} with token {token}");
     }
     guard.unlock()

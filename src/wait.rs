@@ -273,7 +273,8 @@ mod tests {
 
     #[test]
     fn wait_timeout_sleeps_until_the_timeout_or_the_cancellation() {
-        let (token, timeout) = (CancellationToken::new(), Duration::from_millis(20));
+        let token = CancellationToken::new();
+        let timeout = Duration::from_millis(20);
         let start = Instant::now();
         assert!(!token.wait_timeout(timeout));
         assert!(start.elapsed() >= timeout);

@@ -129,7 +129,8 @@ pub struct Permits {
 }
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
-    let (backend, keys) = (&lock.client.backend, lock.keys()?);
+    let backend = &lock.client.backend;
+    let keys = lock.keys()?;
     match backend
         .store()
         .inspect(&Inspect(keys.clone()), backend.budget())

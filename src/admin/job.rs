@@ -58,7 +58,8 @@ pub(super) fn completion(history: &StoredHistory) -> Option<&StoredCompletion> {
 }
 
 pub(super) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
-    let (backend, keys) = (&lock.client.backend, lock.keys()?);
+    let backend = &lock.client.backend;
+    let keys = lock.keys()?;
     backend
         .execute(&GetHistory { keys }, backend.budget())
         .map_err(|failure| failure.error.about(lock.subject()))
@@ -81,7 +82,8 @@ pub(crate) fn forget(lock: &RawLock) -> Result<bool> {
     if completed.is_none() && last_attempt.is_none() {
         return Ok(false);
     }
-    let (backend, keys) = (&lock.client.backend, lock.keys()?);
+    let backend = &lock.client.backend;
+    let keys = lock.keys()?;
     backend
         .execute(
             &Discard {

@@ -45,7 +45,8 @@ pub(crate) fn job_names(client: &ClientHandle, pattern: &str) -> Result<Vec<Stri
 type Found = (String, LockKind, Option<String>);
 
 fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
-    let (backend, namespace) = (&client.backend, &client.settings.namespace);
+    let backend = &client.backend;
+    let namespace = &client.settings.namespace;
     let mut names = BTreeSet::new();
     for node in backend.nodes()? {
         node.ping(backend.budget())?;

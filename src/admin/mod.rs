@@ -27,7 +27,9 @@ use crate::raw::{ClientInner, RawLock};
 
 /// Revokes all current leases, and returns whether there were any.
 pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
-    let (backend, registry, keys) = (&lock.client.backend, &lock.client.leases, lock.keys()?);
+    let backend = &lock.client.backend;
+    let registry = &lock.client.leases;
+    let keys = lock.keys()?;
     // A lease that predates the snapshot is either about to be revoked or already gone.
     let mut own = registry.all();
     own.retain(|lease| lease.request.keys.lock == keys.lock);
@@ -61,7 +63,8 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
 }
 
 pub(crate) fn set_limit(lock: &RawLock, limit: Option<NonZeroU32>) -> Result<()> {
-    let (backend, keys) = (&lock.client.backend, lock.keys()?);
+    let backend = &lock.client.backend;
+    let keys = lock.keys()?;
     backend
         .execute(&SetLimit { keys, limit }, backend.budget())
         .map_err(|failure| failure.into_write_error().about(lock.subject()))
@@ -85,7 +88,8 @@ pub(crate) fn end_quarantine(client: &ClientInner) -> Result<()> {
 /// Sends a read-only command to a node that has just answered a `PING`. Some proxies close the
 /// connection on commands that they do not support.
 fn query<T: FromRedisValue>(backend: &Backend, node: &Node, command: &[&str]) -> Result<T> {
-    let (name, address) = (command[0], node.address());
+    let name = command[0];
+    let address = node.address();
     let request = redis::cmd(name).arg(&command[1..]).get_packed_command();
     match node.query(&request, backend.budget()) {
         Ok(reply) => redis::from_redis_value(reply).map_err(|_| {

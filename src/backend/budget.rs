@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn limits_only_ever_shorten_the_configured_timeouts() {
-        let (hour, now) = (Duration::from_secs(3600), Instant::now());
+        let hour = Duration::from_secs(3600);
+        let now = Instant::now();
         let timeouts = Timeouts {
             connect: 5 * hour,
             io: 2 * hour,

@@ -310,10 +310,8 @@ pub(super) fn is_from_replica(error: &RedisError) -> bool {
 }
 
 fn classify_reply(source: &RedisError, address: &str) -> Failure {
-    let (code, detail) = (
-        source.code().unwrap_or("ERR"),
-        source.detail().unwrap_or(""),
-    );
+    let code = source.code().unwrap_or("ERR");
+    let detail = source.detail().unwrap_or("");
     let text = format!("{code} {detail}");
     let mentions = |words: &[&str]| words.iter().any(|word| text.contains(word));
     let error = |kind| Error::new(kind, format!("{address} replied: {}", text.trim()));

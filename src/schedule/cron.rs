@@ -150,7 +150,8 @@ fn translate_field(field: &str, max: u8) -> String {
         Some((start, step)) if !start.contains(['*', '-']) => format!("{start}-{max}/{step}"),
         _ => item.to_owned(),
     };
-    Vec::from_iter(field.replace('?', "*").split(',').map(translate)).join(",")
+    let items: Vec<_> = field.replace('?', "*").split(',').map(translate).collect();
+    items.join(",")
 }
 
 #[cfg(test)]
@@ -176,7 +177,8 @@ mod tests {
             let schedule = Schedule::Cron(Crontab::new(expression, zone));
             let firings: Vec<_> = firings.split(' ').map(at).collect();
             for pair in firings.windows(2) {
-                let (time, next) = (pair[0], pair[1]);
+                let time = pair[0];
+                let next = pair[1];
                 let tick = Duration::from_nanos(1);
                 let edges = [
                     time - MAX_EARLY_START,

@@ -94,7 +94,8 @@ impl Schedule {
                         "the period and offset must be whole milliseconds",
                     ));
                 }
-                let (period, offset) = (period.as_millis() as u64, offset.as_millis() as u64);
+                let period = period.as_millis() as u64;
+                let offset = offset.as_millis() as u64;
                 let elapsed = unix_millis(now)
                     .and_then(|now| now.checked_sub(offset))
                     .ok_or_else(out_of_range)?;

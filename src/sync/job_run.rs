@@ -144,7 +144,8 @@ impl JobRun {
     ///
     /// The lock is then excluded from deadlock detection. See [`Sendable`] for an example.
     pub fn into_sendable(self) -> Sendable<Self> {
-        let (raw, completion) = (self.raw, self.completion);
+        let raw = self.raw;
+        let completion = self.completion;
         raw.unbind();
         Sendable::new(vec![raw.lease().clone()], move || {
             Self::new(raw, completion)

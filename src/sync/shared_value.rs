@@ -397,7 +397,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
                 let message = format!("key {:?} holds a mutex of the same name", self.key);
                 return Error::new(ErrorKind::KeyConflict, message).for_lock(self.name());
             }
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             self.invalid_data("the stored JSON does not parse as")
                 .with_suffix(&format!(" (line {line}, column {column})"))
                 .with_hint("check the type, or repair the value with set() or remove()")

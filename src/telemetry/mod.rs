@@ -130,7 +130,8 @@ impl Telemetry {
     pub(crate) fn record(&self, event: &Event) {
         self.counters.lock().metrics.count(&event.kind);
         if let Some((observer, reporter)) = &self.observer {
-            let (observer, event) = (observer.clone(), event.clone());
+            let observer = observer.clone();
+            let event = event.clone();
             self.defer(reporter, move || observer(&event));
         }
     }
@@ -204,7 +205,8 @@ mod tests {
 
     #[test]
     fn retry_is_the_first_of_an_outage_only_after_a_gap() {
-        let (mut counters, start) = (Counters::default(), Instant::now());
+        let mut counters = Counters::default();
+        let start = Instant::now();
         let mut is_first = |at, outage| {
             counters.record_retry(Duration::from_secs(outage), start + Duration::from_secs(at))
         };

@@ -52,7 +52,7 @@ pub fn lose(lease: &Lease) {
 #[must_use = "if no such lock was held, the test has not simulated a loss"]
 pub fn lose_by_name(client: &Client, name: &str) -> bool {
     let states = client.inner.leases.all().into_iter();
-    let mut leases = Vec::from_iter(states.map(|state| Lease { state }));
+    let mut leases: Vec<_> = states.map(|state| Lease { state }).collect();
     leases.retain(|lease| lease.name() == name && lease.is_held());
     for lease in &leases {
         lose(lease);

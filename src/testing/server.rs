@@ -193,7 +193,8 @@ impl Server {
         kill(&mut process)?;
         let deadline = Instant::now() + TIMEOUT;
         *process = loop {
-            let (port, config) = (self.port.number(), self.config.as_deref());
+            let port = self.port.number();
+            let config = self.config.as_deref();
             match launch(&self.program, port, &self.args, config, &self.dir) {
                 Ok(process) => break process,
                 // Another test may bind the port briefly while searching for a free one.
@@ -208,12 +209,14 @@ impl Server {
 }
 
 fn kill(process: &mut Process) -> Result<()> {
-    let (pid, result) = (process.pid(), process.kill());
+    let pid = process.pid();
+    let result = process.kill();
     result.map_err(|error| unavailable(format!("failed to kill server {pid}: {error}")))
 }
 
 fn signal(process: &mut Process, signal: Signal) -> Result<()> {
-    let (pid, result) = (process.pid(), process.signal(signal));
+    let pid = process.pid();
+    let result = process.signal(signal);
     result.map_err(|error| unavailable(format!("failed to signal server {pid}: {error}")))
 }
 

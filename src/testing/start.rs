@@ -114,7 +114,8 @@ fn is_ready(port: u16, dir: &WorkDir) -> bool {
 /// Sends `PING` and `QUIT`, so that tests that count connections do not see this one.
 fn ping(mut stream: impl Read + Write) -> io::Result<bool> {
     stream.write_all(b"PING\r\nQUIT\r\n")?;
-    let (mut replies, mut buffer) = (Vec::new(), [0; 128]);
+    let mut replies = Vec::new();
+    let mut buffer = [0; 128];
     while replies.len() < 1024 {
         match stream.read(&mut buffer)? {
             0 => break,

@@ -65,7 +65,8 @@ impl<T: Send + 'static> Worker<T> {
                 messages: self.queue().1.clone(),
                 running: self.running.clone(),
             };
-            let (builder, run) = (thread::Builder::new().name(self.name.into()), run.clone());
+            let builder = thread::Builder::new().name(self.name.into());
+            let run = run.clone();
             match builder.spawn(move || run(inbox)) {
                 Ok(_) => *running += 1,
                 Err(error) if *running == 0 => return Err(Error::spawn_failed(error)),

@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn one_request_redials_at_a_time_during_a_refusal() {
-        let (health, start) = (Health::default(), Instant::now());
+        let health = Health::default();
+        let start = Instant::now();
         let timeout = Duration::from_secs(5);
         let claims = |now| [(); 2].map(|()| health.claim_dial(now, timeout));
         assert_eq!(claims(start), [true, true]);
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn timeout_expires_and_any_reply_clears_it() {
-        let (health, before) = (Health::default(), Instant::now());
+        let health = Health::default();
+        let before = Instant::now();
         health.record_timeout();
         assert!(health.is_unresponsive(before));
         assert!(!health.is_unresponsive(Instant::now() + RECOVERY_DELAY));
@@ -173,7 +175,8 @@ mod tests {
 
     #[test]
     fn only_an_unusually_slow_reply_is_a_stall() {
-        let (health, start) = (Health::default(), Instant::now());
+        let health = Health::default();
+        let start = Instant::now();
         for (millis, is_stall) in [(400, false), (1000, false), (20, false), (300, true)] {
             health.record_reply(Some(Duration::from_millis(millis)));
             assert_eq!(health.has_just_stalled(start), is_stall, "{millis}");

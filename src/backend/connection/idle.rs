@@ -126,7 +126,8 @@ mod tests {
     #[test]
     fn waiting_thread_gets_a_socket_before_its_owner_does() {
         let sockets = IdleSockets::new();
-        let (slot, socket) = (sockets.new_slot(), sockets.record_working());
+        let slot = sockets.new_slot();
+        let socket = sockets.record_working();
         thread::scope(|scope| {
             let search = scope.spawn(|| sockets.take(Instant::now() + Duration::from_secs(600)));
             while !sockets.search.is_locked() {

@@ -550,7 +550,8 @@ mod tests {
             cause,
             ..Failure::maybe_applied(Error::unavailable("failed"))
         };
-        let (short, long) = (MIN_MEANINGFUL_TIMEOUT / 2, MIN_MEANINGFUL_TIMEOUT);
+        let short = MIN_MEANINGFUL_TIMEOUT / 2;
+        let long = MIN_MEANINGFUL_TIMEOUT;
         assert!(!is_suspicious(&failure(Cause::TimedOut), short));
         assert!(is_suspicious(&failure(Cause::TimedOut), long));
         assert!(is_suspicious(&failure(Cause::Disconnected), short));

@@ -139,7 +139,8 @@ mod tests {
             .inner
             .backend
             .nodes()?;
-        let (pool, start) = (&nodes[0].blocking, Instant::now());
+        let pool = &nodes[0].blocking;
+        let start = Instant::now();
         assert!(pool.is_worthwhile(MIN_LATENCY, start));
         assert!(!pool.is_worthwhile(MIN_LATENCY / 2, start));
         pool.suspend();

@@ -22,7 +22,8 @@ pub(super) fn parse_reply<C: Command>(
         }),
         Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
             command.on_key_conflict().ok_or_else(|| {
-                let (address, keys) = (endpoint.address(), command.keys());
+                let address = endpoint.address();
+                let keys = command.keys();
                 let message = format!(
                     "key {:?} or {:?} on {address} holds other data",
                     keys.lock, keys.record

@@ -451,7 +451,8 @@ mod tests {
     #[test]
     #[cfg(feature = "tls")]
     fn primary_uses_tls_like_its_sentinels_unless_it_has_a_scheme() {
-        let (sentinels, config) = (["rediss://a".to_owned()], config());
+        let sentinels = ["rediss://a".to_owned()];
+        let config = config();
         for (service, has_tls) in [("main", true), ("redis://main", false)] {
             let sentinel = Sentinel::new(service, &sentinels, &Tls::default(), &config).unwrap();
             assert_eq!(sentinel.primary.endpoint.has_tls(), has_tls);

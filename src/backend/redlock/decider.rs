@@ -299,7 +299,8 @@ mod tests {
 
     #[test]
     fn first_attempt_takes_the_largest_position_and_tells_every_node() {
-        let (mut decider, now) = (Decider::new(true), Instant::now());
+        let mut decider = Decider::new(true);
+        let now = Instant::now();
         attempt(&mut decider, &[refused('a', 7), refused('a', 5)]);
         assert_eq!(decider.decide(now, false), Lost(vec![0, 1, 2]));
         attempt(&mut decider, &[refused('a', 9), refused('a', 9), Granted]);
@@ -309,7 +310,8 @@ mod tests {
 
     #[test]
     fn deciding_vote_is_awaited_until_it_is_overdue_or_a_notification_arrives() {
-        let (mut decider, now) = (Decider::new(true), Instant::now());
+        let mut decider = Decider::new(true);
+        let now = Instant::now();
         let due = now + 140 * MS;
         for (at, is_notified) in [(due, false), (now, true)] {
             attempt(&mut decider, &[Granted, refused('a', 1)]);
@@ -320,7 +322,8 @@ mod tests {
 
     #[test]
     fn waiter_does_not_keep_a_vote_while_it_waits_for_failed_nodes() {
-        let (mut decider, now) = (Decider::<char>::new(true), Instant::now());
+        let mut decider = Decider::<char>::new(true);
+        let now = Instant::now();
         let number = decider.begin([Some(MS), None, None].into_iter());
         decider.record(number, 0, Granted);
         let due = now + MAX_OPTIONAL_WAIT;
@@ -330,7 +333,8 @@ mod tests {
 
     #[test]
     fn late_vote_never_wins_but_asks_for_another_attempt() {
-        let (mut decider, now) = (Decider::new(true), Instant::now());
+        let mut decider = Decider::new(true);
+        let now = Instant::now();
         let first = attempt(&mut decider, &[Granted, refused('a', 1)]);
         assert!(matches!(decider.decide_now(now), Lost(_)) && !decider.has_late_quorum());
         assert!(decider.record(first, 2, Granted) && decider.has_late_quorum());
@@ -344,7 +348,8 @@ mod tests {
 
     #[test]
     fn one_attempt_retries_only_a_split_vote_and_not_forever() {
-        let (mut decider, now) = (Decider::new(false), Instant::now());
+        let mut decider = Decider::new(false);
+        let now = Instant::now();
         let mut retries = |votes: &[Vote<char>]| {
             attempt(&mut decider, votes);
             assert!(matches!(decider.decide(now, false), Lost(_)));

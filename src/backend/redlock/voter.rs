@@ -645,11 +645,10 @@ mod tests {
 
     #[test]
     fn result_of_an_older_request_is_ignored() {
-        let (mut latest, old) = (LatestResult::default(), Instant::now());
-        let (new, timeout) = (
-            old + RECOVERY_DELAY,
-            Failure::timed_out("a", Delivery::MaybeApplied),
-        );
+        let mut latest = LatestResult::default();
+        let old = Instant::now();
+        let new = old + RECOVERY_DELAY;
+        let timeout = Failure::timed_out("a", Delivery::MaybeApplied);
         latest.record(new, None);
         latest.record(old, Some(&timeout));
         assert!(latest.failure.is_none());

@@ -25,7 +25,8 @@ pub(super) fn parse_list(text: &str) -> Result<Vec<Rule>, &'static str> {
 /// Parses `FROM=TO`.
 fn parse(text: &str) -> Result<Rule, &'static str> {
     let (from, to) = text.split_once('=').ok_or("expected FROM=TO")?;
-    let (from, to) = (Address::parse(from.trim())?, Address::parse(to.trim())?);
+    let from = Address::parse(from.trim())?;
+    let to = Address::parse(to.trim())?;
     if to.host == ANY_HOST {
         return Err("* is allowed only in FROM");
     }

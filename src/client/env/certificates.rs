@@ -18,7 +18,8 @@ pub(super) fn roots(file: &Input) -> Result<Vec<u8>> {
 
 /// Reads a PEM-encoded certificate chain and its private key.
 pub(super) fn identity(cert: &Input, key: &Input) -> Result<(Vec<u8>, Vec<u8>)> {
-    let (cert_pem, key_pem) = (cert.read()?, key.read()?);
+    let cert_pem = cert.read()?;
+    let key_pem = key.read()?;
     let chain = parse_chain(cert, &cert_pem)?;
     let private_key = PrivateKeyDer::from_pem_slice(&key_pem)
         .map_err(|_| key.error("not an unencrypted PEM private key"))?;

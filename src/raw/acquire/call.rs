@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn request_is_cut_short_one_grace_period_after_a_nonzero_timeout() {
-        let (client, now) = (client(100 * HOUR), Instant::now());
+        let client = client(100 * HOUR);
+        let now = Instant::now();
         let timeouts = client.inner.backend.config.timeouts;
         let budget = timeouts.budget_until(now + 10 * HOUR, Duration::MAX);
         let end = |wait| start(&client, wait).cap(budget, HOUR).deadline();

@@ -552,8 +552,10 @@ mod tests {
         let client = Client::open("redis://127.0.0.1/")?;
         let lock = RawLock::new(&client.inner, "a".into(), LockKind::Mutex);
         let request = lock.request(Mode::Exclusive)?;
-        let (call, turn) = (lock.start(&request, &Wait::default()), Turn::unqueued());
-        let (cooldown, failure) = (|| Some(Occupant::Cooldown), Error::unavailable("outage"));
+        let call = lock.start(&request, &Wait::default());
+        let turn = Turn::unqueued();
+        let cooldown = || Some(Occupant::Cooldown);
+        let failure = Error::unavailable("outage");
         for (occupant, is_head, last_error, expected) in [
             (cooldown(), true, None, Some(Duration::from_millis(8))),
             (cooldown(), false, None, Some(FAST_POLL_INTERVAL)),
@@ -578,7 +580,8 @@ mod tests {
         let client = Client::open("redis://127.0.0.1/")?;
         let lock = RawLock::new(&client.inner, "a".into(), LockKind::Mutex);
         let request = lock.request(Mode::Exclusive)?;
-        let (call, turn) = (lock.start(&request, &wait), Turn::unqueued());
+        let call = lock.start(&request, &wait);
+        let turn = Turn::unqueued();
         test(Waiter::new(
             &client.inner,
             &request,

@@ -18,7 +18,8 @@ pub(crate) fn parser() -> Command {
         let is_hidden = is_advanced(&option);
         option.hide_short_help(is_hidden)
     });
-    let (short, long) = (footer(&program, true), footer(&program, false));
+    let short = footer(&program, true);
+    let long = footer(&program, false);
     program.after_help(short).after_long_help(long)
 }
 

@@ -38,6 +38,7 @@ fn format_finding(finding: &Finding) -> String {
         _ => (AnsiColor::Yellow, "note  "),
     };
     let style = color.on_default().bold();
-    let (message, remedy) = (&finding.message, &finding.remedy);
+    let message = &finding.message;
+    let remedy = &finding.remedy;
     format!("{style}{severity}{style:#}  {message}\n        {remedy}\n")
 }

@@ -56,5 +56,6 @@ pub(super) fn show(connection: &Connection, options: &Show) -> Result<String> {
         return Ok(to_json(&entries));
     }
     let section = |entry: &Entry| describe(&entry.info, entry.job.as_ref());
-    Ok(Vec::from_iter(entries.iter().map(section)).join("\n"))
+    let sections: Vec<_> = entries.iter().map(section).collect();
+    Ok(sections.join("\n"))
 }

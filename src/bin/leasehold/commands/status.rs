@@ -75,7 +75,8 @@ fn find(client: &Client, options: &Status) -> Result<(Vec<JobStatus>, Vec<String
         Some(name) if is_exact(name) => vec![client.job(name)],
         pattern => client.jobs(pattern.unwrap_or("*"))?,
     };
-    let (mut found, mut forgotten) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut forgotten = Vec::new();
     for (job, status) in jobs.iter().zip(map_in_parallel(&jobs, status)) {
         if let Some(status) = status? {
             found.push(status);

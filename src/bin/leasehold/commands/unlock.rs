@@ -51,7 +51,9 @@ pub(super) fn unlock(connection: &Connection, options: &Unlock) -> Result<u8> {
         } else {
             "already released"
         };
-        let (name, kind, state) = (escape(name), kind_name(info.kind), summary(&info));
+        let name = escape(name);
+        let kind = kind_name(info.kind);
+        let state = summary(&info);
         term::print(&format!("{name}: {kind} {outcome}; it was {state}\n"))?;
     }
     Ok(0)
@@ -72,7 +74,8 @@ fn revoke(client: &Client, kind: Kind, name: &str) -> Result<bool> {
 /// Prompts for confirmation, and again if the holder changed in the meantime.
 fn confirm(client: &Client, kind: Kind, mut info: LockInfo) -> Result<LockInfo> {
     loop {
-        let (name, state) = (&info.name, summary(&info));
+        let name = &info.name;
+        let state = summary(&info);
         term::confirm(&format!(
             "The {} {name:?} is {state}. Revoke it?",
             kind_name(info.kind)

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn termination_signal_is_passed_on_once_per_window() {
-        let (mut debounce, start) = (Debounce::default(), Instant::now());
+        let mut debounce = Debounce::default();
+        let start = Instant::now();
         for (number, millis, expected) in [
             (SIGTERM, 0, true),
             (SIGTERM, 99, false),

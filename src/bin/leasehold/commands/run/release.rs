@@ -76,7 +76,8 @@ pub(super) fn release(
     signals: &Signals,
     exit: Exit,
 ) -> u8 {
-    let (code, reason) = (exit.code, exit.reason);
+    let code = exit.code;
+    let reason = exit.reason;
     for lease in guard.leases() {
         if exit.is_crash {
             record_crash(lease);
@@ -85,7 +86,8 @@ pub(super) fn release(
             keep_predecessor(lease);
         }
     }
-    let (start, remaining) = (Instant::now(), guard.lease().remaining());
+    let start = Instant::now();
+    let remaining = guard.lease().remaining();
     let name = guard.lease().name().to_owned();
     let is_completion = code == 0 && matches!(guard, Guard::Job(_));
     let result = if is_completion {
