@@ -78,10 +78,11 @@ fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
     Ok(names)
 }
 
-/// Asks with `HELLO`, which needs no ACL permission, and before Redis 6.2 with `INFO`. Returns
-/// `false` if the server supports neither.
+/// Asks with `HELLO`, which current servers allow without an ACL permission, and otherwise with
+/// `INFO`. Returns `false` if the server accepts neither.
 fn is_cluster_node(backend: &Backend, node: &Node) -> Result<bool> {
-    if let Ok(hello) = query::<HashMap<String, Value>>(backend, node, &["HELLO"]) {
+    // Redis 6.0 requires a protocol version. This is the one that every connection already uses.
+    if let Ok(hello) = query::<HashMap<String, Value>>(backend, node, &["HELLO", "2"]) {
         return Ok(hello.get("mode") == Some(&Value::BulkString("cluster".into())));
     }
     match query::<InfoDict>(backend, node, &["INFO", "cluster"]) {

@@ -106,7 +106,7 @@ fn covers_every_cluster_shard_or_fails() -> TestResult {
     Ok(())
 }
 
-/// Redis 6.0 has no `HELLO` without arguments, and an ACL may deny `INFO`.
+/// A proxy may not support `HELLO`, and an ACL may deny `INFO`.
 #[test]
 fn standalone_client_does_not_list_one_shard_of_a_cluster() {
     let cluster = ClusterFixture::start(2, 0);
