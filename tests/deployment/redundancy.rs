@@ -1,5 +1,6 @@
 //! Each topology with redundancy hides the failure of one server, whichever it is.
 
+use parking_lot::{Mutex, MutexGuard};
 use rstest::rstest;
 use test_support::prelude::*;
 
@@ -151,11 +152,22 @@ fn names() -> Names {
     ["held", "contended", "free", "other"].map(String::from)
 }
 
+/// Limits how many of these cases run at once.
+///
+/// Each keeps several servers and dozens of threads busy. If they all ran together on two
+/// cores, starting a thread could take longer than the default connect timeout, which they rely on.
+fn take_slot() -> MutexGuard<'static, ()> {
+    static SLOTS: [Mutex<()>; 6] = [const { Mutex::new(()) }; _];
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    SLOTS[NEXT.fetch_add(1, Ordering::Relaxed) % SLOTS.len()].lock()
+}
+
 #[rstest]
 fn redlock_hides_a_node(
     #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
     #[values(0, 1, 2)] node: usize,
 ) -> TestResult {
+    let _slot = take_slot();
     let redlock = RedlockFixture::start(3);
     let node = &redlock.nodes[node];
     assert_hidden(redlock_builders(&redlock), names(), || {
@@ -169,6 +181,7 @@ fn sentinel_hides_a_sentinel(
     #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
     #[values(0, 1, 2)] index: usize,
 ) -> TestResult {
+    let _slot = take_slot();
     let fixture = SentinelFixture::start();
     let (sentinel, proxy) = (&fixture.sentinels[index], &fixture.proxies[index]);
     assert_hidden(sentinel_builders(&fixture), names(), || {
@@ -182,6 +195,7 @@ fn sentinel_hides_a_sentinel(
 fn sentinel_hides_the_replica(
     #[values(Server::kill, Server::pause)] fault: fn(&Server) -> leasehold::Result<()>,
 ) -> TestResult {
+    let _slot = take_slot();
     let fixture = SentinelFixture::start();
     assert_hidden(sentinel_builders(&fixture), names(), || {
         fault(&fixture.servers[1]).unwrap()
@@ -210,6 +224,7 @@ fn cluster_still_notifies_waiters_after_another_primary_freezes() -> TestResult 
 }
 
 fn fail_primary(fault: Fault, failed: usize) -> leasehold::Result<Duration> {
+    let _slot = take_slot();
     let cluster = ClusterFixture::start(3, 0);
     for node in &cluster.nodes {
         node.query::<()>("CONFIG SET cluster-require-full-coverage no");
