@@ -96,6 +96,10 @@ pub fn assert_in_time(elapsed: Duration, limit: Duration, description: &str) {
 }
 
 /// Starts the stall monitor, except in child processes, which may count or limit their threads.
+///
+/// The monitor starts a thread for each of its sleeps, because the timed calls start threads too.
+/// That needs the kernel's lock on the address space, which all tests in this process share. They
+/// can keep it busy for a second, while a thread that only sleeps still wakes up on time.
 fn monitor_stalls() {
     static STARTED: Once = Once::new();
     if crate::child::is_child() {
@@ -105,7 +109,8 @@ fn monitor_stalls() {
         thread::spawn(|| {
             loop {
                 let due = Instant::now() + STALL_PROBE_INTERVAL;
-                thread::sleep(STALL_PROBE_INTERVAL);
+                let sleeper = thread::spawn(|| thread::sleep(STALL_PROBE_INTERVAL));
+                sleeper.join().unwrap();
                 let stall = due.elapsed();
                 if stall > POLL_INTERVAL {
                     STALLS.lock().push((Instant::now(), stall));
