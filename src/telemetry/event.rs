@@ -110,9 +110,10 @@ pub enum EventKind {
 impl EventKind {
     /// Returns the event for a semaphore whose `stored` limit is not the one that `mode` asks for.
     pub(crate) fn limit_mismatch(mode: Mode, stored: Option<PermitLimit>) -> Option<Self> {
-        let (Mode::Permits { limit, .. }, Some(stored)) = (mode, stored) else {
+        let Mode::Permits { limit, .. } = mode else {
             return None;
         };
+        let stored = stored?;
         (limit.get() != stored.total).then_some(Self::LimitMismatch {
             requested: limit.get(),
             actual: stored.total,

@@ -154,8 +154,8 @@ fn names() -> Names {
 
 /// Limits how many of these cases run at once.
 ///
-/// Each keeps several servers and dozens of threads busy. If they all ran together on two
-/// cores, starting a thread could take longer than the default connect timeout, which they rely on.
+/// Each keeps several servers and dozens of threads busy. If they all ran together on two cores,
+/// starting the thread for a DNS lookup could take longer than the default connect timeout.
 fn take_slot() -> MutexGuard<'static, ()> {
     static SLOTS: [Mutex<()>; 6] = [const { Mutex::new(()) }; _];
     static NEXT: AtomicUsize = AtomicUsize::new(0);

@@ -346,7 +346,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let mut first = None;
         // The `Waiting` event interrupts the pause without causing a poll. During an outage, the
         // last reply is stale, so the event is left until the server refuses the lock again.
-        if let (Some(due), Some(busy)) = (self.call.notice.due(), &self.last_busy)
+        if let Some(due) = self.call.notice.due()
+            && let Some(busy) = &self.last_busy
             && due < until
             && self.retry.outage.is_none()
         {

@@ -170,7 +170,8 @@ impl RawGuard {
         //    Otherwise, that thread waits until this function drops `queue_head`, so that its
         //    acquire does not overtake the release and find the lock busy.
         let window = self.client.settings.local_handoff;
-        if let (Some(head), Cleanup::Release(release)) = (&mut queue_head, &command)
+        if let Some(head) = &mut queue_head
+            && let Cleanup::Release(release) = &command
             && handoff::try_hand_off(head, &self.lease.state, &release.outcome, window)
         {
             return Ending::HandedOff;

@@ -41,7 +41,9 @@ pub(crate) fn summary(jobs: &[JobStatus]) -> String {
 pub(crate) fn row(job: &JobStatus) -> [String; 5] {
     let last = &job.last_attempt;
     let mut outcome = attempt::outcome(last);
-    if let (AttemptOutcome::Running, Some(failure)) = (last.outcome, &job.last_failure) {
+    if last.outcome == AttemptOutcome::Running
+        && let Some(failure) = &job.last_failure
+    {
         outcome += &format!("; previous attempt {}", attempt::outcome(failure));
     }
     [

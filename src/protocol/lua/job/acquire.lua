@@ -64,8 +64,8 @@ if occurrence_ms and occurrence_ms - now_ms > MAX_SKEW_MS then
   return {'premature', occurrence_ms - now_ms}
 end
 
--- The caller may be in the queue, or have the lock reserved for it. The calls to `roll_back` below
--- remove it, and pass such a reservation on to the next waiter.
+-- The caller may be in the queue, and the lock may be reserved for it. The calls to `roll_back`
+-- below remove the caller, and pass such a reservation on to the next waiter.
 local completion = read_completion(completion_key, now_ms)
 -- Without an occurrence, the caller would mistake an earlier night's completion for tonight's, and
 -- its attempt would hide that the job is overdue.

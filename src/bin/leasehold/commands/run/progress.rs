@@ -120,7 +120,9 @@ impl Progress {
         while *self.line.lock() != Line::Finished {
             let inspection = kind.inspect_blocker(client, &names[0]);
             let outage = self.outage();
-            if let (Ok(_), Some((failed_at, message))) = (&inspection, &outage) {
+            if inspection.is_ok()
+                && let Some((failed_at, message)) = &outage
+            {
                 // An earlier failure may only say that the restarting server was down.
                 if last_answer.is_some_and(|answer| answer < *failed_at) {
                     explanation.call_once(|| self.write_above(message));
