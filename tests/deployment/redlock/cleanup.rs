@@ -77,19 +77,24 @@ fn cleanup_is_repeated_where_a_vote_was_indeterminate(
     Ok(())
 }
 
-/// A node that is 20 ms late for two locks has a backlog, and a cleanup does not wait for it.
-const MAX_STALL: Duration = ms(10);
+/// Lets another library hold `name` on node 1, so that an acquire needs the votes of both others.
+///
+/// A `MultiMutex` otherwise moves on to its next lock while a vote is missing. A node that is late
+/// for two locks has a backlog, and a cleanup does not wait for it.
+fn require_both_other_votes(redlock: &RedlockFixture, name: &str) {
+    set_foreign_lock(&mut redlock.nodes[1].connection(), name, secs(600));
+}
 
 #[track_caller]
 fn assert_busy<T>(result: Result<T>) {
     assert_fails(result, ErrorKind::WouldBlock);
 }
 
-/// Each case leaves `a` unlocked. Another library holds `z`, and `split` on two of three nodes.
+/// Each case leaves `key` unlocked. Another library holds `z`, and `split` on two of three nodes.
 #[rstest]
 #[case::release("a", |c: &Client| c.mutex("a").lock().unwrap().unlock().unwrap())]
 #[case::rollback("a", |c: &Client| c.mutex("a").lock().unwrap().release_unused().unwrap())]
-#[case::partial_multi_mutex("a", |c: &Client| assert_busy(c.multi_mutex(["a", "z"]).try_lock()))]
+#[case::partial_multi_mutex("b", |c: &Client| assert_busy(c.multi_mutex(["b", "z"]).try_lock()))]
 #[case::minority_grant("split", |c: &Client| assert_busy(c.mutex("split").try_lock()))]
 fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
     #[case] key: &'static str,
@@ -102,16 +107,16 @@ fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
             node.query::<()>("SET split other PX 600000");
         }
     }
+    require_both_other_votes(&redlock, "b");
     let slow = &redlock.nodes[2];
     let is_cleanup = move |r: &Request| r.runs_on("release", key) || r.runs_on("rollback", key);
     slow.proxy.always(is_cleanup, Action::DelayRequest(ms(50)));
     let mut raw = slow.connection();
     for _ in 0..3 {
         let is_left = repeat_if_missed("the call ends within the grace period", || {
-            let timing = unless_stalled(MAX_STALL, || timed(|| call(&client)));
+            let (elapsed, ()) = timed(|| call(&client));
             let is_left = exists(&mut raw, key);
             assert!(client.flush(TIMEOUT));
-            let (elapsed, ()) = timing?;
             (elapsed < CLEANUP_GRACE).then_some(is_left)
         });
         assert!(!is_left);
@@ -143,9 +148,8 @@ fn release_waits_for_a_late_vote_after_a_second_round() {
 fn try_lock_both_and_exit() {
     let urls = child_args();
     let client = Client::builder().redlock(urls).build().unwrap();
-    let call = || assert_busy(client.multi_mutex(["a", "z"]).try_lock());
-    let timing = unless_stalled(MAX_STALL, || timed(call));
-    let is_in_time = timing.is_some_and(|(elapsed, ())| elapsed < CLEANUP_GRACE);
+    let (elapsed, ()) = timed(|| assert_busy(client.multi_mutex(["a", "z"]).try_lock()));
+    let is_in_time = elapsed < CLEANUP_GRACE;
     send_line(is_in_time.to_string());
     std::process::exit(0);
 }
@@ -154,15 +158,17 @@ fn try_lock_both_and_exit() {
 fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
     let (redlock, client) = start(3);
     let _busy = client.mutex("z").lock()?;
+    require_both_other_votes(&redlock, "a");
+    let voters = [&redlock.nodes[0], &redlock.nodes[2]];
     let run_child = || {
         let urls = redlock.nodes.iter().map(|node| node.server.url());
         let child = urls.fold(Child::builder(try_lock_both_and_exit), ChildBuilder::arg);
         let mut child = child.spawn();
         let is_in_time: bool = child.recv_line(TIMEOUT).parse().unwrap();
         child.assert_success(TIMEOUT);
-        let left = redlock.count_with_key(0..3, "a");
+        let left = voters.iter().filter(|node| node.exists("a")).count();
         assert!(left <= 1, "a quorum was not rolled back");
-        for node in &redlock.nodes {
+        for node in voters {
             node.query::<()>("DEL a");
         }
         is_in_time.then_some(left)

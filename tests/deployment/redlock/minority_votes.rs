@@ -126,12 +126,17 @@ impl Standby {
         let ((proxies, builder), token) = (private_links(redlock), CancellationToken::new());
         let client = builder.ttl(secs(6)).cancelled_by(&token).build()?;
         let thread = thread::spawn(move || client.fair_mutex("job").lock().map(drop));
-        // A waiter polls faster until it has subscribed.
         for node in &redlock.nodes {
             let channels = || node.query::<Vec<String>>("PUBSUB CHANNELS");
             eventually("the standby subscribes", || !channels().is_empty());
         }
         wait_for_attempts(&proxies[restarted], 3);
+        // A waiter polls faster until it has read the confirmations, which no server can tell us.
+        eventually("the standby slows down", || {
+            let attempts = proxies[restarted].count(is_acquire);
+            thread::sleep(ms(600));
+            proxies[restarted].count(is_acquire) == attempts
+        });
         Ok(Standby {
             leader,
             proxies,
@@ -157,11 +162,13 @@ fn standby_with_a_minority_vote_polls_once_per_second(
     standby.proxies.iter().for_each(Proxy::reset_counts);
     wait_for_attempts(&standby.proxies[restarted], 4);
     for (node, proxy) in standby.proxies.iter().enumerate() {
-        let requests = proxy.count(|request| request.script().is_some());
+        // A node that refuses gets a yield only if its reply is late. That depends on the machine,
+        // so the tests of the decider cover it.
+        let yields = proxy.count(is_yield);
+        let others = proxy.count(|request| request.script().is_some() && !is_yield(request));
         let polls = start.elapsed().as_secs() as usize + 2;
-        // A node that refuses needs no yield, unless its reply is late.
-        let limit = if node == restarted { 2 * polls } else { polls };
-        assert!(requests <= limit, "node {node}: {requests} > {limit}");
+        assert!(yields <= polls, "node {node}: {yields} yields > {polls}");
+        assert!(others <= polls, "node {node}: {others} requests > {polls}");
     }
     standby.leader.unlock()?;
     Ok(join_thread(standby.thread)?)

@@ -287,6 +287,8 @@ fn reordered_extend_does_not_shorten_the_quorum_lease() -> TestResult {
         .mutex("job")
         .with_options(fixed_lease(secs(60)))
         .lock()?;
+    // The first extension needs the votes of nodes 0 and 1, and could overtake a late acquire.
+    wait_for_copies(&redlock, 3);
     let late = &redlock.nodes[2];
     let rule = inject_once(late, "renew", Action::DropRequest);
     guard.lease().extend(secs(13))?;
