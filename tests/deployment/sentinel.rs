@@ -340,13 +340,20 @@ fn slow_or_frozen_sentinel_costs_little_throughput() -> TestResult {
         Ok(cycles)
     };
     for (index, proxy) in fixture.proxies.iter().enumerate() {
-        let healthy = throughput()?;
-        proxy.set_latency(ms(600));
-        let slow = throughput()? / healthy;
-        proxy.set_latency(ms(0));
-        fixture.sentinels[index].pause()?;
-        let frozen = throughput()? / healthy;
-        fixture.sentinels[index].resume()?;
+        // Throughput on loopback varies between measurements, so use the median of three rounds.
+        let (mut slow, mut frozen) = ([0.0; 3], [0.0; 3]);
+        for round in 0..3 {
+            let healthy = throughput()?;
+            proxy.set_latency(ms(600));
+            slow[round] = throughput()? / healthy;
+            proxy.set_latency(ms(0));
+            fixture.sentinels[index].pause()?;
+            frozen[round] = throughput()? / healthy;
+            fixture.sentinels[index].resume()?;
+        }
+        slow.sort_by(f64::total_cmp);
+        frozen.sort_by(f64::total_cmp);
+        let (slow, frozen) = (slow[1], frozen[1]);
         println!("sentinel {index}: {slow:.2} if slow, {frozen:.2} if frozen");
         assert!(slow >= 0.8 && frozen >= 0.8);
     }
