@@ -110,7 +110,8 @@ fn frozen_node_does_not_hold_up_blocked_claims() -> TestResult {
 #[rstest]
 fn nodes_may_deny_blpop(#[values(1, 3)] denying: usize) -> TestResult {
     let redlock = RedlockFixture::start(3);
-    for node in &redlock.nodes[..denying] {
+    let denying = &redlock.nodes[..denying];
+    for node in denying {
         node.query::<()>("ACL SETUSER default -blpop");
     }
     set_latency(&redlock, ms(2));
@@ -123,12 +124,15 @@ fn nodes_may_deny_blpop(#[values(1, 3)] denying: usize) -> TestResult {
         join_thread(waiter);
         assert!(holder.flush(TIMEOUT) && client.flush(TIMEOUT));
     };
+    // A node whose latency is still unknown gets no blocked claim. If the others deny theirs, the
+    // client stops blocking, and that node never gets one.
+    let most_blocks = || denying.iter().map(blocks).max().unwrap();
     repeat_if_missed("a claim is sent in advance", || {
         hand_off();
-        (blocks(&redlock.nodes[0]) > 0).then_some(())
+        (most_blocks() > 0).then_some(())
     });
     (0..3).for_each(|_| hand_off());
-    assert_eq!(blocks(&redlock.nodes[0]), 1);
+    assert_eq!(most_blocks(), 1);
     assert_nothing_is_left(&redlock, &client);
     Ok(())
 }
