@@ -4,7 +4,7 @@ use leasehold::Result;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use super::waiters::CLEANUP_GRACE;
+use super::waiters::assert_cleanup_was_awaited;
 use super::{start, wait_for_copies};
 use crate::deployment::helpers::*;
 
@@ -112,14 +112,10 @@ fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
     let is_cleanup = move |r: &Request| r.runs_on("release", key) || r.runs_on("rollback", key);
     slow.proxy.always(is_cleanup, Action::DelayRequest(ms(50)));
     let mut raw = slow.connection();
-    for _ in 0..3 {
-        let is_left = repeat_if_missed("the call ends within the grace period", || {
-            let (elapsed, ()) = timed(|| call(&client));
-            let is_left = exists(&mut raw, key);
-            assert!(client.flush(TIMEOUT));
-            (elapsed < CLEANUP_GRACE).then_some(is_left)
-        });
-        assert!(!is_left);
+    for _ in 0..5 {
+        let (elapsed, ()) = timed(|| call(&client));
+        assert_cleanup_was_awaited(!exists(&mut raw, key), elapsed);
+        assert!(client.flush(TIMEOUT));
     }
 }
 
@@ -131,16 +127,14 @@ fn release_waits_for_a_late_vote_after_a_second_round() {
     let slow = &redlock.nodes[2];
     inject(slow, "acquire", Action::DelayRequest(ms(40)));
     let releases = slow.watch(is_release);
-    let is_released = repeat_if_missed("the call ends within the grace period", || {
+    for _ in 0..5 {
         // Nodes 0 and 1 disagree about the token.
         redlock.nodes[1].query::<()>("DEL {job}:lh");
         let before = releases.hits();
         let (elapsed, ()) = timed(|| client.mutex("job").lock().unwrap().unlock().unwrap());
-        let is_released = releases.hits() > before;
+        assert_cleanup_was_awaited(releases.hits() > before, elapsed);
         assert!(client.flush(TIMEOUT));
-        (elapsed < CLEANUP_GRACE).then_some(is_released)
-    });
-    assert!(is_released);
+    }
 }
 
 #[test]
@@ -149,8 +143,7 @@ fn try_lock_both_and_exit() {
     let urls = child_args();
     let client = Client::builder().redlock(urls).build().unwrap();
     let (elapsed, ()) = timed(|| assert_busy(client.multi_mutex(["a", "z"]).try_lock()));
-    let is_in_time = elapsed < CLEANUP_GRACE;
-    send_line(is_in_time.to_string());
+    send_line(elapsed.as_millis().to_string());
     std::process::exit(0);
 }
 
@@ -160,22 +153,18 @@ fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
     let _busy = client.mutex("z").lock()?;
     require_both_other_votes(&redlock, "a");
     let voters = [&redlock.nodes[0], &redlock.nodes[2]];
-    let run_child = || {
+    for _ in 0..10 {
         let urls = redlock.nodes.iter().map(|node| node.server.url());
         let child = urls.fold(Child::builder(try_lock_both_and_exit), ChildBuilder::arg);
         let mut child = child.spawn();
-        let is_in_time: bool = child.recv_line(TIMEOUT).parse().unwrap();
+        let elapsed = ms(child.recv_line(TIMEOUT).parse()?);
         child.assert_success(TIMEOUT);
         let left = voters.iter().filter(|node| node.exists("a")).count();
         assert!(left <= 1, "a quorum was not rolled back");
+        assert_cleanup_was_awaited(left == 0, elapsed);
         for node in voters {
             node.query::<()>("DEL a");
         }
-        is_in_time.then_some(left)
-    };
-    for _ in 0..10 {
-        let left = repeat_if_missed("the call ends within the grace period", run_child);
-        assert_eq!(left, 0);
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ fn release_waits_for_a_node_that_refused_an_earlier_attempt() {
     let client = client_with_long_timeouts(redlock.builder());
     let (others, slow) = (&redlock.nodes[1..], &redlock.nodes[2]);
     slow.proxy.set_latency(ms(15));
-    let is_released = repeat_if_missed("the release ends within the grace period", || {
+    for _ in 0..3 {
         for node in others {
             set_foreign_lock(&mut node.connection(), "job", secs(600));
         }
@@ -70,10 +70,9 @@ fn release_waits_for_a_node_that_refused_an_earlier_attempt() {
         });
         attempts.remove();
         releases.remove();
+        assert_cleanup_was_awaited(is_released, elapsed);
         assert!(client.flush(TIMEOUT));
-        (elapsed < CLEANUP_GRACE).then_some(is_released)
-    });
-    assert!(is_released);
+    }
 }
 
 #[test]

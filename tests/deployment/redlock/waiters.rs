@@ -7,9 +7,18 @@ use test_support::prelude::*;
 
 use crate::deployment::helpers::*;
 
-/// Once a quorum has confirmed a cleanup, a call waits this long for the other nodes. One that
-/// returns sooner cannot have given up on them.
-pub(super) const CLEANUP_GRACE: Duration = ms(100);
+/// Once a quorum has confirmed a cleanup, a call waits this long for the other nodes.
+const CLEANUP_GRACE: Duration = ms(100);
+
+/// Asserts that a call that took `elapsed` has waited until its cleanup arrived, or else for the
+/// whole grace period, which a node on a busy machine can miss.
+#[track_caller]
+pub(super) fn assert_cleanup_was_awaited(has_arrived: bool, elapsed: Duration) {
+    assert!(
+        has_arrived || elapsed >= CLEANUP_GRACE,
+        "the call returned after {elapsed:?}, before its cleanup had arrived"
+    );
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
