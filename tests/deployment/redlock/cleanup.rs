@@ -153,8 +153,11 @@ fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
     let _busy = client.mutex("z").lock()?;
     require_both_other_votes(&redlock, "a");
     let voters = [&redlock.nodes[0], &redlock.nodes[2]];
+    let is_cleanup = |r: &Request| r.runs_on("release", "a") || r.runs_on("rollback", "a");
+    let slow = &voters[1].proxy;
+    slow.always(is_cleanup, Action::DelayRequest(ms(50)));
     for _ in 0..10 {
-        let urls = redlock.nodes.iter().map(|node| node.server.url());
+        let urls = redlock.nodes.iter().map(|node| node.proxy.url());
         let child = urls.fold(Child::builder(try_lock_both_and_exit), ChildBuilder::arg);
         let mut child = child.spawn();
         let elapsed = ms(child.recv_line(TIMEOUT).parse()?);
