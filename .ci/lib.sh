@@ -82,7 +82,8 @@ use_redis_py() {
     fi
 }
 
-# Selects a separate target directory, so that the build does not wait for Cargo's lock.
+# Selects a separate target directory. Cargo locks its directory during a build, so a lint that runs
+# at the lowest priority would otherwise make the tests wait for it.
 use_scratch_target() { export CARGO_TARGET_DIR=$target/ci/$1; }
 
 # Installs system packages that cannot be used from a private prefix. This needs root.
