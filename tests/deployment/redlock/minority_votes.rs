@@ -131,7 +131,8 @@ impl Standby {
             eventually("the standby subscribes", || !channels().is_empty());
         }
         wait_for_attempts(&proxies[restarted], 3);
-        // A waiter polls faster until it has read the confirmations, which no server can tell us.
+        // A waiter polls faster until it has read the replies to its subscriptions. No server can
+        // tell us when that has happened.
         eventually("the standby slows down", || {
             let attempts = proxies[restarted].count(is_acquire);
             thread::sleep(ms(600));
