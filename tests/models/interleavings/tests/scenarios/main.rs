@@ -15,9 +15,23 @@ use shuttle::rand::Rng;
 use shuttle::thread;
 
 fn yield_randomly() {
-    for _ in 0..shuttle::rand::thread_rng().gen_range(0..30) {
+    yield_up_to(30);
+}
+
+/// A watchdog takes dozens of steps to start and to send a renewal. What follows this call can run
+/// before, between or after those steps.
+fn yield_around_a_renewal() {
+    yield_up_to(150);
+}
+
+fn yield_up_to(steps: usize) {
+    for _ in 0..shuttle::rand::thread_rng().gen_range(0..steps) {
         thread::yield_now();
     }
+}
+
+fn make_renewal_due(client: &Client) {
+    suspend(client, TTL / 3 + Duration::from_millis(10));
 }
 
 /// Locks twice on each of three threads. During its first critical section, each thread calls
@@ -42,20 +56,14 @@ fn contend(client: &Client, name: &str, fault: fn(usize, &Client, &Lease)) {
 #[test]
 fn released_lock_is_not_renewed() {
     let renewals = explore(|client, name| {
-        let mutex = client.mutex(name).with_ttl(Duration::from_millis(50));
-        let clock = client.clone();
-        // Each jump is a third of the TTL, which makes a renewal due.
-        let ticker = thread::spawn(move || {
-            for _ in 0..10 {
-                yield_randomly();
-                suspend(&clock, Duration::from_millis(17));
-            }
-        });
+        let mutex = client.mutex(name);
         for _ in 0..10 {
-            let _guard = mutex.lock().unwrap();
-            yield_randomly();
+            let guard = mutex.lock().unwrap();
+            make_renewal_due(&client);
+            yield_around_a_renewal();
+            drop(guard);
         }
-        join_all(&client, [ticker]);
+        join_all(&client, []);
     });
     assert!(renewals > 0, "no renewal was recorded");
 }
@@ -81,11 +89,11 @@ fn guard_outlives_its_client() {
     explore(|client, name| {
         let guard = client.mutex(name).lock().unwrap().into_sendable();
         let holder = thread::spawn(move || {
-            yield_randomly();
+            yield_around_a_renewal();
             guard.check().unwrap();
             guard.unlock().unwrap();
         });
-        suspend(&client, TTL / 3 + Duration::from_millis(10)); // Makes a renewal due.
+        make_renewal_due(&client);
         drop(client);
         holder.join().unwrap();
     });
