@@ -19,7 +19,7 @@ fn holder() -> TestResult {
     let args = child_args();
     let builder = Client::builder().url(&args[0]).io_timeout(TIMEOUT);
     let client = builder.ttl(secs(args[1].parse()?)).build()?;
-    let guard = client.mutex("job").try_lock()?;
+    let guard = client.mutex("job").try_lock_for(TIMEOUT)?;
     send_line("locked");
     if recv_line() == "exit" {
         spawn_waiter(&client);
