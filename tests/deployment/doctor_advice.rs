@@ -43,11 +43,12 @@ fn kill_each_in_turn<'a>(
         server.kill()?;
         let killed_at = Instant::now();
         for guard in &guards {
-            eventually_within(2 * TTL, "the lease is renewed", || {
-                guard.check().unwrap();
+            eventually_within(2 * TTL, "the lease is renewed or lost", || {
                 // Only a renewal that was sent after the kill moves the deadline this far.
-                killed_at.elapsed() + guard.lease().remaining() > TTL
+                let is_renewed = killed_at.elapsed() + guard.lease().remaining() > TTL;
+                is_renewed || guard.check().is_err()
             });
+            guard.check()?;
         }
         server.restart()?;
         after_restart(&operator);
@@ -107,17 +108,38 @@ fn approved_sentinel_deployment_survives_each_kill() -> TestResult {
 #[test]
 #[ignore = "takes minutes"]
 fn approved_cluster_survives_each_kill() -> TestResult {
-    let directories = directories(9);
-    let nodes = directories.iter().map(|directory| {
-        let mut args = persistent(directory);
-        args.extend(["--cluster-enabled", "yes"]);
-        args.extend(["--cluster-node-timeout", DETECTION_MS]);
-        ProxiedServer::with_args(args)
-    });
-    let cluster = ClusterFixture::form(nodes.collect(), 3);
-    let names = [0, 1, 2].map(|shard| cluster.name_on("job", shard));
-    let victims = cluster.nodes.iter().map(|node| &*node.server);
-    kill_each_in_turn(cluster.builder().min_replicas(1), &names, victims, |_| ())
+    repeat_if_missed("elections without a tie", || {
+        let directories = directories(9);
+        let nodes = directories.iter().map(|directory| {
+            let mut args = persistent(directory);
+            args.extend(["--cluster-enabled", "yes"]);
+            args.extend(["--cluster-node-timeout", DETECTION_MS]);
+            ProxiedServer::with_args(args)
+        });
+        let cluster = ClusterFixture::form(nodes.collect(), 3);
+        let names = [0, 1, 2].map(|shard| cluster.name_on("job", shard));
+        let victims = cluster.nodes.iter().map(|node| &*node.server);
+        let result = kill_each_in_turn(cluster.builder().min_replicas(1), &names, victims, |_| ());
+        // A tie leaves the shard without a primary for longer than the TTL, as the guide says.
+        (!is_election_tied(&cluster)).then_some(result)
+    })
+}
+
+/// Whether two replicas have asked for votes, and the cluster is still down. If they ask at the
+/// same moment, each can get the vote of one of the two remaining primaries, and neither wins.
+fn is_election_tied(cluster: &ClusterFixture) -> bool {
+    let is_waiting_candidate = |node: &ProxiedServer| -> redis::RedisResult<bool> {
+        let mut connection = redis::Client::open(node.server.url())?.get_connection()?;
+        let replication: String = query(&mut connection, "INFO replication");
+        let info: String = query(&mut connection, "CLUSTER INFO");
+        Ok(replication.contains("role:slave")
+            && info.contains("auth-req_sent")
+            && info.contains("cluster_state:fail"))
+    };
+    let nodes = cluster.nodes.iter();
+    // The node that was killed refuses the connection.
+    let candidates = nodes.filter(|node| is_waiting_candidate(node).unwrap_or(false));
+    candidates.count() >= 2
 }
 
 #[test]
