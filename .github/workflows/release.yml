@@ -21,7 +21,7 @@ jobs:
           rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
           rustup default 1.95.0
       - run: .ci/run
-      - run: .ci/run subset snippets package
+      - run: .ci/run clippy-all subset snippets package
 
   build:
     runs-on: ubuntu-24.04
