@@ -18,8 +18,8 @@ fn yield_randomly() {
     yield_up_to(30);
 }
 
-/// A watchdog takes dozens of steps to start and to send a renewal. What follows this call can run
-/// before, between or after those steps.
+/// Yields for so long that the caller's next action races with the start of the watchdog and with
+/// its first renewal, which take dozens of steps.
 fn yield_around_a_renewal() {
     yield_up_to(150);
 }
