@@ -67,7 +67,7 @@ mod redlock;
 mod store;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(crate) use background::{BackgroundWorker, Prerequisite};
 pub(crate) use budget::{Budget, Timeouts};
@@ -183,16 +183,19 @@ impl Backend {
         self.primaries()?.execute(command, budget)
     }
 
-    /// Makes one attempt at a fenced transaction.
-    pub(crate) fn transact(&self, transaction: &Transaction) -> Result<Commit, Failure> {
+    /// Makes one attempt at a fenced transaction. Once its `EXEC` has been sent, this waits for
+    /// the outcome until `await_until`, or for one I/O timeout if that is longer.
+    pub(crate) fn transact(
+        &self,
+        transaction: &Transaction,
+        await_until: Instant,
+    ) -> Result<Commit, Failure> {
         let Ok(primaries) = self.primaries() else {
             let message = "Redlock does not support transactions";
             let error = Error::new(ErrorKind::Unsupported, message);
             return Err(Failure::not_applied(error.with_hint("use fencing tokens")));
         };
-        let key = &transaction.fences[0].keys.lock;
-        let budget = self.budget();
-        primaries.on_primary(key, budget, |node, _| node.transact(transaction, budget))
+        primaries.transact(transaction, await_until, self.config.timeouts)
     }
 
     /// Reads the string at `key` from the primary that serves it, without a fence.

@@ -466,6 +466,8 @@ impl ClientBuilder {
     }
 
     /// Sets a token that cancels all of this client's current and future acquires.
+    ///
+    /// Holders can still run transactions afterward, but those no longer wait out an outage.
     pub fn cancelled_by(mut self, token: &CancellationToken) -> Self {
         self.cancellation = Some(token.clone());
         self

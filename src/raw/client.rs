@@ -58,6 +58,7 @@ impl ClientHandle {
                 clock: Clock::default(),
                 telemetry,
                 exit: Exit::default(),
+                cancellation: settings.cancellation.clone().map(|token| token.0),
                 pid: process::id(),
             }),
             backend,

@@ -56,6 +56,8 @@ pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
 pub(crate) use guard::reentrant::ReentrantGuard;
 pub(crate) use guard::transaction::transaction;
+#[cfg(feature = "serde")]
+pub(crate) use guard::transaction::{Access, transaction_with};
 pub(crate) use lease::Starter;
 pub use lease::{Lease, Predecessor};
 pub use request::Admission;

@@ -343,8 +343,9 @@ impl MutexGuard {
     /// be in the lock's hash slot. See [Fenced transactions](crate::guide::fencing#data-in-redis).
     ///
     /// A transaction takes two round trips: one to `WATCH` the lock and check its owner, and one to
-    /// `EXEC`. If a renewal or a slot migration aborts the transaction, it is retried, for at most
-    /// the time that the lease had left when you called this method.
+    /// `EXEC`. It rides out an outage for as long as [`Mutex::lock`] does, unless the lease ends
+    /// first. An attempt that has certainly not committed is retried, and one that may have
+    /// committed waits for its reply, so your commands never run twice.
     ///
     /// As with any Redis transaction, a command that fails does not roll back the others, and a
     /// failover can lose a commit that was not yet replicated. To wait for replicas, set
@@ -356,12 +357,14 @@ impl MutexGuard {
     /// returns `true`.
     ///
     /// - [`ErrorKind::Lost`] if the mutex is no longer held.
-    /// - [`ErrorKind::Indeterminate`] if the reply to `EXEC` was lost. The transaction is not
-    ///   retried, and the lease ends.
+    /// - [`ErrorKind::Indeterminate`] if the reply to `EXEC` was lost, or came from a primary that
+    ///   may have been replaced. The transaction is not retried, and the lease ends.
     /// - [`ErrorKind::Replication`] if too few replicas acknowledged the commit. The primary has
     ///   applied it, so retry only if the pipeline is idempotent.
-    /// - [`ErrorKind::Unavailable`] if the server is unreachable or a migration outlasts the
-    ///   retries, and [`ErrorKind::LeaseTooShort`] if renewals abort every attempt.
+    /// - [`ErrorKind::Unavailable`] if an outage or a slot migration outlasts the retries, and
+    ///   [`ErrorKind::LeaseTooShort`] if renewals abort every attempt.
+    /// - [`ErrorKind::Cancelled`] if there is an outage, and the client has been
+    ///   [cancelled](crate::ClientBuilder::cancelled_by).
     /// - [`ErrorKind::Command`] if a command failed or the replies do not convert to `T`.
     /// - [`ErrorKind::InvalidOptions`] if the pipeline uses one of the lock's own keys or a key in
     ///   another hash slot. For a script, only the keys that it declares are checked, and for a

@@ -11,10 +11,10 @@ use serde::de::DeserializeOwned;
 use crate::admin::{self, LockInfo};
 use crate::backend::Budget;
 use crate::client::Client;
-use crate::error::{Delivery, Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{Keys, LockKind, MutexClaim, is_mutex_value};
-use crate::raw::{Queueing, RawGuard, RawLock, transaction};
+use crate::raw::{Access, Queueing, RawGuard, RawLock, transaction, transaction_with};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ClientBuilder, Mutex};
@@ -149,7 +149,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// Calls `f` at most once, and returns its output. Nothing is written if `f` panics, or if the
     /// value serializes the same before and after. Once the write is confirmed, this returns `Ok`
-    /// even if the release fails.
+    /// even if the release fails. The read and the write ride out an outage as a
+    /// [transaction](crate::MutexGuard::transaction) does.
     ///
     /// The value is written whatever `f` returns. If `f` can fail, use
     /// [`update_if_ok`](Self::update_if_ok).
@@ -358,18 +359,14 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     fn read_fenced(&self, guard: &RawGuard) -> Result<(Option<Vec<u8>>, bool)> {
         let mut read = redis::pipe();
         read.get(&self.key).pttl(&self.key);
-        let error = match transaction::<(_, i64)>(&[guard.lease()], &read) {
-            Ok((stored, expires_in)) => return Ok((stored, expires_in >= 0)),
-            Err(error) => error,
-        };
-        // Whatever became of this transaction, it wrote nothing, so the update is safe to retry.
-        Err(match error.kind() {
-            ErrorKind::Command if error.is_indeterminate() => self.not_a_string(),
-            ErrorKind::Indeterminate => Error::unavailable("the read of the value was interrupted")
-                .for_lock(self.name())
-                .with_nodes_of(&error),
-            _ => error.with_delivery(Delivery::NotApplied),
-        })
+        match transaction_with::<(_, i64)>(Access::Read, &[guard.lease()], &read) {
+            Ok((stored, expires_in)) => Ok((stored, expires_in >= 0)),
+            // The server has run the `GET`, and replied with an error.
+            Err(error) if error.kind() == ErrorKind::Command && error.is_indeterminate() => {
+                Err(self.not_a_string())
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// `is_expiring` says whether `json` is derived from a value that has an expiry.

@@ -292,13 +292,13 @@ fn indeterminate_write_is_reported_and_not_retried(servers: impl Topology) -> Te
 }
 
 #[apply(deployments)]
-fn interrupted_read_is_safe_to_retry(servers: impl Topology) -> TestResult {
+fn interrupted_read_is_retried(servers: impl Topology) -> TestResult {
     let value = value::<u32>(&servers);
-    servers
+    let fault = servers
         .proxy()
         .once(named("EXEC"), Action::DisconnectBeforeReply);
-    assert!(assert_err(increment(&value), Unavailable).is_retryable());
     assert_eq!(increment(&value)?, 1);
+    assert_eq!(fault.hits(), 1);
     Ok(())
 }
 

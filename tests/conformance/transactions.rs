@@ -105,7 +105,7 @@ impl Kind {
 #[apply(guard_types)]
 fn replicated_commit_requires_acknowledgment(kind: Kind) -> TestResult {
     let servers = Replicated::start();
-    let guard = kind.lock(&servers.builder().ttl(TTL).build()?);
+    let guard = kind.lock(&servers.builder().ttl(secs(6)).build()?);
     assert_eq!(guard.increment()?, 1);
     servers.replica.pause()?;
     let result = guard.increment();
@@ -335,7 +335,7 @@ mod standalone {
     }
 
     #[apply(guard_types)]
-    fn retries_stop_at_the_initial_lease_deadline(kind: Kind) {
+    fn retries_stop_if_renewals_abort_every_attempt(kind: Kind) {
         let (server, client) = start(secs(3));
         let guard = kind.lock(&client);
         let rule = before_commit(&server, Times::Always, move |raw| {
@@ -395,21 +395,18 @@ mod standalone {
     fn disconnect_in_the_first_round_trip_is_harmless(kind: Kind) {
         let (server, guard) = start_locked(kind);
         let multi = |request: &Request| request.name() == "MULTI";
-        server.proxy.rule(multi, DisconnectBeforeReply, Times::N(3));
-        assert!(!guard.increment().unwrap_err().is_indeterminate());
+        let fault = server.proxy.rule(multi, DisconnectBeforeReply, Times::N(3));
         assert_eq!(guard.increment().unwrap(), 1);
+        assert_eq!(fault.hits(), 3);
     }
 
     #[test]
-    fn exec_is_not_sent_without_time_for_its_reply() {
+    fn exec_gets_time_for_its_reply_after_a_slow_check() {
         let server = ProxiedServer::start();
         let builder = server.builder().ttl(TTL).io_timeout(secs(1));
         let guard = Kind::Mutex.lock(&builder.connect_timeout(secs(1)).build().unwrap());
         // The four replies each arrive in time, but together they use up the budget.
-        let rule = server.proxy.always(|_| true, DelayRequest(ms(550)));
-        let error = guard.increment().unwrap_err();
-        assert!(error.is_retryable() && !error.is_indeterminate(), "{error}");
-        rule.remove();
+        server.proxy.always(|_| true, DelayRequest(ms(550)));
         assert_eq!(guard.increment().unwrap(), 1);
     }
 
@@ -433,7 +430,7 @@ mod standalone {
     fn late_exec_cannot_commit_under_the_next_local_thread() {
         let server = ProxiedServer::start();
         let builder = server.builder().io_timeout(secs(1)).local_handoff(secs(10));
-        let client = builder.ttl(TTL).build().unwrap();
+        let client = builder.ttl(secs(5)).build().unwrap();
         let guard = Kind::Mutex.lock(&client);
         let (deliver, gate) = crossbeam_channel::unbounded();
         let block = move |_: &mut _| gate.recv_timeout(TIMEOUT).unwrap();
@@ -463,6 +460,21 @@ mod standalone {
             let result = job.run(|run| run.transaction::<(i64,)>(pipe().incr(DATA, 1)));
             assert_eq!(result.unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn job_does_not_complete_if_its_lease_expires_during_an_exec() -> TestResult {
+        let server = ProxiedServer::start();
+        let job = server
+            .client()
+            .job(LOCK)
+            .with_options(fixed_lease(ms(1900)));
+        server.proxy.once(is_exec, Action::DropRequest);
+        let run = job.begin(Wait::default())?.unwrap();
+        assert_err(run.transaction::<()>(pipe().incr(DATA, 1)), Indeterminate);
+        assert_lost(run.complete(), FixedLeaseExpired);
+        assert!(job.begin(TIMEOUT)?.is_some());
+        Ok(())
     }
 
     #[apply(guard_types)]

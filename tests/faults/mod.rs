@@ -22,4 +22,5 @@ mod server_errors;
 #[cfg(target_os = "linux")]
 mod signals;
 mod timeouts;
+mod transactions;
 mod util;

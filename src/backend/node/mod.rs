@@ -203,9 +203,10 @@ impl Node {
     pub(super) fn transact(
         &self,
         transaction: &Transaction,
+        await_until: Instant,
         budget: Budget,
     ) -> Result<Commit, Failure> {
-        transaction::attempt(&self.pools, transaction, budget)
+        transaction::attempt(&self.pools, transaction, await_until, budget)
     }
 
     /// Executes `command` on a free connection, or else in the next pipeline.

@@ -235,7 +235,9 @@ impl Pools {
         }
         // The server should give up before the socket does, because a timeout closes the socket.
         // To `WAIT`, zero means forever.
-        let timeout = (budget.io_timeout() / 2).as_millis().max(1);
+        let round_trip = budget.io_timeout();
+        let margin = round_trip.min(self.timeouts.io) / 2;
+        let timeout = (round_trip - margin).as_millis().max(1);
         let wait = redis::cmd("WAIT")
             .arg(required)
             .arg(timeout)

@@ -8,12 +8,14 @@
 //! must not return to the pool in between. If it went back inside a `MULTI`, the server would queue
 //! the next caller's script instead of running it.
 
+use std::time::Instant;
+
 use redis::{RedisError, Value};
 
 use super::pools::{Pooled, Pools};
 use crate::backend::budget::Budget;
 use crate::backend::connection::ManagedConnection;
-use crate::backend::failure::{Cause, Failure, Limit, MIGRATION_HINT};
+use crate::backend::failure::{Cause, Failure, MIGRATION_HINT};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::{Keys, Route, Transaction};
 
@@ -22,7 +24,7 @@ use crate::protocol::{Keys, Route, Transaction};
 pub(crate) enum Commit {
     Committed(Vec<Value>),
     /// Committed on the primary, but not acknowledged by enough replicas.
-    Unreplicated(Error),
+    Unreplicated(Failure),
     /// A lock key changed, perhaps only through a renewal.
     Aborted,
     /// The fence with this index does not hold.
@@ -33,16 +35,16 @@ pub(crate) enum Commit {
 pub(super) fn attempt(
     pools: &Pools,
     transaction: &Transaction,
+    await_until: Instant,
     budget: Budget,
 ) -> Result<Commit, Failure> {
     let mut connection = pools.checkout(Route::Main, budget)?;
-    let result = run(pools, &mut connection, transaction, budget);
+    let result = run(pools, &mut connection, transaction, await_until, budget);
     match result {
         Ok(Commit::Committed(_)) => {
-            // The `EXEC` may have outlasted `budget`, so the `WAIT` gets one of its own.
-            let budget = pools.timeouts.budget();
+            let budget = pools.timeouts.budget_for_reply(await_until);
             if let Err(failure) = pools.wait_for_replicas(&mut connection, budget) {
-                return Ok(Commit::Unreplicated(failure.into_write_error()));
+                return Ok(Commit::Unreplicated(failure));
             }
         }
         // `EXEC` ends the `WATCH` and the `MULTI`, even if it aborts.
@@ -62,9 +64,9 @@ fn run(
     pools: &Pools,
     connection: &mut Pooled,
     transaction: &Transaction,
+    await_until: Instant,
     budget: Budget,
 ) -> Result<Commit, Failure> {
-    let limit = Limit::Total(budget.remaining());
     let prepared = match prepare(pools, connection, transaction, budget) {
         Err(failure)
             if failure.cause == Cause::Disconnected
@@ -79,13 +81,9 @@ fn run(
     if let Some(index) = broken_fence {
         return Ok(Commit::NotHeld(index));
     }
-    // An `EXEC` that times out ends the lease, so it gets a full I/O timeout or is not sent.
-    if budget.remaining().is_zero() {
-        let failure = Failure::timed_out(&connection.address(), Delivery::NotApplied);
-        return Err(failure.with_limit(limit));
-    }
 
-    let mut replies = connection.send_pipeline(&transaction.commit(), pools.timeouts.budget())?;
+    let budget = pools.timeouts.budget_for_reply(await_until);
+    let mut replies = connection.send_pipeline(&transaction.commit(), budget)?;
     match replies.pop() {
         Some(Value::Array(results)) => Ok(Commit::Committed(results)),
         Some(Value::Nil) => Ok(Commit::Aborted),

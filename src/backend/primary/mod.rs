@@ -8,22 +8,24 @@ mod cluster;
 mod sentinel;
 
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 pub(super) use self::acquirer::PrimaryAcquirer;
 pub(crate) use self::cluster::Cluster;
 pub(crate) use self::sentinel::Sentinel;
 use super::background::CleanupTarget;
-use super::budget::Budget;
+use super::budget::{Budget, Timeouts};
 use super::cleanup::Hazard;
 use super::failure::Failure;
-use super::node::{Addressing, Node};
+use super::node::{Addressing, Commit, Node};
 use super::store::{LockStore, TopologyKind};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{
     Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Renew, Route, Shorten,
-    Snapshot,
+    Snapshot, Transaction,
 };
+use crate::timing::FAILOVER_DELAY;
 
 pub(crate) enum Primaries {
     Standalone(Arc<Node>),
@@ -64,6 +66,41 @@ impl Primaries {
                 cluster.on_slot(slot, check, Route::Main, budget, may_resend, request)
             }
         }
+    }
+
+    /// Makes one attempt at a fenced transaction.
+    ///
+    /// A commit that is confirmed late may be the work of a primary that has been replaced:
+    ///
+    /// 1. The primary freezes, and the `EXEC` waits in its socket.
+    /// 2. A replica is promoted.
+    /// 3. The old primary resumes, commits, and then discards its data to follow the new one.
+    ///
+    /// Such a commit counts only if its node is still the primary once a failover would be known.
+    pub(super) fn transact(
+        &self,
+        transaction: &Transaction,
+        await_until: Instant,
+        timeouts: Timeouts,
+    ) -> Result<Commit, Failure> {
+        let keys = &transaction.fences[0].keys;
+        let budget = timeouts.budget();
+        let late_at = Instant::now() + timeouts.io.min(FAILOVER_DELAY);
+        let (address, commit) = self.on_primary(&keys.lock, budget, |node, _| {
+            // Read this first, because another thread may discover a new primary at any time.
+            let address = node.address();
+            Ok((address, node.transact(transaction, await_until, budget)?))
+        })?;
+        if self.fails_over() && matches!(commit, Commit::Committed(_)) && Instant::now() > late_at {
+            thread::sleep(FAILOVER_DELAY);
+            if !self.is_primary(&address, keys, timeouts.budget()) {
+                let message = format!("{address} replied late, and may no longer be the primary");
+                return Err(Failure::maybe_applied(
+                    Error::unavailable(message).on_node(&address),
+                ));
+            }
+        }
+        Ok(commit)
     }
 
     /// Returns the primary that last served `keys`, without any I/O.

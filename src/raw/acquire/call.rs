@@ -58,8 +58,8 @@ impl Call {
             }
         }
         let exit = &client.context.exit;
-        let tokens = settings.cancellation.iter().chain(&wait.cancellation);
-        let signals = tokens.map(|token| &token.0).chain([&exit.begun]);
+        let own = wait.cancellation.iter().map(|token| &token.0);
+        let signals = client.context.cancellations().chain(own);
         Self {
             deadline,
             cancellations: signals.cloned().collect(),

@@ -1,5 +1,6 @@
 //! A release that is retried until the server confirms it.
 
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,10 +15,14 @@ impl RawGuard {
     /// because the program may be about to exit. It is sent even if the lease has ended, so the
     /// server must recognize retries and decide whether it still counts.
     pub(crate) fn finish_confirmed(mut self, outcome: Outcome) -> Result<()> {
-        if let Err(lost) = self.lease.check_promptly()
-            && let Some(
-                LossReason::Forked | LossReason::IndeterminateTransaction | LossReason::Abandoned,
-            ) = lost.loss_reason()
+        let loss = self
+            .lease
+            .check_promptly()
+            .err()
+            .and_then(|lost| lost.loss_reason());
+        let state = &self.lease.state;
+        if matches!(loss, Some(LossReason::Forked | LossReason::Abandoned))
+            || state.has_indeterminate_write.load(Ordering::Relaxed)
         {
             // Nothing may be done under this lease, which an ordinary release reports.
             return self.unlock();

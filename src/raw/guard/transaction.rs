@@ -1,14 +1,29 @@
 //! Retries a fenced transaction for as long as that is safe.
 
-use std::thread;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use redis::{FromRedisValue, Pipeline};
 
-use crate::backend::{Cause, Commit};
+use crate::backend::{Commit, Failure};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Fence, Transaction};
-use crate::raw::lease::Lease;
-use crate::timing::RETRY_DELAY;
+use crate::raw::lease::{Lease, LeaseState};
+use crate::timing::{POLL_INTERVAL, RETRY_DELAY};
+use crate::util::signal::Signal;
+
+/// What the commands of a transaction may do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// They change nothing, so they are safe to repeat even if the server has run them.
+    Read,
+    Write,
+}
+
+/// Calls [`transaction_with`] for commands that may write.
+pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
+    transaction_with(Access::Write, leases, pipeline)
+}
 
 /// Commits `pipeline` only if all `leases` are still held. There must be at least one.
 ///
@@ -19,61 +34,95 @@ use crate::timing::RETRY_DELAY;
 /// 1. Thread A checks its clone of the lease, which is still held.
 /// 2. Thread B drops the guard, and hands the lock off to thread C.
 /// 3. The server finds the owner ID that A expects, and commits during C's critical section.
-pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
+pub(crate) fn transaction_with<T: FromRedisValue>(
+    access: Access,
+    leases: &[&Lease],
+    pipeline: &Pipeline,
+) -> Result<T> {
+    let result = commit(access, leases, pipeline);
+    leases[0].delay_error(result.map_err(|error| error.or_about(leases[0].subject())))
+}
+
+fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
     let first = &leases[0].state;
-    let named = |error: Error| error.about(leases[0].subject());
     let fences = leases.iter().map(|lease| Fence {
         keys: lease.state.request.keys.clone(),
         owner: lease.state.owner(),
     });
-    let transaction = Transaction::new(fences.collect(), pipeline).map_err(named)?;
+    let transaction = Transaction::new(fences.collect(), pipeline)?;
     let backend = first.backend()?;
-    // Renewals keep moving the lease's deadline, so the retries end at the one that it has now.
-    let deadline = first.deadline.get();
+    let max_outage = first.policy().max_outage();
+    let give_up_at = Instant::now() + max_outage;
+    let mut backoff = RETRY_DELAY;
     let mut last_error = None;
     loop {
-        leases.iter().try_for_each(|lease| lease.check())?;
+        leases.iter().try_for_each(|lease| lease.check_promptly())?;
         if let Some(error) = last_error
-            && first.context.clock.now() >= deadline
+            && Instant::now() >= give_up_at
         {
-            return Err(named(error));
+            return Err(error);
         }
-        // Only an attempt that has certainly not committed is repeated.
-        let error = match backend.transact(&transaction) {
-            Ok(Commit::Committed(results)) => return transaction.decode(results).map_err(named),
-            Ok(Commit::Unreplicated(error)) => return Err(named(error)),
+        // Giving up on the `EXEC` of a write ends the leases, so it is awaited while they last.
+        let mut await_until = Instant::now();
+        if access == Access::Write {
+            let remaining = leases.iter().map(|lease| lease.remaining());
+            await_until += remaining.fold(max_outage, Ord::min);
+        }
+        let failure = match backend.transact(&transaction, await_until) {
+            Ok(Commit::Committed(results)) => return transaction.decode(results),
             Ok(Commit::NotHeld(index)) => {
                 return Err(leases[index].state.lose(LossReason::Revoked));
             }
             // The transaction watches the lock keys, so even a renewal aborts it. If a lock was
             // lost instead, the next attempt finds out.
-            Ok(Commit::Aborted) => Error::new(
-                ErrorKind::LeaseTooShort,
-                "renewals kept aborting the transaction",
-            ),
-            Err(failure) if failure.delivery == Delivery::MaybeApplied => {
-                // The `EXEC` may still be in flight, so the holder must not continue:
-                //
-                // 1. The `EXEC` is delayed, and this call times out.
-                // 2. The holder writes newer data under the same lease.
-                // 3. The `EXEC` arrives, finds the lock unchanged, and overwrites that data.
-                //
-                // Losing the leases prevents step 2. It also rules out a local handoff, so the lock
-                // key changes before anyone else holds the lock, which aborts the `EXEC`.
-                for lease in leases {
-                    lease.state.lose(LossReason::IndeterminateTransaction);
-                }
-                let cause = failure.error.describe(None);
-                let message = format!("the transaction may or may not commit: {cause}");
-                let error = Error::new(ErrorKind::Indeterminate, message);
-                return Err(named(error.with_nodes_of(&failure.error)));
+            Ok(Commit::Aborted) => {
+                let message = "renewals kept aborting the transaction";
+                last_error = Some(Error::new(ErrorKind::LeaseTooShort, message));
+                continue;
             }
-            Err(failure) if failure.cause == Cause::Migrating => {
-                thread::sleep(RETRY_DELAY);
-                failure.error
-            }
-            Err(failure) => return Err(named(failure.error)),
+            Ok(Commit::Unreplicated(failure)) | Err(failure) if access == Access::Read => failure,
+            Ok(Commit::Unreplicated(failure)) => return Err(failure.into_write_error()),
+            Err(failure) if failure.delivery == Delivery::NotApplied => failure,
+            Err(failure) => return Err(end_leases(leases, &failure)),
         };
-        last_error = Some(error);
+        if !failure.is_transient() {
+            return Err(failure.error);
+        }
+        pause(first, give_up_at.min(Instant::now() + backoff))?;
+        backoff = POLL_INTERVAL.min(2 * backoff);
+        last_error = Some(failure.error);
     }
+}
+
+/// Sleeps `until` the next attempt or the end of `lease`. Fails if the client is cancelled.
+fn pause(lease: &LeaseState, until: Instant) -> Result<()> {
+    let cancellations = || lease.context.cancellations().map(|signal| &**signal);
+    let signals: Vec<_> = cancellations().chain([&*lease.ended]).collect();
+    Signal::wait_for_any(&signals, until);
+    if cancellations().any(Signal::is_sent) {
+        let message = "the transaction was cancelled during an outage";
+        return Err(Error::new(ErrorKind::Cancelled, message));
+    }
+    Ok(())
+}
+
+/// Ends `leases` after the `failure` of an `EXEC`, and returns the error that says so.
+///
+/// The `EXEC` may still be in flight, so the holder must not continue:
+///
+/// 1. The `EXEC` is delayed, and this call times out.
+/// 2. The holder writes newer data under the same lease.
+/// 3. The `EXEC` arrives, finds the lock unchanged, and overwrites that data.
+///
+/// Losing the leases prevents step 2. It also rules out a local handoff, so the lock key changes
+/// before anyone else holds the lock, which aborts the `EXEC`.
+fn end_leases(leases: &[&Lease], failure: &Failure) -> Error {
+    for lease in leases {
+        let state = &lease.state;
+        state.has_indeterminate_write.store(true, Ordering::Relaxed);
+        state.lose(LossReason::IndeterminateTransaction);
+    }
+    let cause = failure.error.describe(None);
+    let message = format!("the transaction may or may not commit: {cause}");
+    Error::new(ErrorKind::Indeterminate, message).with_nodes_of(&failure.error)
 }

@@ -20,6 +20,7 @@
 //! `LossReason::Forked` is not a state, and is never stored. In a forked child, a mutex may have
 //! been locked by a thread that no longer exists, so the child must not try to end the lease.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -45,11 +46,17 @@ pub(crate) struct LeaseContext {
     pub(crate) clock: Clock,
     pub(crate) telemetry: Telemetry,
     pub(in crate::raw) exit: Exit,
+    pub(in crate::raw) cancellation: Option<Arc<Signal>>,
     /// The process that created the client.
     pub(crate) pid: u32,
 }
 
 impl LeaseContext {
+    /// Returns the signals that end every wait of the client.
+    pub(crate) fn cancellations(&self) -> impl Iterator<Item = &Arc<Signal>> {
+        self.cancellation.iter().chain([&self.exit.begun])
+    }
+
     pub(crate) fn is_forked(&self) -> bool {
         std::process::id() != self.pid
     }
@@ -72,6 +79,9 @@ pub(crate) struct LeaseState {
     pub(crate) shared_token: OnceLock<FencingToken>,
     /// Set once, by the thread that finishes the lease or first notices its loss.
     end_reason: OnceLock<LossReason>,
+    /// Whether a transaction may or may not have committed. `end_reason` does not always say so,
+    /// because the lease can expire while the transaction waits for its reply.
+    pub(in crate::raw) has_indeterminate_write: AtomicBool,
     /// Delays an exit. It is taken by the thread that shortens or releases the lease.
     unshortened: Mutex<Option<Unfinished>>,
     /// Sent after `end_reason` has been set, so a thread that it wakes finds the reason.
@@ -111,6 +121,7 @@ impl LeaseState {
             unrepaired: Mutex::default(),
             shared_token: OnceLock::new(),
             end_reason: OnceLock::new(),
+            has_indeterminate_write: AtomicBool::new(false),
             ended,
             registrations: Mutex::default(),
             stop_watchdog: OnceLock::new(),

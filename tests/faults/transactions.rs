@@ -1,0 +1,156 @@
+//! A holder's writes survive any outage that its lock survives.
+
+use leasehold::ErrorKind::{Cancelled, Indeterminate, Lost, Unavailable};
+use redis::pipe;
+use rstest::rstest;
+use test_support::prelude::*;
+
+const LOCK: &str = "{a}lock";
+const DATA: &str = "{a}data";
+
+fn increment(guard: &leasehold::MutexGuard) -> leasehold::Result<()> {
+    guard.transaction(pipe().incr(DATA, 1).ignore())
+}
+
+#[rstest]
+#[case::standalone(Standalone::start())]
+#[case::replicated(Replicated::start())]
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::start())]
+fn batch_writes_exactly_once_through_a_freeze(#[case] servers: impl Topology) -> TestResult {
+    const THREADS: usize = 64;
+    const ITEMS: usize = 4;
+    let client = servers.builder().build()?;
+    let node = servers.node();
+    // The server freezes between the two round trips of one transaction.
+    let server = node.server.clone();
+    let freeze = move |r: &Request| r.name() == "INCRBY" && server.pause().is_ok();
+    let frozen = node.proxy.once(freeze, Action::DelayRequest(ms(0)));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(frozen.wait_hit(TIMEOUT));
+            thread::sleep(secs(5));
+            node.server.resume().unwrap();
+        });
+        for_each(0..THREADS, |thread| {
+            let value = client.shared_value::<usize>(format!("value:{thread}"));
+            for item in 0..ITEMS {
+                if thread % 2 == 0 {
+                    let name = format!("{LOCK}:{thread}:{item}");
+                    increment(&client.mutex(name).lock().unwrap()).unwrap();
+                }
+                value.update(|count| *count += 1).unwrap();
+            }
+            assert_eq!(value.get().unwrap(), ITEMS);
+        });
+    });
+    assert_eq!(
+        node.query::<usize>(&format!("GET {DATA}")),
+        THREADS / 2 * ITEMS
+    );
+    Ok(())
+}
+
+#[rstest]
+#[case::before_the_check("WATCH", Lost)]
+#[case::before_the_commit("INCRBY", Indeterminate)]
+fn write_that_outlasts_its_lease_is_not_applied_under_the_next_holder(
+    #[case] stalled: &'static str,
+    #[case] kind: ErrorKind,
+) -> TestResult {
+    let redis = ProxiedServer::start();
+    let guard = redis.client_with_ttl(secs(3)).mutex(LOCK).lock()?;
+    let proxy = Arc::downgrade(&redis.proxy);
+    let stall = move |request: &Request| {
+        let is_match = request.name() == stalled;
+        if is_match {
+            proxy.upgrade().unwrap().black_hole(true);
+        }
+        is_match
+    };
+    let delivered = redis.proxy.once(stall, Action::DelayReply(ms(0)));
+    assert_err(increment(&guard), kind);
+
+    let _next = redis.direct_client().mutex(LOCK).try_lock_for(TIMEOUT)?;
+    redis.proxy.black_hole(false);
+    assert!(delivered.wait_hit(TIMEOUT));
+    assert!(!redis.exists(DATA));
+    Ok(())
+}
+
+#[test]
+fn retries_end_when_those_of_lock_would() -> TestResult {
+    let redis = ProxiedServer::start();
+    let guard = redis.client_with_ttl(secs(5)).mutex(LOCK).lock()?;
+    let outage = redis.proxy.always(named("WATCH"), loading_error());
+    let (elapsed, result) = timed(|| increment(&guard));
+    assert_in_time(elapsed, secs(5), "the transaction");
+    assert!(!assert_err(result, Unavailable).is_indeterminate());
+    outage.remove();
+    Ok(increment(&guard)?)
+}
+
+#[test]
+fn cancelled_client_stops_retrying_but_can_still_write() -> TestResult {
+    let redis = ProxiedServer::start();
+    let token = CancellationToken::new();
+    let client = redis.builder().cancelled_by(&token).build()?;
+    let guard = client.mutex(LOCK).lock()?;
+    let outage = redis.proxy.always(named("WATCH"), loading_error());
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            outage.wait_hits(2, TIMEOUT);
+            token.cancel();
+        });
+        assert!(!assert_err(increment(&guard), Cancelled).is_indeterminate());
+    });
+    outage.remove();
+    Ok(increment(&guard)?)
+}
+
+#[test]
+fn commit_waits_for_a_frozen_replica() -> TestResult {
+    let servers = Replicated::start();
+    let guard = servers.builder().build()?.mutex(LOCK).lock()?;
+    servers.replica.pause()?;
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            thread::sleep(secs(3));
+            servers.replica.resume().unwrap();
+        });
+        increment(&guard)
+    })?;
+    assert_eq!(servers.replica.query::<u32>(&format!("GET {DATA}")), 1);
+    Ok(())
+}
+
+#[test]
+fn late_commit_by_a_replaced_primary_is_not_reported_as_a_success() -> TestResult {
+    let fixture = SentinelFixture::start();
+    let [primary, replica] = &fixture.servers;
+    let proxy = Proxy::to(primary);
+    let direct = primary.port();
+    let proxied = proxy.port();
+    let builder = fixture
+        .builder()
+        .ttl(secs(60))
+        .address_mapping(move |host, port| {
+            (host.to_owned(), if port == direct { proxied } else { port })
+        });
+    let guard = builder.build()?.mutex(LOCK).lock()?;
+    wait_for_sync(primary);
+    fixture.stop_replication();
+    let committed = proxy.once(named("EXEC"), Action::DelayReply(secs(5)));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(committed.wait_hit(TIMEOUT));
+            proxy.black_hole(true);
+            primary.pause().unwrap();
+            fixture.wait_for_failover();
+            proxy.black_hole(false);
+        });
+        assert_err(increment(&guard), Indeterminate);
+    });
+    assert!(!replica.query::<bool>(&format!("EXISTS {DATA}")));
+    Ok(())
+}
