@@ -86,6 +86,80 @@ fn outer_timeout_ends_all_descendants(
 }
 
 #[rstest]
+fn no_descendant_of_a_signaled_command_runs_after_the_release(
+    #[from(scripts)] cli: Cli,
+    #[values(Signal::TERM, Signal::HUP, Signal::USR1)] signal: Signal,
+    #[values(Cli::sh, Cli::terminal)] spawn: fn(&Cli, &str) -> Process,
+) {
+    let script = "exec leasehold run --kill-after 0.2 job -- ./escape stubborn";
+    let mut run = spawn(&cli, script);
+    run.stdout.expect("up");
+    let mut successor = enqueue_successor(&cli, "run");
+    run.signal(signal);
+    successor.finish().success().stdout("");
+    run.finish().code(128 + signal.as_raw());
+}
+
+/// Counts SIGTERMs, and has a child that reports one. After SIGUSR1, it allows time for a duplicate
+/// to arrive, prints the count and exits.
+const COUNTER: &str = r#"
+trap 'n=$((n + 1)); echo signaled' TERM
+trap 'is_done=1' USR1
+(trap '' USR1; trap 'echo child; exit' TERM; echo up; while :; do sleep 0.1; done) &
+until [ $is_done ]; do sleep 0.1 & wait $!; done
+sleep 0.5
+echo count $n.
+"#;
+
+#[rstest]
+fn command_of_a_nested_run_gets_one_sigterm(
+    cli: Cli,
+    #[values(Cli::sh, Cli::terminal)] spawn: fn(&Cli, &str) -> Process,
+) {
+    cli.write("counter", COUNTER);
+    let inner = "leasehold run --shared inner -- sh counter";
+    let outer = format!("exec leasehold run --ttl 6 --kill-after 1h job -- {inner} 2>&1");
+    let mut run = spawn(&cli, &outer);
+    run.stdout.expect("up");
+    assert!(cli.mutex().force_unlock().unwrap());
+    run.stdout.expect("signaled");
+    run.signal(Signal::USR1);
+    let output = run.finish().code(75);
+    let output = String::from_utf8_lossy(&output.get_output().stdout);
+    let (_, after_exit) = output.split_once("count 1.").expect(&output);
+    // The inner run stops the child only once the command has exited.
+    assert!(after_exit.contains("child"), "{output}");
+}
+
+/// In an outage, a nested run loses its own lock and also gets the enclosing run's SIGTERM.
+#[rstest]
+fn loss_and_sigterm_reach_the_command_as_one(cli: Cli, #[values(false, true)] is_loss_first: bool) {
+    cli.write("counter", COUNTER);
+    let mut run = cli.start("run --ttl 6 --kill-after 1h", "exec sh counter");
+    if is_loss_first {
+        assert!(cli.mutex().force_unlock().unwrap());
+        run.stdout.expect("signaled");
+        run.signal(Signal::TERM);
+    } else {
+        run.signal(Signal::TERM).stdout.expect("signaled");
+        assert!(cli.mutex().force_unlock().unwrap());
+        run.stderr.expect("sent SIGTERM");
+    }
+    let run = run.signal(Signal::USR1).finish().code(75);
+    run.stdout(contains("count 1.")).stdout(contains("child"));
+}
+
+#[rstest]
+fn descendants_of_a_nested_run_are_killed_before_the_release(#[from(scripts)] cli: Cli) {
+    let inner = "leasehold run --kill-after 1h inner -- ./escape stubborn";
+    let mut run = cli.start("run --kill-after 0.2", &format!("{inner}; true"));
+    let mut successor = enqueue_successor(&cli, "run");
+    run.signal(Signal::TERM);
+    successor.finish().success().stdout("");
+    run.finish().code(143);
+}
+
+#[rstest]
 fn hold_limit_ends_all_descendants(#[from(scripts)] cli: Cli) {
     let mut run = cli.spawn("run --max-hold 6 --kill-after 2 job -- ./escape stubborn");
     run.stdout.expect("up");

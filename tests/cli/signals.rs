@@ -1,4 +1,4 @@
-//! Signals cancel the acquire, or are forwarded to the command's process group.
+//! Signals cancel the acquire, or are forwarded to the command.
 //!
 //! Bugs in `consul lock` ignored Ctrl-C while waiting, started the command after SIGTERM, or killed
 //! only the shell. `etcdctl lock` does not forward signals.
@@ -36,13 +36,30 @@ fn signal_that_races_with_the_handoff_leaks_nothing(cli: Cli) {
 }
 
 #[rstest]
-fn signal_reaches_the_whole_process_group(cli: Cli) {
+fn children_of_a_killed_command_are_terminated(cli: Cli) {
     for signal in TERMINATION.into_iter().chain([Signal::ALARM]) {
-        // Shells ignore SIGINT in background jobs, but not in pipelines.
-        let mut run = cli.spawn("run --kill-after 1h job -c 'cat | cat'");
+        let mut run = cli.spawn("run --kill-after 1h job -c 'sleep 600 & exec cat'");
         run.send("up\n").stdout.expect("up");
         run.signal(signal).finish().code(128 + signal.as_raw());
         assert!(!cli.is_locked());
+    }
+}
+
+/// Like a Celery worker, the command lets its child finish, and exits with the child's status.
+#[rstest]
+fn command_that_manages_its_children_ends_as_it_does_without_leasehold(
+    cli: Cli,
+    #[values(Signal::TERM, Signal::HUP, Signal::USR1)] signal: Signal,
+    #[values(Cli::sh, Cli::terminal)] spawn: fn(&Cli, &str) -> Process,
+) {
+    let manager = "trap 'echo signaled; wait $!; exit $?' TERM HUP USR1
+        exec 3<&0; sh -c 'echo up; read line; exit 7' <&3 & wait";
+    cli.write("manager", manager);
+    for wrapper in ["", "leasehold run job --", "leasehold once job --"] {
+        let mut run = spawn(&cli, &format!("exec {wrapper} sh manager"));
+        run.stdout.expect("up");
+        run.signal(signal).stdout.expect("signaled");
+        run.send("\n").finish().code(7);
     }
 }
 

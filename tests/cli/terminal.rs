@@ -85,6 +85,20 @@ fn signal_reaches_all_descendants_under_nohup(cli: Cli) {
     shell.finish().code(143);
 }
 
+/// The command has its own process group, which the terminal does not signal.
+#[rstest]
+fn ctrl_c_reaches_the_children_under_nohup(cli: Cli) {
+    cli.write(
+        "script",
+        "trap : INT; sh -c 'trap \"exit 7\" INT; . ./idle'",
+    );
+    cli.write("idle", IDLE);
+    let run = "exec leasehold run job -- sh script </dev/null";
+    let mut run = cli.terminal(&format!("trap '' HUP; {run}"));
+    run.stdout.expect("up");
+    run.send(CTRL_C).finish().code(7);
+}
+
 #[rstest]
 fn holder_is_shown_on_conflict_and_while_waiting(cli: Cli) {
     let guard = cli.mutex().lock().unwrap();

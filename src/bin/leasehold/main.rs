@@ -18,12 +18,12 @@ use args::{Args, help, usage};
 use clap::FromArgMatches;
 use connection::Connection;
 use output::stderr;
-use supervision::reaper;
+use supervision::{REAPER_NAME, reaper};
 
 fn main() -> ExitCode {
     if std::env::args_os()
         .next()
-        .is_some_and(|name| name == reaper::NAME)
+        .is_some_and(|name| name == REAPER_NAME)
     {
         reaper::main();
         return ExitCode::SUCCESS;

@@ -16,6 +16,7 @@ use rustix::process::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::REAPER_NAME;
 use crate::output::text::escape;
 
 /// A process that outlasts SIGKILL for this long belongs to another user or is stuck in the kernel.
@@ -38,12 +39,10 @@ pub(crate) enum Group {
     Dedicated,
 }
 
-/// The recipients of a signal.
+/// The recipients of SIGTERM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
-    /// The command, or its whole process group if it has a dedicated one.
-    Command,
-    /// The processes that `Command` does not reach.
+    /// All processes except the command, which has had one.
     Others,
     All,
 }
@@ -76,43 +75,58 @@ impl Descendants {
         self.root.is_none() && self.group.is_none()
     }
 
-    pub(super) fn signal(&self, target: Target, signal: Signal) {
-        if target != Target::Others {
-            if let Some(group) = self.group {
-                let _ = kill_process_group(group, signal);
-            } else if let Some(command) = self.command {
-                let _ = kill_process(command, signal);
-            }
+    pub(super) fn signal_all(&self, signal: Signal) {
+        self.signal_group(signal);
+        self.signal_outside_group(&self.list(), signal);
+    }
+
+    pub(super) fn signal_command(&self, signal: Signal) {
+        if let Some(command) = self.command {
+            let _ = kill_process(command, signal);
         }
-        if target == Target::Command {
-            return;
+    }
+
+    /// Signals the command, or its whole process group if it has a dedicated one.
+    pub(super) fn signal_group(&self, signal: Signal) {
+        match self.group {
+            Some(group) => _ = kill_process_group(group, signal),
+            None => self.signal_command(signal),
         }
-        for process in self.list() {
-            if self.is_other(&process) {
+    }
+
+    /// Signals those of `processes` that [`signal_group`](Self::signal_group) does not reach.
+    fn signal_outside_group(&self, processes: &[Entry], signal: Signal) {
+        for process in processes {
+            let is_outside = match self.group {
+                Some(group) => process.group != Some(group),
+                None => self.command != Some(process.pid),
+            };
+            if is_outside {
                 let _ = kill_process(process.pid, signal);
             }
         }
     }
 
-    /// Returns whether `process` belongs to [`Target::Others`].
-    fn is_other(&self, process: &Entry) -> bool {
-        match self.group {
-            Some(group) => process.group != Some(group),
-            None => self.command != Some(process.pid),
+    /// Sends SIGTERM, followed by SIGCONT so that a stopped process handles it. Returns a message
+    /// that names the recipients.
+    ///
+    /// A nested `leasehold` forwards the signal to its own command, and many programs abort on a
+    /// second one. Its reaper and everything below that are therefore spared until SIGKILL is due.
+    pub(super) fn terminate(&self, target: Target) -> Option<String> {
+        let mut processes = self.list_where(|process| process.name != REAPER_NAME);
+        // Without a listing, the others can be reached only together with the command.
+        if target == Target::All || processes.is_empty() {
+            self.signal_group(Signal::TERM);
+            self.signal_outside_group(&processes, Signal::TERM);
+        } else {
+            processes.retain(|process| self.command != Some(process.pid));
+            for process in &processes {
+                let _ = kill_process(process.pid, Signal::TERM);
+            }
         }
-    }
-
-    /// Names the processes that SIGTERM is about to reach. Afterward, they may be gone.
-    pub(super) fn sigterm_notice(&self, target: Target) -> Option<String> {
-        let mut processes = self.living();
-        processes.retain(|process| target == Target::All || self.is_other(process));
+        self.signal_all(Signal::CONT);
+        processes.retain(|process| !process.is_zombie);
         notice("SIGTERM", &processes)
-    }
-
-    /// Sends a termination signal, followed by SIGCONT so that a stopped process handles it.
-    pub(super) fn terminate(&self, target: Target, signal: Signal) {
-        self.signal(target, signal);
-        self.signal(target, Signal::CONT);
     }
 
     /// Repeats SIGKILL until all processes are gone, and returns a message that names them. After
@@ -133,7 +147,7 @@ impl Descendants {
             if Instant::now() >= deadline {
                 return Err(self.describe());
             }
-            self.signal(Target::All, Signal::KILL);
+            self.signal_all(Signal::KILL);
             // Listing them first would delay the signal. They remain as zombies until reaped.
             if killed.is_none() {
                 killed = notice("SIGKILL", &self.list());
@@ -152,7 +166,7 @@ impl Descendants {
             //
             // 1. The command exits, but its children keep this process waiting.
             // 2. The kernel gives the PID to an unrelated process.
-            // 3. A later `signal` kills that process.
+            // 3. A later signal kills that process.
             if self.command == Some(pid) {
                 self.command = None;
                 exit = Some(ExitStatus::from_raw(status.as_raw()));
@@ -198,11 +212,17 @@ impl Descendants {
 
     /// Lists the processes below the root, parents first.
     fn list(&self) -> Vec<Entry> {
+        self.list_where(|_| true)
+    }
+
+    /// Like [`list`](Self::list), but omits each process that `filter` rejects, and its subtree.
+    fn list_where(&self, filter: impl Fn(&Entry) -> bool) -> Vec<Entry> {
         let Some(root) = self.root else {
             return Vec::new();
         };
         let mut rest = process_table();
         rest.retain(|process| self.since.is_none_or(|since| process.birth >= since));
+        rest.retain(filter);
         let mut found = Vec::new();
         let mut parents = vec![root];
         while let Some(parent) = parents.pop() {

@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, getpid};
 
-use super::descendants::{self, Descendants, Group, Target, become_subreaper, is_childless};
+use super::REAPER_NAME;
+use super::descendants::{self, Descendants, Group, become_subreaper, is_childless};
 use super::protocol::{CHECK_INTERVAL, Event, Order, Request, receive, send};
-use super::reaper::NAME;
 use super::signals::has_nohup;
 use crate::failure::{self, Failure, UNAVAILABLE};
 
@@ -84,7 +84,7 @@ impl Reaper {
         // The standard streams are passed on to the command, so the socket needs its own number.
         fcntl_setfd(&reapers_socket, FdFlags::empty())?;
         let mut command = Command::new(executable());
-        command.arg0(NAME);
+        command.arg0(REAPER_NAME);
         command.arg(reapers_socket.as_raw_fd().to_string());
         if group == Group::Dedicated {
             // Survive a SIGKILL to this process's group.
@@ -155,7 +155,7 @@ impl Reaper {
         // A reaper that has not replied may still have spawned the command.
         let known = self.descendants.unwrap_or_default();
         // Do not wait for the reaper's exit, which may be slow.
-        known.signal(Target::All, Signal::KILL);
+        known.signal_all(Signal::KILL);
         let _ = self.child.kill();
         // Read the reaper's start time before reaping it, which removes it from `/proc`. Without
         // that time, a sidecar that this process inherited would be killed too.

@@ -19,8 +19,8 @@ pub(super) enum Action {
     Forward(Received),
     /// Send SIGTERM.
     Terminate(Target),
-    /// Report the timeout, and send SIGTERM to all processes.
-    TimeOut,
+    /// Report the timeout, and send SIGTERM.
+    TimeOut(Target),
     Report(Event),
     /// Sleep until an order arrives or a child exits, but no longer than this.
     Wait(Duration),
@@ -51,11 +51,25 @@ enum Phase {
     Running,
     /// The command has exited, and has left processes behind that need no lock.
     Detached,
-    /// The command has received a termination signal. Only the timeout and the lease limit it. Once
-    /// it exits, SIGTERM goes to these processes, which have not had one.
+    /// The command has received a termination signal. Only the timeout and the lease limit it.
+    /// These processes have not had a SIGTERM.
     Signaled(Target),
     /// All processes were asked to terminate.
     KillAt(Duration),
+}
+
+impl Phase {
+    /// Returns the processes that have not had a SIGTERM.
+    ///
+    /// Many programs abort on a second one, and one event can cause two: in an outage, a nested
+    /// `leasehold` loses its own lock, and is also told to stop by the enclosing one.
+    fn awaiting_sigterm(self) -> Option<Target> {
+        match self {
+            Self::Running | Self::Detached => Some(Target::All),
+            Self::Signaled(target) => Some(target),
+            Self::KillAt(_) => None,
+        }
+    }
 }
 
 impl Lifecycle {
@@ -74,26 +88,25 @@ impl Lifecycle {
                 None
             }
             Order::Signal(signal) => {
-                if signal.is_termination() && !matches!(self.phase, Phase::KillAt(_)) {
-                    // A shell's background processes ignore SIGINT and SIGQUIT.
-                    let has_sigterm =
-                        signal.number == SIGTERM || self.phase == Phase::Signaled(Target::Others);
-                    self.phase = Phase::Signaled(if has_sigterm {
-                        Target::Others
-                    } else {
-                        Target::All
-                    });
+                match self.phase.awaiting_sigterm() {
+                    None if signal.number == SIGTERM => return None,
+                    Some(_) if signal.number == SIGTERM => {
+                        self.phase = Phase::Signaled(Target::Others);
+                    }
+                    Some(target) if signal.is_termination() => self.phase = Phase::Signaled(target),
+                    _ => {}
                 }
                 Some(Action::Forward(signal))
             }
             Order::Stop { kill_at } => {
+                let target = self.phase.awaiting_sigterm();
                 self.policy.expiry = None;
                 self.phase = match self.phase {
                     Phase::KillAt(earlier) => Phase::KillAt(earlier.min(kill_at)),
                     _ => Phase::KillAt(kill_at),
                 };
                 if now < kill_at {
-                    Some(Action::Terminate(Target::All))
+                    target.map(Action::Terminate)
                 } else {
                     // SIGKILL is already due, and the next poll sends it.
                     None
@@ -122,8 +135,10 @@ impl Lifecycle {
                     self.phase = Phase::Detached;
                     return Action::Report(Event::Detached { wait_status });
                 }
-                Phase::Running => return self.terminate(Target::All, now),
-                Phase::Signaled(target) => return self.terminate(target, now),
+                Phase::Running | Phase::Signaled(_) => {
+                    self.start_grace_period(now);
+                    return Action::Terminate(Target::All);
+                }
                 Phase::Detached => return Action::Wait(timeout),
                 // There is no notification when a process group becomes empty.
                 Phase::KillAt(_) => timeout = KILL_INTERVAL,
@@ -140,10 +155,12 @@ impl Lifecycle {
                 return Action::Finish(Event::Exited { wait_status });
             }
             timeout = timeout.min(kill_at - now);
-        } else if let Some(timeout_at) = self.timeout_at {
+        } else if let Some(timeout_at) = self.timeout_at
+            && let Some(target) = self.phase.awaiting_sigterm()
+        {
             if timeout_at <= now {
                 self.start_grace_period(now);
-                return Action::TimeOut;
+                return Action::TimeOut(target);
             }
             timeout = timeout.min(timeout_at - now);
         }
@@ -152,11 +169,6 @@ impl Lifecycle {
 
     fn may_leave_daemons(&self, status: ExitStatus) -> bool {
         status.success() || (status.signal().is_none() && !self.policy.is_job)
-    }
-
-    fn terminate(&mut self, target: Target, now: Duration) -> Action {
-        self.start_grace_period(now);
-        Action::Terminate(target)
     }
 
     fn start_grace_period(&mut self, now: Duration) {
@@ -279,8 +291,8 @@ mod tests {
         let mut run = lifecycle(false);
         run.signal(SIGTERM);
         assert_eq!(run.running_at(10_000), Wait(CHECK_INTERVAL));
-        assert_eq!(run.outlived_at(10_000, SUCCESS), Terminate(Target::Others));
-        run.signal(SIGTERM);
+        assert_eq!(run.outlived_at(10_000, SUCCESS), Terminate(Target::All));
+        run.signal(SIGINT);
         assert_eq!(run.outlived_at(14_999, SUCCESS), Wait(ms(1)));
         assert_eq!(run.outlived_at(15_000, SUCCESS), exited(SUCCESS));
     }
@@ -297,7 +309,7 @@ mod tests {
         let mut run = lifecycle(true);
         assert!(matches!(run.outlived_at(0, SUCCESS), Report(_)));
         run.signal(SIGTERM);
-        assert_eq!(run.outlived_at(0, SUCCESS), Terminate(Target::Others));
+        assert_eq!(run.outlived_at(0, SUCCESS), Terminate(Target::All));
         assert_eq!(run.outlived_at(5000, SUCCESS), exited(SUCCESS));
     }
 
@@ -314,7 +326,7 @@ mod tests {
     fn timeout_counts_from_the_start_and_spares_nothing() {
         let mut run = with_timeout();
         assert_eq!(run.running_at(10_999), Wait(ms(1)));
-        assert_eq!(run.running_at(11_000), TimeOut);
+        assert_eq!(run.running_at(11_000), TimeOut(Target::All));
         assert_eq!(run.running_at(11_000), Wait(CHECK_INTERVAL));
         assert_eq!(run.outlived_at(15_999, SUCCESS), Wait(ms(1)));
         assert_eq!(run.outlived_at(16_000, SUCCESS), exited(SUCCESS));
@@ -324,7 +336,7 @@ mod tests {
     fn timeout_ends_a_command_that_ignores_a_signal() {
         let mut run = with_timeout();
         run.signal(SIGTERM);
-        assert_eq!(run.running_at(11_000), TimeOut);
+        assert_eq!(run.running_at(11_000), TimeOut(Target::Others));
         assert_eq!(run.running_at(16_000), exited(SIGKILL));
     }
 
@@ -343,7 +355,7 @@ mod tests {
     fn stop_does_not_postpone_a_kill() {
         let mut run = lifecycle(true);
         assert_eq!(run.outlived_at(0, FAILURE), Terminate(Target::All));
-        run.stop(4000, 9000);
+        assert_eq!(run.stop(4000, 9000), None);
         assert_eq!(run.outlived_at(5000, FAILURE), exited(FAILURE));
     }
 

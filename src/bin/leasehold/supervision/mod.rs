@@ -17,3 +17,6 @@ mod protocol;
 pub(crate) mod reaper;
 pub(crate) mod signals;
 pub(crate) mod supervisor;
+
+/// The reaper's `argv[0]`. It omits "leasehold" so that `pkill -9 leasehold` spares the reaper.
+pub(crate) const REAPER_NAME: &str = "lock-reaper";

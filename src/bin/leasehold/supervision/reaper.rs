@@ -15,19 +15,17 @@ use signal_hook::consts::SIGCHLD;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 
+use super::REAPER_NAME;
 use super::descendants::{Descendants, Group, Target, become_subreaper};
 use super::lifecycle::{Action, Lifecycle};
 use super::protocol::{Event, Policy, Request, boot_time, receive, send};
 use super::signals::{self, Received};
 use crate::output::stderr::report_blocking;
 
-/// The reaper's `argv[0]`. It omits "leasehold" so that `pkill -9 leasehold` spares the reaper.
-pub(crate) const NAME: &str = "lock-reaper";
-
 /// The entry point of the reaper process. Its only argument is the socket's file descriptor.
 pub(crate) fn main() {
     // Otherwise Linux names the process after the link that it was started through.
-    let _ = fs::write("/proc/self/comm", NAME);
+    let _ = fs::write("/proc/self/comm", REAPER_NAME);
     let Some(socket) = inherited_socket() else {
         return;
     };
@@ -136,9 +134,9 @@ impl Reaper<'_> {
             match action {
                 Some(Action::Forward(signal)) => self.forward(signal),
                 Some(Action::Terminate(target)) => self.terminate(target),
-                Some(Action::TimeOut) => {
+                Some(Action::TimeOut(target)) => {
                     send(socket, &Event::TimedOut).ok()?;
-                    self.terminate(Target::All);
+                    self.terminate(target);
                 }
                 Some(Action::Report(event)) => send(socket, &event).ok()?,
                 Some(Action::Wait(timeout)) => {
@@ -153,23 +151,25 @@ impl Reaper<'_> {
     }
 
     fn terminate(&self, target: Target) {
-        if let Some(notice) = self.descendants.sigterm_notice(target) {
+        if let Some(notice) = self.descendants.terminate(target) {
             let _ = send(self.orders.get_ref(), &Event::Notice(notice));
         }
-        self.descendants.terminate(target, Signal::TERM);
     }
 
+    /// Delivers a signal to the processes that would have received it without `leasehold`.
     fn forward(&self, signal: Received) {
-        // The terminal has already delivered this signal to a command in the shell job's group.
-        if signal.is_from_keyboard && self.descendants.group.is_none() {
+        let Some(number) = Signal::from_named_raw(signal.number) else {
             return;
+        };
+        if !signal.is_from_keyboard {
+            self.descendants.signal_command(number);
+        } else if self.descendants.group.is_some() {
+            // The terminal has signaled only the shell job's group, which the command has left.
+            self.descendants.signal_group(number);
         }
-        match Signal::from_named_raw(signal.number) {
-            Some(number) if signal.is_termination() => {
-                self.descendants.terminate(Target::Command, number);
-            }
-            Some(number) => self.descendants.signal(Target::Command, number),
-            None => {}
+        if signal.is_termination() {
+            // A stopped command could not handle it, and would keep the lock.
+            self.descendants.signal_group(Signal::CONT);
         }
     }
 

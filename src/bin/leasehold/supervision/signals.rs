@@ -1,16 +1,20 @@
 //! Signal handling. A signal cancels the acquire, or is forwarded once the command is running.
 
+use std::fs::File;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, mem, ptr};
 
 use leasehold::CancellationToken;
 use leasehold::crossbeam_channel::{Receiver, unbounded};
+use rustix::process::getpgrp;
+use rustix::termios::tcgetpgrp;
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::emulate_default_handler;
+use signal_hook::low_level::siginfo::Origin;
 
 /// Signals that the command gets to handle. Any other fatal signal triggers the reaper.
 const FORWARDED: [i32; 7] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGALRM, SIGUSR1, SIGUSR2];
@@ -62,7 +66,7 @@ impl Signals {
                 let number = origin.signal;
                 let signal = Received {
                     number,
-                    is_from_keyboard: KEYBOARD.contains(&number) && origin.process.is_none(),
+                    is_from_keyboard: KEYBOARD.contains(&number) && is_from_terminal(&origin),
                 };
                 // Record it before sending it. The supervisor may forward the signal and get a
                 // `Detached` event that crossed it, and must then know to keep waiting.
@@ -83,6 +87,17 @@ impl Signals {
             received,
             termination,
         })
+    }
+}
+
+/// Returns whether the terminal generated a signal that a process could also have sent.
+fn is_from_terminal(origin: &Origin) -> bool {
+    if cfg!(target_os = "macos") {
+        // There, the terminal's signals have a sender too. The only evidence is that a terminal
+        // signals just its foreground process group.
+        File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
+    } else {
+        origin.process.is_none()
     }
 }
 

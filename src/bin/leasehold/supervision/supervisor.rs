@@ -11,11 +11,11 @@ use leasehold::Lease;
 use leasehold::crossbeam_channel::{RecvTimeoutError, never, select};
 use signal_hook::consts::SIGKILL;
 
+use super::REAPER_NAME;
 use super::command::Command;
 use super::descendants::{Descendants, KILL_TIMEOUT};
 use super::handle::Reaper;
 use super::protocol::{CHECK_INTERVAL, Event, Order, Policy, Request, boot_time};
-use super::reaper::NAME;
 use super::signals::Signals;
 use crate::args::{CommonOptions, OnLost};
 use crate::failure::{Failure, LOST, Result, describe, problem};
@@ -202,7 +202,7 @@ impl Supervisor<'_> {
         if error.is_timeout() {
             return Event::Expired;
         }
-        report(&format!("{NAME} died, so the command was killed"));
+        report(&format!("{REAPER_NAME} died, so the command was killed"));
         Event::Exited {
             wait_status: SIGKILL,
         }
