@@ -27,6 +27,29 @@ fn syntax_error_is_printed_as_clap_formats_it(cli: Cli) {
 }
 
 #[rstest]
+fn command_without_a_separator_is_shown_with_one(cli: Cli) {
+    for (args, corrected) in [
+        ("run -n job echo -n secret", "run -n job -- echo …"),
+        ("run make make", "run make -- make"),
+        (
+            "once --keep '1h 5m' job ls",
+            "once --keep '1h 5m' job -- ls",
+        ),
+        (
+            "--url redis://:secret@a run job ls",
+            "--url … run job -- ls",
+        ),
+        ("run job PASSWORD=secret", "run job -- …"),
+    ] {
+        cli.rejects(args, 64, &format!("leasehold {corrected}\n"));
+    }
+    for args in ["run job --unknown", "show job ls", "run job -c ls ls"] {
+        let error = stderr(cli.run(args).code(64));
+        assert!(!error.contains("before the command"), "{error}");
+    }
+}
+
+#[rstest]
 fn usage_error_explains_the_mistake(cli: Cli) {
     for (args, text) in [
         ("run --ttl 1ms job -- true", "50 ms"),

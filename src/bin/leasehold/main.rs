@@ -34,7 +34,7 @@ fn main() -> ExitCode {
         .and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches)));
     let result = match parsed {
         Ok((args, matches)) => commands::dispatch(&args.command, &Connection(matches)),
-        Err(error) => Ok(usage::print(&error)),
+        Err(error) => Ok(usage::print(error)),
     };
     stderr::flush();
     let code = result.unwrap_or_else(|failure| {
