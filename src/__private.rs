@@ -5,11 +5,12 @@ use std::ffi::OsString;
 use crate::client::Variables;
 pub use crate::client::parse_duration;
 pub use crate::error::Remedy;
-use crate::inspect::Finding;
+use crate::inspect::{Finding, LockInfo};
 use crate::protocol::Crash;
 pub use crate::protocol::Skip;
 pub use crate::raw::Admission;
-use crate::{ClientBuilder, Error, FencingToken, Job, JobRun, Lease, Result, Wait};
+use crate::raw::RawLock;
+use crate::{Client, ClientBuilder, Error, FencingToken, Job, JobRun, Lease, Result, Wait, admin};
 
 /// Creates a builder as `from_env` does, with `lookup` in place of the environment.
 pub fn builder_from(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientBuilder> {
@@ -39,6 +40,11 @@ pub fn remedy_of(finding: &Finding) -> Option<Remedy> {
 /// Begins a run as [`Job::begin`] does, but returns the reason for a skip instead of logging it.
 pub fn begin(job: &Job, wait: Wait) -> Result<Admission<JobRun, Skip>> {
     job.admit(wait)
+}
+
+/// Fails as `force_unlock` would if a key of `lock` holds other data, but changes nothing.
+pub fn check_keys(client: &Client, lock: &LockInfo) -> Result<()> {
+    admin::snapshot(&RawLock::new(&client.inner, lock.name.clone(), lock.kind)).map(drop)
 }
 
 /// Returns why renewals are failing, if they are.

@@ -129,12 +129,8 @@ pub struct Permits {
 }
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
-    let backend = &lock.client.backend;
     let keys = lock.keys()?;
-    match backend
-        .store()
-        .inspect(&Inspect(keys.clone()), backend.budget())
-    {
+    match super::snapshot(lock) {
         Ok(snapshot) => {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job
@@ -148,11 +144,11 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
             }
             Ok(info)
         }
-        Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => Ok(LockInfo {
+        Err(error) if error.kind() == ErrorKind::KeyConflict => Ok(LockInfo {
             state: LockState::Foreign,
             ..describe(lock.name(), keys.kind, &Snapshot::default())
         }),
-        Err(failure) => Err(failure.error.about(lock.subject())),
+        Err(error) => Err(error),
     }
 }
 

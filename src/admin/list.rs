@@ -15,10 +15,15 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
     client.check_not_forked()?;
     let mut locks = Vec::new();
     for (name, kind, set_id) in scan(client, pattern)? {
-        let info = match set_id {
-            Some(id) => inspect_set(&RawLock::new(client, name, LockKind::Mutex), &id)?,
+        let inspected = match set_id {
+            Some(id) => inspect_set(&RawLock::new(client, name, LockKind::Mutex), &id),
             None if client.backend.is_redlock() && kind != LockKind::Mutex => continue,
-            None => inspect(&RawLock::new(client, name, kind))?,
+            None => inspect(&RawLock::new(client, name, kind)),
+        };
+        let info = match inspected {
+            // The key only looks like one of ours.
+            Err(error) if error.kind() == ErrorKind::KeyConflict => continue,
+            result => result?,
         };
         let has_override = info.permits.is_some_and(|permits| permits.overridden);
         if info.is_locked() || info.waiter_count > 0 || has_override {

@@ -25,6 +25,15 @@ use crate::fencing::FencingToken;
 use crate::protocol::{self, ForceUnlock, Inspect, Occupant, Ownership, SetLimit};
 use crate::raw::{ClientInner, RawLock};
 
+/// Reads a lock's state. Unlike [`inspect()`], this fails if one of its keys holds other data.
+pub(crate) fn snapshot(lock: &RawLock) -> Result<protocol::Snapshot> {
+    let backend = &lock.client.backend;
+    backend
+        .store()
+        .inspect(&Inspect(lock.keys()?), backend.budget())
+        .map_err(|failure| failure.error.about(lock.subject()))
+}
+
 /// Revokes all current leases, and returns whether there were any.
 pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     let backend = &lock.client.backend;
@@ -34,10 +43,7 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     let mut own = registry.all();
     own.retain(|lease| lease.request.keys.lock == keys.lock);
     let mut owners: HashSet<_> = own.into_iter().map(|lease| lease.owner()).collect();
-    let snapshot = backend
-        .store()
-        .inspect(&Inspect(keys.clone()), backend.budget())
-        .map_err(|failure| failure.error.about(lock.subject()))?;
+    let snapshot = snapshot(lock)?;
     let mut values = Vec::new();
     for lease in snapshot.leases {
         // A waiter that loses its reservation keeps its owner ID, so only holders count.

@@ -205,7 +205,8 @@ impl Client {
     ///
     /// The search covers only this client's [namespace](ClientBuilder::namespace), and only names
     /// that leasehold has used recently, so it may miss another library's locks. It runs `SCAN`,
-    /// which requires the `+scan` ACL permission, and then inspects each matching name.
+    /// which requires the `+scan` ACL permission, and then inspects each matching name. It skips
+    /// names that are [invalid](crate::ErrorKind::InvalidName) for this client.
     ///
     /// # Errors
     ///

@@ -205,6 +205,9 @@ impl Keys {
             None => key.strip_prefix('{')?.split_once("}:lh")?,
         };
         let name = full.strip_prefix(&*prefix(namespace))?;
+        // The key may be another program's. A client without a namespace also sees the locks of all
+        // namespaces, whose prefix can make a name too long.
+        validate_name(name, full).ok()?;
         let kind = match suffix.trim_start_matches(':').split(':').next()? {
             "rw" => LockKind::RwLock,
             "sem" => LockKind::Semaphore,

@@ -50,6 +50,53 @@ fn foreign_lock_is_described_before_it_is_revoked(cli: Cli) {
     assert_eq!(cli.server.query::<String>("GET session"), "logged-in");
 }
 
+#[rstest]
+#[case::no_ttl("SET app:job data", "app:job", "mutex")]
+#[case::not_a_string("HSET app:job a b", "app:job", "mutex")]
+#[case::other_kind("SET {app:job}:lh:rw data", "{app:job}:lh:rw", "rw-lock")]
+fn advice_for_a_key_that_unlock_cannot_delete_works(
+    mut cli: Cli,
+    #[case] write: &str,
+    #[case] key: &str,
+    #[case] kind: &str,
+) {
+    cli.set("LEASEHOLD_NAMESPACE", "app");
+    cli.redis(write);
+    for flags in ["", "--yes", &format!("--yes --kind {kind}")] {
+        let error = cli.fails(&format!("unlock --force {flags} job"), 64, "DEL");
+        assert_contains_all(&error, &[&format!("key {key:?}")]);
+    }
+    assert_eq!(cli.server.query::<u32>(&format!("DEL {key}")), 1);
+    cli.ok("run -n job -- true");
+}
+
+/// With its namespace as a prefix, the name is too long for a client that has none.
+#[rstest]
+fn invalid_name_does_not_end_a_listing(cli: Cli) -> TestResult {
+    let name = "x".repeat(1020);
+    cli.ok(&format!("once --namespace billing {name} -- true"));
+    cli.redis("SET {}:lh:job data");
+    let _runner = cli.hold("once");
+    assert_eq!(cli.client.list("*")?.len(), 1);
+    assert_eq!(cli.client.jobs("*")?.len(), 1);
+    assert_eq!(cli.json("list")[0]["name"], "job");
+    assert_eq!(cli.json("status '*'")[0]["name"], "job");
+    assert_eq!(cli.json("status --namespace billing '*'")[0]["name"], name);
+    Ok(())
+}
+
+#[rstest]
+fn overwritten_key_does_not_end_a_listing(cli: Cli) {
+    cli.redis("MSET {bad}:lh:job:history data {bad}:lh:any:1 data");
+    let mut runner = cli.hold("once");
+    assert_eq!(cli.json("list")[0]["name"], "job");
+    let status = cli.run("status '*'").code(3).stdout(contains("running"));
+    status.stdout(contains("UNKNOWN: job \"bad\""));
+    runner.signal(Signal::TERM).finish();
+    let status = cli.run("status --json").code(2).stdout(contains("failed"));
+    status.stderr(contains("\"bad\""));
+}
+
 /// With an expiry, the data looks like another library's lock.
 #[rstest]
 fn shared_value_is_unlocked_without_deleting_or_showing_its_data(cli: Cli) -> TestResult {

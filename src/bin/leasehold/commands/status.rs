@@ -1,34 +1,49 @@
 //! `leasehold status`: the health of jobs, with the exit codes of a Nagios check.
 
 use leasehold::inspect::JobStatus;
-use leasehold::{Client, Job};
+use leasehold::{Client, Error, ErrorKind, Job};
 
 use crate::args::Status;
 use crate::connection::Connection;
-use crate::failure::{CRITICAL, Failure, Result, UNKNOWN};
+use crate::failure::{CRITICAL, Failure, Result, UNKNOWN, problem};
 use crate::output::status::{HEADERS, prometheus, row, summary};
+use crate::output::stderr::report_blocking;
 use crate::output::term;
 use crate::output::text::{escape, table, to_json};
 use crate::thread::map_in_parallel;
 
 pub(super) fn status(connection: &Connection, options: &Status) -> Result<u8> {
-    check(connection, options).or_else(|failure| match failure.message {
-        // Nagios reads only standard output.
-        Some(message) if !options.json && !options.prometheus => {
-            let _ = term::print(&format!("UNKNOWN: {}\n", escape(message)));
-            Ok(UNKNOWN)
+    check(connection, options).or_else(|failure| {
+        if let Some(message) = failure.message {
+            report_unknown(&message, options);
         }
-        message => Err(Failure {
-            code: UNKNOWN,
-            message,
-        }),
+        Ok(UNKNOWN)
     })
 }
 
+fn report_unknown(message: &str, options: &Status) {
+    if options.json || options.prometheus {
+        report_blocking(message);
+    } else {
+        // Nagios reads only standard output.
+        let _ = term::print(&format!("UNKNOWN: {}\n", escape(message)));
+    }
+}
+
 fn check(connection: &Connection, options: &Status) -> Result<u8> {
-    let (mut jobs, forgotten) = find(&connection.client()?, options)?;
+    let Found {
+        mut jobs,
+        forgotten,
+        unreadable,
+    } = find(&connection.client()?, options)?;
+    for error in &unreadable {
+        report_unknown(&problem(error), options);
+    }
     // The metrics must be updated even if the last job has been forgotten.
     if jobs.is_empty() && (forgotten.is_empty() || !options.prometheus) {
+        if !unreadable.is_empty() {
+            return Ok(UNKNOWN);
+        }
         let problem = match &options.pattern {
             Some(url) if url.contains("://") => {
                 "no job has this URL as its name (try --url)".into()
@@ -51,7 +66,13 @@ fn check(connection: &Connection, options: &Status) -> Result<u8> {
     } else if !options.quiet {
         term::print(&summary)?;
     }
-    Ok(if is_healthy { 0 } else { CRITICAL })
+    if !is_healthy {
+        Ok(CRITICAL)
+    } else if !unreadable.is_empty() {
+        Ok(UNKNOWN)
+    } else {
+        Ok(0)
+    }
 }
 
 /// A healthy job without a schedule needs no watching, and a batch leaves thousands of them.
@@ -60,10 +81,18 @@ fn is_listed(job: &JobStatus, options: &Status) -> bool {
     !job.state.is_healthy() || (is_watched && !options.quiet)
 }
 
-/// Returns the matching jobs, and the names of those that had a schedule and were forgotten.
-///
+/// The jobs that match a pattern.
+#[derive(Default)]
+struct Found {
+    jobs: Vec<JobStatus>,
+    /// The names of those that had a schedule and were forgotten.
+    forgotten: Vec<String>,
+    /// The errors of those whose keys hold other data.
+    unreadable: Vec<Error>,
+}
+
 /// An exact name takes precedence over a pattern, and needs no `SCAN`.
-fn find(client: &Client, options: &Status) -> Result<(Vec<JobStatus>, Vec<String>)> {
+fn find(client: &Client, options: &Status) -> Result<Found> {
     let status = |job: &Job| match options.grace {
         Some(grace) => job.clone().with_grace_period(grace).status(),
         None => job.status(),
@@ -75,14 +104,18 @@ fn find(client: &Client, options: &Status) -> Result<(Vec<JobStatus>, Vec<String
         Some(name) if is_exact(name) => vec![client.job(name)],
         pattern => client.jobs(pattern.unwrap_or("*"))?,
     };
-    let mut found = Vec::new();
-    let mut forgotten = Vec::new();
+    let mut found = Found::default();
     for (job, status) in jobs.iter().zip(map_in_parallel(&jobs, status)) {
-        if let Some(status) = status? {
-            found.push(status);
-        } else if job.history()?.iter().any(|run| run.occurrence.is_some()) {
-            forgotten.push(job.name().to_owned());
+        match status {
+            Ok(Some(status)) => found.jobs.push(status),
+            Ok(None) => {
+                if job.history()?.iter().any(|run| run.occurrence.is_some()) {
+                    found.forgotten.push(job.name().to_owned());
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::KeyConflict => found.unreadable.push(error),
+            Err(error) => return Err(error.into()),
         }
     }
-    Ok((found, forgotten))
+    Ok(found)
 }

@@ -1,11 +1,12 @@
 //! `leasehold unlock --force`: revokes a lock from its holders.
 
-use leasehold::Client;
+use leasehold::__private::check_keys;
 use leasehold::inspect::{LockInfo, LockKind, LockState};
+use leasehold::{Client, ErrorKind};
 
 use crate::args::Unlock;
 use crate::connection::Connection;
-use crate::failure::{Failure, Result, USAGE};
+use crate::failure::{Failure, Result, USAGE, problem};
 use crate::locks::{Kind, inspect_all, pair};
 use crate::output::info::{kind_name, summary};
 use crate::output::term;
@@ -30,9 +31,12 @@ pub(super) fn unlock(connection: &Connection, options: &Unlock) -> Result<u8> {
     // A foreign key may be data, such as a `SharedValue`, so deleting it must be explicit.
     let is_foreign =
         |(kind, info): &(Kind, LockInfo)| *kind == Kind::Mutex && info.state == LockState::Foreign;
-    if options.kind.is_none() && held.iter().any(is_foreign) {
-        held.retain(|lock| !is_foreign(lock));
+    if options.kind.is_none()
+        && let Some(index) = held.iter().position(is_foreign)
+    {
+        let (_, foreign) = held.remove(index);
         if held.is_empty() {
+            check_revocable(&client, &foreign)?;
             let message = format!(
                 "key {name:?} holds data or another library's lock; pass --kind mutex to delete it"
             );
@@ -43,6 +47,7 @@ pub(super) fn unlock(connection: &Connection, options: &Unlock) -> Result<u8> {
         term::print(&format!("{}: not locked\n", escape(name)))?;
     }
     for (kind, mut info) in held {
+        check_revocable(&client, &info)?;
         if !options.confirmation.yes {
             info = confirm(&client, kind, info)?;
         }
@@ -57,6 +62,20 @@ pub(super) fn unlock(connection: &Connection, options: &Unlock) -> Result<u8> {
         term::print(&format!("{name}: {kind} {outcome}; it was {state}\n"))?;
     }
     Ok(0)
+}
+
+/// Fails for a key that no flag can delete, so that nobody is advised or prompted to try.
+fn check_revocable(client: &Client, lock: &LockInfo) -> Result<()> {
+    match check_keys(client, lock) {
+        Err(error) if error.kind() == ErrorKind::KeyConflict => {
+            let advice = "choose another name, or if nothing needs the key, DEL it with redis-cli";
+            Err(Failure::new(
+                USAGE,
+                format!("{}; {advice}", problem(&error)),
+            ))
+        }
+        result => Ok(result?),
+    }
 }
 
 /// Revokes a lock, including the other half of an exclusive run's pair.
