@@ -38,8 +38,10 @@ pub fn remedy_of(finding: &Finding) -> Option<Remedy> {
 }
 
 /// Begins a run as [`Job::begin`] does, but returns the reason for a skip instead of logging it.
-pub fn begin(job: &Job, wait: Wait) -> Result<Admission<JobRun, Skip>> {
-    job.admit(wait)
+///
+/// A forced run begins even if the job has completed or is out of attempts.
+pub fn begin(job: &Job, wait: Wait, is_forced: bool) -> Result<Admission<JobRun, Skip>> {
+    job.admit(wait, is_forced)
 }
 
 /// Fails as `force_unlock` would if a key of `lock` holds other data, but changes nothing.

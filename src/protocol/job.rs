@@ -44,6 +44,8 @@ pub(crate) struct RunClaim {
     /// A completion that satisfies the caller must never expire.
     pub(crate) is_permanent: bool,
     pub(crate) max_attempts: Option<u32>,
+    /// Neither a completion nor `max_attempts` keeps the job from running.
+    pub(crate) is_forced: bool,
     /// When the caller first found the lock busy, in Unix microseconds on the server's clock.
     pub(crate) queued_at: Option<u64>,
     /// The owner IDs that the caller has given up since the server last replied.
@@ -112,7 +114,8 @@ impl Claim for RunClaim {
             .arg(millis(run.history_retention))
             .optional_arg(run.max_attempts)
             .flag(run.starts_any_time)
-            .flag(run.is_permanent);
+            .flag(run.is_permanent)
+            .flag(run.is_forced);
         for owner in &run.abandoned {
             call = call.arg(owner);
         }

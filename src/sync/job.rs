@@ -464,7 +464,7 @@ impl Job {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn begin(&self, wait: impl Into<Wait>) -> Result<Option<JobRun>> {
-        match self.admit(wait.into())? {
+        match self.admit(wait.into(), false)? {
             Admission::Granted(run) => Ok(Some(run)),
             Admission::Done(Skip::Completed) => Ok(None),
             Admission::Done(Skip::OtherSchedule) => {
@@ -476,7 +476,7 @@ impl Job {
     }
 
     /// Like [`begin`](Self::begin), but returns the reason for a skip instead of logging it.
-    pub(crate) fn admit(&self, wait: Wait) -> Result<Admission<JobRun, Skip>> {
+    pub(crate) fn admit(&self, wait: Wait, is_forced: bool) -> Result<Admission<JobRun, Skip>> {
         let is_permanent = self.retention == Duration::MAX;
         let retention = if is_permanent { YEAR } else { self.retention };
         check_duration("retention", retention).map_err(|error| error.about(self.raw.subject()))?;
@@ -500,6 +500,7 @@ impl Job {
             history_retention: retention.max(WEEK),
             is_permanent,
             max_attempts: self.max_attempts,
+            is_forced,
             queued_at: None,
             abandoned: Vec::new(),
         };

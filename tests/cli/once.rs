@@ -55,6 +55,48 @@ fn job_is_busy_while_running_and_then_skipped_until_forgotten(cli: Cli) {
     cli.run(second).code(9);
 }
 
+#[rstest]
+fn force_reruns_a_completed_job_and_keeps_its_last_success(
+    mut cli: Cli,
+    #[values("once", "once --keep forever", NIGHTLY)] once: &str,
+) {
+    cli.set("TZ", zone_at_hour(9));
+    let job = cli.client.job("job");
+    let status = || job.status().unwrap().unwrap();
+    cli.ok(&format!("{once} job -- true"));
+    let first = status();
+
+    cli.run(&format!("{once} --force job -c 'exit 3'")).code(3);
+    cli.run("status").code(2).stdout(contains("exit code 3"));
+    assert_eq!(status().last_success, first.last_success);
+    assert_eq!(status().next_occurrence, first.next_occurrence);
+    cli.ok(&format!("{once} job -- false"));
+
+    cli.ok(&format!("{once} --force job -- true"));
+    cli.ok("status");
+    assert!(status().last_success > first.last_success);
+    assert_eq!(job.history().unwrap().len(), 3);
+}
+
+#[rstest]
+fn force_runs_a_job_that_is_out_of_attempts(cli: Cli) {
+    let failing = "once --max-attempts 1 job -- false";
+    cli.run(failing).code(1);
+    cli.run(failing).code(70);
+    cli.ok("once --max-attempts 1 --force job -- true");
+    cli.ok(failing);
+}
+
+#[rstest]
+fn force_waits_for_the_lock(cli: Cli) {
+    let mut first = cli.hold("once");
+    cli.run("once --force -n job -- true").code(1);
+    let mut forced = cli.spawn("once --force job -- echo ran");
+    wait_for_queue(1, || cli.client.job("job").inspect());
+    first.send("\n").finish().success();
+    forced.finish().success().stdout("ran\n");
+}
+
 /// Otherwise a nightly job would silently run only once a week.
 #[rstest]
 fn old_completion_is_reported_without_keep(cli: Cli) {
@@ -120,7 +162,7 @@ fn max_attempts_stops_the_retries_but_not_a_manual_rerun(cli: Cli) {
         cli.run(limited).code(3).stdout("ran\n");
     }
     let error = cli.fails(limited, 70, "attempts");
-    assert_contains_all(&error, &["exit code 3", "leasehold forget"]);
+    assert_contains_all(&error, &["exit code 3", "--force"]);
     cli.ok("once job -- true");
     cli.run(limited).success().stdout("");
 }
@@ -264,7 +306,7 @@ fn correct_schedule_does_not_warn_a_person_at_a_terminal(mut cli: Cli) {
     let mut manual = cli.terminal(&format!("leasehold {NIGHTLY} job -- false"));
     let output = manual.finish().success();
     let output = String::from_utf8_lossy(&output.get_output().stdout);
-    assert_contains_all(&output, &["leasehold forget"]);
+    assert_contains_all(&output, &["--force"]);
     assert!(!output.contains("time zone"), "{output}");
 }
 

@@ -125,7 +125,7 @@ fn advice(error: &Error) -> Option<&'static str> {
              a restart or a failover, and run 'leasehold doctor'",
         ),
         ErrorKind::Lost => Some("another process may hold the lock"),
-        ErrorKind::Exhausted => Some("to try again, run 'leasehold forget' or omit --max-attempts"),
+        ErrorKind::Exhausted => Some("to try again, pass --force"),
         ErrorKind::Replication => {
             Some("check that the replicas are connected, or lower --min-replicas")
         }

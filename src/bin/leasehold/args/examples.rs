@@ -46,6 +46,10 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "Migrate the database once per release, while the other hosts wait",
                 "leasehold once --keep forever migrate:v42 -- ./migrate.sh",
             ),
+            (
+                "Rerun last night's job by hand, although it succeeded",
+                "leasehold once --force --schedule '0 3 * * *' report -- report.sh",
+            ),
         ],
         "status" => &[
             (
@@ -69,7 +73,7 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
         ],
         "forget" => &[
             (
-                "Allow last night's report to run again",
+                "Stop monitoring a job that you have retired",
                 "leasehold forget report",
             ),
             (

@@ -82,6 +82,8 @@ pub(crate) enum Command {
     History(History),
     /// Clear a job's completion and status, so that it can run again
     ///
+    /// This also ends its monitoring. To rerun a job, use `leasehold once --force` instead.
+    ///
     /// Exits with 1 if there is nothing to forget.
     Forget {
         /// Job name
@@ -107,7 +109,7 @@ pub(crate) enum Command {
     /// A holder does not notice until its next renewal, so it may briefly overlap the next holder.
     ///
     /// If the key holds another library's lock or unrelated data, it is deleted only if you pass
-    /// --kind mutex.
+    /// --kind mutex, and never if it has no TTL or is not a string.
     Unlock(Unlock),
     /// Change a semaphore's permit limit
     SetPermits(SetPermits),
@@ -183,9 +185,16 @@ pub(crate) struct Once {
     /// Give up after this many failed attempts on all hosts, from 1 to 20 [default: unlimited]
     ///
     /// The count starts over at each occurrence. For a job without a schedule, it starts over after
-    /// a success. To try again sooner, omit this option or run `leasehold forget`.
+    /// a success. To try again sooner, pass --force.
     #[arg(long, value_name = "NUMBER")]
     pub(crate) max_attempts: Option<u32>,
+    /// Run even if the job has already succeeded or is out of attempts
+    ///
+    /// To rerun a job by hand, add this to its usual options. The run waits for the job's lock, and
+    /// is recorded as an attempt. If it fails, `leasehold status` reports that, but other calls
+    /// still skip a job that had succeeded.
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 /// The command, the name of its lock, and the options that `run` and `once` share.
@@ -376,7 +385,7 @@ pub(crate) struct List {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit status, as for a Nagios check: 0 all jobs are ok or running; 2 a job is \
-    failed or overdue; 3 no matching job, server unavailable, or usage error."
+    failed or overdue; 3 no matching job, unreadable job, server unavailable, or usage error."
 )]
 pub(crate) struct Status {
     /// Job name, or a glob pattern such as backup:*

@@ -24,13 +24,17 @@ local history_retention_ms = tonumber(ARGV[9])
 local max_attempts = tonumber(optional(ARGV[10]))
 local starts_any_time = optional(ARGV[11]) ~= nil
 local is_permanent = optional(ARGV[12]) ~= nil
-local FIRST_ABANDONED = 13 -- from here on, the owner IDs that the caller has given up
+local is_forced = optional(ARGV[13]) ~= nil
+local FIRST_ABANDONED = 14 -- from here on, the owner IDs that the caller has given up
 
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
 
 -- Whether the caller can skip the job because of this completion.
 local function satisfies_caller(completion)
+  if is_forced then
+    return false
+  end
   if occurrence_ms then
     return completion.occurrence_ms ~= nil and completion.occurrence_ms >= occurrence_ms
   end
@@ -110,7 +114,7 @@ end
 -- While another caller runs the job, its attempt may still succeed, so the limit applies only once
 -- the lock is available.
 local value = redis.call('GET', lock)
-if max_attempts and (not value or value == RESERVED_PREFIX .. owner) then
+if max_attempts and not is_forced and (not value or value == RESERVED_PREFIX .. owner) then
   local count, latest = count_failures(history, occurrence_ms)
   if count >= max_attempts then
     roll_back(lock, record, waiters, queue_key, wake, owner)

@@ -128,10 +128,12 @@ pub(super) fn acquire(
 ) -> Result<Admission<Guard, Skip>> {
     match mode {
         Mode::Run(lock) => acquire_lock(client, common, lock, policy).map(Admission::Granted),
-        Mode::Once(options) => match begin(&job_handle(client, options), policy.into())? {
-            Admission::Granted(run) => Ok(Admission::Granted(Guard::Job(run))),
-            Admission::Done(skip) => Ok(Admission::Done(skip)),
-        },
+        Mode::Once(options) => {
+            match begin(&job_handle(client, options), policy.into(), options.force)? {
+                Admission::Granted(run) => Ok(Admission::Granted(Guard::Job(run))),
+                Admission::Done(skip) => Ok(Admission::Done(skip)),
+            }
+        }
     }
 }
 

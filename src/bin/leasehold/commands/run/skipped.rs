@@ -65,12 +65,13 @@ pub(super) fn explain(
         // Without a schedule, a nightly job would silently run only once a week.
         "pass --schedule or --every if the job recurs, or --keep if it does not"
     } else if should_be_on_time
-        && let (Some(time), Ok(Some(next))) = (success.occurrence, job.next_occurrence())
+        && let Some(time) = success.occurrence
+        && let Ok(Some(next)) = job.next_occurrence()
         && is_separate_firing(time, next, completed_at, start)
     {
         "check that --schedule and its time zone match the scheduler's, or use --every"
     } else if is_interactive {
-        "use 'leasehold forget' to run it again"
+        "pass --force to run it again"
     } else {
         return;
     };
