@@ -19,8 +19,16 @@ from pathlib import Path
 
 CYCLES = 300
 LUA = "src/protocol/lua"
+RECORD = "src/protocol/record.rs"
 IDENTITY = "host=worker-1 pid=12345 thread=main"
 CONTACT = f"channel=leasehold:{uuid.uuid4().hex}"
+
+
+def identity(revision):
+    """Returns what the client says about itself, which includes its TTL in later revisions."""
+    search = ["git", "grep", "-q", " ttl=", *filter(None, [revision]), "--", RECORD]
+    has_ttl = subprocess.run(search).returncode == 0
+    return f"{IDENTITY} ttl=30000" if has_ttl else IDENTITY
 
 
 def assemble(revision, name):
@@ -87,6 +95,7 @@ class Mutex:
 
     def __init__(self, server, revision, directory):
         self.server, self.is_redlock = server, directory == "redlock"
+        self.identity = identity(revision)
         names = ["acquire", "release"] + ["yield"] * self.is_redlock
         sources = {name: assemble(revision, f"{directory}/{name}") for name in names}
         self.scripts = {name: server.call("SCRIPT", "LOAD", sources[name]) for name in names}
@@ -99,7 +108,7 @@ class Mutex:
 
     def acquire(self, name, owner, *attempt, script="acquire"):
         redlock = [0, *attempt] if self.is_redlock else []
-        return self.run(script, name, owner, 30000, IDENTITY, CONTACT, *redlock)
+        return self.run(script, name, owner, 30000, self.identity, CONTACT, *redlock)
 
     def release(self, name, owner, grant):
         assert grant[0] == "granted", grant

@@ -98,7 +98,7 @@ impl LockInfo {
 pub enum LockState {
     /// Nobody holds the lock.
     Free,
-    /// The lock has at least one holder.
+    /// The lock has at least one holder, which may be [overdue](Participant::overdue).
     Held,
     /// A mutex or job has been handed off to a waiter, which has 3 seconds to claim it.
     Reserved,
@@ -173,6 +173,9 @@ pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
     let mut set = describe(first.name(), LockKind::MutexSet, &Snapshot::default());
     set.waiter_count = gate.holder_count + gate.waiter_count;
     set.waiters = [gate.holders, gate.waiters].concat();
+    if let Some(first) = set.waiters.first_mut() {
+        first.overdue = false;
+    }
     set.waiters.truncate(LockInfo::MAX_LISTED);
     if set.waiter_count > 0 {
         set.state = LockState::Awaited;
@@ -185,7 +188,10 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
     let mut holders = Vec::new();
     for lease in leases {
         if let Occupant::Holder(holder) = &lease.occupant {
-            holders.push(Participant::holder(holder, kind));
+            holders.push(Participant {
+                overdue: lease.is_overdue,
+                ..Participant::holder(holder, kind)
+            });
         }
     }
     let holder_count = holders.len() as u64;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, RedisWrite, ToRedisArgs, Value};
 use uuid::Uuid;
 
+use super::command::millis;
 use super::entry::{Entry, escape};
 use crate::fencing::FencingToken;
 
@@ -117,6 +118,37 @@ impl ToRedisArgs for Owner {
     }
 }
 
+/// How a holder intends to renew its lease, so that others can tell when it has stopped.
+///
+/// This is stored once, with the grant, and no script reads it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RenewalPlan {
+    pub(crate) ttl: Duration,
+    /// The time from the acquire request to the expiry that the last renewal sets.
+    pub(crate) max_hold: Option<Duration>,
+}
+
+impl RenewalPlan {
+    /// Whether a lease should have been renewed by now. It has `left` to run, out of a `length`
+    /// that counts from its grant.
+    ///
+    /// A live holder renews when two thirds of the TTL remain, and gives the request a sixth.
+    fn is_overdue(self, left: Duration, length: Duration) -> bool {
+        // The holder counts `max_hold` from before it sent its request, so the last renewal falls
+        // short of it by the time that the request took to arrive.
+        let tolerance = self.ttl / 3;
+        let has_reached_max_hold = self.max_hold.is_some_and(|max| length + tolerance >= max);
+        left < self.ttl / 2 && !has_reached_max_hold
+    }
+
+    fn decode(entry: &Entry) -> Option<Self> {
+        Some(Self {
+            ttl: Duration::from_millis(entry.number("ttl")?),
+            max_hold: entry.number("max_hold").map(Duration::from_millis),
+        })
+    }
+}
+
 /// The thread behind an acquisition, displayed as `[LABEL@]HOST/PID/THREAD`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
@@ -124,6 +156,8 @@ pub(crate) struct Identity {
     pub(crate) host: Arc<str>,
     pub(crate) pid: u32,
     pub(crate) thread: Arc<str>,
+    /// `None` for a fixed lease.
+    pub(crate) renewal: Option<RenewalPlan>,
 }
 
 impl Identity {
@@ -133,6 +167,7 @@ impl Identity {
             host: entry.text("host").unwrap_or_default(),
             pid: entry.number("pid").unwrap_or_default(),
             thread: entry.text("thread").unwrap_or_default(),
+            renewal: RenewalPlan::decode(entry),
         }
     }
 
@@ -142,6 +177,12 @@ impl Identity {
         let mut entry = format!("host={host} pid={} thread={thread}", self.pid);
         if let Some(label) = &self.label {
             entry += &format!(" label={}", escape(label));
+        }
+        if let Some(renewal) = self.renewal {
+            entry += &format!(" ttl={}", millis(renewal.ttl));
+            if let Some(max_hold) = renewal.max_hold {
+                entry += &format!(" max_hold={}", millis(max_hold));
+            }
         }
         entry
     }
@@ -168,6 +209,13 @@ impl Holder {
     /// Returns the Unix time of the acquisition, from which the fencing token is derived.
     pub(crate) fn acquired_at(&self) -> Duration {
         Duration::from_micros(self.fencing_token.get())
+    }
+
+    /// Whether a renewal is overdue, if the lease has `left` to run at the server's Unix time `now`.
+    pub(super) fn is_overdue(&self, left: Duration, now: Duration) -> bool {
+        let length = now.saturating_sub(self.acquired_at()) + left;
+        let renewal = self.identity.renewal;
+        renewal.is_some_and(|plan| plan.is_overdue(left, length))
     }
 
     pub(super) fn decode(entry: &Entry) -> Self {
@@ -234,6 +282,20 @@ impl FromRedisValue for Crash {
 mod tests {
     use super::*;
 
+    const PLAN: RenewalPlan = RenewalPlan {
+        ttl: Duration::from_secs(30),
+        max_hold: Some(Duration::from_secs(100)),
+    };
+
+    #[test]
+    fn renewal_is_overdue_below_half_of_the_ttl_unless_it_was_the_last() {
+        let secs = Duration::from_secs;
+        assert!(!PLAN.is_overdue(secs(15), secs(30)));
+        assert!(PLAN.is_overdue(secs(14), secs(30)));
+        assert!(PLAN.is_overdue(secs(14), secs(89)));
+        assert!(!PLAN.is_overdue(secs(14), secs(90)));
+    }
+
     #[test]
     fn holder_round_trips_with_separators_in_user_data() {
         for label in [None, Some("http://user@10.0.0.1:80/ a".into())] {
@@ -242,6 +304,7 @@ mod tests {
                 host: "web-1".into(),
                 pid: 7,
                 thread: "a pid=1 %20".into(),
+                renewal: Some(PLAN),
             };
             let holder = Holder {
                 fencing_token: FencingToken::new(9),

@@ -188,6 +188,11 @@ impl Snapshot {
     pub(crate) fn is_idle(&self) -> bool {
         self.leases.is_empty() && self.waiter_count == 0
     }
+
+    /// Whether the renewal of any lease is overdue.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.leases.iter().any(|lease| lease.is_overdue)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -197,6 +202,8 @@ pub(crate) struct LeaseEntry {
     /// `None` if the key has lost its TTL, for example to a `PERSIST`.
     pub(crate) expires_in: Option<Duration>,
     pub(crate) occupant: Occupant,
+    /// Whether the occupant is a holder that should have renewed the lease by now.
+    pub(crate) is_overdue: bool,
 }
 
 impl LeaseEntry {
@@ -231,11 +238,20 @@ impl FromRedisValue for Snapshot {
 
 impl FromRedisValue for LeaseEntry {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        let (value, left, holder): (Vec<u8>, Option<u64>, _) = from_redis_value(value)?;
+        let (value, left, holder, now): (Vec<u8>, Option<u64>, _, _) = from_redis_value(value)?;
+        let occupant = Occupant::new(&value, holder);
+        let expires_in = left.map(Duration::from_millis);
+        let is_overdue = match (&occupant, expires_in) {
+            (Occupant::Holder(holder), Some(left)) => {
+                holder.is_overdue(left, Duration::from_micros(now))
+            }
+            _ => false,
+        };
         Ok(Self {
-            occupant: Occupant::new(&value, holder),
-            expires_in: left.map(Duration::from_millis),
             value,
+            expires_in,
+            occupant,
+            is_overdue,
         })
     }
 }

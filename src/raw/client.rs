@@ -10,6 +10,7 @@ use super::deadlock::LockId;
 use super::exit::Exit;
 use super::lease::{LeaseContext, LeaseRegistry, Starter};
 use super::local_queue::LocalQueues;
+use super::request::renewal_plan;
 use crate::backend::{Backend, BackgroundWorker};
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LeaseOptions, MAX_LABEL_LEN};
@@ -130,6 +131,7 @@ impl ClientInner {
             host: self.host.clone(),
             pid: self.context.pid,
             thread: thread.into(),
+            renewal: renewal_plan(options.lease),
         }
     }
 }

@@ -4,8 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::options::LeaseOptions;
-use crate::protocol::{Crash, Grant, Holder, Identity, Keys, Mode, Owner, PermitLimit};
+use crate::options::{LeaseOptions, LeasePolicy};
+use crate::protocol::{
+    Crash, Grant, Holder, Identity, Keys, Mode, Owner, PermitLimit, RenewalPlan,
+};
 use crate::util::clock::BootTime;
 
 /// Which lock to acquire, and how to hold it.
@@ -118,6 +120,16 @@ impl Acquisition {
             handoffs: 0,
         }
     }
+}
+
+/// Returns how the watchdog will renew `lease`, or `None` if it will not.
+pub(super) fn renewal_plan(lease: LeasePolicy) -> Option<RenewalPlan> {
+    let LeasePolicy::Renewed { ttl, max_hold } = lease else {
+        return None;
+    };
+    // Renewals stop at the client's deadline. For a long hold, that is several TTLs early.
+    let max_hold = max_hold.map(|max| max.saturating_sub(drift(max)));
+    Some(RenewalPlan { ttl, max_hold })
 }
 
 /// Returns the client's deadline for a lease requested at `sent_at`.

@@ -43,6 +43,23 @@ fn show_lists_holders_and_waiters_in_order(cli: Cli) {
 }
 
 #[rstest]
+fn show_and_list_say_that_a_renewal_is_overdue(
+    cli: Cli,
+    #[values(("run", "job"), ("once", "{job}:lh:job"))] holder: (&str, &str),
+) {
+    let (subcommand, key) = holder;
+    let _holder = cli.hold(&format!("{subcommand} --ttl 1h"));
+    for (minutes_left, is_overdue) in [(35, false), (25, true)] {
+        cli.redis(&format!("EXPIRE {key} {}", minutes_left * 60));
+        for command in ["show job", "list"] {
+            let text = cli.ok(command);
+            assert_eq!(text.contains("renewal overdue"), is_overdue, "{text}");
+            assert_eq!(cli.json(command)[0]["holders"][0]["overdue"], is_overdue);
+        }
+    }
+}
+
+#[rstest]
 fn foreign_lock_is_described_before_it_is_revoked(cli: Cli) {
     cli.redis("SET session logged-in PX 60000");
     assert_contains_all(&cli.ok("show session"), &["foreign", "expires in"]);

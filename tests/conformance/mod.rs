@@ -16,6 +16,7 @@ mod keys;
 mod leaks;
 mod leases;
 mod network_faults;
+mod overdue;
 mod predecessor;
 mod resource_usage;
 mod retention;

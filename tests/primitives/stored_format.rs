@@ -151,11 +151,11 @@ fn permits_format_is_stable() -> TestResult {
             "hash {a}:lh:sem:record[limit] 4",
             "hash {a}:lh:sem:record[pinned] 1",
             "hash {a}:lh:sem:record[holder:2:ID] token=MICROS owner=2:ID host=* pid=* thread=* \
-             label=app",
+             label=app ttl=3600000",
             "hash {a}:lh:rw:record[fencing] MICROS",
             "hash {a}:lh:rw:record[limit] 1000000",
             "hash {a}:lh:rw:record[crashed] cause=expired token=MICROS owner=1000000:ID host=* \
-             pid=* thread=* label=app",
+             pid=* thread=* label=app ttl=30000",
         ],
     );
     Ok(())
@@ -165,16 +165,14 @@ fn permits_format_is_stable() -> TestResult {
 fn job_format_is_stable() -> TestResult {
     let (server, client) = setup();
     let now = SystemTime::now();
-    let job = client
-        .job("a")
-        .with_options(LockOptions::new().label("report"));
+    let job = client.job("a").with_options(max_hold(HOUR).label("report"));
     let job = job.for_occurrence(now, now + HOUR);
     let panics = || job.run::<(), leasehold::Error>(|_| std::panic::resume_unwind(Box::new(())));
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics)).unwrap_err();
     job.forget()?;
     job.begin(TIMEOUT)?.unwrap().fail("disk full")?;
     job.begin(TIMEOUT)?.unwrap().complete()?;
-    let run = "token=MICROS owner=ID host=* pid=* thread=* label=report";
+    let run = "token=MICROS owner=ID host=* pid=* thread=* label=report ttl=30000 max_hold=3563998";
     let attempt = format!("hash {{a}}:lh:job:history[ID] {run} occurrence=MILLIS next=MILLIS");
     assert_stored(
         &server,

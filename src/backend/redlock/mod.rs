@@ -191,7 +191,9 @@ impl Redlock {
             let agreeing = snapshots.iter().filter(|b| value(a) == value(b));
             agreeing.count() >= self.quorum()
         };
-        if let Some(agreed) = snapshots.iter().filter(has_quorum).max_by_key(waiters) {
+        let is_overdue = snapshots.iter().filter(|s| s.is_overdue()).count() >= self.quorum();
+        let candidates = snapshots.iter().filter(|s| s.is_overdue() == is_overdue);
+        if let Some(agreed) = candidates.filter(has_quorum).max_by_key(waiters) {
             return Some(agreed.clone());
         }
         if snapshots.len() < self.voters.len() {
@@ -423,13 +425,19 @@ impl LockStore for Redlock {
                 Ok(snapshot) => snapshots.push(snapshot),
                 Err(failure) => failures.push(failure),
             }
-            if let Some(mut snapshot) = self.agreed_snapshot(&snapshots) {
-                snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
-                snapshot.fencing_token = snapshots.iter().filter_map(|s| s.fencing_token).max();
-                return Ok(snapshot);
+            // If only some nodes find a renewal overdue, the missing ones may complete a quorum.
+            let overdue = snapshots.iter().filter(|s| s.is_overdue()).count();
+            let is_decided = overdue == 0 || overdue >= self.quorum();
+            if is_decided && self.agreed_snapshot(&snapshots).is_some() {
+                break;
             }
         }
-        Err(self.no_quorum(failures))
+        let Some(mut snapshot) = self.agreed_snapshot(&snapshots) else {
+            return Err(self.no_quorum(failures));
+        };
+        snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
+        snapshot.fencing_token = snapshots.iter().filter_map(|s| s.fencing_token).max();
+        Ok(snapshot)
     }
 
     /// Returns whether a quorum finds the lock [idle](Snapshot::is_idle).

@@ -94,6 +94,7 @@ pub(crate) enum Command {
     /// A lock's state is free, held, reserved (being handed off to a waiter), cooldown (released
     /// before --hold-at-least elapsed) or foreign (another library's lock, or unrelated data). A
     /// permit or a shared lock also shows as cooldown for up to 3 seconds while it is handed off.
+    /// A holder that has stopped renewing is marked "renewal overdue"; see `leasehold show --help`.
     ///
     /// Commands that are waiting with --any are listed as a mutex-set, under the first of their
     /// names in sort order. A semaphore whose limit was overridden with set-permits is listed even
@@ -103,6 +104,10 @@ pub(crate) enum Command {
     ///
     /// Shows every kind of lock with that name, with up to 1,000 holders and 1,000 waiters each. To
     /// see who is waiting with `run --any`, pass the same comma-separated list as NAME.
+    ///
+    /// A holder with less than half of its TTL left is dead, frozen or cut off from Redis. It is
+    /// marked "renewal overdue", and has "overdue": true in JSON. This does not apply to a fixed
+    /// lease, or to one that has reached its --max-hold. With --redlock, a quorum must agree.
     Show(Show),
     /// Revoke a lock from its holders
     ///

@@ -78,6 +78,11 @@ fn holders(info: &LockInfo) -> String {
     if info.holder_count > 1 {
         text += &format!(" and {} more", info.holder_count - 1);
     }
+    match info.holders.iter().filter(|holder| holder.overdue).count() {
+        0 => {}
+        _ if info.holder_count == 1 => text += " (renewal overdue)",
+        count => text += &format!(" (renewal overdue for {count} of them)"),
+    }
     if let Some(permits) = info.permits {
         let note = if permits.overridden {
             ", limit overridden"
@@ -174,7 +179,10 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
 }
 
 fn describe_participant(participant: &Participant, kind: LockKind) -> String {
-    let text = format!("{participant} since {}", time_and_age(participant.since));
+    let mut text = format!("{participant} since {}", time_and_age(participant.since));
+    if participant.overdue {
+        text += ", renewal overdue";
+    }
     match kind {
         LockKind::RwLock if participant.shared => format!("{text}, read"),
         LockKind::RwLock => format!("{text}, write"),

@@ -2,7 +2,7 @@
 --
 -- Replies with {leases, number of waiters, waiters, fencing token, last crash, last clean release,
 -- limit}, where a lease is {the lock's value, ms left or nil if the key has lost its TTL, holder or
--- nil}. The limit is always nil.
+-- nil, the server's time (Unix microseconds)}. The limit is always nil.
 local lock, record, waiters, queue_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 
 -- Tells a lock that has lost its TTL from unrelated data, which must never be revoked.
@@ -28,7 +28,7 @@ end
 
 local leases = {}
 if value then
-  leases[1] = {value, left_ms >= 0 and left_ms, holder}
+  leases[1] = {value, left_ms >= 0 and left_ms, holder, clock_us()}
 elseif holder then
   -- The next acquire will record this.
   crash = 'cause=expired ' .. holder

@@ -16,7 +16,7 @@ for i = 1, #expiries, 2 do
   local owner, left_ms = expiries[i], tonumber(expiries[i + 1]) - now_ms
   local holder = redis.call('HGET', keys.record, 'holder:' .. owner)
   if left_ms > 0 then
-    leases[#leases + 1] = {owner, math.floor(left_ms), holder}
+    leases[#leases + 1] = {owner, math.floor(left_ms), holder, clock_us()}
   elseif holder and permit_count(owner) == limit then
     crash = 'cause=expired ' .. holder
   end
