@@ -414,8 +414,9 @@ pub enum ErrorKind {
     OutOfMemory,
     /// One of the lock's keys holds unrelated data, which was left unchanged.
     ///
-    /// An acquire also fails in this way if the lock's own key has lost its TTL, for example to a
-    /// `PERSIST`. [`force_unlock`](crate::Mutex::force_unlock) frees such a lock.
+    /// An acquire also fails in this way if the lock's own key has no TTL. A call that waits treats
+    /// such a key as busy for one second, because another library may be about to set its TTL.
+    /// [`force_unlock`](crate::Mutex::force_unlock) frees a leasehold lock that has lost its TTL.
     KeyConflict,
     /// The data of a `SharedValue` does not parse as its type, or a new value cannot be stored as
     /// JSON. The stored data was left unchanged.

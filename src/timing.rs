@@ -12,7 +12,8 @@ pub(crate) const MAX_IDLE: Duration = Duration::from_secs(1);
 /// The interval at which a waiter polls between notifications.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(950);
 
-/// The poll interval without notifications, and the shortest one behind the head of the queue.
+/// The poll interval without notifications, as behind another library's lock. It is also the
+/// shortest one behind the head of the queue.
 pub(crate) const FAST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The timeout of the `BLPOP` that a blocked claim waits behind.

@@ -83,7 +83,7 @@ pub(crate) struct PastHolders {
 pub(crate) struct Busy {
     /// `None` if Redlock's nodes disagree, in which case nobody may hold the lock.
     pub(crate) occupant: Option<Occupant>,
-    /// Time until the next lease or cooldown expires.
+    /// Time until the next lease or cooldown expires, or `Duration::MAX` if the key has no TTL.
     pub(crate) expires_in: Duration,
     /// Whether the caller is now at the head of the queue.
     pub(crate) is_head: bool,
@@ -91,6 +91,13 @@ pub(crate) struct Busy {
     /// jobs and Redlock report it. Redlock orders its queue by this time.
     pub(crate) queued_at: Option<u64>,
     pub(crate) limit: Option<PermitLimit>,
+}
+
+impl Busy {
+    /// Whether the lock will never expire. That is unknown if Redlock's nodes disagree.
+    pub(crate) fn lacks_ttl(&self) -> bool {
+        self.occupant.is_some() && self.expires_in == Duration::MAX
+    }
 }
 
 /// What keeps a lock, or some of its permits, from being free.
@@ -154,7 +161,10 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                 attempt: None,
             })),
             (b"busy", Value::Int(left)) => Ok(Self::Busy(Busy {
-                expires_in: Duration::from_millis(left.try_into().unwrap_or(0)),
+                expires_in: match left {
+                    -1 => Duration::MAX,
+                    _ => Duration::from_millis(left.try_into().unwrap_or(0)),
+                },
                 is_head: word(&next()) == Some(b"head"),
                 occupant: Some(Occupant::new(
                     &from_redis_value::<Vec<u8>>(next())?,

@@ -40,8 +40,12 @@ fn foreign_data_is_a_key_conflict(env: Env) -> TestResult {
         assert_preserved(&env, &key, command, || {
             for method in all_methods() {
                 env.proxy().reset_counts();
+                // This could be a lock whose library has yet to set the TTL.
+                let is_awaited = command == "SET KEY data"
+                    && !env.kind.is_counted()
+                    && !matches!(method, AcquireMethod::Try);
                 let error = assert_err(env.lock.acquire(method), KeyConflict);
-                assert_eq!(env.calls("acquire", "job"), 1, "retried");
+                assert_eq!(env.calls("acquire", "job") > 1, is_awaited);
                 assert!(error.to_string().contains(&key) && !error.is_retryable());
                 // The key may be another library's lock.
                 assert!(!format!("{error} {:?}", error.hint()).contains("remove"));

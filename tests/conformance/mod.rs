@@ -9,6 +9,7 @@ mod acquisition;
 #[cfg(unix)]
 mod exit;
 mod fixture;
+mod foreign_holders;
 #[cfg(unix)]
 mod fork;
 mod inspection;

@@ -38,10 +38,13 @@ pub(crate) fn lock_any(locks: &[RawLock], wait: &Wait) -> Result<RawGuard> {
         .collect::<Result<Vec<_>>>()?;
     let first = &locks[0];
     first.run(first.start(&members[0], wait), |call| {
+        let mut attempt = call.clone();
+        attempt.deadline.is_immediate = true;
         let search = Search {
             first,
             members,
             call,
+            attempt,
         };
         search
             .run()
@@ -55,6 +58,8 @@ struct Search<'a> {
     first: &'a RawLock,
     members: Vec<AcquireRequest>,
     call: &'a Call,
+    /// A copy of `call` that does not wait, with which every round tries the members.
+    attempt: Call,
 }
 
 impl Search<'_> {
@@ -179,8 +184,7 @@ impl Search<'_> {
     fn try_each(&self, has_waited: bool) -> Result<Option<RawGuard>, Failure> {
         let client = &self.first.client;
         let deadline = self.call.deadline;
-        let mut attempt = self.call.clone();
-        attempt.deadline.is_immediate = true;
+        let attempt = &self.attempt;
         let turn = Turn {
             has_waited,
             ..Turn::unqueued()
@@ -192,7 +196,7 @@ impl Search<'_> {
         members.sort_by_cached_key(|_| Uuid::new_v4());
         for member in members {
             attempt.check_cancelled()?;
-            match Waiter::new(client, member, MutexClaim, &attempt, &turn).run() {
+            match Waiter::new(client, member, MutexClaim, attempt, &turn).run() {
                 Ok(Admission::Granted(acquisition)) => {
                     let request = member.clone();
                     let ended = Arc::default();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Select};
 
 use super::deadline::Deadline;
+use super::missing_ttl::MissingTtls;
 use super::notice::Notice;
 use crate::backend::Budget;
 use crate::error::{Error, ErrorKind, Result};
@@ -28,6 +29,7 @@ pub(super) struct Call {
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
     pub(super) notice: Notice,
+    pub(super) missing_ttls: MissingTtls,
     /// Makes an exit wait until the call has left its queue.
     _unfinished: Unfinished,
 }
@@ -64,6 +66,7 @@ impl Call {
             deadline,
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),
+            missing_ttls: MissingTtls::new(deadline.is_immediate),
             _unfinished: exit.unfinished(),
         }
     }

@@ -22,6 +22,7 @@ mod call;
 mod condition;
 mod deadline;
 mod lock;
+mod missing_ttl;
 mod multi;
 mod notice;
 mod retry;

@@ -227,6 +227,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
             self.delivery = Delivery::MaybeApplied;
         }
         let setback = self.retry.on_busy();
+        let keys = &self.request.keys;
+        self.call.missing_ttls.check(keys, &busy, Instant::now())?;
         self.command.claim.on_busy(&busy);
         if self.last_busy.is_none() {
             self.report_limit_mismatch(&busy);
@@ -330,10 +332,20 @@ impl<'a, C: Claim> Waiter<'a, C> {
             delay = delay.min(expiry);
         }
         // Without a subscription, only a poll can discover a release.
-        if !self.client.backend.is_subscribed(&self.request.keys) && self.retry.outage.is_none() {
+        let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
+        if (!is_subscribed || self.awaits_another_library()) && self.retry.outage.is_none() {
             delay = delay.min(FAST_POLL_INTERVAL);
         }
         delay
+    }
+
+    /// Whether this waiter depends on another library's release or `EXPIRE`, which notify nobody.
+    fn awaits_another_library(&self) -> bool {
+        self.last_busy.as_ref().is_some_and(|busy| {
+            let is_foreign =
+                self.request.mode == Mode::Exclusive && busy.occupant == Some(Occupant::Anonymous);
+            (is_foreign && busy.is_head) || busy.lacks_ttl()
+        })
     }
 
     /// Waits for a wakeup, and returns the most important one that has arrived.
@@ -413,7 +425,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             return None;
         }
         let busy = self.last_busy.as_ref()?;
-        let expiry = busy.expires_in + Duration::from_millis(1);
+        let expiry = busy.expires_in.checked_add(Duration::from_millis(1))?;
         // Only the head can get the lock, so a short lease must not make the whole queue poll fast.
         if busy.is_head {
             Some(expiry)
@@ -509,6 +521,9 @@ pub(super) fn describe_busy(busy: &Busy, request: &AcquireRequest) -> String {
     // Whoever holds the gate of `lock_any` is only an earlier waiter.
     if request.is_internal {
         return SET_IS_BUSY.into();
+    }
+    if busy.lacks_ttl() {
+        return "its key has no TTL".into();
     }
     let left = busy.expires_in;
     match (&busy.occupant, request.mode) {

@@ -3,7 +3,7 @@
 --
 -- Replies with one of:
 --   {'granted', fencing token, last crash or nil, last clean release or nil}
---   {'busy', ms left, place in the queue, the lock's value, holder or nil, position or nil}
+--   {'busy', ms left or -1, place in the queue, the lock's value, holder or nil, position or nil}
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local quarantine_marker = KEYS[6]
 local owner = ARGV[1]

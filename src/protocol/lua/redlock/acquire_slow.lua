@@ -33,9 +33,6 @@ end
 
 local function refuse(occupant)
   local left_ms = redis.call('PTTL', lock)
-  if left_ms == -1 then
-    return {err = 'WRONGTYPE the key has no expiry'}
-  end
   return {'busy', left_ms, place, occupant, holder, queued_us}
 end
 

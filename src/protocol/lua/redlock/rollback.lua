@@ -4,6 +4,7 @@ local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4
 local owner = ARGV[1]
 
 local queue = open_queue(waiters, queue_key, wake)
+local was_queued = redis.call('ZSCORE', queue_key, owner)
 leave_queue(queue, wake, owner)
 if had_last_vote(record, owner) then
   forget_holder(record, REDLOCK_RETENTION_MS)
@@ -13,8 +14,8 @@ local value = redis.call('GET', lock)
 local has_vote = attempt_of(value, owner) ~= nil
 if has_vote or is_unclaimed(value) then
   reserve(lock, queue, value)
-elseif string.sub(value, 1, #COOLDOWN_PREFIX) == COOLDOWN_PREFIX then
-  -- The new head must learn when the cooldown ends.
+elseif was_queued and not is_last_holder(record, value) then
+  -- Nothing announces the end of a cooldown or a foreign lock, so the new head must poll for it.
   queue.notify_head()
 end
 return has_vote and 'held' or 'not_held'

@@ -16,9 +16,6 @@ local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl
 
   if value and value ~= owner and value ~= RESERVED_PREFIX .. owner then
     local left_ms = redis.call('PTTL', lock)
-    if left_ms == -1 then
-      return {err = 'WRONGTYPE the key has no expiry'}
-    end
     return {'busy', left_ms, enqueue(waiters, queue_key, owner, identity, contact), value, holder}
   end
 

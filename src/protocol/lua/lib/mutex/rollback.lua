@@ -2,6 +2,7 @@
 -- `crashed` for the next holder. Returns 'held' if there was such a lock, otherwise 'not_held'.
 local function roll_back(lock, record, waiters, queue_key, wake, owner)
   local queue = open_queue(waiters, queue_key, wake)
+  local was_queued = redis.call('ZSCORE', queue_key, owner)
   queue.remove(owner)
   if is_last_holder(record, owner) then
     forget_holder(record, CLEAN_RETENTION_MS)
@@ -15,8 +16,9 @@ local function roll_back(lock, record, waiters, queue_key, wake, owner)
     end
     return 'held'
   end
-  if value and string.sub(value, 1, #COOLDOWN_PREFIX) == COOLDOWN_PREFIX then
-    -- The new head must learn when the cooldown ends.
+  local is_reserved = value and string.sub(value, 1, #RESERVED_PREFIX) == RESERVED_PREFIX
+  if was_queued and value and not is_reserved and not is_last_holder(record, value) then
+    -- Nothing announces the end of a cooldown or a foreign lock, so the new head must poll for it.
     queue.notify_head()
   end
   return 'not_held'
