@@ -53,6 +53,8 @@ class Server:
         self.directory = Path(directory)
         self.process = subprocess.Popen(
             ["valgrind", "-q", "--tool=callgrind", "--callgrind-out-file=out"]
+            # Leaves out the periodic tasks, whose share depends on the speed of the machine.
+            + ["--toggle-collect=readQueryFromClient"]
             + [os.environ.get("LEASEHOLD_SERVER_BIN", "redis-server")]
             + ["--port", "0", "--unixsocket", "socket", "--save", "", "--hz", "1"],
             cwd=directory,
