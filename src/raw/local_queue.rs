@@ -34,10 +34,29 @@ pub(crate) struct LocalQueues(Mutex<HashMap<Arc<str>, Queue>>);
 #[derive(Default)]
 struct Queue {
     waiters: VecDeque<LocalWaiter>,
-    /// Reported by the head, so that the threads behind it can give up in time.
-    outage: Option<Outage>,
-    /// The server's last refusal of the head, so that the threads behind it can name the holder.
-    busy: Option<Busy>,
+    /// `None` until the head's first request has ended. The lock may well be free then.
+    status: Option<Status>,
+    /// The threads that wait for a status rather than for the lock.
+    observers: Vec<Sender<Status>>,
+    /// When the last head left that had held the lock or been refused.
+    contended_at: Option<Instant>,
+}
+
+/// What the head knows about the lock. The other threads send no requests, so they rely on this.
+#[derive(Clone)]
+pub(super) enum Status {
+    /// The head holds the lock.
+    Held,
+    /// The server has refused the head's last request.
+    Refused(Busy),
+    /// The last request has failed. Unlike the others, this status passes to the next head.
+    Failing(Outage),
+}
+
+impl Queue {
+    fn is_contended(&self) -> bool {
+        matches!(self.status, Some(Status::Held | Status::Refused(_)))
+    }
 }
 
 struct LocalWaiter {
@@ -60,7 +79,7 @@ pub(super) struct Turn {
     pub(super) head: Option<QueueHead>,
     /// The lock, if the previous thread handed it off.
     pub(super) handoff: Option<Acquisition>,
-    /// Whether the call has already had to wait, which makes its acquisition count as contended.
+    /// Whether the call has already found the lock busy, so its acquisition counts as contended.
     pub(super) has_waited: bool,
 }
 
@@ -72,6 +91,7 @@ pub(super) struct Turn {
 pub(super) struct Position {
     queues: Arc<LocalQueues>,
     key: Arc<str>,
+    joined_at: Instant,
     /// Identifies the thread's entry in the queue.
     promote: Sender<Option<Acquisition>>,
     /// Receives a message when the thread becomes the head, with the lock if it is handed off.
@@ -123,13 +143,31 @@ impl LocalQueues {
         Position {
             queues: self.clone(),
             key: key.clone(),
+            joined_at: Instant::now(),
             promote,
             promoted,
         }
     }
 
+    /// Returns a channel that receives the queue's status as soon as there is one. It disconnects
+    /// instead if the queue is empty, or becomes empty first.
+    pub(super) fn observe(&self, key: &str) -> Receiver<Status> {
+        let (observer, receiver) = bounded(1);
+        if let Some(queue) = self.0.lock().get_mut(key) {
+            if let Some(status) = &queue.status {
+                let _ = observer.try_send(status.clone());
+            } else {
+                queue.observers.push(observer);
+            }
+        }
+        receiver
+    }
+
     fn outage(&self, key: &str) -> Option<Outage> {
-        self.0.lock().get(key)?.outage.clone()
+        match &self.0.lock().get(key)?.status {
+            Some(Status::Failing(outage)) => Some(outage.clone()),
+            _ => None,
+        }
     }
 
     fn head(self: &Arc<Self>, key: &Arc<str>) -> QueueHead {
@@ -160,10 +198,15 @@ impl Position {
         self.queues.outage(&self.key)
     }
 
-    /// Returns why the server refuses the head, or `None` if the head holds the lock or has not
-    /// been refused yet.
-    pub(super) fn busy(&self) -> Option<Busy> {
-        self.queues.0.lock().get(&self.key)?.busy.clone()
+    pub(super) fn status(&self) -> Option<Status> {
+        self.queues.0.lock().get(&self.key)?.status.clone()
+    }
+
+    /// Whether a head has held the lock, or been refused, since this thread joined the queue.
+    pub(super) fn has_seen_contention(&self) -> bool {
+        self.queues.0.lock().get(&self.key).is_some_and(|queue| {
+            queue.is_contended() || queue.contended_at.is_some_and(|at| at >= self.joined_at)
+        })
     }
 
     /// Takes the head position, given the message from `promoted`.
@@ -171,7 +214,7 @@ impl Position {
         Turn {
             head: Some(self.queues.head(&self.key)),
             handoff,
-            has_waited: true,
+            has_waited: self.has_seen_contention(),
         }
     }
 
@@ -219,20 +262,16 @@ impl Turn {
         head.queues.as_ref()?.outage(&head.key)
     }
 
-    pub(super) fn set_outage(&self, outage: Option<Outage>) {
-        self.update_queue(|queue| queue.outage = outage);
-    }
-
-    pub(super) fn set_busy(&self, busy: Option<&Busy>) {
-        self.update_queue(|queue| queue.busy = busy.cloned());
-    }
-
-    fn update_queue(&self, update: impl FnOnce(&mut Queue)) {
+    /// Shares the outcome of a request with the other threads that want the lock.
+    pub(super) fn report(&self, status: Status) {
         if let Some(head) = &self.head
             && let Some(queues) = &head.queues
             && let Some(queue) = queues.0.lock().get_mut(&head.key)
         {
-            update(queue);
+            for observer in queue.observers.drain(..) {
+                let _ = observer.try_send(status.clone());
+            }
+            queue.status = Some(status);
         }
     }
 }
@@ -270,6 +309,10 @@ impl Drop for QueueHead {
         if let Some(queue) = queues.get_mut(&self.key)
             && let Some(next) = queue.waiters.pop_front()
         {
+            if queue.is_contended() {
+                queue.status = None;
+                queue.contended_at = Some(Instant::now());
+            }
             let _ = next.promote.try_send(None);
         } else {
             queues.remove(&self.key);

@@ -143,8 +143,8 @@ impl Mutex {
     /// # Errors
     ///
     /// [`ErrorKind::WouldBlock`] if the mutex is held, has waiters or is in
-    /// [cooldown](LockOptions::hold_at_least). Other errors are the same as for
-    /// [`lock`](Self::lock).
+    /// [cooldown](LockOptions::hold_at_least), or [`ErrorKind::Unavailable`] if Redis is
+    /// unreachable. Other errors are the same as for [`lock`](Self::lock).
     ///
     /// # Examples
     ///

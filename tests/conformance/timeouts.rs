@@ -57,3 +57,47 @@ fn multi_mutex_times_out(#[case] env: Env) {
     });
     eventually("the first lock is rolled back", || env.is_free("free"));
 }
+
+/// Only one of the threads sends a request, if the lock has a local queue.
+#[apply(each_type_and_topology)]
+fn outage_is_not_reported_as_contention(env: Env) -> TestResult {
+    let client = env.builder().io_timeout(secs(1)).build()?;
+    let lock = env.kind.of(&client, "job");
+    env.proxy().black_hole(true);
+    for wait in [Wait::immediate(), Duration::ZERO.into(), ms(200).into()] {
+        let threads = [(); 8].map(|()| Contender::with(&lock, AcquireMethod::With(wait.clone())));
+        for thread in threads {
+            assert_err(thread.join(), env.outage);
+        }
+    }
+    Ok(())
+}
+
+#[apply(standalone_mutex)]
+fn wait_behind_an_unanswered_request_reports_an_outage(env: Env) {
+    let request = env.proxy().once(is_acquire, Action::DropRequest);
+    let lock = env.named("job").with_ttl(secs(3600));
+    let head = Contender::with(&lock, AcquireMethod::Blocking);
+    assert!(request.wait_hit(TIMEOUT));
+    assert_err(contend_for(&lock, SHORT_WAIT), Unavailable);
+    env.proxy().disconnect_all();
+    head.join().unwrap();
+}
+
+#[apply(standalone_mutex)]
+fn simultaneous_attempts_on_a_free_mutex_share_one_request(env: Env) -> TestResult {
+    env.lock.lock()?.unlock()?;
+    let requests = env.proxy().always(is_acquire, Action::DelayReply(ms(200)));
+    let all_have_tried = Barrier::new(8);
+    let refusals = AtomicUsize::new(0);
+    for_each(0..8, |_| {
+        let result = env.lock.try_lock();
+        all_have_tried.wait();
+        if result.is_err() {
+            assert_err(result, WouldBlock);
+            refusals.fetch_add(1, Ordering::SeqCst);
+        }
+    });
+    assert_eq!((refusals.into_inner(), requests.hits()), (7, 1));
+    Ok(())
+}

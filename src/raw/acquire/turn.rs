@@ -6,7 +6,7 @@ use super::call::{CONTENDED_LOCALLY, Call};
 use super::waiter::describe_busy;
 use crate::error::Result;
 use crate::raw::client::ClientInner;
-use crate::raw::local_queue::{Position, Turn};
+use crate::raw::local_queue::{Position, Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition};
 
 /// Blocks until the current thread is the head of the lock's local queue.
@@ -21,7 +21,7 @@ pub(super) fn wait_for_turn(
         return Ok(turn);
     }
     if call.deadline.is_immediate {
-        return Err(call.busy_error(CONTENDED_LOCALLY));
+        return share_outcome(client, request, call);
     }
     let lock = client.lock_id(&request.keys);
     let now = client.context.clock.now();
@@ -29,11 +29,45 @@ pub(super) fn wait_for_turn(
     let identity = client.identity(options);
     let position = client.local_queues.join(key, options.clone(), identity);
     call.notice.on_busy(Instant::now());
-    match wait_for_promotion(client, request, &position, call) {
-        Ok(handoff) => Ok(position.into_turn(handoff)),
-        // If the lock was handed off just as the wait ended, the call succeeds after all. The
-        // previous holder has sent no release, so only this thread can free the lock.
-        Err(error) => position.leave().ok_or(error),
+    let error = match wait_for_promotion(client, request, &position, call) {
+        Ok(handoff) => return Ok(position.into_turn(handoff)),
+        Err(error) => error,
+    };
+    let has_seen_contention = position.has_seen_contention();
+    // If the lock was handed off just as the wait ended, the call succeeds after all. The previous
+    // holder has sent no release, so only this thread can free the lock.
+    if let Some(turn) = position.leave() {
+        return Ok(turn);
+    }
+    if error.is_busy() && !has_seen_contention {
+        return share_outcome(client, request, call);
+    }
+    Err(error)
+}
+
+/// Ends a call that has no time to wait for the lock, with the outcome of the head's request.
+///
+/// A thread ahead of this one does not prove that the lock is busy, because it may be waiting for
+/// an unresponsive server. Asking the server directly would overtake the queue, so this waits for
+/// the head's request as if it were its own. If the queue empties first, it takes the turn.
+fn share_outcome(client: &ClientInner, request: &AcquireRequest, call: &Call) -> Result<Turn> {
+    let keys = &request.keys;
+    let grace = client.backend.grace(keys);
+    let until = call.deadline.cutoff.map(|cutoff| cutoff + grace);
+    loop {
+        match call.recv(&client.local_queues.observe(&keys.lock), until)? {
+            Some(Status::Held | Status::Refused(_)) => {
+                return Err(call.busy_error(CONTENDED_LOCALLY));
+            }
+            Some(Status::Failing(outage)) => return Err(outage.error),
+            None if until.is_some_and(|until| Instant::now() >= until) => {
+                return Err(client.backend.store().unresponsive_error(keys));
+            }
+            None => {}
+        }
+        if let Some(turn) = client.local_queues.try_enter(&keys.lock) {
+            return Ok(turn);
+        }
     }
 }
 
@@ -48,8 +82,8 @@ fn wait_for_promotion(
 ) -> Result<Option<Acquisition>> {
     // Of the threads that wait for one lock, only one gets its event logged. That need not be the
     // head, so each of them names the holder that the server has reported to the head.
-    let reason = || match position.busy() {
-        Some(busy) if position.outage().is_none() => describe_busy(&busy, request),
+    let reason = || match position.status() {
+        Some(Status::Refused(busy)) => describe_busy(&busy, request),
         _ => CONTENDED_LOCALLY.into(),
     };
     loop {

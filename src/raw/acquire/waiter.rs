@@ -41,7 +41,7 @@ use crate::protocol::{
 };
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
-use crate::raw::local_queue::{Outage, Turn};
+use crate::raw::local_queue::{Outage, Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::telemetry::{Event, EventKind};
 use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK};
@@ -127,11 +127,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Waits for the lock. Before it returns an error, it rolls back.
     pub(super) fn run(mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
         let result = self.poll();
-        if self.last_busy.is_some() {
-            self.turn.set_busy(None);
-        }
         match &result {
-            Ok(_) => self.turn.set_outage(None),
+            Ok(_) => self.turn.report(Status::Held),
             // Without a rollback, a grant whose reply was lost would keep everybody out for a TTL.
             // A place in the queue would delay the next waiter, because the server reserves the
             // lock for the head of the queue.
@@ -234,7 +231,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             self.report_limit_mismatch(&busy);
         }
         self.call.notice.on_busy(Instant::now());
-        self.turn.set_busy(Some(&busy));
+        self.turn.report(Status::Refused(busy.clone()));
         self.last_busy = Some(busy);
         self.check_deadlock()?;
         Ok(setback)
@@ -279,7 +276,9 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let action = self.retry.state.on(setback, Instant::now());
         // The threads that wait behind this one never contact the server, so they learn of an
         // outage from us. Otherwise, each would begin to count it only when its turn came.
-        self.turn.set_outage(self.outage());
+        if let Some(outage) = self.outage() {
+            self.turn.report(Status::Failing(outage));
+        }
         let delay = match action {
             Action::Pause(delay) => delay,
             Action::Restart(delay) => {
