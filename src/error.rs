@@ -379,8 +379,9 @@ pub enum ErrorKind {
     Exhausted,
     /// A [`CancellationToken`](crate::CancellationToken) interrupted the wait.
     Cancelled,
-    /// Waiting would deadlock. Either the current thread already holds the lock, or threads in this
-    /// process would wait for each other's locks in a cycle, all without a timeout.
+    /// A wait without a timeout would never end. Either the current thread already holds the lock,
+    /// or threads in this process would wait for each other's locks in a cycle. With a timeout,
+    /// including [`max_wait`](crate::ClientBuilder::max_wait), the wait times out instead.
     Deadlock,
     /// The lock is no longer held, so another holder may be in the critical section. See
     /// [`Error::loss_reason`]. If the last renewal failed, the message says why.

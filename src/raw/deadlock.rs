@@ -87,14 +87,11 @@ pub(crate) fn register_holder(lock: LockId, mode: Mode, deadline: Arc<AtomicBoot
     }
 }
 
-/// Records that the current thread is waiting, unless that would deadlock.
+/// Records that the current thread is waiting, unless that would close a cycle.
 pub(crate) fn register_waiter(waiting: Waiting, now: BootTime) -> Result<Entry, Deadlock> {
     let lock = waiting.lock.clone();
     let thread = thread::current().id();
     let mut graph = GRAPH.lock();
-    if graph.is_held_by(&lock, thread, now) {
-        return Err(Deadlock::AlreadyHeld);
-    }
     // The search starts from this entry, and may also end at it: a waiting writer blocks the
     // readers behind it, although it holds nothing.
     graph.waits.insert(thread, waiting);
@@ -112,7 +109,10 @@ pub(crate) fn register_waiter(waiting: Waiting, now: BootTime) -> Result<Entry, 
 /// Whether the current thread holds an unexpired lease on `lock`.
 pub(crate) fn is_held_by_current_thread(lock: &LockId, now: BootTime) -> bool {
     let thread = thread::current().id();
-    GRAPH.lock().is_held_by(lock, thread, now)
+    let graph = GRAPH.lock();
+    graph
+        .holders(lock, now)
+        .any(|holder| holder.thread == thread)
 }
 
 /// Returns the number of entries for `server`.
@@ -130,11 +130,6 @@ impl WaitForGraph {
     fn holders(&self, lock: &LockId, now: BootTime) -> impl Iterator<Item = &Holding> {
         let holders = self.holders.get(lock).into_iter().flatten();
         holders.filter(move |holder| now < holder.deadline.get())
-    }
-
-    fn is_held_by(&self, lock: &LockId, thread: ThreadId, now: BootTime) -> bool {
-        self.holders(lock, now)
-            .any(|holder| holder.thread == thread)
     }
 
     /// Returns the threads that `thread` cannot continue without.
@@ -233,7 +228,7 @@ mod tests {
     #[test]
     fn detects_self_deadlock() {
         let held = register_holder(lock("a"), Exclusive, deadline(1));
-        assert_eq!(wait_for(lock("a")).unwrap_err(), Deadlock::AlreadyHeld);
+        assert_eq!(wait_for(lock("a")).unwrap_err(), Deadlock::Cycle);
         drop(held);
         wait_for(lock("a")).unwrap();
     }

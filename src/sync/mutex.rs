@@ -177,9 +177,9 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::TimedOut`] if the mutex is still held when the timeout expires, or
-    /// [`ErrorKind::Unavailable`] if Redis is still unreachable. Other errors are the same as for
-    /// [`lock`](Self::lock).
+    /// [`ErrorKind::TimedOut`] if the mutex is still held when the timeout expires, even by the
+    /// current thread, or [`ErrorKind::Unavailable`] if Redis is still unreachable. Other errors
+    /// are the same as for [`lock`](Self::lock), except that a timed wait cannot deadlock.
     pub fn try_lock_for(&self, timeout: Duration) -> Result<MutexGuard> {
         self.lock_with(Wait::for_duration(timeout))
     }

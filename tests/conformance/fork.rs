@@ -65,7 +65,7 @@ fn build_client_in_fork() -> TestResult {
         assert_err(client.mutex("held").try_lock_for(secs(2)), TimedOut);
         let guard = client.mutex("job").lock().unwrap();
         wait_for_renewals(&client, 1);
-        assert_err(build().mutex("job").try_lock_for(secs(2)), Deadlock);
+        assert_err(build().mutex("job").lock(), Deadlock);
         guard.unlock().unwrap();
         drop(client.mutex("owned").lock().unwrap().into_sendable());
     });

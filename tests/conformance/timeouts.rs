@@ -101,3 +101,16 @@ fn simultaneous_attempts_on_a_free_mutex_share_one_request(env: Env) -> TestResu
     assert_eq!((refusals.into_inner(), requests.hits()), (7, 1));
     Ok(())
 }
+
+#[apply(each_type_and_topology)]
+fn timed_wait_for_a_lock_of_the_same_thread_times_out(env: Env) -> TestResult {
+    // Clients recognize each other's locks only if they use the same address.
+    let other = client_with_long_timeouts(env.builder());
+    let _guard = env.kind.conflicting().of(&other, "job").lock()?;
+    for timeout in [Duration::ZERO, secs(2)] {
+        let (elapsed, result) = timed(|| env.lock.try_lock_for(timeout));
+        assert_err(result, TimedOut);
+        assert!(elapsed >= timeout, "gave up after {elapsed:?}");
+    }
+    Ok(())
+}

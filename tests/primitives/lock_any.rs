@@ -66,6 +66,7 @@ fn skips_busy_members_and_those_that_the_thread_holds() -> TestResult {
     assert_err(gpus(&client).lock_any(), Deadlock);
     assert_err(gpus(&client).try_lock_any(), WouldBlock);
     assert_eq!(server.proxy.count(is_acquire), 0);
+    assert_times_out(|timeout| gpus(&client).lock_any_with(Wait::for_duration(timeout)));
     Ok(())
 }
 

@@ -213,6 +213,7 @@ mod deadlock {
         let mutex = client.mutex("job");
         let _guard = mutex.lock()?;
         assert_err(mutex.lock(), Deadlock);
+        assert_times_out(|timeout| mutex.try_lock_for(timeout));
         let message = error_text(mutex.try_lock(), WouldBlock);
         assert!(!message.contains("wait"), "{message}");
         Ok(())

@@ -44,7 +44,7 @@ fn does_not_nest_with_other_mutex_types_or_clients() -> TestResult {
         LockType::Reentrant.of(&server.client(), "job"),
     ] {
         let guard = mutex.lock()?;
-        assert_err(other.try_lock_for(TIMEOUT), Deadlock);
+        assert_err(other.lock(), Deadlock);
         assert_err(other.try_lock(), WouldBlock);
         guard.unlock()?;
         let _guard = other.lock()?;

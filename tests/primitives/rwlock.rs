@@ -57,7 +57,7 @@ fn downgrade_admits_readers_and_keeps_deadlock_detection() -> TestResult {
     server.client().rw_lock("job").try_read()?.unlock()?;
     // Outlast the lease that the writer acquired.
     wait_for_renewals(&client, 4);
-    assert_err(lock.try_write_for(TIMEOUT), Deadlock);
+    assert_err(lock.write(), Deadlock);
     Ok(reader.unlock()?)
 }
 

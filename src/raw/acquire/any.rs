@@ -67,7 +67,7 @@ impl Search<'_> {
         let call = self.call;
         self.first.client.starter.ensure_ready()?;
         call.check_cancelled()?;
-        if self.candidates().next().is_none() {
+        if !call.has_timeout && self.candidates().next().is_none() {
             return Err(call.deadlock_error(Deadlock::AlreadyHeld));
         }
         if call.deadline.is_immediate {

@@ -26,6 +26,11 @@ pub(super) const SET_IS_BUSY: &str = "every mutex of its set is held or has earl
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) deadline: Deadline,
+    /// Whether the application has limited the wait, either for this call or with `max_wait`.
+    ///
+    /// Such a call waits even for a lock that its own thread holds, which is how a test provokes a
+    /// timeout. The end of a job's occurrence is a deadline too, but may be days away.
+    pub(super) has_timeout: bool,
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
     pub(super) notice: Notice,
@@ -40,10 +45,10 @@ impl Call {
         let settings = &client.settings;
         let now = Instant::now();
         let mut deadline = Deadline::without_timeout(now, lease.max_outage());
+        let timeout = wait.deadline(now, settings.max_wait);
         if let Until::Now = wait.until {
             deadline.is_immediate = true;
         } else {
-            let timeout = wait.deadline(now, settings.max_wait);
             deadline.at = timeout.into_iter().chain(wait.obsolete_at).min();
             // A timeout that has already passed would leave no time for the first attempt.
             deadline.cutoff = timeout.filter(|at| *at > now);
@@ -64,6 +69,7 @@ impl Call {
         let signals = client.context.cancellations().chain(own);
         Self {
             deadline,
+            has_timeout: timeout.is_some() && !deadline.is_immediate,
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),
             missing_ttls: MissingTtls::new(deadline.is_immediate),
@@ -130,6 +136,14 @@ impl Call {
         )
     }
 
+    /// Fails if the current thread holds `lock`, unless the call has a timeout.
+    pub(super) fn check_not_held(&self, lock: &LockId, now: BootTime) -> Result<()> {
+        if !self.has_timeout && deadlock::is_held_by_current_thread(lock, now) {
+            return Err(self.deadlock_error(Deadlock::AlreadyHeld));
+        }
+        Ok(())
+    }
+
     /// Adds the current thread to the wait-for graph, unless waiting for `lock` would deadlock.
     pub(super) fn register_waiter(
         &self,
@@ -137,6 +151,7 @@ impl Call {
         mode: Mode,
         now: BootTime,
     ) -> Result<deadlock::Entry> {
+        self.check_not_held(&lock, now)?;
         let waiting = Waiting {
             lock,
             mode,

@@ -12,7 +12,6 @@ use crate::error::{Error, Result, Subject};
 use crate::options::LockOptions;
 use crate::protocol::{Claim, Keys, LockKind, Mode};
 use crate::raw::client::ClientHandle;
-use crate::raw::deadlock::{self, Deadlock};
 use crate::raw::guard::RawGuard;
 use crate::raw::guard::reentrant::ReentrantGuard;
 use crate::raw::local_queue::Turn;
@@ -110,7 +109,10 @@ impl RawLock {
         let client = &self.client;
         client.starter.ensure_ready()?;
         call.check_cancelled()?;
-        self.check_not_held(&request, call)?;
+        // A reader can share the lock with itself, so it is checked only if it has to wait.
+        if request.mode != Mode::Read {
+            call.check_not_held(&client.lock_id(&request.keys), client.context.clock.now())?;
+        }
 
         // Wait behind this client's other threads. The previous one may hand the lock off.
         let mut turn = match queueing {
@@ -129,16 +131,6 @@ impl RawLock {
         let waited = call.deadline.started_at.elapsed();
         let guard = RawGuard::new(client, request, acquisition, turn.head, ended, waited);
         guard.unless_exiting().map(Admission::Granted)
-    }
-
-    fn check_not_held(&self, request: &AcquireRequest, call: &Call) -> Result<()> {
-        let lock = self.client.lock_id(&request.keys);
-        let now = self.client.context.clock.now();
-        // A reader can share the lock with itself, so it is checked only if it has to wait.
-        if request.mode != Mode::Read && deadlock::is_held_by_current_thread(&lock, now) {
-            return Err(call.deadlock_error(Deadlock::AlreadyHeld));
-        }
-        Ok(())
     }
 
     /// Names the lock in the `error` of an acquire, and emits it as an event.
