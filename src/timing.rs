@@ -68,6 +68,9 @@ pub(crate) const EXIT_LEASE: Duration = Duration::from_secs(1);
 /// How long that process waits for its last requests.
 pub(crate) const MAX_EXIT_DELAY: Duration = Duration::from_millis(500);
 
+/// When that process is killed, if its exit handlers are still running.
+pub(crate) const KILL_DELAY: Duration = Duration::from_millis(800);
+
 /// The number of local handoffs per grant. Each takes the next fencing token, so the acquire script
 /// leaves a gap of one more.
 pub(crate) const MAX_HANDOFFS: u32 = 31;
@@ -97,7 +100,8 @@ const _: () = {
     // So does the repetition that is meant for a new primary.
     assert!(ROLLBACK_REPEAT_DELAY.as_millis() < FAILOVER_DELAY.as_millis());
     // An exiting process has ended before its leases do, and before a delayed error is returned.
-    assert!(MAX_EXIT_DELAY.as_millis() < EXIT_LEASE.as_millis());
+    assert!(MAX_EXIT_DELAY.as_millis() < KILL_DELAY.as_millis());
+    assert!(KILL_DELAY.as_millis() < EXIT_LEASE.as_millis());
     // After an outage, a late outcome usually arrives before the next acquire.
     assert!(RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
 };

@@ -16,15 +16,19 @@
 //! 3. This process resumes, and a thread that checks its lease still finds most of the TTL left.
 //!
 //! The other steps only save time. A lease that they miss lasts for its TTL.
+//!
+//! Other threads keep running while `process::exit` calls the C exit handlers, which can take any
+//! amount of time. Before step 1, a thread is therefore spawned that kills the process after
+//! [`KILL_DELAY`], while its leases are still valid.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use std::{process, thread};
+use std::{io, process, thread};
 
 use super::client::ClientInner;
 use super::lease::shorten_in_background;
 use crate::error::Result;
-use crate::timing::{EXIT_LEASE, MAX_EXIT_DELAY};
+use crate::timing::{EXIT_LEASE, KILL_DELAY, MAX_EXIT_DELAY};
 use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 
@@ -103,6 +107,35 @@ impl ClientInner {
             // The parent still trusts these leases.
             process::exit(code);
         }
+        if self.schedule_kill().is_err() {
+            // The process could outlive a short lease, so the leases keep their TTL.
+            process::exit(code);
+        }
+        process::exit(self.shorten_leases(code))
+    }
+
+    fn schedule_kill(&self) -> io::Result<()> {
+        let context = self.context.clone();
+        let kill_at = context.clock.now() + KILL_DELAY;
+        let builder = thread::Builder::new().name("leasehold-kill".into());
+        builder.spawn(move || {
+            // One long sleep would not count the time for which the machine is suspended.
+            while context.clock.now() < kill_at {
+                thread::sleep(POLL_INTERVAL);
+            }
+            // Unlike an abort, SIGKILL runs no handler and dumps no core. Only PID 1 survives it.
+            #[cfg(unix)]
+            {
+                use rustix::process::{Signal, getpid, kill_process};
+                let _ = kill_process(getpid(), Signal::KILL);
+            }
+            process::abort();
+        })?;
+        Ok(())
+    }
+
+    /// Runs the steps of an exit up to the end of the process. Returns the first caller's `code`.
+    pub(crate) fn shorten_leases(&self, code: i32) -> i32 {
         let give_up_at = Instant::now() + MAX_EXIT_DELAY;
         let exit = &self.context.exit;
         let deadline = self.context.clock.now() + EXIT_LEASE;
@@ -125,6 +158,6 @@ impl ClientInner {
         while !is_finished() && Instant::now() < give_up_at {
             thread::sleep(POLL_INTERVAL);
         }
-        process::exit(plan.code)
+        plan.code
     }
 }

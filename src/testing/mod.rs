@@ -81,6 +81,12 @@ pub fn pipelined(client: &Client) -> usize {
     nodes.iter().map(|node| node.pipelined()).sum()
 }
 
+/// Does what [`Client::exit`] does to the locks of `client`, but leaves the process running.
+#[doc(hidden)]
+pub fn begin_exit(client: &Client) {
+    client.inner.shorten_leases(0);
+}
+
 /// Simulates a system suspend by advancing the client's clock by `duration`.
 ///
 /// The client treats any lease with less time left than that as expired. The server's clock is

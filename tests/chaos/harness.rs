@@ -1,6 +1,7 @@
 //! Runs workers against a deployment, injects faults, and checks the result.
 
 use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::{env, fs, mem};
 
@@ -26,6 +27,8 @@ const LATENCY_UNDER_SIGNALS: Duration = ms(10);
 /// A lease has certainly expired this long after its TTL.
 const EXPIRY_MARGIN: Duration = ms(250);
 const EXIT_LEASE: Duration = secs(1);
+/// A process that takes this long to exit kills itself.
+const KILL_DELAY: Duration = ms(800);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
@@ -248,6 +251,7 @@ impl Harness {
     fn exit(&mut self, index: usize) {
         let worker = &mut self.workers[index];
         self.exits.insert(self.worker_ids[index], now());
+        let start = Instant::now();
         worker.send_line("exit");
         if self.rng.bool() {
             thread::sleep(Duration::from_micros(self.rng.u64(..3000)));
@@ -257,7 +261,9 @@ impl Harness {
             worker.signal(Signal::CONT);
         }
         let status = worker.wait(RECOVERY_TIMEOUT);
-        if status.and_then(|status| status.code()) != Some(EXIT_CODE) {
+        let was_too_slow = start.elapsed() >= KILL_DELAY
+            && status.and_then(|status| status.signal()) == Some(libc::SIGKILL);
+        if status.and_then(|status| status.code()) != Some(EXIT_CODE) && !was_too_slow {
             self.errors.push(format!("an exit ended with {status:?}"));
         }
     }

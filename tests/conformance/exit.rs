@@ -1,9 +1,9 @@
 //! `Client::exit` ends the process promptly, and its leases a second later.
 
-use std::sync::OnceLock;
 use std::{mem, panic, process};
 
 use leasehold::TryRun;
+use leasehold::testing::begin_exit;
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
 use signal_hook::iterator::Signals;
@@ -19,13 +19,17 @@ const MAX_EXIT_DELAY: Duration = ms(500);
 
 /// Starts the program of a child process, which exits on Ctrl-C. Returns a name of its own too.
 fn start_program() -> TestResult<(Client, LockType, String)> {
+    start_program_with(|client| client.exit(CODE))
+}
+
+fn start_program_with(on_ctrl_c: fn(&Client)) -> TestResult<(Client, LockType, String)> {
     let (builder, kind) = child_env();
     let client = builder.ttl(TTL).build()?;
     let mut signals = Signals::new([SIGINT])?;
     let handle = client.clone();
     thread::spawn(move || {
         signals.forever().next();
-        handle.exit(CODE);
+        on_ctrl_c(&handle);
     });
     Ok((client, kind, name_for(process::id())))
 }
@@ -38,20 +42,6 @@ fn idle() -> TestResult {
     send_line("ready");
     recv_line();
     Ok(())
-}
-
-/// Keeps the process alive at the very end of its exit. When the parent sends a line, `last_words`
-/// runs, and its result is sent back.
-#[allow(unsafe_code)]
-fn linger(last_words: impl Fn() -> String + Send + Sync + 'static) {
-    static LAST_WORDS: OnceLock<Box<dyn Fn() -> String + Send + Sync>> = OnceLock::new();
-    extern "C" fn at_exit() {
-        recv_line();
-        send_line(LAST_WORDS.get().unwrap()());
-    }
-    LAST_WORDS.get_or_init(|| Box::new(last_words));
-    // SAFETY: `at_exit` is an ordinary function that takes no arguments.
-    assert_eq!(unsafe { libc::atexit(at_exit) }, 0);
 }
 
 fn sleep_forever() -> TestResult {
@@ -78,8 +68,12 @@ fn interrupt(program: impl Fn() -> Child, ready: impl Fn()) -> String {
         ready();
         let start = Instant::now();
         child.signal(Signal::INT);
+        child.wait(TIMEOUT).expect("the process is still running");
+        if start.elapsed() >= MAX_EXIT_DELAY {
+            return None;
+        }
         assert_exits(&mut child);
-        (start.elapsed() < MAX_EXIT_DELAY).then_some(name)
+        Some(name)
     })
 }
 
@@ -229,10 +223,11 @@ fn busy_threads_leave_no_long_lease_and_no_waiter(env: Env) -> TestResult {
 #[test]
 #[ignore = "child process entry point"]
 fn hold_and_linger() -> TestResult {
-    let (client, kind, _) = start_program()?;
+    let (client, kind, _) = start_program_with(begin_exit)?;
     let guard = kind.of(&client, "job").lock()?;
-    let lease = guard.lease();
-    linger(move || format!("{:?}", lease.check().map_err(|error| error.loss_reason())));
+    idle()?;
+    let result = guard.lease().check().map_err(|error| error.loss_reason());
+    send_line(format!("{result:?}"));
     sleep_forever()
 }
 
@@ -252,15 +247,13 @@ fn process_that_is_paused_during_its_exit_does_not_trust_its_lease(
     child.send_line("check");
     child.resume();
     assert_eq!(child.recv_line(TIMEOUT), "Err(Some(Exiting))");
-    assert_exits(&mut child);
     Ok(next.unlock()?)
 }
 
 #[test]
 #[ignore = "child process entry point"]
 fn acquire_and_linger() -> TestResult {
-    let (client, kind, _) = start_program()?;
-    linger(String::new);
+    let (client, kind, _) = start_program_with(begin_exit)?;
     let result = kind.of(&client, "job").lock();
     send_line(format!("{:?}", error_kind(result)));
     sleep_forever()
@@ -410,8 +403,7 @@ fn permit_of_a_rate_limit_lasts_until_the_end_of_its_cooldown(env: Env) {
 #[test]
 #[ignore = "child process entry point"]
 fn finish_during_the_exit() -> TestResult {
-    let (client, _, _) = start_program()?;
-    linger(String::new);
+    let (client, _, _) = start_program_with(begin_exit)?;
     let run = client.job("job").begin(Wait::default())?.unwrap();
     let lock = client.rw_lock("cooldown").with_options(hold_at_least(TTL));
     let writer = lock.write()?;
@@ -454,4 +446,31 @@ fn late_request_undoes_neither_a_completion_nor_a_cooldown(env: Env) -> TestResu
     let rerun = env.direct.job("job").try_run(|_| Result::<()>::Ok(()))?;
     assert_eq!(rerun, TryRun::AlreadyDone);
     Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
+#[allow(unsafe_code)]
+fn hold_with_a_stuck_exit_handler() -> TestResult {
+    extern "C" fn at_exit() {
+        thread::sleep(TTL);
+    }
+    // SAFETY: `at_exit` is an ordinary function that takes no arguments.
+    assert_eq!(unsafe { libc::atexit(at_exit) }, 0);
+    hold()
+}
+
+#[apply(standalone_mutex)]
+fn slow_exit_handler_does_not_outlive_the_lease(env: Env) {
+    let status = repeat_if_missed("the machine does not stall", || {
+        let mut child = env.spawn(hold_with_a_stuck_exit_handler);
+        child.wait_for("ready", TIMEOUT);
+        let next = env.direct.mutex(name_for(child.pid()));
+        unless_stalled(ms(100), || {
+            child.signal(Signal::INT);
+            let _guard = next.lock().unwrap();
+            child.wait(Duration::ZERO)
+        })
+    });
+    assert!(status.is_some(), "the process has outlived its lease");
 }
