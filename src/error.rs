@@ -398,7 +398,8 @@ pub enum ErrorKind {
     ///
     /// This kind is also used when the process cannot spawn a thread, or has reached its limit on
     /// held locks. Each held lock needs a watchdog thread, so on Linux the limit is an eighth of
-    /// `vm.max_map_count` (8,191 by default). Locks that are already held are unaffected.
+    /// `vm.max_map_count` (8,191 by default). Locks that are already held are unaffected, and a
+    /// lease that has ended does not count, even if its guard was never dropped.
     Unavailable,
     /// Authentication or certificate verification failed, or an ACL denies access to a key.
     AccessDenied,

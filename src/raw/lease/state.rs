@@ -290,6 +290,11 @@ impl LeaseState {
         if let Err(earlier) = self.set_end_reason(reason) {
             return earlier;
         }
+        // The server's lease ends about now too. An exit would otherwise spend a thread and a
+        // request on each claim that the program has ever left to expire.
+        if let LossReason::FixedLeaseExpired | LossReason::MaxHoldExceeded = reason {
+            drop(self.take_unshortened());
+        }
         let event = self.event(EventKind::Lost(self.lost(reason)));
         if let Some(event) = &event {
             self.context.telemetry.record(event);

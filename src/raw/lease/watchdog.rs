@@ -9,10 +9,10 @@
 //! |---|---|---|---|
 //! | `Pending` | There is no thread yet | Spawns it, if the lease is held | Has nothing to join |
 //! | `Running` | The thread has been spawned | Is done with the slot | Stops and joins it |
-//! | `Stopped` | The release has begun | Spawns nothing | Happens only once |
+//! | `Stopped` | The release has begun, or the lease is lost | Spawns nothing | Has nothing to join |
 //!
-//! The thread exits by itself when its lease is lost, but the slot stays `Running` until the
-//! release.
+//! When its lease is lost, the thread stops its own slot, which detaches it. It cannot wait to be
+//! joined, because a forgotten guard is never released, and the thread would keep its stack forever.
 
 use std::convert::Infallible;
 use std::fs;
@@ -49,7 +49,7 @@ struct Watchdog {
 }
 
 impl Watchdog {
-    fn spawn(lease: Arc<LeaseState>) -> Result<Self> {
+    fn spawn(lease: Arc<LeaseState>, slot: Arc<WatchdogSlot>) -> Result<Self> {
         let stop = Arc::clone(lease.stop_watchdog.get_or_init(Arc::default));
         let (running, finished) = bounded(0);
         let signal = stop.clone();
@@ -63,6 +63,7 @@ impl Watchdog {
                 // 1. The exit finds the lease held, and skips it.
                 // 2. The holder abandons it, so `run` returns before it has seen the exit.
                 shorten_if_exiting(&lease);
+                slot.0.lock().stop();
                 drop(running);
             })
             .map_err(Error::spawn_failed)?;
@@ -232,12 +233,12 @@ fn jitter(delay: Duration) -> Duration {
 /// A lease's watchdog, which may not have been spawned yet.
 pub(crate) struct WatchdogSlot(Mutex<SlotState>);
 
-/// The number of slots in this process.
+/// The number of slots in this process that have not been stopped.
 static SLOTS: AtomicUsize = AtomicUsize::new(0);
 
 impl Drop for WatchdogSlot {
     fn drop(&mut self) {
-        SLOTS.fetch_sub(1, Ordering::Relaxed);
+        self.0.lock().stop();
     }
 }
 
@@ -261,9 +262,22 @@ enum SlotState {
     Stopped,
 }
 
+impl SlotState {
+    /// Stops counting the slot, and returns its watchdog if it has one.
+    fn stop(&mut self) -> Option<Watchdog> {
+        let watchdog = match std::mem::replace(self, Self::Stopped) {
+            Self::Pending(_) => None,
+            Self::Running(watchdog) => Some(watchdog),
+            Self::Stopped => return None,
+        };
+        SLOTS.fetch_sub(1, Ordering::Relaxed);
+        watchdog
+    }
+}
+
 impl WatchdogSlot {
     /// Spawns the watchdog, unless the lease has ended or its release has begun.
-    fn start(&self) -> Result<()> {
+    fn start(self: &Arc<Self>) -> Result<()> {
         // The slot stays locked until the thread is stored in it. Otherwise:
         //
         // 1. The starter finds the slot pending.
@@ -275,7 +289,9 @@ impl WatchdogSlot {
         if let SlotState::Pending(lease) = &*state
             && lease.check_with(Telemetry::report_deferred).is_ok()
         {
-            *state = SlotState::Running(Watchdog::spawn(lease.clone())?);
+            *state = SlotState::Running(Watchdog::spawn(lease.clone(), self.clone())?);
+        } else {
+            state.stop();
         }
         Ok(())
     }
@@ -283,11 +299,9 @@ impl WatchdogSlot {
     /// Stops and joins the watchdog, or prevents it from being spawned. Returns the thread instead
     /// if it is still in a renewal after `timeout`.
     pub(crate) fn stop_and_join(&self, timeout: Duration) -> Option<JoinHandle<()>> {
-        let state = std::mem::replace(&mut *self.0.lock(), SlotState::Stopped);
-        match state {
-            SlotState::Running(watchdog) => watchdog.stop_and_join(timeout),
-            SlotState::Pending(_) | SlotState::Stopped => None,
-        }
+        // The slot is unlocked before the join, because the thread locks it as it finishes.
+        let watchdog = self.0.lock().stop()?;
+        watchdog.stop_and_join(timeout)
     }
 }
 
