@@ -68,6 +68,7 @@ pub struct Job {
 
 /// The result of [`Job::try_run`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum TryRun<T> {
     /// This call ran the job, and the closure returned this output.
     Ran(T),
