@@ -216,7 +216,7 @@ fn explain_tls(error: &str) -> (&'static str, Remedy, &'static str) {
             "the server's certificate is a CA certificate",
             Remedy::ReissueCertificate,
             "`openssl req -x509` creates those by default; reissue it with \
-             basicConstraints=CA:FALSE, or skip verification with tls_insecure",
+             basicConstraints=CA:FALSE, or use tls_insecure instead of tls_roots",
         )
     } else if error.contains("not valid for name") || error.contains("NotValidForName") {
         (

@@ -287,11 +287,14 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets whether to accept any server certificate, regardless of [`tls_roots`](Self::tls_roots).
+    /// Sets whether to accept any server certificate.
     ///
     /// Traffic is still encrypted, but anyone who can intercept it can impersonate the server and
     /// read the credentials. Use this only if the certificate cannot be verified, as on Heroku. A
     /// URL that ends in `#insecure` is rejected unless this is set.
+    ///
+    /// Disabled by default. [`build`](Self::build) fails if this is combined with
+    /// [`tls_roots`](Self::tls_roots).
     #[cfg(feature = "tls-insecure")]
     pub fn tls_insecure(mut self, insecure: bool) -> Self {
         self.tls.insecure = insecure;
@@ -587,6 +590,9 @@ impl ClientBuilder {
             }
             Some(Servers::Redlock(_)) if self.min_replicas > 0 => {
                 ("min_replicas", "cannot be used with Redlock")
+            }
+            _ if self.tls.insecure && self.tls.roots.is_some() => {
+                ("tls_insecure", "cannot be used with custom CA certificates")
             }
             _ if self.max_ttl.is_some() && !self.is_quarantined() => {
                 ("max_ttl", "applies only to Redlock or a restart quarantine")

@@ -195,6 +195,7 @@ fn ca_certificate_on_the_server_requires_insecure() {
     let server = TlsServer::start(&ca, &ca.self_signed(), false);
     cli.set("REDIS_URL", server.url());
     assert_rejected(&cli, "--cacert ca.crt", 69, "--insecure");
+    assert_rejected(&cli, "--cacert ca.crt --insecure", 64, "--insecure");
     cli.ok("run -n --insecure job -- true");
     cli.set("LEASEHOLD_INSECURE", "1");
     cli.ok("run -n job -- true");

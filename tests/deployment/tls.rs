@@ -62,9 +62,10 @@ fn ca_certificate_on_the_server_needs_insecure_mode() -> TestResult {
     let error = trusting(&ca, &url).build()?.ping().unwrap_err();
     assert_contains(error.hint().unwrap(), "CA:FALSE");
     assert_contains(error.hint().unwrap(), "tls_insecure");
-    for builder in [Client::builder().url(&url), trusting(&ca, &url)] {
-        probe(&builder.tls_insecure(true).build()?, "job")?;
-    }
+    let conflict = assert_invalid(trusting(&ca, &url).tls_insecure(true));
+    assert_contains(conflict, "tls_insecure");
+    let builder = Client::builder().url(&url).tls_insecure(true);
+    probe(&builder.build()?, "job")?;
     Ok(())
 }
 

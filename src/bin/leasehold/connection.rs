@@ -65,8 +65,8 @@ pub(crate) struct Flags {
     /// Unencrypted private key (PEM) for --cert [env: LEASEHOLD_KEY]
     #[arg(long, global = true, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Skip verification of the server's certificate, which allows impersonation
-    /// [env: LEASEHOLD_INSECURE]
+    /// Skip verification of the server's certificate, which allows impersonation (conflicts with
+    /// --cacert) [env: LEASEHOLD_INSECURE]
     #[arg(long, global = true)]
     insecure: bool,
     /// Rewrite an address that a cluster or sentinel announces (repeatable)

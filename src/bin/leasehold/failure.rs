@@ -159,7 +159,7 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
         }
         Remedy::ReissueCertificate => {
             "`openssl req -x509` creates those by default; reissue it with \
-             basicConstraints=CA:FALSE, or skip verification with --insecure"
+             basicConstraints=CA:FALSE, or use --insecure instead of --cacert"
         }
         Remedy::RestartQuarantine => "set appendonly yes, or use --restart-quarantine on all hosts",
         Remedy::RootCertificates => {
