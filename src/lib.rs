@@ -67,14 +67,18 @@
 //!
 //! - `tls`: supports `rediss://` URLs, through rustls. It uses the process-wide crypto provider if
 //!   you have installed one, and otherwise `ring`.
-//! - `tls-insecure`: adds `ClientBuilder::tls_insecure`, which skips certificate verification.
+//! - `tls-no-provider`: like `tls`, but does not enable `ring`. Choose it if your program already
+//!   uses rustls, whose `ClientConfig::builder` panics when two providers are enabled. If none is
+//!   installed or enabled, connecting fails with [`ErrorKind::Unsupported`].
+//! - `tls-insecure`: adds `ClientBuilder::tls_insecure`, which skips certificate verification. It
+//!   enables only `tls-no-provider`, so add `tls` if you need `ring`.
 //! - `serde`: provides `SharedValue`, and implements `Serialize` for [`FencingToken`],
 //!   [`LockInfo`], [`Metrics`], [`Finding`] and [`Predecessor`].
 //! - `metrics`: exports [`Metrics`] through `metrics` 0.25. Your exporter must use the same
 //!   version, or it will not see them.
 //! - `cron`: provides `Job::with_cron`, for schedules in a time zone. It bundles the time zone
 //!   database, for hosts that lack one.
-//! - `cli`: builds the [`leasehold` binary](guide::cli), and enables `cron`, `serde` and
+//! - `cli`: builds the [`leasehold` binary](guide::cli), and enables `cron`, `serde`, `tls` and
 //!   `tls-insecure`.
 //! - `testing`: provides temporary servers and fault injection. Redis or Valkey must be installed.
 //!

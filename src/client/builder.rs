@@ -270,14 +270,14 @@ impl ClientBuilder {
     }
 
     /// Sets the PEM-encoded root certificates for `rediss://` URLs, replacing the system's roots.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn tls_roots(mut self, certificates: impl Into<Vec<u8>>) -> Self {
         self.tls.roots = Some(certificates.into());
         self
     }
 
     /// Sets the PEM-encoded client certificate chain and private key for mutual TLS.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn tls_identity(
         mut self,
         certificate: impl Into<Vec<u8>>,

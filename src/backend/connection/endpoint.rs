@@ -20,7 +20,7 @@ use super::dial;
 use super::health::Health;
 use super::resolver::{ResolveError, Resolver};
 use super::socket::{MIN_TIMEOUT, Resuming, Socket};
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use super::tls::Connector;
 use super::tls::Tls;
 use crate::backend::budget::Budget;
@@ -46,7 +46,7 @@ pub(crate) struct Endpoint {
     topology_changes: AtomicU64,
     /// `None` for a Unix socket. It is replaced while `info` is locked, whenever the host changes.
     resolver: Mutex<Option<Arc<Resolver>>>,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     tls: Option<Arc<Connector>>,
     pub(crate) health: Health,
     credentials: Option<CredentialsProvider>,
@@ -65,7 +65,7 @@ impl Endpoint {
         tls.check(info.addr())?;
         let info = super::credentials::ensure_authenticated(info);
         Ok(Endpoint {
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: match info.addr() {
                 ConnectionAddr::TcpTls { .. } => Some(Arc::new(Connector::new(tls)?)),
                 _ => None,
@@ -78,7 +78,7 @@ impl Endpoint {
         Endpoint {
             address: Mutex::new(address_of(&info)),
             resolver: Mutex::new(resolver_for(info.addr())),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: None,
             info: Mutex::new(info),
             is_discovered: AtomicBool::new(true),
@@ -113,7 +113,7 @@ impl Endpoint {
         let info = self.info.lock().clone();
         let addr = with_host(info.addr(), host, port);
         Endpoint {
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: self.tls.clone(),
             credentials: self.credentials.clone(),
             ..Endpoint::from_info(info.set_addr(addr))
@@ -306,7 +306,7 @@ impl Endpoint {
     }
 
     /// Performs the TLS handshake with `host`, if this endpoint uses TLS.
-    #[cfg_attr(not(feature = "tls"), expect(unused_variables))]
+    #[cfg_attr(not(feature = "tls-no-provider"), expect(unused_variables))]
     fn start_session(
         &self,
         stream: TcpStream,
@@ -316,7 +316,7 @@ impl Endpoint {
         limit: Limit,
     ) -> Result<Socket, Failure> {
         let stream = Resuming::new(stream);
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(tls) = &self.tls {
             let session = tls.session(host).map_err(|e| self.not_connected(e))?;
             return match session.handshake(stream, deadline) {

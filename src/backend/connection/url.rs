@@ -37,7 +37,7 @@ pub(crate) fn parse(text: &str) -> Result<ConnectionInfo> {
     }
     let url = redis::parse_redis_url(text).ok_or_else(|| invalid_url(NOT_A_URL))?;
     let is_tls = matches!(url.scheme(), "rediss" | "valkeys");
-    if is_tls && !cfg!(feature = "tls") {
+    if is_tls && !cfg!(feature = "tls-no-provider") {
         let message = "the URL requires TLS, but the Cargo feature `tls` is disabled";
         return Err(Error::new(ErrorKind::Unsupported, message));
     }

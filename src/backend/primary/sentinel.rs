@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     fn primary_uses_tls_like_its_sentinels_unless_it_has_a_scheme() {
         let sentinels = ["rediss://a".to_owned()];
         let config = config();

@@ -1,13 +1,13 @@
 //! Validates certificate files, so that an error can name the one that is wrong.
 
 use rustls::RootCertStore;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::files::Input;
 use crate::error::Result;
+use crate::util::crypto;
 
 /// Reads PEM-encoded root certificates.
 pub(super) fn roots(file: &Input) -> Result<Vec<u8>> {
@@ -23,7 +23,8 @@ pub(super) fn identity(cert: &Input, key: &Input) -> Result<(Vec<u8>, Vec<u8>)> 
     let chain = parse_chain(cert, &cert_pem)?;
     let private_key = PrivateKeyDer::from_pem_slice(&key_pem)
         .map_err(|_| key.error("not an unencrypted PEM private key"))?;
-    CertifiedKey::from_der(chain, private_key, &default_provider()).map_err(|e| match e {
+    let provider = crypto::provider()?;
+    CertifiedKey::from_der(chain, private_key, &provider).map_err(|e| match e {
         rustls::Error::InvalidCertificate(_) => cert.error("not a valid X.509 v3 certificate"),
         _ => key.error(format!("cannot be used with {:?}: {e}", cert.path)),
     })?;

@@ -4,7 +4,7 @@
 //! Errors name the variable but never quote its value, which may be a secret.
 
 mod address_map;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod certificates;
 mod duration;
 mod files;
@@ -85,7 +85,7 @@ impl Variables<'_> {
         })
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     fn with_certificates(&self, mut builder: ClientBuilder) -> Result<ClientBuilder> {
         if let Some(roots) = self.file("LEASEHOLD_CACERT") {
             builder = builder.tls_roots(certificates::roots(&roots)?);
@@ -101,7 +101,7 @@ impl Variables<'_> {
         }
     }
 
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     fn with_certificates(&self, builder: ClientBuilder) -> Result<ClientBuilder> {
         let names = ["LEASEHOLD_CACERT", "LEASEHOLD_CERT", "LEASEHOLD_KEY"];
         match names.into_iter().find(|name| self.has(name)) {
@@ -188,7 +188,7 @@ fn missing_feature(name: &'static str, feature: &str) -> Error {
     Error::new(crate::ErrorKind::Unsupported, message).for_option(name)
 }
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 #[cfg(test)]
 mod tests {
 

@@ -5,12 +5,12 @@
 
 #[cfg(feature = "tls-insecure")]
 mod insecure;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod session;
 
 use redis::ConnectionAddr;
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub(super) use self::session::Connector;
 use crate::error::{Error, ErrorKind, Remedy, Result};
 
@@ -46,7 +46,7 @@ impl Tls {
     /// Fails if one of these options, or a setting in `addr`, would be ignored.
     pub(super) fn check(&self, addr: &ConnectionAddr) -> Result<()> {
         match addr {
-            ConnectionAddr::TcpTls { .. } if !cfg!(feature = "tls") => {
+            ConnectionAddr::TcpTls { .. } if !cfg!(feature = "tls-no-provider") => {
                 let message = "the address requires TLS, but the Cargo feature `tls` is disabled";
                 Err(Error::new(ErrorKind::Unsupported, message))
             }

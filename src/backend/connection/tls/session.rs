@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -13,6 +12,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use super::Tls;
 use crate::backend::connection::socket::Stream;
 use crate::error::{Error, ErrorKind, Remedy, Result};
+use crate::util::crypto;
 
 /// The parsed TLS options of an endpoint.
 pub(crate) struct Connector {
@@ -68,10 +68,7 @@ impl Connector {
     /// Each connection gets its own configuration, because the application may install its crypto
     /// provider after it has built the client. No session is resumed without verification either.
     fn config(&self) -> Result<ClientConfig> {
-        let provider = match CryptoProvider::get_default() {
-            Some(provider) => provider.clone(),
-            None => Arc::new(ring::default_provider()),
-        };
+        let provider = crypto::provider()?;
         let roots = match &self.roots {
             Some(roots) => roots.clone(),
             None if self.insecure => Arc::new(RootCertStore::empty()),

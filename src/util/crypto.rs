@@ -1,0 +1,43 @@
+//! Finds the program's crypto provider, without installing one.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+
+use crate::error::{Error, ErrorKind, Result};
+
+/// Returns the process-wide provider, or else one that rustls was compiled with.
+pub(crate) fn provider() -> Result<Arc<CryptoProvider>> {
+    if let Some(installed) = CryptoProvider::get_default() {
+        return Ok(installed.clone());
+    }
+    built_in().map(Arc::new).ok_or_else(|| {
+        let hint = "enable the Cargo feature `tls`, or call CryptoProvider::install_default first";
+        Error::new(ErrorKind::Unsupported, "rustls has no crypto provider").with_hint(hint)
+    })
+}
+
+/// Most programs install no provider, and let rustls choose one by its Cargo features. rustls does
+/// that only in `ClientConfig::builder`, which panics unless there is exactly one, and `cfg` cannot
+/// test the features of another crate.
+///
+/// Name resolution can. A provider's module exists only if its feature is enabled, and the glob
+/// import in the inner block then shadows the placeholder of the same name.
+#[allow(
+    dead_code,
+    unused_imports,
+    clippy::useless_conversion,
+    reason = "depends on the features of rustls"
+)]
+fn built_in() -> Option<CryptoProvider> {
+    mod placeholder {
+        pub(super) fn default_provider() -> Option<super::CryptoProvider> {
+            None
+        }
+    }
+    use {placeholder as aws_lc_rs, placeholder as ring};
+    {
+        use rustls::crypto::*;
+        Option::from(ring::default_provider()).or_else(|| aws_lc_rs::default_provider().into())
+    }
+}
