@@ -1,8 +1,5 @@
 //! Enforces a rate limit of five requests per 500 ms across all processes.
 //!
-//! Redis stores the limit while the semaphore is in use, so editing the number below does not
-//! change a limiter that is already running. Call `Semaphore::set_permits` for that.
-//!
 //! ```text
 //! cargo run --example rate_limit
 //! ```

@@ -4,7 +4,7 @@ use redis::FromRedisValue;
 
 use crate::backend::{Endpoint, Tls};
 use crate::inspect::LockKind;
-use crate::protocol::{AcquireReply, Crash, ExceedsLimit, Keys, Ownership, RunReply, Snapshot};
+use crate::protocol::{AcquireReply, Crash, Keys, Ownership, RunReply, Snapshot};
 use crate::{Error, Predecessor};
 
 /// Returns the keys of all valid locks with this name, and asserts that they share a cluster slot.
@@ -31,7 +31,6 @@ pub fn reply(bytes: &[u8]) {
     let Ok(value) = redis::parse_redis_value(bytes) else {
         return;
     };
-    let _ = AcquireReply::<ExceedsLimit>::from_redis_value_ref(&value);
     let _ = AcquireReply::<RunReply>::from_redis_value_ref(&value);
     let _ = Ownership::from_redis_value_ref(&value);
     let _ = Snapshot::from_redis_value_ref(&value);

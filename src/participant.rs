@@ -48,7 +48,7 @@ impl Participant {
         Self::new(
             &holder.identity,
             holder.acquired_at(),
-            holder.owner.permits,
+            holder.owner.permits(),
             kind,
         )
     }

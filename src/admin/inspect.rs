@@ -50,7 +50,7 @@ pub struct LockInfo {
     pub waiters: Vec<Participant>,
     /// The number of waiters, including those that are not listed.
     pub waiter_count: u64,
-    /// The permit counts, if this is a semaphore that is in use or has an override.
+    /// The permit counts, if this is a semaphore that is in use.
     pub permits: Option<Permits>,
     /// The most recent fencing token that the server issued. This is `None` once the lock has been
     /// idle for so long that the server has
@@ -120,12 +120,11 @@ pub enum LockState {
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Permits {
-    /// The number of permits that are neither held nor in cooldown.
+    /// `total` minus the permits that are held or in cooldown, or zero if those exceed it.
     pub available: u32,
-    /// The total number of permits.
+    /// The limit of the handle that acquired permits most recently. Other handles
+    /// [may differ](crate::Semaphore#changing-the-limit).
     pub total: u32,
-    /// Whether [`set_permits`](crate::Semaphore::set_permits) chose the total.
-    pub overridden: bool,
 }
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
@@ -205,7 +204,6 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
         Some(Occupant::Anonymous) if kind.is_exclusive() => LockState::Foreign,
         Some(_) => LockState::Cooldown,
     };
-    let used = leases.iter().filter_map(|lease| lease.owner()?.permits);
     LockInfo {
         name: name.to_owned(),
         kind,
@@ -220,11 +218,10 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
         waiter_count: snapshot.waiter_count,
         permits: snapshot
             .limit
-            .filter(|_| kind == LockKind::Semaphore)
+            .filter(|_| kind == LockKind::Semaphore && !snapshot.is_idle())
             .map(|limit| Permits {
-                available: used.fold(limit.total, u32::saturating_sub),
-                total: limit.total,
-                overridden: limit.is_pinned,
+                available: snapshot.available_permits(limit),
+                total: limit,
             }),
         fencing_token: snapshot.fencing_token,
         expires_in: leases.iter().filter_map(|lease| lease.expires_in).max(),

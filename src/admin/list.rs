@@ -25,8 +25,7 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
             Err(error) if error.kind() == ErrorKind::KeyConflict => continue,
             result => result?,
         };
-        let has_override = info.permits.is_some_and(|permits| permits.overridden);
-        if info.is_locked() || info.waiter_count > 0 || has_override {
+        if info.is_locked() || info.waiter_count > 0 {
             locks.push(info);
         }
     }

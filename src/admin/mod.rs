@@ -7,7 +7,6 @@ mod list;
 mod status;
 
 use std::collections::HashSet;
-use std::num::NonZeroU32;
 
 pub(crate) use doctor::doctor;
 pub use doctor::{Finding, Severity};
@@ -22,7 +21,7 @@ pub use status::{JobState, JobStatus};
 use crate::backend::{Backend, Cause, Node};
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
-use crate::protocol::{self, ForceUnlock, Inspect, Occupant, Ownership, SetLimit};
+use crate::protocol::{self, ForceUnlock, Inspect, Occupant, Ownership};
 use crate::raw::{ClientInner, RawLock};
 
 /// Reads a lock's state. Unlike [`inspect()`], this fails if one of its keys holds other data.
@@ -66,14 +65,6 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     }
     registry.revoke(&owners);
     Ok(ownership == Ownership::Held)
-}
-
-pub(crate) fn set_limit(lock: &RawLock, limit: Option<NonZeroU32>) -> Result<()> {
-    let backend = &lock.client.backend;
-    let keys = lock.keys()?;
-    backend
-        .execute(&SetLimit { keys, limit }, backend.budget())
-        .map_err(|failure| failure.into_write_error().about(lock.subject()))
 }
 
 /// Ends the restart quarantine of every node.

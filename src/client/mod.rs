@@ -202,8 +202,7 @@ impl Client {
     /// Lists the locks that are in use and whose names match the Redis glob `pattern`, such as
     /// `order:*`.
     ///
-    /// A lock is in use if it has a holder or a waiter, or if it is a semaphore whose limit is
-    /// [overridden](crate::Semaphore::set_permits). Threads that are waiting in
+    /// A lock is in use if it has a holder or a waiter. Threads that are waiting in
     /// [`lock_any`](crate::MultiMutex::lock_any) are listed together, as one
     /// [`MutexSet`](crate::inspect::LockKind::MutexSet).
     ///

@@ -1,17 +1,14 @@
 //! The commands that only semaphores and read-write locks use.
 
 use std::convert::Infallible;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use redis::{FromRedisValue, ParsingError, Value, from_redis_value_ref};
-
-use super::acquire::{Acquire, Claim};
+use super::acquire::{Acquire, Claim, NoReply};
 use super::command::{Command, PrimaryCheck};
 use super::keys::Keys;
 use super::lua;
-use super::record::{Holder, Mode, Owner};
-use super::reply::{Ownership, PermitLimit, split_status};
+use super::record::{Holder, Mode, Owner, Share};
+use super::reply::Ownership;
 use super::script::Invocation;
 use crate::error::{Error, Result};
 
@@ -23,26 +20,21 @@ impl PermitsClaim {
     pub(crate) const READ: Self = Self(Mode::Read);
     pub(crate) const WRITE: Self = Self(Mode::Write);
 
-    pub(crate) fn new(count: NonZeroU32, limit: NonZeroU32) -> Self {
-        Self(Mode::Permits { count, limit })
-    }
-}
-
-/// The reply to a request for more permits than the semaphore has, with its limit.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ExceedsLimit(PermitLimit);
-
-impl FromRedisValue for ExceedsLimit {
-    fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        match split_status(&value) {
-            Some((b"exceeds_limit", [limit])) => from_redis_value_ref(limit).map(Self),
-            _ => Err("unknown status".into()),
+    /// Rejects a request that could never be granted, and would block the queue.
+    pub(crate) fn new(count: u32, limit: u32) -> Result<Self> {
+        if count == 0 || limit == 0 {
+            return Err(Error::invalid("the number of permits must be at least 1"));
         }
+        if count > limit {
+            let message = format!("{count} permits were requested, but the limit is {limit}");
+            return Err(Error::invalid(message));
+        }
+        Ok(Self(Mode::Permits(Share { count, limit })))
     }
 }
 
 impl Claim for PermitsClaim {
-    type Reply = ExceedsLimit;
+    type Reply = NoReply;
     type Done = Infallible;
 
     fn mode(&self) -> Mode {
@@ -50,22 +42,11 @@ impl Claim for PermitsClaim {
     }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
-        let limit = acquire.claim.0.limit();
-        acquire.invoke(&lua::PERMITS_ACQUIRE).arg(limit)
+        acquire.invoke(&lua::PERMITS_ACQUIRE)
     }
 
-    fn conclude(&self, ExceedsLimit(limit): ExceedsLimit) -> Result<Infallible> {
-        let requested = self.0.permits().unwrap_or(1);
-        let total = limit.total;
-        let message = format!("{requested} permits were requested, but the semaphore has {total}");
-        let hint = if limit.is_pinned {
-            Some("that limit is an override; change it with set_permits() or reset_permits()")
-        } else if self.0.limit() != Some(total) {
-            Some("it is in use with that limit; change it with set_permits()")
-        } else {
-            None
-        };
-        Err(Error::invalid(message).with_hint(hint))
+    fn conclude(&self, reply: NoReply) -> Result<Infallible> {
+        match reply {}
     }
 }
 
@@ -98,31 +79,6 @@ impl Command for Downgrade {
 
     fn primary_check(&self) -> PrimaryCheck {
         PrimaryCheck::Always
-    }
-}
-
-/// Pins the limit of a semaphore, or unpins it.
-#[derive(Clone, Debug)]
-pub(crate) struct SetLimit {
-    pub(crate) keys: Arc<Keys>,
-    pub(crate) limit: Option<NonZeroU32>,
-}
-
-impl Command for SetLimit {
-    type Reply = ();
-
-    fn keys(&self) -> &Keys {
-        &self.keys
-    }
-
-    fn invocation(&self) -> Invocation {
-        lua::PERMITS_SET_LIMIT
-            .with_keys(&self.keys.all())
-            .optional_arg(self.limit)
-    }
-
-    fn needs_replication(&self, (): &()) -> bool {
-        true
     }
 }
 

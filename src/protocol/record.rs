@@ -3,7 +3,6 @@
 //! Decoding is lenient: a malformed record must neither hide a crash nor make a lock unusable.
 
 use std::fmt;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,51 +16,60 @@ use crate::fencing::FencingToken;
 /// A `RwLock` is a semaphore with this many permits. A reader takes one and a writer takes all.
 const RWLOCK_PERMITS: u32 = 1_000_000;
 
+/// A request for `count` permits, which is granted if no more than `limit` are then in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Share {
+    pub(super) count: u32,
+    pub(super) limit: u32,
+}
+
+impl Share {
+    fn parse(text: &str) -> Option<Self> {
+        let (count, limit) = text.split_once('/')?;
+        Some(Self {
+            count: count.parse().ok()?,
+            limit: limit.parse().ok()?,
+        })
+    }
+}
+
 /// The access that an acquisition asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
     Exclusive,
     Read,
     Write,
-    Permits {
-        count: NonZeroU32,
-        limit: NonZeroU32,
-    },
+    Permits(Share),
 }
 
 impl Mode {
-    /// Returns the number of permits to take, unless the lock is exclusive.
-    pub(crate) fn permits(self) -> Option<u32> {
+    /// Returns the permits to take, unless the lock is exclusive.
+    fn share(self) -> Option<Share> {
+        let limit = RWLOCK_PERMITS;
         match self {
             Self::Exclusive => None,
-            Self::Read => Some(1),
-            Self::Write => Some(RWLOCK_PERMITS),
-            Self::Permits { count, .. } => Some(count.get()),
-        }
-    }
-
-    /// Returns the total number of permits, unless the lock is exclusive.
-    pub(crate) fn limit(self) -> Option<u32> {
-        match self {
-            Self::Exclusive => None,
-            Self::Read | Self::Write => Some(RWLOCK_PERMITS),
-            Self::Permits { limit, .. } => Some(limit.get()),
+            Self::Read => Some(Share { count: 1, limit }),
+            Self::Write => Some(Share {
+                count: limit,
+                limit,
+            }),
+            Self::Permits(share) => Some(share),
         }
     }
 
     pub(crate) fn is_semaphore(self) -> bool {
-        matches!(self, Self::Permits { .. })
+        matches!(self, Self::Permits(_))
     }
 }
 
 /// The random ID of one acquisition. Only requests that present it can renew or release the lock.
 ///
-/// The server stores it as `UUID`, as `PERMITS:UUID` in a counted lock, or as `UUID#ATTEMPT` on
+/// The server stores it as `UUID`, as `COUNT/LIMIT:UUID` in a counted lock, or as `UUID#ATTEMPT` on
 /// Redlock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Owner {
     id: Uuid,
-    pub(crate) permits: Option<u32>,
+    share: Option<Share>,
     /// The attempt that won a Redlock quorum. The holder counts only on the votes for that one.
     pub(crate) attempt: Option<u32>,
 }
@@ -70,9 +78,13 @@ impl Owner {
     pub(crate) fn generate(mode: Mode) -> Self {
         Self {
             id: Uuid::new_v4(),
-            permits: mode.permits(),
+            share: mode.share(),
             attempt: None,
         }
+    }
+
+    pub(crate) fn permits(self) -> Option<u32> {
+        self.share.map(|share| share.count)
     }
 
     pub(crate) fn without_attempt(self) -> Self {
@@ -83,8 +95,8 @@ impl Owner {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (permits, id) = match text.split_once(':') {
-            Some((permits, id)) => (Some(permits.parse().ok()?), id),
+        let (share, id) = match text.split_once(':') {
+            Some((share, id)) => (Some(Share::parse(share)?), id),
             None => (None, text),
         };
         let (id, attempt) = match id.split_once('#') {
@@ -93,7 +105,7 @@ impl Owner {
         };
         Some(Self {
             id: id.parse().ok()?,
-            permits,
+            share,
             attempt,
         })
     }
@@ -101,8 +113,8 @@ impl Owner {
 
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(permits) = self.permits {
-            write!(f, "{permits}:")?;
+        if let Some(Share { count, limit }) = self.share {
+            write!(f, "{count}/{limit}:")?;
         }
         self.id.simple().fmt(f)?;
         if let Some(attempt) = self.attempt {

@@ -51,24 +51,8 @@ pub(crate) enum AcquireReply<T> {
 pub(crate) struct Grant {
     pub(crate) fencing_token: FencingToken,
     pub(crate) past: PastHolders,
-    pub(crate) limit: Option<PermitLimit>,
     /// On Redlock, the attempt that won.
     pub(crate) attempt: Option<u32>,
-}
-
-/// The number of permits that the server enforces. Only a counted lock has one.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PermitLimit {
-    pub(crate) total: u32,
-    /// Whether `set_permits` chose it, rather than the first of the current users.
-    pub(crate) is_pinned: bool,
-}
-
-impl FromRedisValue for PermitLimit {
-    fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        let (total, is_pinned) = from_redis_value(value)?;
-        Ok(Self { total, is_pinned })
-    }
 }
 
 /// What one node remembers about earlier holders.
@@ -90,7 +74,6 @@ pub(crate) struct Busy {
     /// When the caller was queued, in Unix microseconds on the server's clock. Only the scripts of
     /// jobs and Redlock report it. Redlock orders its queue by this time.
     pub(crate) queued_at: Option<u64>,
-    pub(crate) limit: Option<PermitLimit>,
 }
 
 impl Busy {
@@ -157,7 +140,6 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     crash: from_redis_value(next())?,
                     released: from_redis_value(next())?,
                 },
-                limit: from_redis_value(next())?,
                 attempt: None,
             })),
             (b"busy", Value::Int(left)) => Ok(Self::Busy(Busy {
@@ -171,7 +153,6 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     from_redis_value(next())?,
                 )),
                 queued_at: from_redis_value(next())?,
-                limit: from_redis_value(next())?,
             })),
             _ => from_redis_value(value).map(Self::Done),
         }
@@ -190,10 +171,18 @@ pub(crate) struct Snapshot {
     pub(crate) waiters: Vec<QueueEntry>,
     pub(crate) fencing_token: Option<FencingToken>,
     pub(crate) past: PastHolders,
-    pub(crate) limit: Option<PermitLimit>,
+    /// The limit of the latest grant. Only a counted lock has one.
+    pub(crate) limit: Option<u32>,
 }
 
 impl Snapshot {
+    /// Returns how much of `limit` is neither held, reserved nor in cooldown.
+    pub(crate) fn available_permits(&self, limit: u32) -> u32 {
+        let owners = self.leases.iter().filter_map(LeaseEntry::owner);
+        let used = owners.filter_map(Owner::permits);
+        used.fold(limit, u32::saturating_sub)
+    }
+
     /// Whether the lock has neither a lease nor a waiter.
     pub(crate) fn is_idle(&self) -> bool {
         self.leases.is_empty() && self.waiter_count == 0
@@ -270,7 +259,7 @@ impl FromRedisValue for QueueEntry {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
         let (owner, since, entry): (Vec<u8>, _, Entry) = from_redis_value(value)?;
         Ok(Self {
-            permits: parse_owner(&owner).and_then(|owner| owner.permits),
+            permits: parse_owner(&owner).and_then(Owner::permits),
             since: Duration::from_millis(since),
             identity: Identity::decode(&entry),
         })

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::options::{LeaseOptions, LeasePolicy};
-use crate::protocol::{
-    Crash, Grant, Holder, Identity, Keys, Mode, Owner, PermitLimit, RenewalPlan,
-};
+use crate::protocol::{Crash, Grant, Holder, Identity, Keys, Mode, Owner, RenewalPlan};
 use crate::util::clock::BootTime;
 
 /// Which lock to acquire, and how to hold it.
@@ -75,7 +73,6 @@ pub(crate) enum Queueing {
 pub(crate) struct Acquisition {
     pub(crate) holder: Holder,
     pub(crate) previous_crash: Option<Crash>,
-    pub(crate) limit: Option<PermitLimit>,
     /// Whether the caller had to wait for another holder.
     pub(super) was_contended: bool,
     /// When the request that the server granted was sent.
@@ -112,7 +109,6 @@ impl Acquisition {
                 identity,
             },
             previous_crash,
-            limit: grant.limit,
             was_contended,
             sent_at: round_trip.start,
             received_at: round_trip.end,

@@ -1,24 +1,22 @@
 //! A distributed counting semaphore.
 
 use std::fmt;
-use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::options::LockOptions;
-use crate::protocol::{Claim, LockKind, PermitsClaim};
+use crate::protocol::{LockKind, PermitsClaim};
 use crate::raw::{Lease, Queueing, RawGuard, RawLock};
-use crate::telemetry::EventKind;
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ErrorKind, Mutex, MutexGuard};
 
 /// A distributed counting semaphore, for limiting concurrency or rate across processes.
 ///
-/// A semaphore has a total number of *permits*. Each caller acquires one or more, and waits if too
-/// few are available. Every acquisition has its own lease, so the permits of a crashed holder
+/// A semaphore limits how many *permits* are in use. Each caller acquires one or more, and waits if
+/// too few are available. Every acquisition has its own lease, so the permits of a crashed holder
 /// become available again after its TTL.
 ///
 /// Like any lock, a permit can be [lost](crate::guide::limits) while held. It cannot protect writes
@@ -27,12 +25,16 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// A `Semaphore` and a [`Mutex`] with the same name are separate locks. On Redlock, this type is
 /// not supported, and its operations fail with [`ErrorKind::Unsupported`].
 ///
-/// # Changing the number of permits
+/// # Changing the limit
 ///
-/// Redis stores the total while the semaphore is in use, so that all processes agree on it. If you
-/// pass a different number to [`Client::semaphore`] during that time, the handle logs a warning and
-/// uses the stored total. To change the total for everyone, call
-/// [`set_permits`](Self::set_permits).
+/// The limit belongs to the handle: a request is granted if the permits in use, plus its own, fit
+/// the number that you passed to [`Client::semaphore`]. To change the limit, deploy a new number.
+/// To change it without a deploy, read it from your configuration and create a handle for each
+/// call, which is cheap.
+///
+/// While limits differ, as in a rolling deploy, total usage can reach the highest of them. A waiter
+/// with a lower limit holds up those behind it until enough permits have been released. Lowering
+/// the limit never revokes a permit.
 ///
 /// # Fairness
 ///
@@ -60,7 +62,7 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///
 /// To limit how often something starts, set [`LockOptions::hold_at_least`]. Each permit then stays
 /// in use for at least that long after the acquire returns, even if its holder releases it earlier
-/// or crashes. To change the rate later, call [`set_permits`](Self::set_permits).
+/// or crashes.
 ///
 /// ```
 /// # let server = leasehold::testing::Server::start()?;
@@ -87,6 +89,7 @@ pub struct Semaphore {
 impl Client {
     /// Creates a handle to the [`Semaphore`] called `name`, without contacting Redis.
     ///
+    /// `permits` is the [limit](Semaphore#changing-the-limit) for requests through this handle.
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
     pub fn semaphore(&self, name: impl Into<String>, permits: u32) -> Semaphore {
@@ -171,7 +174,7 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidOptions`] if `n` is zero or exceeds the total number of permits. Other
+    /// [`ErrorKind::InvalidOptions`] if `n` is zero or exceeds the limit of this handle. Other
     /// errors are the same as for [`acquire`](Self::acquire).
     pub fn acquire_many(&self, n: u32) -> Result<SemaphorePermit> {
         self.acquire_many_with(n, Wait::default())
@@ -194,49 +197,22 @@ impl Semaphore {
     /// [`ErrorKind::TimedOut`] if the timeout expires, or [`ErrorKind::Cancelled`] if the wait is
     /// cancelled. Other errors are the same as for [`acquire_many`](Self::acquire_many).
     pub fn acquire_many_with(&self, n: u32, wait: impl Into<Wait>) -> Result<SemaphorePermit> {
-        let claim = PermitsClaim::new(self.nonzero(n)?, self.nonzero(self.permits)?);
+        let claim =
+            PermitsClaim::new(n, self.permits).map_err(|error| error.for_lock(self.name()))?;
         let raw = self.raw.lock(claim, Queueing::Server, &wait.into())?;
-        let state = &raw.lease().state;
-        if let Some(mismatch) = EventKind::limit_mismatch(claim.mode(), state.acquisition.limit) {
-            state.emit(mismatch);
-        }
         Ok(SemaphorePermit { raw, permits: n })
     }
 
     /// Fetches the number of permits that are currently available.
     ///
+    /// This is the limit of this handle minus the permits in use, or zero if those exceed it.
+    ///
     /// # Errors
     ///
-    /// Same as [`inspect`](Self::inspect).
+    /// [`ErrorKind::KeyConflict`] if the semaphore's keys hold unrelated data. Other errors are the
+    /// same as for [`inspect`](Self::inspect).
     pub fn available_permits(&self) -> Result<u32> {
-        let stored = self.inspect()?.permits;
-        Ok(stored.map_or(self.permits, |permits| permits.available))
-    }
-
-    /// Overrides the total number of permits for all processes.
-    ///
-    /// Lowering the total does not revoke permits that are held. The override lasts until
-    /// [`reset_permits`](Self::reset_permits) is called or the semaphore has been unused for a
-    /// week. Until then, a handle that was created with another number logs a warning, and
-    /// [`inspect`](Self::inspect) reports the override.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::InvalidOptions`] if `permits` is zero. Other errors are the same as for
-    /// [`inspect`](Self::inspect).
-    pub fn set_permits(&self, permits: u32) -> Result<()> {
-        admin::set_limit(&self.raw, Some(self.nonzero(permits)?))
-    }
-
-    /// Removes the override made by [`set_permits`](Self::set_permits).
-    ///
-    /// Once the semaphore is idle, the next handle to acquire it determines the total.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`inspect`](Self::inspect).
-    pub fn reset_permits(&self) -> Result<()> {
-        admin::set_limit(&self.raw, None)
+        Ok(admin::snapshot(&self.raw)?.available_permits(self.permits))
     }
 
     /// Returns the name of the semaphore.
@@ -274,12 +250,6 @@ impl Semaphore {
     /// Same as [`inspect`](Self::inspect).
     pub fn force_unlock(&self) -> Result<bool> {
         admin::force_unlock(&self.raw)
-    }
-
-    fn nonzero(&self, permits: u32) -> Result<NonZeroU32> {
-        NonZeroU32::new(permits).ok_or_else(|| {
-            Error::invalid("the number of permits must be at least 1").for_lock(self.name())
-        })
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::fencing::FencingToken;
-use crate::protocol::{Mode, PermitLimit};
 
 /// Something that happened to a lock. `Display` produces its log message.
 #[derive(Clone, Debug)]
@@ -91,35 +90,6 @@ pub enum EventKind {
     ReleaseFailed(Error),
     /// The application called [`Lease::report_stale_write`](crate::Lease::report_stale_write).
     StaleWriteRejected,
-    /// A semaphore ignored the number of permits that its handle was created with.
-    ///
-    /// This happens when a call starts to wait or is refused, and when it gets its permits. It is
-    /// logged as a warning, but for each name only once a minute.
-    #[non_exhaustive]
-    LimitMismatch {
-        /// The number that this handle was created with.
-        requested: u32,
-        /// The number in effect.
-        actual: u32,
-        /// Whether [`set_permits`](crate::Semaphore::set_permits) chose that number. Otherwise, it
-        /// comes from another handle, and applies only until the semaphore is idle.
-        overridden: bool,
-    },
-}
-
-impl EventKind {
-    /// Returns the event for a semaphore whose `stored` limit is not the one that `mode` asks for.
-    pub(crate) fn limit_mismatch(mode: Mode, stored: Option<PermitLimit>) -> Option<Self> {
-        let Mode::Permits { limit, .. } = mode else {
-            return None;
-        };
-        let stored = stored?;
-        (limit.get() != stored.total).then_some(Self::LimitMismatch {
-            requested: limit.get(),
-            actual: stored.total,
-            overridden: stored.is_pinned,
-        })
-    }
 }
 
 impl fmt::Display for Event {
@@ -140,30 +110,6 @@ impl fmt::Display for Event {
             EventKind::ReleaseFailed(error) => write!(f, "failed to release {error}"),
             EventKind::StaleWriteRejected => {
                 write!(f, "a write under {lock} was rejected as stale")
-            }
-            EventKind::LimitMismatch {
-                requested,
-                actual,
-                overridden,
-            } => {
-                let name = &self.name;
-                write!(
-                    f,
-                    "semaphore {name:?}: the limit of {requested} is ignored, because "
-                )?;
-                if *overridden {
-                    write!(
-                        f,
-                        "an override sets it to {actual}; to remove that, call \
-                         reset_permits() or use 'leasehold set-permits --reset'"
-                    )
-                } else {
-                    write!(
-                        f,
-                        "the current users have a limit of {actual}; to change that, call \
-                         set_permits() or use 'leasehold set-permits'"
-                    )
-                }
             }
         }
     }

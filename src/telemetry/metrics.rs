@@ -80,8 +80,7 @@ impl Metrics {
             EventKind::StaleWriteRejected => self.stale_writes_rejected += 1,
             EventKind::Waiting { .. }
             | EventKind::AcquireRetrying { .. }
-            | EventKind::Released { .. }
-            | EventKind::LimitMismatch { .. } => {}
+            | EventKind::Released { .. } => {}
         }
     }
 }

@@ -40,7 +40,6 @@ struct Counters {
     new_drops: u64,
     last_retry: Option<Instant>,
     logged_waits: Throttle,
-    logged_mismatches: Throttle,
     logged_schedules: Throttle,
 }
 
@@ -166,10 +165,11 @@ fn level(event: &Event) -> Option<Level> {
 
 /// Whether `event` would repeat a recent message. If not, the caller must log it.
 fn is_throttled(event: &Event, counters: &Mutex<Counters>) -> bool {
-    let admit = |throttle: &mut Throttle| throttle.admit(&event.name, Instant::now());
     match event.kind {
-        EventKind::Waiting { .. } => !admit(&mut counters.lock().logged_waits),
-        EventKind::LimitMismatch { .. } => !admit(&mut counters.lock().logged_mismatches),
+        EventKind::Waiting { .. } => !counters
+            .lock()
+            .logged_waits
+            .admit(&event.name, Instant::now()),
         _ => false,
     }
 }

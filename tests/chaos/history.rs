@@ -64,7 +64,10 @@ pub(crate) enum Mode {
     #[default]
     Exclusive,
     Shared,
-    Permits(u32),
+    Permits {
+        count: u32,
+        limit: u32,
+    },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]

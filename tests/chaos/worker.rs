@@ -30,7 +30,7 @@ pub(crate) const BLOCKING_LOCK: &str = "blocking";
 /// A request times out after a sixth of the TTL, which must exceed the longest block of 1.1 s.
 const BLOCKING_TTL: Duration = secs(8);
 pub(crate) const EXIT_CODE: i32 = 130;
-pub(crate) const PERMITS: u32 = 4;
+pub(crate) const MAX_LIMIT: u32 = 4;
 pub(crate) const COUNTER: &str = "{transaction}:counter";
 pub(crate) const LOCKS: [(&str, LockType); 8] = [
     ("mutex:a", LockType::Mutex),
@@ -338,10 +338,11 @@ impl<'a> Worker<'a> {
     }
 
     fn semaphore(&mut self) -> Result<()> {
-        let semaphore = self.process.client.semaphore("semaphore", PERMITS);
-        let count = fastrand::u32(1..=PERMITS);
+        let limit = fastrand::u32(1..=MAX_LIMIT);
+        let semaphore = self.process.client.semaphore("semaphore", limit);
+        let count = fastrand::u32(1..=limit);
         let permit = semaphore.acquire_many_with(count, random_wait())?;
-        let mut held = self.acquired(permit.lease(), Mode::Permits(count), None);
+        let mut held = self.acquired(permit.lease(), Mode::Permits { count, limit }, None);
         self.work(&mut held);
         self.release([&mut held], || permit.release());
         Ok(())

@@ -190,45 +190,17 @@ fn unlock_revokes_only_the_given_kind(cli: Cli) -> TestResult {
 }
 
 #[rstest]
-fn set_permits_resizes_a_semaphore_in_use(cli: Cli) {
-    let _holder = cli.hold("run --permits 1");
-    cli.run("run -n --permits 2 job -- true").code(1);
-    cli.ok("set-permits job 2");
-    cli.ok("run -n --permits 2 job -- true");
-}
-
-#[rstest]
-fn set_permits_applies_until_reset(cli: Cli) -> TestResult {
-    let semaphore = cli.client.semaphore("job", 10);
-    for (argument, available) in [("2", 1), ("--reset", 9)] {
-        cli.ok(&format!("set-permits job {argument}"));
-        let _permit = semaphore.acquire()?;
-        assert_eq!(semaphore.available_permits()?, available);
-    }
-    Ok(())
-}
-
-#[rstest]
-fn override_is_reported_without_a_terminal(cli: Cli) {
-    cli.ok("set-permits job 2");
-    let run = cli.run("run --permits 8 job -- sleep 1").success();
-    run.stderr(contains("set-permits --reset"));
-}
-
-#[rstest]
-fn idle_semaphore_is_listed_and_shown_while_it_has_an_override(cli: Cli) {
-    cli.ok("set-permits job 2");
+fn each_run_has_its_own_limit_and_the_latest_is_shown(cli: Cli) {
+    let _old = cli.hold("run --permits 1");
+    cli.run("run -n --permits 3 job -- true")
+        .success()
+        .stderr("");
+    cli.run("run -n --permits 1 job -- true").code(1);
     for command in ["list", "show job"] {
-        assert_contains_all(&cli.ok(command), &["semaphore", "2 of 2", "overridden"]);
-        let locks = cli.json(command);
-        assert_eq!(locks.as_array().unwrap().len(), 1, "{locks}");
-        assert_eq!(locks[0]["permits"]["overridden"], true, "{locks}");
+        assert_contains_all(&cli.ok(command), &["semaphore", "2 of 3"]);
+        let expected = serde_json::json!({"available": 2, "total": 3});
+        assert_eq!(cli.json(command)[0]["permits"], expected);
     }
-
-    cli.ok("set-permits job --reset");
-    assert_eq!(cli.json("list"), serde_json::json!([]));
-    let _holder = cli.hold("run --permits 3");
-    assert_eq!(cli.json("show job")[0]["permits"]["overridden"], false);
 }
 
 #[rstest]

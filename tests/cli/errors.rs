@@ -19,7 +19,6 @@ fn syntax_error_is_printed_as_clap_formats_it(cli: Cli) {
         ("run -w : job -- true", "invalid value ':'"),
         ("run --permits 0 job -- true", "'0' for '--permits"),
         ("run --max-hold 0 job -- true", "--max-hold"),
-        ("set-permits job 2 --reset", "--reset"),
         ("run --unknown job -- status", "--unknown"),
     ] {
         cli.rejects(args, 64, text);

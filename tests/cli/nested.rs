@@ -15,6 +15,7 @@ fn waiting_for_an_enclosing_run_is_a_deadlock(cli: Cli) {
         ("run -x", "run -s"),
         ("run -s", "run -x"),
         ("run --permits 1", "run --permits 1"),
+        ("run --permits 4", "run --permits 1"),
         ("run", "run other -- leasehold run"),
     ] {
         let run = format!("{outer} job -- leasehold {inner} job -- true");
@@ -36,6 +37,7 @@ fn inner_run_may_acquire_a_different_or_shared_lock(cli: Cli) {
         ("", &format!("--url {} job", other.url())),
         ("-s", "-s job"),
         ("--permits 4", "--permits 4 job"),
+        ("--permits 1", "--permits 2 job"),
     ] {
         cli.ok(&format!("run {outer} job -- leasehold run {inner} -- true"));
     }

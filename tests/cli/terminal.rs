@@ -142,24 +142,6 @@ fn ctrl_z_is_ignored_without_job_control(cli: Cli) {
 }
 
 #[rstest]
-fn ignored_permits_flag_is_reported_once_with_the_remedy(cli: Cli) -> TestResult {
-    let _permit = cli.client.semaphore("used", 2).acquire()?;
-    cli.ok("set-permits overridden 2");
-    for (args, remedy) in [
-        ("used", "leasehold set-permits'"),
-        ("overridden", "leasehold set-permits --reset'"),
-        ("--verbose overridden", "leasehold set-permits --reset'"),
-    ] {
-        let mut run = cli.terminal(&format!("leasehold run --permits 10 {args} -c 'read line'"));
-        run.stdout.expect(remedy);
-        let run = run.send("\n").finish().success();
-        let output = String::from_utf8_lossy(&run.get_output().stdout);
-        assert_eq!(output.matches("ignored").count(), 1, "{output}");
-    }
-    Ok(())
-}
-
-#[rstest]
 fn wait_is_shown_by_either_the_status_line_or_the_log(cli: Cli) -> TestResult {
     let guard = cli.mutex().lock()?;
     let mut plain = cli.terminal("leasehold run job -- true");

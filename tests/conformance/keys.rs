@@ -140,7 +140,7 @@ fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<(
         6 => drop(rw_lock.try_write_for(ms(200))?.downgrade()?),
         7 => hold(rw_lock.try_read_for(ms(200))?),
         8 => drop(semaphore.acquire_many_with(2, ms(50))?),
-        9 => semaphore.set_permits(1 + step % 3)?,
+        9 => hold(client.semaphore("m", 1 + step % 3).try_acquire()?),
         _ if step.is_multiple_of(2) => server.query("SET m foreign NX PX 50"),
         _ => server.query("DEL {m}:lh {m}:lh:queue {m}:lh:rw {m}:lh:sem:record"),
     }
@@ -152,7 +152,7 @@ fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<(
 fn standalone_keys_have_a_ttl_at_all_times() {
     let server = ProxiedServer::start();
     let scripts = "acquire renew release rollback force_unlock permits/acquire permits/renew \
-        permits/release permits/downgrade permits/set_limit";
+        permits/release permits/downgrade";
     let watch = |script: &'static str| {
         let matches = move |request: &Request| request.runs(script);
         // Lost replies cause rollbacks and repeated releases.
@@ -240,8 +240,7 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     assert!(rw_lock.force_unlock()?);
     let semaphore = client.semaphore(name, 3);
     let permit = semaphore.try_acquire()?;
-    semaphore.set_permits(2)?;
-    semaphore.acquire_many_with(2, ms(20)).unwrap_err();
+    semaphore.acquire_many_with(3, ms(20)).unwrap_err();
     permit.release()
 }
 

@@ -92,20 +92,10 @@ fn crash_is_retained_for_a_week(#[case] env: Env) -> TestResult {
 }
 
 #[test]
-fn standalone_permits_keep_nothing_for_a_week_without_a_crash_or_a_pinned_limit() -> TestResult {
+fn standalone_permits_keep_nothing_for_a_week_without_a_crash() -> TestResult {
     let env = Env::start::<Standalone>(LockType::Permits);
-    let semaphore = env.client.semaphore("job", 3);
-    assert!(semaphore.try_acquire_many(4).is_err());
-    assert!(env.query::<i64>(&format!("TTL {}", record(&env))) <= 60);
-
-    // Only a holder of all permits leaves a crash.
+    // Only a holder of its whole limit leaves a crash.
     drop_while_panicking(env.lock.lock()?);
-    assert_record_expires_in(&env, MINUTE);
-
-    semaphore.set_permits(2)?;
-    env.lock.lock()?.release_unused()?;
-    assert_record_expires_in(&env, WEEK);
-    semaphore.reset_permits()?;
     assert_record_expires_in(&env, MINUTE);
     Ok(())
 }

@@ -62,7 +62,6 @@ fn standalone_semaphore_rejects_impossible_permit_counts() -> TestResult {
     assert_err(zero.acquire(), InvalidOptions);
     assert_err(zero.try_acquire(), InvalidOptions);
     assert_err(zero.acquire_many(0), InvalidOptions);
-    assert_err(three.set_permits(0), InvalidOptions);
     for count in [0, 4, u32::MAX] {
         // The timed call comes first, so that a wait fails the test instead of hanging it.
         assert_err(three.acquire_many_with(count, TIMEOUT), InvalidOptions);
@@ -73,48 +72,7 @@ fn standalone_semaphore_rejects_impossible_permit_counts() -> TestResult {
     assert_eq!((all.permits(), three.available_permits()?), (3, 0));
     assert_err(three.try_acquire(), WouldBlock);
     all.release()?;
-    // An idle semaphore adopts the caller's limit.
     assert_eq!(three.available_permits()?, 3);
     assert_eq!(eight.available_permits()?, 8);
     Ok(())
-}
-
-#[test]
-fn standalone_semaphore_fails_only_waiters_above_a_lowered_limit() -> TestResult {
-    let env = Env::start::<Standalone>(LockType::Permits);
-    let holder = env.rival.lock()?;
-    let [large, small] = [(3, 1), (1, 2)].map(|(count, position)| {
-        let semaphore = env.client.semaphore("job", 3);
-        let waiter = thread::spawn(move || semaphore.acquire_many(count).map(drop));
-        eventually("the thread waits", || env.rival.waiters() == position);
-        waiter
-    });
-    env.direct.semaphore("job", 3).set_permits(2)?;
-    let error = assert_err(join_thread(large), InvalidOptions);
-    assert!(error.to_string().contains("reset_permits()"), "{error}");
-    holder.unlock()?;
-    Ok(join_thread(small)?)
-}
-
-/// See <https://github.com/madelson/DistributedLock/issues/78>.
-#[test]
-fn standalone_semaphore_prefers_the_stored_limit() -> TestResult {
-    let server = Server::start()?;
-    let [two, three, four] = [2, 3, 4].map(|limit| server.client().semaphore("job", limit));
-    let (first, second) = (two.acquire()?, three.acquire()?);
-    assert_err(three.try_acquire(), WouldBlock);
-    let permits = two.inspect()?.permits.unwrap();
-    assert_eq!((permits.available, permits.total), (0, 2));
-    two.set_permits(3)?;
-    let third = two.try_acquire()?;
-
-    // Lowering the limit revokes nothing, but blocks new holders.
-    three.set_permits(1)?;
-    first.lease().verify()?;
-    drop((second, third));
-    assert_err(three.try_acquire(), WouldBlock);
-    first.release()?;
-    three.try_acquire()?.release()?;
-    three.reset_permits()?;
-    Ok(four.try_acquire_many(4)?.release()?)
 }

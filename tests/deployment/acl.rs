@@ -63,7 +63,7 @@ fn use_everything(url: &str) -> leasehold::Result<()> {
     let writer = client.rw_lock("job").write()?;
     writer.transaction::<()>(&write)?;
     writer.downgrade()?.unlock()?;
-    client.semaphore("job", 2).set_permits(3)?;
+    client.semaphore("job", 2).acquire()?.release()?;
     client.ping().map(drop)
 }
 

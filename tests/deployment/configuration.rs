@@ -299,21 +299,3 @@ fn holder_keeps_its_label_but_no_control_characters() -> TestResult {
     }
     Ok(())
 }
-
-#[test]
-fn explicit_permit_limit_survives_idle_periods() -> TestResult {
-    let server = Server::start()?;
-    let semaphore = server.client().semaphore("job", 10);
-    semaphore.set_permits(2)?;
-    for _ in 0..2 {
-        let permits = [semaphore.try_acquire()?, semaphore.try_acquire()?];
-        assert_fails(semaphore.try_acquire(), ErrorKind::WouldBlock);
-        drop(permits);
-        assert_eq!(semaphore.available_permits()?, 2);
-        let hours = server.query::<i64>("TTL {job}:lh:sem:record") / 3600;
-        assert!((167..=168).contains(&hours), "retained for {hours} h");
-    }
-    semaphore.reset_permits()?;
-    assert_eq!(semaphore.available_permits()?, 10);
-    Ok(())
-}

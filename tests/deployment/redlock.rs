@@ -141,7 +141,7 @@ fn jobs_and_counted_locks_are_unsupported() {
     for result in [
         redlock.client().job("job").begin(Wait::default()).map(drop),
         semaphore.try_acquire().map(drop),
-        semaphore.set_permits(3),
+        semaphore.available_permits().map(drop),
         semaphore.inspect().map(drop),
     ] {
         let error = assert_fails(result, ErrorKind::Unsupported);

@@ -258,14 +258,12 @@ fn downgrade_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestRes
 }
 
 #[test]
-fn set_permits_and_forget_need_acknowledgment() -> TestResult {
+fn forget_needs_acknowledgment() -> TestResult {
     let (servers, client) = start();
-    let (job, semaphore) = (client.job("job"), client.semaphore("job", 10));
+    let job = client.job("job");
     job.run(|_| Ok::<_, leasehold::Error>(()))?;
-    let fault = stall_replica(&servers, "permits/set_limit", true);
+    servers.replica.pause()?;
     assert_fails(job.forget(), ErrorKind::Replication);
-    assert_fails(semaphore.set_permits(2), ErrorKind::Replication);
-    assert!(fault.is_none_or(|fault| fault.hits() == 1));
     Ok(())
 }
 

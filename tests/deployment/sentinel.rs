@@ -373,7 +373,7 @@ fn service_name_is_never_dialed() -> TestResult {
         error_kind(client()?.rw_lock("job").inspect()),
         error_kind(client()?.job("job").history()),
         error_kind(client()?.job("job").forget()),
-        error_kind(client()?.semaphore("job", 1).set_permits(2)),
+        error_kind(client()?.semaphore("job", 1).available_permits()),
         error_kind(client()?.list("*")),
     ];
     assert_eq!(errors, [Some(ErrorKind::Unavailable); 9]);

@@ -212,39 +212,6 @@ fn waiting_is_logged_once_per_name_but_always_observed() {
 }
 
 #[test]
-fn ignored_permit_limit_causes_one_warning_with_the_remedy() {
-    let no_hook = |_: &str| ();
-    with_logger(no_hook, |_, client| {
-        let _permit = client.semaphore("used", 2).acquire()?;
-        let _last_permit = client.semaphore("full", 1).acquire()?;
-        client.semaphore("overridden", 5).set_permits(2)?;
-        client.semaphore("agreed", 2).set_permits(5)?;
-        for _ in 0..10 {
-            client.semaphore("used", 5).acquire()?.release()?;
-            client.semaphore("full", 5).try_acquire().unwrap_err();
-            client.semaphore("overridden", 5).acquire()?.release()?;
-            client.semaphore("agreed", 5).acquire()?.release()?;
-        }
-
-        eventually("all are logged", || logged("is ignored") >= 3);
-        let log = LOG.lock();
-        let mut warnings: Vec<_> = log.iter().filter(|entry| entry.level == Warn).collect();
-        warnings.sort_by_key(|warning| warning.name.clone());
-        let expected = [
-            ("full", "call set_permits()"),
-            ("overridden", "call reset_permits()"),
-            ("used", "call set_permits()"),
-        ];
-        assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
-        for (warning, (name, remedy)) in warnings.into_iter().zip(expected) {
-            assert_eq!(warning.name.as_deref(), Some(name));
-            assert!(warning.message.contains(remedy), "{warning:?}");
-        }
-        Ok(())
-    });
-}
-
-#[test]
 fn blocked_logger_does_not_hold_up_a_waiter() {
     let block = |message: &str| {
         while message.starts_with("waiting") {

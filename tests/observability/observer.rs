@@ -56,13 +56,6 @@ fn receives_each_event_in_order() -> TestResult {
     client.rw_lock("d").write()?.downgrade()?.unlock()?;
     assert_next(&events, ["d acquired", "d released"]);
     assert_next(&events, ["d acquired", "d released"]);
-
-    let _permits = [3, 3, 4].map(|limit| client.semaphore("e", limit).acquire());
-    let mismatch = "e LimitMismatch { requested: 4, actual: 3, overridden: false }";
-    assert_next(
-        &events,
-        ["e acquired", "e acquired", "e acquired", mismatch],
-    );
     Ok(())
 }
 

@@ -1,3 +1,5 @@
+use std::sync::mpsc;
+
 use leasehold::Semaphore;
 
 use crate::helpers::*;
@@ -51,40 +53,166 @@ fn release_admits_as_many_waiters_as_fit() -> TestResult {
     Ok(())
 }
 
-#[test]
-fn raising_the_limit_admits_waiters() -> TestResult {
+/// The semaphore is never idle, because the new workers arrive before the old ones leave.
+fn deploy_concurrency_limit(old_limit: u32, new_limit: u32) -> TestResult {
+    const NEW_WORKERS: u32 = 6;
     let (server, client) = setup();
-    let semaphore = client.semaphore("job", 1);
-    let permit = semaphore.acquire()?;
-    let queue = [(); 2].map(|()| enqueue(&server, &semaphore, Semaphore::acquire));
-    semaphore.set_permits(3)?;
-    for admitted in queue.map(join_thread) {
-        admitted?.release()?;
+    let old = client.semaphore("job", old_limit);
+    let new = client.semaphore("job", new_limit);
+    let mut old_permits: Vec<_> = (0..old_limit).map(|_| old.acquire().unwrap()).collect();
+    let (sender, admitted) = mpsc::channel();
+    for _ in 0..NEW_WORKERS {
+        let new = new.clone();
+        let sender = sender.clone();
+        thread::spawn(move || drop(sender.send(new.acquire())));
     }
 
-    // After a reset, a handle's limit applies once the semaphore is idle.
-    semaphore.reset_permits()?;
-    let larger = client.semaphore("job", 5);
-    assert_err(larger.try_acquire_many(3), WouldBlock);
-    permit.release()?;
-    Ok(larger.try_acquire_many(5)?.release()?)
+    let mut new_permits = Vec::new();
+    loop {
+        let room = new_limit.saturating_sub(old_permits.len() as u32);
+        while new_permits.len() < room as usize {
+            new_permits.push(admitted.recv_timeout(TIMEOUT)??);
+        }
+        eventually("all other workers wait", || {
+            waiters(&server) == (NEW_WORKERS - room) as usize
+        });
+        match old_permits.pop() {
+            Some(permit) => permit.release()?,
+            None => break,
+        }
+    }
+    assert_eq!(new.inspect()?.holder_count, u64::from(new_limit));
+
+    drop(new_permits);
+    for _ in new_limit..NEW_WORKERS {
+        admitted.recv_timeout(TIMEOUT)??.release()?;
+    }
+    Ok(())
 }
 
 #[test]
-fn lowering_the_limit_revokes_nothing() -> TestResult {
+fn rolling_deploy_lowers_the_concurrency() -> TestResult {
+    deploy_concurrency_limit(5, 2)
+}
+
+#[test]
+fn rolling_deploy_raises_the_concurrency() -> TestResult {
+    deploy_concurrency_limit(2, 5)
+}
+
+fn deploy_rate_limit(old_limit: u32, new_limit: u32) -> TestResult {
     let (_server, client) = setup();
-    let semaphore = client.semaphore("job", 4);
-    let renewed = semaphore.clone().with_ttl(SHORT_TTL);
-    let [permits @ .., last] = [(); 4].map(|()| renewed.acquire().unwrap());
-    semaphore.set_permits(2)?;
-    wait_for_renewals(&client, 4);
-    for permit in permits {
-        assert_err(semaphore.try_acquire(), WouldBlock);
-        permit.release()?;
+    let limiter = |limit| {
+        client
+            .semaphore("job", limit)
+            .with_options(hold_at_least(PERIOD))
+    };
+    let mut starts = Vec::new();
+    let mut start = |limit| {
+        let permit = limiter(limit).try_acquire_for(TIMEOUT).unwrap();
+        // A fencing token is the server's time in microseconds.
+        let now = Duration::from_micros(permit.lease().fencing_token().get());
+        starts.push(now);
+        let recent = starts.iter().filter(|&&time| now - time < PERIOD).count();
+        assert!(recent <= limit as usize, "over {limit}: {starts:?}");
+        permit
+    };
+
+    // The old code keeps the semaphore in use until the new code has started.
+    let last_old = start(old_limit);
+    for _ in 1..old_limit {
+        start(old_limit).release()?;
     }
-    let _second = semaphore.try_acquire()?;
-    assert_err(semaphore.try_acquire(), WouldBlock);
-    Ok(last.release()?)
+    start(new_limit).release()?;
+    last_old.release()?;
+    for _ in 0..new_limit {
+        start(new_limit).release()?;
+    }
+
+    // Keeping these permits shows that all are usable at once, however slow the machine is.
+    let _permits: Vec<_> = (0..new_limit).map(|_| start(new_limit)).collect();
+    assert_err(limiter(new_limit).try_acquire(), WouldBlock);
+    Ok(())
+}
+
+#[test]
+fn rolling_deploy_lowers_the_rate() -> TestResult {
+    deploy_rate_limit(5, 2)
+}
+
+#[test]
+fn rolling_deploy_raises_the_rate() -> TestResult {
+    deploy_rate_limit(2, 5)
+}
+
+#[test]
+fn waiter_with_a_lower_limit_holds_up_those_behind_it() -> TestResult {
+    let (server, client) = setup();
+    let [low, high] = [1, 3].map(|limit| client.semaphore("job", limit));
+    let permit = high.acquire()?;
+    let queue = [&low, &high].map(|handle| enqueue(&server, handle, Semaphore::acquire));
+    assert_err(high.try_acquire(), WouldBlock);
+    permit.release()?;
+    for admitted in queue.map(join_thread) {
+        admitted?.release()?;
+    }
+    Ok(())
+}
+
+/// See <https://github.com/madelson/DistributedLock/issues/78>.
+#[test]
+fn each_handle_counts_against_its_own_limit() -> TestResult {
+    let (_server, client) = setup();
+    let handle = |limit| client.semaphore("job", limit);
+    let _two = handle(2).try_acquire_many(2)?;
+    let _one = handle(5).try_acquire()?;
+    assert_err(handle(3).try_acquire(), WouldBlock);
+    for (limit, available) in [(2, 0), (3, 0), (5, 2), (u32::MAX, u32::MAX - 3)] {
+        assert_eq!(handle(limit).available_permits()?, available);
+        let latest = handle(limit).inspect()?.permits.unwrap();
+        assert_eq!((latest.available, latest.total), (2, 5));
+    }
+    let _rest = handle(u32::MAX).try_acquire_many(u32::MAX - 3)?;
+    assert_eq!(handle(1).inspect()?.permits.unwrap().total, u32::MAX);
+    Ok(())
+}
+
+#[test]
+fn request_above_its_own_limit_is_rejected_without_io() -> TestResult {
+    let (server, client) = setup();
+    let _permit = server.direct_client().semaphore("job", 8).acquire()?;
+    let acquires = server.watch(|request| request.runs("permits/acquire"));
+    let error = assert_err(client.semaphore("job", 3).acquire_many(4), InvalidOptions);
+    assert_eq!(error.name(), Some("job"));
+    assert_eq!(acquires.hits(), 0);
+    Ok(())
+}
+
+#[test]
+fn only_a_holder_of_its_whole_limit_records_or_clears_a_crash() -> TestResult {
+    let (server, client) = setup();
+    let [low, high] = [2, 5].map(|limit| client.semaphore("job", limit));
+    let has_crashed = || low.inspect().unwrap().predecessor != Predecessor::Clean;
+    let retention = || secs(server.query("TTL {job}:lh:sem:record"));
+
+    let whole = low.acquire_many(2)?;
+    let longer = high.clone().with_ttl(HOUR).try_acquire()?;
+    drop_while_panicking(high.try_acquire_many(2)?);
+    assert!(!has_crashed());
+    // If both holders died now, the record would have to keep the crash of the first.
+    assert!(retention() > WEEK);
+
+    drop_while_panicking(whole);
+    longer.release()?;
+    high.acquire_many(2)?.release()?;
+    assert!(has_crashed());
+
+    let whole = low.acquire_many(2)?;
+    let _other = high.try_acquire()?;
+    whole.release()?;
+    assert!(!has_crashed());
+    assert!(retention() < HOUR);
+    Ok(())
 }
 
 #[test]

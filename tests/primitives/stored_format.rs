@@ -138,24 +138,23 @@ fn permits_format_is_stable() -> TestResult {
     let client = server.builder().label("app").build()?;
     let semaphore = client.semaphore("a", 3).with_ttl(HOUR);
     let _permits = semaphore.acquire_many(2)?;
-    semaphore.set_permits(4)?;
     let rw_lock = client.rw_lock("a");
     let _writer = rw_lock.write()?;
     assert!(rw_lock.force_unlock()?);
     assert_stored(
         &server,
         &[
-            "zset {a}:lh:sem[2:ID] MILLIS",
+            "zset {a}:lh:sem[2/3:ID] MILLIS",
             "zset {a}:lh:sem[used] 2",
             "hash {a}:lh:sem:record[fencing] MICROS",
-            "hash {a}:lh:sem:record[limit] 4",
-            "hash {a}:lh:sem:record[pinned] 1",
-            "hash {a}:lh:sem:record[holder:2:ID] token=MICROS owner=2:ID host=* pid=* thread=* \
-             label=app ttl=3600000",
+            "hash {a}:lh:sem:record[limit] 3",
+            "hash {a}:lh:sem:record[holder:2/3:ID] token=MICROS owner=2/3:ID host=* pid=* \
+             thread=* label=app ttl=3600000",
             "hash {a}:lh:rw:record[fencing] MICROS",
             "hash {a}:lh:rw:record[limit] 1000000",
-            "hash {a}:lh:rw:record[crashed] cause=expired token=MICROS owner=1000000:ID host=* \
-             pid=* thread=* label=app ttl=30000",
+            "hash {a}:lh:rw:record[whole] 1000000/1000000:ID",
+            "hash {a}:lh:rw:record[crashed] cause=expired token=MICROS owner=1000000/1000000:ID \
+             host=* pid=* thread=* label=app ttl=30000",
         ],
     );
     Ok(())

@@ -100,7 +100,6 @@ impl<'a> RedlockAcquirer<'a> {
         Ok(Grant {
             fencing_token,
             past: reconcile(grants.iter().map(|(_, grant)| &grant.past)),
-            limit: None,
             attempt: owner.attempt,
         })
     }

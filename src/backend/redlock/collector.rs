@@ -204,7 +204,6 @@ impl Replies {
             expires_in: expiries.into_iter().take(needed).max().unwrap_or_default(),
             is_head: self.refusals.iter().filter(|busy| busy.is_head).count() >= needed,
             queued_at: None,
-            limit: None,
         }
     }
 

@@ -149,9 +149,6 @@ scripts! {
     PERMITS_FORCE_UNLOCK = "permits/force_unlock" uses [
         common, queue/operations, permits/leases, permits/handoff
     ];
-    PERMITS_SET_LIMIT = "permits/set_limit" uses [
-        common, queue/operations, permits/leases, permits/handoff
-    ];
 
     JOB_ACQUIRE = "job/acquire" uses [
         common, quarantine, queue/operations, queue/enqueue, mutex/values, mutex/record,

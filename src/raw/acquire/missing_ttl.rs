@@ -69,7 +69,6 @@ mod tests {
                 expires_in,
                 is_head: true,
                 queued_at: None,
-                limit: None,
             };
             missing.check(&keys, &busy, start + Duration::from_millis(millis))
         };

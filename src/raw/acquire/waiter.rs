@@ -43,7 +43,6 @@ use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
 use crate::raw::local_queue::{Outage, Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
-use crate::telemetry::{Event, EventKind};
 use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK};
 
 pub(super) struct Waiter<'a, C: Claim> {
@@ -227,26 +226,11 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let keys = &self.request.keys;
         self.call.missing_ttls.check(keys, &busy, Instant::now())?;
         self.command.claim.on_busy(&busy);
-        if self.last_busy.is_none() {
-            self.report_limit_mismatch(&busy);
-        }
         self.call.notice.on_busy(Instant::now());
         self.turn.report(Status::Refused(busy.clone()));
         self.last_busy = Some(busy);
         self.check_deadlock()?;
         Ok(setback)
-    }
-
-    /// The limit may be the reason for the refusal, and the caller may never get a permit.
-    fn report_limit_mismatch(&self, busy: &Busy) {
-        if let Some(kind) = EventKind::limit_mismatch(self.request.mode, busy.limit) {
-            // A logger that blocks must not cost the caller its place in the queue.
-            self.client.context.telemetry.emit_deferred(Event {
-                name: self.request.keys.name.clone(),
-                fencing_token: None,
-                kind,
-            });
-        }
     }
 
     /// Returns an error only if retrying cannot help.
@@ -535,7 +519,7 @@ pub(super) fn describe_busy(busy: &Busy, request: &AcquireRequest) -> String {
         (None, Mode::Exclusive) => "contended".into(),
         (_, Mode::Read) => "a writer holds it or is waiting for it".into(),
         (_, Mode::Write) => "held by readers or a writer".into(),
-        (_, Mode::Permits { .. }) => "not enough permits are available".into(),
+        (_, Mode::Permits(_)) => "not enough permits are available".into(),
     }
 }
 
@@ -583,7 +567,6 @@ mod tests {
                 is_head,
                 expires_in: Duration::from_millis(7),
                 queued_at: None,
-                limit: None,
             });
             assert_eq!(waiter.time_until_expiry(), expected);
         }
@@ -634,7 +617,6 @@ mod tests {
                 is_head: true,
                 expires_in: ms(7),
                 queued_at: None,
-                limit: None,
             });
             assert_eq!(waiter.shorten(ms(3)), ms(3));
             assert_eq!(waiter.shorten(POLL_INTERVAL), ms(8));

@@ -12,7 +12,7 @@ use std::ops::Range;
 use test_support::secs;
 
 use crate::chaos::history::{Commit, Damage, History, Loss, Mode, Operation, Time, micros};
-use crate::chaos::worker::{PERMITS, TTL, is_queue, ttl_of};
+use crate::chaos::worker::{MAX_LIMIT, TTL, is_queue, ttl_of};
 
 const MAX_UNCHECKED_PERCENT: usize = 10;
 /// How much time between faults may pass without a success. An abandoned lease, a reservation and
@@ -174,15 +174,26 @@ fn rollback<'a>(
 }
 
 fn is_compatible(mode: Mode, holders: &[&Operation]) -> bool {
-    let permits = |op: &&Operation| match op.mode {
-        Mode::Permits(count) => count,
-        _ => PERMITS,
-    };
     match mode {
         Mode::Exclusive => holders.is_empty(),
         Mode::Shared => holders.iter().all(|op| op.mode == Mode::Shared),
-        Mode::Permits(count) => count + holders.iter().map(permits).sum::<u32>() <= PERMITS,
+        // A waiter is admitted when its permits are reserved, but gets its token when it claims
+        // them, so a holder with a higher limit and an earlier token may have been admitted later.
+        // In any order, the holders whose limits are within a bound stay within it together.
+        Mode::Permits { count, limit } => {
+            (limit..=MAX_LIMIT).all(|bound| count + permits_within(bound, holders) <= bound)
+        }
     }
+}
+
+/// Counts the permits of the holders whose limit is at most `bound`.
+fn permits_within(bound: u32, holders: &[&Operation]) -> u32 {
+    let permits = |op: &&Operation| match op.mode {
+        Mode::Permits { limit, .. } if limit > bound => 0,
+        Mode::Permits { count, .. } => count,
+        _ => bound,
+    };
+    holders.iter().map(permits).sum()
 }
 
 /// Checks the operations on one lock.

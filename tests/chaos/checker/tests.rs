@@ -64,8 +64,11 @@ const EXCUSED: &[Violation] = &[TooManyUnchecked];
 #[case(Shared, Shared, 15, &[])]
 #[case(Shared, Exclusive, 15, &[Overlap])]
 #[case(Exclusive, Shared, 15, &[Overlap])]
-#[case(Permits(2), Permits(2), 15, &[])]
-#[case(Permits(2), Permits(3), 15, &[Overlap])]
+#[case(Permits { count: 2, limit: 4 }, Permits { count: 2, limit: 4 }, 15, &[])]
+#[case(Permits { count: 2, limit: 4 }, Permits { count: 3, limit: 4 }, 15, &[Overlap])]
+#[case(Permits { count: 2, limit: 2 }, Permits { count: 2, limit: 4 }, 15, &[])]
+#[case(Permits { count: 2, limit: 2 }, Permits { count: 1, limit: 2 }, 15, &[Overlap])]
+#[case(Permits { count: 3, limit: 4 }, Permits { count: 2, limit: 2 }, 15, &[Overlap])]
 fn conflicting_modes_must_not_overlap(
     #[case] first: Mode,
     #[case] second: Mode,

@@ -109,16 +109,6 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "leasehold unlock --force --yes --kind semaphore convert",
             ),
         ],
-        "set-permits" => &[
-            (
-                "Allow eight concurrent conversions, regardless of --permits",
-                "leasehold set-permits convert 8",
-            ),
-            (
-                "Let --permits apply again",
-                "leasehold set-permits convert --reset",
-            ),
-        ],
         "doctor" => &[
             (
                 "Check a server before you rely on it",

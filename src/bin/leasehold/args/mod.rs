@@ -97,8 +97,7 @@ pub(crate) enum Command {
     /// A holder that has stopped renewing is marked "renewal overdue"; see `leasehold show --help`.
     ///
     /// Commands that are waiting with --any are listed as a mutex-set, under the first of their
-    /// names in sort order. A semaphore whose limit was overridden with set-permits is listed even
-    /// while it is idle.
+    /// names in sort order.
     List(List),
     /// Show a lock's holders and waiters, and a job's status
     ///
@@ -116,8 +115,6 @@ pub(crate) enum Command {
     /// If the key holds another library's lock or unrelated data, it is deleted only if you pass
     /// --kind mutex, and never if it has no TTL or is not a string.
     Unlock(Unlock),
-    /// Change a semaphore's permit limit
-    SetPermits(SetPermits),
     /// Check the server for unsafe configuration
     ///
     /// Suggests a remedy for each finding, and exits with 1 if one is unsafe.
@@ -341,9 +338,9 @@ pub(crate) struct Lock {
     close: bool,
     /// Acquire a semaphore permit, allowing at most NUMBER concurrent commands
     ///
-    /// While the semaphore is in use, the limit stored on the server overrides NUMBER. Change it
-    /// with `leasehold set-permits`, whose limit also applies while the semaphore is idle. If that
-    /// overrides NUMBER, a warning is printed.
+    /// The command starts once fewer than NUMBER permits are in use. If commands pass different
+    /// numbers, usage can reach the highest, and a waiter with a lower one holds up those behind
+    /// it. `show` and `list` report the limit of the latest grant.
     #[arg(long, value_name = "NUMBER", group = "kind", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
     /// Treat NAME as a comma-separated list, and acquire whichever lock is available
@@ -461,18 +458,6 @@ pub(crate) struct Unlock {
     pub(crate) kind: Option<Kind>,
     #[command(flatten)]
     pub(crate) confirmation: Confirmation,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct SetPermits {
-    /// Semaphore name
-    pub(crate) name: String,
-    /// The new limit, which overrides --permits until it is reset or unused for a week
-    #[arg(value_parser = clap::value_parser!(u32).range(1..), required_unless_present = "reset")]
-    pub(crate) permits: Option<u32>,
-    /// Remove the limit, so that --permits applies again once the semaphore is idle
-    #[arg(long, conflicts_with = "permits")]
-    pub(crate) reset: bool,
 }
 
 #[derive(Debug, clap::Args)]

@@ -7,7 +7,6 @@ mod history;
 mod install_docs;
 mod list;
 mod run;
-mod set_permits;
 mod show;
 mod status;
 mod unlock;
@@ -41,7 +40,6 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
         Command::Doctor(options) => return doctor::doctor(connection, options),
         Command::Unlock(options) => return unlock::unlock(connection, options),
         Command::EndQuarantine(options) => end_quarantine::end_quarantine(connection, options),
-        Command::SetPermits(options) => set_permits::set_permits(connection, options),
         Command::InstallDocs { directory } => install_docs::install_docs(directory),
     };
     term::print(&output?)?;

@@ -21,10 +21,7 @@ struct Entry {
 
 impl Entry {
     fn is_in_use(&self) -> bool {
-        self.info.state != LockState::Free
-            || self.info.waiter_count > 0
-            || self.info.permits.is_some_and(|permits| permits.overridden)
-            || self.job.is_some()
+        self.info.state != LockState::Free || self.info.waiter_count > 0 || self.job.is_some()
     }
 }
 

@@ -84,15 +84,7 @@ fn holders(info: &LockInfo) -> String {
         count => text += &format!(" (renewal overdue for {count} of them)"),
     }
     if let Some(permits) = info.permits {
-        let note = if permits.overridden {
-            ", limit overridden"
-        } else {
-            ""
-        };
-        text += &format!(
-            " ({} of {} permits free{note})",
-            permits.available, permits.total
-        );
+        text += &format!(" ({} of {} permits free)", permits.available, permits.total);
     }
     text
 }
@@ -130,10 +122,6 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
     let permits = info
         .permits
         .map(|permits| format!("{} of {} free", permits.available, permits.total));
-    let limit = info
-        .permits
-        .filter(|permits| permits.overridden)
-        .map(|_| "overridden until 'leasehold set-permits --reset'".into());
     let earlier_failure = job.and_then(|job| {
         let failure = job.last_failure.as_ref();
         failure.filter(|failure| **failure != job.last_attempt)
@@ -150,7 +138,6 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
             info.fencing_token.map(|token| token.to_string()),
         ),
         ("permits", permits),
-        ("limit", limit),
         ("last success", job.map(status::last_success)),
         (
             "last attempt",

@@ -1,9 +1,8 @@
 -- Acquires permits or joins the queue. Waiters poll by repeating this call.
 --
 -- Replies with one of:
---   {'granted', fencing token, last crash or nil, nil, limit}
---   {'busy', ms until the next lease expires, place in the queue, nil, nil, nil, limit}
---   {'exceeds_limit', limit}
+--   {'granted', fencing token, last crash or nil}
+--   {'busy', ms until the next lease expires, place in the queue}
 local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEYS[4]}
 local quarantine_marker = KEYS[5] -- only with a quarantine
 local owner = ARGV[1]
@@ -11,17 +10,6 @@ local ttl_ms = tonumber(ARGV[2])
 local identity = ARGV[3]
 local contact = optional(ARGV[4])
 local quarantine_ms = tonumber(optional(ARGV[5]))
-local requested_limit = tonumber(ARGV[6])
-
--- Whether the caller's limit replaces the stored one, which requires an idle, unpinned lock.
-local function adopts_limit(state)
-  if state.limit == 0 then
-    return true
-  end
-  return state.limit ~= requested_limit
-    and not state.is_pinned
-    and redis.call('EXISTS', keys.leases, keys.queue) == 0
-end
 
 local function ms_until_next_expiry(now_ms)
   local lease =
@@ -36,16 +24,6 @@ end
 
 local state = load_state(keys)
 local now_ms = state.now_ms
-if adopts_limit(state) then
-  state.limit = requested_limit
-  redis.call('HSET', keys.record, 'limit', format_integer(state.limit))
-  retain(state)
-end
-local limit = limit_reply(state.limit, state.is_pinned)
-if permit_count(owner) > state.limit then
-  return {'exceeds_limit', limit}
-end
-
 hand_off_permits(state)
 if redis.call('ZSCORE', keys.leases, owner) then
   -- The permits are reserved for the caller, or already granted to it by an earlier call.
@@ -63,14 +41,19 @@ elseif redis.call('EXISTS', keys.queue) == 0 and fits(state, owner) then
 else
   local left_ms = ms_until_next_expiry(now_ms)
   local place = enqueue(keys.waiters, keys.queue, owner, identity, contact)
-  return {'busy', left_ms, place, false, false, false, limit}
+  return {'busy', left_ms, place}
 end
 
 local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed')
 local last_token = tonumber(fields[1]) or 0
 local crash = fields[2]
 local token = math.max(math.floor(now_ms * 1000), last_token + 1)
-local holder = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity
-redis.call('HSET', keys.record, 'fencing', format_integer(token), 'holder:' .. owner, holder)
+local token_text = format_integer(token)
+local holder = 'token=' .. token_text .. ' owner=' .. owner .. ' ' .. identity
+local limit = format_integer(permit_limit(owner))
+redis.call('HSET', keys.record, 'fencing', token_text, 'limit', limit, 'holder:' .. owner, holder)
+if takes_whole_limit(owner) then
+  redis.call('HSET', keys.record, 'whole', owner)
+end
 retain(state)
-return {'granted', token, crash, false, limit}
+return {'granted', token, crash}

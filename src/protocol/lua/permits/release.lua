@@ -18,8 +18,7 @@ else
 end
 
 local was_held = redis.call('ZSCORE', keys.leases, owner)
--- Only a holder of all permits can leave a crash behind, or repair one.
-if was_held and permit_count(owner) == state.limit then
+if was_held and takes_whole_limit(owner) then
   if crash then
     redis.call('HSET', keys.record, 'crashed', crash)
   else

@@ -92,24 +92,18 @@ const REDLOCK_CALLS: &[Call] = &[
 ];
 
 const PERMIT_CALLS: &[Call] = &[
-    ("permits/acquire", LOCK, "3:a,500,me,none,none,3", GRANTED),
-    ("permits/acquire", LOCK, "1:b,500,me,channel=c,none,3", BUSY),
-    ("permits/renew", "lock,record", "3:a,500", HELD),
-    ("permits/renew", "lock,record", "3:a,100", HELD),
-    ("permits/shorten", "lock,record", "3:a,100", HELD),
+    ("permits/acquire", LOCK, "3/3:a,500,me", GRANTED),
+    ("permits/acquire", LOCK, "1/3:b,500,me,channel=c", BUSY),
+    ("permits/renew", "lock,record", "3/3:a,500", HELD),
+    ("permits/renew", "lock,record", "3/3:a,100", HELD),
+    ("permits/shorten", "lock,record", "3/3:a,100", HELD),
     ("permits/inspect", LOCK, "", SNAPSHOT),
-    ("permits/downgrade", LOCK, "3:a,1:a,owner=1:a", HELD),
-    (
-        "permits/acquire",
-        LOCK,
-        "1:b,500,me,channel=c,none,3",
-        GRANTED,
-    ),
-    ("permits/release", LOCK, "1:b,none,100", HELD),
-    ("permits/set_limit", LOCK, "5", OK),
-    ("permits/force_unlock", LOCK, "1:a,1:b", HELD),
-    ("permits/acquire", LOCK, "1:c,500,me,none,none,3", GRANTED),
-    ("permits/rollback", LOCK, "1:c", HELD),
+    ("permits/downgrade", LOCK, "3/3:a,1/3:a,owner=1/3:a", HELD),
+    ("permits/acquire", LOCK, "1/3:b,500,me,channel=c", GRANTED),
+    ("permits/release", LOCK, "1/3:b,none,100", HELD),
+    ("permits/force_unlock", LOCK, "1/3:a,1/3:b", HELD),
+    ("permits/acquire", LOCK, "1/3:c,500,me", GRANTED),
+    ("permits/rollback", LOCK, "1/3:c", HELD),
 ];
 
 const JOB_CALLS: &[Call] = &[

@@ -58,7 +58,7 @@ fn mutex_has_at_most_one_holder() {
 }
 
 #[test]
-fn semaphore_never_exceeds_its_limit() {
+fn semaphore_callers_never_exceed_their_own_limits() {
     check_invariants(Semaphore);
 }
 
@@ -154,10 +154,12 @@ fn injected_bugs_are_detected() {
         // The limit is off by one.
         (
             Semaphore,
-            "<= state.limit",
-            "<= state.limit + 1",
+            "<= permit_limit(owner)",
+            "<= permit_limit(owner) + 1",
             "exclusion",
         ),
+        // Every caller gets the highest limit.
+        (Semaphore, "<= permit_limit(owner)", "<= 3", "exclusion"),
         // A duplicate release returns its permits twice.
         (
             Semaphore,

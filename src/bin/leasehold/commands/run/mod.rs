@@ -59,7 +59,7 @@ pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -
         builder = builder.label(&command.label());
     }
     let progress = Arc::new(Progress::default());
-    let builder = progress.clone().observe(builder, connection.is_verbose());
+    let builder = progress.clone().observe(builder);
     let client = connection.build(builder)?;
     let acquired = acquire(connection, &client, common, mode, &signals, progress);
     if acquired.is_err() {

@@ -84,11 +84,13 @@ fn is_blocked_by_enclosing_run(
         .filter(|holder| runs.iter().any(|run| run.is(holder)))
         .map(|holder| holder.permits)
         .sum();
-    Ok(match info.permits {
-        Some(permits) => held >= permits.total,
-        // This includes readers: they wait only behind a writer, which waits for the enclosing run.
-        None => held > 0,
-    })
+    if let Mode::Run(lock) = mode
+        && let Some(limit) = lock.permits
+    {
+        return Ok(held >= limit);
+    }
+    // This includes readers: they wait only behind a writer, which waits for the enclosing run.
+    Ok(held > 0)
 }
 
 pub(super) fn deadlock(name: &str) -> Failure {

@@ -49,39 +49,17 @@ enum Line {
 impl Progress {
     /// Makes the client report its failed attempts. Without a terminal for the status line, it
     /// prints a single warning instead.
-    ///
-    /// It also warns if `--permits` is ignored. Unless an override is the cause, that ends by
-    /// itself, so it is not worth a mail from cron. With `--verbose`, the library logs it.
-    pub(super) fn observe(
-        self: Arc<Self>,
-        builder: ClientBuilder,
-        is_verbose: bool,
-    ) -> ClientBuilder {
+    pub(super) fn observe(self: Arc<Self>, builder: ClientBuilder) -> ClientBuilder {
         let is_terminal = stderr().is_terminal();
         let outage_warning = Once::new();
-        let permits_warning = Once::new();
-        builder.observer(move |event: &Event| match event.kind() {
-            EventKind::AcquireRetrying { outage, error, .. } => {
+        builder.observer(move |event: &Event| {
+            if let EventKind::AcquireRetrying { outage, error, .. } = event.kind() {
                 let message = format!("{}; retrying", describe(error));
                 if !is_terminal && *outage >= WARNING_DELAY {
                     outage_warning.call_once(|| report(&message));
                 }
                 *self.failure.lock() = Some((Instant::now(), message));
             }
-            EventKind::LimitMismatch {
-                requested,
-                actual,
-                overridden,
-                ..
-            } if (is_terminal || *overridden) && !is_verbose => permits_warning.call_once(|| {
-                report(&describe_mismatch(
-                    event.name(),
-                    *requested,
-                    *actual,
-                    *overridden,
-                ));
-            }),
-            _ => {}
         })
     }
 
@@ -164,15 +142,6 @@ impl Progress {
         let max_width = width.checked_sub(1).unwrap_or(usize::MAX);
         let text: String = text.chars().take(max_width).collect();
         stderr::write(format!("\r{text}\x1b[K"));
-    }
-}
-
-fn describe_mismatch(name: &str, requested: u32, actual: u32, is_overridden: bool) -> String {
-    let problem = format!("--permits {requested} is ignored: {name:?} has a limit of {actual}");
-    if is_overridden {
-        format!("{problem}, which is an override; remove it with 'leasehold set-permits --reset'")
-    } else {
-        format!("{problem} while it is in use; change it with 'leasehold set-permits'")
     }
 }
 

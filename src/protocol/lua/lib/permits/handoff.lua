@@ -3,7 +3,7 @@ local MAX_HANDOFFS = 100
 
 local function fits(state, owner)
   local used = tonumber(redis.call('ZSCORE', state.keys.leases, 'used')) or 0
-  return used + permit_count(owner) <= state.limit
+  return used + permit_count(owner) <= permit_limit(owner)
 end
 
 local function add_lease(state, owner, expiry_ms)

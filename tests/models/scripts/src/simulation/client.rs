@@ -32,7 +32,8 @@ pub(super) enum State {
 pub(super) struct Client {
     pub(super) state: State,
     pub(super) permits: i64,
-    /// The owner ID, in the format `PERMITS:UNIQUE`.
+    pub(super) limit: i64,
+    /// The owner ID, in the format `PERMITS/LIMIT:UNIQUE`.
     owner: String,
     /// The ID of the request that is awaiting a reply.
     pending: Option<u32>,
@@ -60,7 +61,8 @@ impl Simulation<'_> {
                 let wait =
                     WaitState::new(Deadline::without_timeout(instant, Duration::from_secs(60)));
                 client.state = State::Waiting { wait, poll_at: now };
-                client.permits = [1, self.limit][usize::from(choice % 2)];
+                client.limit = 1 + i64::from(choice / 2) % self.max_limit;
+                client.permits = [1, client.limit][usize::from(choice % 2)];
                 self.assign_owner(id);
                 self.poll(id);
             }
@@ -91,12 +93,13 @@ impl Simulation<'_> {
 
     fn assign_owner(&mut self, id: usize) {
         self.next_id += 1;
-        self.clients[id].owner = format!("{}:owner{}", self.clients[id].permits, self.next_id);
+        let client = &mut self.clients[id];
+        client.owner = format!("{}/{}:owner{}", client.permits, client.limit, self.next_id);
     }
 
     fn poll(&mut self, id: usize) {
         let owner = self.clients[id].owner.clone();
-        let (ttl, limit) = (self.ttl.to_string(), self.limit.to_string());
+        let ttl = self.ttl.to_string();
         // A blocked claim is an acquire that arrives late, so only the wake key is left to model.
         let blocks = if self.kind == Kind::Mutex {
             " blocks=shared"
@@ -104,7 +107,7 @@ impl Simulation<'_> {
             ""
         };
         let contact = format!("channel={id}{blocks}");
-        let args = [&*owner, &ttl, "pid=1", &contact, "none", &limit];
+        let args = [&*owner, &ttl, "pid=1", &contact];
         let request = self.send(id, "acquire", &args);
         self.clients[id].pending = Some(request);
         self.clients[id].is_notified = false;

@@ -4,6 +4,7 @@
 
 mod client;
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ pub(crate) const LONG_TTL: i64 = 60_000;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
     Mutex,
-    /// Clients request one permit or all of them, which also covers `RwLock`.
+    /// Limits differ, and a request is for one permit or its whole limit. This also covers `RwLock`.
     Semaphore,
 }
 
@@ -73,7 +74,7 @@ pub(crate) struct Simulation<'a> {
     pub(crate) is_reliable: bool,
     server: &'a Server,
     kind: Kind,
-    limit: i64,
+    max_limit: i64,
     ttl: i64,
     start: Instant,
     clients: [Client; CLIENTS],
@@ -94,7 +95,7 @@ impl<'a> Simulation<'a> {
             is_reliable: false,
             server,
             kind,
-            limit: if kind == Kind::Mutex { 1 } else { 3 },
+            max_limit: if kind == Kind::Mutex { 1 } else { 3 },
             ttl,
             start: Instant::now(),
             clients: Default::default(),
@@ -189,13 +190,39 @@ impl<'a> Simulation<'a> {
             Kind::Mutex => format!("mutex/{}", request.script),
             Kind::Semaphore => format!("permits/{}", request.script),
         };
+        let before = self.leases();
         let reply = self.server.eval(&script, &request.args);
         self.log(format!("server executes #{}: {reply:?}", request.id));
         match reply {
             Err(error) if !error.contains("OOM") => return Err(format!("script error: {error}")),
             reply => self.replies.push((request, reply)),
         }
-        self.check_keys()
+        self.check_keys()?;
+        self.check_admissions(&before)
+    }
+
+    /// Returns the owner IDs and expiries of a semaphore's leases.
+    fn leases(&self) -> BTreeMap<String, f64> {
+        let mut leases = match self.server.redis().get("lock") {
+            Some(Value::SortedSet(leases)) => leases.clone(),
+            _ => BTreeMap::new(),
+        };
+        leases.remove("used");
+        leases
+    }
+
+    /// Checks that each new lease fits its own limit, on top of those that the script left alone.
+    fn check_admissions(&self, before: &BTreeMap<String, f64>) -> Result {
+        let after = self.leases();
+        let kept = after.keys().filter(|&id| before.get(id) == after.get(id));
+        let used: i64 = kept.map(|owner| count_and_limit(owner).0).sum();
+        for owner in after.keys().filter(|&id| !before.contains_key(id)) {
+            let (count, limit) = count_and_limit(owner);
+            if used + count > limit {
+                return Err(format!("exclusion: {owner} admitted with {used} in use"));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that every key has a TTL, and that a semaphore's counter matches its leases.
@@ -206,8 +233,8 @@ impl<'a> Simulation<'a> {
         }
         if let Some(Value::SortedSet(leases)) = redis.get("lock") {
             let used = leases.get("used").map_or(0, |&used| used as i64);
-            let owners = leases.keys().filter_map(|owner| owner.split_once(':'));
-            let leased: i64 = owners.map(|(n, _)| n.parse::<i64>().unwrap()).sum();
+            let owners = leases.keys().filter(|&member| member != "used");
+            let leased: i64 = owners.map(|owner| count_and_limit(owner).0).sum();
             if used != leased {
                 return Err(format!("accounting: {used} used, but {leased} leased"));
             }
@@ -215,17 +242,21 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
+    /// Checks that the holders whose limits are within a bound stay within it together.
     fn check_exclusion(&mut self) -> Result {
-        let mut held = 0;
-        for id in 0..CLIENTS {
-            match self.clients[id].state {
-                State::Holding { deadline, .. } if self.now() >= deadline => self.on_loss(id),
-                State::Holding { .. } => held += self.clients[id].permits,
-                _ => {}
+        for bound in 1..=self.max_limit {
+            let mut held = 0;
+            for id in 0..CLIENTS {
+                let client = &self.clients[id];
+                match client.state {
+                    State::Holding { deadline, .. } if self.now() >= deadline => self.on_loss(id),
+                    State::Holding { .. } if client.limit <= bound => held += client.permits,
+                    _ => {}
+                }
             }
-        }
-        if held > self.limit {
-            return Err(format!("exclusion: {held} of {} permits held", self.limit));
+            if held > bound {
+                return Err(format!("exclusion: {held} of {bound} permits held"));
+            }
         }
         Ok(())
     }
@@ -261,4 +292,9 @@ impl<'a> Simulation<'a> {
             Some(value) => Err(format!("liveness: the lock is still held: {value:?}")),
         }
     }
+}
+
+fn count_and_limit(owner: &str) -> (i64, i64) {
+    let mut numbers = owner.split(['/', ':']).map(|part| part.parse().unwrap());
+    (numbers.next().unwrap(), numbers.next().unwrap())
 }
