@@ -100,12 +100,13 @@ fn no_descendant_of_a_signaled_command_runs_after_the_release(
     run.finish().code(128 + signal.as_raw());
 }
 
-/// Counts SIGTERMs, and has a child that reports one. After SIGUSR1, it allows time for a duplicate
-/// to arrive, prints the count and exits.
+/// Counts SIGTERMs, and has a child that reports each. After SIGUSR1, it allows time for a
+/// duplicate to arrive, prints the count and exits.
 const COUNTER: &str = r#"
 trap 'n=$((n + 1)); echo signaled' TERM
 trap 'is_done=1' USR1
-(trap '' USR1; trap 'echo child; exit' TERM; echo up; while :; do sleep 0.1; done) &
+(trap '' USR1; trap 'echo child; is_done=1' TERM; echo up
+    until [ $is_done ]; do sleep 0.1; done; sleep 1) &
 until [ $is_done ]; do sleep 0.1 & wait $!; done
 sleep 0.5
 echo count $n.
@@ -126,9 +127,9 @@ fn command_of_a_nested_run_gets_one_sigterm(
     run.signal(Signal::USR1);
     let output = run.finish().code(75);
     let output = String::from_utf8_lossy(&output.get_output().stdout);
-    let (_, after_exit) = output.split_once("count 1.").expect(&output);
-    // The inner run stops the child only once the command has exited.
-    assert!(after_exit.contains("child"), "{output}");
+    assert!(output.contains("count 1."), "{output}");
+    let reports = output.lines().filter(|line| line.ends_with("child"));
+    assert_eq!(reports.count(), 1, "{output}");
 }
 
 /// In an outage, a nested run loses its own lock and also gets the enclosing run's SIGTERM.

@@ -78,3 +78,18 @@ fn process_that_outlives_its_run_waits_for_the_cooldown(cli: Cli) {
     assert!(outer.wait().success());
     outer.send("\n").finish().stdout("up\nran\n");
 }
+
+/// A shell defers its trap until its child has exited, so the child needs a SIGTERM too.
+#[rstest]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
+fn enclosing_run_terminates_the_children_of_the_inner_command(
+    cli: Cli,
+    #[values("", "leasehold run middle --")] middle: &str,
+) {
+    let script = "trap 'echo cleanup' TERM; sh -c 'echo up; exec sleep 600'; sleep 0.3";
+    cli.write("script", script);
+    let inner = format!("{middle} leasehold run inner -- sh script");
+    let mut outer = cli.start("run --kill-after 1h", &format!("{inner} & wait"));
+    outer.signal(Signal::TERM).finish().stdout("up\ncleanup\n");
+    cli.ok("run -n inner -- true");
+}

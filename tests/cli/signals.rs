@@ -175,3 +175,15 @@ fn worker_that_ignores_sigint_gets_sigterm_before_sigkill(cli: Cli) {
     run.signal(Signal::INT).stdout.expect("terminated");
     run.wait();
 }
+
+/// A shell continues its script after SIGINT, unless its child has died from that signal too.
+#[rstest]
+fn sigint_from_timeout_interrupts_a_script(cli: Cli) {
+    cli.write("script", "sh -c 'echo up; exec sleep 600'; echo continued");
+    for wrapper in ["", "leasehold run job --"] {
+        let mut run = cli.sh(&format!("exec timeout -s INT 600 {wrapper} bash script"));
+        run.stdout.expect("up");
+        // `timeout` treats this as its deadline.
+        run.signal(Signal::ALARM).finish().code(124).stdout("up\n");
+    }
+}

@@ -23,6 +23,8 @@ use crate::output::text::escape;
 pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often SIGKILL is repeated, because a process can fork between being listed and being killed.
 pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
+/// Asks a nested reaper to terminate its descendants. One that is still starting up ignores it.
+pub(super) const TERMINATE_TREE: Signal = Signal::URG;
 /// How many processes a message names.
 const MAX_NAMES: usize = 10;
 
@@ -111,9 +113,13 @@ impl Descendants {
     /// that names the recipients.
     ///
     /// A nested `leasehold` forwards the signal to its own command, and many programs abort on a
-    /// second one. Its reaper and everything below that are therefore spared until SIGKILL is due.
+    /// second one. Only its reaper knows which processes have had theirs, so it signals the rest.
     pub(super) fn terminate(&self, target: Target) -> Option<String> {
-        let mut processes = self.list_where(|process| process.name != REAPER_NAME);
+        let is_reaper = |process: &Entry| process.name == REAPER_NAME;
+        let (reapers, mut processes): (Vec<_>, Vec<_>) = self
+            .list_down_to(is_reaper)
+            .into_iter()
+            .partition(is_reaper);
         // Without a listing, the others can be reached only together with the command.
         if target == Target::All || processes.is_empty() {
             self.signal_group(Signal::TERM);
@@ -123,6 +129,9 @@ impl Descendants {
             for process in &processes {
                 let _ = kill_process(process.pid, Signal::TERM);
             }
+        }
+        for reaper in reapers {
+            let _ = kill_process(reaper.pid, TERMINATE_TREE);
         }
         self.signal_all(Signal::CONT);
         processes.retain(|process| !process.is_zombie);
@@ -212,22 +221,23 @@ impl Descendants {
 
     /// Lists the processes below the root, parents first.
     fn list(&self) -> Vec<Entry> {
-        self.list_where(|_| true)
+        self.list_down_to(|_| false)
     }
 
-    /// Like [`list`](Self::list), but omits each process that `filter` rejects, and its subtree.
-    fn list_where(&self, filter: impl Fn(&Entry) -> bool) -> Vec<Entry> {
+    /// Like [`list`](Self::list), but omits everything below a process that `is_leaf` accepts.
+    fn list_down_to(&self, is_leaf: impl Fn(&Entry) -> bool) -> Vec<Entry> {
         let Some(root) = self.root else {
             return Vec::new();
         };
         let mut rest = process_table();
         rest.retain(|process| self.since.is_none_or(|since| process.birth >= since));
-        rest.retain(filter);
         let mut found = Vec::new();
         let mut parents = vec![root];
         while let Some(parent) = parents.pop() {
             for child in rest.extract_if(.., |process| process.parent == Some(parent)) {
-                parents.push(child.pid);
+                if !is_leaf(&child) {
+                    parents.push(child.pid);
+                }
                 found.push(child);
             }
         }

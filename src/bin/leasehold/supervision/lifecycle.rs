@@ -115,6 +115,14 @@ impl Lifecycle {
         }
     }
 
+    /// Handles an enclosing reaper's request to terminate, and returns who still needs a SIGTERM.
+    /// That reaper sends SIGKILL after its own grace period, so this sets no deadline.
+    pub(super) fn terminate_tree(&mut self) -> Option<Target> {
+        let target = self.phase.awaiting_sigterm()?;
+        self.phase = Phase::KillAt(Duration::MAX);
+        Some(target)
+    }
+
     /// Returns the next action. All orders that were sent before `now` must have been obeyed, so
     /// that a reaper that was stalled does not overlook a renewal.
     ///

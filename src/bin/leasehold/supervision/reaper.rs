@@ -16,7 +16,7 @@ use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 
 use super::REAPER_NAME;
-use super::descendants::{Descendants, Group, Target, become_subreaper};
+use super::descendants::{Descendants, Group, TERMINATE_TREE, Target, become_subreaper};
 use super::lifecycle::{Action, Lifecycle};
 use super::protocol::{Event, Policy, Request, boot_time, receive, send};
 use super::signals::{self, Received};
@@ -52,7 +52,7 @@ fn inherited_socket() -> Option<UnixStream> {
 fn run(socket: &UnixStream) -> io::Result<Event> {
     let parent = getppid();
     let (read, write) = UnixStream::pair()?;
-    let handled = signals::forwarded().chain([SIGCHLD]);
+    let handled = signals::forwarded().chain([SIGCHLD, TERMINATE_TREE.as_raw()]);
     let mut signals = SignalDelivery::with_pipe(read, write, WithOrigin::default(), handled)?;
     // Both the handlers and the subreaper must be in place before the spawn. The command may signal
     // its parent at once, or start a daemon, which would otherwise be adopted out of our reach.
@@ -72,7 +72,7 @@ fn run(socket: &UnixStream) -> io::Result<Event> {
 
     let command = request.command.spawn(group)?;
     // The command has inherited the original mask. If it has already exited, SIGCHLD is pending.
-    signals::unblock(&[SIGCHLD]);
+    signals::unblock(&[SIGCHLD, TERMINATE_TREE.as_raw()]);
     if group == Group::Inherited {
         // Leave the shell job's group, to survive a SIGKILL to it. Leave its session too: a parent
         // in the same session would make the kernel assume that a shell can resume a stopped job.
@@ -125,7 +125,7 @@ impl Reaper<'_> {
             let now = boot_time();
             let input = self.orders.fill_buf();
             let action = if input.is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-                self.relay_signals();
+                self.handle_signals(&mut lifecycle);
                 status = self.descendants.reap().or(status);
                 Some(lifecycle.poll(now, status, self.descendants.are_gone()))
             } else {
@@ -156,12 +156,18 @@ impl Reaper<'_> {
         }
     }
 
-    /// Delivers a signal to the processes that would have received it without `leasehold`.
+    /// Delivers a signal to the command, or to its process group.
+    ///
+    /// A signal does not reveal whether it was sent to `leasehold` or to its group. SIGINT goes to
+    /// the group: Ctrl-C makes programs expect that, and a shell disregards it unless its child
+    /// dies too. Other signals would kill the workers of a command that shuts down gracefully.
     fn forward(&self, signal: Received) {
         let Some(number) = Signal::from_named_raw(signal.number) else {
             return;
         };
-        if !signal.is_from_keyboard {
+        if !signal.is_from_keyboard && number == Signal::INT {
+            self.descendants.signal_group(number);
+        } else if !signal.is_from_keyboard {
             self.descendants.signal_command(number);
         } else if self.descendants.group.is_some() {
             // The terminal has signaled only the shell job's group, which the command has left.
@@ -173,14 +179,19 @@ impl Reaper<'_> {
         }
     }
 
-    /// Passes this process's signals to `leasehold`, which is what `kill $PPID` means in a command.
-    /// A signal from the terminal, which has no sender, has reached `leasehold` already.
+    /// Obeys an enclosing reaper, and passes other signals to `leasehold`, which is what `kill
+    /// $PPID` means in a command. A signal from the terminal, which has no sender, has reached
+    /// `leasehold` already.
     ///
     /// If `leasehold` dies, this process gets a new parent, and the old PID may be reused.
     /// Comparing the two keeps the signal from reaching an unrelated process.
-    fn relay_signals(&mut self) {
+    fn handle_signals(&mut self, lifecycle: &mut Lifecycle) {
         for origin in self.signals.pending() {
-            if origin.signal != SIGCHLD
+            if origin.signal == TERMINATE_TREE.as_raw() {
+                if let Some(target) = lifecycle.terminate_tree() {
+                    self.terminate(target);
+                }
+            } else if origin.signal != SIGCHLD
                 && origin.process.is_some()
                 && let Some(signal) = Signal::from_named_raw(origin.signal)
                 && let Some(parent) = self.parent
