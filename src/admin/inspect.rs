@@ -172,8 +172,9 @@ pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
     let mut set = describe(first.name(), LockKind::MutexSet, &Snapshot::default());
     set.waiter_count = gate.holder_count + gate.waiter_count;
     set.waiters = [gate.holders, gate.waiters].concat();
-    if let Some(first) = set.waiters.first_mut() {
-        first.overdue = false;
+    // The gate's lease is internal. To the caller, its holder is a waiter with nothing to renew.
+    for waiter in &mut set.waiters {
+        waiter.overdue = false;
     }
     set.waiters.truncate(LockInfo::MAX_LISTED);
     if set.waiter_count > 0 {

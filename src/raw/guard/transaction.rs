@@ -40,7 +40,8 @@ pub(crate) fn transaction_with<T: FromRedisValue>(
     pipeline: &Pipeline,
 ) -> Result<T> {
     let result = commit(access, leases, pipeline);
-    leases[0].delay_error(result.map_err(|error| error.or_about(leases[0].subject())))
+    let first = leases[0];
+    first.delay_error(result.map_err(|error| error.or_about(first.subject())))
 }
 
 fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {

@@ -31,7 +31,7 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
         Command::Once(options) => {
             return run::run(connection, &options.common, Mode::Once(options));
         }
-        Command::Status(options) => return status::status(connection, options),
+        Command::Status(options) => return Ok(status::status(connection, options)),
         Command::History(options) => history::history(connection, options),
         Command::Forget { name } => forget::forget(connection, name),
         Command::Show(options) => show::show(connection, options),

@@ -12,12 +12,12 @@ use crate::output::term;
 use crate::output::text::{escape, table, to_json};
 use crate::thread::map_in_parallel;
 
-pub(super) fn status(connection: &Connection, options: &Status) -> Result<u8> {
-    check(connection, options).or_else(|failure| {
+pub(super) fn status(connection: &Connection, options: &Status) -> u8 {
+    check(connection, options).unwrap_or_else(|failure| {
         if let Some(message) = failure.message {
             report_unknown(&message, options);
         }
-        Ok(UNKNOWN)
+        UNKNOWN
     })
 }
 

@@ -90,9 +90,10 @@ impl Descendants {
 
     /// Signals the command, or its whole process group if it has a dedicated one.
     pub(super) fn signal_group(&self, signal: Signal) {
-        match self.group {
-            Some(group) => _ = kill_process_group(group, signal),
-            None => self.signal_command(signal),
+        if let Some(group) = self.group {
+            let _ = kill_process_group(group, signal);
+        } else {
+            self.signal_command(signal);
         }
     }
 
