@@ -72,7 +72,7 @@ pub struct LockInfo {
     /// data of a `SharedValue` and contain secrets.
     pub foreign_value: Option<String>,
     /// How the previous holder left its critical section. For a semaphore, this covers only holders
-    /// of all its permits.
+    /// of its whole limit.
     pub predecessor: Predecessor,
 }
 

@@ -35,7 +35,7 @@ impl Timeouts {
         self.budget_until(Instant::now() + total, max_round_trip)
     }
 
-    /// Starts a budget for one reply that is worth awaiting `until` then, even past the I/O timeout.
+    /// Starts a budget for one reply, with the I/O timeout extended to `until` if that is later.
     pub(super) fn budget_for_reply(self, until: Instant) -> Budget {
         let io = self.io.max(until.saturating_duration_since(Instant::now()));
         Self { io, ..self }.budget()

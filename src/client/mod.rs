@@ -168,9 +168,9 @@ impl Client {
     /// because of the exit first sleeps for a second, so that its error does not end `main` with
     /// another code. If several threads call this method, the first `code` is used.
     ///
-    /// C exit handlers can delay that, but the process must not outlive its leases. If it is still
-    /// running after 0.8 seconds, it is killed instead of exiting with `code`: by `SIGKILL`
-    /// on Unix, and by an abort elsewhere or as PID 1.
+    /// C exit handlers can delay the exit, but the process must not outlive its leases. If it is
+    /// still running 0.8 seconds after this call, it kills itself with `SIGKILL` instead of exiting
+    /// with `code`. As PID 1, or on a system other than Unix, it aborts.
     ///
     /// This method covers only the locks of this client and its clones, and in a forked child it
     /// only exits. It does not stop child processes, which can therefore outlive the lease.

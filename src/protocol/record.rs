@@ -141,10 +141,11 @@ pub(crate) struct RenewalPlan {
 }
 
 impl RenewalPlan {
-    /// Whether a lease should have been renewed by now. It has `left` to run, out of a `length`
-    /// that counts from its grant.
+    /// Whether a lease should have been renewed by now. `left` is the time until it expires, and
+    /// `length` is the time from its grant to that expiry.
     ///
-    /// A live holder renews when two thirds of the TTL remain, and gives the request a sixth.
+    /// A live holder renews when two thirds of the TTL remain, and its request times out after a
+    /// sixth of the TTL. While renewals succeed, at least half of the TTL therefore remains.
     fn is_overdue(self, left: Duration, length: Duration) -> bool {
         // The holder counts `max_hold` from before it sent its request, so the last renewal falls
         // short of it by the time that the request took to arrive.
@@ -223,7 +224,7 @@ impl Holder {
         Duration::from_micros(self.fencing_token.get())
     }
 
-    /// Whether a renewal is overdue, if the lease has `left` to run at the server's Unix time `now`.
+    /// Whether a renewal is overdue, given the time `left` at the server's Unix time `now`.
     pub(super) fn is_overdue(&self, left: Duration, now: Duration) -> bool {
         let length = now.saturating_sub(self.acquired_at()) + left;
         let renewal = self.identity.renewal;

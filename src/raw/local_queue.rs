@@ -38,7 +38,7 @@ struct Queue {
     status: Option<Status>,
     /// The threads that wait for a status rather than for the lock.
     observers: Vec<Sender<Status>>,
-    /// When the last head left that had held the lock or been refused.
+    /// When a head last left the queue with the status `Held` or `Refused`.
     contended_at: Option<Instant>,
 }
 

@@ -17,6 +17,8 @@ pub(crate) fn provider() -> Result<Arc<CryptoProvider>> {
     })
 }
 
+/// Returns a provider that is enabled in rustls, preferring `ring`.
+///
 /// Most programs install no provider, and let rustls choose one by its Cargo features. rustls does
 /// that only in `ClientConfig::builder`, which panics unless there is exactly one, and `cfg` cannot
 /// test the features of another crate.

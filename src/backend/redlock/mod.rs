@@ -191,6 +191,7 @@ impl Redlock {
             let agreeing = snapshots.iter().filter(|b| value(a) == value(b));
             agreeing.count() >= self.quorum()
         };
+        // A live holder may miss a minority of the nodes, so it is overdue only on a quorum.
         let is_overdue = snapshots.iter().filter(|s| s.is_overdue()).count() >= self.quorum();
         let candidates = snapshots.iter().filter(|s| s.is_overdue() == is_overdue);
         if let Some(agreed) = candidates.filter(has_quorum).max_by_key(waiters) {

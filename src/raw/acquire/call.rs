@@ -28,8 +28,9 @@ pub(super) struct Call {
     pub(super) deadline: Deadline,
     /// Whether the application has limited the wait, either for this call or with `max_wait`.
     ///
-    /// Such a call waits even for a lock that its own thread holds, which is how a test provokes a
-    /// timeout. The end of a job's occurrence is a deadline too, but may be days away.
+    /// Such a call waits even for a lock that its own thread holds, and times out instead of
+    /// reporting a deadlock. `deadline` cannot decide that, because it also includes the end of a
+    /// job's occurrence, which may be days away.
     pub(super) has_timeout: bool,
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,

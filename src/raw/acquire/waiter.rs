@@ -314,7 +314,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         if let Some(expiry) = self.time_until_expiry() {
             delay = delay.min(expiry);
         }
-        // Without a subscription, only a poll can discover a release.
+        // Only a poll can discover a release without a subscription, or one by another library.
         let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
         if (!is_subscribed || self.awaits_another_library()) && self.retry.outage.is_none() {
             delay = delay.min(FAST_POLL_INTERVAL);

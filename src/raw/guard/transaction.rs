@@ -81,6 +81,7 @@ fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipel
                 last_error = Some(Error::new(ErrorKind::LeaseTooShort, message));
                 continue;
             }
+            // A read can always be repeated, but a write only if it has certainly not committed.
             Ok(Commit::Unreplicated(failure)) | Err(failure) if access == Access::Read => failure,
             Ok(Commit::Unreplicated(failure)) => return Err(failure.into_write_error()),
             Err(failure) if failure.delivery == Delivery::NotApplied => failure,

@@ -9,10 +9,10 @@
 //! |---|---|---|---|
 //! | `Pending` | There is no thread yet | Spawns it, if the lease is held | Has nothing to join |
 //! | `Running` | The thread has been spawned | Is done with the slot | Stops and joins it |
-//! | `Stopped` | The release has begun, or the lease is lost | Spawns nothing | Has nothing to join |
+//! | `Stopped` | The lease is being released or is lost | Spawns nothing | Has nothing to join |
 //!
 //! When its lease is lost, the thread stops its own slot, which detaches it. It cannot wait to be
-//! joined, because a forgotten guard is never released, and the thread would keep its stack forever.
+//! joined, because a forgotten guard is never released, so the thread's stack would leak.
 
 use std::convert::Infallible;
 use std::fs;

@@ -91,6 +91,8 @@ struct Found {
     unreadable: Vec<Error>,
 }
 
+/// Fetches the status of every matching job.
+///
 /// An exact name takes precedence over a pattern, and needs no `SCAN`.
 fn find(client: &Client, options: &Status) -> Result<Found> {
     let status = |job: &Job| match options.grace {

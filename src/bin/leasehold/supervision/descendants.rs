@@ -44,7 +44,7 @@ pub(crate) enum Group {
 /// The recipients of SIGTERM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
-    /// All processes except the command, which has had one.
+    /// All processes except the command, which has already received SIGTERM.
     Others,
     All,
 }

@@ -52,7 +52,7 @@ enum Phase {
     /// The command has exited, and has left processes behind that need no lock.
     Detached,
     /// The command has received a termination signal. Only the timeout and the lease limit it.
-    /// These processes have not had a SIGTERM.
+    /// The target is the processes that have yet to receive SIGTERM.
     Signaled(Target),
     /// All processes were asked to terminate.
     KillAt(Duration),
