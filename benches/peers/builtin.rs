@@ -5,12 +5,18 @@ use parking_lot::Mutex;
 
 use crate::protocol::{self, Result};
 
+/// Ends the URL of a server whose replica must acknowledge each lock.
+pub(crate) const REPLICATED: &str = "?replicated";
+
 pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     if id == "blpop" {
         return serve_token(ports, urls[0]);
     }
-    // The results describe the default settings, so no scenario may change any.
+    // The results describe the default settings, so no scenario may tune any.
     let client = match urls {
+        [url] if url.ends_with(REPLICATED) => {
+            Client::builder().url(*url).min_replicas(1).build()?
+        }
         [url] => Client::open(url)?,
         _ => Client::builder().redlock(urls.iter().copied()).build()?,
     };

@@ -74,7 +74,7 @@ pub(crate) const CONFIGS: &[Config] = &[
             REDLOCK,
             FAULTS,
             REDLOCK_THREADS,
-            &[LongHold, Threads],
+            &[LongHold, Threads, BatchReplicated],
         ],
     },
     Config {
@@ -96,7 +96,7 @@ pub(crate) const CONFIGS: &[Config] = &[
             BATCH,
             REDLOCK,
             REDLOCK_THREADS,
-            &[LongHold, Threads],
+            &[LongHold, Threads, BatchReplicated],
         ],
     },
     Config {

@@ -208,6 +208,7 @@ fn description(scenario: Scenario) -> &'static str {
         Batch256 => "The same with 256 threads.",
         BatchHold => "The same with 64 threads and 10 ms holds.",
         BatchFar => "The same with 32 threads, no hold and twenty times the delay.",
+        BatchReplicated => "`batch-64` with `min_replicas(1)`. Only leasehold runs this.",
         RedlockUncontended => "One client acquires and releases a lock on three nodes.",
         RedlockNewNames => "Eight clients, a new name for every lock, no hold, three nodes.",
         RedlockContended => "Eight clients, 1 ms holds, three nodes.",
@@ -272,8 +273,8 @@ fn columns(scenario: Scenario) -> &'static [Column] {
             Value(LongestWait),
             Value(HandoffLatency),
         ],
-        Batch8 | Batch64 | Batch256 | BatchHold | BatchFar | RedlockFar4 | RedlockFar16
-        | RedlockFar64 => &[
+        Batch8 | Batch64 | Batch256 | BatchHold | BatchFar | BatchReplicated | RedlockFar4
+        | RedlockFar16 | RedlockFar64 => &[
             Value(Throughput),
             VsBestPeer(Throughput),
             Value(Latency),

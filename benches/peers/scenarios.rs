@@ -12,6 +12,7 @@ use leasehold::Client;
 use leasehold::testing::Server;
 use serde::{Deserialize, Serialize};
 
+use crate::builtin::REPLICATED;
 use crate::cost::{self, Meter};
 use crate::libraries::{Config, WaitSignal};
 use crate::link::{Link, Relay};
@@ -48,6 +49,7 @@ pub(crate) enum Scenario {
     Batch256,
     BatchHold,
     BatchFar,
+    BatchReplicated,
     RedlockUncontended,
     RedlockNewNames,
     RedlockContended,
@@ -68,10 +70,11 @@ struct Batch {
     /// The multiple of the delay that applies to every server.
     distance: u32,
     redlock: bool,
+    replicated: bool,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 24] = [
         Self::Uncontended,
         Self::NewNames,
         Self::Handoff,
@@ -85,6 +88,7 @@ impl Scenario {
         Self::Batch256,
         Self::BatchHold,
         Self::BatchFar,
+        Self::BatchReplicated,
         Self::RedlockUncontended,
         Self::RedlockNewNames,
         Self::RedlockContended,
@@ -112,6 +116,7 @@ impl Scenario {
             Self::Batch256 => "batch-256",
             Self::BatchHold => "batch-hold",
             Self::BatchFar => "batch-far",
+            Self::BatchReplicated => "batch-replicated",
             Self::RedlockUncontended => "redlock-uncontended",
             Self::RedlockNewNames => "redlock-new-names",
             Self::RedlockContended => "redlock-contended",
@@ -156,6 +161,7 @@ impl Scenario {
             hold: Duration::ZERO,
             distance,
             redlock: false,
+            replicated: false,
         };
         let redlock = |threads| Batch {
             redlock: true,
@@ -170,6 +176,10 @@ impl Scenario {
                 ..standalone(64, NEAR)
             }),
             Self::BatchFar => Some(standalone(32, FAR)),
+            Self::BatchReplicated => Some(Batch {
+                replicated: true,
+                ..standalone(64, NEAR)
+            }),
             Self::RedlockFar4 => Some(redlock(4)),
             Self::RedlockFar16 => Some(redlock(16)),
             Self::RedlockFar64 => Some(redlock(64)),
@@ -352,6 +362,12 @@ impl Subject {
         };
         let distance = |_| batch.distance;
         let mut group = Group::new(self.relay.as_ref(), &servers, distance, batch.threads)?;
+        let _replica = if batch.replicated {
+            group.link.urls[0].push_str(REPLICATED);
+            Some(start_replica(&servers[0])?)
+        } else {
+            None
+        };
         group.spawn_client(launcher, self.config)?;
         group.new_names(BATCH_WARMUP, batch.hold)?;
         let mut measurement = group.new_names(duration, batch.hold)?;
@@ -389,7 +405,7 @@ impl Subject {
 
     fn handoff(&mut self, duration: Duration) -> Result<Measurement> {
         // The random part of the hold spans at least one retry interval, so that a release falls
-        // anywhere between two polls. The fixed part lets leasehold's watchdog start.
+        // anywhere between two polls.
         let jitter_us = if self.config.id.ends_with("-default") {
             250_000
         } else {
@@ -629,4 +645,19 @@ fn summarize(latencies: &[f64]) -> Measurement {
         (Metric::Latency, quantile(latencies, 0.5)),
         (Metric::TailLatency, quantile(latencies, 0.9)),
     ])
+}
+
+/// Starts a replica of `primary`, and waits until it acknowledges writes.
+fn start_replica(primary: &Server) -> Result<Server> {
+    let mut connection = redis::Client::open(primary.url())?.get_connection()?;
+    let no_delay = ["SET", "repl-diskless-sync-delay", "0"];
+    redis::cmd("CONFIG").arg(&no_delay).exec(&mut connection)?;
+    let replica = Server::start_with(["--replicaof", "127.0.0.1", &primary.port().to_string()])?;
+    // The first write may be part of the initial sync.
+    for _ in 0..2 {
+        let mut probe = redis::pipe();
+        probe.set("probe", 1).cmd("WAIT").arg(1).arg(10_000);
+        probe.exec(&mut connection)?;
+    }
+    Ok(replica)
 }
