@@ -47,6 +47,9 @@ pub(crate) const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 /// the slot map of one cluster node.
 pub(crate) const SUSPENSION: Duration = Duration::from_secs(30);
 
+/// The time that connecting or a round trip gets even if its deadline has passed.
+pub(crate) const MIN_TIMEOUT: Duration = Duration::from_millis(1);
+
 /// Missing a shorter timeout says more about the caller's deadline than about the server.
 pub(crate) const MIN_MEANINGFUL_TIMEOUT: Duration = Duration::from_millis(250);
 

@@ -9,7 +9,7 @@
 //!
 //! | State | Fields of [`Pending`] | Ends when |
 //! |---|---|---|
-//! | Blocked | `prerequisite` is set | The prerequisite has finished |
+//! | Blocked | `watchdog` is set | That thread has finished |
 //! | Due | `due` has passed | An attempt is confirmed, or fails for good |
 //! | Awaiting its repetition | `is_repeat`, and `due` is in the future | `due` passes. It is then due again, but is not repeated a second time |
 //!
@@ -25,10 +25,9 @@ use super::budget::{Budget, Timeouts};
 use super::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use super::config::NodeConfig;
 use super::failure::Failure;
-use super::in_flight::InFlight;
-use super::node::MAX_PIPELINE;
 use crate::protocol::{Cleanup, Keys};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};
+use crate::util::counter::{Counted, Counter};
 use crate::util::worker::{Inbox, Worker};
 
 /// One unresponsive node delays the cleanups on all others by this much.
@@ -37,6 +36,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 /// Further cleanups are dropped, and their leases expire.
 const MAX_PENDING: usize = 16_384;
+/// The most cleanups in one pipeline, which the server should finish within [`REQUEST_TIMEOUT`].
+const MAX_PIPELINE: usize = 256;
 
 /// Where a worker sends its commands: a whole backend, or one Redlock node.
 pub(crate) trait CleanupTarget: Send + Sync + 'static {
@@ -58,48 +59,24 @@ pub(crate) struct BackgroundWorker<T> {
     timeouts: Timeouts,
     lifetime: Duration,
     worker: Worker<Pending>,
-    /// Cloned by every pending cleanup, so the reference count includes those that are still in the
-    /// channel, in a request, or awaiting their repetition.
-    pending: Arc<()>,
-}
-
-/// Something that has to finish before a cleanup is sent, because it could undo that cleanup.
-pub(crate) enum Prerequisite {
-    /// The thread that renews the lease, which the guard could not join in time.
-    ///
-    /// The rest of the crate assumes that a lease sends nothing after its release. On Redlock, for
-    /// example, a watchdog that is still running could ask a node to restore a vote that the
-    /// release has just removed.
-    Watchdog(JoinHandle<()>),
-    /// A request that may grant the lock, and whose caller has stopped waiting for it.
-    ///
-    /// Its pipeline stays open for the other callers, so a rollback could overtake it:
-    ///
-    /// 1. The rollback and its repetition arrive on other connections, and find nothing to remove.
-    /// 2. The pipeline arrives, and the server grants the lock.
-    ///
-    /// Nobody would release that lock, although `flush` has succeeded.
-    Request(InFlight),
-}
-
-impl Prerequisite {
-    fn is_finished(&self) -> bool {
-        match self {
-            Self::Watchdog(thread) => thread.is_finished(),
-            Self::Request(request) => request.is_finished(),
-        }
-    }
+    /// Includes the cleanups that are in the channel, in a request, or awaiting their repetition.
+    pending: Counter,
 }
 
 struct Pending {
     cleanup: Cleanup,
-    prerequisite: Option<Prerequisite>,
+    /// The thread that renews the lease, if the guard could not join it in time.
+    ///
+    /// The rest of the crate assumes that a lease sends nothing after its release. On Redlock, for
+    /// example, a watchdog that is still running could ask a node to restore a vote that the
+    /// release has just removed.
+    watchdog: Option<JoinHandle<()>>,
     /// The earliest time for the next attempt.
     due: Instant,
     /// When to give up, so that a server that never returns does not keep the thread alive.
     expires_at: Instant,
     is_repeat: bool,
-    _pending: Arc<()>,
+    _pending: Counted,
 }
 
 impl<T: CleanupTarget> BackgroundWorker<T> {
@@ -109,16 +86,16 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
             timeouts: config.timeouts,
             lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
             worker: Worker::new("leasehold-clean"),
-            pending: Arc::default(),
+            pending: Counter::default(),
         }
     }
 
     pub(crate) fn has_pending(&self) -> bool {
-        Arc::strong_count(&self.pending) > 1
+        self.pending.get() > 0
     }
 
-    /// Hands `cleanup` to the worker, which sends it once `prerequisite` has finished.
-    pub(crate) fn submit(&self, mut cleanup: Cleanup, prerequisite: Option<Prerequisite>) {
+    /// Hands `cleanup` to the worker, which sends it once `watchdog` has finished.
+    pub(crate) fn submit(&self, mut cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
         // The server may be receiving our requests although its replies are lost. This flag makes a
         // release independent of any reply, as a rollback always is: it carries its whole script,
         // and skips the `PING` that checks an idle connection. Only the pipeline that follows a
@@ -126,15 +103,15 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
         if let Cleanup::Release(release) = &mut cleanup {
             release.is_deferred = true;
         }
-        if Arc::strong_count(&self.pending) <= MAX_PENDING {
+        if let Some(counted) = self.pending.try_add(MAX_PENDING) {
             let now = Instant::now();
             let _ = self.worker.sender().send(Pending {
                 cleanup,
-                prerequisite,
+                watchdog,
                 due: now,
                 expires_at: now + self.lifetime,
                 is_repeat: false,
-                _pending: self.pending.clone(),
+                _pending: counted,
             });
         }
         let target = self.target.clone();
@@ -237,13 +214,13 @@ fn retry_delay(result: &Result<(), Failure>) -> Duration {
 impl Pending {
     /// Whether the cleanup can be sent now. Joins the watchdog if that has finished.
     fn is_ready(&mut self, now: Instant) -> bool {
-        if let Some(prerequisite) = &self.prerequisite
-            && !prerequisite.is_finished()
+        if let Some(watchdog) = &self.watchdog
+            && !watchdog.is_finished()
         {
             self.due = now + RETRY_DELAY;
             return false;
         }
-        if let Some(Prerequisite::Watchdog(thread)) = self.prerequisite.take() {
+        if let Some(thread) = self.watchdog.take() {
             let _ = thread.join();
         }
         self.due <= now

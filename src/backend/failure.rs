@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use redis::{ErrorKind as RedisKind, RedisError, ServerErrorKind};
 
-use super::in_flight::InFlight;
 use crate::error::{Delivery, Error, ErrorKind, Remedy};
 
 /// What to do about a slot that is being migrated.
@@ -21,8 +20,6 @@ pub(crate) struct Failure {
     /// Whether the server replied that it does not accept this connection, because it is at its
     /// connection limit or requires a password.
     pub(crate) is_turned_away: bool,
-    /// Set if the caller timed out while the request was in a pipeline, which continues without it.
-    pub(crate) in_flight: Option<InFlight>,
 }
 
 /// The causes that callers recover from in a specific way.
@@ -32,6 +29,8 @@ pub(crate) enum Cause {
     /// The connection is broken or leads to a replica. A new one may work.
     Disconnected,
     TimedOut,
+    /// The reply had the wrong shape.
+    Malformed,
     /// The server does not allow one of the commands.
     Forbidden,
     /// The slot belongs to the cluster node at this `host:port`.
@@ -73,7 +72,6 @@ impl Failure {
             delivery: Delivery::NotApplied,
             cause: Cause::Other,
             is_turned_away: false,
-            in_flight: None,
         }
     }
 
@@ -87,6 +85,41 @@ impl Failure {
             delivery,
             cause: Cause::TimedOut,
             ..Self::not_applied(error.on_node(address))
+        }
+    }
+
+    /// Returns the failure of a request whose connection broke because of `cause`.
+    pub(super) fn disconnected(address: &str, cause: impl fmt::Display) -> Self {
+        let error = Error::unavailable(format!("connection to {address} failed: {cause}"));
+        Self {
+            cause: Cause::Disconnected,
+            ..Self::maybe_applied(error.on_node(address))
+        }
+    }
+
+    /// Returns the failure of a request whose connection the client has closed for another reason.
+    pub(super) fn closed(address: &str) -> Self {
+        Self::disconnected(address, "it was closed")
+    }
+
+    /// The message does not quote the reply, which may hold a secret.
+    pub(super) fn malformed(address: &str, request: &str) -> Self {
+        let message = format!("{address} sent an unexpected reply to {request}");
+        let error = Error::new(ErrorKind::Script, message);
+        Self {
+            cause: Cause::Malformed,
+            ..Self::maybe_applied(error.on_node(address))
+        }
+    }
+
+    /// Turns a failure that has closed a socket into that of the requests that were written behind
+    /// it. The server may have run those even if it rejected this one, unless it turned the whole
+    /// connection away.
+    pub(super) fn for_later_requests(self) -> Self {
+        if self.is_turned_away {
+            self
+        } else {
+            self.with_delivery(Delivery::MaybeApplied)
         }
     }
 
@@ -135,6 +168,10 @@ impl Failure {
         if self.cause != Cause::TimedOut || cause.is_none() {
             *cause = Some(self.clone());
         }
+    }
+
+    pub(super) fn is_redirect(&self) -> bool {
+        matches!(self.cause, Cause::Moved(_) | Cause::Ask(_))
     }
 
     /// Whether the same request may succeed later.

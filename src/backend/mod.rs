@@ -18,17 +18,17 @@
 //!
 //! # Threads
 //!
-//! A request runs on the caller's thread while a connection is free, and otherwise joins the next
-//! pipeline. Renewals, the periodic polls of waiters and the requests to Redlock are pipelined in
-//! any case. A client starts with the first two threads below and that of its observer, and spawns
-//! the others when it first needs them.
+//! A request runs on the caller's thread or on that of a multiplexer, as `node` explains. A client
+//! starts with the first two threads below and that of its observer, and spawns the others when it
+//! first needs them.
 //!
 //! | Name | Number | Reason |
 //! |---|---|---|
 //! | `leasehold-pool` | 1 | r2d2 grows its pools on a thread. |
 //! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
-//! | `leasehold-batch` | Up to 12 per node, or 3 + `pool_size` per Redlock node | Pipelines renewals (3), polls (1) and other requests (8). |
+//! | `leasehold-mux` | 2 per node | Multiplexes renewals (1) and other requests (1). |
+//! | `leasehold-dial` | 1 per node, while it connects | Opens the socket for renewals, so that they can use an old one meanwhile. |
 //! | `leasehold-query` | 1 per sentinel, or per query to a cluster node | Asks for the primary or the slot map, so that a slow node delays nobody. |
 //! | `leasehold-slots` | 1 during a refresh | Refreshes a cluster's slot map, however long its callers can wait. |
 //! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
@@ -42,17 +42,14 @@
 //! # Connections
 //!
 //! Connections are opened on first use. Each kind is separate so that it does not wait for another,
-//! although the first three share their sockets while a node refuses new ones.
+//! although the first two stand in for each other while a node refuses new ones.
 //!
-//! | Kind | Maximum | Carries |
+//! | Kind | Maximum per node | Used by |
 //! |---|---|---|
-//! | Main pool | `pool_size` per node | Acquires, releases, transactions and inspection |
-//! | Watchdog pool | 3 per node | Batches of renewals |
-//! | Poll pool | 1 per node | Batches of polls |
-//! | Blocking pool | 2 per node | Claims that wait on the server, behind a `BLPOP` |
-//! | Subscription | 1 per node | Notifications |
-//!
-//! A query for a cluster's slot map uses the pool of the request that needs it.
+//! | Requests | `pool_size` + 1 | The callers' threads, and one multiplexer |
+//! | Renewals | 1 | The other multiplexer |
+//! | Blocking | 2 | Claims that wait on the server, behind a `BLPOP` |
+//! | Subscription | 1 | Notifications |
 
 mod background;
 mod budget;
@@ -60,7 +57,6 @@ mod cleanup;
 mod config;
 mod connection;
 mod failure;
-mod in_flight;
 mod node;
 mod primary;
 mod redlock;
@@ -69,14 +65,13 @@ mod store;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use background::{BackgroundWorker, Prerequisite};
+pub(crate) use background::BackgroundWorker;
 pub(crate) use budget::{Budget, Timeouts};
 pub(crate) use cleanup::{FollowUp, Hazard, Origin, follow_up};
 pub(crate) use config::{AddressMapping, NodeConfig, Scheduler};
 pub use connection::{ConnectionManager, Credentials, ManagedConnection};
 pub(crate) use connection::{CredentialsProvider, Endpoint, Tls};
 pub(crate) use failure::{Cause, Failure, MIGRATION_HINT};
-pub(crate) use in_flight::InFlight;
 pub(crate) use node::{Commit, Node, Notifications, Subscription, Wakeup};
 pub(crate) use primary::{Cluster, Primaries, Sentinel};
 pub(crate) use redlock::Redlock;
@@ -134,9 +129,7 @@ impl Backend {
     /// Begins a call that acquires a lock. `waits` is whether the caller joins the queue.
     pub(crate) fn acquirer<C: Claim>(&self, waits: bool) -> Box<dyn Acquirer<C> + '_> {
         match &self.topology {
-            Topology::Primaries(primaries) => {
-                Box::new(PrimaryAcquirer::new(primaries, &self.config))
-            }
+            Topology::Primaries(primaries) => Box::new(PrimaryAcquirer::new(primaries)),
             Topology::Redlock(redlock) => Box::new(RedlockAcquirer::new(redlock, waits)),
         }
     }

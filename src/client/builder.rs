@@ -425,8 +425,8 @@ impl ClientBuilder {
     ///
     /// You rarely need to change this, however many threads share the client. A request uses a
     /// connection for one round trip, and a thread that is waiting for a lock uses none. If all
-    /// connections are busy, the requests that arrive in the meantime are sent together, in one
-    /// pipeline.
+    /// connections are busy, further requests are multiplexed over one additional connection.
+    /// Redlock always multiplexes its acquires and releases.
     ///
     /// A [transaction](crate::guide::fencing) needs a connection to itself, so this is also the
     /// number of transactions that can run at once. That includes the reads and writes of a
@@ -461,8 +461,6 @@ impl ClientBuilder {
     /// A DNS lookup that outlasts the timeout continues in the background, and its answer serves
     /// the attempts of the next 30 seconds. With slow DNS, a call that waits therefore succeeds,
     /// but a new client's `try_lock` needs a longer timeout.
-    ///
-    /// Connecting to a Unix socket has no timeout.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = Some(timeout);
         self

@@ -37,9 +37,10 @@ use crate::telemetry::Metrics;
 /// client opens at most:
 ///
 /// - [`pool_size`](ClientBuilder::pool_size) connections for acquires and releases,
-/// - three for the watchdog threads that renew leases,
+/// - one that is shared by polls and by the requests that find that pool busy,
+/// - one that is shared by all renewals,
 /// - two for [fast handoffs](crate::guide::performance#fast-handoff),
-/// - one for polling, and one for pub/sub.
+/// - one for pub/sub.
 ///
 /// With Sentinel, it also connects to each sentinel.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value};
 
-use super::command::{Command, Route, millis};
+use super::command::{Command, Replication, Route, millis};
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Identity, Mode, Owner};
@@ -49,7 +49,7 @@ pub(crate) struct Acquire<C> {
     pub(crate) may_block: bool,
     /// How long a restarted node must refuse to grant locks.
     pub(crate) quarantine: Option<Duration>,
-    /// Whether this is a routine repetition, which can wait for the next batch.
+    /// Whether this is a routine repetition, which is always multiplexed.
     pub(crate) is_poll: bool,
     pub(crate) claim: C,
 }
@@ -128,6 +128,18 @@ impl<C: Claim> Command for Acquire<C> {
 
     fn needs_replication(&self, reply: &Self::Reply) -> bool {
         matches!(reply, AcquireReply::Granted(_))
+    }
+
+    fn replication(&self) -> Replication {
+        Replication::Renewal {
+            keys: self.keys.clone(),
+            owner: self.owner,
+            ttl: self.ttl,
+        }
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.owner)
     }
 }
 

@@ -7,6 +7,7 @@ use redis::FromRedisValue;
 
 use super::keys::Keys;
 use super::lua::Script;
+use super::record::Owner;
 use super::script::Invocation;
 use crate::util::signal::Signal;
 
@@ -20,6 +21,11 @@ pub(crate) trait Command: Clone + Send + 'static {
 
     fn route(&self) -> Route {
         Route::Main
+    }
+
+    /// Returns the owner ID that the command adds to its lock, or that it cleans up.
+    fn owner(&self) -> Option<Owner> {
+        None
     }
 
     /// Whether the command must take effect even if no reply ever arrives. It then cannot depend on
@@ -43,6 +49,11 @@ pub(crate) trait Command: Clone + Send + 'static {
         false
     }
 
+    /// Returns how to confirm such a reply.
+    fn replication(&self) -> Replication {
+        Replication::None
+    }
+
     /// Returns the reply to assume if a key holds unrelated data. `None` makes that an error.
     fn on_key_conflict(&self) -> Option<Self::Reply> {
         None
@@ -61,15 +72,29 @@ pub(crate) trait Command: Clone + Send + 'static {
 /// The connections that a command uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// The main pool.
+    /// A pooled connection, or the multiplexer for requests if the client is busy.
     Main,
-    /// The main pool, for commands that free a lock. They go ahead of transactions, and share
-    /// pipelines with acquires. If one times out, the next ones are deferred for a moment.
+    /// The same, for commands that free a lock. They are sent even if their caller gives up. If one
+    /// times out, the next ones are deferred for a moment.
     Cleanups,
-    /// The connections that batch renewals, so that these never queue behind acquires.
+    /// The multiplexer for renewals.
     Renewals,
-    /// The connection that batches the polls of all waiters.
+    /// The multiplexer for requests, so that a crowd of waiters needs only one connection.
     Polls,
+}
+
+/// How a client with `min_replicas` confirms that a command has reached the replicas.
+pub(crate) enum Replication {
+    /// No reply needs that.
+    None,
+    /// With a `WAIT` on the command's connection.
+    Wait,
+    /// In the same way, or by renewing the lease that the command has granted.
+    Renewal {
+        keys: Arc<Keys>,
+        owner: Owner,
+        ttl: Duration,
+    },
 }
 
 /// How sure a client must be that it is talking to the current primary.

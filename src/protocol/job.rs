@@ -7,7 +7,7 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, Claim};
-use super::command::{Command, millis};
+use super::command::{Command, Replication, millis};
 use super::entry::{Entry, printable};
 use super::keys::Keys;
 use super::lua;
@@ -349,6 +349,10 @@ impl Command for Discard {
 
     fn needs_replication(&self, discarded: &bool) -> bool {
         *discarded
+    }
+
+    fn replication(&self) -> Replication {
+        Replication::Wait
     }
 }
 

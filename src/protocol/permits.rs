@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use super::acquire::{Acquire, Claim, NoReply};
-use super::command::{Command, PrimaryCheck};
+use super::command::{Command, PrimaryCheck, Replication};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode, Owner, Share};
@@ -79,6 +79,14 @@ impl Command for Downgrade {
 
     fn primary_check(&self) -> PrimaryCheck {
         PrimaryCheck::Always
+    }
+
+    fn replication(&self) -> Replication {
+        Replication::Wait
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.reader.owner)
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::acquire::{Acquire, Claim, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
-use super::command::{Command, millis};
+use super::command::{Command, Route, millis};
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Holder, Owner};
@@ -55,6 +55,10 @@ impl<C: Claim> Command for RequestVote<C> {
     fn is_retry_safe(&self) -> bool {
         false
     }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.acquire.owner)
+    }
 }
 
 /// Gives back the vote that a request may have won, and moves the waiter to its ticket.
@@ -75,6 +79,10 @@ impl<C: Claim> Command for YieldVote<C> {
     /// A late copy would join the queue again after the waiter has left.
     fn is_retry_safe(&self) -> bool {
         false
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.0.acquire.owner)
     }
 }
 
@@ -118,6 +126,14 @@ impl Command for RemoveVote {
     fn on_key_conflict(&self) -> Option<Ownership> {
         Some(Ownership::NotHeld)
     }
+
+    fn route(&self) -> Route {
+        Route::Cleanups
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.0.owner())
+    }
 }
 
 /// Restores the vote of a holder on a node that lacks it.
@@ -153,6 +169,10 @@ impl Command for RestoreVote {
     /// no entry in the record that would make the node refuse.
     fn is_retry_safe(&self) -> bool {
         false
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.holder.owner)
     }
 }
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::command::{Command, PrimaryCheck, Route, millis};
+use super::command::{Command, PrimaryCheck, Replication, Route, millis};
 use super::entry::escape;
 use super::job::NewCompletion;
 use super::keys::{Keys, LockKind};
@@ -236,6 +236,18 @@ impl Command for Release {
             PrimaryCheck::BestEffort
         }
     }
+
+    fn replication(&self) -> Replication {
+        if self.is_completion() {
+            Replication::Wait
+        } else {
+            Replication::None
+        }
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.owner)
+    }
 }
 
 /// Undoes an [`Acquire`], whether it was queued, granted, or never arrived. Unlike a [`Release`],
@@ -276,6 +288,10 @@ impl Command for Rollback {
 
     fn primary_check(&self) -> PrimaryCheck {
         PrimaryCheck::BestEffort
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.owner)
     }
 }
 

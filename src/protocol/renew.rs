@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Command, PrimaryCheck, Route, by_kind, millis};
+use super::command::{Command, PrimaryCheck, Replication, Route, by_kind, millis};
 use super::keys::Keys;
 use super::lua;
 use super::record::Owner;
@@ -78,6 +78,10 @@ impl Command for Renew {
 
     fn withdrawn(&self) -> Option<Arc<Signal>> {
         self.withdrawn.clone()
+    }
+
+    fn replication(&self) -> Replication {
+        Replication::Wait
     }
 }
 

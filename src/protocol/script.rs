@@ -73,15 +73,6 @@ impl Invocation {
         patterns
     }
 
-    /// Returns the request. One that `is_blind` cannot depend on the script being cached.
-    pub(crate) fn request(&self, is_blind: bool) -> Vec<u8> {
-        if is_blind {
-            self.eval()
-        } else {
-            self.evalsha()
-        }
-    }
-
     /// Returns the request that names the script by its hash, which fails unless it is cached.
     pub(crate) fn evalsha(&self) -> Vec<u8> {
         self.evalsha.get_packed_command()

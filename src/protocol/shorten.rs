@@ -48,4 +48,8 @@ impl Command for Shorten {
     fn primary_check(&self) -> PrimaryCheck {
         PrimaryCheck::BestEffort
     }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.owner)
+    }
 }

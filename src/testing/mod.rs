@@ -73,12 +73,12 @@ pub fn queued(client: &Client) -> usize {
     client.inner.local_queues.waiting()
 }
 
-/// Returns the number of requests that found the pool of `client` exhausted, and have no result
-/// yet.
+/// Makes the open connections of `client` older by `duration`.
 #[doc(hidden)]
-pub fn pipelined(client: &Client) -> usize {
-    let nodes = client.inner.backend.nodes().unwrap_or_default();
-    nodes.iter().map(|node| node.pipelined()).sum()
+pub fn age_connections(client: &Client, duration: Duration) {
+    for node in client.inner.backend.nodes().unwrap_or_default() {
+        node.endpoint.clock.advance(duration);
+    }
 }
 
 /// Does what [`Client::exit`] does to the locks of `client`, but leaves the process running.

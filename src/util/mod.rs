@@ -1,10 +1,13 @@
 //! Helpers that know nothing about locks.
 
 pub(crate) mod clock;
+pub(crate) mod counter;
 #[cfg(feature = "tls-no-provider")]
 pub(crate) mod crypto;
+pub(crate) mod oneshot;
 pub(crate) mod random;
 #[cfg(feature = "serde")]
 pub(crate) mod seconds;
 pub(crate) mod signal;
+pub(crate) mod task;
 pub(crate) mod worker;

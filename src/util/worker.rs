@@ -49,18 +49,8 @@ impl<T: Send + 'static> Worker<T> {
     /// Calls `run` on each thread that is not running yet. Fails if none is running afterward, in
     /// which case the next call tries again.
     pub(crate) fn start(&self, run: impl FnOnce(Inbox<T>) + Clone + Send + 'static) -> Result<()> {
-        self.start_up_to(usize::MAX, run)
-    }
-
-    /// Like [`start`](Self::start), but stops once `wanted` threads are running.
-    pub(crate) fn start_up_to(
-        &self,
-        wanted: usize,
-        run: impl FnOnce(Inbox<T>) + Clone + Send + 'static,
-    ) -> Result<()> {
-        let wanted = u32::try_from(wanted).unwrap_or(u32::MAX).min(self.threads);
         let mut running = self.running.lock();
-        while *running < wanted {
+        while *running < self.threads {
             let inbox = Inbox {
                 messages: self.queue().1.clone(),
                 running: self.running.clone(),

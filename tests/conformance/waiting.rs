@@ -1,50 +1,28 @@
 //! Wait queues and wakeups.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 
 use crate::conformance::fixture::*;
 
 /// See <https://github.com/redisson/redisson/issues/1763>.
 #[apply(all_combinations)]
 fn release_notifies_a_waiter(env: Env) {
-    let pooled_attempts = repeat_if_missed("the release falls between two polls", || {
+    assert_notifies(|| {
         let holder = env.rival.lock().unwrap();
-        let pooled = watch_pooled_attempts(&env);
-        let client = client_with_long_timeouts(env.builder().pool_size(1));
+        let client = client_with_long_timeouts(env.builder());
         // A fixed lease rules out a blocked claim.
         let lock = env
             .kind
             .of(&client, "job")
             .with_options(fixed_lease(secs(60)));
         let waiter = Contender::with(&lock, AcquireMethod::Blocking);
-        env.wait_until_blocked();
-        eventually("the waiter subscribes", || {
-            !env.query::<Vec<String>>("PUBSUB CHANNELS").is_empty()
+        let is_notified = is_notified_by(env.proxy(), 1, is_attempt(env.kind), || {
+            holder.unlock().unwrap()
         });
-        // Subscribing triggers a poll. After the one that follows, the next is 950 ms away.
-        let wait_for_poll = || {
-            let polls = env.calls("acquire", "job");
-            eventually("the waiter polls", || env.calls("acquire", "job") > polls);
-        };
-        wait_for_poll();
-        let is_between_polls = unless_stalled(ms(200), || {
-            wait_for_poll();
-            let start = Instant::now();
-            // Redlock polls on pooled connections too, so only the server's side is visible there.
-            assert!(env.is_redlock || pooled.hits() == 1);
-            env.query::<()>("CONFIG RESETSTAT");
-            holder.unlock().unwrap();
-            let is_prompt = start.elapsed() < ms(200);
-            waiter.join().unwrap();
-            is_prompt
-        });
+        waiter.join().unwrap();
         assert_eq!((entries(&client), client.metrics().contended), (0, 1));
-        pooled.remove();
-        is_between_polls?.then(|| pooled.hits())
+        is_notified
     });
-    assert!(pooled_attempts > 1, "the waiter was not notified");
-    assert!(command_calls(&mut env.connection(), "publish") > 0);
 }
 
 /// See <https://github.com/redis/go-redis/issues/1798>.
@@ -110,34 +88,20 @@ fn dead_waiter_is_pruned(env: Env, #[values(0, 1)] position: usize) -> TestResul
     Ok(())
 }
 
-/// Counts the attempts on `job` that use the pool of a client with `pool_size(1)`, as a first
-/// attempt and the answer to a notification do. Polls have a connection of their own.
-fn watch_pooled_attempts(env: &Env) -> RuleHandle {
-    // The proxy serves each connection on its own thread.
-    let (kind, pooled) = (env.kind, OnceLock::new());
-    let is_pooled = move |request: &Request| {
-        let connection = thread::current().id();
-        kind.matches_script("acquire", "job", request)
-            && connection == *pooled.get_or_init(|| connection)
-    };
-    env.proxy().always(is_pooled, Action::DelayReply(ms(0)))
-}
-
 #[test]
-fn standalone_polls_leave_the_pool_to_other_locks() -> TestResult {
+fn standalone_waiters_do_not_hold_up_other_locks() -> TestResult {
     const WAITERS: usize = 10;
     let env = Env::start::<Standalone>(LockType::Fair);
     let client = client_with_long_timeouts(env.builder().pool_size(1));
     let holder = env.rival.clone().with_ttl(secs(3600)).lock()?;
-    let pooled = watch_pooled_attempts(&env);
     let lock = env.kind.of(&client, "job");
     let waiters = [(); WAITERS].map(|()| Contender::with(&lock, AcquireMethod::Blocking));
-    assert!(pooled.wait_hits(WAITERS, TIMEOUT));
     eventually("the threads poll", || {
         env.calls("acquire", "job") >= 3 * WAITERS
     });
     client.mutex("other").lock()?.unlock()?;
-    assert_eq!((pooled.hits(), env.calls("acquire", "other")), (WAITERS, 1));
+    assert_eq!(env.calls("acquire", "other"), 1);
+    assert!(env.proxy().connections() <= max_connections(1));
     holder.unlock()?;
     for waiter in waiters {
         waiter.join()?;
@@ -239,54 +203,54 @@ fn end_of_a_cooldown_wakes_a_waiter(#[case] env: Env) {
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
 #[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
-fn start_of_a_cooldown_notifies_the_head_of_the_queue(#[case] env: Env) -> TestResult {
-    let (hour, stop) = (secs(3600), CancellationToken::new());
-    let rival = env.rival.clone().with_ttl(2 * hour);
-    let guard = rival.with_options(hold_at_least(hour)).lock()?;
-    let pooled = watch_pooled_attempts(&env);
-    let client = client_with_long_timeouts(env.builder().pool_size(1).cancelled_by(&stop));
-    // A fixed lease rules out a blocked claim.
-    let lock = env.kind.of(&client, "job").with_options(fixed_lease(hour));
-    let waiter = Contender::with(&lock, AcquireMethod::Blocking);
-    eventually("the waiter has subscribed and polled", || {
-        let channels: Vec<String> = env.query("PUBSUB CHANNELS");
-        !channels.is_empty() && env.calls("acquire", "job") >= 3 && env.rival.waiters() == 1
-    });
-    assert_eq!(pooled.hits(), 1);
-    guard.unlock()?;
-    assert!(pooled.wait_hits(2, TIMEOUT));
+fn start_of_a_cooldown_notifies_the_head_of_the_queue(#[case] env: Env) {
+    let hour = secs(3600);
+    assert_notifies(|| {
+        env.query::<()>("FLUSHALL");
+        let rival = env.rival.clone().with_ttl(2 * hour);
+        let guard = rival.with_options(hold_at_least(hour)).lock().unwrap();
+        let stop = CancellationToken::new();
+        let client = client_with_long_timeouts(env.builder().cancelled_by(&stop));
+        // A fixed lease rules out a blocked claim.
+        let lock = env.kind.of(&client, "job").with_options(fixed_lease(hour));
+        let waiter = Contender::with(&lock, AcquireMethod::Blocking);
+        let is_notified = is_notified_by(env.proxy(), 1, is_attempt(env.kind), || {
+            guard.unlock().unwrap()
+        });
 
-    // As the head, it will ask again as soon as the cooldown ends, however short that is.
-    assert_told_to_retry_after(&env, hour);
-    stop.cancel();
-    assert_err(waiter.join(), Cancelled);
-    Ok(())
+        // As the head, it will ask again as soon as the cooldown ends, however short that is.
+        assert_told_to_retry_after(&env, hour);
+        stop.cancel();
+        assert_err(waiter.join(), Cancelled);
+        is_notified
+    });
 }
 
 #[test]
 fn standalone_job_completion_wakes_all_waiters() {
-    let server = ProxiedServer::start();
-    let run = server
-        .direct_client()
-        .job("job")
-        .begin(Wait::default())
-        .unwrap()
-        .unwrap();
-    let jobs = [(); 3].map(|()| server.client().job("job"));
-    let waiters =
-        jobs.map(|job| thread::spawn(move || job.begin(Wait::default()).unwrap().is_none()));
-    let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
-    eventually("the waiters subscribe", || channels().len() == 3);
-    // Put a waiter that never responds, and is never pruned, at the head of the queue.
-    let [queue, polls] =
-        ["queue", "waiters"].map(|key| server.query::<(String,)>(&format!("KEYS *:{key}")).0);
-    let mut enqueue = redis::pipe();
-    enqueue.zadd(queue, "stalled", 1);
-    enqueue.hset(polls, "stalled", "polled=1e15 channel=nobody");
-    enqueue.exec(&mut server.connection()).unwrap();
-    server.assert_notifies(3, is_acquire, || {
-        run.complete().unwrap();
+    assert_notifies(|| {
+        let server = ProxiedServer::start();
+        let run = server
+            .direct_client()
+            .job("job")
+            .begin(Wait::default())
+            .unwrap()
+            .unwrap();
+        let jobs = [(); 3].map(|()| server.client().job("job"));
+        let waiters =
+            jobs.map(|job| thread::spawn(move || job.begin(Wait::default()).unwrap().is_none()));
+        let channels = || server.query::<Vec<String>>("PUBSUB CHANNELS");
+        eventually("the waiters subscribe", || channels().len() == 3);
+        // Put a waiter that never responds, and is never pruned, at the head of the queue.
+        let [queue, polls] =
+            ["queue", "waiters"].map(|key| server.query::<(String,)>(&format!("KEYS *:{key}")).0);
+        let mut enqueue = redis::pipe();
+        enqueue.zadd(queue, "stalled", 1);
+        enqueue.hset(polls, "stalled", "polled=1e15 channel=nobody");
+        enqueue.exec(&mut server.connection()).unwrap();
+        let is_notified = is_notified_by(&server.proxy, 3, is_acquire, || run.complete().unwrap());
         assert!(waiters.into_iter().all(join_thread));
+        is_notified
     });
 }
 
@@ -325,4 +289,8 @@ fn long_wait_is_reported_once_after_two_seconds(env: Env) -> TestResult {
     let message = messages.recv_timeout(TIMEOUT)?;
     assert!(message.starts_with("acquired"), "{message}");
     Ok(())
+}
+
+fn is_attempt(kind: LockType) -> impl Matcher {
+    move |request: &Request| kind.matches_script("acquire", "job", request)
 }

@@ -26,14 +26,16 @@ fn locks_and_notifications_are_routed_by_slot() -> TestResult {
     let has_channel = |n: &ProxiedServer| !n.query::<Vec<String>>("PUBSUB CHANNELS").is_empty();
     for shard in 0..3 {
         for_each(LockType::ALL, |kind| {
-            let name = cluster.name_on(&format!("{kind:?}"), shard);
-            let guard = kind.conflicting().of(&client, &name).lock().unwrap();
-            assert_eq!(nodes_with(&cluster, &kind.key(&name)), [shard]);
-            let waiter = enqueue_waiter(kind.of(&other, &name));
-            eventually("it subscribes", || cluster.nodes.iter().any(has_channel));
-            let attempt = move |r: &_| kind.matches_script("acquire", &name, r);
-            let release = || drop(assert_handoff(guard, waiter).unwrap());
-            cluster.nodes[shard].assert_notifies(1, attempt, release);
+            assert_notifies(|| {
+                let name = cluster.name_on(&format!("{kind:?}"), shard);
+                let guard = kind.conflicting().of(&client, &name).lock().unwrap();
+                assert_eq!(nodes_with(&cluster, &kind.key(&name)), [shard]);
+                let waiter = enqueue_waiter(kind.of(&other, &name));
+                eventually("it subscribes", || cluster.nodes.iter().any(has_channel));
+                let attempt = move |r: &_| kind.matches_script("acquire", &name, r);
+                let release = || drop(assert_handoff(guard, waiter).unwrap());
+                is_notified_by(&cluster.nodes[shard].proxy, 1, attempt, release)
+            });
         });
     }
     eventually("nothing leaks", || entries(&client) + entries(&other) == 0);

@@ -190,7 +190,10 @@ fn waits_for_the_pool_and_for_replicas_name_their_limits() -> TestResult {
     let report = || message(repeat_if_stalled(ms(30), || probe(&client, "job")));
     assert_contains(report(), "acknowledged within");
     let _exhausted = pool.get()?;
-    assert_contains(report(), "ms (derived from the I/O and connect timeouts");
+    assert_contains(
+        message(client.ping()),
+        "ms (derived from the I/O and connect timeouts",
+    );
     Ok(())
 }
 

@@ -11,14 +11,14 @@ mod host_process;
 mod lease_validity;
 mod malformed_replies;
 mod memory;
+mod multiplexing;
 mod notifications;
-mod pipelining;
 mod reconnects;
 mod refused_connections;
 mod renewal;
-mod renewal_batches;
 mod repeated_completion;
 mod server_errors;
+mod shared_renewals;
 #[cfg(target_os = "linux")]
 mod signals;
 mod timeouts;

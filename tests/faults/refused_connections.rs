@@ -104,13 +104,13 @@ fn every_operation_falls_back() -> TestResult {
 }
 
 #[test]
-#[ignore = "waits five minutes for a connection to age"]
 fn acquire_uses_an_aged_connection_at_maxclients() -> TestResult {
     let redis = ProxiedServer::start();
-    let mutex = redis.client().mutex("job");
+    let client = redis.client();
+    let mutex = client.mutex("job");
     mutex.lock()?.unlock()?;
     redis.query::<()>("CONFIG SET maxclients 1");
-    thread::sleep(secs(301));
+    leasehold::testing::age_connections(&client, secs(301));
     redis.proxy.reset_counts();
     mutex.try_lock()?.unlock()?;
     assert!(redis.proxy.connections_total() > 0, "it was not yet due");

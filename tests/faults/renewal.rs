@@ -117,20 +117,11 @@ fn watchdog_neither_renews_early_nor_retries_without_backoff() -> TestResult {
 #[test]
 fn watchdog_waits_for_a_connection_but_not_past_the_deadline() -> TestResult {
     let redis = ProxiedServer::start();
-    let client = client_with_long_timeouts(redis.builder());
-    let stuck = redis.proxy.always(is_renewal, DropRequest);
-    // Occupies all three watchdog connections.
-    let _guards = [1, 2, 3].map(|n| {
-        redis.suspend_during(is_acquire, &client, LONG_TTL / 3);
-        let guard = client.mutex(n.to_string()).with_ttl(LONG_TTL).lock();
-        assert!(stuck.wait_hits(n, TIMEOUT));
-        guard
-    });
+    let (client, _first) = with_stalled_renewals(&redis);
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
     let has_failed = || client.metrics().renewal_failures > 0;
     roughly_within(secs(6), || eventually("a renewal fails", has_failed));
     assert!(guard.lease().remaining() < ms(2500));
-    stuck.remove();
     redis.proxy.disconnect_all();
     Ok(())
 }

@@ -42,3 +42,15 @@ pub(crate) fn wait_until_free(redis: &ProxiedServer, name: &str) {
     let mut raw = redis.connection();
     eventually(&format!("{name} is free"), || !exists(&mut raw, name));
 }
+
+/// Returns a client whose renewals wait for a connection until the proxy disconnects it, and the
+/// lock whose renewal is first in line.
+pub(crate) fn with_stalled_renewals(redis: &ProxiedServer) -> (Client, leasehold::MutexGuard) {
+    let client = client_with_long_timeouts(redis.builder_as("default", "any"));
+    client.ping().unwrap();
+    let connecting = redis.stall_next_renewal();
+    redis.suspend_during(is_acquire, &client, LONG_TTL / 3);
+    let guard = client.mutex("first").with_ttl(LONG_TTL).lock().unwrap();
+    assert!(connecting.wait_hits(2, TIMEOUT));
+    (client, guard)
+}

@@ -59,10 +59,10 @@ fn background_release_waits_for_a_stuck_watchdog() {
         let client = builder.connect_timeout(secs(5)).build().unwrap();
         client.ping().unwrap();
         // Connecting for the first renewal outlasts the I/O timeout, which bounds the join.
-        let connecting = server.proxy.once(named("AUTH"), Action::DropReply);
+        let connecting = server.stall_next_renewal();
         server.suspend_during(runs_on("acquire", "job"), &client, HOUR / 2);
         let guard = client.mutex("job").with_ttl(HOUR).lock().unwrap();
-        assert!(connecting.wait_hit(TIMEOUT));
+        assert!(connecting.wait_hits(2, TIMEOUT));
         let is_alive = watchdog_at_release(&server);
         assert!(guard.unlock().unwrap_err().is_indeterminate());
         assert!(client.flush(TIMEOUT));

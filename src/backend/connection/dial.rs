@@ -5,15 +5,18 @@
 //! a short delay while the earlier ones continue. The first to succeed wins, and the others are
 //! closed before anything has been sent on them.
 //!
-//! The sockets are nonblocking until then, so this works in a process that is out of threads.
+//! The sockets are nonblocking, so this works in a process that is out of threads.
 
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use mio::net::TcpStream;
 use redis::io::tcp::socket2::{Domain, Socket, TcpKeepalive, Type};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
+
+use super::socket::wait_for_any;
 
 /// The delay between attempts that RFC 8305 recommends.
 const MAX_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -49,7 +52,11 @@ pub(super) fn connect(
         } else {
             deadline.min(Instant::now() + delay)
         };
-        match wait_for_any(&pending, until)? {
+        let mut sockets: Vec<_> = pending
+            .iter()
+            .map(|attempt| PollFd::new(&attempt.socket, PollFlags::OUT))
+            .collect();
+        match wait_for_any(&mut sockets, until)? {
             Some(index) => match pending.remove(index).finish() {
                 Ok(connection) => return Ok(connection),
                 Err(error) => last_error = error,
@@ -88,10 +95,9 @@ impl Attempt {
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
         }
-        self.socket.set_nonblocking(false)?;
         self.socket.set_tcp_keepalive(&KEEPALIVE)?;
         self.socket.set_linger(Some(LINGER))?;
-        let stream = TcpStream::from(self.socket);
+        let stream = TcpStream::from_std(self.socket.into());
         stream.set_nodelay(true)?;
         Ok((stream, self.address))
     }
@@ -105,23 +111,6 @@ fn is_in_progress(error: &io::Error) -> bool {
         Errno::INPROGRESS
     };
     Errno::from_io_error(error) == Some(expected)
-}
-
-/// Returns the index of the first attempt that has succeeded or failed, or `None` at `deadline`.
-fn wait_for_any(attempts: &[Attempt], deadline: Instant) -> io::Result<Option<usize>> {
-    let mut sockets: Vec<_> = attempts
-        .iter()
-        .map(|attempt| PollFd::new(&attempt.socket, PollFlags::OUT))
-        .collect();
-    loop {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let timeout = Timespec::try_from(remaining).map_err(io::Error::other)?;
-        match poll(&mut sockets, Some(&timeout)) {
-            Ok(_) => return Ok(sockets.iter().position(|s| !s.revents().is_empty())),
-            Err(Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
 }
 
 #[cfg(test)]

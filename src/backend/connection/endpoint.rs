@@ -1,12 +1,9 @@
 //! Server addresses and connection establishment.
 //!
 //! All connections to a node share one [`Endpoint`]. On Sentinel, a failover keeps the endpoint and
-//! changes its address, so the pools, the batchers and the listener all follow the primary without
-//! being told.
+//! changes its address, so the pools, the multiplexers and the listener all follow the primary
+//! without being told.
 
-use std::net::{SocketAddr, TcpStream};
-#[cfg(unix)]
-use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,14 +15,15 @@ use redis::{ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
 use super::credentials::{Credentials, CredentialsProvider};
 use super::dial;
 use super::health::Health;
-use super::resolver::{ResolveError, Resolver};
-use super::socket::{MIN_TIMEOUT, Resuming, Socket};
+use super::resolver::{Peer, ResolveError, Resolver};
+use super::socket::{Socket, Stream};
 #[cfg(feature = "tls-no-provider")]
 use super::tls::Connector;
 use super::tls::Tls;
-use crate::backend::budget::Budget;
 use crate::backend::failure::{Cause, Failure, Limit};
 use crate::error::{Delivery, Error, Result};
+use crate::timing::MIN_TIMEOUT;
+use crate::util::clock::Clock;
 
 /// Bounds the threads that a hung credentials provider can accumulate.
 const MAX_ABANDONED_CALLS: usize = 32;
@@ -49,6 +47,8 @@ pub(crate) struct Endpoint {
     #[cfg(feature = "tls-no-provider")]
     tls: Option<Arc<Connector>>,
     pub(crate) health: Health,
+    /// Measures the age of sockets.
+    pub(crate) clock: Clock,
     credentials: Option<CredentialsProvider>,
     /// Calls to the credentials provider that outlived their deadline.
     abandoned: Mutex<Vec<thread::JoinHandle<()>>>,
@@ -85,6 +85,7 @@ impl Endpoint {
             invalidations: AtomicU64::new(0),
             topology_changes: AtomicU64::new(0),
             health: Health::default(),
+            clock: Clock::default(),
             credentials: None,
             abandoned: Mutex::default(),
         }
@@ -166,31 +167,9 @@ impl Endpoint {
         self.topology_changes.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Whether the host still resolved to the peer of `socket` at the last attempt to connect. If
-    /// not, the name has moved to another server.
-    pub(super) fn resolves_to(&self, socket: &Socket) -> bool {
-        match (self.resolver(), socket.peer) {
-            (Some(resolver), Some(peer)) => resolver.lists(peer),
-            _ => true,
-        }
-    }
-
-    /// Makes the next connection try the host's other addresses before the peer of `socket`.
-    pub(super) fn avoid_peer_of(&self, socket: &Socket) {
-        if let Some(resolver) = self.resolver()
-            && let Some(peer) = socket.peer
-        {
-            resolver.avoid(peer);
-        }
-    }
-
-    /// Whether `failure` is a timeout that a connection to another of the host's addresses may
-    /// escape. A connection that was open when its machine died fails in this way.
-    pub(crate) fn may_work_elsewhere(&self, failure: &Failure, budget: Budget) -> bool {
-        let has_others = |resolver: Arc<Resolver>| resolver.has_several_addresses();
-        failure.cause == Cause::TimedOut
-            && !budget.remaining().is_zero()
-            && self.resolver().is_some_and(has_others)
+    pub(crate) fn has_several_addresses(&self) -> bool {
+        self.resolver()
+            .is_some_and(|resolver| resolver.has_several_addresses())
     }
 
     fn resolver(&self) -> Option<Arc<Resolver>> {
@@ -284,7 +263,7 @@ impl Endpoint {
         let unreachable = |error: io::Error| self.classify(error.into()).with_limit(limit);
         let Some(resolver) = resolver else {
             let settings = self.settings(&info, deadline, limit)?;
-            let socket = connect_unix(info.addr()).map_err(unreachable)?;
+            let socket = connect_unix(info.addr(), deadline).map_err(unreachable)?;
             return self.log_in(socket, &settings, deadline, limit);
         };
 
@@ -293,32 +272,33 @@ impl Endpoint {
             .resolve(deadline)
             .map_err(|error| self.unresolved(&resolver.host, error).with_limit(limit))?;
         let settings = self.settings(&info, deadline, limit)?;
-        let (stream, peer) = dial::connect(&addresses, deadline).map_err(unreachable)?;
+        let (stream, address) = dial::connect(&addresses, deadline).map_err(unreachable)?;
+        let peer = Peer { resolver, address };
         let result = self
-            .start_session(stream, peer, &resolver.host, deadline, limit)
+            .start_session(Stream::new(stream), peer.clone(), deadline, limit)
             .and_then(|socket| self.log_in(socket, &settings, deadline, limit));
         if result.is_ok() {
-            resolver.prefer(peer);
+            peer.prefer();
         } else {
-            resolver.avoid(peer);
+            peer.avoid();
         }
         result
     }
 
-    /// Performs the TLS handshake with `host`, if this endpoint uses TLS.
+    /// Performs the TLS handshake with `peer`, if this endpoint uses TLS.
     #[cfg_attr(not(feature = "tls-no-provider"), expect(unused_variables))]
     fn start_session(
         &self,
-        stream: TcpStream,
-        peer: SocketAddr,
-        host: &str,
+        stream: Stream,
+        peer: Peer,
         deadline: Instant,
         limit: Limit,
     ) -> Result<Socket, Failure> {
-        let stream = Resuming::new(stream);
         #[cfg(feature = "tls-no-provider")]
         if let Some(tls) = &self.tls {
-            let session = tls.session(host).map_err(|e| self.not_connected(e))?;
+            let session = tls
+                .session(&peer.resolver.host)
+                .map_err(|e| self.not_connected(e))?;
             return match session.handshake(stream, deadline) {
                 Ok(stream) => Ok(Socket::new(stream, Some(peer))),
                 Err(error) => Err(self.explain(self.classify(error.into()), limit)),
@@ -336,9 +316,9 @@ impl Endpoint {
         limit: Limit,
     ) -> Result<Socket, Failure> {
         let mut execute = |command: &redis::Cmd| {
-            socket.set_timeout(deadline.saturating_duration_since(Instant::now()))?;
             socket.send(&command.get_packed_command())?;
-            socket.recv()?.extract_error()
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            socket.recv(timeout)?.extract_error()
         };
         let explain = |error| self.explain(self.classify(error), limit);
         if let Some(password) = settings.password() {
@@ -415,13 +395,21 @@ fn resolver_for(addr: &ConnectionAddr) -> Option<Arc<Resolver>> {
     }
 }
 
-fn connect_unix(addr: &ConnectionAddr) -> io::Result<Socket> {
+#[cfg_attr(not(unix), expect(unused_variables))]
+fn connect_unix(addr: &ConnectionAddr, deadline: Instant) -> io::Result<Socket> {
     match addr {
         #[cfg(unix)]
-        ConnectionAddr::Unix(path) => {
-            let stream = Resuming::new(UnixStream::connect(path)?);
-            Ok(Socket::new(stream, None))
-        }
+        ConnectionAddr::Unix(path) => loop {
+            match mio::net::UnixStream::connect(path) {
+                // The server's backlog is full, and `poll` cannot wait for room in it.
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline =>
+                {
+                    thread::sleep(Duration::from_millis(5));
+                }
+                result => return Ok(Socket::new(Stream::new(result?), None)),
+            }
+        },
         _ => Err(io::ErrorKind::Unsupported.into()),
     }
 }

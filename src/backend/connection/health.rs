@@ -41,7 +41,7 @@ struct Refusal {
 }
 
 impl Health {
-    /// Records a reply. Only the first reply to a pipeline has a `round_trip`.
+    /// Records a reply. It has no `round_trip` if the wait for it says nothing about the link.
     pub(super) fn record_reply(&self, round_trip: Option<Duration>) {
         let mut state = self.0.lock();
         state.timed_out_at = None;
@@ -55,9 +55,8 @@ impl Health {
         state.round_trips = [Some(round_trip), previous];
     }
 
-    /// Records that a request on `Route::Cleanups` has used up a full I/O timeout, that a Redlock
-    /// cleanup has timed out or found the backlog full, or that a release has waited a full timeout
-    /// for a renewal. The timeouts of other requests are not recorded.
+    /// Records that a request on `Route::Cleanups` has used up a full I/O timeout, or that a
+    /// release has waited that long for a renewal. The timeouts of other requests are not recorded.
     pub(crate) fn record_timeout(&self) {
         let mut state = self.0.lock();
         let now = Instant::now();

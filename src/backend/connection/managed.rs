@@ -1,36 +1,21 @@
 //! Lazy, self-repairing connections, and their r2d2 manager.
 //!
-//! To r2d2, a [`ManagedConnection`] never fails. It is a holder for a socket, which the request
-//! that needs it opens or replaces, on its own thread and within its own deadline.
-//!
-//! | The socket | Meaning | The next request |
-//! |---|---|---|
-//! | Is missing | It was never opened, has failed, or has been borrowed | Connects |
-//! | Is fresh | None of the rows below applies | Uses it |
-//! | Is due for replacement | It is [`MAX_AGE`] old, or the failure of another socket has invalidated it | Connects, and may fall back on it if that fails |
-//! | Is obsolete | The primary has changed since it was opened | Connects, and never falls back on it |
-//!
-//! Sockets belong to many threads, so nothing visits them all to mark them. The [`Endpoint`] counts
-//! invalidations and topology changes instead, and each socket remembers the counts that it began
-//! with.
+//! To r2d2, a [`ManagedConnection`] never fails. It is the right to use one socket, which the
+//! request borrows from the node's `sockets` or opens, within its own deadline.
 
-use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
-use redis::{Msg, Value};
+use redis::{Msg, RedisError, Value};
 
 use super::endpoint::Endpoint;
-use super::idle::{IdleSockets, Slot};
-use super::socket::Socket;
+use super::sockets::{Condition, Open, Purpose, Sockets};
 use super::tls::Tls;
 use crate::backend::budget::Budget;
 use crate::backend::failure::{Cause, Failure, Limit, is_from_replica};
 use crate::error::{Delivery, Error, Result};
-use crate::timing::{MAX_IDLE, MIN_MEANINGFUL_TIMEOUT};
-
-/// Connections are replaced at this age, which bounds split brain behind an address that moves.
-const MAX_AGE: Duration = Duration::from_secs(300);
+use crate::timing::{MAX_IDLE, MIN_MEANINGFUL_TIMEOUT, MIN_TIMEOUT};
 
 /// An r2d2 connection manager, for configuring the pool passed to
 /// [`ClientBuilder::pool`](crate::ClientBuilder::pool).
@@ -53,7 +38,8 @@ const MAX_AGE: Duration = Duration::from_secs(300);
 #[derive(Clone)]
 pub struct ConnectionManager {
     pub(crate) endpoint: Arc<Endpoint>,
-    idle: Arc<IdleSockets<Open>>,
+    pub(crate) purpose: Purpose,
+    sockets: Arc<Sockets>,
 }
 
 impl fmt::Debug for ConnectionManager {
@@ -79,13 +65,31 @@ impl ConnectionManager {
     pub(crate) fn new(endpoint: Arc<Endpoint>) -> ConnectionManager {
         ConnectionManager {
             endpoint,
-            idle: Arc::new(IdleSockets::new()),
+            purpose: Purpose::Requests,
+            sockets: Arc::default(),
         }
     }
 
-    /// Whether any of this manager's connections is open and has served a request.
-    pub(crate) fn has_working_connection(&self) -> bool {
-        self.idle.has_working()
+    /// Returns a manager for the renewals of the same node.
+    pub(crate) fn for_renewals(&self) -> ConnectionManager {
+        ConnectionManager {
+            purpose: Purpose::Renewals,
+            ..self.clone()
+        }
+    }
+
+    /// Whether any socket that has served a request is still open.
+    pub(crate) fn has_working_socket(&self) -> bool {
+        self.sockets.has_working()
+    }
+
+    /// Opens a socket, and adds it to the idle ones if the server serves it.
+    pub(crate) fn add_socket(&self, budget: Budget) {
+        let mut connection = ManagedConnection::new(self.clone());
+        let _ = connection
+            .dial(budget)
+            .and_then(|()| connection.ping(budget));
+        self.sockets.put_back(connection.open.take());
     }
 }
 
@@ -107,7 +111,8 @@ impl r2d2::ManageConnection for ConnectionManager {
 
     /// r2d2 calls this at every check-in. A broken connection reconnects on its next use.
     fn has_broken(&self, connection: &mut ManagedConnection) -> bool {
-        connection.check_in();
+        connection.is_pooled = true;
+        self.sockets.put_back(connection.open.take());
         false
     }
 }
@@ -119,30 +124,21 @@ impl r2d2::ManageConnection for ConnectionManager {
 pub struct ManagedConnection {
     manager: ConnectionManager,
     open: Option<Open>,
-    /// Holds the socket instead of `open` while the connection is in its pool, so that another
-    /// connection can borrow it. It is created with the first socket.
-    slot: Option<Arc<Slot<Open>>>,
-}
-
-/// An authenticated socket.
-struct Open {
-    socket: Socket,
-    /// The slot of the connection that opened it.
-    home: Weak<Slot<Open>>,
-    /// The endpoint's count of invalidations just before the socket was opened.
-    invalidations: u64,
-    /// The endpoint's count of topology changes at the same time.
-    topology_changes: u64,
-    /// Set once a request has succeeded. A server at its connection limit accepts a socket first,
-    /// and only then refuses it.
-    working: Option<Arc<()>>,
-    /// Waives the checks of age and invalidation until the next check-in.
-    is_fallback: bool,
-    opened_at: Instant,
-    /// When the last reply arrived, or else when the socket was opened.
-    last_used: Instant,
+    /// The timeout of the current request.
+    timeout: Duration,
     /// When the current request was sent, until its first reply arrives.
     sent_at: Option<Instant>,
+    /// Whether the connection has ever been returned to a pool.
+    is_pooled: bool,
+}
+
+impl Drop for ManagedConnection {
+    fn drop(&mut self) {
+        // A custom pool drops its connections in order to limit their lifetime or idle time.
+        if self.is_pooled && !self.endpoint().health.is_refusing() {
+            self.manager.sockets.close_idle(self.manager.purpose);
+        }
+    }
 }
 
 impl fmt::Debug for ManagedConnection {
@@ -158,7 +154,9 @@ impl ManagedConnection {
         ManagedConnection {
             manager,
             open: None,
-            slot: None,
+            timeout: Duration::ZERO,
+            sent_at: None,
+            is_pooled: false,
         }
     }
 
@@ -174,154 +172,87 @@ impl ManagedConnection {
         &self.manager.endpoint
     }
 
-    /// Takes the parked socket back, unless another connection has borrowed it.
-    pub(crate) fn check_out(&mut self) {
-        if self.open.is_none()
-            && let Some(slot) = &self.slot
-        {
-            self.open = slot.lock().take();
+    pub(crate) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// Whether the server may have closed the socket for being idle. Panics if there is none.
+    pub(crate) fn is_idle(&mut self) -> bool {
+        self.received_at().elapsed() >= MAX_IDLE
+    }
+
+    /// Returns when bytes last arrived on the socket, which must be open.
+    pub(crate) fn received_at(&mut self) -> Instant {
+        self.open.as_mut().expect("connected").socket.received_at()
+    }
+
+    /// Whether a long-lived borrower may keep using its socket for new requests.
+    pub(crate) fn is_fit_to_keep(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| {
+            open.condition(self.endpoint()) == Condition::Fresh
+                && open.purpose == self.manager.purpose
+                && !self.manager.sockets.is_contended()
+        })
+    }
+
+    /// Fails if the primary has changed since the socket was opened.
+    pub(crate) fn check_primary(&self) -> Result<(), Failure> {
+        match &self.open {
+            Some(open) if !open.has_primary_changed(self.endpoint()) => Ok(()),
+            _ => Err(Failure::closed(&self.address())),
         }
     }
 
-    /// Parks the socket. A borrowed one goes back to the connection that opened it.
-    fn check_in(&mut self) {
-        if let Some(mut open) = self.open.take() {
-            open.is_fallback = false;
-            let home = open.home.upgrade();
-            self.manager.idle.park(open, home);
-        }
-        // Without a socket too, because a borrower may be waiting for the one that was just closed.
-        self.manager.idle.notify();
+    /// Borrows a fresh socket, and returns whether one was idle.
+    pub(crate) fn try_take_fresh(&mut self) -> bool {
+        let ConnectionManager {
+            endpoint,
+            purpose,
+            sockets,
+        } = &self.manager;
+        self.open = sockets.take_fresh(endpoint, *purpose);
+        self.is_open()
     }
 
-    /// Whether the connection has a socket that is fresh, or that it has chosen to fall back on.
-    pub(crate) fn is_usable(&self, now: Instant) -> bool {
-        let Some(open) = &self.open else {
-            return false;
-        };
-        let is_fresh = open.invalidations == self.endpoint().invalidations()
-            && now.duration_since(open.opened_at) < MAX_AGE;
-        let is_obsolete = open.topology_changes != self.endpoint().topology_changes();
-        !is_obsolete && (is_fresh || open.is_fallback)
-    }
-
-    /// Makes this connection usable with any working socket, even one that is due for replacement.
-    /// If there is none, the connection is closed.
-    pub(crate) fn try_fall_back(&mut self, budget: Budget) -> bool {
-        while !budget.remaining().is_zero() {
-            let own = self.open.take();
-            let Some(open) = own.or_else(|| self.manager.idle.take(budget.deadline())) else {
+    /// Borrows any socket that works, even a stale one, and returns whether there was one.
+    pub(crate) fn try_take_any(&mut self, budget: Budget) -> bool {
+        while !self.is_open() && !budget.remaining().is_zero() {
+            let ConnectionManager {
+                endpoint,
+                purpose,
+                sockets,
+            } = &self.manager;
+            self.open = sockets.take_any(endpoint, *purpose, budget.deadline());
+            if !self.is_open() {
                 break;
-            };
-            // After a topology change, or once the host name has moved, the socket may lead to a
-            // former primary. Skipping it closes it.
-            if open.topology_changes != self.endpoint().topology_changes()
-                || !self.endpoint().resolves_to(&open.socket)
-            {
-                continue;
             }
-            self.open = Some(Open {
-                is_fallback: true,
-                ..open
-            });
             // This closes a dead socket, on which a release would be indeterminate. An error reply
             // leaves the socket open, and shows just as well that it is alive.
-            let _ = self.send_follow_up(&redis::cmd("PING").get_packed_command(), budget);
-            if self.open.is_some() {
-                return true;
-            }
+            let _ = self.ping(budget);
         }
-        false
+        self.is_open()
     }
 
-    /// Opens a new socket, unless the current one is usable. A failure is never applied.
-    pub(crate) fn ensure_connected(&mut self, budget: Budget) -> Result<(), Failure> {
-        if self.is_usable(Instant::now()) {
-            return Ok(());
-        }
-        // If the server refuses a new socket, the old one may be the only way to renew a lease.
-        if let Some(old) = self.open.take()
-            && old.working.is_some()
-        {
-            self.manager.idle.retire(old);
-        }
-        // Read the counts before connecting, because a failover can overtake the attempt:
-        //
-        // 1. This thread begins to connect to the old primary.
-        // 2. Another thread moves the endpoint to the new one, and counts a topology change.
-        // 3. The attempt succeeds.
-        //
-        // With the count from after step 3, the socket would pass for one to the new primary.
-        let invalidations = self.endpoint().invalidations();
-        let topology_changes = self.endpoint().topology_changes();
+    /// Opens a new socket. A failure is never applied.
+    pub(crate) fn dial(&mut self, budget: Budget) -> Result<(), Failure> {
         let timeout = budget.connect_timeout();
-        let socket = match self.endpoint().connect(timeout) {
-            Ok(socket) => socket,
+        match Open::new(self.endpoint(), self.manager.purpose, timeout) {
+            Ok(open) => {
+                self.open = Some(open);
+                Ok(())
+            }
             Err(failure) => {
                 if is_suspicious(&failure, timeout) {
                     self.endpoint().health.record_refusal(&failure.error);
                 }
-                return Err(failure.with_delivery(Delivery::NotApplied));
-            }
-        };
-        let now = Instant::now();
-        let slot = self
-            .slot
-            .get_or_insert_with(|| self.manager.idle.new_slot());
-        self.open = Some(Open {
-            socket,
-            home: Arc::downgrade(slot),
-            invalidations,
-            topology_changes,
-            working: None,
-            is_fallback: false,
-            opened_at: now,
-            last_used: now,
-            sent_at: None,
-        });
-        Ok(())
-    }
-
-    /// Pings an idle socket, and discards it if the server has closed it.
-    ///
-    /// Writing to such a socket usually succeeds, and only the read fails. That looks the same as a
-    /// server that ran the request and then hung up, so the outcome would be indeterminate.
-    ///
-    /// Only a timeout is an error. After any other failure, the caller still has time to connect.
-    pub(crate) fn validate(&mut self, budget: Budget) -> Result<(), Failure> {
-        let now = Instant::now();
-        let Some(open) = &self.open else {
-            return Ok(());
-        };
-        let is_idle = now.duration_since(open.last_used) >= MAX_IDLE;
-        if !is_idle || !self.is_usable(now) {
-            return Ok(());
-        }
-        let ping = redis::cmd("PING").get_packed_command();
-        let reply = match self.send(&ping, budget) {
-            Err(failure) if self.endpoint().may_work_elsewhere(&failure, budget) => {
-                self.send(&ping, budget)
-            }
-            reply => reply,
-        };
-        match reply {
-            // Whatever became of the `PING`, the caller's own request has not been sent.
-            Err(failure) if failure.cause == Cause::TimedOut => {
                 Err(failure.with_delivery(Delivery::NotApplied))
             }
-            _ => Ok(()),
         }
     }
 
-    /// Sends a packed request, connecting first if necessary. An error reply is a [`Failure`].
+    /// Sends a packed request on the open socket. An error reply is a [`Failure`].
     pub(crate) fn send(&mut self, request: &[u8], budget: Budget) -> Result<Value, Failure> {
-        self.ensure_connected(budget)?;
-        self.send_follow_up(request, budget)
-    }
-
-    /// Sends a request on the same socket as the previous one.
-    fn send_follow_up(&mut self, request: &[u8], budget: Budget) -> Result<Value, Failure> {
-        self.write(request, budget)?;
+        self.begin(request, budget)?;
         self.read()
     }
 
@@ -331,7 +262,7 @@ impl ManagedConnection {
         requests: &[Vec<u8>],
         budget: Budget,
     ) -> Vec<Result<Value, Failure>> {
-        let mut fatal = self.write(&requests.concat(), budget).err();
+        let mut fatal = self.begin(&requests.concat(), budget).err();
         requests
             .iter()
             .map(|_| self.read_pipelined(&mut fatal))
@@ -344,19 +275,16 @@ impl ManagedConnection {
         requests: [Vec<u8>; N],
         budget: Budget,
     ) -> [Result<Value, Failure>; N] {
-        let mut fatal = self.write(&requests.concat(), budget).err();
-        if let Some(open) = &mut self.open {
-            // The time until the reply says nothing about the link.
-            open.sent_at = None;
-        }
+        let mut fatal = self.begin(&requests.concat(), budget).err();
+        // The time until the reply says nothing about the link.
+        self.sent_at = None;
         requests.map(|_| self.read_pipelined(&mut fatal))
     }
 
     /// Reads one reply of a pipeline.
     ///
     /// A failure that closes the socket is stored in `fatal`, and becomes the result of the
-    /// remaining requests. They have already been written, so the server may have run them even if
-    /// it rejected this one.
+    /// remaining requests.
     fn read_pipelined(&mut self, fatal: &mut Option<Failure>) -> Result<Value, Failure> {
         if let Some(failure) = fatal {
             return Err(failure.clone());
@@ -365,13 +293,7 @@ impl ManagedConnection {
         if let Err(failure) = &reply
             && self.open.is_none()
         {
-            // A server that turns the connection away has run none of its remaining requests.
-            let delivery = if failure.is_turned_away {
-                Delivery::NotApplied
-            } else {
-                Delivery::MaybeApplied
-            };
-            *fatal = Some(failure.clone().with_delivery(delivery));
+            *fatal = Some(failure.clone().for_later_requests());
         }
         reply
     }
@@ -382,7 +304,7 @@ impl ManagedConnection {
         pipeline: &redis::Pipeline,
         budget: Budget,
     ) -> Result<Vec<Value>, Failure> {
-        self.write(&pipeline.get_packed_pipeline(), budget)?;
+        self.begin(&pipeline.get_packed_pipeline(), budget)?;
         (0..pipeline.len()).map(|_| self.read_raw()).collect()
     }
 
@@ -398,58 +320,82 @@ impl ManagedConnection {
 
     pub(crate) fn close(&mut self) {
         self.open = None;
+        self.manager.sockets.put_back(None);
     }
 
-    /// Returns the next pub/sub message, or `None` after `timeout`.
-    pub(crate) fn next_message(&mut self, timeout: Duration) -> Result<Option<Msg>, Failure> {
-        let socket = &mut self.open.as_mut().expect("subscribed").socket;
-        match socket
-            .set_timeout(timeout)
-            .and_then(|()| socket.recv_message())
-        {
-            Ok(message) => Ok(Some(message)),
-            Err(error) if error.is_timeout() => Ok(None),
-            Err(error) => Err(self.handle_error(error)),
+    /// Closes the socket after a reply of the wrong shape, because later ones may be misaligned.
+    pub(crate) fn close_if_malformed<T>(
+        &mut self,
+        result: Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if matches!(&result, Err(failure) if failure.cause == Cause::Malformed) {
+            self.close();
         }
+        result
+    }
+
+    /// Closes the socket, because it leads to the wrong server. The node's other sockets become
+    /// obsolete, and the next one tries the host's other addresses first.
+    pub(crate) fn reject_peer(&mut self) {
+        self.avoid_peer();
+        self.endpoint().record_topology_change();
+        self.close();
+    }
+
+    fn avoid_peer(&self) {
+        if let Some(open) = &self.open
+            && let Some(peer) = &open.socket.peer
+        {
+            peer.avoid();
+        }
+    }
+
+    /// Returns the next pub/sub message, or `None` after `timeout` or another kind of reply.
+    pub(crate) fn next_message(&mut self, timeout: Duration) -> Result<Option<Msg>, Failure> {
+        Ok(self.recv(timeout)?.and_then(Msg::from_owned_value))
     }
 
     /// Checks that a subscription is alive. Returns a message if one arrives ahead of the reply.
     pub(crate) fn ping_subscription(&mut self, budget: Budget) -> Result<Option<Msg>, Failure> {
-        self.write(&redis::cmd("PING").get_packed_command(), budget)?;
+        self.begin(&redis::cmd("PING").get_packed_command(), budget)?;
         // An error reply is a sign of life too.
         self.read_raw().map(Msg::from_owned_value)
     }
 
     /// Returns the round-trip time of a `PING`.
     pub(crate) fn ping(&mut self, budget: Budget) -> Result<Duration, Failure> {
-        self.ensure_connected(budget)?;
         let start = Instant::now();
-        self.send_follow_up(&redis::cmd("PING").get_packed_command(), budget)?;
+        self.send(&redis::cmd("PING").get_packed_command(), budget)?;
         Ok(start.elapsed())
     }
 
-    /// Writes `request`, and sets the timeout for reading its replies. It never connects.
-    fn write(&mut self, request: &[u8], budget: Budget) -> Result<(), Failure> {
-        // An earlier request in the same batch may have closed the socket.
-        let Some(open) = &mut self.open else {
-            let address = self.address();
-            let error = Error::unavailable(format!("the connection to {address} was closed"));
-            return Err(Failure {
-                cause: Cause::Disconnected,
-                ..Failure::not_applied(error.on_node(&address))
-            });
-        };
-        let mut timeout = budget.io_timeout();
-        // A timeout closes the socket, which cannot be replaced during a refusal. One caller that
-        // is nearly out of time must not cost every lease its last connection, so it waits longer.
-        if open.working.is_some() && self.manager.endpoint.health.is_refusing() {
-            timeout = timeout.max(MIN_MEANINGFUL_TIMEOUT);
+    /// Returns the shortest timeout that a request may have on this socket.
+    ///
+    /// A timeout closes the socket, which cannot be replaced during a refusal. One caller that is
+    /// nearly out of time must not cost every lease its last connection, so it waits longer.
+    pub(crate) fn min_timeout(&self) -> Duration {
+        let is_working = self.open.as_ref().is_some_and(Open::is_working);
+        if is_working && self.endpoint().health.is_refusing() {
+            MIN_MEANINGFUL_TIMEOUT
+        } else {
+            MIN_TIMEOUT
         }
-        open.sent_at = Some(Instant::now());
-        let socket = &mut open.socket;
-        socket
-            .set_timeout(timeout)
-            .and_then(|()| socket.send(request))
+    }
+
+    /// Writes `request`, and sets the timeout for reading its replies.
+    fn begin(&mut self, request: &[u8], budget: Budget) -> Result<(), Failure> {
+        self.timeout = budget.io_timeout().max(self.min_timeout());
+        self.sent_at = Some(Instant::now());
+        self.write(request)
+    }
+
+    /// Writes `request` without waiting. It never connects.
+    pub(crate) fn write(&mut self, request: &[u8]) -> Result<(), Failure> {
+        let Some(open) = &mut self.open else {
+            return Err(Failure::closed(&self.address()).with_delivery(Delivery::NotApplied));
+        };
+        open.socket
+            .send(request)
             .map_err(|error| self.handle_error(error))
     }
 
@@ -460,22 +406,55 @@ impl ManagedConnection {
             .map_err(|error| self.handle_error(error))
     }
 
-    /// Reads one reply, and updates the node's health. An error reply is returned as a value.
+    /// Reads one reply. An error reply is returned as a value.
     fn read_raw(&mut self) -> Result<Value, Failure> {
+        self.recv(self.timeout)?
+            .ok_or_else(|| self.time_out(self.timeout))
+    }
+
+    /// Like [`read`](Self::read), but returns `None` instead of waiting. `sent_at` is when the
+    /// request was written, unless it is a blocking command.
+    pub(crate) fn try_read(&mut self, sent_at: Option<Instant>) -> Result<Option<Value>, Failure> {
+        self.sent_at = sent_at;
+        let reply = self.recv(Duration::ZERO)?.map(Value::extract_error);
+        reply.transpose().map_err(|error| self.handle_error(error))
+    }
+
+    /// Blocks after [`try_read`](Self::try_read) has returned `None`, until it is worth calling
+    /// again, `poller` is woken, or `deadline` passes.
+    pub(crate) fn wait(
+        &mut self,
+        poller: &mut mio::Poll,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        let socket = &mut self.open.as_mut().expect("connected").socket;
+        socket
+            .wait(poller, deadline)
+            .map_err(|error| self.handle_error(error.into()))
+    }
+
+    /// Reads one reply, and updates the node's health. Returns `None` after `timeout` of silence.
+    fn recv(&mut self, timeout: Duration) -> Result<Option<Value>, Failure> {
         let open = self.open.as_mut().expect("connected");
-        let reply = match open.socket.recv() {
+        let reply = match open.socket.recv(timeout) {
             Ok(reply) => reply,
+            Err(error) if error.is_timeout() => return Ok(None),
             Err(error) => return Err(self.handle_error(error)),
         };
         let endpoint = &self.manager.endpoint;
-        open.last_used = Instant::now();
-        let round_trip = open.sent_at.take().map(|sent_at| open.last_used - sent_at);
+        let round_trip = self.sent_at.take().map(|sent_at| sent_at.elapsed());
         endpoint.health.record_reply(round_trip);
-        if open.working.is_none() && !matches!(reply, Value::ServerError(_)) {
-            open.working = Some(self.manager.idle.record_working());
+        if !open.is_working() && !matches!(reply, Value::ServerError(_)) {
+            self.manager.sockets.record_working(endpoint, open);
             endpoint.health.clear_refusal();
         }
-        Ok(reply)
+        Ok(Some(reply))
+    }
+
+    /// Closes the socket, because nothing has arrived for `timeout`.
+    pub(crate) fn time_out(&mut self, timeout: Duration) -> Failure {
+        self.timeout = timeout;
+        self.handle_error(io::Error::from(io::ErrorKind::TimedOut).into())
     }
 
     /// Classifies `error`, and draws the conclusions for this socket and for the node's others.
@@ -486,48 +465,47 @@ impl ManagedConnection {
     /// | Failure (the first row that applies) | This socket | The others |
     /// |---|---|---|
     /// | An ordinary error reply | Stays open | Are unaffected |
-    /// | Any, on an obsolete socket | Is closed | Are unaffected |
+    /// | Any, after the primary has changed | Is closed | Are unaffected |
     /// | The server says that it is a replica | Is closed | Become obsolete |
     /// | A timeout below [`MIN_MEANINGFUL_TIMEOUT`] | Is closed | Are unaffected |
     /// | Any, before the socket has served a request | Is closed | Are shared, as a refusal begins |
-    /// | Any other | Is closed | Become due for replacement |
-    pub(crate) fn handle_error(&mut self, error: redis::RedisError) -> Failure {
+    /// | Any other | Is closed | Become stale |
+    pub(crate) fn handle_error(&mut self, error: RedisError) -> Failure {
         let endpoint = &self.manager.endpoint;
         let is_reply = error.code().is_some();
         let is_replica = is_from_replica(&error);
-        let failure = endpoint.classify(error);
-        let is_disconnected = failure.cause == Cause::Disconnected;
-        if is_reply && !is_disconnected {
-            return failure;
-        }
-        let Some(open) = self.open.take() else {
+        let mut failure = endpoint.classify(error.clone());
+        let Some(open) = &self.open else {
             return failure;
         };
-        let failure = endpoint.explain(failure, Limit::Io(open.socket.timeout()));
-        if open.topology_changes != endpoint.topology_changes() {
-            // This says nothing about the current primary.
+        if is_reply && failure.cause != Cause::Disconnected {
+            return failure;
+        }
+        if !is_reply && !failure.is_transient() && open.is_working() {
+            // The server has accepted our certificate before, so this TLS alert is not about that.
+            failure = Failure::disconnected(&endpoint.address(), error);
+        }
+        let failure = endpoint.explain(failure, Limit::Io(self.timeout));
+        if open.has_primary_changed(endpoint) || !is_suspicious(&failure, self.timeout) {
+            // This says nothing about the other sockets.
+            self.close();
             return failure;
         }
         if is_replica {
-            endpoint.avoid_peer_of(&open.socket);
-            endpoint.record_topology_change();
-            return failure;
-        }
-        if !is_suspicious(&failure, open.socket.timeout()) {
-            return failure;
-        }
-        if open.working.is_none() {
+            self.reject_peer();
+        } else if !open.is_working() {
             // The server accepts connections but does not serve them. Older ones may work.
-            endpoint.avoid_peer_of(&open.socket);
+            self.avoid_peer();
             endpoint.health.record_refusal(&failure.error);
-            return failure;
+        } else {
+            // A healthy server also closes idle connections, so only a timeout counts against its
+            // address.
+            if failure.cause == Cause::TimedOut {
+                self.avoid_peer();
+            }
+            endpoint.invalidate_connections(open.invalidations);
         }
-        // A healthy server also closes idle connections, so only a timeout counts against its
-        // address.
-        if failure.cause == Cause::TimedOut {
-            endpoint.avoid_peer_of(&open.socket);
-        }
-        endpoint.invalidate_connections(open.invalidations);
+        self.close();
         failure
     }
 }
@@ -566,22 +544,16 @@ mod tests {
         let endpoint = Endpoint::parse(&url, &Tls::default()).unwrap();
         let mut connection = ManagedConnection::new(ConnectionManager::new(Arc::new(endpoint)));
         let timeout = Duration::from_secs(10);
+        let timeouts = Timeouts {
+            connect: timeout,
+            io: timeout,
+        };
+        connection.dial(timeouts.budget()).unwrap();
+        assert!(connection.is_fit_to_keep());
         connection
-            .ensure_connected(
-                Timeouts {
-                    connect: timeout,
-                    io: timeout,
-                }
-                .budget(),
-            )
-            .unwrap();
-        let opened = Instant::now();
-        assert!(connection.is_usable(opened));
-        assert!(!connection.is_usable(opened + MAX_AGE));
-
-        connection.open.as_mut().unwrap().is_fallback = true;
-        assert!(connection.is_usable(opened + MAX_AGE));
-        connection.endpoint().move_to("127.0.0.1", 1);
-        assert!(!connection.is_usable(opened));
+            .endpoint()
+            .clock
+            .advance(Duration::from_secs(300));
+        assert!(!connection.is_fit_to_keep());
     }
 }

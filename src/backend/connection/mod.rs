@@ -4,18 +4,17 @@
 //! `resolver`, lets `dial` reach one of them, and opens a `socket` there, in plaintext or with
 //! `tls`. It also tracks the node's `health`.
 //!
-//! A [`ManagedConnection`] is what the r2d2 pools hold: it asks its endpoint for a socket on first
-//! use, and again whenever that is broken or too old. If that fails, it can borrow the `idle`
-//! socket of another connection.
+//! A [`ManagedConnection`] is what the r2d2 pools hold. While it is checked out, it borrows one of
+//! the node's open `sockets`, or asks the endpoint for a new one.
 
 mod credentials;
 mod dial;
 mod endpoint;
 mod health;
-mod idle;
 mod managed;
 mod resolver;
 mod socket;
+mod sockets;
 mod tls;
 mod url;
 
@@ -24,5 +23,6 @@ pub(crate) use credentials::CredentialsProvider;
 pub(crate) use endpoint::Endpoint;
 pub(super) use endpoint::{join_addresses, parse_voters};
 pub use managed::{ConnectionManager, ManagedConnection};
+pub(super) use sockets::Purpose;
 pub(crate) use tls::Tls;
 pub(super) use url::invalid_url;

@@ -55,6 +55,32 @@ struct State {
     lookup: Option<Receiver<()>>,
 }
 
+/// The address that a socket is connected to.
+#[derive(Clone)]
+pub(super) struct Peer {
+    pub(super) resolver: Arc<Resolver>,
+    pub(super) address: SocketAddr,
+}
+
+impl Peer {
+    /// Whether the last answer included the address. If not, the name has moved to another server.
+    pub(super) fn is_listed(&self) -> bool {
+        self.resolver.state.lock().addresses.contains(&self.address)
+    }
+
+    /// Moves the address to the front, if it is still listed.
+    pub(super) fn prefer(&self) {
+        let addresses = &mut self.resolver.state.lock().addresses;
+        addresses.sort_by_key(|other| *other != self.address);
+    }
+
+    /// Moves the address to the end, if it is still listed.
+    pub(super) fn avoid(&self) {
+        let addresses = &mut self.resolver.state.lock().addresses;
+        addresses.sort_by_key(|other| *other == self.address);
+    }
+}
+
 pub(super) enum ResolveError {
     TimedOut,
     Failed(String),
@@ -142,25 +168,8 @@ impl Resolver {
         state.lookup.is_some() && !state.has_recent_answer(Instant::now())
     }
 
-    /// Whether the last answer included `address`.
-    pub(super) fn lists(&self, address: SocketAddr) -> bool {
-        self.state.lock().addresses.contains(&address)
-    }
-
     pub(super) fn has_several_addresses(&self) -> bool {
         self.state.lock().addresses.len() > 1
-    }
-
-    /// Moves `address` to the front, if it is still listed.
-    pub(super) fn prefer(&self, address: SocketAddr) {
-        let addresses = &mut self.state.lock().addresses;
-        addresses.sort_by_key(|other| *other != address);
-    }
-
-    /// Moves `address` to the end, if it is still listed.
-    pub(super) fn avoid(&self, address: SocketAddr) {
-        let addresses = &mut self.state.lock().addresses;
-        addresses.sort_by_key(|other| *other == address);
     }
 }
 
@@ -198,20 +207,24 @@ mod tests {
 
     #[test]
     fn order_outlasts_a_new_answer_for_the_addresses_that_it_still_lists() {
-        let resolver = Resolver::new("redis.test", 6379);
+        let resolver = Arc::new(Resolver::new("redis.test", 6379));
+        let peer = |number| Peer {
+            resolver: resolver.clone(),
+            address: address(number),
+        };
         let order_after = |answer: [u8; 3]| {
             let mut state = resolver.state.lock();
             state.store(Ok(answer.map(address).into()), Instant::now());
             state.addresses.clone()
         };
         assert_eq!(order_after([1, 2, 3]), [1, 2, 3].map(address));
-        resolver.prefer(address(3));
+        peer(3).prefer();
         assert_eq!(order_after([2, 1, 3]), [3, 1, 2].map(address));
-        resolver.avoid(address(3));
+        peer(3).avoid();
         assert_eq!(order_after([3, 2, 1]), [1, 2, 3].map(address));
         assert_eq!(order_after([4, 3, 2]), [2, 3, 4].map(address));
-        resolver.prefer(address(1));
-        assert!(!resolver.lists(address(1)));
+        peer(1).prefer();
+        assert!(!peer(1).is_listed());
     }
 
     #[test]

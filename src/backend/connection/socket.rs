@@ -1,190 +1,216 @@
-//! Sockets that resume after a signal.
+//! Nonblocking sockets, which wait in `poll`.
 //!
-//! A signal interrupts any socket call that has a timeout, even with `SA_RESTART`. Spawning a
-//! subprocess or stopping the process is enough. redis-rs then fails the read and discards the next
-//! reply, and it accepts no custom stream, so sockets are read here with its parser. TLS is layered
-//! on top of the resuming stream, because rustls would restart the timeout after each signal.
+//! A connection of redis-rs cannot be read without blocking, and loses a reply if a signal
+//! interrupts a read. It accepts no custom stream either, so sockets are read here with its parser.
+//!
+//! There are up to three layers. A [`Socket`] parses replies, rustls may encrypt them, and a
+//! [`Stream`] makes the system calls. Only that last layer ever waits, and only when the ones above
+//! it ask for more bytes, so no reply is left in their buffers while a thread sleeps in `poll`.
 
-use std::io::{self, IoSlice, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-#[cfg(unix)]
-use std::os::unix::net::UnixStream;
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
-use redis::{Msg, Parser, RedisResult, Value};
+use mio::event::Source;
+use mio::{Events, Interest, Poll, Token};
+use redis::{Parser, RedisResult, Value};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fd::AsFd;
+use rustix::io::Errno;
 
-/// Sockets reject a zero timeout.
-pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(1);
+use super::resolver::Peer;
+
+/// The most memory that a socket keeps for its output after a large request.
+const MAX_IDLE_BUFFER: usize = 64 << 10;
 
 /// A connection to a server, before any authentication.
 pub(super) struct Socket {
-    stream: Box<dyn Stream>,
+    transport: Box<dyn Transport>,
     parser: Parser,
     /// `None` for a Unix socket.
-    pub(super) peer: Option<SocketAddr>,
-    /// The current timeout, cached to avoid system calls.
-    timeout: Duration,
+    pub(super) peer: Option<Peer>,
 }
 
 impl Socket {
-    pub(super) fn new(stream: impl Stream + 'static, peer: Option<SocketAddr>) -> Self {
+    pub(super) fn new(transport: impl Transport + 'static, peer: Option<Peer>) -> Self {
         Self {
-            stream: Box::new(stream),
+            transport: Box::new(transport),
             parser: Parser::new(),
             peer,
+        }
+    }
+
+    /// Sends as much of `request` as the kernel takes at once. Later reads send the rest.
+    pub(super) fn send(&mut self, request: &[u8]) -> RedisResult<()> {
+        self.transport.write_all(request)?;
+        Ok(self.transport.flush()?)
+    }
+
+    /// Reads one reply, and fails if no bytes move for `timeout`. The parser keeps a partial reply,
+    /// so the call may then be repeated.
+    pub(super) fn recv(&mut self, timeout: Duration) -> RedisResult<Value> {
+        self.transport.stream().timeout = timeout;
+        self.parser.parse_value(&mut self.transport)
+    }
+
+    /// Returns when bytes last arrived, or else when the socket was opened.
+    pub(super) fn received_at(&mut self) -> Instant {
+        self.transport.stream().received_at
+    }
+
+    /// Blocks until [`recv`](Self::recv) can make progress, `poller` is woken, or `deadline`
+    /// passes. Call this only after `recv` has timed out. It may return early.
+    pub(super) fn wait(&mut self, poller: &mut Poll, deadline: Instant) -> io::Result<()> {
+        let stream = self.transport.stream();
+        let mut interest = Interest::READABLE;
+        if !stream.unsent.is_empty() {
+            interest |= Interest::WRITABLE;
+        }
+        // Registering reports a socket that is already ready, so no edge can be missed.
+        poller
+            .registry()
+            .register(&mut stream.raw, Token(1), interest)?;
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let result = poller.poll(&mut Events::with_capacity(2), Some(timeout));
+        poller.registry().deregister(&mut stream.raw)?;
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            result => result,
+        }
+    }
+}
+
+/// A [`Stream`], with or without TLS.
+pub(super) trait Transport: Read + Write + Send {
+    fn stream(&mut self) -> &mut Stream;
+}
+
+/// A nonblocking TCP or Unix socket.
+pub(super) trait RawSocket: Read + Write + AsFd + Source + Send {}
+
+impl<S: Read + Write + AsFd + Source + Send> RawSocket for S {}
+
+/// A socket whose writes never wait or fail, and whose reads wait for up to `timeout`.
+pub(crate) struct Stream {
+    raw: Box<dyn RawSocket>,
+    unsent: VecDeque<u8>,
+    pub(super) timeout: Duration,
+    received_at: Instant,
+}
+
+impl Stream {
+    pub(super) fn new(raw: impl RawSocket + 'static) -> Self {
+        Self {
+            raw: Box::new(raw),
+            unsent: VecDeque::new(),
             timeout: Duration::ZERO,
+            received_at: Instant::now(),
         }
     }
 
-    pub(super) fn timeout(&self) -> Duration {
-        self.timeout
-    }
-
-    /// Sets the timeout of each later read and write.
-    pub(super) fn set_timeout(&mut self, timeout: Duration) -> RedisResult<()> {
-        let timeout = timeout.max(MIN_TIMEOUT);
-        // A timeout that comes from a deadline differs a little each time. Keeping one that is up
-        // to 2% too long saves two system calls.
-        let is_close = self.timeout >= timeout && self.timeout - self.timeout / 50 <= timeout;
-        if is_close {
-            return Ok(());
+    /// Passes unsent bytes to the kernel until it takes no more.
+    fn transmit(&mut self) -> io::Result<()> {
+        while !self.unsent.is_empty() {
+            match self.raw.write(self.unsent.as_slices().0) {
+                Ok(count) => drop(self.unsent.drain(..count)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) => return Err(error),
+            }
         }
-        self.stream.set_timeout(timeout)?;
-        self.timeout = timeout;
+        self.unsent.shrink_to(MAX_IDLE_BUFFER);
         Ok(())
     }
 
-    pub(super) fn send(&mut self, request: &[u8]) -> RedisResult<()> {
-        self.stream.write_all(request)?;
-        // rustls reports a failed write only here.
-        Ok(self.stream.flush()?)
+    /// Returns whether the socket becomes ready within `timeout`.
+    fn wait(&self) -> io::Result<bool> {
+        let mut flags = PollFlags::IN;
+        if !self.unsent.is_empty() {
+            flags |= PollFlags::OUT;
+        }
+        let socket = PollFd::from_borrowed_fd((*self.raw).as_fd(), flags);
+        Ok(wait_for_any(&mut [socket], Instant::now() + self.timeout)?.is_some())
     }
+}
 
-    /// Reads one reply. After an error, the socket must be closed.
-    pub(super) fn recv(&mut self) -> RedisResult<Value> {
-        self.parser.parse_value(&mut self.stream)
+impl Transport for Stream {
+    fn stream(&mut self) -> &mut Stream {
+        self
     }
+}
 
-    /// Reads the next pub/sub message, skipping other replies. It may be repeated after a timeout.
-    pub(super) fn recv_message(&mut self) -> RedisResult<Msg> {
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            if let Some(message) = Msg::from_owned_value(self.recv()?) {
-                return Ok(message);
+            let has_timed_out = self.timeout.is_zero() || !self.wait()?;
+            let sent = self.transmit();
+            match self.raw.read(buffer) {
+                // A server that hangs up may have said why, so a failed write is reported last.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => sent?,
+                result => {
+                    self.received_at = Instant::now();
+                    return result;
+                }
             }
-        }
-    }
-}
-
-pub(crate) trait Stream: Read + Write + Send {
-    /// Sets the timeout of each later read and write.
-    fn set_timeout(&mut self, timeout: Duration) -> io::Result<()>;
-}
-
-impl Stream for TcpStream {
-    fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(timeout))?;
-        self.set_write_timeout(Some(timeout))
-    }
-}
-
-#[cfg(unix)]
-impl Stream for UnixStream {
-    fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(timeout))?;
-        self.set_write_timeout(Some(timeout))
-    }
-}
-
-/// A stream and its timeout, which signals neither cut short nor restart.
-pub(super) struct Resuming<S> {
-    stream: S,
-    timeout: Duration,
-}
-
-impl<S: Stream> Resuming<S> {
-    /// The caller must set a timeout before it reads or writes.
-    pub(super) fn new(stream: S) -> Self {
-        Self {
-            stream,
-            timeout: MIN_TIMEOUT,
-        }
-    }
-
-    fn resume<T>(&mut self, mut call: impl FnMut(&mut S) -> io::Result<T>) -> io::Result<T> {
-        let Self { stream, timeout } = self;
-        let deadline = Instant::now() + *timeout;
-        let mut result = call(stream);
-        while is_interrupted(&result) {
-            // Try again even if the deadline has passed. The process may have been stopped for
-            // that long, and the reply may have arrived in the meantime.
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            // These fail on macOS if the peer has closed, in which case no call blocks anymore.
-            let _ = stream.set_timeout(remaining.max(MIN_TIMEOUT));
-            result = call(stream);
-            let _ = stream.set_timeout(*timeout);
-            if remaining.is_zero() && is_interrupted(&result) {
+            if has_timed_out {
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }
-        // Unix reports a timeout as `WouldBlock`, which rustls takes for a nonblocking socket.
-        result.map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
-            _ => error,
-        })
     }
 }
 
-fn is_interrupted<T>(result: &io::Result<T>) -> bool {
-    matches!(result, Err(error) if error.kind() == io::ErrorKind::Interrupted)
-}
-
-impl<S: Stream> Stream for Resuming<S> {
-    fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
-        self.timeout = timeout.max(MIN_TIMEOUT);
-        self.stream.set_timeout(self.timeout)
-    }
-}
-
-impl<S: Stream> Read for Resuming<S> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.resume(|stream| stream.read(buffer))
-    }
-}
-
-impl<S: Stream> Write for Resuming<S> {
+impl Write for Stream {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        self.resume(|stream| stream.write(buffer))
-    }
-
-    /// Lets rustls send several records at once.
-    fn write_vectored(&mut self, buffers: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.resume(|stream| stream.write_vectored(buffers))
+        self.unsent.extend(buffer);
+        Ok(buffer.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        // After an error, the bytes stay unsent, so the next read runs into it too.
+        let _ = self.transmit();
         Ok(())
     }
 }
 
-#[cfg(test)]
+/// Returns the index of a socket that is ready or has failed, or `None` at `deadline`. A signal
+/// neither shortens nor restarts the wait.
+pub(super) fn wait_for_any(
+    sockets: &mut [PollFd<'_>],
+    deadline: Instant,
+) -> io::Result<Option<usize>> {
+    loop {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let timeout = Timespec::try_from(remaining).map_err(io::Error::other)?;
+        match poll(sockets, Some(&timeout)) {
+            Ok(_) => return Ok(sockets.iter().position(|s| !s.revents().is_empty())),
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+#[cfg(all(test, unix))]
 mod tests {
-    use std::net::TcpListener;
+    use mio::net::UnixStream;
 
     use super::*;
 
     #[test]
-    fn interrupted_call_is_repeated_until_the_deadline_and_once_after_it() -> io::Result<()> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        let mut stream = Resuming::new(TcpStream::connect(listener.local_addr()?)?);
-        let mut resume = |timeout, interruptions| {
-            let mut errors = (0..interruptions).map(|_| io::ErrorKind::Interrupted.into());
-            stream.timeout = timeout;
-            let result = stream.resume(|_| errors.next().map_or(Ok(()), Err));
-            result.map_err(|error| error.kind())
-        };
-        assert_eq!(resume(Duration::from_secs(3600), 5), Ok(()));
-        assert_eq!(resume(Duration::ZERO, 1), Ok(()));
-        assert_eq!(resume(Duration::ZERO, 2), Err(io::ErrorKind::TimedOut));
+    fn reply_can_be_interrupted_after_every_byte() -> RedisResult<()> {
+        let (ours, mut theirs) = UnixStream::pair()?;
+        let mut socket = Socket::new(Stream::new(ours), None);
+        for reply in [
+            "*3\r\n$7\r\ngranted\r\n*2\r\n:12\r\n$-1\r\n+OK\r\n",
+            "-ERR no\r\n",
+        ] {
+            for byte in reply.bytes() {
+                for _ in 0..2 {
+                    assert!(socket.recv(Duration::ZERO).unwrap_err().is_timeout());
+                }
+                theirs.write_all(&[byte])?;
+            }
+            let expected = redis::parse_redis_value(reply.as_bytes())?;
+            assert_eq!(socket.recv(Duration::ZERO)?, expected);
+        }
         Ok(())
     }
 }

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use r2d2::{Pool, PooledConnection};
 use redis::Value;
 
-use super::pools::{Pools, pool_builder};
-use super::reply::parse_reply;
+use super::pool::{Pool, Pooled};
+use super::replication::wait_for_replicas;
+use super::request::parse_reply;
 use crate::backend::budget::Budget;
 use crate::backend::config::NodeConfig;
-use crate::backend::connection::ConnectionManager;
-use crate::backend::failure::{Cause, Failure};
+use crate::backend::connection::{ConnectionManager, Endpoint};
+use crate::backend::failure::Failure;
 use crate::protocol::{AcquireReply, Command};
 use crate::timing::{BLOCK_TIMEOUT, SUSPENSION};
 
@@ -31,19 +31,15 @@ const MIN_LATENCY: Duration = Duration::from_micros(400);
 
 /// The connections that may block. Nothing else uses them, so nothing else is delayed.
 pub(crate) struct BlockingPool {
-    pool: Pool<ConnectionManager>,
-    pools: Arc<Pools>,
+    connections: Pool,
     /// When blocking last failed to work. Waiters then do without it for [`SUSPENSION`].
     suspended_at: Mutex<Option<Instant>>,
 }
 
 impl BlockingPool {
-    pub(super) fn new(pools: Arc<Pools>, config: &NodeConfig) -> Self {
-        // `try_get` never grows a pool, so it starts out full. Connections open on first use.
-        let builder = pool_builder(BLOCKING_POOL_SIZE, config).min_idle(Some(BLOCKING_POOL_SIZE));
+    pub(super) fn new(endpoint: Arc<Endpoint>, config: &NodeConfig) -> Self {
         Self {
-            pool: builder.build_unchecked(ConnectionManager::new(pools.endpoint.clone())),
-            pools,
+            connections: Pool::new(ConnectionManager::new(endpoint), BLOCKING_POOL_SIZE, config),
             suspended_at: Mutex::default(),
         }
     }
@@ -55,9 +51,8 @@ impl BlockingPool {
     }
 
     /// Returns a connection, which may not be open yet, unless all of them are in use.
-    pub(crate) fn try_get(self: &Arc<Self>) -> Option<BlockingConnection> {
-        let mut connection = self.pool.try_get()?;
-        connection.check_out();
+    pub(crate) fn try_get(self: &Arc<Self>, budget: Budget) -> Option<BlockingConnection> {
+        let connection = self.connections.try_checkout(budget).ok().flatten()?;
         Some(BlockingConnection {
             pool: self.clone(),
             connection,
@@ -72,14 +67,14 @@ impl BlockingPool {
 /// A connection for one blocked claim.
 pub(crate) struct BlockingConnection {
     pool: Arc<BlockingPool>,
-    connection: PooledConnection<ConnectionManager>,
+    connection: Pooled,
 }
 
 impl BlockingConnection {
     /// Returns `None` if the connection cannot be opened.
     pub(crate) fn open(mut self, budget: Budget) -> Option<Self> {
-        let connection = &mut self.connection;
-        if connection.validate(budget).is_err() || connection.ensure_connected(budget).is_err() {
+        let pool = &self.pool.connections;
+        if pool.connect_verified(&mut self.connection, budget).is_err() {
             self.pool.suspend();
             return None;
         }
@@ -114,15 +109,14 @@ impl BlockingConnection {
             Ok(Value::Nil) => matches!(reply, Ok(AcquireReply::Granted(_))) && is_queued(),
             Ok(_) => false,
             // A redirect concerns this lock's slot, and says nothing about blocking on this node.
-            Err(failure) => !matches!(failure.cause, Cause::Moved(_) | Cause::Ask(_)),
+            Err(failure) => !failure.is_redirect(),
         };
         if is_broken {
             self.pool.suspend();
         }
-        let reply = reply?;
+        let reply = self.connection.close_if_malformed(reply)?;
         if acquire.needs_replication(&reply) {
-            let pools = &self.pool.pools;
-            pools.wait_for_replicas(&mut self.connection, budget)?;
+            wait_for_replicas(&self.pool.connections.config, &mut self.connection, budget)?;
         }
         Ok(reply)
     }

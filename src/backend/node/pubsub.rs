@@ -169,7 +169,9 @@ impl ListenerState {
         let subscribe = redis::cmd("SUBSCRIBE")
             .arg(&*client.channel)
             .get_packed_command();
-        connection.send(&subscribe, client.timeouts.budget())?;
+        let budget = client.timeouts.budget();
+        connection.dial(budget)?;
+        connection.send(&subscribe, budget)?;
         self.is_subscribed.store(true, Ordering::Release);
         Ok(connection)
     }
@@ -252,7 +254,7 @@ fn listen(shared: &Weak<Shared>, state: &ListenerState, inbox: &Inbox<()>) -> Re
             client.notify(&message.get_payload::<String>().unwrap_or_default());
         } else if inbox.exit_if(|| state.unsubscribe_if_idle()) {
             return Ok(());
-        } else if !connection.is_usable(Instant::now()) {
+        } else if !connection.is_fit_to_keep() {
             // The connection is due for replacement, or may lead to a former primary. A message
             // that reaches only the old one during the switch is left to the waiter's next poll.
             connection = state.subscribe(&client)?;
@@ -262,7 +264,7 @@ fn listen(shared: &Weak<Shared>, state: &ListenerState, inbox: &Inbox<()>) -> Re
 }
 
 impl Shared {
-    /// Wakes all waiters in case they missed a notification. Their polls are batched so that they
+    /// Wakes all waiters in case they missed a notification. Their polls are multiplexed, so they
     /// cannot exhaust the pool.
     fn wake_all(&self) {
         for waiter in self.waiters.lock().values() {

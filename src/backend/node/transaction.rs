@@ -12,12 +12,14 @@ use std::time::Instant;
 
 use redis::{RedisError, Value};
 
-use super::pools::{Pooled, Pools};
+use super::direct::run_idempotent;
+use super::pool::{Pool, Pooled};
+use super::replication::wait_for_replicas;
 use crate::backend::budget::Budget;
 use crate::backend::connection::ManagedConnection;
 use crate::backend::failure::{Cause, Failure, MIGRATION_HINT};
 use crate::error::{Delivery, Error, ErrorKind};
-use crate::protocol::{Keys, Route, Transaction};
+use crate::protocol::{Keys, Transaction};
 
 /// The known outcomes of an attempt. A [`Failure`] that may have been applied means that the
 /// `EXEC` may still be in flight.
@@ -33,17 +35,17 @@ pub(crate) enum Commit {
 
 /// Runs the transaction once, and leaves its connection fit for the next request.
 pub(super) fn attempt(
-    pools: &Pools,
+    pool: &Pool,
     transaction: &Transaction,
     await_until: Instant,
     budget: Budget,
 ) -> Result<Commit, Failure> {
-    let mut connection = pools.checkout(Route::Main, budget)?;
-    let result = run(pools, &mut connection, transaction, await_until, budget);
+    let mut connection = pool.checkout(budget)?;
+    let result = run(pool, &mut connection, transaction, await_until, budget);
     match result {
         Ok(Commit::Committed(_)) => {
-            let budget = pools.timeouts.budget_for_reply(await_until);
-            if let Err(failure) = pools.wait_for_replicas(&mut connection, budget) {
+            let budget = pool.config.timeouts.budget_for_reply(await_until);
+            if let Err(failure) = wait_for_replicas(&pool.config, &mut connection, budget) {
                 return Ok(Commit::Unreplicated(failure));
             }
         }
@@ -61,28 +63,20 @@ pub(super) fn attempt(
 }
 
 fn run(
-    pools: &Pools,
+    pool: &Pool,
     connection: &mut Pooled,
     transaction: &Transaction,
     await_until: Instant,
     budget: Budget,
 ) -> Result<Commit, Failure> {
-    let prepared = match prepare(pools, connection, transaction, budget) {
-        Err(failure)
-            if failure.cause == Cause::Disconnected
-                || pools.endpoint.may_work_elsewhere(&failure, budget) =>
-        {
-            prepare(pools, connection, transaction, budget)
-        }
-        result => result,
-    };
-    // Whatever became of the first round trip, the application's commands have not been sent.
-    let broken_fence = prepared.map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
+    let broken_fence = run_idempotent(pool, connection, budget, |connection| {
+        prepare(connection, transaction, budget)
+    })?;
     if let Some(index) = broken_fence {
         return Ok(Commit::NotHeld(index));
     }
 
-    let budget = pools.timeouts.budget_for_reply(await_until);
+    let budget = pool.config.timeouts.budget_for_reply(await_until);
     let mut replies = connection.send_pipeline(&transaction.commit(), budget)?;
     match replies.pop() {
         Some(Value::Array(results)) => Ok(Commit::Committed(results)),
@@ -104,21 +98,16 @@ fn run(
             }
             Err(failure)
         }
-        _ => Err(Failure::maybe_applied(Error::new(
-            ErrorKind::Script,
-            "unexpected reply to EXEC",
-        ))),
+        _ => Err(Failure::malformed(&connection.address(), "EXEC")),
     }
 }
 
 /// Makes the first round trip. Returns the index of a fence that does not hold, if there is one.
 fn prepare(
-    pools: &Pools,
-    connection: &mut Pooled,
+    connection: &mut ManagedConnection,
     transaction: &Transaction,
     budget: Budget,
 ) -> Result<Option<usize>, Failure> {
-    pools.connect(connection, budget)?;
     let replies = connection.send_pipeline(&transaction.prepare(), budget)?;
     for reply in &replies {
         // A lock key of the wrong type is simply not held.

@@ -4,44 +4,23 @@ use std::time::Duration;
 
 use super::Primaries;
 use crate::backend::budget::Budget;
-use crate::backend::config::NodeConfig;
 use crate::backend::failure::Failure;
 use crate::backend::node::{BlockingConnection, Notifications};
-use crate::backend::store::{Acquirer, LockStore};
-use crate::error::{Delivery, Error};
-use crate::protocol::{
-    Acquire, AcquireReply, Claim, Command, Keys, Ownership, PrimaryCheck, Renew,
-};
+use crate::backend::store::Acquirer;
+use crate::error::Delivery;
+use crate::protocol::{Acquire, AcquireReply, Claim, Keys, PrimaryCheck};
 
 pub(crate) struct PrimaryAcquirer<'a> {
     primaries: &'a Primaries,
-    config: &'a NodeConfig,
     /// Set if the next attempt is a blocked claim.
     blocking: Option<Box<BlockingConnection>>,
 }
 
 impl<'a> PrimaryAcquirer<'a> {
-    pub(crate) fn new(primaries: &'a Primaries, config: &'a NodeConfig) -> Self {
+    pub(crate) fn new(primaries: &'a Primaries) -> Self {
         Self {
             primaries,
-            config,
             blocking: None,
-        }
-    }
-
-    /// Waits until the replicas have a lock that was granted to a poll.
-    ///
-    /// All polls share one connection, which `WAIT` would block. A renewal writes the lock again
-    /// on another connection, and waits for the replicas there.
-    fn replicate<C>(&self, acquire: &Acquire<C>, budget: Budget) -> Result<(), Failure> {
-        let renew = Renew::new(acquire.keys.clone(), acquire.owner, acquire.ttl);
-        match self.primaries.renew(&renew, budget) {
-            Ok(Ownership::Held) => Ok(()),
-            Ok(Ownership::NotHeld) => Err(Failure::maybe_applied(Error::unavailable(
-                "the lock disappeared before it was replicated",
-            ))),
-            // Whatever became of the renewal, the grant needs a rollback.
-            Err(failure) => Err(failure.with_delivery(Delivery::MaybeApplied)),
         }
     }
 
@@ -51,7 +30,7 @@ impl<'a> PrimaryAcquirer<'a> {
             sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?;
         }
         let node = self.primaries.cached_primary(keys)?;
-        node.blocking.try_get()?.open(budget)
+        node.blocking.try_get(budget)?.open(budget)
     }
 }
 
@@ -71,11 +50,7 @@ impl<C: Claim> Acquirer<C> for PrimaryAcquirer<'_> {
                 result => return result,
             }
         }
-        let reply = self.primaries.execute(acquire, budget)?;
-        if acquire.is_poll && self.config.min_replicas > 0 && acquire.needs_replication(&reply) {
-            self.replicate(acquire, budget)?;
-        }
-        Ok(reply)
+        self.primaries.execute(acquire, budget)
     }
 
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool {

@@ -22,7 +22,7 @@ use super::node::{Addressing, Commit, Node};
 use super::store::{LockStore, TopologyKind};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{
-    Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Renew, Route, Shorten,
+    Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Renew, Shorten,
     Snapshot, Transaction,
 };
 use crate::timing::FAILOVER_DELAY;
@@ -41,7 +41,7 @@ impl Primaries {
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         match self {
-            Self::Standalone(node) => node.execute(command, budget),
+            Self::Standalone(node) => node.execute(Addressing::Direct, command, budget),
             Self::Sentinel(sentinel) => sentinel.execute(command, budget),
             Self::Cluster(cluster) => cluster.execute(command, budget),
         }
@@ -63,7 +63,7 @@ impl Primaries {
             Self::Cluster(cluster) => {
                 let slot = Keys::slot_of(key);
                 let may_resend = |failure: &Failure| failure.delivery == Delivery::NotApplied;
-                cluster.on_slot(slot, check, Route::Main, budget, may_resend, request)
+                cluster.on_slot(slot, check, budget, may_resend, request)
             }
         }
     }

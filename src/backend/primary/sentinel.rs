@@ -27,7 +27,7 @@ use crate::backend::budget::Budget;
 use crate::backend::config::{AddressMapping, NodeConfig};
 use crate::backend::connection::{Endpoint, Tls, invalid_url, join_addresses, parse_voters};
 use crate::backend::failure::{Cause, Failure, Limit};
-use crate::backend::node::Node;
+use crate::backend::node::{Addressing, Node};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{Command, PrimaryCheck};
 use crate::timing::RETRY_DELAY;
@@ -158,7 +158,7 @@ impl Sentinel {
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         self.on_primary(command.primary_check(), budget, |primary| {
-            primary.execute(command, budget)
+            primary.execute(Addressing::Direct, command, budget)
         })
     }
 

@@ -358,8 +358,8 @@ impl LockStore for Redlock {
         self.tally(0, &votes, budget)
     }
 
-    /// Shortens a lease. Unlike a renewal, this uses the ordered queues. It could otherwise reach a
-    /// slow node before the holder's own attempt, which would then store a vote for the full TTL.
+    /// Shortens a lease. Unlike a renewal, this follows the holder's own attempt on one connection.
+    /// On a slow node, that attempt could otherwise arrive later and store a vote for the full TTL.
     fn shorten(&self, shorten: &Shorten, budget: Budget) -> Result<Ownership, Failure> {
         let votes = self.broadcast(shorten, budget)?;
         self.tally(0, &votes, budget)
@@ -506,7 +506,7 @@ impl LockStore for Redlock {
     }
 
     fn has_pending(&self) -> bool {
-        self.voters.iter().any(Voter::has_pending)
+        self.voters.iter().any(|voter| voter.has_pending())
     }
 
     /// Whether waiting for a quorum would only end in another timeout.

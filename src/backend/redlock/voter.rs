@@ -9,19 +9,18 @@
 //! The caller moves on as soon as a quorum has replied, so it may begin its cleanup while a slow
 //! node has yet to see its first request. A vote that is granted after the cleanup belongs to
 //! nobody, and keeps the node from voting for anyone else until it expires. To prevent that, a
-//! [`Voter`] keeps an [`OwnerState`] for each owner ID, and sends the requests of each lock through
-//! one *ordered queue*. A cleanup therefore normally runs last, but there are exceptions:
+//! [`Voter`] keeps an [`OwnerState`] for each owner ID, and sends its requests through one
+//! multiplexer, which keeps them in order. A cleanup therefore runs last, unless the request is on
+//! another connection:
 //!
-//! | The cleanup can overtake a request if | Defense |
+//! | The request | Defense |
 //! |---|---|
-//! | The cleanup fails at once, as when the backlog is full | [`PendingRequest::settle`] |
-//! | The request is sent again, because its script was not cached | [`PendingRequest::settle`] |
-//! | The request is a blocked claim | [`Voter::clean_up`], then [`PendingRequest::settle`] |
-//! | The request has failed, but is still in the network | [`Trace::Indeterminate`] |
+//! | Is a blocked claim | [`Voter::clean_up`], then [`PendingRequest::settle`] |
+//! | Has lost its connection, but is still in the network | [`Trace::Indeterminate`] |
 //!
 //! A *blocked claim* is an attempt that the next waiter sends in advance. It waits on the node
-//! behind a `BLPOP` until the lock is released, so it needs a connection of its own. Renewals also
-//! bypass the ordered queues, but they never create a vote.
+//! behind a `BLPOP` until the lock is released, so it needs a connection of its own. Renewals have
+//! their own connection too, but they never create a vote.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,16 +33,18 @@ use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
-use crate::backend::node::{
-    Addressing, BLOCKING_POOL_SIZE, BlockingConnection, Node, OrderedQueues,
-};
+use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node};
 use crate::error::Delivery;
 use crate::protocol::{
     Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RaiseToken,
     RemoveVote, Renew, RequestVote, RestoreVote, Rollback, YieldVote,
 };
 use crate::timing::RECOVERY_DELAY;
+use crate::util::counter::{Counted, Counter};
 use crate::util::worker::Worker;
+
+/// Callers do not wait for a slow node, so its backlog needs a limit.
+const MAX_BACKLOG: usize = 4096;
 
 /// Receives a node's reply.
 ///
@@ -102,7 +103,7 @@ impl Trace {
 ///
 /// | From | Event | To |
 /// |---|---|---|
-/// | Absent, Untouched, Settled | A request joins the ordered queue | In flight |
+/// | Absent, Untouched, Settled | A request is submitted | In flight |
 /// | Any but Blocked | A blocked claim is sent | Blocked |
 /// | Blocked | The claim has a result, and other requests are pending | In flight |
 /// | In flight, Blocked | The last pending request has a result | Untouched or Settled |
@@ -167,6 +168,7 @@ struct PendingRequest {
     keys: Arc<Keys>,
     owner: Owner,
     is_blocked: bool,
+    _unfinished: Counted,
 }
 
 impl PendingRequest {
@@ -188,12 +190,11 @@ impl PendingRequest {
             return;
         }
 
-        // The entry is gone, so the cleanup may have overtaken this request:
+        // The entry is gone, so the cleanup may have overtaken a blocked claim:
         //
-        // 1. The request is delayed, and the caller wins or gives up without this node.
-        // 2. The cleanup finds nothing to remove, or fails before it is sent. As far as it knows,
-        //    this request has left no trace.
-        // 3. The request arrives, and the node grants it or adds it to the wait queue.
+        // 1. The claim is waiting on this node, and the caller wins or gives up without it.
+        // 2. The cleanup finds nothing to remove.
+        // 3. The claim wakes up, and the node grants it or adds it to the wait queue.
         //
         // Nobody else would remove what it has left, so it sends a rollback of its own. That cannot
         // take a vote from a holder, because an owner ID ends with its cleanup.
@@ -207,44 +208,20 @@ impl PendingRequest {
     }
 }
 
-/// The result of the most recently submitted request that has one. It covers only the ordered
-/// queues, and therefore neither renewals nor blocked claims.
-#[derive(Default)]
-struct LatestResult {
-    submitted_at: Option<Instant>,
-    /// When and why the request failed, if it did.
-    failure: Option<(Instant, Failure)>,
-}
-
-impl LatestResult {
-    fn record(&mut self, submitted_at: Instant, failure: Option<&Failure>) {
-        // Different locks use different connections, so results arrive out of order:
-        //
-        // 1. A request is sent on a connection that is dead.
-        // 2. A later request succeeds on a new connection.
-        // 3. The first request times out.
-        //
-        // That timeout would make a healthy node look failed, so that attempts and cleanups would
-        // not wait for it. Likewise, an old success must not hide a newer failure.
-        if Some(submitted_at) >= self.submitted_at {
-            self.submitted_at = Some(submitted_at);
-            self.failure = failure.map(|failure| (Instant::now(), failure.clone()));
-        }
-    }
-}
-
 /// One client's view of one node, shared by all of its locks.
 pub(super) struct Voter {
     pub(super) node: Arc<Node>,
     timeouts: Timeouts,
-    queues: OrderedQueues,
     /// The threads that wait for the replies to blocked claims.
     blockers: Worker<Box<dyn FnOnce() + Send>>,
-    /// Retries cleanups on this node alone, outside the ordered queues.
+    /// Retries cleanups on this node alone.
     background: BackgroundWorker<Node>,
     /// The owner IDs that still need a cleanup. They are stored without an attempt number.
     owners: Mutex<HashMap<Owner, OwnerState>>,
-    latest: Mutex<LatestResult>,
+    /// When and why the latest request failed, if it did. Renewals and blocked claims do not count.
+    failure: Mutex<Option<(Instant, Failure)>>,
+    /// The requests whose result has not been handled yet, other than renewals.
+    unfinished: Counter,
 }
 
 impl Voter {
@@ -252,65 +229,77 @@ impl Voter {
         let node = Arc::new(node);
         Self {
             timeouts: config.timeouts,
-            queues: node.ordered_queues(config.pool_size),
             blockers: Worker::new("leasehold-block").with_threads(BLOCKING_POOL_SIZE),
             background: BackgroundWorker::new(node.clone(), config),
             owners: Mutex::default(),
-            latest: Mutex::default(),
+            failure: Mutex::default(),
+            unfinished: Counter::default(),
             node,
         }
     }
 
     /// Whether a request or a background cleanup is unfinished, so that `Client::flush` must wait.
     ///
-    /// Every outstanding request but a renewal holds a reference to its voter, and `Redlock` holds
-    /// the only other one. Without that count, a program could flush and exit while its release is
-    /// still queued for a slow node, and the vote would stay there. A request hands its cleanup to
-    /// the background worker before it drops its reference, so the count has to be read first.
-    pub(super) fn has_pending(self: &Arc<Self>) -> bool {
-        Arc::strong_count(self) > 1 || self.background.has_pending()
+    /// A request hands its cleanup to the background worker while it still counts as unfinished, so
+    /// that count has to be read first.
+    pub(super) fn has_pending(&self) -> bool {
+        self.unfinished.get() > 0 || self.background.has_pending()
     }
 
-    /// Returns the round-trip time, or `None` if the [`LatestResult`] is a failure.
+    /// Returns the round-trip time, or `None` if the latest request has failed.
     pub(super) fn latency(&self) -> Option<Duration> {
-        if self.latest.lock().failure.is_some() {
+        if self.failure.lock().is_some() {
             return None;
         }
         Some(self.node.endpoint.health.latency())
     }
 
-    /// Returns the failure with which the node has just refused a connection, if none is open and
-    /// another try would fail in the same way, as with a wrong password or a connection limit.
-    fn connection_refusal(&self) -> Option<Failure> {
-        let (failed_at, failure) = self.latest.lock().failure.clone()?;
-        let will_repeat = failure.is_turned_away || !failure.is_transient();
-        let is_current = failed_at.elapsed() < RECOVERY_DELAY && self.node.is_unreachable();
-        if will_repeat && is_current {
-            Some(failure.with_delivery(Delivery::NotApplied))
-        } else {
-            None
+    /// Fails if the node has a full backlog, or if it has just refused a connection and would do so
+    /// again, as with a wrong password or a connection limit.
+    ///
+    /// Locks still succeed on the other nodes, so no caller backs off. Without this check, the
+    /// backlog would keep growing, or the node would be dialed for every request.
+    fn check_ready(&self) -> Result<(), Failure> {
+        if self.node.requests.outstanding() >= MAX_BACKLOG {
+            return Err(self.node.endpoint.timed_out(Delivery::NotApplied));
         }
+        if let Some((failed_at, failure)) = &*self.failure.lock()
+            && (failure.is_turned_away || !failure.is_transient())
+            && failed_at.elapsed() < RECOVERY_DELAY
+            && self.node.is_unreachable()
+        {
+            return Err(failure.clone().with_delivery(Delivery::NotApplied));
+        }
+        Ok(())
     }
 
-    /// Sends `command` after the earlier requests for its lock, without waiting for the result.
+    /// Sends `command` after the earlier requests, without waiting for the result. It fails at once
+    /// unless the node is [ready](Self::check_ready).
     pub(super) fn submit<C: Command>(
         self: &Arc<Self>,
         command: C,
         budget: Budget,
         report: impl Report<C::Reply>,
     ) {
-        // Locks still succeed on the other nodes, so no caller backs off, and a node that refuses
-        // connections would be dialed again for every request. This result is not recorded in
-        // `latest`, so the node gets another chance after `RECOVERY_DELAY`.
-        if let Some(failure) = self.connection_refusal() {
-            return report(Err(failure));
+        match self.check_ready() {
+            Ok(()) => self.send(command, budget, report),
+            Err(failure) => report(Err(failure)),
         }
+    }
+
+    fn send<C: Command>(
+        self: &Arc<Self>,
+        command: C,
+        budget: Budget,
+        report: impl Report<C::Reply>,
+    ) {
         let voter = self.clone();
-        let submitted_at = Instant::now();
-        self.queues.submit(command, budget, move |result| {
-            let failure = result.as_ref().err();
-            voter.latest.lock().record(submitted_at, failure);
+        let unfinished = self.unfinished.add();
+        self.node.requests.submit(command, budget, move |result| {
+            let failure = result.as_ref().err().cloned();
+            *voter.failure.lock() = failure.map(|failure| (Instant::now(), failure));
             report(result);
+            drop(unfinished);
         });
     }
 
@@ -324,7 +313,7 @@ impl Voter {
         report: impl Report<AcquireReply<NoReply>>,
     ) {
         let connection = if may_block {
-            self.prepare_to_block()
+            self.prepare_to_block(budget)
         } else {
             None
         };
@@ -343,7 +332,7 @@ impl Voter {
         match connection {
             Some(connection) => {
                 let voter = self.clone();
-                let claim = move || report(voter.claim(connection, &request, budget));
+                let claim = move || voter.claim(connection, request, budget, report);
                 let _ = self.blockers.sender().send(Box::new(claim));
             }
             None => self.submit(request, budget, report),
@@ -367,7 +356,7 @@ impl Voter {
     ///
     /// 1. This node's vote is late, and the second round is queued behind it.
     /// 2. The caller gets the lock from the other nodes, and releases it.
-    /// 3. [`is_worth_awaiting`](Self::is_worth_awaiting) finds more requests in the queues than the
+    /// 3. [`is_worth_awaiting`](Self::is_worth_awaiting) finds more requests outstanding than the
     ///    owner ID has pending, and mistakes that for a backlog.
     ///
     /// The release would return without this node, and a program that then exits would leave the
@@ -396,12 +385,10 @@ impl Voter {
         budget: Budget,
         report: impl Report<Ownership>,
     ) {
-        // A strong reference would make `has_pending` wait for a renewal, which needs no cleanup.
-        let voter = Arc::downgrade(self);
+        let voter = self.clone();
         let owner = renew.owner;
         self.node.renewals.submit(renew, budget, move |result| {
             if let Ok(ownership) = &result
-                && let Some(voter) = voter.upgrade()
                 && let Some(state) = voter.owners.lock().get_mut(&owner.without_attempt())
             {
                 state.record_renewal(owner.attempt, *ownership);
@@ -413,7 +400,7 @@ impl Voter {
     /// Asks the node to restore a holder's vote, unless it has it or may be about to grant it.
     ///
     /// Only the watchdog, the thread that renews the lease, calls this. It is joined before the
-    /// cleanup begins, so the cleanup follows this request in the ordered queue. For the same
+    /// cleanup begins, so the cleanup follows this request in the multiplexer. For the same
     /// reason, the entry cannot disappear between the check and `track`, which would recreate it.
     pub(super) fn restore_vote(self: &Arc<Self>, command: &RestoreVote) {
         let owner = command.holder.owner.without_attempt();
@@ -434,7 +421,7 @@ impl Voter {
 
     /// Returns a connection for a blocked claim, or `None` if the attempt should be an ordinary
     /// request. There are as many threads as connections, so a claim does not wait for another.
-    fn prepare_to_block(&self) -> Option<BlockingConnection> {
+    fn prepare_to_block(&self, budget: Budget) -> Option<BlockingConnection> {
         if self.latency().is_none() || !self.node.favors_blocking() {
             return None;
         }
@@ -446,17 +433,18 @@ impl Voter {
         if started.is_err() {
             return None;
         }
-        self.node.blocking.try_get()
+        self.node.blocking.try_get(budget)
     }
 
     /// Sends a blocked claim, and waits for the reply. If blocking does not work, it sends the same
-    /// attempt without the `BLPOP`, which still bypasses the ordered queue.
+    /// attempt as an ordinary request.
     fn claim<C: Claim>(
-        &self,
+        self: &Arc<Self>,
         connection: BlockingConnection,
-        request: &RequestVote<C>,
+        request: RequestVote<C>,
         budget: Budget,
-    ) -> Result<AcquireReply<NoReply>, Failure> {
+        report: impl Report<AcquireReply<NoReply>>,
+    ) {
         // If a claim is granted although nothing ended its `BLPOP`, the connection concludes that
         // wakeups do not work on this node, and suspends blocked claims. `is_queued` rules out a
         // harmless cause:
@@ -468,14 +456,12 @@ impl Voter {
         if let Some(connection) = connection.open(budget)
             && let Some(wake_key) = request.wake_key()
         {
-            match connection.claim(request, &wake_key, is_queued, budget) {
+            match connection.claim(&request, &wake_key, is_queued, budget) {
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
-                result => return result,
+                result => return report(result),
             }
         }
-        // The request needs a connection of its own, which a timeout closes. A pipeline that it
-        // shared with others would stay open, and could deliver it after the last rollback.
-        self.node.execute_alone(Addressing::Direct, request, budget)
+        self.submit(request, budget, report);
     }
 
     /// Counts a request of `owner` as pending. Call this before sending the request, because a
@@ -492,6 +478,7 @@ impl Voter {
             keys: keys.clone(),
             owner,
             is_blocked,
+            _unfinished: self.unfinished.add(),
         }
     }
 
@@ -514,7 +501,8 @@ impl Voter {
         let state = self.owners.lock().get(&owner).copied().unwrap_or_default();
         // A pending request may be a vote that is only slightly late. If the node is still busy
         // with the requests of others too, it has fallen behind the quorum.
-        let is_expected = state.pending > 0 && self.queues.outstanding() <= state.pending as usize;
+        let is_expected =
+            state.pending > 0 && self.node.requests.outstanding() <= state.pending as usize;
         self.latency().is_some() && (state.trace == Trace::Stored || is_expected)
     }
 
@@ -549,6 +537,11 @@ impl Voter {
         let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
         if state.is_untouched() && self.latency().is_some() && is_rollback {
             report(Ok(Ownership::NotHeld));
+        } else if state.is_untouched()
+            && let Err(failure) = self.check_ready()
+        {
+            // Only a cleanup that has nothing to remove is ever turned away.
+            report(Err(failure));
         } else {
             self.send_cleanup(cleanup, state.trace, report);
         }
@@ -556,7 +549,7 @@ impl Voter {
 
     /// Sends `cleanup`, given the `trace` that its owner ID is known to have left.
     ///
-    /// `trace` is incomplete while requests are ahead of the cleanup in the ordered queue:
+    /// `trace` is incomplete while requests are ahead of the cleanup in the multiplexer:
     ///
     /// 1. The cleanup is queued behind an attempt that has no result yet, so `trace` is `Nothing`.
     /// 2. The node grants that attempt, or the attempt times out.
@@ -578,7 +571,7 @@ impl Voter {
         let command = RemoveVote(cleanup.clone());
         // The cleanup gets a full budget, so that it still reaches a slow node after a caller with
         // less time has stopped waiting.
-        self.submit(command, self.timeouts.budget(), move |result| {
+        self.send(command, self.timeouts.budget(), move |result| {
             let owner = cleanup.owner().without_attempt();
             let state = voter.owners.lock().remove(&owner).unwrap_or_default();
             // If too many nodes time out, further releases go straight to the background. Without
@@ -623,8 +616,7 @@ impl CleanupTarget for Node {
 
     fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
         let command = RemoveVote(cleanup.clone());
-        self.execute_alone(Addressing::Direct, &command, budget)
-            .map(drop)
+        self.requests.execute(&command, budget).map(drop)
     }
 
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {
@@ -636,24 +628,5 @@ impl CleanupTarget for Node {
     /// at [`Trace::Indeterminate`]. One that arrives after the repetition too is left to expire.
     fn deferred_hazard(&self, _: &Cleanup) -> Hazard {
         Hazard::LateAcquire
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn result_of_an_older_request_is_ignored() {
-        let mut latest = LatestResult::default();
-        let old = Instant::now();
-        let new = old + RECOVERY_DELAY;
-        let timeout = Failure::timed_out("a", Delivery::MaybeApplied);
-        latest.record(new, None);
-        latest.record(old, Some(&timeout));
-        assert!(latest.failure.is_none());
-        latest.record(new, Some(&timeout));
-        latest.record(old, None);
-        assert!(latest.failure.is_some());
     }
 }

@@ -31,8 +31,8 @@ use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY};
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
 use crate::backend::{
-    Acquirer, Budget, Failure, FollowUp, Hazard, InFlight, Notifications, Origin, Prerequisite,
-    Subscription, Wakeup, follow_up,
+    Acquirer, Budget, Failure, FollowUp, Hazard, Notifications, Origin, Subscription, Wakeup,
+    follow_up,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
@@ -57,8 +57,6 @@ pub(super) struct Waiter<'a, C: Claim> {
     queue: Option<(&'a Subscription, Notifications)>,
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
-    /// The last request of the current owner ID, if it timed out in a pipeline.
-    in_flight: Option<InFlight>,
     block: Block,
     /// The server's latest refusal. It is stale during an outage.
     last_busy: Option<Busy>,
@@ -116,7 +114,6 @@ impl<'a, C: Claim> Waiter<'a, C> {
             acquirer: client.backend.acquirer(queue.is_some()),
             queue,
             delivery: Delivery::NotApplied,
-            in_flight: None,
             block: Block::Unused,
             last_busy: None,
             deadlock_entry: None,
@@ -237,9 +234,6 @@ impl<'a, C: Claim> Waiter<'a, C> {
     fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
         // A request that was never sent does not undo what an earlier one has left.
         self.delivery = self.delivery.max(failure.delivery);
-        // No earlier request is forgotten here. One that is left in flight is the last of its owner
-        // ID, and the rollback that follows takes it.
-        self.in_flight = failure.in_flight.clone();
         self.retry.on_failure(failure)
     }
 
@@ -277,8 +271,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         };
         self.retry.report_outage();
         let wakeup = self.wait_for_next_attempt(delay)?;
-        // The backend collects the polls of all waiters in batches. A notified waiter is likely to
-        // get the lock, so its attempt is sent at once.
+        // A notified waiter is likely to get the lock, so its attempt may use a pooled connection.
         self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
         match self.retry.state.expired(Instant::now()) {
             Some(reason) => Err(self.retry.give_up(reason, || self.busy_error())),
@@ -460,8 +453,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             Hazard::None
         };
         if follow_up(Origin::Unattended, &result, hazard) != FollowUp::Done {
-            let in_flight = self.in_flight.take().map(Prerequisite::Request);
-            self.client.background.submit(rollback, in_flight);
+            self.client.background.submit(rollback, None);
         }
     }
 

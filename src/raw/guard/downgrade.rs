@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Ending, RawGuard};
-use crate::backend::{Hazard, Prerequisite};
+use crate::backend::Hazard;
 use crate::error::{LossReason, Result};
 use crate::protocol::{Downgrade, Holder, Mode, Owner};
 use crate::raw::request::Acquisition;
@@ -69,13 +69,10 @@ impl RawGuard {
             // A downgrade is not a cleanup, and is not repeated after a failover.
             Ok(ownership) => self.conclude(release_writer, Ok(ownership), Hazard::None),
             Err(failure) => {
-                // Either of the two may hold the lock now, so both are freed. If the downgrade is
-                // still in a pipeline, the reader's rollback waits for it, because it would
-                // otherwise run before there is a reader to remove.
+                // Either of the two may hold the lock now, so both are freed.
                 let background = &self.client.background;
-                let in_flight = failure.in_flight.clone().map(Prerequisite::Request);
                 background.submit(release_writer, None);
-                background.submit(self.rollback_command(reader.owner), in_flight);
+                background.submit(self.rollback_command(reader.owner), None);
                 Ending::Deferred(failure.into_write_error())
             }
         }

@@ -22,7 +22,7 @@ use super::exit::Unfinished;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use crate::backend::{Budget, Failure, FollowUp, Hazard, Origin, Prerequisite, follow_up};
+use crate::backend::{Budget, Failure, FollowUp, Hazard, Origin, follow_up};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Ownership, Release, Rollback};
 use crate::telemetry::EventKind;
@@ -260,8 +260,7 @@ impl RawGuard {
         };
         // After a fork, the lock still belongs to the parent.
         if !self.client.context.is_forked() {
-            let watchdog = unjoined.map(Prerequisite::Watchdog);
-            self.client.background.submit(command, watchdog);
+            self.client.background.submit(command, unjoined);
         }
         Ending::AlreadyLost(lost)
     }
@@ -269,8 +268,7 @@ impl RawGuard {
     /// Leaves `command` to the background worker, which first joins the watchdog if it is
     /// `unjoined`.
     fn defer(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, cause: Error) -> Ending {
-        let watchdog = unjoined.map(Prerequisite::Watchdog);
-        self.client.background.submit(command, watchdog);
+        self.client.background.submit(command, unjoined);
         let hint = "the release is retried in the background; failing that, the lease expires";
         Ending::Deferred(cause.with_delivery(Delivery::MaybeApplied).with_hint(hint))
     }

@@ -35,8 +35,10 @@ use crate::util::random;
 use crate::util::signal::Signal;
 use crate::util::worker::Worker;
 
-/// A lock that is released sooner than this never gets a thread.
-const SPAWN_DELAY: Duration = Duration::from_millis(5);
+/// A lock that is released sooner than this never gets a thread, unless its lease is short.
+const MAX_SPAWN_DELAY: Duration = Duration::from_millis(100);
+/// How often the starter looks for watchdogs that are due. Waking it for each lock would cost more.
+const STARTER_INTERVAL: Duration = Duration::from_millis(5);
 /// Timers stop while the machine is suspended but leases do not, so sleeps are capped.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
@@ -223,11 +225,15 @@ fn backoff(ttl: Duration, failures: u32, remaining: Duration) -> Duration {
 
 /// Shortens `delay` by up to a quarter.
 ///
-/// The renewals of a batch fail together. If they retried together too, one that never gets a
-/// reply, as behind a proxy that has lost a shard, would hold up the others until all of them
-/// expire.
+/// The renewals on one socket fail together. If they retried together too, one that never gets a
+/// reply could hold up the others every time.
 fn jitter(delay: Duration) -> Duration {
     delay - random::up_to(delay / 4)
+}
+
+/// Returns how long a lease with this much time `remaining` does without a watchdog.
+fn spawn_delay(remaining: Duration) -> Duration {
+    MAX_SPAWN_DELAY.min(remaining / 20)
 }
 
 /// A lease's watchdog, which may not have been spawned yet.
@@ -276,6 +282,14 @@ impl SlotState {
 }
 
 impl WatchdogSlot {
+    /// Whether it is too early to spawn the watchdog. An exit needs it at once, to shorten the lease.
+    fn is_early(&self) -> bool {
+        let SlotState::Pending(lease) = &*self.0.lock() else {
+            return false;
+        };
+        lease.held_for() < spawn_delay(lease.remaining()) && !lease.context.exit.has_begun()
+    }
+
     /// Spawns the watchdog, unless the lease has ended or its release has begun.
     fn start(self: &Arc<Self>) -> Result<()> {
         // The slot stays locked until the thread is stored in it. Otherwise:
@@ -355,14 +369,14 @@ fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Opt
     while let Ok(first) = slots.recv() {
         let mut batch = vec![first];
         while !batch.is_empty() {
-            // Slots that arrive during the sleep wait for the next one, so each gets a full delay.
+            thread::sleep(STARTER_INTERVAL);
             batch.extend(slots.try_iter());
-            thread::sleep(SPAWN_DELAY);
             let mut last_error = None;
             for weak in std::mem::take(&mut batch) {
-                if let Some(slot) = weak.upgrade()
-                    && let Err(error) = slot.start()
-                {
+                let Some(slot) = weak.upgrade() else { continue };
+                if slot.is_early() {
+                    batch.push(weak);
+                } else if let Err(error) = slot.start() {
                     last_error = Some(error);
                     batch.push(weak);
                 }
@@ -375,6 +389,12 @@ fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_lease_gets_its_watchdog_sooner() {
+        let delay = |millis| spawn_delay(Duration::from_millis(millis)).as_millis();
+        assert_eq!([30_000, 2000, 600, 50].map(delay), [100, 100, 30, 2]);
+    }
 
     #[test]
     fn renewal_timeout_shrinks_as_the_deadline_approaches() {

@@ -49,61 +49,6 @@ fn unresponsive_node_neither_blocks_contenders_nor_keeps_a_key() {
     }
 }
 
-/// The release does not fit into the node's backlog, so it ends before the acquire is sent.
-#[test]
-fn acquire_that_its_release_overtakes_is_rolled_back() -> TestResult {
-    const MAX_BACKLOG: usize = 4096;
-    let redlock = RedlockFixture::start(3);
-    // The acquire is dropped if it stays in the backlog for an I/O timeout or a sixth of the TTL.
-    let (timeout, ttl) = (secs(60), secs(360));
-    let builder = redlock.builder().ttl(ttl).max_ttl(ttl);
-    let builder = builder.io_timeout(timeout).connect_timeout(timeout);
-    let client = builder.build()?;
-    let (mutex, slow) = (client.mutex("job"), &redlock.nodes[2]);
-    let stuck = inject_once(slow, "inspect", Action::DropRequest);
-    mutex.is_locked()?;
-    assert!(stuck.wait_hit(TIMEOUT));
-
-    let guard = mutex.lock()?;
-    // Concurrent requests are pipelined, which keeps this well below the timeout under load.
-    thread::scope(|scope| {
-        for _ in 0..64 {
-            scope.spawn(|| (0..MAX_BACKLOG / 64).for_each(|_| assert!(mutex.is_locked().unwrap())));
-        }
-    });
-    guard.unlock()?;
-
-    let acquires = slow.watch(|request: &Request| request.runs("acquire"));
-    slow.proxy.disconnect_all();
-    assert!(acquires.wait_hit(TIMEOUT));
-    assert!(client.flush(TIMEOUT));
-    assert_eq!(slow.proxy.count(is_release), 0);
-    assert!(!slow.exists("job"));
-    Ok(())
-}
-
-#[test]
-fn request_does_not_wait_for_that_of_another_lock() -> TestResult {
-    let redlock = RedlockFixture::start(3);
-    let client = with_longest_timeouts(redlock.builder()).build()?;
-    let withhold = |n: &ProxiedServer| {
-        n.proxy
-            .once(runs_on("acquire", "stuck"), Action::DropRequest)
-    };
-    let withheld = Vec::from_iter(redlock.nodes.iter().map(withhold));
-    let mutex = client.mutex("stuck");
-    let stuck = thread::spawn(move || mutex.lock().map(drop));
-    assert!(withheld.iter().all(|rule| rule.wait_hit(TIMEOUT)));
-
-    client.mutex("job").try_lock_for(TIMEOUT)?.unlock()?;
-    assert!(!stuck.is_finished());
-    redlock
-        .nodes
-        .iter()
-        .for_each(|node| node.proxy.disconnect_all());
-    Ok(join_thread(stuck)?)
-}
-
 /// The cleanups that have piled up must not take a round trip each.
 #[test]
 fn thawed_node_is_cleaned_up_in_few_round_trips() -> TestResult {
@@ -136,17 +81,21 @@ fn thawed_node_is_cleaned_up_in_few_round_trips() -> TestResult {
 #[test]
 fn request_that_was_never_sent_needs_no_cleanup() -> TestResult {
     let redlock = RedlockFixture::start(3);
-    let client = with_longest_timeouts(redlock.builder()).build()?;
+    let with_password = |node: &ProxiedServer| node.proxy.url().replace("://", "://default:any@");
+    let builder = redlock
+        .builder()
+        .redlock(redlock.nodes.iter().map(with_password));
+    let client = with_longest_timeouts(builder).build()?;
     let (mutex, slow) = (client.mutex("job"), &redlock.nodes[2]);
-    let stuck = inject_once(slow, "inspect", Action::DropRequest);
+    let stuck = slow.proxy.once(named("AUTH"), Action::DropRequest);
     mutex.is_locked()?;
     assert!(stuck.wait_hit(TIMEOUT));
-    // The attempt waits behind that request until its caller's deadline has passed.
+    // The attempt waits for that connection until its caller's deadline has passed.
     let guard = mutex.try_lock_for(secs(2))?;
     thread::sleep(secs(3));
     slow.proxy.disconnect_all();
     eventually("the inspection is retried", || {
-        slow.proxy.count(is_admin) == 2
+        slow.proxy.count(is_admin) == 1
     });
     guard.unlock()?;
     assert!(client.flush(TIMEOUT));

@@ -82,22 +82,14 @@ impl ProxiedServer {
         self.proxy.always(matches, Action::DelayReply(ms(0)))
     }
 
-    /// Asserts that `release` notifies `waiters` subscribed clients. It must also join them.
-    ///
-    /// A client polls on a dedicated connection, and answers a notification on a pooled one.
-    #[track_caller]
-    pub fn assert_notifies(&self, waiters: usize, attempt: impl Matcher, release: impl FnOnce()) {
-        // The proxy serves each connection on its own thread.
-        let (sender, connections) = std::sync::mpsc::channel();
-        let rule = self.watch(move |r| attempt(r) && sender.send(thread::current().id()).is_ok());
-        // Skip the poll that subscribing triggers, then release just after every waiter has polled.
-        assert!(rule.wait_hits(2 * waiters, TIMEOUT));
-        thread::sleep(ms(400));
-        assert!(rule.wait_hits(rule.hits() + waiters, TIMEOUT));
-        let polling: Vec<_> = connections.try_iter().collect();
-        release();
-        let notified = connections.try_iter().filter(|c| !polling.contains(c));
-        assert_eq!(notified.count(), waiters, "notified waiters");
+    /// Makes the next renewal hang while it connects. The client must authenticate, and must have
+    /// one connection. The rule's second hit shows that the renewal is stuck.
+    pub fn stall_next_renewal(&self) -> RuleHandle {
+        // The renewal would otherwise fall back on the open connection.
+        self.proxy
+            .once(named("PING"), Action::DisconnectBeforeRequest);
+        self.proxy
+            .rule(named("AUTH"), Action::DropReply, Times::N(2))
     }
 
     /// Advances the clock of `client` while the next matching request is in flight.

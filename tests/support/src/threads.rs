@@ -35,7 +35,9 @@ pub fn thread_count() -> Option<usize> {
 
 /// Runs `f` with the soft limit of `resource` set to zero. Call it only from a child process.
 pub fn with_exhausted<T>(resource: Resource, f: impl FnOnce() -> T) -> T {
-    let (limit, current) = (getrlimit(resource), Some(0));
+    let limit = getrlimit(resource);
+    // The standard streams use up three descriptors.
+    let current = Some(if resource == Resource::Nofile { 3 } else { 0 });
     setrlimit(resource, Rlimit { current, ..limit }).unwrap();
     let result = f();
     setrlimit(resource, limit).unwrap();

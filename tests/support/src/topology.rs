@@ -65,8 +65,10 @@ pub const DEFAULT_POOL_SIZE: usize = 8;
 ///
 /// How many of them are open depends on scheduling, so a test cannot rely on a smaller limit.
 pub const fn max_connections(pool_size: usize) -> usize {
-    let (watchdogs, polls, blocked_claims, pubsub) = (3, 1, 2, 1);
-    pool_size + watchdogs + polls + blocked_claims + pubsub
+    let multiplexers = 2;
+    let blocked_claims = 2;
+    let pubsub = 1;
+    pool_size + multiplexers + blocked_claims + pubsub
 }
 
 /// Returns a builder for a [`Topology::spec`], typically in a child process.

@@ -1,6 +1,6 @@
 //! TLS over one of our own sockets, through rustls.
 
-use std::io;
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::Tls;
-use crate::backend::connection::socket::Stream;
+use crate::backend::connection::socket::{Stream, Transport};
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::util::crypto;
 
@@ -101,31 +101,33 @@ impl Session {
     ///
     /// rustls would do this on the first write, but it has no deadline for the whole exchange, and
     /// a failure would then leave the outcome of that request indeterminate.
-    pub(crate) fn handshake<S: Stream>(
+    pub(crate) fn handshake(
         self,
-        mut stream: S,
+        mut stream: Stream,
         deadline: Instant,
-    ) -> io::Result<StreamOwned<ClientConnection, S>> {
+    ) -> io::Result<StreamOwned<ClientConnection, Stream>> {
         let Self(mut connection) = self;
         while connection.is_handshaking() || connection.wants_write() {
-            stream.set_timeout(deadline.saturating_duration_since(Instant::now()))?;
+            stream.timeout = deadline.saturating_duration_since(Instant::now());
             if connection.wants_write() {
                 connection.write_tls(&mut stream)?;
             } else if connection.read_tls(&mut stream)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             } else if let Err(error) = connection.process_new_packets() {
                 // Send the alert, so that the server's log names the problem.
-                let _ = connection.write_tls(&mut stream);
+                connection.write_tls(&mut stream)?;
+                stream.flush()?;
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
         }
+        stream.flush()?;
         Ok(StreamOwned::new(connection, stream))
     }
 }
 
-impl<S: Stream> Stream for StreamOwned<ClientConnection, S> {
-    fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
-        self.sock.set_timeout(timeout)
+impl Transport for StreamOwned<ClientConnection, Stream> {
+    fn stream(&mut self) -> &mut Stream {
+        &mut self.sock
     }
 }
 

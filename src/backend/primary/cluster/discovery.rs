@@ -21,7 +21,6 @@ use crate::backend::connection::Endpoint;
 use crate::backend::failure::Limit;
 use crate::backend::node::Node;
 use crate::error::{Error, Result};
-use crate::protocol::Route;
 use crate::util::clock::{BootTime, Clock};
 
 /// How often a busy client refreshes the map, so that it knows the new nodes when it needs them.
@@ -77,7 +76,6 @@ impl Discovery {
     /// caller has just run into. Unless its map satisfies `is_fresh`, the caller begins another.
     pub(super) fn refresh(
         self: &Arc<Self>,
-        route: Route,
         budget: Budget,
         is_fresh: impl Fn(&SlotMap) -> bool,
     ) -> Result<Arc<SlotMap>> {
@@ -106,14 +104,14 @@ impl Discovery {
             if state.is_refreshing {
                 self.finished.wait_until(&mut state, budget.deadline());
             } else {
-                self.begin_refresh(&mut state, route, budget);
+                self.begin_refresh(&mut state, budget);
             }
         }
     }
 
     /// Refreshes the map if that is due, or if `primary` has put it in doubt. Only the caller that
     /// begins the refresh waits for it, and a failure is not repeated until the next one is due.
-    pub(super) fn refresh_if_due(self: &Arc<Self>, primary: &Member, route: Route, budget: Budget) {
+    pub(super) fn refresh_if_due(self: &Arc<Self>, primary: &Member, budget: Budget) {
         let now = self.clock.now();
         let mut state = self.state.lock();
         let is_due = state.last_refresh.as_ref().is_none_or(|(began_at, _)| {
@@ -122,7 +120,7 @@ impl Discovery {
         if !is_due || state.is_refreshing {
             return;
         }
-        self.begin_refresh(&mut state, route, budget);
+        self.begin_refresh(&mut state, budget);
         // The state was unlocked, so the refresh may have finished, and notified nobody.
         if state.is_refreshing {
             self.finished.wait_until(&mut state, budget.deadline());
@@ -131,28 +129,23 @@ impl Discovery {
 
     /// Begins a refresh. The caller's `budget` applies only if it has to run on the caller's
     /// thread.
-    fn begin_refresh(
-        self: &Arc<Self>,
-        state: &mut MutexGuard<'_, State>,
-        route: Route,
-        budget: Budget,
-    ) {
+    fn begin_refresh(self: &Arc<Self>, state: &mut MutexGuard<'_, State>, budget: Budget) {
         // Set this before unlocking, so that other callers wait instead of beginning one too.
         state.is_refreshing = true;
         MutexGuard::unlocked(state, || {
             let discovery = self.clone();
-            let run = move || discovery.run_refresh(route, discovery.config.timeouts.budget());
+            let run = move || discovery.run_refresh(discovery.config.timeouts.budget());
             let builder = thread::Builder::new().name("leasehold-slots".into());
             if builder.spawn(run).is_err() {
                 // A process that has run out of threads must still renew its leases.
-                self.run_refresh(route, budget);
+                self.run_refresh(budget);
             }
         });
     }
 
-    fn run_refresh(&self, route: Route, budget: Budget) {
+    fn run_refresh(&self, budget: Budget) {
         let began_at = self.clock.now();
-        let result = self.fetch_map(began_at, route, budget);
+        let result = self.fetch_map(began_at, budget);
         let mut state = self.state.lock();
         let result = match result {
             Ok(map) => {
@@ -169,13 +162,13 @@ impl Discovery {
         self.finished.notify_all();
     }
 
-    fn fetch_map(&self, now: BootTime, route: Route, budget: Budget) -> Result<SlotMap> {
+    fn fetch_map(&self, now: BootTime, budget: Budget) -> Result<SlotMap> {
         let mut candidates = self.contacts();
         candidates.sort_by_cached_key(|member| member.rank(now));
         let previous = self.map();
         let nothing = Report::default();
         let known = previous.as_ref().map_or(&nothing, |map| &map.report);
-        let (source, report) = survey::run(&candidates, known, &self.clock, route, budget)?;
+        let (source, report) = survey::run(&candidates, known, &self.clock, budget)?;
 
         let mut members = self.members();
         let map = SlotMap::new(report, source.clone(), now, |(host, port)| {

@@ -33,7 +33,7 @@ use crate::backend::connection::{Endpoint, Tls, join_addresses};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::{Addressing, Node, resolve_retry};
 use crate::error::{Delivery, Error, Result};
-use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew, Route};
+use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew};
 
 const MAX_REDIRECTS: u32 = 5;
 
@@ -92,15 +92,10 @@ impl Cluster {
         self.on_slot(
             Keys::slot_of(&command.keys().lock),
             command.primary_check(),
-            command.route(),
             budget,
             may_resend,
             |node, addressing| {
-                let result = match addressing {
-                    Addressing::Direct => node.execute(command, budget),
-                    // `ASKING` applies only to the next command on its connection.
-                    Addressing::Asking => node.execute_alone(addressing, command, budget),
-                };
+                let result = node.execute(addressing, command, budget);
                 let result = resolve_retry(&node.endpoint, command, earlier, result);
                 if let Err(failure) = &result {
                     // The next attempt has to know whether this one may have been applied.
@@ -119,17 +114,16 @@ impl Cluster {
         &self,
         slot: u16,
         check: PrimaryCheck,
-        route: Route,
         budget: Budget,
         may_resend: impl Fn(&Failure) -> bool,
         mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let primary = self.locate(slot, check, route, budget)?;
+        let primary = self.locate(slot, check, budget)?;
         let failure = match self.follow_redirects(primary.clone(), budget, &mut request) {
             Err(failure) if may_indicate_failover(&failure) && may_resend(&failure) => failure,
             result => return result,
         };
-        let refreshed = self.discovery.refresh(route, briefly(budget), |_| false);
+        let refreshed = self.discovery.refresh(briefly(budget), |_| false);
         match refreshed.ok().and_then(|map| map.primary(slot).cloned()) {
             Some(successor) if !Arc::ptr_eq(&successor, &primary) => {
                 self.follow_redirects(successor, budget, &mut request)
@@ -139,27 +133,20 @@ impl Cluster {
     }
 
     /// Returns the primary of `slot`, according to the table at the top of this file.
-    fn locate(
-        &self,
-        slot: u16,
-        check: PrimaryCheck,
-        route: Route,
-        budget: Budget,
-    ) -> Result<Arc<Member>> {
+    fn locate(&self, slot: u16, check: PrimaryCheck, budget: Budget) -> Result<Arc<Member>> {
         let now = self.discovery.clock.now();
         let is_fresh = |map: &SlotMap| map.is_fresh(slot, now);
         match self.cached_member(slot) {
             Some(primary) if primary.is_responsive(now) => {
-                self.discovery
-                    .refresh_if_due(&primary, route, briefly(budget));
+                self.discovery.refresh_if_due(&primary, briefly(budget));
             }
             // These requests concern a lock that is already held, so they cannot acquire one on the
             // wrong node. A primary that is cut off stops serving them by itself.
             Some(_) if check != PrimaryCheck::Recent => {
-                let _ = self.discovery.refresh(route, briefly(budget), is_fresh);
+                let _ = self.discovery.refresh(briefly(budget), is_fresh);
             }
             _ => {
-                self.discovery.refresh(route, budget, is_fresh)?;
+                self.discovery.refresh(budget, is_fresh)?;
             }
         }
         self.cached_member(slot).ok_or_else(|| {
@@ -265,7 +252,7 @@ impl Cluster {
 
     /// Returns all primaries according to a fresh slot map.
     pub(crate) fn primaries(&self, budget: Budget) -> Result<Vec<Arc<Node>>> {
-        let map = self.discovery.refresh(Route::Main, budget, |_| false)?;
+        let map = self.discovery.refresh(budget, |_| false)?;
         let nodes = map.primaries.iter().map(|primary| primary.node.clone());
         Ok(nodes.collect())
     }

@@ -6,9 +6,10 @@ use std::ops::RangeInclusive;
 use redis::{InfoDict, Value, from_redis_value_ref};
 
 use crate::backend::budget::Budget;
+use crate::backend::connection::ManagedConnection;
+use crate::backend::failure::Failure;
 use crate::backend::node::Node;
 use crate::error::{Error, Result};
-use crate::protocol::Route;
 
 /// A host and a port, as the cluster announces them.
 pub(super) type Address = (String, u16);
@@ -28,11 +29,17 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn fetch(node: &Node, route: Route, budget: Budget) -> Result<Self> {
+    pub(super) fn fetch(node: &Node, budget: Budget) -> Result<Self> {
+        Ok(node.run_idempotent(budget, |connection| Self::query(connection, budget))?)
+    }
+
+    fn query(connection: &mut ManagedConnection, budget: Budget) -> Result<Self, Failure> {
         // In this order, the slots are at least as recent as the epoch.
-        let [info, slots] =
+        let requests =
             ["INFO", "SLOTS"].map(|name| redis::cmd("CLUSTER").arg(name).get_packed_command());
-        let (info, slots) = node.query_with_optional(route, &info, &slots, budget)?;
+        let mut replies = connection.send_batch(&requests, budget);
+        let slots = replies.remove(1)?;
+        let info = replies.remove(0).ok();
 
         let mut report = Self::default();
         for entry in slots.as_sequence().unwrap_or_default() {
@@ -40,7 +47,7 @@ impl Report {
         }
         if report.primaries.is_empty() {
             let error = Error::unavailable("the cluster has no slots assigned");
-            return Err(error.on_node(&node.address()));
+            return Err(error.on_node(&connection.address()).into());
         }
         if let Some(info) = info.and_then(|info| from_redis_value_ref::<InfoDict>(&info).ok()) {
             let number = |field| info.get::<u64>(field);

@@ -23,7 +23,6 @@ use super::member::Member;
 use super::report::Report;
 use crate::backend::budget::Budget;
 use crate::error::{Delivery, Error, Result};
-use crate::protocol::Route;
 use crate::util::clock::Clock;
 use crate::util::worker::recv_parked;
 
@@ -69,7 +68,6 @@ pub(super) fn run(
     candidates: &[Arc<Member>],
     known: &Report,
     clock: &Clock,
-    route: Route,
     budget: Budget,
 ) -> Result<(Arc<Member>, Report)> {
     let (sender, replies) = unbounded();
@@ -82,7 +80,7 @@ pub(super) fn run(
         if let Some(member) = unasked.next() {
             // A frozen node never says that it has failed, so assume that until it answers.
             member.pass_over(clock.now());
-            ask(member, route, budget, &sender);
+            ask(member, budget, &sender);
             pending.push(member);
         } else if pending.is_empty() {
             break;
@@ -138,11 +136,11 @@ pub(super) fn run(
 }
 
 /// Queries `member` on a new thread, and sends its reply to `replies`.
-fn ask(member: &Arc<Member>, route: Route, budget: Budget, replies: &Sender<Reply>) {
+fn ask(member: &Arc<Member>, budget: Budget, replies: &Sender<Reply>) {
     let member = member.clone();
     let replies = replies.clone();
     let query = move |budget| {
-        let report = Report::fetch(&member.node, route, budget);
+        let report = Report::fetch(&member.node, budget);
         let _ = replies.send((member, report));
     };
     let on_thread = query.clone();

@@ -26,8 +26,7 @@ pub(super) struct Connection {
     client_closed: AtomicBool,
     closed: AtomicBool,
     black_holed: AtomicBool,
-    /// Set from a dropped request or reply until the next round trip. RESP matches replies by
-    /// position, so the client would misattribute the remaining replies of a pipeline.
+    /// Set by a dropped reply. TCP cannot lose one message and deliver the next.
     suppress_replies: AtomicBool,
     from_sentinel: AtomicBool,
 }
@@ -96,6 +95,7 @@ impl Connection {
                 upstream,
                 write_buffer: Vec::new(),
                 deferred: Vec::new(),
+                has_dropped_request: false,
             };
             let replies = ReplyForwarder {
                 shared,
@@ -166,6 +166,8 @@ struct RequestForwarder<'a> {
     write_buffer: Vec<u8>,
     /// Requests withheld by [`Action::DeliverAfterClose`], with their raw bytes.
     deferred: Vec<(Arc<Request>, Vec<u8>)>,
+    /// Whether the replies to all further requests are dropped. Earlier ones are still delivered.
+    has_dropped_request: bool,
 }
 
 impl RequestForwarder<'_> {
@@ -204,9 +206,6 @@ impl RequestForwarder<'_> {
         } else {
             // Requests sent while a reply is outstanding belong to the same round trip.
             let new_round_trip = !batch.is_empty() && self.conn.replies.lock().is_empty();
-            if new_round_trip {
-                self.conn.suppress_replies.store(false, Ordering::SeqCst);
-            }
             self.shared
                 .update(|state| state.stats.record(requests(), new_round_trip));
             for (request, raw) in batch {
@@ -227,7 +226,7 @@ impl RequestForwarder<'_> {
         };
         let on_reply = match &rule.action {
             Action::DropRequest => {
-                self.conn.suppress_replies.store(true, Ordering::SeqCst);
+                self.has_dropped_request = true;
                 rule.record_hit(self.shared);
                 return Ok(());
             }
@@ -268,6 +267,11 @@ impl RequestForwarder<'_> {
         action: ReplyAction,
         rule: Option<Arc<Rule>>,
     ) {
+        let action = if self.has_dropped_request {
+            ReplyAction::Drop
+        } else {
+            action
+        };
         self.conn.replies.lock().push(request, action, rule);
         self.write_buffer.extend_from_slice(raw);
     }
@@ -326,7 +330,6 @@ impl ReplyForwarder<'_> {
         let Some(reply) = self.conn.replies.lock().match_reply(frame) else {
             return self.send(frame);
         };
-        // This must precede `pop_completed`, after which a new round trip can clear the flag.
         if matches!(reply.action, ReplyAction::Drop) {
             self.conn.suppress_replies.store(true, Ordering::SeqCst);
         }

@@ -3,6 +3,7 @@
 //! The harness uses the real `std::sync`, so none of its locks may be held across a yield.
 
 use std::env;
+use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -41,6 +42,8 @@ pub(crate) fn explore(scenario: fn(Client, &str)) -> usize {
         .min_idle(Some(0))
         .build(ConnectionManager::open(&server.url()).unwrap())
         .unwrap();
+    // Dropping a connection locks a mutex, which is only possible inside the scheduler.
+    let pool = ManuallyDrop::new(pool);
     let admin = redis::Client::open(server.url()).unwrap();
     let admin = Mutex::new(admin.get_connection().unwrap());
 
@@ -56,7 +59,7 @@ pub(crate) fn explore(scenario: fn(Client, &str)) -> usize {
     let total_renewals = renewals.clone();
     Runner::new(RandomScheduler::new(interleavings), config).run(move || {
         let name = uuid::Uuid::new_v4().to_string();
-        let builder = Client::builder().pool(pool.clone()).ttl(TTL);
+        let builder = Client::builder().pool(r2d2::Pool::clone(&pool)).ttl(TTL);
         let builder = builder.local_handoff(Duration::from_secs(60));
         scenario(builder.build().unwrap(), &name);
 

@@ -1,4 +1,4 @@
-//! Renewals that wait for a connection share one round trip.
+//! The renewals of any number of locks share one connection.
 
 use parking_lot::Mutex;
 
@@ -60,7 +60,7 @@ fn hold_locks(deployment: Deployment, count: usize, link: Duration, ttl: Duratio
     });
 }
 
-/// One request at a time on each of three connections could renew 90 of these locks.
+/// One request at a time could renew 30 of these locks.
 #[rstest]
 fn renewals_keep_up_on_a_slow_link(
     #[values(Deployment::Standalone, Deployment::Replicated, Deployment::Redlock)]
@@ -94,24 +94,17 @@ fn renewal_that_is_resent_after_noscript_waits_for_the_replica() -> TestResult {
     wait_for_renewals(&client, 1);
     let requests = servers.proxy().commands();
     let names = Vec::from_iter(requests.iter().map(|request| request.name()));
-    assert_eq!(names[..3], ["EVALSHA", "EVAL", "WAIT"]);
+    assert!(
+        names.windows(2).any(|pair| pair == ["EVAL", "WAIT"]),
+        "{names:?}"
+    );
     Ok(guard.unlock()?)
 }
 
 #[test]
 fn unsent_renewal_is_discarded_when_its_guard_is_dropped() -> TestResult {
     let redis = ProxiedServer::start();
-    let client = client_with_long_timeouts(redis.builder());
-    let stuck = redis.proxy.always(is_renewal, DropRequest);
-    // Occupies all three watchdog connections. The TTLs shrink so that advancing the clock for
-    // one lock does not expire the others.
-    let ttl = |n: u32| LONG_TTL / 4_u32.pow(n);
-    let _guards = [0, 1, 2].map(|n| {
-        redis.suspend_during(is_acquire, &client, ttl(n) / 3);
-        let guard = client.mutex(n.to_string()).with_ttl(ttl(n)).lock();
-        assert!(stuck.wait_hits(n as usize + 1, TIMEOUT));
-        guard
-    });
+    let (client, _first) = with_stalled_renewals(&redis);
     redis.suspend_during(is_acquire, &client, secs(20));
     let guard = client
         .mutex("job")
@@ -123,7 +116,6 @@ fn unsent_renewal_is_discarded_when_its_guard_is_dropped() -> TestResult {
     thread::sleep(secs(1));
     let release = thread::spawn(move || guard.unlock());
     thread::sleep(secs(1));
-    stuck.remove();
     redis.proxy.disconnect_all();
     let _ = join_thread(release);
     wait_until_ended(&lease);

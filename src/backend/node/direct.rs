@@ -1,0 +1,81 @@
+//! Runs a request on the caller's thread, with a connection to itself.
+
+use redis::Value;
+
+use super::pool::{Pool, Pooled};
+use super::replication::wait_for_replicas;
+use super::request::{Request, Retry};
+use crate::backend::budget::Budget;
+use crate::backend::connection::ManagedConnection;
+use crate::backend::failure::Failure;
+use crate::error::Delivery;
+use crate::protocol::Command;
+
+/// How a request reaches a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Addressing {
+    Direct,
+    /// After a cluster's `ASK` redirect, which requires `ASKING` before each command.
+    Asking,
+}
+
+impl Addressing {
+    pub(super) fn send(
+        self,
+        connection: &mut ManagedConnection,
+        request: &[u8],
+        budget: Budget,
+    ) -> Result<Value, Failure> {
+        if self == Self::Asking {
+            connection.send(&redis::cmd("ASKING").get_packed_command(), budget)?;
+        }
+        connection.send(request, budget)
+    }
+}
+
+/// Executes `command` on `connection`, and waits for replicas if its reply needs that.
+pub(super) fn execute<C: Command>(
+    pool: &Pool,
+    mut connection: Pooled,
+    addressing: Addressing,
+    command: &C,
+    budget: Budget,
+) -> Result<C::Reply, Failure> {
+    let mut request = Request::new(command, budget);
+    let reply = loop {
+        let connected = if request.needs_ping {
+            pool.connect_verified(&mut connection, budget)
+        } else {
+            pool.connect(&mut connection, budget)
+        };
+        match connected.and_then(|()| addressing.send(&mut connection, &request.encode(), budget)) {
+            Err(failure) if request.prepare_resend(pool.endpoint(), &failure) => {}
+            reply => break reply,
+        }
+    };
+    let reply = connection.close_if_malformed(request.conclude(pool.endpoint(), command, reply))?;
+    if command.needs_replication(&reply) {
+        wait_for_replicas(&pool.config, &mut connection, budget)?;
+    }
+    Ok(reply)
+}
+
+/// Opens `connection`, and calls `request` with it. It must not matter whether the server has run
+/// that request, so every failure counts as not applied.
+pub(super) fn run_idempotent<T>(
+    pool: &Pool,
+    connection: &mut Pooled,
+    budget: Budget,
+    request: impl Fn(&mut ManagedConnection) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let mut retry = Retry::default();
+    loop {
+        let result = pool
+            .connect(connection, budget)
+            .and_then(|()| request(connection));
+        match result.map_err(|failure| failure.with_delivery(Delivery::NotApplied)) {
+            Err(failure) if retry.try_claim(pool.endpoint(), &failure, budget) => {}
+            result => return result,
+        }
+    }
+}

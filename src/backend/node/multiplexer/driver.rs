@@ -1,0 +1,348 @@
+//! The thread of a multiplexer.
+//!
+//! | State | New requests | Ends when |
+//! |---|---|---|
+//! | Idle | Wake the thread | A request arrives |
+//! | Connecting | Are queued | There is a socket, or the requests so far have failed |
+//! | Streaming | Are written at once | Every reply has arrived, or the socket has to drain |
+//! | Draining | Are queued | Every reply has arrived |
+//!
+//! A socket drains if it is due for replacement, if another thread needs it, or if a `WAIT` is
+//! blocking it. The thread returns its socket only when nothing is in flight, so the requests stay
+//! in order even if the next ones get another socket.
+//!
+//! The socket is closed if it breaks or stays silent, if the primary changes, or if a reply has the
+//! wrong shape. Whatever was in flight may then have been applied.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use redis::Value;
+
+use super::entry::{Entry, Finished, OnReplicated};
+use super::mailbox::Inbox;
+use crate::backend::connection::Purpose;
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::pool::{Pool, Pooled};
+use crate::backend::node::replication::ReplicaWait;
+use crate::protocol::Route;
+use crate::timing::MIN_MEANINGFUL_TIMEOUT;
+use crate::util::worker::recv_parked;
+
+/// How many replies are read between two writes. Reading all of them first would make the callers
+/// move in one convoy, so that they and the server would take turns being idle.
+const REPLIES_PER_WRITE: usize = 8;
+
+pub(super) struct Driver {
+    pool: Arc<Pool>,
+    inbox: Inbox,
+    /// Requests to write again. They precede those in `queued`, which were submitted later.
+    resends: Vec<Entry>,
+    queued: Vec<Entry>,
+    /// Requests that have been written, in the order in which their replies will arrive.
+    in_flight: VecDeque<Entry>,
+    /// The `WAIT` that was written behind all of `in_flight`.
+    wait: Option<PendingWait>,
+}
+
+struct PendingWait {
+    command: ReplicaWait,
+    /// The renewals that the primary has confirmed.
+    unreplicated: Vec<OnReplicated>,
+}
+
+impl Driver {
+    pub(super) fn new(pool: Arc<Pool>, inbox: Inbox) -> Self {
+        Self {
+            pool,
+            inbox,
+            resends: Vec::new(),
+            queued: Vec::new(),
+            in_flight: VecDeque::new(),
+            wait: None,
+        }
+    }
+
+    pub(super) fn run(mut self) {
+        while let Some(first) = recv_parked(&self.inbox.entries, None) {
+            self.queued.push(first);
+            while self.unwritten().next().is_some() {
+                self.serve();
+            }
+        }
+    }
+
+    /// Borrows a socket, and uses it until nothing is in flight.
+    fn serve(&mut self) {
+        self.receive();
+        match self.connect() {
+            Ok(mut connection) => {
+                if let Err(failure) = self.exchange(&mut connection) {
+                    connection.close();
+                    self.fail_in_flight(failure);
+                }
+            }
+            Err(failure) => {
+                for entry in self.take_unwritten() {
+                    self.fail(entry, failure.clone());
+                }
+            }
+        }
+    }
+
+    fn receive(&mut self) {
+        self.queued.extend(self.inbox.entries.try_iter());
+    }
+
+    fn unwritten(&self) -> impl Iterator<Item = &Entry> + Clone {
+        self.resends.iter().chain(&self.queued)
+    }
+
+    fn take_unwritten(&mut self) -> Vec<Entry> {
+        let mut entries = mem::take(&mut self.resends);
+        entries.append(&mut self.queued);
+        entries
+    }
+
+    fn connect(&self) -> Result<Pooled, Failure> {
+        // Every request depends on this socket, so one with little time does not limit the attempt.
+        let limits = self.unwritten().map(Entry::max_round_trip);
+        let longest = limits.fold(self.min_timeout(), Ord::max);
+        let budget = self.pool.config.timeouts.budget_within(longest);
+        let mut connection = self.pool.checkout(budget)?;
+        if self.unwritten().any(|entry| entry.request.needs_ping) {
+            self.pool.connect_verified(&mut connection, budget)?;
+        } else {
+            self.pool.connect(&mut connection, budget)?;
+        }
+        Ok(connection)
+    }
+
+    /// Writes requests and reads replies until nothing is in flight. After an error, the socket
+    /// must be closed.
+    fn exchange(&mut self, connection: &mut Pooled) -> Result<(), Failure> {
+        connection.check_primary()?;
+        self.receive();
+        self.write(connection)?;
+        while self.expects_reply() {
+            connection.check_primary()?;
+            // Read the clock before the socket. If the process is paused in between, the replies
+            // that have arrived in the meantime must not be mistaken for silence.
+            let now = Instant::now();
+            let has_more = self.read(connection)?;
+            self.receive();
+            if self.wait.is_none() && connection.is_fit_to_keep() {
+                self.write(connection)?;
+            }
+            if self.expects_reply() && !has_more {
+                let (deadline, timeout) = self.silence_limit(connection);
+                if now >= deadline {
+                    return Err(connection.time_out(timeout));
+                }
+                self.inbox.wait(connection, deadline)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn expects_reply(&self) -> bool {
+        !self.in_flight.is_empty() || self.wait.is_some()
+    }
+
+    /// Writes the requests that are still wanted, and one `WAIT` for all of them if they need it.
+    fn write(&mut self, connection: &mut Pooled) -> Result<(), Failure> {
+        let mut bytes = Vec::new();
+        let mut longest = Duration::ZERO;
+        for mut entry in self.take_unwritten() {
+            if entry.is_wanted() && entry.fate.try_send() {
+                bytes.extend(entry.request.encode());
+                longest = longest.max(self.timeout_of(&entry));
+                entry.since = Instant::now();
+                self.in_flight.push_back(entry);
+            } else {
+                entry.discard(self.pool.endpoint());
+            }
+        }
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        // The server runs nothing else on this socket during a `WAIT`. That costs renewals little,
+        // because they all need the same replicas, but it must not hold up a release.
+        if self.pool.manager.purpose == Purpose::Renewals
+            && let Some(command) = ReplicaWait::new(&self.pool.config, longest)
+        {
+            bytes.extend(command.encode());
+            self.wait = Some(PendingWait {
+                command,
+                unreplicated: Vec::new(),
+            });
+        }
+        connection.write(&bytes)
+    }
+
+    /// Handles a few of the replies that have arrived, and returns whether there may be more.
+    fn read(&mut self, connection: &mut Pooled) -> Result<bool, Failure> {
+        for _ in 0..REPLIES_PER_WRITE {
+            if !self.expects_reply() {
+                return Ok(false);
+            }
+            let sent_at = self.in_flight.front().map(|entry| entry.since);
+            let Some(reply) = connection.try_read(sent_at).transpose() else {
+                return Ok(false);
+            };
+            match reply {
+                Err(failure) if !connection.is_open() => return Err(failure),
+                reply => self.dispatch(reply)?,
+            }
+        }
+        Ok(true)
+    }
+
+    /// Passes `reply` to the oldest request. Fails if it has the wrong shape, because it may belong
+    /// to another request, and so may all later ones.
+    fn dispatch(&mut self, reply: Result<Value, Failure>) -> Result<(), Failure> {
+        let Some(entry) = self.in_flight.pop_front() else {
+            return match self.finish_wait(reply) {
+                Err(failure) if failure.cause == Cause::Malformed => Err(failure),
+                _ => Ok(()),
+            };
+        };
+        if let Err(failure) = reply {
+            self.fail(entry, failure);
+            return Ok(());
+        }
+        let endpoint = self.pool.endpoint();
+        match entry.finish(endpoint, reply) {
+            Finished::Reported => {}
+            Finished::Malformed => return Err(Failure::closed(&endpoint.address())),
+            Finished::Unreplicated(report) => match &mut self.wait {
+                Some(wait) => wait.unreplicated.push(report),
+                // No replicas are required, or this is a grant, which a renewal will confirm.
+                None => report(Ok(())),
+            },
+        }
+        Ok(())
+    }
+
+    fn finish_wait(&mut self, reply: Result<Value, Failure>) -> Result<(), Failure> {
+        let Some(wait) = self.wait.take() else {
+            return Ok(());
+        };
+        let result = wait.command.conclude(self.pool.endpoint(), reply);
+        for report in wait.unreplicated {
+            report(result.clone());
+        }
+        result
+    }
+
+    /// Reports `failure`, or schedules the request to be written again.
+    ///
+    /// A resend is the only way in which a request can lose its place, so it could undo a cleanup:
+    ///
+    /// 1. An acquire is written. Its caller moves on, and a cleanup is written behind it.
+    /// 2. The server rejects the acquire with `NOSCRIPT`, and runs the cleanup.
+    /// 3. The acquire is resent, and the server grants a lock that nobody will release.
+    ///
+    /// The cleanup is still in flight when the rejection is read, so the acquire is discarded. A
+    /// cleanup that has not been written yet needs no such check, because resends go first.
+    fn fail(&mut self, mut entry: Entry, failure: Failure) {
+        let endpoint = self.pool.endpoint();
+        if !entry.request.prepare_resend(endpoint, &failure) {
+            entry.finish(endpoint, Err(failure));
+        } else if self.in_flight.iter().any(|later| entry.would_undo(later)) {
+            entry.discard(endpoint);
+        } else {
+            self.resends.push(entry);
+        }
+    }
+
+    /// Fails or resends everything in flight, after `failure` has closed the socket. Its delivery
+    /// describes only the oldest request.
+    fn fail_in_flight(&mut self, mut failure: Failure) {
+        let _ = self.finish_wait(Err(failure.clone()));
+        while let Some(entry) = self.in_flight.pop_front() {
+            let is_renewal = entry.route == Route::Renewals;
+            self.fail(entry, failure.clone());
+            failure = failure.for_later_requests();
+            // The oldest renewal may be one that never gets a reply. Those behind it are resent at
+            // once, or they could keep ending up behind it until their leases expire.
+            if is_renewal {
+                failure.cause = Cause::Disconnected;
+            }
+        }
+    }
+
+    /// Returns when to close the socket unless bytes arrive, and the timeout that ends then.
+    ///
+    /// The most urgent request decides, because it needs a dead socket to be replaced in time for a
+    /// retry. That includes a request that is waiting for the socket to drain.
+    fn silence_limit(&self, connection: &mut Pooled) -> (Instant, Duration) {
+        let mut silent_since = connection.received_at();
+        let mut for_wait = None;
+        if let Some(wait) = &self.wait
+            && self.in_flight.is_empty()
+        {
+            // The server is meant to be silent during the `WAIT`.
+            silent_since += wait.command.duration;
+            for_wait = Some((silent_since, wait.command.duration));
+        }
+        let entries = self.in_flight.iter().chain(self.unwritten());
+        let timeouts = entries
+            .map(|entry| (entry.since.max(silent_since), self.timeout_of(entry)))
+            .chain(for_wait);
+        let shortest = connection.min_timeout();
+        let timeouts = timeouts.map(|(start, timeout)| (start, timeout.max(shortest)));
+        first_to_expire(timeouts, self.min_timeout())
+    }
+
+    fn timeout_of(&self, entry: &Entry) -> Duration {
+        entry.max_round_trip().min(self.pool.config.timeouts.io)
+    }
+
+    /// Returns the time that a shared socket gets, however urgent one of its requests is.
+    fn min_timeout(&self) -> Duration {
+        MIN_MEANINGFUL_TIMEOUT + 2 * self.pool.endpoint().health.latency()
+    }
+}
+
+/// Returns the end and the length of the timeout that ends first, given their starts and lengths.
+///
+/// Short ones are raised toward `floor`, so that one nearly expired lease does not fail requests
+/// that have more time.
+fn first_to_expire(
+    timeouts: impl Iterator<Item = (Instant, Duration)> + Clone,
+    floor: Duration,
+) -> (Instant, Duration) {
+    let longest = timeouts.clone().map(|(_, timeout)| timeout).max();
+    let floor = floor.min(longest.unwrap_or_default());
+    let ends = timeouts.map(|(start, timeout)| (start + timeout.max(floor), timeout.max(floor)));
+    ends.min().expect("a reply is expected")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes the start and length of each timeout in milliseconds, and applies a floor of 300.
+    fn first_end(timeouts: [(u64, u64); 2]) -> u128 {
+        let ms = Duration::from_millis;
+        let origin = Instant::now();
+        let timeouts = timeouts.map(|(start, length)| (origin + ms(start), ms(length)));
+        (first_to_expire(timeouts.into_iter(), ms(300)).0 - origin).as_millis()
+    }
+
+    #[test]
+    fn socket_gets_the_shortest_timeout_that_does_not_fail_the_other_requests() {
+        assert_eq!(first_end([(0, 5000), (0, 500)]), 500);
+        assert_eq!(first_end([(0, 5000), (0, 5)]), 300);
+        assert_eq!(first_end([(0, 50), (0, 5)]), 50);
+    }
+
+    #[test]
+    fn later_request_neither_extends_a_timeout_nor_inherits_the_silence() {
+        assert_eq!(first_end([(0, 2000), (1900, 2000)]), 2000);
+        assert_eq!(first_end([(0, 5000), (1000, 500)]), 1500);
+    }
+}

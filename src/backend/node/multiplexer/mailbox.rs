@@ -1,0 +1,79 @@
+//! A channel whose receiver can wait for a message and for a socket at once.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use mio::{Poll, Token, Waker};
+
+use super::entry::Entry;
+use crate::backend::connection::ManagedConnection;
+use crate::backend::failure::Failure;
+
+pub(super) struct Outbox {
+    entries: Sender<Entry>,
+    alarm: Arc<Alarm>,
+}
+
+pub(super) struct Inbox {
+    pub(super) entries: Receiver<Entry>,
+    alarm: Arc<Alarm>,
+    poller: Poll,
+}
+
+/// Wakes the receiver, but saves the system call unless it is in `poll`.
+///
+/// A sender sends and then swaps `is_set`. The receiver swaps `is_set` and then looks at the
+/// channel. Whichever swaps second sees what the other did, so no message is slept through.
+struct Alarm {
+    is_set: AtomicBool,
+    waker: Waker,
+}
+
+pub(super) fn mailbox() -> io::Result<(Outbox, Inbox)> {
+    let poller = Poll::new()?;
+    let alarm = Arc::new(Alarm {
+        is_set: AtomicBool::new(false),
+        waker: Waker::new(poller.registry(), Token(0))?,
+    });
+    let (sender, entries) = unbounded();
+    let outbox = Outbox {
+        entries: sender,
+        alarm: alarm.clone(),
+    };
+    Ok((
+        outbox,
+        Inbox {
+            entries,
+            alarm,
+            poller,
+        },
+    ))
+}
+
+impl Outbox {
+    pub(super) fn send(&self, entry: Entry) {
+        let _ = self.entries.send(entry);
+        if self.alarm.is_set.swap(false, Ordering::AcqRel) {
+            let _ = self.alarm.waker.wake();
+        }
+    }
+}
+
+impl Inbox {
+    /// Blocks until an entry arrives, `connection` is ready, or `deadline` passes.
+    pub(super) fn wait(
+        &mut self,
+        connection: &mut ManagedConnection,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        self.alarm.is_set.swap(true, Ordering::AcqRel);
+        if self.entries.is_empty() {
+            connection.wait(&mut self.poller, deadline)?;
+        }
+        self.alarm.is_set.swap(false, Ordering::AcqRel);
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! Lets any number of threads share one connection.
+//!
+//! A [`Multiplexer`] is one thread and one connection from an r2d2 pool. It writes each request as
+//! it arrives, without waiting for earlier replies, and matches the replies in order.
+//!
+//! This file is the callers' side. A request becomes an `entry`, and passes through the `mailbox`
+//! to the `driver`, which is the only code that touches the connection.
+
+mod driver;
+mod entry;
+mod mailbox;
+
+use std::sync::Arc;
+use std::{io, thread};
+
+use parking_lot::Mutex;
+
+use self::driver::Driver;
+use self::entry::{Entry, Fate};
+use self::mailbox::{Outbox, mailbox};
+use super::direct::{self, Addressing};
+use super::pool::Pool;
+use crate::backend::budget::Budget;
+use crate::backend::config::NodeConfig;
+use crate::backend::connection::ConnectionManager;
+use crate::backend::failure::{Failure, Limit};
+use crate::protocol::Command;
+use crate::util::counter::Counter;
+use crate::util::oneshot::Oneshot;
+
+/// Sends the requests of many threads over one connection, in order.
+///
+/// Its thread is spawned on first use, and exits once the multiplexer has been dropped and every
+/// request has a result.
+pub(crate) struct Multiplexer {
+    pool: Arc<Pool>,
+    outbox: Mutex<Option<Arc<Outbox>>>,
+    outstanding: Counter,
+}
+
+impl Multiplexer {
+    pub(super) fn new(manager: ConnectionManager, config: &NodeConfig) -> Self {
+        Self {
+            pool: Arc::new(Pool::new(manager, 1, config)),
+            outbox: Mutex::default(),
+            outstanding: Counter::default(),
+        }
+    }
+
+    /// Returns the number of requests that have no result, even if their callers have given up.
+    pub(crate) fn outstanding(&self) -> usize {
+        self.outstanding.get()
+    }
+
+    /// Sends `command`, and waits for its result until `budget` runs out. Giving up leaves the
+    /// connection open for the other callers.
+    pub(crate) fn execute<C: Command>(
+        &self,
+        command: &C,
+        budget: Budget,
+    ) -> Result<C::Reply, Failure> {
+        let limit = Limit::Total(budget.remaining());
+        let result = Arc::new(Oneshot::new());
+        let sender = result.clone();
+        let fate = self.submit(command.clone(), budget, move |result| sender.send(result));
+        match result.recv(budget.deadline()) {
+            Some(result) => result,
+            None => Err(self
+                .pool
+                .endpoint()
+                .timed_out(fate.give_up())
+                .with_limit(limit)),
+        }
+    }
+
+    /// Sends `command` after the earlier requests, and passes the result to `report`.
+    ///
+    /// `report` runs on the multiplexer's thread, so it may submit requests, but must never wait.
+    /// A process that is out of threads or descriptors must still renew and release its locks, so
+    /// if that thread cannot be started, the request and `report` run on the current one.
+    pub(crate) fn submit<C: Command>(
+        &self,
+        command: C,
+        budget: Budget,
+        report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
+    ) -> Fate {
+        let Ok(outbox) = self.start() else {
+            let execute = |connection| {
+                direct::execute(&self.pool, connection, Addressing::Direct, &command, budget)
+            };
+            report(self.pool.checkout(budget).and_then(execute));
+            return Fate::sent();
+        };
+        let outstanding = self.outstanding.add();
+        let entry = Entry::new(command, budget, move |result| {
+            // Stop counting first, so that the caller's next request can find the multiplexer idle.
+            drop(outstanding);
+            report(result);
+        });
+        let fate = entry.fate.clone();
+        outbox.send(entry);
+        fate
+    }
+
+    /// Spawns the thread, unless it is running.
+    fn start(&self) -> io::Result<Arc<Outbox>> {
+        let mut started = self.outbox.lock();
+        if let Some(outbox) = &*started {
+            return Ok(outbox.clone());
+        }
+        let (outbox, inbox) = mailbox()?;
+        let driver = Driver::new(self.pool.clone(), inbox);
+        let builder = thread::Builder::new().name("leasehold-mux".into());
+        builder.spawn(|| driver.run())?;
+        Ok(started.insert(Arc::new(outbox)).clone())
+    }
+}
