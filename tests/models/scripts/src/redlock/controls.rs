@@ -58,19 +58,19 @@ fn yield_must_spare_a_later_attempt() {
 fn attempt_must_replace_the_vote_of_an_earlier_one() {
     let old = "if holder and value ~= vote then";
     let new = format!("if stored_attempt then vote = value end\n{old}");
-    with_mutation(Votes, 391, old, &new);
+    with_mutation(Votes, 1077, old, &new);
 }
 
 #[test]
 fn attempt_must_spare_the_vote_of_a_later_one() {
     let old = "if stored_attempt and stored_attempt > attempt then\n  -- This request was delayed.";
     let new = format!("stored_attempt = stored_attempt and 0\n{old}");
-    with_mutation(Votes, 10, old, &new);
+    with_mutation(Votes, 50, old, &new);
 }
 
 #[test]
 fn yielded_attempt_must_never_win() {
-    without_rule(Votes, 264, Rule::YieldedAttemptNeverWins);
+    without_rule(Votes, 283, Rule::YieldedAttemptNeverWins);
 }
 
 #[test]
@@ -78,12 +78,12 @@ fn renewal_must_match_the_attempt() {
     let old = "if redis.call('GET', lock) ~= owner then";
     let new =
         "if string.match(redis.call('GET', lock) or '', '^%w+#') ~= owner:match('^%w+#') then";
-    with_mutation(Votes, 856, old, new);
+    with_mutation(Votes, 1073, old, new);
 }
 
 #[test]
 fn release_must_end_the_owner_id() {
-    without_rule(Votes, 3, Rule::ReleaseEndsOwner);
+    without_rule(Votes, 5, Rule::ReleaseEndsOwner);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn rollback_must_end_the_owner_id() {
 
 #[test]
 fn rollback_must_wait_until_the_owner_id_ends() {
-    without_rule(Votes, 2, Rule::RollbackAwaitsTheEnd);
+    without_rule(Votes, 46, Rule::RollbackAwaitsTheEnd);
 }
 
 #[test]
@@ -114,22 +114,22 @@ fn fairness_requires_a_position_behind_the_last_waiter() {
 
 #[test]
 fn fairness_requires_a_position_behind_the_waiter_that_has_the_vote() {
-    with_mutation(Fairness, 1125, "(granted_us or 0) + 1", "0");
+    with_mutation(Fairness, 3301, "(granted_us or 0) + 1", "0");
 }
 
 #[test]
 fn cost_requires_that_a_yield_does_not_notify_its_sender() {
-    with_mutation(Cost, 24, "if owner == caller then", "if false then");
+    with_mutation(Cost, 35, "if owner == caller then", "if false then");
 }
 
 #[test]
 fn exclusion_requires_the_quarantine() {
-    with_mutation(Exclusion, 142, "if left_ms > 0 then", "if false then");
+    with_mutation(Exclusion, 446, "if left_ms > 0 then", "if false then");
 }
 
 #[test]
 fn exclusion_requires_the_quarantine_after_restoring_a_snapshot() {
-    with_mutation(Exclusion, 1249, " or seen ~= run_id", "");
+    with_mutation(Exclusion, 1479, " or seen ~= run_id", "");
 }
 
 #[test]
@@ -155,28 +155,28 @@ fn tokens_require_the_clock_after_data_loss() {
 
 #[test]
 fn cleanup_requires_a_rollback_on_every_node() {
-    without_rule(Cleanup, 2, Rule::RollbackOnEveryNode);
+    without_rule(Cleanup, 5, Rule::RollbackOnEveryNode);
 }
 
 #[test]
 fn cleanup_requires_a_release_on_every_node() {
-    without_rule(Cleanup, 17, Rule::ReleaseOnEveryNode);
+    without_rule(Cleanup, 29, Rule::ReleaseOnEveryNode);
 }
 
 #[test]
 fn cleanup_requires_repetition() {
-    without_rule(Cleanup, 7, Rule::CleanupIsRepeated);
+    without_rule(Cleanup, 8, Rule::CleanupIsRepeated);
 }
 
 #[test]
 fn redundancy_requires_restoring_votes() {
-    without_rule(Redundancy, 244, Rule::Restore);
+    without_rule(Redundancy, 264, Rule::Restore);
 }
 
 #[test]
 fn restore_must_spare_another_vote() {
     let old = "if not is_unclaimed(value) and owner_of(value) ~= owner then";
-    with_mutation(Votes, 284, old, "if false then");
+    with_mutation(Votes, 813, old, "if false then");
 }
 
 #[test]
@@ -187,19 +187,19 @@ fn restore_must_respect_the_quarantine() {
 
 #[test]
 fn restore_must_not_follow_a_release() {
-    with_mutation(Finality, 48, "ends_lease(released) or ", "");
+    with_mutation(Finality, 218, "ends_lease(released) or ", "");
 }
 
 #[test]
 fn restore_must_not_follow_a_panic() {
     let new = format!("if not crash then {RECORD_RELEASE} end");
-    with_mutation(Finality, 2378, RECORD_RELEASE, &new);
+    with_mutation(Finality, 3354, RECORD_RELEASE, &new);
 }
 
 #[test]
 fn restore_must_not_follow_a_release_that_found_no_vote() {
     let new = format!("if was_last_holder then {RECORD_RELEASE} end");
-    with_mutation(Finality, 170, RECORD_RELEASE, &new);
+    with_mutation(Finality, 1204, RECORD_RELEASE, &new);
 }
 
 #[test]
@@ -210,10 +210,10 @@ fn restore_must_not_undo_force_unlock() {
 
 #[test]
 fn restore_must_recognize_its_own_revocation_by_the_owner_id() {
-    with_mutation(Finality, 255, "field(entry, 'owner') == owner or ", "");
+    with_mutation(Finality, 448, "field(entry, 'owner') == owner or ", "");
 }
 
 #[test]
 fn restore_must_not_hide_a_later_holder() {
-    with_mutation(Finality, 0, " or token_in(entry) >= tonumber(token)", "");
+    with_mutation(Finality, 46, " or token_in(entry) >= tonumber(token)", "");
 }

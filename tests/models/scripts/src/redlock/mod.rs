@@ -1,18 +1,20 @@
 //! A deterministic simulation of Redlock in virtual time.
 //!
 //! It runs the real scripts, `Decider` and `WaitState`. The code between those performs I/O, so
-//! `client`, `collector` and `voter` mirror it, and must change when it does. A seed determines the
-//! whole run: `scenario` lists what it varies, and `checks` lists the properties.
+//! `client`, `collector`, `voter` and `multiplexer` mirror it, and must change when it does. A seed
+//! determines the whole run: `scenario` lists what it varies, and `checks` lists the properties.
 //!
 //! `LEASEHOLD_SEEDS=10000` runs more seeds, starting at `LEASEHOLD_FIRST_SEED` or at 0.
 //! `LEASEHOLD_SEED=7` runs one and prints its events.
 //!
-//! Not simulated: clock jumps and drift, cooldowns, and several threads per client.
+//! Not simulated: clock jumps and drift, cooldowns, `NOSCRIPT`, and several threads per client.
 
 mod checks;
 mod client;
 mod collector;
 mod controls;
+mod multiplexer;
+mod network;
 mod node;
 mod operator;
 mod scenario;

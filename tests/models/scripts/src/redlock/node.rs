@@ -1,12 +1,13 @@
-//! A node that runs the real scripts, and the network between it and the clients.
+//! A node that runs the real scripts.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::mem;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::checks::Property;
 use super::client::Wakeup;
+use super::network::{Exchange, Link};
 use super::scenario::Health;
 use super::world::World;
 use crate::redis::{Redis, Reply, Value};
@@ -42,96 +43,6 @@ pub(super) enum Failure {
 }
 
 pub(super) type Outcome = Result<Reply, Failure>;
-
-/// Requests that travel together on one connection.
-pub(super) struct Pipeline {
-    pub(super) client: usize,
-    pub(super) node: usize,
-    pub(super) requests: Vec<Request>,
-    /// Whether a `BLPOP` on the owner's wake key comes first.
-    pub(super) blocks: bool,
-    pub(super) deadline: Instant,
-}
-
-/// A pipeline that has been sent.
-struct Exchange {
-    pipeline: Pipeline,
-    sent_at: Instant,
-    /// Taken by the reply or the failure, whichever comes first.
-    report: Cell<Option<Report>>,
-}
-
-type Report = Box<dyn FnOnce(&World, Vec<Outcome>)>;
-
-impl Pipeline {
-    /// Calls `report` exactly once, by the deadline.
-    pub(super) fn send(self, world: &World, report: impl FnOnce(&World, Vec<Outcome>) + 'static) {
-        let (node, timeout) = (self.node, self.deadline - world.now());
-        let exchange = Rc::new(Exchange {
-            pipeline: self,
-            sent_at: world.now(),
-            report: Cell::new(Some(Box::new(report))),
-        });
-        let fail_after = |delay, failure| {
-            let outcomes = vec![Err(failure); exchange.pipeline.requests.len()];
-            exchange.clone().report_after(world, delay, outcomes);
-        };
-        let arrive_after = |delay| {
-            let exchange = exchange.clone();
-            world.after(delay, move |w| w.nodes[node].receive(w, exchange));
-        };
-        let (faults, latency) = (&world.scenario.faults, exchange.latency(world));
-        if world.nodes[node].health.get() == Health::Killed {
-            return fail_after(2 * latency, Failure::NotApplied);
-        }
-        fail_after(timeout, Failure::MaybeApplied);
-        if world.strikes(faults.reset) {
-            fail_after(latency, Failure::MaybeApplied);
-            arrive_after(world.random.delay());
-        } else if let Some(delay) = transit(world, latency) {
-            arrive_after(delay);
-        }
-        if world.strikes(faults.duplicate) {
-            let owners = exchange.pipeline.requests.iter().map(Request::owner);
-            owners.for_each(|owner| world.checks.excuse(node, owner));
-            arrive_after(world.random.delay());
-        }
-    }
-}
-
-impl Exchange {
-    fn latency(&self, world: &World) -> Duration {
-        latency(world, self.pipeline.client, self.pipeline.node)
-    }
-
-    fn report_after(self: Rc<Self>, world: &World, delay: Duration, outcomes: Vec<Outcome>) {
-        world.after(delay, move |world| {
-            if let Some(report) = self.report.take() {
-                report(world, outcomes);
-            }
-        });
-    }
-
-    fn wake_key(&self) -> String {
-        format!("wake:{}", self.pipeline.requests[0].owner())
-    }
-}
-
-fn latency(world: &World, client: usize, node: usize) -> Duration {
-    let link = world.scenario.links[client][node];
-    world.random.duration(link..link * 5 / 4)
-}
-
-/// Returns how long a message takes, or `None` if it is lost.
-fn transit(world: &World, latency: Duration) -> Option<Duration> {
-    if world.strikes(world.scenario.faults.loss) {
-        None
-    } else if world.strikes(world.scenario.faults.delay) {
-        Some(world.random.delay())
-    } else {
-        Some(latency)
-    }
-}
 
 pub(super) struct Node {
     id: usize,
@@ -228,15 +139,16 @@ impl Node {
         }
     }
 
-    fn receive(&self, world: &World, exchange: Rc<Exchange>) {
-        if exchange.pipeline.blocks {
+    pub(super) fn receive(&self, world: &World, exchange: Exchange) {
+        if exchange.blocks {
+            let exchange = Rc::new(exchange);
             self.blocked.borrow_mut().push(exchange.clone());
             let id = self.id;
             world.after(BLOCK_TIMEOUT, move |world| {
                 world.nodes[id].unblock(world, |other| Rc::ptr_eq(other, &exchange));
             });
         } else {
-            self.execute(world, exchange);
+            self.execute(world, &exchange);
         }
         self.unblock(world, |_| false);
     }
@@ -251,44 +163,40 @@ impl Node {
                 return;
             };
             let claim = self.blocked.borrow_mut().remove(index);
-            self.execute(world, claim);
+            self.execute(world, &claim);
         }
     }
 
-    fn execute(&self, world: &World, exchange: Rc<Exchange>) {
+    fn execute(&self, world: &World, exchange: &Exchange) {
         if self.health.get() != Health::Up {
             return;
         }
-        let (id, client) = (self.id, exchange.pipeline.client);
-        let mut outcomes = Vec::new();
-        for request in &exchange.pipeline.requests {
-            let Request { script, args } = request;
-            let token = self.stored_token();
-            let had_vote = self.vote(world).is_some_and(|vote| *vote == args[0]);
-            let result = self.eval(world, script, KEYS, args);
-            if self.stored_token() < token {
-                let message = format!("{script} lowers the token on {id}");
-                world.checks.fail(Property::Tokens, message);
-            }
-            world.trace(format_args!("{client} > {id} {script} {args:?} {result:?}"));
-            if world.now() - exchange.sent_at >= ROLLBACK_REPEAT_DELAY {
-                world.checks.excuse(id, request.owner());
-            }
-            if let Ok(reply) = &result {
-                world.checks.on_executed(world, client, id, request, reply);
-                if *script == "redlock/restore" && reply.status() == Some("held") && !had_vote {
-                    world.checks.on_restore(world, id, request);
-                }
-            }
-            outcomes.push(result.map_err(|error| {
-                assert!(error.starts_with("QUARANTINE"), "{script}: {error}");
-                Failure::NotApplied
-            }));
+        let Link { client, node: id } = exchange.socket.link;
+        let request = &exchange.request;
+        let Request { script, args } = request;
+        let token = self.stored_token();
+        let had_vote = self.vote(world).is_some_and(|vote| *vote == args[0]);
+        let result = self.eval(world, script, KEYS, args);
+        if self.stored_token() < token {
+            let message = format!("{script} lowers the token on {id}");
+            world.checks.fail(Property::Tokens, message);
         }
+        world.trace(format_args!("{client} > {id} {script} {args:?} {result:?}"));
+        if world.now() - exchange.sent_at >= ROLLBACK_REPEAT_DELAY {
+            world.checks.excuse(id, request.owner());
+        }
+        if let Ok(reply) = &result {
+            world.checks.on_executed(world, client, id, request, reply);
+            if *script == "redlock/restore" && reply.status() == Some("held") && !had_vote {
+                world.checks.on_restore(world, id, request);
+            }
+        }
+        let outcome = result.map_err(|error| {
+            assert!(error.starts_with("QUARANTINE"), "{script}: {error}");
+            Failure::NotApplied
+        });
         self.publish(world);
-        if let Some(delay) = transit(world, exchange.latency(world)) {
-            exchange.report_after(world, delay, outcomes);
-        }
+        exchange.reply(world, outcome);
     }
 
     fn publish(&self, world: &World) {
@@ -298,7 +206,11 @@ impl Node {
                 Some(owner) => (Wakeup::Next, owner.to_owned()),
                 None => (Wakeup::Notified, payload),
             };
-            if let Some(delay) = transit(world, latency(world, client, self.id)) {
+            let link = Link {
+                client,
+                node: self.id,
+            };
+            if let Some(delay) = link.transit(world) {
                 world.after(delay, move |w| w.clients[client].notify(w, &owner, wakeup));
             }
         }

@@ -1,4 +1,4 @@
-//! Mirrors `redlock/voter.rs`: one client's ordered queue for a node, and its cleanups there.
+//! Mirrors `redlock/voter.rs`: one client's requests to a node, and its cleanups there.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::Rule;
-use super::node::{Failure, Outcome, Pipeline, Request};
+use super::multiplexer::{Multiplexer, RoundTrips};
+use super::network::{Hangup, Link, Socket};
+use super::node::{Failure, Outcome, Request};
 use super::world::World;
 use crate::redis::Reply;
 use crate::timing::{RETRY_DELAY, ROLLBACK_REPEAT_DELAY};
@@ -36,20 +38,14 @@ struct OwnerState {
     vote: Option<u32>,
 }
 
-/// A request that has not been sent, with its deadline.
-type Queued = (Request, Instant, Box<dyn Report>);
-
 /// Every outstanding request and cleanup holds a reference to its voter.
-#[derive(Default)]
 pub(super) struct Voter {
-    client: usize,
-    node: usize,
-    backlog: RefCell<Vec<Queued>>,
-    is_sending: Cell<bool>,
+    link: Link,
+    requests: Rc<Multiplexer>,
+    renewals: Rc<Multiplexer>,
     owners: RefCell<BTreeMap<String, OwnerState>>,
     has_failed: Cell<bool>,
-    /// The last two round-trip times.
-    round_trips: Cell<[Option<Duration>; 2]>,
+    round_trips: Rc<RoundTrips>,
 }
 
 pub(super) fn rollback(owner: &str) -> Request {
@@ -61,10 +57,15 @@ pub(super) fn rollback(owner: &str) -> Request {
 
 impl Voter {
     pub(super) fn new(client: usize, node: usize) -> Rc<Self> {
+        let link = Link { client, node };
+        let round_trips = Rc::new(RoundTrips::default());
         Rc::new(Self {
-            client,
-            node,
-            ..Self::default()
+            link,
+            requests: Multiplexer::new(link, round_trips.clone()),
+            renewals: Multiplexer::new(link, round_trips.clone()),
+            owners: RefCell::default(),
+            has_failed: Cell::new(false),
+            round_trips,
         })
     }
 
@@ -73,15 +74,14 @@ impl Voter {
     }
 
     pub(super) fn round_trip(&self) -> Duration {
-        let known = self.round_trips.get().into_iter().flatten();
-        known.min().unwrap_or_default()
+        self.round_trips.shortest()
     }
 
     pub(super) fn latency(&self) -> Option<Duration> {
         (!self.has_failed.get()).then(|| self.round_trip())
     }
 
-    /// Queues a request behind the earlier ones.
+    /// Sends a request after the earlier ones, without waiting for their replies.
     pub(super) fn submit(
         self: &Rc<Self>,
         world: &World,
@@ -90,71 +90,36 @@ impl Voter {
         report: impl Report,
     ) {
         let voter = self.clone();
-        let report = Box::new(move |world: &World, outcome: Outcome| {
+        let report = move |world: &World, outcome: Outcome| {
             voter.has_failed.set(outcome.is_err());
             report(world, outcome);
-        });
-        self.backlog.borrow_mut().push((request, deadline, report));
-        self.flush(world);
+        };
+        self.requests.submit(world, request, deadline, report);
     }
 
-    /// Sends the backlog as one pipeline, unless the previous one is still outstanding.
-    fn flush(self: &Rc<Self>, world: &World) {
-        if self.is_sending.get() || world.clients[self.client].has_crashed.get() {
-            return;
-        }
-        let (mut requests, mut reports, mut latest) = (Vec::new(), Vec::new(), world.now());
-        for (request, deadline, report) in self.backlog.take() {
-            if deadline <= world.now() {
-                world.after(Duration::ZERO, |w| report(w, Err(Failure::NotApplied)));
-            } else {
-                requests.push(request);
-                reports.push(report);
-                latest = latest.max(deadline);
-            }
-        }
-        if requests.is_empty() {
-            return;
-        }
-        self.is_sending.set(true);
-        let (voter, sent_at) = (self.clone(), world.now());
-        let pipeline = self.pipeline(requests, false, latest);
-        pipeline.send(world, move |world, outcomes| {
-            if outcomes[0].is_ok() {
-                let [_, last] = voter.round_trips.get();
-                voter.round_trips.set([last, Some(world.now() - sent_at)]);
-            }
-            for (report, outcome) in reports.into_iter().zip(outcomes) {
-                report(world, outcome);
-            }
-            voter.is_sending.set(false);
-            voter.flush(world);
-        });
-    }
-
-    /// Sends a request on a connection of its own.
-    pub(super) fn bypass(
-        &self,
+    /// Sends a blocked claim on a connection of its own, or else as an ordinary request.
+    fn claim(
+        self: &Rc<Self>,
         world: &World,
         request: Request,
-        blocks: bool,
         deadline: Instant,
         report: impl Report,
     ) {
-        if !world.clients[self.client].has_crashed.get() {
-            let pipeline = self.pipeline(vec![request], blocks, deadline);
-            pipeline.send(world, |w, mut outcomes| report(w, outcomes.remove(0)));
-        }
-    }
-
-    fn pipeline(&self, requests: Vec<Request>, blocks: bool, deadline: Instant) -> Pipeline {
-        Pipeline {
-            client: self.client,
-            node: self.node,
-            requests,
-            blocks,
-            deadline,
-        }
+        // The reply, a hangup or the timeout takes this, whichever comes first.
+        let pending = Cell::new(Some((self.clone(), request.clone(), report)));
+        let on_event = Rc::new(move |world: &World, event: Result<Outcome, Hangup>| {
+            let Some((voter, request, report)) = pending.take() else {
+                return;
+            };
+            match event.unwrap_or_else(|hangup| Err(hangup.into())) {
+                Err(Failure::NotApplied) => voter.submit(world, request, deadline, report),
+                outcome => report(world, outcome),
+            }
+        });
+        Socket::open(world, self.link).write(world, request, true, on_event.clone());
+        world.after(deadline - world.now(), move |w| {
+            on_event(w, Err(Hangup::TimedOut))
+        });
     }
 
     /// Sends a renewal, and notes whether the node has the vote.
@@ -167,14 +132,15 @@ impl Voter {
     ) {
         let (voter, owner) = (Rc::downgrade(self), request.owner().to_owned());
         let attempt = request.attempt();
-        self.bypass(world, request, false, deadline, move |world, outcome| {
+        let report = move |world: &World, outcome: Outcome| {
             if let (Ok(reply), Some(voter)) = (&outcome, voter.upgrade())
                 && let Some(state) = voter.owners.borrow_mut().get_mut(&owner)
             {
                 state.vote = attempt.filter(|_| reply.status() == Some("held"));
             }
             report(world, outcome);
-        });
+        };
+        self.renewals.submit(world, request, deadline, report);
     }
 
     /// Asks the node to restore a holder's vote, unless it has it or may be about to grant it.
@@ -198,7 +164,9 @@ impl Voter {
         deadline: Instant,
         report: impl Report,
     ) {
-        world.checks.on_request(world, self.client, self.node);
+        world
+            .checks
+            .on_request(world, self.link.client, self.link.node);
         let blocks = may_block && self.latency().is_some();
         let (voter, owner) = (self.clone(), request.owner().to_owned());
         let joins_queue = request.script != "redlock/restore" && request.args[3] != "none";
@@ -223,7 +191,7 @@ impl Voter {
             report(world, outcome);
         };
         if blocks {
-            self.bypass(world, request, true, deadline, report);
+            self.claim(world, request, deadline, report);
         } else {
             self.submit(world, request, deadline, report);
         }
@@ -291,18 +259,21 @@ impl Voter {
 
     /// Mirrors `background.rs`: sends `cleanup` until it has been confirmed this many `times`.
     fn repeat(self: Rc<Self>, world: &World, cleanup: Request, since: Instant, times: u32) {
-        let (voter, deadline) = (self.clone(), world.now() + Duration::from_secs(1));
-        self.bypass(world, cleanup.clone(), false, deadline, move |w, result| {
+        let voter = self.clone();
+        let request = cleanup.clone();
+        let report = move |w: &World, result: Outcome| {
             let (delay, times) = match result {
                 Ok(_) => (ROLLBACK_REPEAT_DELAY, times - 1),
                 Err(_) if w.now() >= since + w.scenario.ttl => {
-                    return w.checks.excuse(voter.node, cleanup.owner());
+                    return w.checks.excuse(voter.link.node, cleanup.owner());
                 }
                 Err(_) => (RETRY_DELAY, times),
             };
             if times > 0 {
                 w.after(delay, move |w| voter.repeat(w, cleanup, since, times));
             }
-        });
+        };
+        let deadline = world.now() + IO_TIMEOUT;
+        self.requests.submit(world, request, deadline, report);
     }
 }
