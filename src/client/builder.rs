@@ -460,7 +460,8 @@ impl ClientBuilder {
     ///
     /// A DNS lookup that outlasts the timeout continues in the background, and its answer serves
     /// the attempts of the next 30 seconds. With slow DNS, a call that waits therefore succeeds,
-    /// but a new client's `try_lock` needs a longer timeout.
+    /// but a new client's `try_lock` needs a longer timeout. For those 30 seconds, an answer also
+    /// stands in for a lookup that fails temporarily, but not for a name that no longer exists.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = Some(timeout);
         self

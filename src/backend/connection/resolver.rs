@@ -14,6 +14,9 @@
 //! | None, or older than [`MAX_ANSWER_AGE`] | Until its deadline | It fails |
 //! | Recent | Briefly | It uses the previous answer |
 //!
+//! A recent answer also stands in for a lookup that fails temporarily. Any other failure, such as
+//! a name that no longer exists, withdraws it.
+//!
 //! # The order of addresses
 //!
 //! The address that last accepted a connection comes first, so that a dead one delays only one
@@ -28,7 +31,7 @@ use std::{io, thread};
 use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
 
-/// How long an answer may stand in for a slow lookup. This spans the pauses between the attempts of
+/// How long an answer may stand in for a lookup. This spans the pauses between the attempts of
 /// a waiting call. After that, the address may have a new owner.
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(30);
 
@@ -130,9 +133,11 @@ impl Resolver {
         };
 
         let state = self.state.lock();
+        if state.has_recent_answer(now) {
+            return Ok(state.addresses.clone());
+        }
         match &state.error {
             Some(error) if has_finished => Err(ResolveError::Failed(error.clone())),
-            _ if has_finished || has_recent_answer => Ok(state.addresses.clone()),
             _ => Err(ResolveError::TimedOut),
         }
     }
@@ -192,9 +197,26 @@ impl State {
                 self.error = None;
             }
             // The addresses stay, because the open connections to them are still worth using.
-            Err(error) => self.error = Some(error.to_string()),
+            Err(error) => {
+                if !is_temporary(&error) {
+                    self.answered_at = None;
+                }
+                self.error = Some(error.to_string());
+            }
         }
     }
+}
+
+/// Whether a lookup has failed without learning anything about the name.
+fn is_temporary(error: &io::Error) -> bool {
+    const WSATRY_AGAIN: i32 = 11002;
+    if let Some(code) = error.raw_os_error() {
+        // On Unix, this is a local problem, such as a lack of file descriptors.
+        return cfg!(unix) || code == WSATRY_AGAIN;
+    }
+    // `std` keeps only the text of `EAI_AGAIN`. The second wording is musl's.
+    let text = error.to_string().to_lowercase();
+    text.contains("temporary failure") || text.contains("try again")
 }
 
 #[cfg(test)]
