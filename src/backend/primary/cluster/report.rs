@@ -7,7 +7,7 @@ use redis::{InfoDict, Value, from_redis_value_ref};
 
 use crate::backend::budget::Budget;
 use crate::backend::connection::ManagedConnection;
-use crate::backend::failure::Failure;
+use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::Node;
 use crate::error::{Error, Result};
 
@@ -46,8 +46,14 @@ impl Report {
             report.add_range(entry);
         }
         if report.primaries.is_empty() {
+            // This node may have left the cluster or have yet to join it, unlike the others behind
+            // its host name. As after any disconnect, the query is repeated on a new socket.
+            connection.reject_peer();
             let error = Error::unavailable("the cluster has no slots assigned");
-            return Err(error.on_node(&connection.address()).into());
+            return Err(Failure {
+                cause: Cause::Disconnected,
+                ..Failure::not_applied(error.on_node(&connection.address()))
+            });
         }
         if let Some(info) = info.and_then(|info| from_redis_value_ref::<InfoDict>(&info).ok()) {
             let number = |field| info.get::<u64>(field);
