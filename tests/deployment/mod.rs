@@ -8,6 +8,8 @@ mod address_failover;
 mod cluster;
 mod cluster_discovery;
 mod configuration;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod connection_failures;
 mod credentials;
 mod doctor_advice;
 mod environment;

@@ -13,6 +13,14 @@
 int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints,
                 struct addrinfo **list) {
     if (!host || !strstr(host, ".test")) return REAL(getaddrinfo)(host, port, hints, list);
+    char link[4096], target[256] = {0};
+    if (!strcmp(host, "alias.test")) {
+        snprintf(link, sizeof link, "%s.alias", getenv("LD_PRELOAD"));
+        if (readlink(link, target, sizeof target - 1) < 0) return EAI_NONAME;
+        host = target;
+    }
+    if (!strcmp(host, "failing.test")) return EAI_AGAIN;
+    if (!strcmp(host, "missing.test")) return EAI_NONAME;
     if (strstr(host, ".slow.test")) sleep(5);
     if (strstr(host, ".hung.test")) sleep(3600);
     for (char *rest = (char *)host; *rest != '.'; list = &(*list)->ai_next) {

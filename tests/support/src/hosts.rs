@@ -20,6 +20,12 @@ use crate::prelude::*;
 pub const SLOW_NAME: &str = "1.slow.test";
 /// Takes an hour to resolve.
 pub const HUNG_NAME: &str = "1.hung.test";
+/// Fails at once, as if the name server were restarting.
+pub const FAILING_NAME: &str = "failing.test";
+/// Does not exist.
+pub const MISSING_NAME: &str = "missing.test";
+/// Resolves like the name that was last passed to [`point_alias_at`].
+pub const ALIAS: &str = "alias.test";
 
 /// Half of a host's round-trip time.
 const ONE_WAY_DELAY: Duration = ms(1);
@@ -59,6 +65,14 @@ pub fn name_of<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> String {
     format!("{}.test", numbers.join("-"))
 }
 
+/// Changes what [`ALIAS`] resolves to. Call it inside [`with_fake_dns`].
+pub fn point_alias_at(name: &str) {
+    let library = std::env::var("LD_PRELOAD").unwrap();
+    let next = format!("{library}.next");
+    std::os::unix::fs::symlink(name, &next).unwrap();
+    std::fs::rename(next, format!("{library}.alias")).unwrap();
+}
+
 /// A machine with a loopback address of its own, which forwards one port to a server.
 pub struct Host {
     /// The last byte of the address.
@@ -70,6 +84,7 @@ struct Shared {
     listener: TcpListener,
     accepted: Mutex<Vec<Weak<TcpStream>>>,
     is_frozen: AtomicBool,
+    corrupts_next: AtomicBool,
 }
 
 impl Host {
@@ -86,6 +101,7 @@ impl Host {
             listener: TcpListener::bind((Ipv4Addr::new(127, 0, 0, number), port)).unwrap(),
             accepted: Mutex::default(),
             is_frozen: AtomicBool::new(false),
+            corrupts_next: AtomicBool::new(false),
         });
         let host = shared.clone();
         thread::spawn(move || {
@@ -109,6 +125,15 @@ impl Host {
         for client in self.shared.accepted.lock().iter().filter_map(Weak::upgrade) {
             drop_packets(&*client);
         }
+    }
+
+    /// Runs `f`, and flips a bit in the first packet that passes meanwhile.
+    pub fn corrupt_during<T>(&self, f: impl FnOnce() -> T) -> T {
+        self.shared.corrupts_next.store(true, Ordering::SeqCst);
+        let result = f();
+        let has_missed = self.shared.corrupts_next.load(Ordering::SeqCst);
+        assert!(!has_missed, "nothing was sent");
+        result
     }
 
     /// Still accepts connections, but forwards nothing, as if the server were stopped.
@@ -135,6 +160,9 @@ impl Shared {
             let mut buffer = [0; 16 * 1024];
             while let Ok(length @ 1..) = (&*from).read(&mut buffer) {
                 thread::sleep(ONE_WAY_DELAY);
+                if host.corrupts_next.swap(false, Ordering::SeqCst) {
+                    buffer[length - 1] ^= 1;
+                }
                 if !host.is_frozen.load(Ordering::SeqCst) {
                     let _ = (&*to).write_all(&buffer[..length]);
                 }
