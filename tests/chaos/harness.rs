@@ -22,6 +22,11 @@ use crate::chaos::worker::{self, Config, EXIT_CODE, LOCKS, TTL, Workload};
 pub(crate) const WORKERS: usize = 3;
 /// The other workers handle `SIGCHLD` and `SIGWINCH`.
 const WORKER_WITHOUT_HANDLERS: usize = 1;
+/// In a run with a crowd, this worker connects over TLS.
+const TLS_WORKER: usize = 2;
+/// How much rarer the faults of single messages are with a crowd. Each one fails all the requests
+/// in flight on its connection, so hardly any would succeed at the usual rate.
+const CROWD_FAULT_SPACING: usize = 25;
 /// Keeps requests in flight for long enough that signals interrupt them.
 const LATENCY_UNDER_SIGNALS: Duration = ms(10);
 /// A lease has certainly expired this long after its TTL.
@@ -116,6 +121,11 @@ impl Harness {
         let dir = TempDir::with_prefix("chaos-").unwrap();
         let deployment = Deployment::start(topology, dir.path());
         let proxies = || deployment.proxies.values();
+        let spacing = if workloads.contains(&Workload::Crowd) {
+            CROWD_FAULT_SPACING
+        } else {
+            1
+        };
         let mut this = Self {
             rng: Rng::with_seed(seed()),
             workers: Vec::new(),
@@ -125,7 +135,7 @@ impl Harness {
             workloads: workloads.to_vec(),
             pool_size: pool_size.try_into().unwrap(),
             tick,
-            message_faults: proxies().flat_map(degrade).collect(),
+            message_faults: proxies().flat_map(|it| degrade(it, spacing)).collect(),
             block_faults: proxies().flat_map(degrade_blocks).collect(),
             // The oldest rule wins, so these come last.
             blocks: proxies().map(watch_blocks).collect(),
@@ -146,10 +156,15 @@ impl Harness {
     }
 
     fn spawn(&mut self, index: usize) -> Child {
+        let endpoints = if index == TLS_WORKER && self.runs(Workload::Crowd) {
+            self.deployment.tls_endpoints()
+        } else {
+            self.deployment.endpoints(index > 0)
+        };
         let config = Config {
             id: self.spawned,
             dir: self.dir.path().to_owned(),
-            endpoints: self.deployment.endpoints(index > 0),
+            endpoints,
             workloads: self.workloads.clone(),
             pool_size: self.pool_size,
             tick: self.tick,
@@ -200,7 +215,11 @@ impl Harness {
         };
         let duration = ms(self.rng.u64(100..1000));
         let needs_holder = matches!(fault, KillHolder | Exit | PauseHolder) || fault >= Failover;
-        let mut thread = self.rng.usize(..self.workloads.len());
+        // The threads of a crowd come last, and the first of them stands for all.
+        let crowd = self.workloads.iter().position(|&it| it == Workload::Crowd);
+        let mut thread = self
+            .rng
+            .usize(..crowd.map_or(self.workloads.len(), |first| first + 1));
         if fault == Exit {
             // Only a lease that is longer than `EXIT_LEASE` is shortened.
             let is_long = |workload: &Workload| workload.ttl() > EXIT_LEASE;
@@ -391,15 +410,18 @@ impl Harness {
         }
         if topology.is_redlock() && (fault == Restart || loss.is_some()) {
             // Once the forgotten leases have expired, the node can vote and another one can fail.
-            thread::sleep(TTL + EXPIRY_MARGIN);
+            let longest_ttl = self.workloads.iter().map(|it| it.ttl()).max().unwrap();
+            thread::sleep(longest_ttl + EXPIRY_MARGIN);
             deployment.end_quarantine();
         } else if loss.is_some() {
             // The holder keeps its guard across a renewal, while others may acquire the lock.
             thread::sleep(ttl / 2);
         }
         // A quorum, or the only replica, has everything that was acknowledged.
-        if !matches!(topology, Topology::Redlock(_) | Topology::MinReplicas)
-            && let Some(loss) = loss
+        if !matches!(
+            topology,
+            Topology::Redlock(_) | Topology::MinReplicas | Topology::LaggingReplica
+        ) && let Some(loss) = loss
         {
             self.journal.save(self.history.losses.len(), &loss);
             self.history.losses.push(loss);
@@ -558,7 +580,7 @@ pub(crate) fn set_clock_offset(offset: Duration) {
 }
 
 /// Drops, delays or duplicates some of the requests that change a lock or commit a transaction.
-fn degrade(proxy: &Proxy) -> [RuleHandle; 5] {
+fn degrade(proxy: &Proxy, spacing: usize) -> [RuleHandle; 5] {
     let rules = [
         (40, Action::DropReply),
         (50, Action::DuplicateRequest),
@@ -581,7 +603,9 @@ fn degrade(proxy: &Proxy) -> [RuleHandle; 5] {
                 "EXEC",
             ];
             targets.iter().any(|target| name.ends_with(target))
-                && seen.fetch_add(1, Ordering::Relaxed).is_multiple_of(period)
+                && seen
+                    .fetch_add(1, Ordering::Relaxed)
+                    .is_multiple_of(period * spacing)
         };
         proxy.rule(is_due, action, Times::Always)
     })

@@ -13,9 +13,9 @@ use test_support::prelude::*;
 
 use crate::chaos::deployment::Topology;
 use crate::chaos::harness::Fault::{self, *};
-use crate::chaos::harness::{Harness, clock_file, set_clock_offset};
+use crate::chaos::harness::{Harness, WORKERS, clock_file, set_clock_offset};
 use crate::chaos::history::SignalHandling;
-use crate::chaos::worker::Workload::{Blocking, Job, Mixed, RwLock, Semaphore, Transaction};
+use crate::chaos::worker::Workload::{Blocking, Crowd, Job, Mixed, RwLock, Semaphore, Transaction};
 
 const TICK: Duration = ms(500);
 /// The round-trip time of the proxies without a fault. Claims are not blocked on a faster link.
@@ -24,10 +24,14 @@ const BASE_LATENCY: Duration = ms(2);
 const LOSS_INTERVAL: Duration = secs(9);
 /// Losses are also this many operations apart, or they would excuse too much on a slow machine.
 const OPERATIONS_PER_LOSS: usize = 250;
+/// A crowd reaches that number at once, while the other workloads do not.
+const CROWD_LOSS_INTERVAL: Duration = secs(60);
 /// A run must have more accepted fenced writes than this.
 const WRITE_FLOOR: usize = 50;
 /// How long a run may continue past its planned end to close a coverage gap.
 const MAX_OVERTIME: Duration = secs(600);
+/// The threads of all workers in a crowded run, before rounding up.
+const CROWD_SIZE: usize = 256;
 const COMMON_FAULTS: &[Fault] = &[
     KillWorker,
     KillHolder,
@@ -56,6 +60,8 @@ enum Pool {
     Default,
     /// Each workload runs twice, and all threads share one connection, so that most requests are pipelined.
     Exhausted,
+    /// `CROWD_SIZE` threads share the default pools, and one worker uses TLS.
+    Crowded,
 }
 
 fn soak(topology: Topology, extra_faults: &[Fault], losses: &[Fault]) {
@@ -68,6 +74,8 @@ fn soak_with(topology: Topology, pool: Pool, extra_faults: &[Fault], losses: &[F
     });
     let workloads: &[_] = match topology {
         Topology::Redlock(_) => &[Mixed, Mixed],
+        // The TTL of the usual workloads is too short to wait for that replica.
+        Topology::LaggingReplica => &[],
         _ => &[Mixed, Mixed, RwLock, Semaphore, Job, Transaction],
     };
     let mut workloads = workloads.to_vec();
@@ -78,10 +86,18 @@ fn soak_with(topology: Topology, pool: Pool, extra_faults: &[Fault], losses: &[F
     let mut harness = match pool {
         Pool::Default => Harness::start(topology, &workloads, DEFAULT_POOL_SIZE, TICK),
         Pool::Exhausted => Harness::start(topology, &workloads.repeat(2), 1, TICK),
+        Pool::Crowded => {
+            workloads.resize(CROWD_SIZE.div_ceil(WORKERS), Crowd);
+            Harness::start(topology, &workloads, DEFAULT_POOL_SIZE, TICK)
+        }
     };
     harness.set_base_latency(BASE_LATENCY);
     let mut faults = [COMMON_FAULTS, extra_faults].concat();
     let required = [&faults, losses].concat();
+    let loss_interval = match pool {
+        Pool::Crowded => CROWD_LOSS_INTERVAL,
+        _ => LOSS_INTERVAL,
+    };
     let mut upcoming_losses = losses.iter().cycle();
     let (start, mut next_loss) = (Instant::now(), secs(3));
     let mut operations_at_next_loss = 0;
@@ -102,7 +118,7 @@ fn soak_with(topology: Topology, pool: Pool, extra_faults: &[Fault], losses: &[F
             if start.elapsed() >= next_loss && harness.operations().len() >= operations_at_next_loss
             {
                 harness.inject(*upcoming_losses.next().unwrap());
-                next_loss = start.elapsed() + LOSS_INTERVAL;
+                next_loss = start.elapsed() + loss_interval;
                 operations_at_next_loss = harness.operations().len() + OPERATIONS_PER_LOSS;
             }
             let pause = ms(harness.rng.u64(150..600));
@@ -197,4 +213,19 @@ fn min_replicas() {
 #[case::on_shards(Topology::Cluster, &[MigrateSlot, MigrateSlot, PlannedFailover], &[Failover])]
 fn exhausted_pool(#[case] topology: Topology, #[case] faults: &[Fault], #[case] losses: &[Fault]) {
     soak_with(topology, Pool::Exhausted, faults, losses);
+}
+
+#[rstest]
+#[ignore = "needs a quiet machine"]
+#[case::crowd_on_one_server(Topology::Standalone, &[Restart], &[RestartEmpty, FlushAll])]
+#[ignore = "needs a quiet machine"]
+#[case::crowd_with_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]
+#[ignore = "needs a quiet machine"]
+#[case::crowd_on_a_cluster(Topology::Cluster, &[MigrateSlot, PlannedFailover], &[Failover])]
+#[ignore = "needs a quiet machine"]
+#[case::crowd_on_redlock(Topology::Redlock(3), &[Restart], &[RestartEmpty, FlushAll])]
+#[ignore = "needs a quiet machine"]
+#[case::crowd_with_a_lagging_replica(Topology::LaggingReplica, &[], &[Failover])]
+fn crowded(#[case] topology: Topology, #[case] faults: &[Fault], #[case] losses: &[Fault]) {
+    soak_with(topology, Pool::Crowded, faults, losses);
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGCHLD, SIGWINCH};
 use test_support::prelude::*;
 
-use crate::chaos::deployment::Endpoints;
+use crate::chaos::deployment::{Endpoints, RECOVERY_TIMEOUT, retry};
 use crate::chaos::harness::WORKERS;
 use crate::chaos::history::{Commit, Journal, Mode, Operation, SignalHandling, micros, now};
 use crate::chaos::resource::ResourceClient;
@@ -29,6 +29,10 @@ pub(crate) const TTL: Duration = secs(1);
 pub(crate) const BLOCKING_LOCK: &str = "blocking";
 /// A request times out after a sixth of the TTL, which must exceed the longest block of 1.1 s.
 const BLOCKING_TTL: Duration = secs(8);
+/// The prefix of the locks of [`Workload::Crowd`].
+pub(crate) const CROWD: &str = "crowd:";
+/// A `WAIT` lasts for a twelfth of the TTL, which must exceed the lag of a replica.
+const CROWD_TTL: Duration = secs(3);
 pub(crate) const EXIT_CODE: i32 = 130;
 pub(crate) const MAX_LIMIT: u32 = 4;
 pub(crate) const COUNTER: &str = "{transaction}:counter";
@@ -71,12 +75,16 @@ pub(crate) enum Workload {
     Transaction,
     /// The single mutex types on `BLOCKING_LOCK`.
     Blocking,
+    /// A lock that the thread shares only with one thread of each other worker. Threads that share a
+    /// name queue inside their client, so it takes many names to keep many requests in flight.
+    Crowd,
 }
 
 impl Workload {
     pub(crate) fn ttl(self) -> Duration {
         match self {
             Workload::Blocking => BLOCKING_TTL,
+            Workload::Crowd => CROWD_TTL,
             _ => TTL,
         }
     }
@@ -86,8 +94,14 @@ pub(crate) fn ttl_of(lock: &str) -> Duration {
     match lock {
         BLOCKING_LOCK => BLOCKING_TTL,
         _ if is_queue(lock) => QUEUE_TTL,
+        _ if lock.starts_with(CROWD) => CROWD_TTL,
         _ => TTL,
     }
+}
+
+/// Returns the name that decides the slot of `lock`, and so which data losses affect it.
+pub(crate) fn hash_tag(lock: &str) -> &str {
+    lock.split(['{', '}']).nth(1).unwrap_or(lock)
 }
 
 pub(crate) fn is_queue(lock: &str) -> bool {
@@ -133,6 +147,35 @@ impl Process {
         }
     }
 
+    /// Returns the name and the type of the lock of a thread that runs [`Workload::Crowd`].
+    fn crowd_lock(&self, thread: usize) -> (String, LockType) {
+        use LockType::*;
+        let kinds: &[_] = if self.config.endpoints.topology.is_redlock() {
+            &[Mutex, Reentrant, Fair]
+        } else {
+            &[Mutex, Reentrant, Fair, Write, Permit]
+        };
+        let (tag, _) = LOCKS[thread % LOCKS.len()];
+        (
+            format!("{CROWD}{thread}:{{{tag}}}"),
+            kinds[thread % kinds.len()],
+        )
+    }
+
+    /// Checks that this process holds none of the crowd's locks once `flush` has returned.
+    fn assert_flushes(&self) {
+        assert!(self.client.flush(RECOVERY_TIMEOUT), "flush timed out");
+        let workloads = &self.config.workloads;
+        let crowd = (0..workloads.len()).filter(|&thread| workloads[thread] == Workload::Crowd);
+        // All at once, before a lock that was left behind expires.
+        for_each(crowd, |thread| {
+            let (name, kind) = self.crowd_lock(thread);
+            let info = retry("inspect", || kind.of(&self.client, &name).inspect());
+            let is_ours = info.holders.iter().any(|it| it.pid == std::process::id());
+            assert!(!is_ours, "a lock is left after flush: {info:?}");
+        });
+    }
+
     fn signal_handling(&self) -> SignalHandling {
         if self.has_handled_signal.load(Ordering::SeqCst) {
             SignalHandling::Handled
@@ -175,6 +218,7 @@ pub(crate) fn main() -> TestResult {
             process.obey(&recv_line());
         }
     });
+    process.assert_flushes();
     let mut worker = Worker::new(process, process.config.workloads.len());
     for (name, kind) in QUEUES {
         if kind == LockType::Mutex || !process.config.endpoints.topology.is_redlock() {
@@ -220,6 +264,7 @@ impl<'a> Worker<'a> {
         let workload = self.process.config.workloads[self.index];
         let tick = micros(match workload {
             Workload::Job | Workload::Transaction => JOB_PERIOD,
+            Workload::Crowd => 2 * self.process.config.tick,
             _ => self.process.config.tick,
         });
         while self.final_successes < FINAL_SUCCESSES {
@@ -239,6 +284,10 @@ impl<'a> Worker<'a> {
                     _ => self.lock(LockType::Read, "rwlock"),
                 },
                 Workload::Semaphore => self.semaphore(),
+                Workload::Crowd => {
+                    let (name, kind) = self.process.crowd_lock(self.index);
+                    self.lock(kind, &name)
+                }
                 Workload::Job => self.job(),
                 Workload::Transaction => self.transaction(),
                 Workload::Blocking => {
@@ -418,7 +467,7 @@ impl<'a> Worker<'a> {
         let max = if fastrand::u8(..4) == 0 { 150 } else { 3 };
         thread::sleep(ms(fastrand::u64(..max)));
         // Even without a handler, `SIGCHLD` interrupts a thread while another one is spawning.
-        if fastrand::u8(..4) == 0 {
+        if fastrand::u8(..4) == 0 && !held.record.lock.starts_with(CROWD) {
             assert!(Command::new("true").status().unwrap().success());
             held.record.spawned = true;
         }

@@ -12,7 +12,7 @@ use std::ops::Range;
 use test_support::secs;
 
 use crate::chaos::history::{Commit, Damage, History, Loss, Mode, Operation, Time, micros};
-use crate::chaos::worker::{MAX_LIMIT, TTL, is_queue, ttl_of};
+use crate::chaos::worker::{MAX_LIMIT, TTL, hash_tag, is_queue, ttl_of};
 
 const MAX_UNCHECKED_PERCENT: usize = 10;
 /// How much time between faults may pass without a success. An abandoned lease, a reservation and
@@ -64,7 +64,9 @@ pub(crate) fn check(history: &History) -> Report {
     for (lock, mut ops) in locks {
         ops.sort_by_key(|op| (op.token, op.nested));
         let losses = history.losses.iter();
-        let losses: Vec<_> = losses.filter(|loss| loss.locks.contains(&lock)).collect();
+        let losses: Vec<_> = losses
+            .filter(|loss| loss.locks.contains(&hash_tag(lock)))
+            .collect();
         let mut checker = Checker {
             unchecked: ops
                 .iter()

@@ -8,6 +8,7 @@ use leasehold::testing::Port;
 use test_support::prelude::*;
 
 use super::{Deployment, Node, REPLICATED, Topology, retry};
+use crate::chaos::worker::CROWD;
 
 const SHARDS: usize = 3;
 const SLOTS_PER_SHARD: u16 = SLOTS.div_ceil(SHARDS as u16);
@@ -81,7 +82,10 @@ impl Deployment {
         let list = format!("CLUSTER GETKEYSINSLOT {slot} 100");
         while let Some(key) = fastrand::choice(source.query::<Vec<String>>(&list)) {
             source.run(&format!("MIGRATE 127.0.0.1 {port} {key} 0 60000 REPLACE"));
-            thread::sleep(delay_per_key);
+            // A crowd has too many keys to pause after each.
+            if !key.contains(CROWD) {
+                thread::sleep(delay_per_key);
+            }
         }
         for node in [target, source] {
             node.run(&format!("CLUSTER SETSLOT {slot} NODE {}", target.id()));

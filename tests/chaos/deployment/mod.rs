@@ -26,6 +26,7 @@ use crate::chaos::worker::{LOCKS, TTL};
 /// The server writes before it replies, which is enough to survive `SIGKILL`.
 const DURABLE: &str = "--appendonly yes --appendfsync no --auto-aof-rewrite-min-size 2mb";
 const REPLICATED: &str = "--repl-diskless-sync-delay 0";
+const REPLICATION_LAG: Duration = ms(150);
 const NEVER_DOWN_MS: u64 = 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,6 +42,8 @@ pub(crate) enum Topology {
     MovingAddress,
     /// The same, but clients wait for the replica.
     MinReplicas,
+    /// The same, and the replica is `REPLICATION_LAG` behind.
+    LaggingReplica,
 }
 
 impl Topology {
@@ -56,19 +59,27 @@ pub(crate) struct Endpoints {
     ports: Vec<u16>,
     /// Maps a server's port to that of its proxy.
     proxies: HashMap<u16, u16>,
+    /// The root certificate, if those proxies require TLS.
+    tls_root: Option<String>,
 }
 
 impl Endpoints {
     pub(crate) fn builder(&self) -> ClientBuilder {
         let proxies = self.proxies.clone();
         let route = move |port| proxies.get(&port).copied().unwrap_or(port);
-        let url = |&port| format!("redis://127.0.0.1:{}", route(port));
+        let builder = Client::builder().ttl(TTL);
+        let (scheme, builder) = match &self.tls_root {
+            Some(root) => ("rediss", builder.tls_roots(root.clone())),
+            None => ("redis", builder),
+        };
+        let url = |&port| format!("{scheme}://127.0.0.1:{}", route(port));
         let urls: Vec<_> = self.ports.iter().map(url).collect();
         let map = move |_: &str, port| ("127.0.0.1".to_owned(), route(port));
-        let builder = Client::builder().ttl(TTL);
         match self.topology {
             Topology::Standalone | Topology::MovingAddress => builder.url(&urls[0]),
-            Topology::MinReplicas => builder.url(&urls[0]).min_replicas(1),
+            Topology::MinReplicas | Topology::LaggingReplica => {
+                builder.url(&urls[0]).min_replicas(1)
+            }
             Topology::Sentinel => builder.sentinel(SERVICE_NAME, urls).address_mapping(map),
             Topology::Cluster => builder.cluster(urls).address_mapping(map),
             Topology::Redlock(_) => builder.redlock(urls),
@@ -85,6 +96,9 @@ pub(crate) struct Deployment {
     pub(crate) sentinels: Vec<Server>,
     replicas: Vec<Node>,
     forwarder: Option<Forwarder>,
+    ca: CertificateAuthority,
+    /// By the port of the server or sentinel that they lead to.
+    terminators: HashMap<u16, TlsTerminator>,
     bus_ports: Vec<Port>,
     /// The shard of each lock.
     shards: HashMap<&'static str, usize>,
@@ -99,6 +113,8 @@ impl Deployment {
             sentinels: Vec::new(),
             replicas: Vec::new(),
             forwarder: None,
+            ca: CertificateAuthority::generate(),
+            terminators: HashMap::new(),
             bus_ports: Vec::new(),
             shards: LOCKS.map(|(name, _)| (name, 0)).into(),
         };
@@ -109,6 +125,10 @@ impl Deployment {
             Topology::Redlock(count) => {
                 this.primaries.extend((0..count).map(|n| node(n, DURABLE)));
                 this.end_quarantine();
+            }
+            Topology::LaggingReplica => {
+                let node = |n| node(n, REPLICATED).with_replication_lag(REPLICATION_LAG);
+                this.start_replicated(node(0), node(1));
             }
             _ => this.start_replicated(node(0, REPLICATED), node(1, REPLICATED)),
         }
@@ -142,10 +162,9 @@ impl Deployment {
 
     /// Returns the port through which clients reach `node` while it is a primary.
     fn port_of(&self, node: &Node) -> u16 {
-        let address = self.forwarder.as_ref().map(Forwarder::address);
-        address.map_or(node.server.port(), |address| {
-            address.split_once(':').unwrap().1.parse().unwrap()
-        })
+        self.forwarder
+            .as_ref()
+            .map_or(node.server.port(), Forwarder::port)
     }
 
     pub(crate) fn endpoints(&self, proxied: bool) -> Endpoints {
@@ -157,7 +176,22 @@ impl Deployment {
                 _ => self.nodes().map(|node| self.port_of(node)).collect(),
             },
             proxies: proxies.map(|(&port, proxy)| (port, proxy.port())).collect(),
+            tls_root: None,
         }
+    }
+
+    /// Returns endpoints that use TLS. It ends in front of the proxies, which need the plaintext.
+    pub(crate) fn tls_endpoints(&mut self) -> Endpoints {
+        let mut endpoints = self.endpoints(true);
+        for sentinel in &self.sentinels {
+            endpoints.proxies.insert(sentinel.port(), sentinel.port());
+        }
+        for (&port, route) in &mut endpoints.proxies {
+            let start = || TlsTerminator::start(&self.ca, *route);
+            *route = self.terminators.entry(port).or_insert_with(start).port;
+        }
+        endpoints.tls_root = Some(self.ca.root_pem());
+        endpoints
     }
 
     fn nodes(&self) -> impl Iterator<Item = &Node> {

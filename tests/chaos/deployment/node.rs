@@ -45,6 +45,8 @@ pub(crate) fn admin<T: FromRedisValue>(server: &Server, command: &str) -> T {
 pub(crate) struct Node {
     pub(crate) server: Server,
     dir: PathBuf,
+    /// The link through which replicas connect, if they are meant to lag.
+    slow_link: Option<Forwarder>,
 }
 
 impl Node {
@@ -55,7 +57,16 @@ impl Node {
         let paths = ["--dir".into(), data, "--include".into(), config];
         let args = args.split_whitespace().map(PathBuf::from).chain(paths);
         let server = Server::start_with(args)?;
-        Ok(Self { server, dir })
+        Ok(Self {
+            server,
+            dir,
+            slow_link: None,
+        })
+    }
+
+    pub(super) fn with_replication_lag(mut self, lag: Duration) -> Self {
+        self.slow_link = Some(Forwarder::with_lag(&self.server, lag));
+        self
     }
 
     #[track_caller]
@@ -121,6 +132,8 @@ impl Node {
 
     /// Returns the command, or directive, that makes another server replicate this one.
     pub(super) fn replicaof(&self) -> String {
-        format!("replicaof 127.0.0.1 {}", self.server.port())
+        let slow_port = self.slow_link.as_ref().map(Forwarder::port);
+        let port = slow_port.unwrap_or(self.server.port());
+        format!("replicaof 127.0.0.1 {port}")
     }
 }

@@ -1,6 +1,6 @@
 //! A stable address that follows the primary across failovers, like a managed endpoint.
 
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::AtomicU16;
 
@@ -16,6 +16,11 @@ pub struct Forwarder {
 
 impl Forwarder {
     pub fn to(server: &Server) -> Forwarder {
+        Self::with_lag(server, Duration::ZERO)
+    }
+
+    /// Delays everything that `server` sends by `lag`.
+    pub fn with_lag(server: &Server, lag: Duration) -> Forwarder {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let forwarder = Forwarder {
             port: listener.local_addr().unwrap().port(),
@@ -31,7 +36,11 @@ impl Forwarder {
                 let server = TcpStream::connect(("127.0.0.1", target.load(Ordering::SeqCst)));
                 let Ok(server) = server else { continue };
                 spawn_copy(client.try_clone().unwrap(), server.try_clone().unwrap());
-                spawn_copy(server, client);
+                if lag.is_zero() {
+                    spawn_copy(server, client);
+                } else {
+                    spawn_delayed_copy(server, client, lag);
+                }
             }
         });
         forwarder
@@ -39,6 +48,10 @@ impl Forwarder {
 
     pub fn switch_to(&self, server: &Server) {
         self.target.store(server.port(), Ordering::SeqCst);
+    }
+
+    pub fn port(&self) -> u16 {
+        self.port
     }
 
     pub fn address(&self) -> String {
@@ -64,6 +77,25 @@ fn spawn_copy(mut from: TcpStream, mut to: TcpStream) {
         let _ = io::copy(&mut from, &mut to);
         let _ = to.shutdown(Shutdown::Both);
         let _ = from.shutdown(Shutdown::Both);
+    });
+}
+
+/// Reads and writes on separate threads, so that the delays do not add up.
+fn spawn_delayed_copy(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
+    let _ = to.set_nodelay(true);
+    let (sender, packets) = std::sync::mpsc::channel();
+    thread::spawn(move || {
+        let mut buffer = [0; 16 * 1024];
+        while let Ok(length @ 1..) = from.read(&mut buffer) {
+            let _ = sender.send((Instant::now() + delay, buffer[..length].to_vec()));
+        }
+    });
+    thread::spawn(move || {
+        for (due, packet) in packets {
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+            let _ = to.write_all(&packet);
+        }
+        let _ = to.shutdown(Shutdown::Both);
     });
 }
 

@@ -29,7 +29,8 @@ async def copy(reader, writer):
     except OSError: pass
     finally: writer.close()
 async def serve(reader, writer):
-    upstream_reader, upstream_writer = await asyncio.open_connection('127.0.0.1', int(port))
+    try: upstream_reader, upstream_writer = await asyncio.open_connection('127.0.0.1', int(port))
+    except OSError: return writer.close()
     await asyncio.gather(copy(reader, upstream_writer), copy(upstream_reader, writer))
 async def main():
     server = await asyncio.start_server(serve, '127.0.0.1', 0, ssl=context)
@@ -94,6 +95,15 @@ impl CertificateAuthority {
         }
     }
 
+    /// Returns the paths of the certificate, its key and the root certificate.
+    fn write_files(&self, identity: &Identity) -> [PathBuf; 3] {
+        [
+            self.write("cert.pem", &identity.certificate),
+            self.write("key.pem", &identity.key),
+            self.write("ca.pem", &self.root_pem()),
+        ]
+    }
+
     fn write(&self, name: &str, pem: &str) -> PathBuf {
         let path = self.directory.path().join(name);
         fs::write(&path, pem).unwrap();
@@ -105,7 +115,7 @@ impl CertificateAuthority {
 pub struct TlsServer {
     pub server: Server,
     pub port: u16,
-    terminator: Option<Child>,
+    _terminator: Option<TlsTerminator>,
     _reservation: Option<Port>,
 }
 
@@ -125,11 +135,7 @@ impl TlsServer {
         require_client_cert: bool,
         extra_args: &[&str],
     ) -> TlsServer {
-        let files = [
-            ca.write("cert.pem", &identity.certificate),
-            ca.write("key.pem", &identity.key),
-            ca.write("ca.pem", &ca.root_pem()),
-        ];
+        let files = ca.write_files(identity);
         let auth_clients = if require_client_cert { "yes" } else { "no" };
         let mut args: Vec<OsString> = Vec::new();
         for (setting, file) in ["cert", "key", "ca-cert"].iter().zip(&files) {
@@ -142,26 +148,16 @@ impl TlsServer {
             Ok((server, port)) => TlsServer {
                 server,
                 port: port.number(),
-                terminator: None,
+                _terminator: None,
                 _reservation: Some(port),
             },
             Err(error) if is_tls_error(&error) => {
                 let server = Server::start_with(extra_args).unwrap();
-                let mut terminator = Command::new("python3")
-                    .args(["-c", TERMINATOR])
-                    .args(&files)
-                    .args([auth_clients, &server.port().to_string()])
-                    .stdin(Stdio::piped())
-                    .stdout(Stdio::piped())
-                    .spawn()
-                    .expect("failed to spawn python3");
-                let mut line = String::new();
-                let stdout = terminator.stdout.take().unwrap();
-                BufReader::new(stdout).read_line(&mut line).unwrap();
+                let terminator = TlsTerminator::spawn(&files, auth_clients, server.port());
                 TlsServer {
                     server,
-                    port: line.trim().parse().expect("TLS terminator failed to start"),
-                    terminator: Some(terminator),
+                    port: terminator.port,
+                    _terminator: Some(terminator),
                     _reservation: None,
                 }
             }
@@ -174,12 +170,40 @@ impl TlsServer {
     }
 }
 
-impl Drop for TlsServer {
+/// Accepts TLS connections on `port`, and forwards their plaintext.
+pub struct TlsTerminator {
+    pub port: u16,
+    process: Child,
+}
+
+impl TlsTerminator {
+    /// Forwards to the port `target`, with a certificate for 127.0.0.1.
+    pub fn start(ca: &CertificateAuthority, target: u16) -> Self {
+        let files = ca.write_files(&ca.sign(&["127.0.0.1"], false));
+        Self::spawn(&files, "no", target)
+    }
+
+    fn spawn(files: &[PathBuf; 3], auth_clients: &str, target: u16) -> Self {
+        let mut process = Command::new("python3")
+            .args(["-c", TERMINATOR])
+            .args(files)
+            .args([auth_clients, &target.to_string()])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("failed to spawn python3");
+        let mut line = String::new();
+        let stdout = process.stdout.take().unwrap();
+        BufReader::new(stdout).read_line(&mut line).unwrap();
+        let port = line.trim().parse().expect("TLS terminator failed to start");
+        Self { port, process }
+    }
+}
+
+impl Drop for TlsTerminator {
     fn drop(&mut self) {
-        if let Some(terminator) = &mut self.terminator {
-            let _ = terminator.kill();
-            let _ = terminator.wait();
-        }
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 
