@@ -59,7 +59,7 @@ impl Socket {
     }
 
     /// Blocks until [`recv`](Self::recv) can make progress, `poller` is woken, or `deadline`
-    /// passes. Call this only after `recv` has timed out. It may return early.
+    /// passes. It may return early, and does not see a reply that is already buffered.
     pub(super) fn wait(&mut self, poller: &mut Poll, deadline: Instant) -> io::Result<()> {
         let stream = self.transport.stream();
         let mut interest = Interest::READABLE;

@@ -122,7 +122,7 @@ impl VoteCollector {
         deadline: Instant,
     ) -> Decision {
         let start = Instant::now();
-        let decision = self.decide(interrupts.map(|n| &n.receiver), deadline);
+        let decision = self.decide(interrupts, deadline);
         let may_retry = self.replies().decider.may_retry();
         self.retry_in = if may_retry {
             // Competitors keep splitting the vote unless their pauses differ by more than a round
@@ -134,7 +134,7 @@ impl VoteCollector {
         decision
     }
 
-    fn decide(&self, wakeups: Option<&Receiver<Wakeup>>, deadline: Instant) -> Decision {
+    fn decide(&self, wakeups: Option<&Notifications>, deadline: Instant) -> Decision {
         loop {
             let now = Instant::now();
             if now >= deadline {
@@ -142,22 +142,31 @@ impl VoteCollector {
             }
             // The notification stays in its channel. The waiter consumes it after the yield, and
             // would otherwise sleep through the very release that ended this attempt.
-            let is_notified = wakeups.is_some_and(|wakeups| !wakeups.is_empty());
+            let is_notified = wakeups.is_some_and(|wakeups| !wakeups.receiver.is_empty());
             let due = match self.replies().decider.decide(now, is_notified) {
                 Decision::Pending(due) => due,
                 decision => return decision,
             };
             let mut select = Select::new();
-            select.recv(&self.arrivals.1);
+            let arrival = select.recv(&self.arrivals.1);
             // A channel that already has a notification is always ready, and would make this spin.
             if let Some(wakeups) = wakeups
                 && !is_notified
             {
-                select.recv(wakeups);
+                select.recv(&wakeups.receiver);
             }
             let wake_at = due.map_or(deadline, |due| due.min(deadline));
-            let _ = select.ready_deadline(wake_at);
-            let _ = self.arrivals.1.try_recv();
+            // `ready_deadline` would leave the notification in place, but it spins before it parks.
+            let Ok(ready) = select.select_deadline(wake_at) else {
+                continue;
+            };
+            if ready.index() == arrival {
+                let _ = ready.recv(&self.arrivals.1);
+            } else if let Some(wakeups) = wakeups
+                && let Ok(wakeup) = ready.recv(&wakeups.receiver)
+            {
+                let _ = wakeups.sender.send(wakeup);
+            }
         }
     }
 }

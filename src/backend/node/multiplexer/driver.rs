@@ -53,6 +53,14 @@ struct PendingWait {
     unreplicated: Vec<OnReplicated>,
 }
 
+impl PendingWait {
+    fn report(self, result: Result<(), Failure>) {
+        for report in self.unreplicated {
+            report(result.clone());
+        }
+    }
+}
+
 impl Driver {
     pub(super) fn new(pool: Arc<Pool>, inbox: Inbox) -> Self {
         Self {
@@ -125,26 +133,34 @@ impl Driver {
     fn exchange(&mut self, connection: &mut Pooled) -> Result<(), Failure> {
         connection.check_primary()?;
         self.receive();
+        // When the socket was last found to have no reply, unless it may have one now.
+        let mut empty_at = Some(Instant::now());
         self.write(connection)?;
         while self.expects_reply() {
+            if let Some(empty_at) = empty_at {
+                let (deadline, timeout) = self.silence_limit(connection);
+                if empty_at >= deadline {
+                    return Err(connection.time_out(timeout));
+                }
+                self.inbox.wait(connection, deadline)?;
+            }
             connection.check_primary()?;
             // Read the clock before the socket. If the process is paused in between, the replies
             // that have arrived in the meantime must not be mistaken for silence.
             let now = Instant::now();
             let has_more = self.read(connection)?;
-            self.receive();
-            if self.wait.is_none() && connection.is_fit_to_keep() {
-                self.write(connection)?;
-            }
-            if self.expects_reply() && !has_more {
-                let (deadline, timeout) = self.silence_limit(connection);
-                if now >= deadline {
-                    return Err(connection.time_out(timeout));
-                }
-                self.inbox.wait(connection, deadline)?;
-            }
+            empty_at = if has_more { None } else { Some(now) };
+            self.write_unless_draining(connection)?;
         }
         Ok(())
+    }
+
+    fn write_unless_draining(&mut self, connection: &mut Pooled) -> Result<(), Failure> {
+        self.receive();
+        if self.wait.is_some() || !connection.is_fit_to_keep() {
+            return Ok(());
+        }
+        self.write(connection)
     }
 
     fn expects_reply(&self) -> bool {
@@ -194,7 +210,10 @@ impl Driver {
             };
             match reply {
                 Err(failure) if !connection.is_open() => return Err(failure),
-                reply => self.dispatch(reply)?,
+                reply => match self.in_flight.pop_front() {
+                    Some(entry) => self.finish(entry, reply)?,
+                    None => self.finish_wait(connection, reply)?,
+                },
             }
         }
         Ok(true)
@@ -202,13 +221,7 @@ impl Driver {
 
     /// Passes `reply` to the oldest request. Fails if it has the wrong shape, because it may belong
     /// to another request, and so may all later ones.
-    fn dispatch(&mut self, reply: Result<Value, Failure>) -> Result<(), Failure> {
-        let Some(entry) = self.in_flight.pop_front() else {
-            return match self.finish_wait(reply) {
-                Err(failure) if failure.cause == Cause::Malformed => Err(failure),
-                _ => Ok(()),
-            };
-        };
+    fn finish(&mut self, entry: Entry, reply: Result<Value, Failure>) -> Result<(), Failure> {
         if let Err(failure) = reply {
             self.fail(entry, failure);
             return Ok(());
@@ -226,15 +239,20 @@ impl Driver {
         Ok(())
     }
 
-    fn finish_wait(&mut self, reply: Result<Value, Failure>) -> Result<(), Failure> {
-        let Some(wait) = self.wait.take() else {
-            return Ok(());
-        };
+    fn finish_wait(
+        &mut self,
+        connection: &mut Pooled,
+        reply: Result<Value, Failure>,
+    ) -> Result<(), Failure> {
+        let wait = self.wait.take().expect("a reply was expected");
         let result = wait.command.conclude(self.pool.endpoint(), reply);
-        for report in wait.unreplicated {
-            report(result.clone());
-        }
-        result
+        let next = match &result {
+            Err(failure) if failure.cause == Cause::Malformed => Err(failure.clone()),
+            // Waking many callers takes a while, so the next renewals go first.
+            _ => self.write_unless_draining(connection),
+        };
+        wait.report(result);
+        next
     }
 
     /// Reports `failure`, or schedules the request to be written again.
@@ -261,7 +279,12 @@ impl Driver {
     /// Fails or resends everything in flight, after `failure` has closed the socket. Its delivery
     /// describes only the oldest request.
     fn fail_in_flight(&mut self, mut failure: Failure) {
-        let _ = self.finish_wait(Err(failure.clone()));
+        if let Some(wait) = self.wait.take() {
+            let result = wait
+                .command
+                .conclude(self.pool.endpoint(), Err(failure.clone()));
+            wait.report(result);
+        }
         while let Some(entry) = self.in_flight.pop_front() {
             let is_renewal = entry.route == Route::Renewals;
             self.fail(entry, failure.clone());
