@@ -12,29 +12,44 @@ pub(crate) struct Task<T> {
     finished: Signal,
 }
 
+/// Tells a call where it is running.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunsOn {
+    OwnThread,
+    /// No thread could be spawned. The caller cannot give up, so the call should be brief if it can.
+    Caller,
+}
+
 impl<T: Send + Sync + 'static> Task<T> {
+    /// Creates a task that other threads can already wait for. [`start`](Self::start) must follow.
+    ///
+    /// These are two steps so that a task can be shared under a mutex, and started outside of it.
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            output: OnceLock::new(),
+            finished: Signal::default(),
+        })
+    }
+
     /// Starts `call` on a new thread.
     ///
     /// If none can be spawned, this makes the call on the current thread, however long it takes. A
     /// process that has run out of threads must still renew and release its locks.
-    pub(crate) fn spawn(
+    pub(crate) fn start(
+        self: &Arc<Self>,
         name: &str,
-        call: impl FnOnce() -> T + Clone + Send + 'static,
-    ) -> Arc<Self> {
-        let task = Arc::new(Self {
-            output: OnceLock::new(),
-            finished: Signal::default(),
-        });
-        let shared = task.clone();
-        let run = move || {
-            let _ = shared.output.set(call());
-            shared.finished.send();
+        call: impl FnOnce(RunsOn) -> T + Clone + Send + 'static,
+    ) {
+        let task = self.clone();
+        let run = move |runs_on| {
+            let _ = task.output.set(call(runs_on));
+            task.finished.send();
         };
+        let fallback = run.clone();
         let builder = thread::Builder::new().name(name.into());
-        if builder.spawn(run.clone()).is_err() {
-            run();
+        if builder.spawn(|| run(RunsOn::OwnThread)).is_err() {
+            fallback(RunsOn::Caller);
         }
-        task
     }
 
     pub(crate) fn is_finished(&self) -> bool {

@@ -24,6 +24,7 @@ use crate::backend::failure::{Cause, Failure, Limit};
 use crate::error::{Delivery, Error, Result};
 use crate::timing::MIN_TIMEOUT;
 use crate::util::clock::Clock;
+use crate::util::task::Task;
 
 /// Bounds the threads that a hung credentials provider can accumulate.
 const MAX_ABANDONED_CALLS: usize = 32;
@@ -51,7 +52,7 @@ pub(crate) struct Endpoint {
     pub(crate) clock: Clock,
     credentials: Option<CredentialsProvider>,
     /// Calls to the credentials provider that outlived their deadline.
-    abandoned: Mutex<Vec<thread::JoinHandle<()>>>,
+    abandoned: Mutex<Vec<Arc<Task<Result<Credentials>>>>>,
 }
 
 impl Endpoint {
@@ -362,27 +363,19 @@ impl Endpoint {
             Error::unavailable(format!("timed out obtaining credentials{limit}")).with_hint(None)
         };
         let mut abandoned = self.abandoned.lock();
-        abandoned.retain(|thread| !thread.is_finished());
+        abandoned.retain(|call| !call.is_finished());
         if abandoned.len() >= MAX_ABANDONED_CALLS {
             return Err(timed_out());
         }
         drop(abandoned);
-        let (sender, receiver) = crossbeam_channel::bounded(1);
-        let shared = provider.clone();
-        let spawned = thread::Builder::new()
-            .name("leasehold-auth".into())
-            .spawn(move || drop(sender.send(shared.get())));
-        let Ok(thread) = spawned else {
-            // A process that has run out of threads must still renew its leases.
-            return provider.get();
-        };
-        match receiver.recv_deadline(deadline) {
-            Ok(result) => result,
-            Err(_) => {
-                self.abandoned.lock().push(thread);
-                Err(timed_out())
-            }
+        let provider = provider.clone();
+        let call = Task::new();
+        call.start("leasehold-auth", move |_| provider.get());
+        if let Some(result) = call.wait(deadline) {
+            return result.clone();
         }
+        self.abandoned.lock().push(call);
+        Err(timed_out())
     }
 }
 

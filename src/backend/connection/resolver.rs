@@ -23,13 +23,14 @@
 //! connection. An address that accepts connections but does not serve them moves to the end.
 //! Otherwise, a frozen server would win every time, because its kernel still accepts.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
-use crossbeam_channel::Receiver;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::util::task::{RunsOn, Task};
 
 /// How long an answer may stand in for a lookup. This spans the pauses between the attempts of
 /// a waiting call. After that, the address may have a new owner.
@@ -54,8 +55,8 @@ struct State {
     answered_at: Option<Instant>,
     /// Why the last lookup that has finished gave no answer.
     error: Option<String>,
-    /// The running lookup. It sends nothing, and disconnects once it has stored its result.
-    lookup: Option<Receiver<()>>,
+    /// The running lookup. It stores its result in the fields above.
+    lookup: Option<Arc<Task<()>>>,
 }
 
 /// The address that a socket is connected to.
@@ -119,18 +120,7 @@ impl Resolver {
         } else {
             deadline
         };
-        let has_finished = match self.join_lookup() {
-            Ok(lookup) => lookup
-                .recv_deadline(wait_until)
-                .is_err_and(|error| error.is_disconnected()),
-            Err(_) if has_recent_answer => false,
-            // A process that has run out of threads must still renew its leases.
-            Err(_) => {
-                let result = self.look_up();
-                self.state.lock().store(result, Instant::now());
-                true
-            }
-        };
+        let has_finished = self.join_lookup().wait(wait_until).is_some();
 
         let state = self.state.lock();
         if state.has_recent_answer(now) {
@@ -144,23 +134,26 @@ impl Resolver {
 
     /// Returns the running lookup, and first starts one if necessary. A hung name server therefore
     /// costs one thread, however many attempts give up on it.
-    fn join_lookup(self: &Arc<Self>) -> io::Result<Receiver<()>> {
-        // The thread needs this lock to clear `lookup`, so it cannot do that before we have set it.
+    fn join_lookup(self: &Arc<Self>) -> Arc<Task<()>> {
         let mut state = self.state.lock();
         if let Some(lookup) = &state.lookup {
-            return Ok(lookup.clone());
+            return lookup.clone();
         }
-        let (running, lookup) = crossbeam_channel::bounded(0);
+        let lookup = state.lookup.insert(Task::new()).clone();
+        drop(state);
         let resolver = self.clone();
-        let builder = thread::Builder::new().name("leasehold-dns".into());
-        builder.spawn(move || {
-            let result = resolver.look_up();
-            let mut state = resolver.state.lock();
+        lookup.start("leasehold-dns", move |runs_on| resolver.refresh(runs_on));
+        lookup
+    }
+
+    fn refresh(&self, runs_on: RunsOn) {
+        let mut state = self.state.lock();
+        // A lookup that its caller cannot give up on is worse than a recent answer.
+        if runs_on == RunsOn::OwnThread || !state.has_recent_answer(Instant::now()) {
+            let result = MutexGuard::unlocked(&mut state, || self.look_up());
             state.store(result, Instant::now());
-            state.lookup = None;
-            drop(running);
-        })?;
-        Ok(state.lookup.insert(lookup).clone())
+        }
+        state.lookup = None;
     }
 
     fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
@@ -252,8 +245,7 @@ mod tests {
     #[test]
     fn only_a_recent_answer_stands_in_for_a_running_lookup() {
         let resolver = Arc::new(Resolver::new("redis.test", 6379));
-        let (_running, lookup) = crossbeam_channel::bounded(0);
-        resolver.state.lock().lookup = Some(lookup);
+        resolver.state.lock().lookup = Some(Task::new());
         let resolve = || resolver.resolve(Instant::now()).ok();
         assert_eq!(resolve(), None);
         assert!(resolver.is_blocking_connections());

@@ -201,9 +201,9 @@ impl Pool {
         }
         let manager = self.manager.clone();
         let full_budget = self.config.timeouts.budget();
-        let task = Task::spawn("leasehold-dial", move || manager.add_socket(full_budget));
+        let task = dialing.insert(Task::new());
+        task.start("leasehold-dial", move |_| manager.add_socket(full_budget));
         task.wait(Instant::now() + MIN_MEANINGFUL_TIMEOUT.min(budget.io_timeout() / 4));
-        *dialing = Some(task);
     }
 
     /// Spends at most one I/O timeout on finding an open socket, and returns whether there is one.

@@ -55,7 +55,8 @@ pub(crate) struct Sentinel {
     discovery_latency: Mutex<Duration>,
 }
 
-/// One sentinel, and the thread that queries it.
+/// One sentinel, and the thread that queries it. Every renewal asks the sentinels, so a `Task` for
+/// each query would spawn too many threads.
 struct SentinelNode {
     node: Arc<Node>,
     worker: Worker<Query>,

@@ -6,10 +6,9 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::member::Member;
 use super::report::Report;
@@ -22,6 +21,7 @@ use crate::backend::failure::Limit;
 use crate::backend::node::Node;
 use crate::error::{Error, Result};
 use crate::util::clock::{BootTime, Clock};
+use crate::util::task::{RunsOn, Task};
 
 /// How often a busy client refreshes the map, so that it knows the new nodes when it needs them.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,8 +35,6 @@ pub(super) struct Discovery {
     config: NodeConfig,
     /// Never held during I/O, or while the application's address mapping runs.
     state: Mutex<State>,
-    /// Notified when a refresh has finished.
-    finished: Condvar,
 }
 
 #[derive(Default)]
@@ -45,7 +43,7 @@ struct State {
     /// The latest targets of redirects that the map lacks, such as a new primary that is importing
     /// its first slot.
     slotless: Vec<Arc<Member>>,
-    is_refreshing: bool,
+    running_refresh: Option<Arc<Task<()>>>,
     /// When the last refresh that has finished began, and its result.
     last_refresh: Option<(BootTime, Result<()>)>,
 }
@@ -61,7 +59,6 @@ impl Discovery {
             seeds: distinct(seeds.into_iter().map(seed).collect()),
             config: config.clone(),
             state: Mutex::default(),
-            finished: Condvar::new(),
         })
     }
 
@@ -81,8 +78,8 @@ impl Discovery {
     ) -> Result<Arc<SlotMap>> {
         let called_at = self.clock.now();
         let limit = Limit::Total(budget.remaining());
-        let mut state = self.state.lock();
         loop {
+            let state = self.state.lock();
             if let Some(map) = &state.map
                 && (map.asked_at >= called_at || is_fresh(map))
             {
@@ -101,11 +98,7 @@ impl Discovery {
                 let message = format!("request for the cluster's slot map timed out{limit}");
                 return Err(Error::unavailable(message));
             }
-            if state.is_refreshing {
-                self.finished.wait_until(&mut state, budget.deadline());
-            } else {
-                self.begin_refresh(&mut state, budget);
-            }
+            self.join_refresh(state, budget).wait(budget.deadline());
         }
     }
 
@@ -113,34 +106,33 @@ impl Discovery {
     /// begins the refresh waits for it, and a failure is not repeated until the next one is due.
     pub(super) fn refresh_if_due(self: &Arc<Self>, primary: &Member, budget: Budget) {
         let now = self.clock.now();
-        let mut state = self.state.lock();
+        let state = self.state.lock();
         let is_due = state.last_refresh.as_ref().is_none_or(|(began_at, _)| {
             now.since(*began_at) >= REFRESH_INTERVAL || primary.is_doubted_since(*began_at)
         });
-        if !is_due || state.is_refreshing {
-            return;
-        }
-        self.begin_refresh(&mut state, budget);
-        // The state was unlocked, so the refresh may have finished, and notified nobody.
-        if state.is_refreshing {
-            self.finished.wait_until(&mut state, budget.deadline());
+        if is_due && state.running_refresh.is_none() {
+            self.join_refresh(state, budget).wait(budget.deadline());
         }
     }
 
-    /// Begins a refresh. The caller's `budget` applies only if it has to run on the caller's
-    /// thread.
-    fn begin_refresh(self: &Arc<Self>, state: &mut MutexGuard<'_, State>, budget: Budget) {
-        // Set this before unlocking, so that other callers wait instead of beginning one too.
-        state.is_refreshing = true;
-        MutexGuard::unlocked(state, || {
-            let discovery = self.clone();
-            let run = move || discovery.run_refresh(discovery.config.timeouts.budget());
-            let builder = thread::Builder::new().name("leasehold-slots".into());
-            if builder.spawn(run).is_err() {
-                // A process that has run out of threads must still renew its leases.
-                self.run_refresh(budget);
-            }
+    /// Returns the running refresh, and first begins one if necessary. The caller's `budget` applies
+    /// only if it has to run on the caller's thread.
+    fn join_refresh(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        budget: Budget,
+    ) -> Arc<Task<()>> {
+        if let Some(refresh) = &state.running_refresh {
+            return refresh.clone();
+        }
+        let refresh = state.running_refresh.insert(Task::new()).clone();
+        drop(state);
+        let discovery = self.clone();
+        refresh.start("leasehold-slots", move |runs_on| match runs_on {
+            RunsOn::OwnThread => discovery.run_refresh(discovery.config.timeouts.budget()),
+            RunsOn::Caller => discovery.run_refresh(budget),
         });
+        refresh
     }
 
     fn run_refresh(&self, budget: Budget) {
@@ -158,8 +150,7 @@ impl Discovery {
             Err(error) => Err(error),
         };
         state.last_refresh = Some((began_at, result));
-        state.is_refreshing = false;
-        self.finished.notify_all();
+        state.running_refresh = None;
     }
 
     fn fetch_map(&self, now: BootTime, budget: Budget) -> Result<SlotMap> {

@@ -14,7 +14,6 @@
 //! the stranger for good, and acquire locks there that other clients hold on the real cluster.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, unbounded};
@@ -24,6 +23,7 @@ use super::report::Report;
 use crate::backend::budget::Budget;
 use crate::error::{Delivery, Error, Result};
 use crate::util::clock::Clock;
+use crate::util::task::{RunsOn, Task};
 use crate::util::worker::recv_parked;
 
 /// How long to wait for a node before asking the next one too.
@@ -139,16 +139,14 @@ pub(super) fn run(
 fn ask(member: &Arc<Member>, budget: Budget, replies: &Sender<Reply>) {
     let member = member.clone();
     let replies = replies.clone();
-    let query = move |budget| {
+    Task::new().start("leasehold-query", move |runs_on| {
+        let budget = match runs_on {
+            RunsOn::OwnThread => budget,
+            RunsOn::Caller => budget.half(),
+        };
         let report = Report::fetch(&member.node, budget);
         let _ = replies.send((member, report));
-    };
-    let on_thread = query.clone();
-    let builder = thread::Builder::new().name("leasehold-query".into());
-    if builder.spawn(move || on_thread(budget)).is_err() {
-        // A process that has run out of threads must still renew its leases.
-        query(budget.half());
-    }
+    });
 }
 
 fn unrelated(address: &str) -> Error {
