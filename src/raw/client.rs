@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{env, process, thread};
 
 use super::deadlock::LockId;
-use super::exit::Exit;
+use super::exit_state::Exit;
 use super::lease::{LeaseContext, LeaseRegistry, Starter};
 use super::local_queue::LocalQueues;
 use super::request::renewal_plan;

@@ -7,8 +7,11 @@
 //! | `guard` | [`RawGuard`] joins the watchdog and releases the lock |
 //!
 //! The files next to this one hold what the phases share: the `client`, the `request` and its
-//! result, the process-local tables in `local_queue` and `deadlock`, and the `exit` that cuts all
-//! three phases short. Every request to a server goes through [`backend`](crate::backend).
+//! result, and the process-local tables in `local_queue` and `deadlock`. An `exit` cuts all three
+//! phases short, which they learn from the `exit_state`.
+//!
+//! Imports run one way: from `acquire` and `exit` to `guard`, `client`, `lease`, and then the
+//! remaining files. Every request to a server goes through [`backend`](crate::backend).
 //!
 //! # The states of a lease
 //!
@@ -46,6 +49,7 @@ mod acquire;
 mod client;
 pub(crate) mod deadlock;
 mod exit;
+mod exit_state;
 mod guard;
 mod lease;
 mod local_queue;

@@ -14,7 +14,7 @@ use crate::options::LeasePolicy;
 use crate::protocol::Mode;
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock::{self, Deadlock, LockId, Waiting};
-use crate::raw::exit::Unfinished;
+use crate::raw::exit_state::Unfinished;
 use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
@@ -74,7 +74,7 @@ impl Call {
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),
             missing_ttls: MissingTtls::new(deadline.is_immediate),
-            _unfinished: exit.unfinished(),
+            _unfinished: exit.unfinished.add(),
         }
     }
 

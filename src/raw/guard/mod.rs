@@ -18,7 +18,7 @@ use std::{fmt, mem};
 
 use super::client::ClientHandle;
 use super::deadlock;
-use super::exit::Unfinished;
+use super::exit_state::Unfinished;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
@@ -192,7 +192,7 @@ impl RawGuard {
     /// could find nothing unfinished in between, and leave the lock held for its full TTL.
     fn begin_release(&self) -> Unfinished {
         let context = &self.client.context;
-        let release = context.exit.unfinished();
+        let release = context.exit.unfinished.add();
         // After a fork, the lease's state may be locked forever.
         if !context.is_forked() {
             drop(self.lease.state.take_unshortened());

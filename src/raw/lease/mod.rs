@@ -171,7 +171,7 @@ impl Lease {
         self.delay_error(Err(error))
     }
 
-    /// See [`Exit::delay_error`](super::exit::Exit::delay_error).
+    /// See [`Exit::delay_error`](super::exit_state::Exit::delay_error).
     pub(super) fn delay_error<T>(&self, result: Result<T>) -> Result<T> {
         self.state.context.exit.delay_error(result)
     }

@@ -33,7 +33,7 @@ use crate::fencing::FencingToken;
 use crate::options::LeasePolicy;
 use crate::protocol::{Crash, Owner, Ownership, Renew};
 use crate::raw::deadlock;
-use crate::raw::exit::{Exit, Unfinished};
+use crate::raw::exit_state::{Exit, Unfinished};
 use crate::raw::local_queue::QueueHead;
 use crate::raw::request::{AcquireRequest, Acquisition, deadline_after};
 use crate::telemetry::{Event, EventKind, Telemetry};
@@ -113,7 +113,7 @@ impl LeaseState {
             predecessor: Predecessor::new(acquisition.previous_crash.as_ref(), request.keys.kind),
             acquired_at: context.clock.now(),
             deadline: Arc::new(AtomicBootTime::new(acquisition.deadline)),
-            unshortened: Mutex::new(Some(context.exit.unfinished())),
+            unshortened: Mutex::new(Some(context.exit.unfinished.add())),
             context,
             request,
             acquisition,
