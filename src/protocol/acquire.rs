@@ -45,8 +45,9 @@ pub(crate) struct Acquire<C> {
     pub(crate) identity: Identity,
     pub(crate) ttl: Duration,
     pub(crate) channel: Option<Arc<str>>,
-    /// Whether the waiter may send this command in advance, behind a `BLPOP` on the wake key.
-    pub(crate) may_block: bool,
+    /// Whether a release should push to the wake key, because the waiter may send its next attempt
+    /// in advance, behind a `BLPOP` on that key.
+    pub(crate) wants_wake_push: bool,
     /// How long a restarted node must refuse to grant locks.
     pub(crate) quarantine: Option<Duration>,
     /// Whether this is a routine repetition, which is always multiplexed.
@@ -90,7 +91,7 @@ impl<C> Acquire<C> {
     /// Encodes how to notify this waiter. Returns `None` for a caller that does not join the queue.
     fn contact(&self, wake_key: WakeKey) -> Option<String> {
         let channel = self.channel.as_deref()?;
-        if !self.may_block {
+        if !self.wants_wake_push {
             return Some(format!("channel={channel}"));
         }
         let blocks = match wake_key {

@@ -308,11 +308,11 @@ impl Voter {
     pub(super) fn request_vote<C: Claim>(
         self: &Arc<Self>,
         request: RequestVote<C>,
-        may_block: bool,
+        wants_to_block: bool,
         budget: Budget,
         report: impl Report<AcquireReply<NoReply>>,
     ) {
-        let connection = if may_block {
+        let connection = if wants_to_block {
             self.prepare_to_block(budget)
         } else {
             None

@@ -105,7 +105,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 channel: queue
                     .as_ref()
                     .map(|(subscription, _)| subscription.channel()),
-                may_block: false,
+                wants_wake_push: false,
                 quarantine: config.quarantine(),
                 is_poll: false,
                 claim,
@@ -185,7 +185,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     /// Makes one attempt.
     fn send(&mut self, budget: Budget) -> Result<AcquireReply<C::Reply>, Failure> {
-        self.command.may_block = self.may_block();
+        self.command.wants_wake_push = self.can_block_now();
         if self.block == Block::Ready {
             self.block = Block::Spent;
         }
@@ -361,7 +361,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Whether this waiter could send its claim in advance, once it is at the head of the queue.
-    fn may_block(&self) -> bool {
+    fn can_block_now(&self) -> bool {
         let lease = self.request.options.lease;
         let timeout = self.budget(lease.max_round_trip()).io_timeout();
         self.block == Block::Unused
@@ -375,10 +375,10 @@ impl<'a, C: Claim> Waiter<'a, C> {
         // A blocked claim waits behind a `BLPOP`, which a release ends only if the last request has
         // asked for that. A server that refuses subscriptions may be a proxy, which would hang up
         // on `BLPOP`.
-        let is_ready = self.command.may_block
+        let is_ready = self.command.wants_wake_push
             && self.retry.outage.is_none()
             && backend.is_subscribed(&self.request.keys);
-        if !is_ready || !self.may_block() {
+        if !is_ready || !self.can_block_now() {
             return false;
         }
         let budget = self.budget(self.request.options.lease.max_round_trip());
@@ -386,7 +386,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             return false;
         }
         // Connecting may have used up the time.
-        if !self.may_block() {
+        if !self.can_block_now() {
             self.acquirer.cancel_block();
             return false;
         }

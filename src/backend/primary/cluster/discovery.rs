@@ -155,7 +155,7 @@ impl Discovery {
 
     fn fetch_map(&self, now: BootTime, budget: Budget) -> Result<SlotMap> {
         let mut candidates = self.contacts();
-        candidates.sort_by_cached_key(|member| member.rank(now));
+        candidates.sort_by_cached_key(|member| member.query_order(now));
         let previous = self.map();
         let nothing = Report::default();
         let known = previous.as_ref().map_or(&nothing, |map| &map.report);

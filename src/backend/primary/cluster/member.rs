@@ -31,6 +31,18 @@ struct History {
     passed_over_at: Option<BootTime>,
 }
 
+/// Sorts nodes in the order in which to ask them for the slot map.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum QueryOrder {
+    /// A seed that was once passed over follows the other seeds, so that a dead one does not delay
+    /// every call of an idle client.
+    Seed { passed_over_at: Option<BootTime> },
+    /// These follow the seeds, because their addresses may have new owners.
+    Discovered { passed_over_at: Option<BootTime> },
+    /// These take turns at the end.
+    RecentlyPassedOver { at: BootTime },
+}
+
 impl Member {
     pub(super) fn new(node: Node, is_seed: bool) -> Arc<Self> {
         Arc::new(Self {
@@ -80,15 +92,11 @@ impl Member {
         self.history.lock().passed_over_at = None;
     }
 
-    /// Returns the key that sorts nodes in the order in which to ask them for the slot map.
-    ///
-    /// Seeds go first, because the address of a discovered node may have a new owner. Nodes that
-    /// were passed over take turns at the end, for a while. Afterward, a seed that was passed over
-    /// still follows the other seeds, so that a dead one does not delay every call of an idle
-    /// client.
-    pub(super) fn rank(&self, now: BootTime) -> impl Ord + use<> {
-        let passed_over_at = self.history.lock().passed_over_at;
-        let recently = passed_over_at.filter(|at| now.since(*at) < SUSPENSION);
-        (recently, !self.is_seed, passed_over_at)
+    pub(super) fn query_order(&self, now: BootTime) -> QueryOrder {
+        match self.history.lock().passed_over_at {
+            Some(at) if now.since(at) < SUSPENSION => QueryOrder::RecentlyPassedOver { at },
+            passed_over_at if self.is_seed => QueryOrder::Seed { passed_over_at },
+            passed_over_at => QueryOrder::Discovered { passed_over_at },
+        }
     }
 }
