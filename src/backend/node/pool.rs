@@ -150,23 +150,29 @@ impl Pool {
             return Ok(());
         }
         let health = &self.endpoint().health;
-        if health.claim_dial(Instant::now(), budget.connect_timeout()) {
-            if self.manager.purpose == Purpose::Requests || !self.manager.has_working_socket() {
-                return match connection.dial(budget) {
-                    Err(_) if self.fall_back(connection, budget) => Ok(()),
-                    result => result,
-                };
-            }
-            self.dial_in_background(budget);
+        if !health.claim_dial(Instant::now(), budget.connect_timeout()) {
+            return self.borrow_or_dial(connection, budget);
         }
+        if self.manager.purpose == Purpose::Renewals && self.manager.has_working_socket() {
+            self.dial_in_background(budget);
+            return self.borrow_or_dial(connection, budget);
+        }
+        let result = connection.dial(budget);
+        if result.is_err() && self.fall_back(connection, budget) {
+            return Ok(());
+        }
+        result
+    }
+
+    /// Leaves connecting to another thread, unless no open socket works.
+    fn borrow_or_dial(&self, connection: &mut Pooled, budget: Budget) -> Result<(), Failure> {
         if connection.try_take_fresh() || self.fall_back(connection, budget) {
             return Ok(());
         }
-        // The attempt in the background may have succeeded while a dead socket was being tried.
+        // The other thread may have connected while a dead socket was being tried.
         if connection.try_take_fresh() {
             return Ok(());
         }
-        // Without a socket to fall back on, dial even if `claim_dial` has declined.
         connection.dial(budget)
     }
 

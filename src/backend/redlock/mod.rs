@@ -427,9 +427,9 @@ impl LockStore for Redlock {
                 Err(failure) => failures.push(failure),
             }
             // If only some nodes find a renewal overdue, the missing ones may complete a quorum.
-            let overdue = snapshots.iter().filter(|s| s.is_overdue()).count();
-            let is_decided = overdue == 0 || overdue >= self.quorum();
-            if is_decided && self.agreed_snapshot(&snapshots).is_some() {
+            if let Some(agreed) = self.agreed_snapshot(&snapshots)
+                && (agreed.is_overdue() || !snapshots.iter().any(Snapshot::is_overdue))
+            {
                 break;
             }
         }
