@@ -16,6 +16,17 @@
 //! For a release or a rollback, `cleanup` then decides whether to send it again, and the
 //! `background` worker does so.
 //!
+//! # Retries
+//!
+//! | Place | Sends a request again |
+//! |---|---|
+//! | `node/request.rs` | To the same node: once on another socket, and once with a missing script |
+//! | `primary/sentinel.rs`, `primary/cluster` | To a new primary |
+//! | `primary/acquirer.rs`, `redlock/voter.rs` | As an ordinary acquire, if a blocked claim was not applied |
+//! | `background.rs` | Until a cleanup is confirmed |
+//!
+//! Acquires, renewals and transactions ride out a longer outage in [`raw`](crate::raw).
+//!
 //! # Threads
 //!
 //! A request runs on the caller's thread or on that of a multiplexer, as `node` explains. A client
@@ -28,16 +39,24 @@
 //! | `leasehold-start` | 1 | Spawns watchdogs after a delay, so that a brief lock never needs one. |
 //! | `leasehold-watchdog` | 1 per held lock | Decides when to renew, and waits for the reply. |
 //! | `leasehold-mux` | 2 per node | Multiplexes renewals (1) and other requests (1). |
-//! | `leasehold-dial` | 1 per node, while it connects | Opens the socket for renewals, so that they can use an old one meanwhile. |
-//! | `leasehold-query` | 1 per sentinel, or per query to a cluster node | Asks for the primary or the slot map, so that a slow node delays nobody. |
-//! | `leasehold-slots` | 1 during a refresh | Refreshes a cluster's slot map, however long its callers can wait. |
+//! | `leasehold-query` | 1 per sentinel | Asks for the primary, so that a slow sentinel delays nobody. |
 //! | `leasehold-block` | 2 per Redlock node | Waits for the replies to blocked claims. |
 //! | `leasehold-listen` | 1 per node, until 20 to 50 s after the last waiter | Receives notifications. |
 //! | `leasehold-clean` | 1, and 1 per Redlock node, while needed | Retries releases and rollbacks. |
-//! | `leasehold-dns` | 1 per node, during a lookup | A DNS lookup has no timeout. |
-//! | `leasehold-auth` | 1 per call to a credentials provider | A credentials provider has no timeout. |
 //! | `leasehold-exit` | 1 per lost lock, during an exit | Shortens a lease that has no watchdog. |
+//! | `leasehold-kill` | 1 per call to `exit` | Kills the process before its shortened leases end. |
 //! | `leasehold-event` | Up to 2 | Calls the observer (1) and the logger (1), which may block. |
+//!
+//! Every other thread is a [`Task`](crate::util::task::Task): one blocking call, which its caller
+//! can give up on at a deadline.
+//!
+//! | Name | At a time | Call |
+//! |---|---|---|
+//! | `leasehold-dns` | 1 per node | Looks up a host name. |
+//! | `leasehold-auth` | 1 per attempt to connect | Asks the credentials provider. |
+//! | `leasehold-dial` | 1 per node | Opens a socket for renewals, which use an old one meanwhile. |
+//! | `leasehold-slots` | 1 | Refreshes a cluster's slot map for all callers. |
+//! | `leasehold-query` | 1 per cluster node that is asked | Fetches that node's slot map. |
 //!
 //! # Connections
 //!

@@ -14,7 +14,8 @@
 //!
 //! `multi` and `any` repeat these steps for a set of mutexes. `condition` waits for a shared value
 //! to change, without any lock. All of them leave it to `retry` to decide what a failure means.
-//! A call that finds its lock busy for long says so through its `notice`.
+//! A call that finds its lock busy for long says so through its `notice`, and `missing_ttl` ends
+//! the wait for a key that would never expire.
 
 mod any;
 mod call;
