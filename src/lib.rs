@@ -168,7 +168,7 @@ pub use wait::{CancellationToken, Wait};
 
 pub use {crossbeam_channel, r2d2, redis};
 
-/// Compiles the README's examples as doctests.
-#[cfg(doctest)]
+/// Compiles the README's examples as doctests. One needs `env_logger`, which `cli` brings in.
+#[cfg(all(doctest, feature = "cli"))]
 #[doc = include_str!("../README.md")]
 struct Readme;

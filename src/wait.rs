@@ -245,10 +245,12 @@ impl CancellationToken {
     /// // Work once a minute until shutdown, unless the lock is lost first.
     /// let leader = client.mutex("leader").lock()?;
     /// loop {
+    ///     leader.check()?;
+    ///     send_reminders();
     ///     select! {
     ///         recv(stop.cancelled()) -> _ => break,
-    ///         recv(leader.lease().ended()) -> _ => leader.check()?,
-    ///         default(std::time::Duration::from_secs(60)) => send_reminders(),
+    ///         recv(leader.lease().ended()) -> _ => {}
+    ///         default(std::time::Duration::from_secs(60)) => {}
     ///     }
     /// }
     /// # Ok::<(), leasehold::Error>(())

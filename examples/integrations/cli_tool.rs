@@ -18,7 +18,7 @@ use std::{env, thread};
 
 use leasehold::telemetry::EventKind;
 use leasehold::testing::Server; // Only the demonstration needs the `testing` feature.
-use leasehold::{ClientBuilder, Predecessor};
+use leasehold::{ClientBuilder, MutexGuard, Predecessor};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -32,9 +32,21 @@ fn export(path: &Path) -> Result<()> {
         })
         .build()?;
     let handle = client.clone();
+    // With its `termination` feature, `ctrlc` also catches SIGTERM.
     ctrlc::set_handler(move || handle.exit(130))?;
 
     let guard = client.mutex("export").lock()?;
+    if let Err(error) = write_rows(&guard, path) {
+        // A normal release would tell the next holder that there is nothing to repair.
+        guard.lease().abandon();
+        drop(guard);
+        client.flush(Duration::from_secs(5));
+        return Err(error);
+    }
+    Ok(guard.unlock()?)
+}
+
+fn write_rows(guard: &MutexGuard, path: &Path) -> Result<()> {
     let partial = path.with_extension("partial");
     if *guard.predecessor() != Predecessor::Clean && partial.exists() {
         eprintln!("removing a partial export, because {}", guard.predecessor());
@@ -47,9 +59,10 @@ fn export(path: &Path) -> Result<()> {
         writeln!(file, "row {row}")?;
         thread::sleep(Duration::from_millis(100));
     }
+    guard.check()?;
     fs::rename(&partial, path)?;
     eprintln!("exported {}", path.display());
-    Ok(guard.unlock()?)
+    Ok(())
 }
 
 /// Starts two exports, and interrupts the first one while the second is waiting.
@@ -65,7 +78,7 @@ fn demonstrate() -> Result<()> {
     }
     let mut second = tool.spawn()?;
     thread::sleep(Duration::from_secs(3));
-    let interrupt = format!("kill -INT {}", first.id());
+    let interrupt = format!("kill -TERM {}", first.id());
     Command::new("sh").args(["-c", &interrupt]).status()?;
 
     assert_eq!(first.wait()?.code(), Some(130));

@@ -233,8 +233,8 @@ impl ClientBuilder {
     /// If too few replicas acknowledge an acquire, it is rolled back and retried, as in any outage.
     /// When the retries run out, it fails with [`Replication`](crate::ErrorKind::Replication).
     ///
-    /// [`force_unlock`](crate::Mutex::force_unlock) does not wait for replicas, so a failover can
-    /// undo it.
+    /// Neither a release nor [`force_unlock`](crate::Mutex::force_unlock) waits for replicas, so a
+    /// failover can undo them. A released lock then lasts for its TTL.
     pub fn min_replicas(mut self, replicas: u32) -> Self {
         self.min_replicas = replicas;
         self

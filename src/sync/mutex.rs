@@ -53,7 +53,7 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 /// ```
 /// # let server = leasehold::testing::Server::start()?;
 /// # let client = server.client();
-/// # fn repair_order(_: leasehold::FencingToken) {}
+/// # fn repair_order(_: leasehold::FencingToken) -> std::io::Result<()> { Ok(()) }
 /// # fn update_order(_: leasehold::FencingToken) {}
 /// use leasehold::Predecessor;
 ///
@@ -61,7 +61,8 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 /// let guard = mutex.lock()?;
 /// let token = guard.fencing_token();
 /// if *guard.predecessor() != Predecessor::Clean {
-///     repair_order(token);
+///     // If the repair fails, `abandon` tells the next holder to try again.
+///     repair_order(token).inspect_err(|_| guard.lease().abandon())?;
 /// }
 /// // The database must reject tokens lower than the highest it has seen.
 /// update_order(token);

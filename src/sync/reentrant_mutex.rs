@@ -27,6 +27,9 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// outermost one, so the options of its own handle are ignored. Both handles must be
 /// `ReentrantMutex`es from the same [`Client`] or its clones.
 ///
+/// Async tasks that share a thread, as under `join!` or a `LocalSet`, count as one holder. If one
+/// keeps a guard across `.await`, the others can enter too.
+///
 /// In all other respects, including fairness, this type behaves like a [`Mutex`]. A
 /// `ReentrantMutex` and a `Mutex` with the same name are the same lock.
 ///

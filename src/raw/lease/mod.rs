@@ -105,13 +105,14 @@ impl Lease {
     /// # Examples
     ///
     /// ```no_run
-    /// # fn remove_partial_files() {}
+    /// # fn remove_partial_files() -> std::io::Result<()> { Ok(()) }
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
     /// let guard = client.mutex("export").lock()?;
     /// if *guard.predecessor() != leasehold::Predecessor::Clean {
-    ///     remove_partial_files();
+    ///     // If the repair fails, `?` alone would release the lock and erase the crash report.
+    ///     remove_partial_files().inspect_err(|_| guard.lease().abandon())?;
     /// }
-    /// # Ok::<(), leasehold::Error>(())
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn predecessor(&self) -> &Predecessor {
         &self.state.predecessor
@@ -283,7 +284,10 @@ impl Lease {
     ///
     /// let guard = client.mutex("order-consumer").lock()?;
     /// select! {
-    ///     recv(orders) -> order => println!("{order:?}"),
+    ///     recv(orders) -> order => {
+    ///         guard.check()?; // The lock may have been lost during the wait.
+    ///         println!("{order:?}");
+    ///     }
     ///     recv(guard.lease().ended()) -> _ => guard.check()?,
     /// }
     /// # Ok::<(), leasehold::Error>(())

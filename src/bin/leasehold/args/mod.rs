@@ -110,7 +110,8 @@ pub(crate) enum Command {
     Show(Show),
     /// Revoke a lock from its holders
     ///
-    /// A holder does not notice until its next renewal, so it may briefly overlap the next holder.
+    /// A live holder keeps running until its next renewal, so it may overlap the next holder. In a
+    /// script, pass --yes as well as --force.
     ///
     /// If the key holds another library's lock or unrelated data, it is deleted only if you pass
     /// --kind mutex, and never if it has no TTL or is not a string.
