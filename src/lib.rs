@@ -86,10 +86,10 @@
 //!
 //! The crate requires Rust 1.95 or later.
 //!
-//! The crate is tested on x86-64 Linux. It is only type-checked for macOS and Windows, and on
-//! Windows that check excludes the `tls` feature. The `testing` module and the CLI require Unix. On
-//! platforms other than Linux and macOS, a guard may not notice that its lease expired while the
-//! system was suspended.
+//! The crate is tested on x86-64 Linux. Its Windows build passes a shorter test under Wine, and its
+//! macOS build is only type-checked. The `testing` module and the CLI require Unix. On platforms
+//! other than Linux and macOS, a guard may not notice that its lease expired while the system was
+//! suspended.
 //!
 //! [`LockInfo`]: inspect::LockInfo
 //! [`Finding`]: inspect::Finding

@@ -63,6 +63,30 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: brew install redis
       - run: cargo test --locked
+      - run: cargo test --locked --features cli --bin leasehold --test cli
+
+  # Runs the program of the `windows` step without Wine. Only its servers run in WSL.
+  native-windows:
+    runs-on: windows-2025
+    timeout-minutes: 20
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - run: git config --global core.autocrlf false
+      - uses: actions/checkout@v5
+      - name: Install Rust
+        run: |
+          rustup toolchain install "$RUST_VERSION" --profile minimal
+          rustup default "$RUST_VERSION"
+      - uses: Vampire/setup-wsl@v6
+        with:
+          distribution: Ubuntu-24.04
+          wsl-version: 1 # Shares the loopback interface with Windows.
+          additional-packages: openssl python3 redis-server
+      - run: cargo build --locked --manifest-path tests/windows/Cargo.toml --target-dir target
+      - shell: wsl-bash {0}
+        run: tests/windows/with-servers target/debug/leasehold-windows.exe
 
   # Not a step of .ci/run, because it downloads the RustSec database.
   advisories:
