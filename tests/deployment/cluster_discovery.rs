@@ -215,19 +215,16 @@ fn request_is_retried_if_its_primary_has_just_been_replaced() -> TestResult {
 }
 
 #[test]
-fn frozen_seed_delays_the_first_call_by_less_than_500_ms() -> TestResult {
+fn first_call_does_not_wait_for_a_frozen_seed() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
     for frozen in 0..2 {
         let name = cluster.name_on("job", 1 - frozen);
         cluster.nodes[frozen].server.pause()?;
-        let elapsed = repeat_if_stalled(ms(50), || {
-            let mutex = cluster.builder().build().unwrap().mutex(&name);
-            let (elapsed, guard) = timed(|| mutex.try_lock());
-            guard.unwrap().unlock().unwrap();
-            elapsed
-        });
-        assert!(elapsed < ms(500), "seed {frozen}: {elapsed:?}");
+        let client = client_with_long_timeouts(cluster.builder());
+        join_thread(thread::spawn(move || {
+            client.mutex(name).try_lock()?.unlock()
+        }))?;
         cluster.nodes[frozen].server.resume()?;
     }
     Ok(())

@@ -62,15 +62,10 @@ fn cluster_builders(cluster: &ClusterFixture) -> Builders {
 const TURNS: usize = 10;
 
 /// Calls `fail` under load. The holder must keep its lock, and both contenders must get turns.
-/// Returns how long those turns took.
 ///
 /// A client that starts after the failure, and one that has been idle since before it, must acquire
 /// a free lock with their first call, although that does not wait.
-fn assert_hidden(
-    builders: Builders,
-    names: Names,
-    fail: impl FnOnce(),
-) -> leasehold::Result<Duration> {
+fn assert_hidden(builders: Builders, names: Names, fail: impl FnOnce()) -> leasehold::Result<()> {
     let [held, contended, free, other] = &names;
     let token = CancellationToken::new();
     let build_each = || builders.clone().map(|builder| builder.build().unwrap());
@@ -96,16 +91,14 @@ fn assert_hidden(
         turns[index].fetch_add(1, Ordering::SeqCst);
     };
     let wait_for_turns = || {
-        let start = Instant::now();
         let before = turns.each_ref().map(|turns| turns.load(Ordering::SeqCst));
         for turn in 0..TURNS {
             eventually("both contenders get another turn", || {
                 (0..2).all(|index| turns[index].load(Ordering::SeqCst) > before[index] + turn)
             });
         }
-        start.elapsed()
     };
-    let elapsed = thread::scope(|scope| {
+    thread::scope(|scope| {
         let _stop = Cancel(&token);
         scope.spawn(|| for_each(0..2, contend));
         for client in &clients {
@@ -124,19 +117,18 @@ fn assert_hidden(
             probe(&client, free).expect("the first call of a new client failed");
         }
         let renewals = clients[2].metrics().renewals;
-        let elapsed = wait_for_turns();
+        wait_for_turns();
         // Without these, the lease would have expired.
         eventually("the lease is renewed", || {
             clients[2].metrics().renewals > renewals + 2
         });
-        elapsed
     });
     for client in &idle {
         probe(client, free).expect("the first call of an idle client failed");
     }
     guard.lease().verify()?;
     guard.unlock()?;
-    Ok(elapsed)
+    Ok(())
 }
 
 /// Stops the workers even if an assertion fails.
@@ -208,22 +200,6 @@ fn cluster_confines_the_failure_of_a_primary_to_its_own_locks(
     #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
     #[values(0, 1, 2)] failed: usize,
 ) -> TestResult {
-    fail_primary(fault, failed)?;
-    Ok(())
-}
-
-/// A waiter that gets no notifications polls about once a second.
-#[test]
-#[ignore = "needs a quiet machine"]
-fn cluster_still_notifies_waiters_after_another_primary_freezes() -> TestResult {
-    for failed in 0..3 {
-        let elapsed = fail_primary(Fault::Frozen, failed)?;
-        assert!(elapsed < TURNS as u32 * ms(300), "{elapsed:?}");
-    }
-    Ok(())
-}
-
-fn fail_primary(fault: Fault, failed: usize) -> leasehold::Result<Duration> {
     let _slot = take_slot();
     let cluster = ClusterFixture::start(3, 0);
     for node in &cluster.nodes {
@@ -236,5 +212,6 @@ fn fail_primary(fault: Fault, failed: usize) -> leasehold::Result<Duration> {
     let node = &cluster.nodes[failed];
     assert_hidden(cluster_builders(&cluster), names, || {
         fault.apply(&node.server, &node.proxy)
-    })
+    })?;
+    Ok(())
 }

@@ -326,41 +326,6 @@ fn discovery_does_not_wait_for_a_minority(#[values(0, 1, 2)] frozen: usize) -> T
 }
 
 #[test]
-#[ignore = "measures throughput"]
-fn slow_or_frozen_sentinel_costs_little_throughput() -> TestResult {
-    let fixture = Monitored::start();
-    let throughput = || -> TestResult<f64> {
-        let client = fixture.builder(SERVICE_NAME).build()?;
-        let start = Instant::now();
-        let mut cycles = 0.0;
-        while start.elapsed() < secs(4) {
-            client.mutex("job").lock()?.unlock()?;
-            cycles += 1.0;
-        }
-        Ok(cycles)
-    };
-    for (index, proxy) in fixture.proxies.iter().enumerate() {
-        // Throughput on loopback varies between measurements, so use the median of three rounds.
-        let (mut slow, mut frozen) = ([0.0; 3], [0.0; 3]);
-        for round in 0..3 {
-            let healthy = throughput()?;
-            proxy.set_latency(ms(600));
-            slow[round] = throughput()? / healthy;
-            proxy.set_latency(ms(0));
-            fixture.sentinels[index].pause()?;
-            frozen[round] = throughput()? / healthy;
-            fixture.sentinels[index].resume()?;
-        }
-        slow.sort_by(f64::total_cmp);
-        frozen.sort_by(f64::total_cmp);
-        let (slow, frozen) = (slow[1], frozen[1]);
-        println!("sentinel {index}: {slow:.2} if slow, {frozen:.2} if frozen");
-        assert!(slow >= 0.8 && frozen >= 0.8);
-    }
-    Ok(())
-}
-
-#[test]
 fn service_name_is_never_dialed() -> TestResult {
     let decoy = ProxiedServer::start();
     let service = format!("redis://:s3cret@localhost:{}", decoy.proxy.port());

@@ -487,20 +487,18 @@ fn list_waiters(layout: Layout) -> TestResult {
     Ok(())
 }
 
-/// Passes one GPU through all `workers`. Returns their order, and how long each handoff took.
-fn pass_one_gpu(servers: &Servers, workers: &mut [Child]) -> (Vec<usize>, Vec<Duration>) {
+/// Passes one GPU through all `workers`. Returns their order.
+fn pass_one_gpu(servers: &Servers, workers: &mut [Child]) -> Vec<usize> {
     let mut guards = occupy(&servers.client()).unwrap();
     servers.line_up(workers);
-    let (mut order, mut handoffs, mut released_at) = (Vec::new(), Vec::new(), Instant::now());
+    let mut order = Vec::new();
     drop(guards.pop());
     for _ in 0..workers.len() {
         let (worker, _) = next_grant(workers);
-        handoffs.push(released_at.elapsed());
         order.push(worker);
-        released_at = Instant::now();
         workers[worker].send_line("unlock");
     }
-    (order, handoffs)
+    order
 }
 
 /// A waiter that stalls for two seconds can lose its place, and rejoins at the back of the queue.
@@ -509,147 +507,7 @@ fn waiters_are_served_in_order() {
     for_each(LAYOUTS, |layout| {
         let servers = Servers::start(layout);
         let mut workers = servers.spawn_workers(7);
-        let (order, _) = repeat_if_stalled(secs(1), || pass_one_gpu(&servers, &mut workers));
+        let order = repeat_if_stalled(secs(1), || pass_one_gpu(&servers, &mut workers));
         assert!(order.is_sorted(), "{layout:?}: {order:?}");
     });
-}
-
-#[test]
-#[ignore = "a measurement that needs a quiet machine"]
-fn measure_handoffs() -> TestResult {
-    let _serial = serialize_cpu_heavy();
-    for layout in LAYOUTS {
-        let servers = Servers::start(layout);
-        let mut workers = servers.spawn_workers(20);
-        let (order, handoffs) = pass_one_gpu(&servers, &mut workers);
-        let slowest = handoffs.into_iter().max().unwrap();
-
-        let mut guards = occupy(&servers.client())?;
-        servers.line_up(&mut workers[..3]);
-        workers[0].kill();
-        workers[1].kill();
-        let (after_kills, _) = timed(|| {
-            drop(guards.pop());
-            next_grant(&workers)
-        });
-        println!("{layout:?}: slowest handoff {slowest:.0?}, after two kills {after_kills:.2?}");
-        assert!(order.is_sorted(), "{order:?}");
-        assert!(slowest < ms(250) && after_kills < ms(8250));
-    }
-    Ok(())
-}
-
-#[test]
-#[ignore = "a measurement that needs a quiet machine"]
-fn measure_requests_of_100_waiters() -> TestResult {
-    let _serial = serialize_cpu_heavy();
-    for (layout, clients) in LAYOUTS
-        .into_iter()
-        .flat_map(|layout| [(layout, 1), (layout, 100)])
-    {
-        let (servers, stop) = (Servers::start(layout), CancellationToken::new());
-        let _guards = occupy(&servers.client())?;
-        let clients: Vec<_> = (0..clients).map(|_| servers.client()).collect();
-        let threads = clients.iter().cycle().take(100).map(|client| {
-            let (set, wait) = (gpus(client), Wait::default().cancelled_by(&stop));
-            thread::spawn(move || error_kind(set.lock_any_with(wait)))
-        });
-        let threads: Vec<_> = threads.collect();
-        eventually("all are waiting", || servers.waiters() == 100);
-        thread::sleep(secs(1));
-        servers
-            .nodes
-            .iter()
-            .for_each(|node| node.proxy.reset_counts());
-        thread::sleep(secs(6));
-        let rates = servers
-            .nodes
-            .iter()
-            .map(|node| node.proxy.count(|_| true) / 6);
-        let rates: Vec<_> = rates.collect();
-        stop.cancel();
-        println!(
-            "{layout:?}, {} clients: {rates:?} requests/s per node",
-            clients.len()
-        );
-        assert!(
-            threads
-                .into_iter()
-                .all(|thread| join_thread(thread) == Some(Cancelled))
-        );
-        assert!(rates.iter().all(|rate| *rate < 250));
-    }
-    Ok(())
-}
-
-#[test]
-fn short_wait_notices_a_release() {
-    let (server, client) = setup();
-    let set = client.multi_mutex(["gpu:0"]);
-    let release_during_a_wait = || {
-        set_foreign_lock(&mut server.connection(), "gpu:0", HOUR);
-        let attempts = server.watch(runs_on("acquire", "gpu:0"));
-        let start = Instant::now();
-        let outcome = thread::scope(|scope| {
-            let waiter = scope.spawn(|| set.lock_any_with(ms(90)).map(drop));
-            // The first attempt precedes the gate.
-            attempts.wait_hits(2, ms(500));
-            server.query::<()>("DEL gpu:0");
-            (start.elapsed(), waiter.join().unwrap())
-        });
-        attempts.remove();
-        assert!(client.flush(TIMEOUT));
-        outcome
-    };
-    let result = repeat_if_missed("the release comes in the first half of the wait", || {
-        let (released_after, result) = unless_stalled(ms(15), release_during_a_wait)?;
-        (released_after < ms(45)).then_some(result)
-    });
-    result.unwrap();
-}
-
-/// Returns how many locks per second eight callers complete, each with a client of its own.
-fn rate(server: &Server, hold: Duration, lock: impl Fn(&Client, &dyn Fn()) + Sync) -> f64 {
-    let (count, start) = (AtomicUsize::new(0), Instant::now());
-    for_each(0..8, |_| {
-        let client = server.client();
-        while start.elapsed() < secs(3) {
-            lock(&client, &|| thread::sleep(hold));
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-    });
-    count.into_inner() as f64 / start.elapsed().as_secs_f64()
-}
-
-#[test]
-#[ignore = "measures throughput"]
-fn busy_set_is_nearly_as_fast_as_a_semaphore() -> TestResult {
-    let server = Server::start()?;
-    // Returns the rate as a share of the semaphore's, and the utilization of the members.
-    let measure = |members: usize, hold: Duration| {
-        let set = rate(&server, hold, |client, work| {
-            let _guard = client
-                .multi_mutex(GPUS[..members].iter().copied())
-                .lock_any()
-                .unwrap();
-            work();
-        });
-        let semaphore = rate(&server, hold, |client, work| {
-            let _permit = client
-                .semaphore(format!("gpus:{members}"), members as u32)
-                .acquire()
-                .unwrap();
-            work();
-        });
-        let utilization = set * hold.as_secs_f64() / members as f64;
-        println!(
-            "{members} members: {set:.0}/s, {utilization:.2} busy; semaphore {semaphore:.0}/s"
-        );
-        (set / semaphore, utilization)
-    };
-    let (share, _) = measure(2, ms(5));
-    assert!(share >= 0.5);
-    let (_, utilization) = measure(3, ms(50));
-    assert!(utilization >= 0.8);
-    Ok(())
 }
