@@ -45,24 +45,15 @@ fn release_grants_the_lock_without_another_request<T: Topology>(
     let topology = T::start();
     let (proxy, mut raw) = (topology.proxy(), topology.connection());
     let (holder, client) = (topology.direct_client(), remote_client(&topology));
-    let acquires = repeat_if_missed("a release arrives during a block", || {
-        let guard = holder.mutex("job").lock().unwrap();
-        let lock = kind.of(&client, "job");
-        let (waiter, resume) =
-            stop_at_block(proxy, || thread::spawn(move || lock.lock()?.unlock()));
-        proxy.reset_counts();
-        let start = Instant::now();
-        drop(resume);
-        let mut info = || query::<String>(&mut raw, "INFO clients");
-        let is_blocked = (0..100).any(|_| info().contains("blocked_clients:1"));
-        guard.unlock().unwrap();
-        // A block lasts for at least 100 ms.
-        let is_in_time = start.elapsed() < ms(90);
-        join_thread(waiter).unwrap();
-        assert_eq!(proxy.count(named("WAIT")), T::COMMANDS - 1);
-        (is_blocked && is_in_time).then(|| proxy.count(is_acquire))
-    });
-    assert_eq!(acquires, 0);
+    let guard = holder.mutex("job").lock().unwrap();
+    let lock = kind.of(&client, "job");
+    let (waiter, resume) = stop_at_block(proxy, || thread::spawn(move || lock.lock()?.unlock()));
+    proxy.reset_counts();
+    guard.unlock().unwrap();
+    drop(resume);
+    join_thread(waiter).unwrap();
+    assert_eq!(proxy.count(named("WAIT")), T::COMMANDS - 1);
+    assert_eq!(proxy.count(is_acquire), 0);
     assert!(!exists(&mut raw, WAKE_KEY));
 }
 

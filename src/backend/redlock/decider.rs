@@ -332,6 +332,14 @@ mod tests {
     }
 
     #[test]
+    fn quorum_wins_without_waiting_for_a_frozen_node() {
+        let mut decider = Decider::new(true);
+        attempt(&mut decider, &[Granted, Granted]);
+        assert_eq!(decider.missing().count(), 1);
+        assert_eq!(decider.decide(Instant::now(), false), Won);
+    }
+
+    #[test]
     fn late_vote_never_wins_but_asks_for_another_attempt() {
         let mut decider = Decider::new(true);
         let now = Instant::now();

@@ -41,33 +41,33 @@ fn until_blocked<T>(
 }
 
 #[rstest]
-fn release_grants_the_lock_without_another_attempt(
+fn claim_wins_a_freed_lock_without_another_attempt(
     #[values(LockType::Mutex, LockType::Fair)] kind: LockType,
 ) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let client = remote_client(&redlock)?;
     let holder = rotated_client(&redlock, 0);
-    let hand_off = || {
-        let guard = holder.mutex("job").lock().unwrap();
-        super::wait_for_copies(&redlock, 3);
-        let start = Instant::now();
-        let waiter = until_blocked(&redlock.nodes, || spawn_waiter(kind.of(&client, "job")));
-        guard.unlock().unwrap();
-        assert!(holder.flush(TIMEOUT));
-        let elapsed = start.elapsed();
-        join_thread(waiter);
-        assert!(client.flush(TIMEOUT));
-        elapsed
-    };
-    // A block lasts for at least 100 ms, and a vote that is 20 ms late causes another attempt.
-    repeat_if_missed("a release reaches every node during a block", || {
-        let elapsed = unless_stalled(ms(10), hand_off)?;
-        (elapsed < ms(90)).then_some(())
-    });
+    let guard = holder
+        .mutex("job")
+        .with_options(fixed_lease(secs(60)))
+        .lock()?;
+    super::wait_for_copies(&redlock, 3);
+    for node in &redlock.nodes {
+        // Frees the lock just before the claim. A release would also send a notification, which
+        // causes another attempt if it overtakes the votes.
+        let url = node.server.url();
+        let free = move |r: &Request| r.name() == "BLPOP" && delete(&mut connect(&url), "job");
+        node.proxy.once(free, Action::DelayReply(ms(0)));
+        node.proxy.reset_counts();
+    }
+    join_thread(spawn_waiter(kind.of(&client, "job")));
+    assert!(client.flush(TIMEOUT));
     for node in &redlock.nodes {
         // The first attempt joins the queue, and the second is the blocked claim.
         assert_eq!(node.proxy.count(is_acquire), 2);
     }
+    drop(guard);
+    assert!(holder.flush(TIMEOUT));
     super::wait_for_copies(&redlock, 0);
     assert_nothing_is_left(&redlock, &client);
     Ok(())

@@ -4,7 +4,7 @@ use leasehold::Result;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use super::waiters::assert_cleanup_was_awaited;
+use super::waiters::{PAST_THE_GRACE, assert_waits_for_the_slow_node};
 use super::{start, wait_for_copies};
 use crate::deployment::helpers::*;
 
@@ -96,7 +96,7 @@ fn assert_busy<T>(result: Result<T>) {
 #[case::rollback("a", |c: &Client| c.mutex("a").lock().unwrap().release_unused().unwrap())]
 #[case::partial_multi_mutex("b", |c: &Client| assert_busy(c.multi_mutex(["b", "z"]).try_lock()))]
 #[case::minority_grant("split", |c: &Client| assert_busy(c.mutex("split").try_lock()))]
-fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
+fn cleanup_waits_for_a_slower_node_and_reaches_it(
     #[case] key: &'static str,
     #[case] call: fn(&Client),
 ) {
@@ -110,12 +110,11 @@ fn cleanup_reaches_a_slightly_slower_node_before_the_call_returns(
     require_both_other_votes(&redlock, "b");
     let slow = &redlock.nodes[2];
     let is_cleanup = move |r: &Request| r.runs_on("release", key) || r.runs_on("rollback", key);
-    slow.proxy.always(is_cleanup, Action::DelayRequest(ms(50)));
-    let mut raw = slow.connection();
+    slow.proxy.always(is_cleanup, PAST_THE_GRACE);
     for _ in 0..5 {
-        let (elapsed, ()) = timed(|| call(&client));
-        assert_cleanup_was_awaited(!exists(&mut raw, key), elapsed);
+        assert_waits_for_the_slow_node(|| call(&client));
         assert!(client.flush(TIMEOUT));
+        assert!(!slow.exists(key));
     }
 }
 
@@ -125,15 +124,15 @@ fn release_waits_for_a_late_vote_after_a_second_round() {
     let (redlock, client) = start(3);
     redlock.nodes[0].query::<()>("HSET {job}:lh fencing 8000000000000000");
     let slow = &redlock.nodes[2];
-    inject(slow, "acquire", Action::DelayRequest(ms(40)));
+    slow.proxy.always(is_acquire, PAST_THE_GRACE);
     let releases = slow.watch(is_release);
     for _ in 0..5 {
         // Nodes 0 and 1 disagree about the token.
         redlock.nodes[1].query::<()>("DEL {job}:lh");
         let before = releases.hits();
-        let (elapsed, ()) = timed(|| client.mutex("job").lock().unwrap().unlock().unwrap());
-        assert_cleanup_was_awaited(releases.hits() > before, elapsed);
+        assert_waits_for_the_slow_node(|| client.mutex("job").lock().unwrap().unlock().unwrap());
         assert!(client.flush(TIMEOUT));
+        assert!(releases.hits() > before && !slow.exists("job"));
     }
 }
 
@@ -141,17 +140,17 @@ fn release_waits_for_a_late_vote_after_a_second_round() {
 #[ignore = "child process entry point"]
 fn try_lock_both_and_exit() {
     let urls = child_args();
-    let client = Client::builder().redlock(urls).build().unwrap();
-    let (elapsed, ()) = timed(|| assert_busy(client.multi_mutex(["a", "z"]).try_lock()));
-    send_line(elapsed.as_millis().to_string());
+    let client = client_with_long_timeouts(Client::builder().redlock(urls));
+    assert_busy(client.multi_mutex(["a", "z"]).try_lock());
     std::process::exit(0);
 }
 
 #[test]
 fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
     let (redlock, client) = start(3);
+    // Every quorum now includes the slow node.
+    redlock.nodes[1].server.kill()?;
     let _busy = client.mutex("z").lock()?;
-    require_both_other_votes(&redlock, "a");
     let voters = [&redlock.nodes[0], &redlock.nodes[2]];
     let is_cleanup = |r: &Request| r.runs_on("release", "a") || r.runs_on("rollback", "a");
     let slow = &voters[1].proxy;
@@ -159,15 +158,8 @@ fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
     for _ in 0..10 {
         let urls = redlock.nodes.iter().map(|node| node.proxy.url());
         let child = urls.fold(Child::builder(try_lock_both_and_exit), ChildBuilder::arg);
-        let mut child = child.spawn();
-        let elapsed = ms(child.recv_line(TIMEOUT).parse()?);
-        child.assert_success(TIMEOUT);
-        let left = voters.iter().filter(|node| node.exists("a")).count();
-        assert!(left <= 1, "a quorum was not rolled back");
-        assert_cleanup_was_awaited(left == 0, elapsed);
-        for node in voters {
-            node.query::<()>("DEL a");
-        }
+        child.spawn().assert_success(TIMEOUT);
+        assert_eq!(voters.map(|node| node.exists("a")), [false; 2]);
     }
     Ok(())
 }

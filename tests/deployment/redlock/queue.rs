@@ -52,26 +52,24 @@ fn release_waits_for_a_node_that_refused_an_earlier_attempt() {
     let client = client_with_long_timeouts(redlock.builder());
     let (others, slow) = (&redlock.nodes[1..], &redlock.nodes[2]);
     slow.proxy.set_latency(ms(15));
+    slow.proxy.always(is_release, PAST_THE_GRACE);
     for _ in 0..3 {
         for node in others {
             set_foreign_lock(&mut node.connection(), "job", secs(600));
         }
         let (mutex, attempts) = (client.fair_mutex("job"), slow.watch(is_acquire));
-        let releases = slow.watch(is_release);
-        let (elapsed, is_released) = thread::scope(|scope| {
+        thread::scope(|scope| {
             let waiter = scope.spawn(|| {
                 let guard = mutex.lock().unwrap();
-                let (elapsed, ()) = timed(|| guard.unlock().unwrap());
-                (elapsed, releases.hits() > 0)
+                assert_waits_for_the_slow_node(|| guard.unlock().unwrap());
             });
             eventually("the waiter is refused", || attempts.hits() >= 2);
             others.iter().for_each(|node| node.query::<()>("DEL job"));
             waiter.join().unwrap()
         });
         attempts.remove();
-        releases.remove();
-        assert_cleanup_was_awaited(is_released, elapsed);
         assert!(client.flush(TIMEOUT));
+        assert!(!slow.exists("job"));
     }
 }
 
@@ -92,17 +90,6 @@ fn short_wait_gets_a_free_lock_on_a_slow_link() -> TestResult {
         mutex.lock()?.unlock()?;
         mutex.try_lock_for(ms(1))?.unlock()
     })?)
-}
-
-#[test]
-fn short_wait_gets_a_free_lock_while_a_node_is_frozen() -> TestResult {
-    let redlock = RedlockFixture::start(3);
-    let mutex = client_with_long_timeouts(redlock.builder()).fair_mutex("job");
-    mutex.lock()?.unlock()?;
-    redlock.nodes[0].server.pause()?;
-    // Waiting 100 ms for the frozen node would exceed the timeout, and so would a stall.
-    let guard = repeat_if_stalled(ms(10), || mutex.try_lock_for(ms(50)))?;
-    Ok(guard.unlock()?)
 }
 
 /// A node grants a repeated attempt again.

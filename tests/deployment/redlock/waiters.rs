@@ -10,14 +10,14 @@ use crate::deployment::helpers::*;
 /// Once a quorum has confirmed a cleanup, a call waits this long for the other nodes.
 const CLEANUP_GRACE: Duration = ms(100);
 
-/// Asserts that a call that took `elapsed` has waited until its cleanup arrived, or else for the
-/// whole grace period, which a node on a busy machine can miss.
+/// Makes a request miss the grace period on any machine.
+pub(super) const PAST_THE_GRACE: Action = Action::DelayRequest(ms(150));
+
+/// Asserts that `call` waits out the grace period, for a node that is delayed [`PAST_THE_GRACE`].
 #[track_caller]
-pub(super) fn assert_cleanup_was_awaited(has_arrived: bool, elapsed: Duration) {
-    assert!(
-        has_arrived || elapsed >= CLEANUP_GRACE,
-        "the call returned after {elapsed:?}, before its cleanup had arrived"
-    );
+pub(super) fn assert_waits_for_the_slow_node(call: impl FnOnce()) {
+    let (elapsed, ()) = timed(call);
+    assert!(elapsed >= CLEANUP_GRACE, "gave up after {elapsed:?}");
 }
 
 #[derive(Clone, Copy, Debug)]
