@@ -32,8 +32,6 @@ const LATENCY_UNDER_SIGNALS: Duration = ms(10);
 /// A lease has certainly expired this long after its TTL.
 const EXPIRY_MARGIN: Duration = ms(250);
 const EXIT_LEASE: Duration = secs(1);
-/// A process that takes this long to exit kills itself.
-const KILL_DELAY: Duration = ms(800);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
@@ -270,19 +268,24 @@ impl Harness {
     fn exit(&mut self, index: usize) {
         let worker = &mut self.workers[index];
         self.exits.insert(self.worker_ids[index], now());
-        let start = Instant::now();
-        worker.send_line("exit");
-        if self.rng.bool() {
-            thread::sleep(Duration::from_micros(self.rng.u64(..3000)));
-            // The process may already have ended, so this cannot wait for it to stop.
-            worker.signal(Signal::STOP);
-            thread::sleep(EXIT_LEASE + EXPIRY_MARGIN);
-            worker.signal(Signal::CONT);
-        }
-        let status = worker.wait(RECOVERY_TIMEOUT);
-        let was_too_slow = start.elapsed() >= KILL_DELAY
+        let is_paused = self.rng.bool();
+        let has_stalled = unless_stalled(ms(50), || {
+            worker.send_line("exit");
+            if is_paused {
+                thread::sleep(Duration::from_micros(self.rng.u64(..3000)));
+                // The process may already have ended, so this cannot wait for it to stop.
+                worker.signal(Signal::STOP);
+                thread::sleep(EXIT_LEASE + EXPIRY_MARGIN);
+                worker.signal(Signal::CONT);
+            }
+            worker.wait(RECOVERY_TIMEOUT);
+        })
+        .is_none();
+        let status = worker.wait(Duration::ZERO);
+        // A process that is held up during its exit kills itself, so as not to outlive its leases.
+        let was_held_up = (is_paused || has_stalled)
             && status.and_then(|status| status.signal()) == Some(libc::SIGKILL);
-        if status.and_then(|status| status.code()) != Some(EXIT_CODE) && !was_too_slow {
+        if status.and_then(|status| status.code()) != Some(EXIT_CODE) && !was_held_up {
             self.errors.push(format!("an exit ended with {status:?}"));
         }
     }

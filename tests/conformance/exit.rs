@@ -14,8 +14,6 @@ use crate::conformance::fixture::*;
 /// Outlasts every test, and is the longest that Redlock allows by default.
 const TTL: Duration = secs(60);
 const CODE: i32 = 130;
-/// After this long, `exit` stops waiting for the server.
-const MAX_EXIT_DELAY: Duration = ms(500);
 
 /// Starts the program of a child process, which exits on Ctrl-C. Returns a name of its own too.
 fn start_program() -> TestResult<(Client, LockType, String)> {
@@ -59,22 +57,20 @@ fn assert_exits(child: &mut Child) {
 
 /// Runs `program`, and presses Ctrl-C once it is `ready`. Returns the name of its lock.
 ///
-/// That is repeated if the machine was so slow that the exit gave up on the server.
+/// The exit code also shows that the exit was prompt, because a late process kills itself.
 fn interrupt(program: impl Fn() -> Child, ready: impl Fn()) -> String {
-    repeat_if_missed("the exit ends before its time limit", || {
+    let mut child = repeat_if_missed("the machine does not stall", || {
         let mut child = program();
-        let name = name_for(child.pid());
         child.wait_for("ready", TIMEOUT);
         ready();
-        let start = Instant::now();
-        child.signal(Signal::INT);
-        child.wait(TIMEOUT).expect("the process is still running");
-        if start.elapsed() >= MAX_EXIT_DELAY {
-            return None;
-        }
-        assert_exits(&mut child);
-        Some(name)
-    })
+        unless_stalled(ms(100), || {
+            child.signal(Signal::INT);
+            child.wait(TIMEOUT).expect("the process is still running");
+            child
+        })
+    });
+    assert_exits(&mut child);
+    name_for(child.pid())
 }
 
 fn is_shorten(request: &Request) -> bool {
@@ -304,26 +300,11 @@ fn work_in_steps() -> TestResult {
 
 #[apply(each_type_and_topology)]
 fn frozen_server_does_not_delay_the_exit_or_change_its_code(env: Env) {
-    assert_exits_within_a_second(|| {
+    let program = || {
         env.proxy().black_hole(false);
-        let child = env.spawn(work_in_steps);
-        child.wait_for("ready", TIMEOUT);
-        env.proxy().black_hole(true);
-        child
-    });
-}
-
-/// Presses Ctrl-C as soon as `start` returns.
-fn assert_exits_within_a_second(start: impl Fn() -> Child) {
-    let (elapsed, status) = repeat_if_missed("the machine does not stall", || {
-        let mut child = start();
-        unless_stalled(ms(100), || {
-            child.signal(Signal::INT);
-            timed(|| child.wait(TIMEOUT))
-        })
-    });
-    assert_eq!(status.and_then(|status| status.code()), Some(CODE));
-    assert!(elapsed < secs(1), "{elapsed:?}");
+        env.spawn(work_in_steps)
+    };
+    interrupt(program, || env.proxy().black_hole(true));
 }
 
 /// Blocks every thread that logs.
@@ -353,11 +334,7 @@ fn hold_with_a_stuck_logger() -> TestResult {
 
 #[apply(standalone_mutex)]
 fn stuck_logger_does_not_delay_the_exit(env: Env) {
-    assert_exits_within_a_second(|| {
-        let child = env.spawn(hold_with_a_stuck_logger);
-        child.wait_for("ready", TIMEOUT);
-        child
-    });
+    interrupt(|| env.spawn(hold_with_a_stuck_logger), || {});
 }
 
 #[test]
@@ -399,7 +376,7 @@ fn permit_of_a_rate_limit_lasts_until_the_end_of_its_cooldown(env: Env) {
     assert!((3500.0..3602.0).contains(&left), "{left}");
 }
 
-/// Finishes its work as soon as the leases have been capped.
+/// Finishes its work when the parent says so.
 #[test]
 #[ignore = "child process entry point"]
 fn finish_during_the_exit() -> TestResult {
@@ -407,10 +384,7 @@ fn finish_during_the_exit() -> TestResult {
     let run = client.job("job").begin(Wait::default())?.unwrap();
     let lock = client.rw_lock("cooldown").with_options(hold_at_least(TTL));
     let writer = lock.write()?;
-    send_line("ready");
-    while run.lease().remaining() > secs(1) {
-        thread::sleep(ms(20));
-    }
+    idle()?;
     send_line(format!(
         "{:?}",
         [writer.unlock(), run.complete()].map(error_kind)
@@ -420,19 +394,23 @@ fn finish_during_the_exit() -> TestResult {
 
 #[apply(standalone_mutex)]
 fn late_request_undoes_neither_a_completion_nor_a_cooldown(env: Env) -> TestResult {
-    let (errors, requests) =
-        repeat_if_missed("both leases are shortened, and released in time", || {
-            env.query::<()>("FLUSHALL");
-            env.proxy().reset_counts();
-            let child = env.spawn(finish_during_the_exit);
-            child.wait_for("ready", TIMEOUT);
+    let shortened = env.proxy().always(is_shorten, DelayReply(ms(0)));
+    let errors = repeat_if_missed("the machine does not stall", || {
+        env.query::<()>("FLUSHALL");
+        let mut child = env.spawn(finish_during_the_exit);
+        child.wait_for("ready", TIMEOUT);
+        env.proxy().reset_counts();
+        let both = shortened.hits() + 2;
+        unless_stalled(ms(100), || {
             child.signal(Signal::INT);
-            let (elapsed, errors) = timed(|| child.recv_line(TIMEOUT));
-            let mut requests = env.proxy().commands();
-            requests.retain(|request| is_shorten(request));
-            let has_hit = requests.len() == 2 && elapsed < ms(900);
-            has_hit.then_some((errors, requests))
-        });
+            shortened.wait_hits(both, TIMEOUT);
+            child.send_line("finish");
+            child.recv_line(TIMEOUT)
+        })
+    });
+    let mut requests = env.proxy().commands();
+    requests.retain(|request| is_shorten(request));
+    assert_eq!(requests.len(), 2);
     assert_eq!(errors, "[None, None]");
     for request in requests {
         let mut replay = redis::cmd(request.name());

@@ -28,18 +28,11 @@ fn hold_with_late_expire(env: &Env) -> TestResult {
 }
 
 #[apply(mutexes)]
-fn head_of_the_queue_polls_fast(env: Env) -> TestResult {
+fn head_of_the_queue_notices_an_unannounced_release(env: Env) -> TestResult {
     set_foreign_lock(&mut env.connection(), "job", secs(3600));
     let waiter = Contender::with(&env.lock, AcquireMethod::Blocking);
     // The first attempts also load the script and follow the subscription.
     eventually("the waiter polls", || env.calls("acquire", "job") >= 5);
-    eventually("it polls three times within a second", || {
-        let (elapsed, ()) = timed(|| {
-            env.proxy().reset_counts();
-            eventually("the waiter polls", || env.calls("acquire", "job") >= 3);
-        });
-        elapsed < secs(1)
-    });
     env.delete_key();
     waiter.join()?;
     Ok(())

@@ -8,15 +8,19 @@ const IO_TIMEOUT: Duration = ms(600);
 const DELAY: Duration = ms(900);
 /// Outlasts the test, so that expiry cannot hide a leaked lease.
 const TTL: Duration = secs(60);
-const FAULTS: [Action; 7] = [
-    DropRequest,
-    DropReply,
-    DelayRequest(DELAY),
-    DelayReply(DELAY),
-    DisconnectBeforeReply,
-    DeliverAfterClose,
-    DuplicateRequest,
-];
+const FAULTS: [Action; 7] = faults(DELAY);
+
+const fn faults(delay: Duration) -> [Action; 7] {
+    [
+        DropRequest,
+        DropReply,
+        DelayRequest(delay),
+        DelayReply(delay),
+        DisconnectBeforeReply,
+        DeliverAfterClose,
+        DuplicateRequest,
+    ]
+}
 
 // Each case injects dozens of faults, so these pair every set of scripts and every topology with
 // something, instead of with everything.
@@ -81,8 +85,14 @@ impl Scenario<'_> {
 }
 
 /// Runs `test` concurrently for each fault, then checks the clients for leaks.
-fn run(env: &Env, script: &'static str, faults: &[Action], test: fn(Scenario) -> TestResult) {
-    let builder = env.builder().ttl(TTL).io_timeout(IO_TIMEOUT);
+fn run(
+    env: &Env,
+    io_timeout: Duration,
+    script: &'static str,
+    faults: &[Action],
+    test: fn(Scenario) -> TestResult,
+) {
+    let builder = env.builder().ttl(TTL).io_timeout(io_timeout);
     let build = |_| builder.clone().build().unwrap();
     let clients: Vec<_> = faults.iter().map(build).collect();
     for_each(faults.iter().cloned().enumerate(), |(i, fault)| {
@@ -107,7 +117,7 @@ fn fault_in_any_script_preserves_mutual_exclusion(env: Env) {
     for script in [
         "acquire", "renew", "release", "rollback", "inspect", "force",
     ] {
-        run(&env, script, &FAULTS, call_every_script);
+        run(&env, IO_TIMEOUT, script, &FAULTS, call_every_script);
     }
 }
 
@@ -191,26 +201,22 @@ fn fault_in_a_pipeline_preserves_mutual_exclusion_and_leaves_no_lock(env: Env) {
 /// See <https://github.com/redisson/redisson/issues/5358>.
 #[apply(scripts_and_topologies)]
 fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
-    run(&env, "acquire", &FAULTS, |s| {
+    const LONG_DELAY: Duration = secs(3);
+    // The release meets no fault and must succeed, so it needs a timeout that survives a stall.
+    run(&env, secs(2), "acquire", &faults(LONG_DELAY), |s| {
         eventually("the client connects", || s.lock.inspect().is_ok());
         let (rule, name) = (s.inject(), s.lock.name());
         let result = s.lock.try_lock();
         assert!(rule.wait_hit(TIMEOUT));
         if let Ok(guard) = result {
             eventually("the server confirms it", || guard.verify().is_ok());
-            let (elapsed, released) = timed(|| guard.unlock());
-            // The release meets no fault, so only a real timeout may defer it.
-            if let Err(error) = released {
-                assert!(elapsed >= IO_TIMEOUT, "{error} after {elapsed:?}");
-                assert_eq!(error.kind(), s.env.outage);
-                assert!(s.client.flush(TIMEOUT));
-            }
+            guard.unlock()?;
             assert!(s.env.is_free(name));
         } else {
             s.tolerate(result, &[Replication]);
         }
         // A delayed request must find the lock free, and still not take it.
-        thread::sleep(DELAY);
+        thread::sleep(LONG_DELAY);
         let next = s.rival(&s.env.direct).try_lock_for(secs(5))?;
         assert_eq!(*next.predecessor(), Predecessor::Clean);
         next.unlock()?;
@@ -225,7 +231,7 @@ fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
 #[apply(scripts_and_topologies)]
 fn repeated_release_does_not_affect_the_next_holder(env: Env) {
     let faults = [DisconnectBeforeReply, DuplicateRequest, DropReply];
-    run(&env, "release", &faults, |s| {
+    run(&env, IO_TIMEOUT, "release", &faults, |s| {
         let guard = s.lock.try_lock_for(TIMEOUT)?;
         let rule = s.inject();
         s.tolerate(guard.unlock(), &[Indeterminate]);

@@ -36,10 +36,11 @@ fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestRes
             // is refreshed every few seconds.
             let traffic = repeat_if_missed("neither a `PING` nor a refresh is due", || {
                 let refreshed = refreshes.hits();
-                let start = Instant::now();
-                lock.is_locked().unwrap();
-                let traffic = cycle(lock, method.clone(), i % 2 == 0).unwrap();
-                (start.elapsed() < secs(1) && refreshes.hits() == refreshed).then_some(traffic)
+                let traffic = unless_stalled(ms(100), || {
+                    lock.is_locked().unwrap();
+                    cycle(lock, method.clone(), i % 2 == 0).unwrap()
+                })?;
+                (refreshes.hits() == refreshed).then_some(traffic)
             });
             assert_eq!(traffic, expected);
         }

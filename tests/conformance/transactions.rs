@@ -222,14 +222,13 @@ mod standalone {
     fn commit_takes_two_round_trips(kind: Kind) {
         let (server, guard) = start_locked(kind);
         // A connection that has been idle for a second costs a `PING`.
-        let round_trips = repeat_if_missed("the connection is never idle", || {
-            let start = Instant::now();
+        let round_trips = repeat_if_stalled(ms(200), || {
             let expected = guard.increment().unwrap() + 1;
             server.proxy.reset_counts();
             assert_eq!(guard.increment().unwrap(), expected);
             assert_eq!(counter(&server), expected);
             assert_eq!(server.proxy.connections_total(), 0);
-            (start.elapsed() < secs(1)).then(|| server.proxy.round_trips())
+            server.proxy.round_trips()
         });
         assert_eq!(round_trips, 2);
     }

@@ -601,6 +601,25 @@ mod tests {
     }
 
     #[test]
+    fn only_the_head_polls_fast_behind_another_library() -> Result<()> {
+        with_waiter(Wait::immediate(), |mut waiter| {
+            for (occupant, is_head, expected) in [
+                (Occupant::Anonymous, true, true),
+                (Occupant::Anonymous, false, false),
+                (Occupant::Cooldown, true, false),
+            ] {
+                waiter.last_busy = Some(Busy {
+                    occupant: Some(occupant),
+                    is_head,
+                    expires_in: Duration::from_secs(60),
+                    queued_at: None,
+                });
+                assert_eq!(waiter.awaits_another_library(), expected);
+            }
+        })
+    }
+
+    #[test]
     fn pause_ends_at_the_delay_or_the_expiry_whichever_is_first() -> Result<()> {
         let ms = Duration::from_millis;
         with_waiter(Wait::immediate(), |mut waiter| {
