@@ -4,10 +4,10 @@
 //! changes its address, so the pools, the multiplexers and the listener all follow the primary
 //! without being told.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use parking_lot::Mutex;
 use redis::{ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError};
@@ -398,7 +398,7 @@ fn connect_unix(addr: &ConnectionAddr, deadline: Instant) -> io::Result<Socket> 
                 Err(error)
                     if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline =>
                 {
-                    thread::sleep(Duration::from_millis(5));
+                    std::thread::sleep(Duration::from_millis(5));
                 }
                 result => return Ok(Socket::new(Stream::new(result?), None)),
             }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Busy, Keys, LockKind, Occupant};
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The keys that one call has found without a TTL. `lock_any` can wait for several at once.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl MissingTtls {
             return Ok(());
         }
         let first_seen = *since.entry(keys.name.clone()).or_insert(now);
-        if self.is_immediate || now >= first_seen + PATIENCE {
+        if self.is_immediate || now >= first_seen + GRACE_PERIOD {
             let message = format!(
                 "key {:?} holds other data, or a lock without a TTL",
                 keys.lock
