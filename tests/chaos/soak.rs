@@ -58,7 +58,7 @@ const COMMON_FAULTS: &[Fault] = &[
 #[derive(Clone, Copy)]
 enum Pool {
     Default,
-    /// Each workload runs twice, and all threads share one connection, so that most requests are pipelined.
+    /// Each workload runs twice, on a pool of one, so that most requests are multiplexed.
     Exhausted,
     /// `CROWD_SIZE` threads share the default pools, and one worker uses TLS.
     Crowded,

@@ -201,7 +201,8 @@ fn fault_in_a_pipeline_preserves_mutual_exclusion_and_leaves_no_lock(env: Env) {
 /// See <https://github.com/redisson/redisson/issues/5358>.
 #[apply(scripts_and_topologies)]
 fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
-    const LONG_DELAY: Duration = secs(3);
+    // This outlasts the timeout, but ends well before the rollback is repeated.
+    const LONG_DELAY: Duration = ms(2300);
     // The release meets no fault and must succeed, so it needs a timeout that survives a stall.
     run(&env, secs(2), "acquire", &faults(LONG_DELAY), |s| {
         eventually("the client connects", || s.lock.inspect().is_ok());

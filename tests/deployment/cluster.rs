@@ -222,3 +222,26 @@ fn multi_mutex_gives_up_when_one_shard_is_down() -> TestResult {
     assert!(error.is_retryable() && !error.is_busy(), "{error}");
     Ok(())
 }
+
+#[test]
+fn waiter_is_notified_while_another_primary_is_frozen() -> TestResult {
+    let cluster = ClusterFixture::start(2, 0);
+    for node in &cluster.nodes {
+        node.query::<()>("CONFIG SET cluster-node-timeout 600000");
+    }
+    let holder = client_with_long_timeouts(cluster.builder());
+    let client = client_with_long_timeouts(cluster.builder());
+    // In the second round, the client is already subscribed on the frozen primary.
+    for (frozen, healthy) in [(0, 1), (1, 0)] {
+        let name = cluster.name_on("job", healthy);
+        cluster.nodes[frozen].server.pause()?;
+        assert_notifies(|| {
+            let guard = LockType::Mutex.of(&holder, &name).lock().unwrap();
+            let waiter = enqueue_waiter(LockType::Mutex.of(&client, &name));
+            let release = || drop(assert_handoff(guard, waiter).unwrap());
+            is_notified_by(&cluster.nodes[healthy].proxy, 1, is_acquire, release)
+        });
+        cluster.nodes[frozen].server.resume()?;
+    }
+    Ok(())
+}

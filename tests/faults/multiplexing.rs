@@ -438,7 +438,12 @@ fn renewal_connects_only_once_after_all_connections_have_died() -> TestResult {
     let builder = redis.builder_as("default", "any").io_timeout(secs(4));
     let client = builder.connect_timeout(TIMEOUT).build()?;
     let guard = lock_fixed(&client, "job")?;
-    guard.lease().extend(LONG_TTL)?;
+    // A renewal sends a `PING` for as long as it is connecting or borrowing a connection.
+    eventually("renewals have their own connection", || {
+        redis.proxy.reset_counts();
+        guard.lease().extend(LONG_TTL).unwrap();
+        redis.proxy.count(named("PING")) == 0
+    });
     redis.proxy.black_hole_existing();
     assert!(guard.lease().extend(LONG_TTL).is_err());
 
@@ -716,9 +721,12 @@ fn exit_shortens_a_lease_that_has_only_just_begun() {
     let client = patient_client(redis.builder());
     let _guard = client.mutex("job").lock().unwrap();
     begin_exit(&client);
-    eventually("the lease is short", || {
-        redis.query::<i64>("PTTL job") <= 2000
-    });
+    let next = redis
+        .direct_client()
+        .mutex("job")
+        .try_lock_for(TIMEOUT)
+        .unwrap();
+    assert!(abandoned_token(next.lease()).is_some());
 }
 
 #[rstest]

@@ -420,8 +420,8 @@ impl ManagedConnection {
         reply.transpose().map_err(|error| self.handle_error(error))
     }
 
-    /// Blocks after [`try_read`](Self::try_read) has returned `None`, until it is worth calling
-    /// again, `poller` is woken, or `deadline` passes.
+    /// Blocks until [`try_read`](Self::try_read) is worth calling, `poller` is woken, or `deadline`
+    /// passes. No reply may be buffered, as after the first write or after `try_read` found none.
     pub(crate) fn wait(
         &mut self,
         poller: &mut mio::Poll,

@@ -290,7 +290,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// `Next` says that this waiter is at the head of the queue, while somebody else still holds
     /// the lock. An ordinary attempt would be refused, so it goes back to sleep if it cannot block.
     fn wait_for_next_attempt(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
-        let until = Instant::now() + self.shorten(delay);
+        let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
+        let until = Instant::now() + self.shorten(delay, is_subscribed);
         let mut wakeup = if self.awaits_only_a_release() {
             Some(Wakeup::Next)
         } else {
@@ -303,12 +304,11 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
-    fn shorten(&self, mut delay: Duration) -> Duration {
+    fn shorten(&self, mut delay: Duration, is_subscribed: bool) -> Duration {
         if let Some(expiry) = self.time_until_expiry() {
             delay = delay.min(expiry);
         }
         // Only a poll can discover a release without a subscription, or one by another library.
-        let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
         if (!is_subscribed || self.awaits_another_library()) && self.retry.outage.is_none() {
             delay = delay.min(FAST_POLL_INTERVAL);
         }
@@ -604,9 +604,9 @@ mod tests {
     fn only_the_head_polls_fast_behind_another_library() -> Result<()> {
         with_waiter(Wait::immediate(), |mut waiter| {
             for (occupant, is_head, expected) in [
-                (Occupant::Anonymous, true, true),
-                (Occupant::Anonymous, false, false),
-                (Occupant::Cooldown, true, false),
+                (Occupant::Anonymous, true, FAST_POLL_INTERVAL),
+                (Occupant::Anonymous, false, POLL_INTERVAL),
+                (Occupant::Cooldown, true, POLL_INTERVAL),
             ] {
                 waiter.last_busy = Some(Busy {
                     occupant: Some(occupant),
@@ -614,7 +614,7 @@ mod tests {
                     expires_in: Duration::from_secs(60),
                     queued_at: None,
                 });
-                assert_eq!(waiter.awaits_another_library(), expected);
+                assert_eq!(waiter.shorten(POLL_INTERVAL, true), expected);
             }
         })
     }
@@ -629,8 +629,8 @@ mod tests {
                 expires_in: ms(7),
                 queued_at: None,
             });
-            assert_eq!(waiter.shorten(ms(3)), ms(3));
-            assert_eq!(waiter.shorten(POLL_INTERVAL), ms(8));
+            assert_eq!(waiter.shorten(ms(3), true), ms(3));
+            assert_eq!(waiter.shorten(POLL_INTERVAL, true), ms(8));
 
             // This would hang if the pause ignored the expiry.
             let day = Duration::from_secs(86_400);

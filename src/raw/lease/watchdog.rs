@@ -232,7 +232,11 @@ fn jitter(delay: Duration) -> Duration {
 }
 
 /// Returns how long a lease with this much time `remaining` does without a watchdog.
-fn spawn_delay(remaining: Duration) -> Duration {
+fn spawn_delay(remaining: Duration, is_exiting: bool) -> Duration {
+    if is_exiting {
+        // The exit is waiting for the watchdog to shorten the lease.
+        return Duration::ZERO;
+    }
     MAX_SPAWN_DELAY.min(remaining / 20)
 }
 
@@ -282,12 +286,12 @@ impl SlotState {
 }
 
 impl WatchdogSlot {
-    /// Whether it is too early to spawn the watchdog. An exit needs it at once, to shorten the lease.
+    /// Whether it is too early to spawn the watchdog.
     fn is_early(&self) -> bool {
         let SlotState::Pending(lease) = &*self.0.lock() else {
             return false;
         };
-        lease.held_for() < spawn_delay(lease.remaining()) && !lease.context.exit.has_begun()
+        lease.held_for() < spawn_delay(lease.remaining(), lease.context.exit.has_begun())
     }
 
     /// Spawns the watchdog, unless the lease has ended or its release has begun.
@@ -391,8 +395,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn exit_does_not_wait_out_the_spawn_delay() {
+        assert!(spawn_delay(Duration::from_secs(1), true).is_zero());
+    }
+
+    #[test]
     fn short_lease_gets_its_watchdog_sooner() {
-        let delay = |millis| spawn_delay(Duration::from_millis(millis)).as_millis();
+        let delay = |millis| spawn_delay(Duration::from_millis(millis), false).as_millis();
         assert_eq!([30_000, 2000, 600, 50].map(delay), [100, 100, 30, 2]);
     }
 

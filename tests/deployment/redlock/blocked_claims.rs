@@ -41,7 +41,7 @@ fn until_blocked<T>(
 }
 
 #[rstest]
-fn claim_wins_a_freed_lock_without_another_attempt(
+fn release_grants_the_lock_without_another_attempt(
     #[values(LockType::Mutex, LockType::Fair)] kind: LockType,
 ) -> TestResult {
     let redlock = RedlockFixture::start(3);
@@ -52,22 +52,28 @@ fn claim_wins_a_freed_lock_without_another_attempt(
         .with_options(fixed_lease(secs(60)))
         .lock()?;
     super::wait_for_copies(&redlock, 3);
+    // The claims stay in the proxies until the release has reached every node.
+    let (resume, resumed) = crossbeam_channel::bounded::<()>(0);
     for node in &redlock.nodes {
-        // Frees the lock just before the claim. A release would also send a notification, which
-        // causes another attempt if it overtakes the votes.
-        let url = node.server.url();
-        let free = move |r: &Request| r.name() == "BLPOP" && delete(&mut connect(&url), "job");
-        node.proxy.once(free, Action::DelayReply(ms(0)));
+        let resumed = resumed.clone();
+        let hold_up = move |r: &Request| r.name() == "BLPOP" && resumed.recv().is_err();
+        node.proxy.once(hold_up, Action::DelayReply(ms(0)));
         node.proxy.reset_counts();
     }
-    join_thread(spawn_waiter(kind.of(&client, "job")));
+    let waiter = spawn_waiter(kind.of(&client, "job"));
+    let has_claim = |node: &ProxiedServer| node.proxy.count(named("BLPOP")) > 0;
+    eventually("the claims are sent", || {
+        redlock.nodes.iter().all(has_claim)
+    });
+    guard.unlock()?;
+    assert!(holder.flush(TIMEOUT));
+    drop(resume);
+    join_thread(waiter);
     assert!(client.flush(TIMEOUT));
     for node in &redlock.nodes {
         // The first attempt joins the queue, and the second is the blocked claim.
         assert_eq!(node.proxy.count(is_acquire), 2);
     }
-    drop(guard);
-    assert!(holder.flush(TIMEOUT));
     super::wait_for_copies(&redlock, 0);
     assert_nothing_is_left(&redlock, &client);
     Ok(())
