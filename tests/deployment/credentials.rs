@@ -59,7 +59,11 @@ fn invalidated_connection_serves_while_new_ones_are_denied() -> TestResult {
     let node = ProxiedServer::start();
     let client = authenticated(&node).build()?;
     let guard = client.mutex("job").lock()?;
-    wait_for_renewals(&client, 1);
+    // If connecting is slow, the first renewal borrows the connection of the acquire.
+    eventually("a second connection carries a renewal", || {
+        let clients = node.query::<String>("CLIENT LIST");
+        clients.matches("cmd=evalsha").count() == 2
+    });
     set_password(&node, 1);
     assert!(inject_once(&node, "renew", Action::DisconnectBeforeRequest).wait_hit(TIMEOUT));
     wait_for_renewals(&client, 1);

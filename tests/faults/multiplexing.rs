@@ -79,6 +79,25 @@ fn spawn_renewal(lease: &Lease) -> JoinHandle<Result<()>> {
     thread::spawn(move || lease.extend(LONG_TTL))
 }
 
+/// Extends `lease` to `ttl` until renewals have their own connection through each of `proxies`, and
+/// then resets their counts.
+///
+/// One renewal is not enough. If connecting is slow, it borrows the connection for requests, and a
+/// request that misses that connection opens another.
+fn open_renewal_connections(lease: &Lease, ttl: Duration, proxies: &[&Proxy]) {
+    let reset_counts = || proxies.iter().for_each(|proxy| proxy.reset_counts());
+    eventually("renewals have their own connections", || {
+        reset_counts();
+        lease.extend(ttl).unwrap();
+        for proxy in proxies {
+            wait_until_sent(proxy, 1, is_renewal);
+        }
+        // A renewal sends a `PING` whenever it opens or borrows a connection.
+        proxies.iter().all(|proxy| proxy.count(named("PING")) == 0)
+    });
+    reset_counts();
+}
+
 fn is_item(request: &Request) -> bool {
     request.runs_on("inspect", "item")
 }
@@ -172,27 +191,28 @@ fn request_runs_on_the_callers_thread_unless_the_client_is_busy() {
 fn redlock_uses_two_connections_per_node() -> TestResult {
     let servers = RedlockFixture::start(3);
     let client = client_with_long_timeouts(servers.builder());
-    let proxies = || servers.nodes.iter().map(|node| &node.proxy);
-    let work = |worker: u32| {
-        let mutex = client.mutex(format!("job-{worker}"));
-        let guard = mutex
-            .with_options(fixed_lease(secs(60)))
-            .try_lock()
-            .unwrap();
-        guard.lease().extend(secs(60)).unwrap();
-        guard.unlock().unwrap();
+    let proxies: Vec<_> = servers.nodes.iter().map(|node| &*node.proxy).collect();
+    let lock = |name: &str| {
+        let mutex = client.mutex(name).with_options(fixed_lease(secs(60)));
+        mutex.try_lock().unwrap()
     };
-    work(0);
-    eventually("each node has two connections", || {
-        proxies().all(|proxy| proxy.connections() == 2)
-    });
-    for proxy in proxies() {
-        proxy.reset_counts();
+    let first = lock("first");
+    // The slowest node may still be answering the acquire.
+    assert!(client.flush(TIMEOUT));
+    open_renewal_connections(first.lease(), secs(60), &proxies);
+    first.unlock()?;
+    for proxy in &proxies {
+        eventually("the node has two connections", || proxy.connections() == 2);
         proxy.set_latency(ms(20));
     }
-    for_each(0..64, |worker| work(1 + worker));
+
+    for_each(0..64, |worker| {
+        let guard = lock(&format!("job-{worker}"));
+        guard.lease().extend(secs(60)).unwrap();
+        guard.unlock().unwrap();
+    });
     assert!(client.flush(TIMEOUT));
-    assert!(proxies().all(|proxy| proxy.connections_total() == 0));
+    assert!(proxies.iter().all(|proxy| proxy.connections_total() == 0));
     Ok(())
 }
 
@@ -357,7 +377,7 @@ fn connection_is_closed_when_the_primary_changes() -> TestResult {
     let redis = ProxiedServer::start();
     let client = busy_client(redis.builder(), &redis.proxy);
     let guard = lock_fixed(&client, "job")?;
-    guard.lease().extend(LONG_TTL)?;
+    open_renewal_connections(guard.lease(), LONG_TTL, &[&redis.proxy]);
     let stuck = send_unanswered(&client, &redis.proxy);
     let demoted = reply_with("-READONLY You can't write against a read only replica.");
     redis.proxy.once(is_renewal, demoted);
@@ -395,6 +415,7 @@ fn renewal_behind_an_unanswered_one_is_resent_at_once() -> TestResult {
     let client = redis.builder().connect_timeout(TIMEOUT).build()?;
     let stuck = lock_fixed(&client, "stuck")?;
     let other = lock_fixed(&client, "other")?;
+    open_renewal_connections(other.lease(), LONG_TTL, &[&redis.proxy]);
     let unanswered = redis.proxy.always(runs_on("renew", "stuck"), DropRequest);
     let first = spawn_renewal(stuck.lease());
     assert!(unanswered.wait_hit(TIMEOUT));
@@ -438,12 +459,7 @@ fn renewal_connects_only_once_after_all_connections_have_died() -> TestResult {
     let builder = redis.builder_as("default", "any").io_timeout(secs(4));
     let client = builder.connect_timeout(TIMEOUT).build()?;
     let guard = lock_fixed(&client, "job")?;
-    // A renewal sends a `PING` for as long as it is connecting or borrowing a connection.
-    eventually("renewals have their own connection", || {
-        redis.proxy.reset_counts();
-        guard.lease().extend(LONG_TTL).unwrap();
-        redis.proxy.count(named("PING")) == 0
-    });
+    open_renewal_connections(guard.lease(), LONG_TTL, &[&redis.proxy]);
     redis.proxy.black_hole_existing();
     assert!(guard.lease().extend(LONG_TTL).is_err());
 
@@ -644,16 +660,16 @@ fn reply_of_the_wrong_shape_closes_the_connection() -> TestResult {
     let client = patient_client(redis.builder());
     let held = lock_fixed(&client, "held")?;
     let revoked = lock_fixed(&client, "revoked")?;
-    held.lease().extend(LONG_TTL)?;
+    open_renewal_connections(held.lease(), LONG_TTL, &[&redis.proxy]);
     redis.query::<()>("DEL revoked");
 
     // After the stray reply, the second renewal would take the first one's for its own.
     redis.proxy.once(is_renewal, reply_with(":7\r\n$4\r\nheld"));
     redis.server.pause()?;
     let first = spawn_renewal(held.lease());
-    wait_until_sent(&redis.proxy, 2, is_renewal);
+    wait_until_sent(&redis.proxy, 1, is_renewal);
     let second = spawn_renewal(revoked.lease());
-    wait_until_sent(&redis.proxy, 3, is_renewal);
+    wait_until_sent(&redis.proxy, 2, is_renewal);
     redis.server.resume()?;
 
     assert!(join(first).is_err());
@@ -688,16 +704,15 @@ fn slow_replacement_of_an_old_connection_does_not_hold_up_renewals() -> TestResu
     let redis = ProxiedServer::start();
     let client = patient_client(redis.builder_as("default", "any"));
     let guard = lock_fixed(&client, "job")?;
-    guard.lease().extend(LONG_TTL)?;
-    wait_until_sent(&redis.proxy, 1, named("PING"));
+    open_renewal_connections(guard.lease(), LONG_TTL, &[&redis.proxy]);
 
     let _connecting = hold_up(&redis.proxy, named("AUTH"));
     age_connections(&client, MAX_CONNECTION_AGE);
     for _ in 0..3 {
         join(spawn_renewal(guard.lease()))?;
     }
-    wait_until_sent(&redis.proxy, 3, named("AUTH"));
-    assert_eq!(redis.proxy.connections_total(), 3);
+    wait_until_sent(&redis.proxy, 1, named("AUTH"));
+    assert_eq!(redis.proxy.connections_total(), 1);
     Ok(())
 }
 
