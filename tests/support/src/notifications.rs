@@ -36,16 +36,16 @@ pub fn is_notified_by(
         is_match
     };
     let rule = proxy.always(record, Action::DelayReply(ms(0)));
-    let count = |matches: &dyn Fn(&[Instant]) -> bool| {
-        attempts
-            .lock()
-            .values()
-            .filter(|times| matches(times))
-            .count()
-    };
     let has_polled = |times: &[Instant]| matches!(times, [.., a, b] if *b - *a > MIN_POLL_PAUSE);
-    eventually("every waiter only polls", || count(&has_polled) == waiters);
-    let before = attempts.lock().clone();
+    let mut before = attempts.lock().clone();
+    eventually("every waiter only polls", || {
+        // A poll that the release overtakes would be granted, and no attempt would follow it.
+        let executed = rule.hits();
+        before = attempts.lock().clone();
+        let sent: usize = before.values().map(Vec::len).sum();
+        let polling = before.values().filter(|times| has_polled(times.as_slice()));
+        executed == sent && polling.count() == waiters
+    });
     let released_at = unless_stalled(ms(100), || {
         release();
         let released_at = Instant::now();
