@@ -50,7 +50,8 @@ fn fixed_lease_is_never_overdue(env: Env) -> TestResult {
 fn lease_at_its_max_hold_is_not_overdue(env: Env) -> TestResult {
     let lock = env.named("job").with_options(max_hold(secs(6)));
     let guard = lock.with_ttl(secs(4)).lock()?;
-    wait_for_renewals(&env.client, 2);
+    // If this renewal is late, it reaches the limit, and no other follows.
+    eventually("it is renewed", || env.client.metrics().renewals > 0);
     eventually("the end is near", || guard.lease().remaining() < ms(1800));
     assert_eq!(overdue(&env.rival), [false]);
     Ok(())
