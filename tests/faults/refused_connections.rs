@@ -123,7 +123,8 @@ fn acquire_with_a_short_timeout_does_not_close_the_last_connection() -> TestResu
     let client = redis.client_with_ttl(secs(6));
     let guard = client.mutex("job").lock()?;
     redis.proxy.refuse(true);
-    wait_for_renewals(&client, 1);
+    // The first renewal may finish before its attempt to connect has been refused.
+    wait_for_renewals(&client, 2);
     // This is far more than the acquire's timeout, and far less than a meaningful one.
     let slow = redis.proxy.once(is_acquire, DelayReply(ms(50)));
     drop(client.mutex("other").try_lock_for(ms(1)));
