@@ -1,6 +1,6 @@
 //! Failures below the Redis protocol: in DNS, in TLS, and on a Unix socket.
 //!
-//! An idle client acquires and releases on the caller's thread, while `verify` always goes through a
+//! An idle client acquires and releases on the caller's thread, while `extend` always goes through a
 //! multiplexer.
 
 use rstest::rstest;
@@ -8,10 +8,28 @@ use test_support::prelude::*;
 
 use crate::deployment::helpers::*;
 
+const TTL: Duration = secs(3600);
+
 /// Returns a client that sends nothing by itself, because no renewal is ever due.
 fn quiet_client(builder: ClientBuilder) -> Client {
     let builder = builder.io_timeout(TIMEOUT).connect_timeout(TIMEOUT);
-    builder.ttl(secs(3600)).build().unwrap()
+    builder.ttl(TTL).build().unwrap()
+}
+
+/// Acquires a lease that only [`renew`] renews, and opens the connection for that.
+fn lock_fixed(client: &Client, server: &Server) -> leasehold::Result<leasehold::MutexGuard> {
+    let guard = client.mutex("job").with_options(fixed_lease(TTL)).lock()?;
+    // A renewal borrows the other connection if its own is slow to open.
+    eventually("a second connection carries a renewal", || {
+        renew(guard.lease()).unwrap();
+        let clients = server.query::<String>("CLIENT LIST");
+        clients.matches("cmd=eval").count() == 2
+    });
+    Ok(guard)
+}
+
+fn renew(lease: &Lease) -> leasehold::Result<()> {
+    lease.extend(TTL)
 }
 
 fn alias_client(port: u16) -> Client {
@@ -25,7 +43,7 @@ fn disconnect_clients(server: &Server) {
 #[rstest]
 #[case::direct(|client: &Client, _: &Lease| probe(client, "probe").is_ok())]
 #[case::multiplexed(|_: &Client, lease: &Lease| {
-    lease.verify().is_err_and(|error| error.kind() == ErrorKind::Lost)
+    renew(lease).is_err_and(|error| error.kind() == ErrorKind::Lost)
 })]
 fn socket_is_dropped_once_a_slow_lookup_no_longer_lists_it(
     #[case] reaches_new_server: fn(&Client, &Lease) -> bool,
@@ -36,7 +54,7 @@ fn socket_is_dropped_once_a_slow_lookup_no_longer_lists_it(
         let old_host = Host::forwarding(new.port(), old.port());
         point_alias_at(&name_of([&old_host]));
         let client = alias_client(new.port());
-        let guard = client.mutex("job").lock()?;
+        let guard = lock_fixed(&client, &old)?;
         old.query::<()>("SET probe taken EX 3600");
         assert!(!reaches_new_server(&client, guard.lease()));
 
@@ -52,7 +70,7 @@ fn socket_is_dropped_once_a_slow_lookup_no_longer_lists_it(
 
 #[rstest]
 #[case::direct(|client: &Client, _: &Lease| client.ping().map(drop))]
-#[case::multiplexed(|_: &Client, lease: &Lease| lease.verify())]
+#[case::multiplexed(|_: &Client, lease: &Lease| renew(lease))]
 fn last_answer_outlasts_failing_dns_but_not_a_deleted_name(
     #[case] request: fn(&Client, &Lease) -> leasehold::Result<()>,
 ) {
@@ -60,7 +78,7 @@ fn last_answer_outlasts_failing_dns_but_not_a_deleted_name(
         let server = Server::start()?;
         point_alias_at("1.test");
         let client = alias_client(server.port());
-        let guard = client.mutex("job").lock()?;
+        let guard = lock_fixed(&client, &server)?;
         let request = || request(&client, guard.lease());
 
         point_alias_at(FAILING_NAME);
@@ -70,8 +88,11 @@ fn last_answer_outlasts_failing_dns_but_not_a_deleted_name(
         // On a busy machine, the last answer may stand in for this lookup until it has finished.
         point_alias_at(MISSING_NAME);
         eventually("the client stops connecting", || {
-            server.query::<()>("CLIENT KILL TYPE normal");
-            request().is_err()
+            // The second round closes a socket that was being opened during the first.
+            (0..2).all(|_| {
+                server.query::<()>("CLIENT KILL TYPE normal");
+                request().is_err()
+            })
         });
         point_alias_at(FAILING_NAME);
         assert_contains(request().unwrap_err(), "cannot resolve");
@@ -120,13 +141,12 @@ fn tls_alert_on_a_working_socket_is_a_disconnect(
         let host = Host::start(tls.port);
         let url = format!("rediss://{}:{}", name_of([&host]), tls.port);
         let client = quiet_client(Client::builder().url(url).tls_roots(ca.root_pem()));
-        let guard = client.mutex("job").lock()?;
-        guard.lease().verify()?;
+        let guard = lock_fixed(&client, &tls.server)?;
 
         host.corrupt_during(|| -> TestResult {
             match request {
                 "acquire" => client.mutex("other").lock()?.unlock()?,
-                "renew" => guard.lease().verify()?,
+                "renew" => renew(guard.lease())?,
                 _ => {}
             }
             drop(guard);
