@@ -205,24 +205,16 @@ impl ManagedConnection {
 
     /// Borrows a fresh socket, and returns whether one was idle.
     pub(crate) fn try_take_fresh(&mut self) -> bool {
-        let ConnectionManager {
-            endpoint,
-            purpose,
-            sockets,
-        } = &self.manager;
-        self.open = sockets.take_fresh(endpoint, *purpose);
+        let sockets = &self.manager.sockets;
+        self.open = sockets.take_fresh(self.endpoint(), self.manager.purpose);
         self.is_open()
     }
 
     /// Borrows any socket that works, even a stale one, and returns whether there was one.
     pub(crate) fn try_take_any(&mut self, budget: Budget) -> bool {
         while !self.is_open() && !budget.remaining().is_zero() {
-            let ConnectionManager {
-                endpoint,
-                purpose,
-                sockets,
-            } = &self.manager;
-            self.open = sockets.take_any(endpoint, *purpose, budget.deadline());
+            let sockets = &self.manager.sockets;
+            self.open = sockets.take_any(self.endpoint(), self.manager.purpose, budget.deadline());
             if !self.is_open() {
                 break;
             }
