@@ -11,10 +11,10 @@ use crate::backend::failure::Failure;
 use crate::error::Delivery;
 use crate::protocol::Command;
 
-/// How a request reaches a node.
+/// Whether a request needs a prefix for a cluster node to accept it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Addressing {
-    Direct,
+    Plain,
     /// After a cluster's `ASK` redirect, which requires `ASKING` before each command.
     Asking,
 }

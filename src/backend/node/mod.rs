@@ -171,7 +171,7 @@ impl Node {
             _ => command.replication(),
         };
         let connection = match addressing {
-            Addressing::Direct => self.own_connection(route, &replication, budget)?,
+            Addressing::Plain => self.own_connection(route, &replication, budget)?,
             // `ASKING` applies only to the next command on its connection.
             Addressing::Asking => Some(self.pool.checkout(budget)?),
         };

@@ -41,7 +41,7 @@ impl Primaries {
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         match self {
-            Self::Standalone(node) => node.execute(Addressing::Direct, command, budget),
+            Self::Standalone(node) => node.execute(Addressing::Plain, command, budget),
             Self::Sentinel(sentinel) => sentinel.execute(command, budget),
             Self::Cluster(cluster) => cluster.execute(command, budget),
         }
@@ -56,9 +56,9 @@ impl Primaries {
     ) -> Result<T, Failure> {
         let check = PrimaryCheck::Recent;
         match self {
-            Self::Standalone(node) => request(node, Addressing::Direct),
+            Self::Standalone(node) => request(node, Addressing::Plain),
             Self::Sentinel(sentinel) => {
-                sentinel.on_primary(check, budget, |node| request(node, Addressing::Direct))
+                sentinel.on_primary(check, budget, |node| request(node, Addressing::Plain))
             }
             Self::Cluster(cluster) => {
                 let slot = Keys::slot_of(key);

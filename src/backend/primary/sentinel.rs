@@ -159,7 +159,7 @@ impl Sentinel {
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         self.on_primary(command.primary_check(), budget, |primary| {
-            primary.execute(Addressing::Direct, command, budget)
+            primary.execute(Addressing::Plain, command, budget)
         })
     }
 

@@ -86,7 +86,7 @@ impl Multiplexer {
     ) -> Fate {
         let Ok(outbox) = self.start() else {
             let execute = |connection| {
-                direct::execute(&self.pool, connection, Addressing::Direct, &command, budget)
+                direct::execute(&self.pool, connection, Addressing::Plain, &command, budget)
             };
             report(self.pool.checkout(budget).and_then(execute));
             return Fate::sent();

@@ -164,7 +164,7 @@ impl Cluster {
         budget: Budget,
         request: &mut impl FnMut(&Node, Addressing) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut addressing = Addressing::Direct;
+        let mut addressing = Addressing::Plain;
         let mut redirects = 0;
         loop {
             let sent_at = self.discovery.clock.now();
@@ -177,7 +177,7 @@ impl Cluster {
             };
             self.learn_from(&failure, &member);
             let (target, next_addressing) = match &failure.cause {
-                Cause::Moved(target) => (target, Addressing::Direct),
+                Cause::Moved(target) => (target, Addressing::Plain),
                 Cause::Ask(target) => (target, Addressing::Asking),
                 _ => return Err(failure),
             };
