@@ -92,7 +92,7 @@ pub(crate) fn member_poll_interval(members: usize, waited: Duration) -> Duration
 }
 
 const _: () = {
-    // The connection for polls never needs an idle check.
+    // A connection that carries polls never needs an idle check.
     assert!(POLL_INTERVAL.as_millis() < MAX_IDLE.as_millis());
     // A waiter keeps its position and its reservation although two polls in a row are rejected.
     assert!(3 * POLL_INTERVAL.as_millis() < RESERVATION.as_millis());

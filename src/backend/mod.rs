@@ -21,11 +21,13 @@
 //! | Place | Sends a request again |
 //! |---|---|
 //! | `node/request.rs` | To the same node: once on another socket, and once with a missing script |
-//! | `primary/sentinel.rs`, `primary/cluster` | To a new primary |
+//! | `primary/sentinel.rs` | To a new primary |
+//! | `primary/cluster` | To a new primary, after a redirect, or key by key during a migration |
 //! | `primary/acquirer.rs`, `redlock/voter.rs` | As an ordinary acquire, if a blocked claim was not applied |
 //! | `background.rs` | Until a cleanup is confirmed |
 //!
-//! Acquires, renewals and transactions ride out a longer outage in [`raw`](crate::raw).
+//! Acquires, renewals, transactions and the completions of jobs ride out a longer outage in
+//! [`raw`](crate::raw).
 //!
 //! # Threads
 //!

@@ -160,9 +160,9 @@ impl ClientBuilder {
 
     /// Uses a standalone server through a custom r2d2 pool, built with [`ConnectionManager`].
     ///
-    /// The pool serves acquires and releases. Watchdogs and waiting threads open their own
-    /// connections to the same server. If you only want to change the number of connections, use
-    /// [`pool_size`](Self::pool_size).
+    /// The pool serves acquires, releases and transactions. The client also opens
+    /// [a few other connections](crate::Client#connections) to the same server. If you only want to
+    /// change the size of the pool, use [`pool_size`](Self::pool_size).
     ///
     /// You cannot pass your application's `Pool<redis::Client>`, because a stray `SELECT` on a
     /// shared connection would switch databases and could give a lock two holders. Pass that

@@ -36,7 +36,7 @@ impl Command for Shorten {
         call.arg(self.owner).arg(millis(self.ttl))
     }
 
-    /// The acquire has opened a connection of this pool, whereas that for renewals may have none.
+    /// The acquire has opened a socket for this route, whereas renewals may not have one yet.
     fn route(&self) -> Route {
         Route::Cleanups
     }

@@ -3,6 +3,7 @@
 //! They all belong to the node's [`Sockets`], and none to a pool. A pooled connection borrows one
 //! while it is checked out, so the pools only limit how many are in use at once. If the node
 //! refuses new connections, every request can therefore take turns on those that are still open.
+//! Blocked claims and the subscription each have a separate `Sockets`, and do not take part.
 //!
 //! Nothing visits the sockets when something puts them in doubt. The [`Endpoint`] counts such
 //! events instead, and each socket derives its [`Condition`] from the counts that it began with.

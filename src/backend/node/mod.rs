@@ -5,7 +5,7 @@
 //!
 //! | Way | Thread | Requests |
 //! |---|---|---|
-//! | `direct`, with a connection from the `pool` | The caller's | A `transaction`, a read such as `GET` or `SCAN`, and any script while the client is not busy |
+//! | `direct`, with a connection from the `pool` | The caller's | A `transaction`, a read such as `GET` or `SCAN`, a pipeline of deferred cleanups, and most scripts while the client is not busy |
 //! | Through a `multiplexer` | The multiplexer's | Renewals use one. Polls, Redlock's scripts and those of a busy client use the other |
 //! | As a `blocking` claim | The caller's, except on Redlock | The acquire of the next waiter |
 //!

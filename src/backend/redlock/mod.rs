@@ -557,7 +557,7 @@ impl CleanupTarget for Redlock {
         self.clean_up(cleanup, budget).map(drop)
     }
 
-    /// Waits for no reply. Each voter pipelines the cleanups, and continues by itself if they fail.
+    /// Waits for no reply. Each voter multiplexes the cleanups, and retries those that fail.
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], _: Budget) -> usize {
         for &cleanup in cleanups {
             for voter in &self.voters {

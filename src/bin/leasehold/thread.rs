@@ -17,7 +17,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     }
 }
 
-/// Calls `f` on every item, on as many threads as the client has connections, so that the round
+/// Calls `f` on every item, on as many threads as the pool has connections, so that the round
 /// trips of thousands of requests overlap. The results are in the order of `items`.
 pub(crate) fn map_in_parallel<T: Sync, R: Send>(items: &[T], f: impl Fn(&T) -> R + Sync) -> Vec<R> {
     const THREADS: usize = 8;

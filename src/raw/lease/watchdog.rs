@@ -367,8 +367,8 @@ impl Starter {
     }
 }
 
-/// The body of the starter's thread. A slot whose spawn fails stays in the batch, and is retried
-/// until it succeeds or the lease ends.
+/// The body of the starter's thread. A slot stays in the batch until its watchdog is due. If the
+/// spawn then fails, it is retried until it succeeds or the lease ends.
 fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Option<Error>>) {
     while let Ok(first) = slots.recv() {
         let mut batch = vec![first];
