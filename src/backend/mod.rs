@@ -93,13 +93,14 @@ pub(crate) use config::{AddressMapping, NodeConfig, Scheduler};
 pub use connection::{ConnectionManager, Credentials, ManagedConnection};
 pub(crate) use connection::{CredentialsProvider, Endpoint, Tls};
 pub(crate) use failure::{Cause, Failure, MIGRATION_HINT};
-pub(crate) use node::{Commit, Node, Notifications, Subscription, Wakeup};
+pub(crate) use node::{Commit, Node, Notifications, Wakeup};
 pub(crate) use primary::{Cluster, Primaries, Sentinel};
 pub(crate) use redlock::Redlock;
 pub use store::TopologyKind;
 pub(crate) use store::{Acquirer, LockStore};
 
 use self::background::CleanupTarget;
+use self::node::Subscription;
 use self::primary::PrimaryAcquirer;
 use self::redlock::RedlockAcquirer;
 use crate::error::{Error, ErrorKind, Result};

@@ -31,8 +31,7 @@ use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY};
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
 use crate::backend::{
-    Acquirer, Budget, Failure, FollowUp, Hazard, Notifications, Origin, Subscription, Wakeup,
-    follow_up,
+    Acquirer, Budget, Failure, FollowUp, Hazard, Notifications, Origin, Wakeup, follow_up,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
@@ -53,8 +52,8 @@ pub(super) struct Waiter<'a, C: Claim> {
     command: Acquire<C>,
     retry: Retry<'a>,
     acquirer: Box<dyn Acquirer<C> + 'a>,
-    /// `None` if the caller does not wait.
-    queue: Option<(&'a Subscription, Notifications)>,
+    /// `None` if the caller does not wait, and so does not join the queue.
+    notifications: Option<Notifications>,
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
     block: Block,
@@ -82,13 +81,10 @@ impl<'a, C: Claim> Waiter<'a, C> {
     ) -> Self {
         let config = &client.backend.config;
         let owner = Owner::generate(request.mode);
+        let waits = !call.deadline.is_immediate;
+        let subscription = &client.backend.subscription;
         // Register before the first attempt, because a notification can overtake its reply.
-        let queue = if call.deadline.is_immediate {
-            None
-        } else {
-            let subscription = &client.backend.subscription;
-            Some((subscription, subscription.register(owner)))
-        };
+        let notifications = waits.then(|| subscription.register(owner));
         let mut retry = Retry::new(client, &request.keys, call);
         retry.state.was_busy = turn.has_waited;
         retry.state.unavailable_since = turn.outage().map(|outage| outage.since);
@@ -102,17 +98,15 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 owner,
                 identity: client.identity(&request.options),
                 ttl: request.server_ttl(config.timeouts.io),
-                channel: queue
-                    .as_ref()
-                    .map(|(subscription, _)| subscription.channel()),
+                channel: waits.then(|| subscription.channel()),
                 wants_wake_push: false,
                 quarantine: config.quarantine(),
                 is_poll: false,
                 claim,
             },
             retry,
-            acquirer: client.backend.acquirer(queue.is_some()),
-            queue,
+            acquirer: client.backend.acquirer(waits),
+            notifications,
             delivery: Delivery::NotApplied,
             block: Block::Unused,
             last_busy: None,
@@ -189,7 +183,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         if self.block == Block::Ready {
             self.block = Block::Spent;
         }
-        let notifications = self.queue.as_ref().map(|(_, notifications)| notifications);
+        let notifications = self.notifications.as_ref();
         self.acquirer.attempt(&self.command, notifications, budget)
     }
 
@@ -216,7 +210,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
         // A refusal needs a rollback too if it has put the caller in the queue. On Redlock,
         // every refusal needs one, because a minority of the nodes may have granted the lock.
-        if self.queue.is_some() || self.acquirer.refusal_needs_rollback() {
+        if self.notifications.is_some() || self.acquirer.refusal_needs_rollback() {
             self.delivery = Delivery::MaybeApplied;
         }
         let setback = self.retry.on_busy();
@@ -326,7 +320,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
 
     /// Waits for a wakeup, and returns the most important one that has arrived.
     fn recv(&self, until: Instant) -> Result<Option<Wakeup>> {
-        let Some((_, notifications)) = &self.queue else {
+        let Some(notifications) = &self.notifications else {
             return self.call.recv(&crossbeam_channel::never(), Some(until));
         };
         self.client.backend.listen(&self.request.keys);
@@ -424,7 +418,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
         self.delivery = Delivery::NotApplied;
         self.command.claim.on_abandon(self.command.owner);
         self.command.owner = Owner::generate(self.request.mode);
-        if let Some((subscription, notifications)) = &mut self.queue {
+        if let Some(notifications) = &mut self.notifications {
+            let subscription = &self.client.backend.subscription;
             *notifications = subscription.register(self.command.owner);
         }
     }
