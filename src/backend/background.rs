@@ -25,7 +25,7 @@ use super::budget::{Budget, Timeouts};
 use super::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use super::config::NodeConfig;
 use super::failure::Failure;
-use crate::protocol::{Cleanup, Keys};
+use crate::protocol::{Cleanup, Keys, Ownership};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};
 use crate::util::counter::{Counted, Counter};
 use crate::util::worker::{Inbox, Worker};
@@ -44,7 +44,9 @@ pub(crate) trait CleanupTarget: Send + Sync + 'static {
     /// Returns the address of the node that serves `keys`, without any I/O.
     fn node_address(&self, keys: &Keys) -> Arc<str>;
 
-    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure>;
+    /// Sends a release or a rollback. A whole backend reports `Held` for a rollback, whether or not
+    /// that finds the lock.
+    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure>;
 
     /// Pipelines `cleanups` to a node that has just confirmed one. Returns how many succeeded
     /// before the first failure.
@@ -170,7 +172,7 @@ fn send_all(
     let budget = || timeouts.budget_within(REQUEST_TIMEOUT);
     let mut later = Vec::new();
     while let Some(first) = due.pop_front() {
-        let result = target.send_cleanup(&first.cleanup, budget());
+        let result = target.clean_up(&first.cleanup, budget());
         let hazard = target.deferred_hazard(&first.cleanup);
         match follow_up(Origin::Unattended, &result, hazard) {
             FollowUp::Done => {}
@@ -202,7 +204,7 @@ fn send_all(
 }
 
 /// Returns how long to pause after an attempt that has to be retried.
-fn retry_delay(result: &Result<(), Failure>) -> Duration {
+fn retry_delay(result: &Result<Ownership, Failure>) -> Duration {
     match result {
         // A node that turns connections away replies at once, so we would dial it ten times a
         // second. The longer pause delays other nodes no more than an unresponsive one does.

@@ -104,7 +104,7 @@ use self::node::Subscription;
 use self::primary::PrimaryAcquirer;
 use self::redlock::RedlockAcquirer;
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{Claim, Cleanup, Command, Holder, Keys, RestoreVote, Transaction};
+use crate::protocol::{Claim, Cleanup, Command, Holder, Keys, Ownership, RestoreVote, Transaction};
 use crate::timing::MIN_GRACE;
 
 /// Where a client's locks are stored.
@@ -275,8 +275,8 @@ impl CleanupTarget for Backend {
         self.store().node_address(keys)
     }
 
-    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
-        self.store().send_cleanup(cleanup, budget)
+    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
+        self.store().clean_up(cleanup, budget)
     }
 
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {

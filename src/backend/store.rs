@@ -13,8 +13,7 @@ use super::failure::Failure;
 use super::node::{Node, Notifications};
 use crate::error::{Error, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, Claim, Cleanup, ForceUnlock, Inspect, Keys, Ownership, Renew, Shorten,
-    Snapshot,
+    Acquire, AcquireReply, Claim, ForceUnlock, Inspect, Keys, Ownership, Renew, Shorten, Snapshot,
 };
 
 /// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
@@ -33,7 +32,8 @@ pub enum TopologyKind {
     Redlock,
 }
 
-/// The operations that every deployment supports, other than acquiring.
+/// The operations that every deployment supports, other than acquiring. Releases and rollbacks are
+/// in [`CleanupTarget`].
 pub(crate) trait LockStore: CleanupTarget {
     fn kind(&self) -> TopologyKind;
 
@@ -43,9 +43,6 @@ pub(crate) trait LockStore: CleanupTarget {
     fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure>;
 
     fn shorten(&self, shorten: &Shorten, budget: Budget) -> Result<Ownership, Failure>;
-
-    /// Sends a release or a rollback. A rollback reports `Held` whether or not it finds the lock.
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure>;
 
     fn force_unlock(&self, command: &ForceUnlock, budget: Budget) -> Result<Ownership, Failure>;
 

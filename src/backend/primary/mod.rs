@@ -153,19 +153,6 @@ impl LockStore for Primaries {
         self.execute(shorten, budget)
     }
 
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
-        match cleanup {
-            Cleanup::Release(release) => match self {
-                Self::Cluster(cluster) => cluster.release(release, budget),
-                _ => self.execute(release, budget),
-            },
-            Cleanup::Rollback(rollback) => {
-                self.execute(rollback, budget)?;
-                Ok(Ownership::Held)
-            }
-        }
-    }
-
     fn force_unlock(&self, command: &ForceUnlock, budget: Budget) -> Result<Ownership, Failure> {
         self.execute(command, budget)
     }
@@ -250,8 +237,17 @@ impl CleanupTarget for Primaries {
         self.description()
     }
 
-    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
-        self.clean_up(cleanup, budget).map(drop)
+    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
+        match cleanup {
+            Cleanup::Release(release) => match self {
+                Self::Cluster(cluster) => cluster.release(release, budget),
+                _ => self.execute(release, budget),
+            },
+            Cleanup::Rollback(rollback) => {
+                self.execute(rollback, budget)?;
+                Ok(Ownership::Held)
+            }
+        }
     }
 
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {

@@ -365,50 +365,6 @@ impl LockStore for Redlock {
         self.tally(0, &votes, budget)
     }
 
-    /// Sends a release or a rollback to every node. A rollback reports `Held` whether or not it
-    /// finds the lock.
-    ///
-    /// This waits twice: for a quorum, which decides the result, and then briefly for the other
-    /// nodes that probably have a vote. The program may exit right afterward, and a cleanup that is
-    /// still queued by then would leave its vote behind.
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
-        check_supported(cleanup.keys())?;
-        let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
-        let stragglers = Latch::new();
-        // Whether a node that had voted for the holder no longer has that vote. `Relaxed` suffices,
-        // because a callback sets this before it sends its reply through the channel.
-        let has_lost_a_vote = Arc::new(AtomicBool::new(false));
-        let votes = self.ask_all(|voter, on_reply| {
-            // Both questions come first, because the cleanup makes the voter forget the owner ID.
-            let had_vote = voter.has_voted_for(cleanup.owner());
-            let awaited = if voter.is_worth_awaiting(cleanup) {
-                Some(stragglers.guard())
-            } else {
-                None
-            };
-            let has_lost_a_vote = has_lost_a_vote.clone();
-            voter.clean_up(cleanup.clone(), move |vote| {
-                if had_vote && matches!(vote, Ok(Ownership::NotHeld)) {
-                    has_lost_a_vote.store(true, Ordering::Relaxed);
-                }
-                match vote {
-                    Ok(_) if is_rollback => on_reply(Ok(Ownership::Held)),
-                    vote => on_reply(vote),
-                }
-                drop(awaited);
-            });
-        });
-        let ownership = match self.count(0, &votes, budget) {
-            Ok(ownership) => ownership,
-            Err(undecided) => {
-                self.resolve_cleanup(undecided, has_lost_a_vote.load(Ordering::Relaxed))?
-            }
-        };
-        let grace = budget.capped_at(Instant::now() + MAX_OPTIONAL_WAIT);
-        stragglers.wait(grace.deadline());
-        Ok(ownership)
-    }
-
     fn force_unlock(&self, command: &ForceUnlock, budget: Budget) -> Result<Ownership, Failure> {
         let votes = self.broadcast(&RevokeVote(command.clone()), budget)?;
         self.tally(0, &votes, budget)
@@ -553,8 +509,48 @@ impl CleanupTarget for Redlock {
         self.description.clone()
     }
 
-    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
-        self.clean_up(cleanup, budget).map(drop)
+    /// Sends a release or a rollback to every node. A rollback reports `Held` whether or not it
+    /// finds the lock.
+    ///
+    /// This waits twice: for a quorum, which decides the result, and then briefly for the other
+    /// nodes that probably have a vote. The program may exit right afterward, and a cleanup that is
+    /// still queued by then would leave its vote behind.
+    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
+        check_supported(cleanup.keys())?;
+        let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
+        let stragglers = Latch::new();
+        // Whether a node that had voted for the holder no longer has that vote. `Relaxed` suffices,
+        // because a callback sets this before it sends its reply through the channel.
+        let has_lost_a_vote = Arc::new(AtomicBool::new(false));
+        let votes = self.ask_all(|voter, on_reply| {
+            // Both questions come first, because the cleanup makes the voter forget the owner ID.
+            let had_vote = voter.has_voted_for(cleanup.owner());
+            let awaited = if voter.is_worth_awaiting(cleanup) {
+                Some(stragglers.guard())
+            } else {
+                None
+            };
+            let has_lost_a_vote = has_lost_a_vote.clone();
+            voter.clean_up(cleanup.clone(), move |vote| {
+                if had_vote && matches!(vote, Ok(Ownership::NotHeld)) {
+                    has_lost_a_vote.store(true, Ordering::Relaxed);
+                }
+                match vote {
+                    Ok(_) if is_rollback => on_reply(Ok(Ownership::Held)),
+                    vote => on_reply(vote),
+                }
+                drop(awaited);
+            });
+        });
+        let ownership = match self.count(0, &votes, budget) {
+            Ok(ownership) => ownership,
+            Err(undecided) => {
+                self.resolve_cleanup(undecided, has_lost_a_vote.load(Ordering::Relaxed))?
+            }
+        };
+        let grace = budget.capped_at(Instant::now() + MAX_OPTIONAL_WAIT);
+        stragglers.wait(grace.deadline());
+        Ok(ownership)
     }
 
     /// Waits for no reply. Each voter multiplexes the cleanups, and retries those that fail.

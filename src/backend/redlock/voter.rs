@@ -614,9 +614,9 @@ impl CleanupTarget for Node {
         self.address()
     }
 
-    fn send_cleanup(&self, cleanup: &Cleanup, budget: Budget) -> Result<(), Failure> {
+    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         let command = RemoveVote(cleanup.clone());
-        self.requests.execute(&command, budget).map(drop)
+        self.requests.execute(&command, budget)
     }
 
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {
