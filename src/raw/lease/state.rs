@@ -5,7 +5,7 @@
 //! | State | `end_reason` | Meaning | Next state |
 //! |---|---|---|---|
 //! | Held | Unset | Time remains, so `check` succeeds | Any other |
-//! | Overdue | Unset | No time remains, but no thread has noticed | Lost, unless a renewal or a release has just passed its `check` |
+//! | Lapsed | Unset | No time remains, but no thread has noticed | Lost, unless a renewal or a release has just passed its `check` |
 //! | Finished | `Released` or `Downgraded` | The guard gave the lease up while it was held | None |
 //! | Lost | Any other reason | The lease ended while its guard was alive | None |
 //!
