@@ -541,20 +541,25 @@ fn full_backlog_does_not_turn_a_release_away() -> TestResult {
     Ok(())
 }
 
-/// The client keeps trying to open another socket, and the multiplexer may be the first to use it.
+/// The multiplexer replaces its old socket, and learns that the server refuses the new one only
+/// after it has written several requests to it.
 #[test]
 fn refused_connection_fails_no_request_that_was_written_to_it() -> TestResult {
     let redis = ProxiedServer::start();
-    let client = redis.builder().pool_size(2).build()?;
+    let client = busy_client(redis.builder(), &redis.proxy);
     lock_and_unlock("job")(&client)?;
     redis.query::<()>("CONFIG SET requirepass secret");
-    redis.proxy.set_latency(ms(10));
-    for_each(0..12, |worker| {
-        let mutex = client.mutex(format!("job-{worker}"));
-        while redis.proxy.connections_total() < 4 {
-            mutex.lock().unwrap().unlock().unwrap();
-        }
-    });
+    age_connections(&client, MAX_CONNECTION_AGE);
+    redis.proxy.reset_counts();
+
+    redis.server.pause()?;
+    let callers = ["a", "b", "c"].map(|name| spawn(&client, lock_and_unlock(name)));
+    wait_until_sent(&redis.proxy, 3, is_acquire);
+    assert_eq!(redis.proxy.connections_total(), 1);
+    redis.server.resume()?;
+    for caller in callers {
+        join(caller)?;
+    }
     Ok(())
 }
 
@@ -632,14 +637,16 @@ fn wait_is_not_resent_on_a_new_connection() -> TestResult {
     Ok(())
 }
 
-#[test]
-fn downgrade_that_needs_replicas_waits_for_its_own_connection() -> TestResult {
-    let servers = Replicated::start();
+/// Makes `call` while the only pooled connection is occupied. It must wait for that connection, and
+/// then for the replica.
+fn assert_waits_for_its_own_connection<T>(
+    servers: &Replicated,
+    client: &Client,
+    call: impl FnOnce() -> Result<T>,
+) -> TestResult {
     let proxy = servers.proxy();
-    let client = patient_client(servers.builder().pool_size(1));
-    let writer = client.rw_lock("job").write()?;
     let gate = hold_up(proxy, is_item);
-    spawn(&client, inspect_item);
+    spawn(client, inspect_item);
     wait_until_sent(proxy, 1, is_item);
     proxy.reset_counts();
 
@@ -648,10 +655,26 @@ fn downgrade_that_needs_replicas_waits_for_its_own_connection() -> TestResult {
         let _gate = gate;
         sent.wait_hit(ms(500))
     });
-    let _reader = writer.downgrade()?;
+    let _result = call()?;
     assert!(!join(was_multiplexed));
     assert_eq!(proxy.count(named("WAIT")), 1);
     Ok(())
+}
+
+#[test]
+fn downgrade_that_needs_replicas_waits_for_its_own_connection() -> TestResult {
+    let servers = Replicated::start();
+    let client = patient_client(servers.builder().pool_size(1));
+    let writer = client.rw_lock("job").write()?;
+    assert_waits_for_its_own_connection(&servers, &client, || writer.downgrade())
+}
+
+#[test]
+fn completion_that_needs_replicas_waits_for_its_own_connection() -> TestResult {
+    let servers = Replicated::start();
+    let client = patient_client(servers.builder().pool_size(1));
+    let run = client.job("job").begin(Wait::default())?.unwrap();
+    assert_waits_for_its_own_connection(&servers, &client, || run.complete())
 }
 
 #[test]
