@@ -123,6 +123,25 @@ fn every_kind_of_lease_is_shortened(env: Env) -> TestResult {
 
 #[test]
 #[ignore = "child process entry point"]
+fn hold_a_thousand() -> TestResult {
+    let (client, kind, name) = start_program()?;
+    let lock = |index| kind.of(&client, &format!("{name}-{index}")).lock();
+    let _guards = (0..1000).map(lock).collect::<Result<Vec<_>>>()?;
+    idle()
+}
+
+#[apply(all_scripts)]
+#[ignore = "requires a quiet machine for 1,000 threads"]
+fn thousand_leases_are_shortened(env: Env) -> TestResult {
+    let name = interrupt(|| env.spawn(hold_a_thousand), || {});
+    for index in 0..1000 {
+        succeed(&env, &format!("{name}-{index}"))?.unlock()?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "child process entry point"]
 fn downgrade_and_update() -> TestResult {
     let (client, _, name) = start_program()?;
     let _reader = client.rw_lock(&name).write()?.downgrade()?;

@@ -36,7 +36,7 @@ fn hold_locks(deployment: Deployment, count: usize, link: Duration, ttl: Duratio
         Deployment::Replicated => Client::builder().url(links[0].url()).min_replicas(1),
         Deployment::Redlock => Client::builder().redlock(links.iter().map(Proxy::url)),
     };
-    // A large pool only speeds up the acquires. Watchdogs have their own.
+    // A large pool only speeds up the acquires. Renewals have their own connection.
     let client = builder.ttl(ttl).pool_size(64).build().unwrap();
     if let Deployment::Redlock = deployment {
         client.end_quarantine().unwrap();
