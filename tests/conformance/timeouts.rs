@@ -84,6 +84,19 @@ fn wait_behind_an_unanswered_request_reports_an_outage(env: Env) {
     head.join().unwrap();
 }
 
+/// The server is slow for the first thread's timeout, but not for the I/O timeout.
+#[apply(standalone_mutex)]
+fn timeout_of_one_thread_does_not_fail_the_attempt_of_another(env: Env) -> TestResult {
+    let client = client_with_long_timeouts(env.builder());
+    let lock = env.kind.of(&client, "job");
+    let request = env.proxy().once(is_acquire, Action::DropRequest);
+    let hurried = Contender::with(&lock, AcquireMethod::With(secs(1).into()));
+    assert!(request.wait_hit(TIMEOUT));
+    lock.try_lock()?.unlock()?;
+    assert_err(hurried.join(), Unavailable);
+    Ok(())
+}
+
 #[apply(standalone_mutex)]
 fn simultaneous_attempts_on_a_free_mutex_share_one_request(env: Env) -> TestResult {
     env.lock.lock()?.unlock()?;

@@ -273,7 +273,13 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
+    /// Returns the outage to report to the threads behind this one. A request that this call's
+    /// timeout has cut short does not count, because theirs may have enough time.
     fn outage(&self) -> Option<Outage> {
+        let cutoff = self.call.deadline.cutoff;
+        if cutoff.is_some_and(|cutoff| Instant::now() >= cutoff) {
+            return None;
+        }
         let since = self.retry.state.outage_start()?;
         let error = self.retry.outage.as_ref()?.error.clone();
         Some(Outage { since, error })
