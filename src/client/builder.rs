@@ -432,6 +432,9 @@ impl ClientBuilder {
     /// number of transactions that can run at once. That includes the reads and writes of a
     /// `SharedValue`.
     ///
+    /// Connections are opened when they are first needed. They stay open after a burst, so the pool
+    /// does not shrink.
+    ///
     /// Must be between 1 and 1,000. Defaults to 8.
     pub fn pool_size(mut self, connections: u32) -> Self {
         self.pool_size = Some(connections);

@@ -55,6 +55,20 @@ fn lock_is_renewed_although_new_connections_hang() -> TestResult {
 }
 
 #[test]
+fn lock_is_renewed_although_the_replacement_of_its_connection_hangs() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.builder_as("default", "any").ttl(secs(9)).build()?;
+    let guard = client.mutex("job").lock()?;
+    wait_for_renewals(&client, 1);
+
+    let hung = redis.proxy.always(named("AUTH"), DropRequest);
+    leasehold::testing::age_connections(&client, secs(301));
+    wait_for_renewals(&client, 3);
+    assert!(hung.hits() > 0);
+    Ok(guard.unlock()?)
+}
+
+#[test]
 fn failed_transaction_keeps_the_last_connection() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client();
@@ -123,8 +137,7 @@ fn acquire_with_a_short_timeout_does_not_close_the_last_connection() -> TestResu
     let client = redis.client_with_ttl(secs(6));
     let guard = client.mutex("job").lock()?;
     redis.proxy.refuse(true);
-    // The first renewal may finish before its attempt to connect has been refused.
-    wait_for_renewals(&client, 2);
+    wait_for_renewals(&client, 1);
     // This is far more than the acquire's timeout, and far less than a meaningful one.
     let slow = redis.proxy.once(is_acquire, DelayReply(ms(50)));
     drop(client.mutex("other").try_lock_for(ms(1)));
@@ -156,7 +169,7 @@ fn slowly_failing_credentials_provider_costs_no_lock() -> TestResult {
     let start = Instant::now();
     thread::sleep(secs(10));
     guards.into_iter().try_for_each(|guard| guard.unlock())?;
-    // Three connections discover the failure. After that, one thread redials at a time.
+    // Three connections discover the failure. After that, only the renewals' thread redials.
     let limit = 3 + start.elapsed().as_secs() as usize;
     assert!(calls.load(Ordering::SeqCst) <= limit, "{calls:?}");
     Ok(())
