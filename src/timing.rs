@@ -29,6 +29,10 @@ pub(crate) const ROLLBACK_REPEAT_DELAY: Duration = Duration::from_millis(1250);
 /// a second, and the client caches the sentinels' answer for half a second.
 pub(crate) const FAILOVER_DELAY: Duration = Duration::from_secs(2);
 
+/// A server has stalled if it stays silent for this much longer than its usual round trip. A
+/// failover takes longer than that.
+pub(crate) const MIN_STALL: Duration = Duration::from_secs(1);
+
 /// How long a Redlock holder waits before it first asks for missing votes. Most locks are released
 /// sooner, and most late votes have arrived by then.
 pub(crate) const RESTORE_DELAY: Duration = Duration::from_secs(1);

@@ -35,12 +35,6 @@ impl Timeouts {
         self.budget_until(Instant::now() + total, max_round_trip)
     }
 
-    /// Starts a budget for one reply, with the I/O timeout extended to `until` if that is later.
-    pub(super) fn budget_for_reply(self, until: Instant) -> Budget {
-        let io = self.io.max(until.saturating_duration_since(Instant::now()));
-        Self { io, ..self }.budget()
-    }
-
     /// Starts a budget that ends at `deadline`, with at most `max_round_trip` for each round trip.
     pub(crate) fn budget_until(self, deadline: Instant, max_round_trip: Duration) -> Budget {
         Budget {

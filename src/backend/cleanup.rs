@@ -54,11 +54,8 @@ pub(crate) enum Hazard {
     /// 2. The cleanup arrives on another connection, and finds nothing to remove.
     /// 3. The acquire arrives, and the server grants a lock that nobody will release.
     LateAcquire,
-    /// The confirmation may have come from a primary that is being replaced:
-    ///
-    /// 1. The primary stalls, and a replica that stores the lock is promoted.
-    /// 2. The old primary resumes, and confirms the cleanup before it learns of the failover.
-    /// 3. The new primary never hears of the cleanup, and keeps the lock.
+    /// The confirmation may have come from a primary that has been replaced without the client's
+    /// knowledge. The new one would then keep the lock. See `primary/failover.rs`.
     Failover,
 }
 
@@ -71,7 +68,7 @@ pub(crate) enum FollowUp {
     /// Send it again until the result changes.
     Retry,
     /// Send it once more after this delay, unless this attempt was already the repetition. Only
-    /// the worker and a completion use the delay.
+    /// the worker uses the delay.
     Repeat(Duration),
 }
 

@@ -54,6 +54,11 @@ pub(crate) trait Command: Clone + Send + 'static {
         Replication::None
     }
 
+    /// Whether the caller relies on the command for good, so that a failover must not undo it.
+    fn is_durable(&self) -> bool {
+        false
+    }
+
     /// Returns the reply to assume if a key holds unrelated data. `None` makes that an error.
     fn on_key_conflict(&self) -> Option<Self::Reply> {
         None

@@ -229,6 +229,10 @@ impl Command for Release {
         Some(Ownership::NotHeld)
     }
 
+    fn is_durable(&self) -> bool {
+        self.is_completion()
+    }
+
     fn primary_check(&self) -> PrimaryCheck {
         if self.is_completion() {
             PrimaryCheck::Always

@@ -96,9 +96,9 @@ impl JobRun {
     /// If Redis is frozen for longer than the lease, a caller that is waiting for the job may begin
     /// its run before the completion arrives. The job then runs again, although this run succeeded.
     ///
-    /// With Sentinel or Cluster, a primary that has just stalled may be about to be replaced. In
-    /// that case, this waits two seconds and sends the completion again, so that a new primary has
-    /// it too.
+    /// With Sentinel or Cluster, a primary that has just stalled may have been
+    /// [replaced](crate::guide::design#a-replaced-primary). This then waits for up to two seconds
+    /// to find out, and sends the completion to the new primary if there is one.
     ///
     /// # Errors
     ///

@@ -358,8 +358,9 @@ impl MutexGuard {
     /// returns `true`.
     ///
     /// - [`ErrorKind::Lost`] if the mutex is no longer held.
-    /// - [`ErrorKind::Indeterminate`] if the reply to `EXEC` was lost, or came from a primary that
-    ///   may have been replaced. The transaction is not retried, and the lease ends.
+    /// - [`ErrorKind::Indeterminate`] if the reply to `EXEC` was lost, or if the primary was
+    ///   [replaced](crate::guide::design#a-replaced-primary) during the commit. The transaction is
+    ///   not retried, and the lease ends.
     /// - [`ErrorKind::Replication`] if too few replicas acknowledged the commit. The primary has
     ///   applied it, so retry only if the pipeline is idempotent.
     /// - [`ErrorKind::Unavailable`] if an outage or a slot migration outlasts the retries, and

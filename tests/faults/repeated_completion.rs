@@ -37,24 +37,19 @@ fn complete_twice(
     (copy.hits() == 1).then_some(result)
 }
 
-fn complete_during_a_stall<T: Topology>() -> Option<leasehold::Result<()>> {
-    let servers = T::start();
-    let job = servers.direct_client().job("job");
-    complete_twice(&servers, Action::DelayReply(secs(1)), move || {
-        for _ in 0..LATER_ATTEMPTS {
-            job.forget().unwrap();
-            job.begin(TIMEOUT).unwrap().unwrap().complete().unwrap();
-        }
-    })
-}
-
+/// The server could refuse a second copy, although it has recorded the first.
 #[rstest]
-#[case::sentinel(complete_during_a_stall::<Sentinel>)]
-#[case::cluster(complete_during_a_stall::<Cluster>)]
-fn first_confirmation_stands_if_the_primary_is_unchanged(
-    #[case] round: fn() -> Option<leasehold::Result<()>>,
-) -> TestResult {
-    Ok(repeat_if_missed("the delay counts as a stall", round)?)
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::start())]
+fn completion_is_not_sent_again_after_a_stall(#[case] servers: impl Topology) -> TestResult {
+    let client = servers.builder().ttl(HOUR).io_timeout(TIMEOUT).build()?;
+    let run = client.job("job").begin(TIMEOUT)?.unwrap();
+    servers
+        .proxy()
+        .once(is_release, Action::DelayReply(secs(2)));
+    run.complete()?;
+    assert_eq!(servers.proxy().count(is_release), 1);
+    Ok(())
 }
 
 #[test]

@@ -29,6 +29,12 @@ use crate::util::task::Task;
 /// Bounds the threads that a hung credentials provider can accumulate.
 const MAX_ABANDONED_CALLS: usize = 32;
 
+/// A period in which an [`Endpoint`] leads to the same primary. A topology change ends it.
+///
+/// The default is the first term.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Term(u64);
+
 /// A server's address and credentials. It has no `Debug`, which could reveal them.
 pub(crate) struct Endpoint {
     /// Updated on failover.
@@ -40,8 +46,8 @@ pub(crate) struct Endpoint {
     /// Counts the failures that put all connections in doubt. Those opened before the last one are
     /// replaced on their next use.
     invalidations: AtomicU64,
-    /// Counts the moves to a new primary, and the replies from a replica. Connections opened before
-    /// the last one are not even used as a fallback.
+    /// Counts the moves to a new primary, the slot maps that take away all slots, and the replies
+    /// from a replica. Connections opened before the last one are not even used as a fallback.
     topology_changes: AtomicU64,
     /// `None` for a Unix socket. It is replaced while `info` is locked, whenever the host changes.
     resolver: Mutex<Option<Arc<Resolver>>>,
@@ -134,8 +140,7 @@ impl Endpoint {
             *self.address.lock() = address_of(&info);
             *self.resolver.lock() = resolver_for(info.addr());
             self.record_topology_change();
-            // The old primary's timeout must not keep releases from the new one.
-            self.health.clear_timeout();
+            self.health.reset();
         }
     }
 
@@ -159,12 +164,13 @@ impl Endpoint {
         self.invalidations.load(Ordering::Acquire)
     }
 
-    pub(super) fn topology_changes(&self) -> u64 {
-        self.topology_changes.load(Ordering::Acquire)
+    pub(crate) fn term(&self) -> Term {
+        Term(self.topology_changes.load(Ordering::Acquire))
     }
 
-    /// Makes all connections obsolete, because they may lead to a former primary.
-    pub(super) fn record_topology_change(&self) {
+    /// Begins a new term. All connections become obsolete, because they may lead to a former
+    /// primary.
+    pub(crate) fn record_topology_change(&self) {
         self.topology_changes.fetch_add(1, Ordering::AcqRel);
     }
 

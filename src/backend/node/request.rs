@@ -4,7 +4,7 @@
 use redis::Value;
 
 use crate::backend::budget::Budget;
-use crate::backend::connection::Endpoint;
+use crate::backend::connection::{Connection, Endpoint, Reply, Term};
 use crate::backend::failure::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::{Command, Invocation, Route};
@@ -59,6 +59,8 @@ pub(super) struct Request {
     /// Whether to send the script itself rather than its hash.
     includes_source: bool,
     retry: Retry,
+    /// The term of the connection on which the request was last sent.
+    term: Term,
 }
 
 impl Request {
@@ -74,10 +76,13 @@ impl Request {
                 is_safe: command.is_retry_safe(),
                 earlier: None,
             },
+            term: Term::default(),
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    /// Returns the bytes to write to `connection`, from which the reply is then expected.
+    pub(super) fn encode_for(&mut self, connection: &Connection) -> Vec<u8> {
+        self.term = connection.term();
         if self.includes_source {
             self.invocation.eval()
         } else {
@@ -100,14 +105,13 @@ impl Request {
         endpoint: &Endpoint,
         command: &C,
         reply: Result<Value, Failure>,
-    ) -> Result<C::Reply, Failure> {
+    ) -> Result<Reply<C::Reply>, Failure> {
         let earlier = self.retry.earlier.unwrap_or(Delivery::NotApplied);
-        resolve_retry(
-            endpoint,
-            command,
-            earlier,
-            parse_reply(endpoint, command, reply),
-        )
+        let result = parse_reply(endpoint, command, reply);
+        Ok(Reply {
+            value: resolve_retry(endpoint, command, earlier, result)?,
+            term: self.term,
+        })
     }
 }
 

@@ -1,11 +1,12 @@
 //! The attempts of one call to acquire a lock from its primary.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Primaries;
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
-use crate::backend::node::{BlockingConnection, Notifications};
+use crate::backend::node::{BlockingConnection, Node, Notifications};
 use crate::backend::store::Acquirer;
 use crate::error::Delivery;
 use crate::protocol::{Acquire, AcquireReply, Claim, Keys, PrimaryCheck};
@@ -13,7 +14,7 @@ use crate::protocol::{Acquire, AcquireReply, Claim, Keys, PrimaryCheck};
 pub(crate) struct PrimaryAcquirer<'a> {
     primaries: &'a Primaries,
     /// Set if the next attempt is a blocked claim.
-    blocking: Option<Box<BlockingConnection>>,
+    blocking: Option<Box<(Arc<Node>, BlockingConnection)>>,
 }
 
 impl<'a> PrimaryAcquirer<'a> {
@@ -24,13 +25,18 @@ impl<'a> PrimaryAcquirer<'a> {
         }
     }
 
-    fn connect_for_blocking(&self, keys: &Keys, budget: Budget) -> Option<BlockingConnection> {
+    fn connect_for_blocking(
+        &self,
+        keys: &Keys,
+        budget: Budget,
+    ) -> Option<(Arc<Node>, BlockingConnection)> {
         // A blocked claim bypasses `Primaries::execute`, which would otherwise make this check.
         if let Primaries::Sentinel(sentinel) = self.primaries {
             sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?;
         }
         let node = self.primaries.cached_primary(keys)?;
-        node.blocking.try_get(budget)?.open(budget)
+        let connection = node.blocking.try_get(budget)?.open(budget)?;
+        Some((node, connection))
     }
 }
 
@@ -41,13 +47,15 @@ impl<C: Claim> Acquirer<C> for PrimaryAcquirer<'_> {
         _: Option<&Notifications>,
         budget: Budget,
     ) -> Result<AcquireReply<C::Reply>, Failure> {
-        if let Some(connection) = self.blocking.take()
+        if let Some(blocking) = self.blocking.take()
             && let Some(wake_key) = &acquire.keys.wake
         {
+            let (node, connection) = *blocking;
+            let judge = self.primaries.judge(&node);
             match connection.claim(acquire, wake_key, || true, budget) {
                 // The ordinary path deals with a missing script or a redirect.
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
-                result => return result,
+                result => return judge.accept(result?),
             }
         }
         self.primaries.execute(acquire, budget)

@@ -1,31 +1,32 @@
 //! Deployments in which each key has one primary.
 //!
 //! They differ only in how they find it. A standalone server needs no decision, `sentinel` asks the
-//! sentinels, and `cluster` looks up the key's hash slot.
+//! sentinels, and `cluster` looks up the key's hash slot. Once a server has replied, `failover`
+//! decides whether it is still the primary.
 
 mod acquirer;
 mod cluster;
+mod failover;
 mod sentinel;
 
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 pub(super) use self::acquirer::PrimaryAcquirer;
 pub(crate) use self::cluster::Cluster;
+use self::failover::{Authority, Judge};
 pub(crate) use self::sentinel::Sentinel;
 use super::background::CleanupTarget;
-use super::budget::{Budget, Timeouts};
+use super::budget::Budget;
 use super::cleanup::Hazard;
-use super::failure::Failure;
-use super::node::{Addressing, Commit, Node};
+use super::failure::{Cause, Failure};
+use super::node::{Addressing, Commit, Node, resolve_retry};
 use super::store::{LockStore, TopologyKind};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{
-    Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Renew, Shorten,
+    Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Release, Renew, Shorten,
     Snapshot, Transaction,
 };
-use crate::timing::FAILOVER_DELAY;
 
 pub(crate) enum Primaries {
     Standalone(Arc<Node>),
@@ -40,71 +41,128 @@ impl Primaries {
         command: &C,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        match self {
-            Self::Standalone(node) => node.execute(Addressing::Plain, command, budget),
-            Self::Sentinel(sentinel) => sentinel.execute(command, budget),
-            Self::Cluster(cluster) => cluster.execute(command, budget),
-        }
+        self.retry(command, Delivery::NotApplied, budget)
     }
 
-    /// Calls `request` with the primary that serves `key`, and again if that has changed.
-    pub(super) fn on_primary<T>(
+    /// Executes `command`, given the delivery of any `earlier` attempts.
+    fn retry<C: Command>(
+        &self,
+        command: &C,
+        mut earlier: Delivery,
+        budget: Budget,
+    ) -> Result<C::Reply, Failure> {
+        let may_resend = |failure: &Failure| {
+            let is_withdrawn = command.withdrawn().is_some_and(|signal| signal.is_sent());
+            !is_withdrawn && (is_not_applied(failure) || command.is_retry_safe())
+        };
+        let key = &command.keys().lock;
+        let check = command.primary_check();
+        self.on_primary(key, check, budget, may_resend, |node, addressing| {
+            let judge = self.judge(node);
+            let result = match node.execute(addressing, command, budget) {
+                Ok(reply) if command.is_durable() => judge.accept_durable(reply),
+                Ok(reply) => judge.accept(reply),
+                Err(failure) => Err(failure),
+            };
+            let result = resolve_retry(&node.endpoint, command, earlier, result);
+            if let Err(failure) = &result {
+                // The next attempt has to know whether this one may have been applied.
+                earlier = failure.delivery;
+            }
+            result
+        })
+    }
+
+    /// Makes one attempt at a fenced transaction.
+    pub(super) fn transact(
+        &self,
+        transaction: &Transaction,
+        await_until: Instant,
+        budget: Budget,
+    ) -> Result<Commit, Failure> {
+        let key = &transaction.fences[0].keys.lock;
+        let check = PrimaryCheck::Recent;
+        self.on_primary(key, check, budget, is_not_applied, |node, _| {
+            let judge = self.judge(node);
+            let reply = node.transact(transaction, await_until, &judge, budget)?;
+            match reply.value {
+                Commit::Committed(_) | Commit::Unreplicated(_) => judge.accept_durable(reply),
+                // Nothing was written, and the node has had the judge check the fences' reply.
+                Commit::Aborted | Commit::NotHeld(_) => Ok(reply.value),
+            }
+        })
+    }
+
+    /// Reads the string at `key`, without a fence.
+    #[cfg(feature = "serde")]
+    pub(super) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
+        let check = PrimaryCheck::Recent;
+        self.on_primary(key, check, budget, is_not_applied, |node, addressing| {
+            let judge = self.judge(node);
+            let result = judge.accept(node.get(addressing, key, budget)?);
+            result.map_err(|failure| failure.with_delivery(Delivery::NotApplied))
+        })
+    }
+
+    /// Calls `request` with the primary that serves `key`, and again if that has changed. On a
+    /// cluster, `may_resend` says after which failures it may be called again.
+    fn on_primary<T>(
         &self,
         key: &str,
+        check: PrimaryCheck,
         budget: Budget,
-        request: impl Fn(&Node, Addressing) -> Result<T, Failure>,
+        may_resend: impl Fn(&Failure) -> bool,
+        mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let check = PrimaryCheck::Recent;
         match self {
             Self::Standalone(node) => request(node, Addressing::Plain),
             Self::Sentinel(sentinel) => {
                 sentinel.on_primary(check, budget, |node| request(node, Addressing::Plain))
             }
             Self::Cluster(cluster) => {
-                let slot = Keys::slot_of(key);
-                let may_resend = |failure: &Failure| failure.delivery == Delivery::NotApplied;
-                cluster.on_slot(slot, check, budget, may_resend, request)
+                cluster.on_slot(Keys::slot_of(key), check, budget, may_resend, request)
             }
         }
     }
 
-    /// Makes one attempt at a fenced transaction.
-    ///
-    /// A commit that is confirmed late may be the work of a primary that has been replaced:
-    ///
-    /// 1. The primary freezes, and the `EXEC` waits in its socket.
-    /// 2. A replica is promoted.
-    /// 3. The old primary resumes, commits, and then discards its data to follow the new one.
-    ///
-    /// Such a commit counts only if its node is still the primary once a failover would be known.
-    pub(super) fn transact(
-        &self,
-        transaction: &Transaction,
-        await_until: Instant,
-        timeouts: Timeouts,
-    ) -> Result<Commit, Failure> {
-        let keys = &transaction.fences[0].keys;
-        let budget = timeouts.budget();
-        let late_at = Instant::now() + timeouts.io.min(FAILOVER_DELAY);
-        let (address, commit) = self.on_primary(&keys.lock, budget, |node, _| {
-            // Read this first, because another thread may discover a new primary at any time.
-            let address = node.address();
-            Ok((address, node.transact(transaction, await_until, budget)?))
-        })?;
-        if self.fails_over() && matches!(commit, Commit::Committed(_)) && Instant::now() > late_at {
-            thread::sleep(FAILOVER_DELAY);
-            if !self.is_primary(&address, keys, timeouts.budget()) {
-                let message = format!("{address} replied late, and may no longer be the primary");
-                return Err(Failure::maybe_applied(
-                    Error::unavailable(message).on_node(&address),
-                ));
-            }
+    fn judge<'a>(&'a self, node: &'a Node) -> Judge<'a> {
+        let authority = match self {
+            Self::Standalone(_) => Authority::None,
+            Self::Sentinel(sentinel) => Authority::Sentinel(sentinel),
+            Self::Cluster(cluster) => Authority::Cluster(cluster),
+        };
+        Judge::new(authority, node)
+    }
+
+    /// Releases a lock. An exclusive lock is released one key at a time during a migration.
+    fn release(&self, release: &Release, budget: Budget) -> Result<Ownership, Failure> {
+        let failure = match self.execute(release, budget) {
+            Err(failure) if self.needs_single_keys(&release.keys, &failure) => failure,
+            result => return result,
+        };
+        // Accepting a completion after the lease expired takes all keys at once, so make sure that
+        // the lease outlasts the individual steps.
+        let renew = Renew::new(release.keys.clone(), release.owner, budget.remaining());
+        if release.is_completion()
+            && self.execute(&renew.lock_key_only(), budget)? == Ownership::NotHeld
+        {
+            return Err(failure);
         }
-        Ok(commit)
+        for step in release.other_keys() {
+            self.execute(&step, budget)?;
+        }
+        self.retry(&release.lock_key_only(), failure.delivery, budget)
+    }
+
+    /// Whether `failure` says that a cluster is migrating `keys`, and they can be used one by one.
+    fn needs_single_keys(&self, keys: &Keys, failure: &Failure) -> bool {
+        matches!(self, Self::Cluster(_))
+            && failure.cause == Cause::Migrating
+            && keys.kind.is_exclusive()
     }
 
     /// Returns the primary that last served `keys`, without any I/O.
-    pub(crate) fn cached_primary(&self, keys: &Keys) -> Option<Arc<Node>> {
+    fn cached_primary(&self, keys: &Keys) -> Option<Arc<Node>> {
         match self {
             Self::Standalone(node) => Some(node.clone()),
             Self::Sentinel(sentinel) => Some(sentinel.primary.clone()),
@@ -112,16 +170,14 @@ impl Primaries {
         }
     }
 
-    /// Whether `address` is known to serve `keys`. An outdated view of the topology is refreshed.
-    pub(crate) fn is_primary(&self, address: &str, keys: &Keys, budget: Budget) -> bool {
-        self.on_primary(&keys.lock, budget, |node, _| Ok(node.address()))
-            .is_ok_and(|current| *current == *address)
-    }
-
     /// Whether this client would follow a failover.
     fn fails_over(&self) -> bool {
         !matches!(self, Self::Standalone(_))
     }
+}
+
+fn is_not_applied(failure: &Failure) -> bool {
+    failure.delivery == Delivery::NotApplied
 }
 
 impl LockStore for Primaries {
@@ -141,11 +197,13 @@ impl LockStore for Primaries {
         }
     }
 
+    /// Renews a lease. An exclusive lock needs only its own key for that during a migration.
     fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
-        match self {
-            // A cluster has a fallback for a slot that is being migrated.
-            Self::Cluster(cluster) => cluster.renew(renew, budget),
-            _ => self.execute(renew, budget),
+        match self.execute(renew, budget) {
+            Err(failure) if self.needs_single_keys(&renew.keys, &failure) => {
+                self.retry(&renew.lock_key_only(), failure.delivery, budget)
+            }
+            result => result,
         }
     }
 
@@ -166,8 +224,9 @@ impl LockStore for Primaries {
     }
 
     fn ping(&self, budget: Budget) -> Result<Duration, Failure> {
+        let ping = |node: &Node, _| node.ping(budget);
         // On a cluster, the empty key selects slot 0.
-        self.on_primary("", budget, |node, _| node.ping(budget))
+        self.on_primary("", PrimaryCheck::Recent, budget, is_not_applied, ping)
     }
 
     fn nodes(&self, budget: Budget) -> Result<Vec<Arc<Node>>> {
@@ -212,9 +271,8 @@ impl LockStore for Primaries {
 
     /// A primary that has just stalled may have been replaced in the meantime.
     fn release_hazard(&self, keys: &Keys) -> Hazard {
-        if self.fails_over()
-            && let Some(node) = self.cached_primary(keys)
-            && node.endpoint.health.has_just_stalled(Instant::now())
+        if let Some(node) = self.cached_primary(keys)
+            && self.judge(&node).suspect_until().is_some()
         {
             Hazard::Failover
         } else {
@@ -239,10 +297,7 @@ impl CleanupTarget for Primaries {
 
     fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         match cleanup {
-            Cleanup::Release(release) => match self {
-                Self::Cluster(cluster) => cluster.release(release, budget),
-                _ => self.execute(release, budget),
-            },
+            Cleanup::Release(release) => self.release(release, budget),
             Cleanup::Rollback(rollback) => {
                 self.execute(rollback, budget)?;
                 Ok(Ownership::Held)

@@ -27,9 +27,9 @@ use crate::backend::budget::Budget;
 use crate::backend::config::{AddressMapping, NodeConfig};
 use crate::backend::connection::{Endpoint, Tls, invalid_url, join_addresses, parse_voters};
 use crate::backend::failure::{Cause, Failure, Limit};
-use crate::backend::node::{Addressing, Node};
+use crate::backend::node::Node;
 use crate::error::{Delivery, Error, Result};
-use crate::protocol::{Command, PrimaryCheck};
+use crate::protocol::PrimaryCheck;
 use crate::timing::RETRY_DELAY;
 use crate::util::clock::{BootTime, Clock};
 use crate::util::worker::{Worker, recv_parked};
@@ -153,16 +153,6 @@ impl Sentinel {
         self.sentinels.iter().map(|one| &*one.node).collect()
     }
 
-    pub(crate) fn execute<C: Command>(
-        &self,
-        command: &C,
-        budget: Budget,
-    ) -> Result<C::Reply, Failure> {
-        self.on_primary(command.primary_check(), budget, |primary| {
-            primary.execute(Addressing::Plain, command, budget)
-        })
-    }
-
     /// Estimates how long a request takes, including the discovery of the primary.
     pub(crate) fn latency(&self) -> Duration {
         *self.discovery_latency.lock() + self.primary.endpoint.health.latency()
@@ -176,9 +166,9 @@ impl Sentinel {
         &self,
         check: PrimaryCheck,
         budget: Budget,
-        request: impl Fn(&Node) -> Result<T, Failure>,
+        mut request: impl FnMut(&Node) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let attempt = || {
+        let mut attempt = || {
             self.check_primary(check, budget)?;
             let result = request(&self.primary);
             if result.as_ref().is_err_and(Failure::is_transient) {

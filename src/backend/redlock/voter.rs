@@ -296,6 +296,7 @@ impl Voter {
         let voter = self.clone();
         let unfinished = self.unfinished.add();
         self.node.requests.submit(command, budget, move |result| {
+            let result = result.map(|reply| reply.value);
             let failure = result.as_ref().err().cloned();
             *voter.failure.lock() = failure.map(|failure| (Instant::now(), failure));
             report(result);
@@ -388,6 +389,7 @@ impl Voter {
         let voter = self.clone();
         let owner = renew.owner;
         self.node.renewals.submit(renew, budget, move |result| {
+            let result = result.map(|reply| reply.value);
             if let Ok(ownership) = &result
                 && let Some(state) = voter.owners.lock().get_mut(&owner.without_attempt())
             {
@@ -458,7 +460,7 @@ impl Voter {
         {
             match connection.claim(&request, &wake_key, is_queued, budget) {
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
-                result => return report(result),
+                result => return report(result.map(|reply| reply.value)),
             }
         }
         self.submit(request, budget, report);
@@ -616,7 +618,7 @@ impl CleanupTarget for Node {
 
     fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         let command = RemoveVote(cleanup.clone());
-        self.requests.execute(&command, budget)
+        Ok(self.requests.execute(&command, budget)?.value)
     }
 
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {

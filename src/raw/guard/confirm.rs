@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Ending, RawGuard};
-use crate::backend::{Cause, Failure, FollowUp, Hazard, Origin, follow_up};
+use crate::backend::{Failure, FollowUp, Hazard, Origin, follow_up};
 use crate::error::{Delivery, LossReason, Result};
 use crate::protocol::{Cleanup, Outcome, Ownership};
 use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
@@ -44,8 +44,8 @@ impl RawGuard {
         let ending = if unjoined.is_some() {
             self.defer(command, unjoined, self.unresponsive())
         } else {
-            let reply = self.send_confirmed(&command, give_up_at);
-            // `send_confirmed` has dealt with a failover. If it ran out of time instead, the
+            let reply = self.send_until(&command, give_up_at);
+            // The backend has held a confirmation until a failover would be known. Without one, the
             // outcome is now left to the background, like any other release.
             self.conclude(command, reply, Hazard::None)
         };
@@ -58,45 +58,6 @@ impl RawGuard {
             (Some(loss), Ending::Revoked) => Err(loss),
             (Some(_), ending) => self.result_of(ending),
         }
-    }
-
-    /// Sends `command` until it is confirmed, and once more if that may have been the work of a
-    /// primary that is being replaced.
-    ///
-    /// A refusal of the second copy counts only if the primary has changed. The same one can refuse
-    /// a completion that it has recorded:
-    ///
-    /// 1. It confirms the first copy, and frees the lock.
-    /// 2. Other callers run the job so often that this run drops out of the history.
-    /// 3. The second copy finds no trace of the run.
-    fn send_confirmed(&self, command: &Cleanup, give_up_at: Instant) -> Result<Ownership, Failure> {
-        let backend = &self.client.backend;
-        let keys = command.keys();
-        let primaries = backend.primaries()?;
-        // Read this first, because another thread may discover a new primary at any time.
-        let first_primary = primaries.cached_primary(keys).map(|node| node.address());
-
-        let first = self.send_until(command, give_up_at);
-        let hazard = backend.store().release_hazard(keys);
-        let FollowUp::Repeat(delay) = follow_up(Origin::Completion, &first, hazard) else {
-            return first;
-        };
-        thread::sleep(delay);
-        let second = match backend.store().clean_up(command, backend.budget()) {
-            Ok(second) => second,
-            // A migrating slot cannot tell whether this is a retry, but its primary has not
-            // changed.
-            Err(failure) if failure.cause == Cause::Migrating => return first,
-            // The first confirmation may be stale, so any other failure restarts the attempts.
-            Err(_) => self.send_until(command, give_up_at)?,
-        };
-        if second == Ownership::NotHeld
-            && let Some(address) = first_primary
-            && primaries.is_primary(&address, keys, backend.budget())
-        {
-            return first;
-        }
-        Ok(second)
     }
 
     /// Repeats `command` until the server gives a definite answer or `give_up_at` passes.

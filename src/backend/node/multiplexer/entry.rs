@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use crate::backend::budget::Budget;
-use crate::backend::connection::Endpoint;
+use crate::backend::connection::{Endpoint, Reply};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::request::Request;
 use crate::error::Delivery;
@@ -70,7 +70,7 @@ impl Entry {
     pub(super) fn new<C: Command>(
         command: C,
         budget: Budget,
-        report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
+        report: impl FnOnce(Result<Reply<C::Reply>, Failure>) + Send + 'static,
     ) -> Self {
         let route = command.route();
         Self {
@@ -87,7 +87,7 @@ impl Entry {
             withdrawn: command.withdrawn(),
             on_reply: Box::new(move |request, endpoint, reply| {
                 match request.conclude(endpoint, &command, reply) {
-                    Ok(reply) if command.needs_replication(&reply) => {
+                    Ok(reply) if command.needs_replication(&reply.value) => {
                         Finished::Unreplicated(Box::new(|waited| report(waited.map(|()| reply))))
                     }
                     Err(failure) if failure.cause == Cause::Malformed => {

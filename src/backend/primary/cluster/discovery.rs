@@ -40,12 +40,30 @@ pub(super) struct Discovery {
 #[derive(Default)]
 struct State {
     map: Option<Arc<SlotMap>>,
-    /// The latest targets of redirects that the map lacks, such as a new primary that is importing
-    /// its first slot.
+    /// The latest targets of redirects that have no slots in the map, such as a new primary that is
+    /// importing its first one.
     slotless: Vec<Arc<Member>>,
     running_refresh: Option<Arc<Task<()>>>,
     /// When the last refresh that has finished began, and its result.
     last_refresh: Option<(BootTime, Result<()>)>,
+}
+
+impl State {
+    fn is_primary(&self, node: &Node) -> bool {
+        let has_slots = self.map.as_ref().is_some_and(|map| map.has_slots(node));
+        has_slots || self.slotless.iter().any(|member| member.is(node))
+    }
+
+    /// Replaces the map. That is a topology change for each primary that it leaves without slots.
+    fn install(&mut self, map: SlotMap) {
+        for former in self.map.iter().flat_map(|old| &old.primaries) {
+            if !map.has_slots(&former.node) {
+                former.node.endpoint.record_topology_change();
+            }
+        }
+        self.slotless.retain(|member| !map.has_slots(&member.node));
+        self.map = Some(Arc::new(map));
+    }
 }
 
 /// Nodes by their address.
@@ -65,6 +83,11 @@ impl Discovery {
     /// Returns the latest map, however old it is.
     pub(super) fn map(&self) -> Option<Arc<SlotMap>> {
         self.state.lock().map.clone()
+    }
+
+    /// Whether `node` has slots in the latest map, or is the target of a redirect.
+    pub(super) fn is_primary(&self, node: &Node) -> bool {
+        self.state.lock().is_primary(node)
     }
 
     /// Returns a map that satisfies `is_fresh`, or one from a refresh that began after this call.
@@ -139,16 +162,7 @@ impl Discovery {
         let began_at = self.clock.now();
         let result = self.fetch_map(began_at, budget);
         let mut state = self.state.lock();
-        let result = match result {
-            Ok(map) => {
-                let has_slots =
-                    |member: &_| map.primaries.iter().any(|own| Arc::ptr_eq(own, member));
-                state.slotless.retain(|member| !has_slots(member));
-                state.map = Some(Arc::new(map));
-                Ok(())
-            }
-            Err(error) => Err(error),
-        };
+        let result = result.map(|map| state.install(map));
         state.last_refresh = Some((began_at, result));
         state.running_refresh = None;
     }
@@ -195,13 +209,11 @@ impl Discovery {
     /// Returns the node at the `host:port` that `source` has redirected a request to.
     pub(super) fn redirect_target(&self, target: &str, source: &Member) -> Option<Arc<Member>> {
         let (host, port) = target.rsplit_once(':')?;
-        let mut members = self.members();
-        let known = members.len();
-        let member = self.member_at(host, port.parse().ok()?, source, &mut members)?;
-        if members.len() > known {
-            let slotless = &mut self.state.lock().slotless;
-            slotless.insert(0, member.clone());
-            slotless.truncate(MAX_SLOTLESS_NODES);
+        let member = self.member_at(host, port.parse().ok()?, source, &mut self.members())?;
+        let mut state = self.state.lock();
+        if !state.is_primary(&member.node) {
+            state.slotless.insert(0, member.clone());
+            state.slotless.truncate(MAX_SLOTLESS_NODES);
         }
         Some(member)
     }

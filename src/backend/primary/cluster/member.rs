@@ -1,5 +1,6 @@
 //! A node of the cluster, and what the client has lately seen of it.
 
+use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +51,10 @@ impl Member {
             is_seed,
             history: Mutex::default(),
         })
+    }
+
+    pub(super) fn is(&self, node: &Node) -> bool {
+        ptr::eq(&*self.node, node)
     }
 
     pub(super) fn record_success(&self, sent_at: BootTime) {

@@ -31,9 +31,9 @@ use crate::backend::budget::Budget;
 use crate::backend::config::NodeConfig;
 use crate::backend::connection::{Endpoint, Tls, join_addresses};
 use crate::backend::failure::{Cause, Failure};
-use crate::backend::node::{Addressing, Node, resolve_retry};
-use crate::error::{Delivery, Error, Result};
-use crate::protocol::{Command, Keys, Ownership, PrimaryCheck, Release, Renew};
+use crate::backend::node::{Addressing, Node};
+use crate::error::{Error, Result};
+use crate::protocol::PrimaryCheck;
 
 const MAX_REDIRECTS: u32 = 5;
 
@@ -68,42 +68,6 @@ impl Cluster {
             description: format!("cluster {}", join_addresses(&seeds)).into(),
             discovery: Discovery::new(seeds, config),
         })
-    }
-
-    pub(crate) fn execute<C: Command>(
-        &self,
-        command: &C,
-        budget: Budget,
-    ) -> Result<C::Reply, Failure> {
-        self.retry(command, Delivery::NotApplied, budget)
-    }
-
-    /// Executes `command`, given the delivery of any `earlier` attempts.
-    fn retry<C: Command>(
-        &self,
-        command: &C,
-        mut earlier: Delivery,
-        budget: Budget,
-    ) -> Result<C::Reply, Failure> {
-        let may_resend = |failure: &Failure| {
-            let is_withdrawn = command.withdrawn().is_some_and(|signal| signal.is_sent());
-            !is_withdrawn && (failure.delivery == Delivery::NotApplied || command.is_retry_safe())
-        };
-        self.on_slot(
-            Keys::slot_of(&command.keys().lock),
-            command.primary_check(),
-            budget,
-            may_resend,
-            |node, addressing| {
-                let result = node.execute(addressing, command, budget);
-                let result = resolve_retry(&node.endpoint, command, earlier, result);
-                if let Err(failure) = &result {
-                    // The next attempt has to know whether this one may have been applied.
-                    earlier = failure.delivery;
-                }
-                result
-            },
-        )
     }
 
     /// Calls `request` with the primary of `slot`, and again after each redirect.
@@ -216,38 +180,9 @@ impl Cluster {
         }
     }
 
-    /// Renews a lease. An exclusive lock needs only its own key for that during a migration.
-    pub(crate) fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
-        match self.execute(renew, budget) {
-            Err(failure) if failure.cause == Cause::Migrating && renew.keys.kind.is_exclusive() => {
-                self.retry(&renew.lock_key_only(), failure.delivery, budget)
-            }
-            result => result,
-        }
-    }
-
-    /// Releases a lock. An exclusive lock is released one key at a time during a migration.
-    pub(crate) fn release(&self, release: &Release, budget: Budget) -> Result<Ownership, Failure> {
-        let failure = match self.execute(release, budget) {
-            Err(failure)
-                if failure.cause == Cause::Migrating && release.keys.kind.is_exclusive() =>
-            {
-                failure
-            }
-            result => return result,
-        };
-        // Accepting a completion after the lease expired takes all keys at once, so make sure that
-        // the lease outlasts the individual steps.
-        let renew = Renew::new(release.keys.clone(), release.owner, budget.remaining());
-        if release.is_completion()
-            && self.execute(&renew.lock_key_only(), budget)? == Ownership::NotHeld
-        {
-            return Err(failure);
-        }
-        for step in release.other_keys() {
-            self.execute(&step, budget)?;
-        }
-        self.retry(&release.lock_key_only(), failure.delivery, budget)
+    /// Whether `node` has slots in the latest map, or is the target of a redirect.
+    pub(super) fn is_primary(&self, node: &Node) -> bool {
+        self.discovery.is_primary(node)
     }
 
     /// Returns all primaries according to a fresh slot map.

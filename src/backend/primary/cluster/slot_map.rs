@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::member::Member;
 use super::report::{Address, Report};
+use crate::backend::node::Node;
 use crate::util::clock::BootTime;
 
 /// How long a map is good enough for a primary that has been silent. This is also the least time
@@ -65,6 +66,10 @@ impl SlotMap {
             .partition_point(|(slots, _)| *slots.end() < slot);
         let (slots, primary) = self.ranges.get(index)?;
         slots.contains(&slot).then_some(primary)
+    }
+
+    pub(super) fn has_slots(&self, node: &Node) -> bool {
+        self.primaries.iter().any(|primary| primary.is(node))
     }
 
     /// Whether a call that began at `now` can rely on this map for `slot`, even if its primary has

@@ -1,0 +1,119 @@
+//! A reply counts only if its server is still the primary.
+//!
+//! A primary does not know that it has been replaced, so it can confirm work that is then lost:
+//!
+//! 1. The primary freezes, and requests wait in its sockets.
+//! 2. A replica is promoted, and other clients use it.
+//! 3. The old primary resumes. For a second or two, it grants locks and commits transactions.
+//! 4. It learns of the failover, and discards its data to follow the new primary.
+//!
+//! On Sentinel and Cluster, every reply therefore passes through a [`Judge`], which turns one from
+//! a replaced server into a lost reply. Each caller already deals with those: a grant is rolled
+//! back, a renewal fails, a completion or a release is resent, and a commit is indeterminate.
+//!
+//! The client may not know of the failover by step 3. That step always follows a *stall*, which
+//! `connection/health.rs` measures, and for [`FAILOVER_DELAY`] after one, replies are *suspect*:
+//!
+//! | A suspect reply to | Is |
+//! |---|---|
+//! | A commit or a completion | Held until then, and judged by a fresh answer about the primary |
+//! | A release | Accepted, but the release is repeated in the background |
+//! | Anything else | Accepted. Holding a grant would delay every call after any stall |
+
+use std::thread;
+use std::time::Instant;
+
+use super::cluster::Cluster;
+use super::sentinel::Sentinel;
+use crate::backend::budget::Budget;
+use crate::backend::connection::{Reply, Term};
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::{Monitor, Node};
+use crate::error::{Delivery, Error};
+use crate::protocol::PrimaryCheck;
+use crate::timing::FAILOVER_DELAY;
+
+/// Who knows which servers are primaries.
+#[derive(Clone, Copy)]
+pub(super) enum Authority<'a> {
+    /// Nobody, because the client does not follow failovers. Every reply counts.
+    None,
+    Sentinel(&'a Sentinel),
+    Cluster(&'a Cluster),
+}
+
+/// Decides whether the replies to one request count.
+pub(super) struct Judge<'a> {
+    authority: Authority<'a>,
+    node: &'a Node,
+    began_at: Instant,
+}
+
+impl<'a> Judge<'a> {
+    /// Call this before the request is sent to `node`.
+    pub(super) fn new(authority: Authority<'a>, node: &'a Node) -> Self {
+        Self {
+            authority,
+            node,
+            began_at: Instant::now(),
+        }
+    }
+
+    /// Returns the value of `reply`, unless its server is known to have been replaced.
+    pub(super) fn accept<T>(&self, reply: Reply<T>) -> Result<T, Failure> {
+        self.check(reply.term)?;
+        Ok(reply.value)
+    }
+
+    /// Like [`accept`](Self::accept), but holds a suspect reply until a failover would be known.
+    pub(super) fn accept_durable<T>(&self, reply: Reply<T>) -> Result<T, Failure> {
+        if let Some(until) = self.suspect_until() {
+            self.check(reply.term)?;
+            thread::sleep(until.saturating_duration_since(Instant::now()));
+            self.refresh(self.node.timeouts().budget())?;
+        }
+        self.accept(reply)
+    }
+
+    /// Returns when a failover would be known, if a reply that has just arrived is suspect.
+    ///
+    /// This compares with the start of the request, and not with the present. A thread that is
+    /// paused after its reply would otherwise trust it without having asked anybody.
+    pub(super) fn suspect_until(&self) -> Option<Instant> {
+        if let Authority::None = self.authority {
+            return None;
+        }
+        let until = self.node.endpoint.health.resumed_at()? + FAILOVER_DELAY;
+        (self.began_at < until).then_some(until)
+    }
+}
+
+impl Monitor for Judge<'_> {
+    fn check(&self, term: Term) -> Result<(), Failure> {
+        let is_current = term == self.node.endpoint.term();
+        let is_primary = match self.authority {
+            Authority::None => true,
+            Authority::Sentinel(_) => is_current,
+            // Here, a node keeps its address. A request that was waiting for a connection during
+            // the failover opens one to the old primary, in the current term.
+            Authority::Cluster(cluster) => is_current && cluster.is_primary(self.node),
+        };
+        if is_primary {
+            return Ok(());
+        }
+        let error = Error::unavailable("the primary was replaced during the request");
+        Err(Failure {
+            cause: Cause::Disconnected,
+            ..Failure::maybe_applied(error.on_node(&self.node.address()))
+        })
+    }
+
+    fn refresh(&self, budget: Budget) -> Result<(), Failure> {
+        let result = match self.authority {
+            Authority::None => Ok(()),
+            Authority::Sentinel(sentinel) => sentinel.check_primary(PrimaryCheck::Always, budget),
+            Authority::Cluster(cluster) => cluster.primaries(budget).map(drop).map_err(Into::into),
+        };
+        result.map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))
+    }
+}
