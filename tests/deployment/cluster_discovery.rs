@@ -9,15 +9,6 @@ use crate::deployment::helpers::*;
 /// A TTL that needs no renewal during a test, so that the holder stays idle.
 const LONG_TTL: Duration = secs(600);
 
-/// A `cluster-node-timeout` that no stall reaches.
-const NEVER_DOWN_MS: u64 = 60_000;
-
-fn set_node_timeout<'a>(nodes: impl IntoIterator<Item = &'a ProxiedServer>, millis: u64) {
-    for node in nodes {
-        node.query::<()>(&format!("CONFIG SET cluster-node-timeout {millis}"));
-    }
-}
-
 /// Returns the ports of the primary and the replicas of slot 0, according to `node`.
 fn first_shard(node: &ProxiedServer) -> Vec<u16> {
     let mut ranges: Vec<Vec<redis::Value>> = node.query("CLUSTER SLOTS");

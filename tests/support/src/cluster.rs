@@ -23,6 +23,13 @@ pub fn is_cluster_ready(node: &mut Connection) -> bool {
     query::<String>(node, "CLUSTER INFO").contains("cluster_state:ok")
 }
 
+/// Sets how long a node may be unresponsive before `nodes` consider it down.
+pub fn set_node_timeout<'a>(nodes: impl IntoIterator<Item = &'a ProxiedServer>, millis: u64) {
+    for node in nodes {
+        node.query::<()>(&format!("CONFIG SET cluster-node-timeout {millis}"));
+    }
+}
+
 /// A multi-shard cluster. Nodes announce their proxies' addresses unless there are replicas,
 /// because the proxy cannot forward replication.
 pub struct ClusterFixture {

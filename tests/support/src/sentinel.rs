@@ -9,8 +9,8 @@ type Fields = HashMap<String, String>;
 
 pub const SERVICE_NAME: &str = "mymaster";
 
-/// A `down-after-milliseconds` that no stall reaches.
-const NEVER_DOWN_MS: u64 = 60_000;
+/// A `down-after-milliseconds` or `cluster-node-timeout` that no stall reaches.
+pub const NEVER_DOWN_MS: u64 = 60_000;
 
 /// Makes a primary start the initial sync immediately instead of waiting for more replicas.
 pub(crate) const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
@@ -125,6 +125,25 @@ impl SentinelFixture {
         connect(&self.servers[0].url())
     }
 
+    /// Starts another replica, which follows a failover but is never promoted.
+    pub fn add_spare_replica(&self) -> Server {
+        let spare = start_replica(&self.servers[0]);
+        spare.query::<()>("CONFIG SET replica-priority 0");
+        let port = spare.port().to_string();
+        let is_spare = |replica: &Fields| {
+            replica["port"] == port
+                && replica["slave-priority"] == "0"
+                && replica["master-link-status"] == "ok"
+        };
+        let command = format!("SENTINEL REPLICAS {SERVICE_NAME}");
+        for sentinel in &self.sentinels {
+            eventually_within(secs(30), "the sentinel discovers the replica", || {
+                sentinel.query::<Vec<Fields>>(&command).iter().any(is_spare)
+            });
+        }
+        spare
+    }
+
     /// Breaks the replication link, so that subsequent writes are lost in a failover.
     pub fn stop_replication(&self) {
         let mut primary = self.connection();
@@ -149,7 +168,8 @@ impl SentinelFixture {
         self.set_down_after(NEVER_DOWN_MS);
     }
 
-    fn set_down_after(&self, millis: u64) {
+    /// Sets how long the primary may be unresponsive before the sentinels replace it.
+    pub fn set_down_after(&self, millis: u64) {
         let command = format!("SENTINEL SET {SERVICE_NAME} down-after-milliseconds {millis}");
         for sentinel in &self.sentinels {
             sentinel.query::<()>(&command);

@@ -254,6 +254,7 @@ impl RequestForwarder<'_> {
             Action::DropReply => ReplyAction::Drop,
             Action::DisconnectBeforeReply => ReplyAction::Disconnect,
             Action::DelayReply(delay) => ReplyAction::Delay(*delay),
+            Action::WithholdReply => ReplyAction::Withhold,
             Action::ReplaceReply(bytes) => ReplyAction::Replace(bytes.clone()),
         };
         self.enqueue(&request, raw, on_reply, Some(rule));
@@ -336,13 +337,21 @@ impl ReplyForwarder<'_> {
         if let Some(rule) = reply.rule {
             rule.record_reply(frame);
             rule.record_hit(self.shared);
+            if matches!(reply.action, ReplyAction::Withhold) {
+                self.shared.wait_while(|state| {
+                    let is_active = state.rules.iter().any(|other| Arc::ptr_eq(other, &rule));
+                    is_active && !self.conn.is_closed()
+                });
+            }
         }
         if let ReplyAction::Delay(delay) = reply.action {
             self.conn.delay(self.shared, delay)?;
         }
         self.conn.replies.lock().pop_completed();
         match reply.action {
-            ReplyAction::Forward | ReplyAction::Delay(_) => self.send_reply(frame)?,
+            ReplyAction::Forward | ReplyAction::Delay(_) | ReplyAction::Withhold => {
+                self.send_reply(frame)?
+            }
             ReplyAction::Replace(bytes) => self.send_reply(&bytes)?,
             ReplyAction::Disconnect => self.conn.close_client(self.shared),
             ReplyAction::Buffer => self.buffered.extend_from_slice(frame),

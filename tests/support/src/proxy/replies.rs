@@ -16,6 +16,7 @@ pub(super) enum ReplyAction {
     Drop,
     Disconnect,
     Delay(Duration),
+    Withhold,
     Replace(Vec<u8>),
     /// Withholds the reply until the server has also executed the duplicate request.
     Buffer,

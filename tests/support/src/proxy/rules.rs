@@ -63,6 +63,8 @@ pub enum Action {
     DelayRequest(Duration),
     /// Delays the reply and those queued behind it.
     DelayReply(Duration),
+    /// Withholds the reply and those queued behind it until the rule is removed.
+    WithholdReply,
     /// Forwards the request twice. The client receives only the first reply.
     DuplicateRequest,
     /// Withholds this and all subsequent requests on the connection until the client disconnects,
