@@ -72,6 +72,8 @@ pub(crate) enum Fault {
     MigrateSlot,
     // The remaining faults lose data.
     Failover,
+    /// Freezes a primary, and resumes it just after its replica has been promoted.
+    ReplaceFrozenPrimary,
     RestartEmpty,
     FlushAll,
     DeleteLock,
@@ -356,7 +358,7 @@ impl Harness {
                 thread::sleep(duration);
             }
         };
-        let mut loss = None;
+        let mut losses = Vec::new();
         match fault {
             KillWorker | KillHolder | Exit | PauseWorker | PauseHolder => unreachable!(),
             Signals | StopAndContinue | MovingPartition | Latency => unreachable!(),
@@ -384,14 +386,19 @@ impl Harness {
             OutOfMemory => configure("maxmemory", "1", "0"),
             PlannedFailover => deployment.switch_over(shard),
             MigrateSlot => deployment.migrate(lock, duration / 4),
-            Failover => loss = Some(deployment.fail_over(shard)),
+            Failover => losses.push(deployment.fail_over(shard)),
+            ReplaceFrozenPrimary => {
+                // Only the counter reveals every lost commit.
+                let shard = deployment.shard_of("transaction");
+                losses.extend(deployment.replace_frozen_primary(shard, duration / 5));
+            }
             RestartEmpty => {
-                loss = Some(deployment.lose(shard, Damage::Everything, || node.kill()));
+                losses.push(deployment.lose(shard, Damage::Everything, || node.kill()));
                 node.erase_data();
                 node.restart("");
             }
             FlushAll => {
-                loss = Some(deployment.lose(shard, Damage::Everything, || node.run("FLUSHALL")));
+                losses.push(deployment.lose(shard, Damage::Everything, || node.run("FLUSHALL")));
             }
             DeleteLock => {
                 let exists = |key| node.query(&format!("EXISTS {key}"));
@@ -400,23 +407,23 @@ impl Harness {
                     .find(|(lock, kind)| exists(kind.key(lock)));
                 let (lock, kind) = held.unwrap_or((lock, kind));
                 let delete = || node.run(&format!("DEL {}", kind.key(lock)));
-                loss = Some(Loss {
+                losses.push(Loss {
                     locks: vec![lock],
                     ..deployment.lose(shard, Damage::Leases, delete)
                 });
             }
             StepClock => {
-                loss = Some(deployment.lose(shard, Damage::Leases, || set_clock_offset(duration)));
+                losses.push(deployment.lose(shard, Damage::Leases, || set_clock_offset(duration)));
                 thread::sleep(ms(300));
                 set_clock_offset(Duration::ZERO);
             }
         }
-        if topology.is_redlock() && (fault == Restart || loss.is_some()) {
+        if topology.is_redlock() && (fault == Restart || !losses.is_empty()) {
             // Once the forgotten leases have expired, the node can vote and another one can fail.
             let longest_ttl = self.workloads.iter().map(|it| it.ttl()).max().unwrap();
             thread::sleep(longest_ttl + EXPIRY_MARGIN);
             deployment.end_quarantine();
-        } else if loss.is_some() {
+        } else if !losses.is_empty() {
             // The holder keeps its guard across a renewal, while others may acquire the lock.
             thread::sleep(ttl / 2);
         }
@@ -424,10 +431,11 @@ impl Harness {
         if !matches!(
             topology,
             Topology::Redlock(_) | Topology::MinReplicas | Topology::LaggingReplica
-        ) && let Some(loss) = loss
-        {
-            self.journal.save(self.history.losses.len(), &loss);
-            self.history.losses.push(loss);
+        ) {
+            for loss in losses {
+                self.journal.save(self.history.losses.len(), &loss);
+                self.history.losses.push(loss);
+            }
         }
         true
     }

@@ -176,13 +176,18 @@ fn standalone() {
 
 #[test]
 fn sentinel() {
-    soak(Topology::Sentinel, &[PauseSentinel], &[Failover]);
+    let losses = [ReplaceFrozenPrimary, Failover];
+    soak(Topology::Sentinel, &[PauseSentinel], &losses);
 }
 
 #[test]
 fn cluster() {
     let faults = [MigrateSlot, MigrateSlot, MigrateSlot, PlannedFailover];
-    soak(Topology::Cluster, &faults, &[Failover]);
+    soak(
+        Topology::Cluster,
+        &faults,
+        &[ReplaceFrozenPrimary, Failover],
+    );
 }
 
 #[rstest]

@@ -6,27 +6,26 @@ use std::mem;
 use test_support::prelude::*;
 
 use super::node::{Node, admin};
-use super::{Deployment, NEVER_DOWN_MS, Topology, try_connect, wait_until};
-use crate::chaos::history::{Damage, Loss, now};
+use super::{Deployment, NEVER_DOWN_MS, Topology, retry, try_connect, wait_until};
+use crate::chaos::history::{Damage, Loss, Time, now};
 
 /// How long a primary keeps accepting writes that its replica will never receive.
 const REPLICATION_OUTAGE: Duration = ms(300);
+/// Clients suspect a failover only after a second without a reply, so failure detection must take
+/// longer than that, as it does in any real deployment.
+const MIN_FREEZE: Duration = secs(2);
+/// How long a resumed primary keeps its role under Sentinel. The sentinels would take several
+/// seconds to demote it, and the checker would have to excuse all leases in that time.
+const SPLIT_BRAIN: Duration = ms(500);
 /// Longer than the write pause of a `CLUSTER FAILOVER` that has timed out.
 const RETRY_INTERVAL: Duration = secs(12);
 
 impl Deployment {
     /// Partitions a primary from its replica, and then promotes the replica.
     pub(crate) fn fail_over(&mut self, shard: usize) -> Loss {
-        self.wait_for_gossip();
+        let (replicated, counter) = self.stop_replication(shard);
         let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
-        let damage = Damage::WritesSince(now());
-        new.catch_up_with(old);
-        old.run("ACL SETUSER default -psync -sync");
-        old.run("CLIENT KILL TYPE replica");
-        thread::sleep(REPLICATION_OUTAGE);
-        wait_until("the replica is disconnected", || !new.is_replicating());
-        let has_counter = self.shard_of("transaction") == shard;
-        let counter = if has_counter { new.counter() } else { 0 };
+        let damage = Damage::WritesSince(replicated);
         let loss = self.lose(shard, damage, || match &self.forwarder {
             // A brief split brain. Clients stay connected to the demoted primary.
             Some(forwarder) => {
@@ -42,9 +41,7 @@ impl Deployment {
                 old.restart(&new.replicaof());
             }
             Topology::Cluster => {
-                new.run("CONFIG SET cluster-replica-no-failover no");
-                wait_until("the replica is elected", || new.is_primary());
-                new.run("CONFIG SET cluster-replica-no-failover yes");
+                wait_for_election(new);
                 // The node restarts as a primary, and must not accept writes as one.
                 old.restart("min-replicas-to-write 1");
                 wait_until("the old primary steps down", || !old.is_primary());
@@ -54,6 +51,60 @@ impl Deployment {
         }
         self.swap_roles(shard);
         Loss { counter, ..loss }
+    }
+
+    /// Freezes a primary, and resumes it `delay` after its replica has been promoted.
+    ///
+    /// Returns two losses: the writes that were not replicated before the freeze, and the leases
+    /// that the old primary may grant or renew before it steps down.
+    pub(crate) fn replace_frozen_primary(&mut self, shard: usize, delay: Duration) -> [Loss; 2] {
+        let (replicated, counter) = self.stop_replication(shard);
+        let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
+        let freeze = self.lose(shard, Damage::WritesSince(replicated), || {
+            retry("pause", || old.server.pause());
+        });
+        thread::sleep(MIN_FREEZE);
+        if self.topology == Topology::Sentinel {
+            self.detect_failure_until("the replica is promoted", || new.is_primary());
+        } else {
+            wait_for_election(new);
+        }
+        // Any later confirmation is either from the new primary, or one that clients must reject.
+        let damage = Damage::WritesBetween(replicated, now());
+        thread::sleep(delay);
+        let split_brain = self.lose(shard, Damage::ReplacedPrimary, || {
+            old.server.resume().unwrap();
+            if self.topology == Topology::Sentinel {
+                thread::sleep(SPLIT_BRAIN);
+                self.wait_for_sentinels_to_promote(new);
+                old.run(&new.replicaof());
+            }
+            wait_until("the old primary steps down", || !old.is_primary());
+        });
+        old.run("ACL SETUSER default +@all");
+        self.swap_roles(shard);
+        let freeze = Loss {
+            damage,
+            counter,
+            ..freeze
+        };
+        [freeze, split_brain]
+    }
+
+    /// Partitions a primary from its replica. Returns the time up to which the replica has all
+    /// writes, and its value of the counter.
+    fn stop_replication(&self, shard: usize) -> (Time, u64) {
+        self.wait_for_gossip();
+        let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
+        let replicated = now();
+        new.catch_up_with(old);
+        old.run("ACL SETUSER default -psync -sync");
+        old.run("CLIENT KILL TYPE replica");
+        thread::sleep(REPLICATION_OUTAGE);
+        wait_until("the replica is disconnected", || !new.is_replicating());
+        let has_counter = self.shard_of("transaction") == shard;
+        let counter = if has_counter { new.counter() } else { 0 };
+        (replicated, counter)
     }
 
     /// Promotes a replica without losing writes.
@@ -85,24 +136,31 @@ impl Deployment {
     }
 
     fn wait_for_sentinels_to_promote(&self, replica: &Node) {
-        let (start, mut down_after) = (Instant::now(), 0);
         let all_report = |field: &str, value: &str| {
             let command = format!("SENTINEL MASTER {SERVICE_NAME}");
             let view = |sentinel| admin::<HashMap<String, String>>(sentinel, &command);
             self.sentinels.iter().all(|it| view(it)[field] == value)
         };
-        wait_until("all sentinels report the new primary", || {
+        self.detect_failure_until("all sentinels report the new primary", || {
+            all_report("port", &replica.server.port().to_string())
+        });
+        self.set_down_after(NEVER_DOWN_MS);
+        // An election that a stall has started must end before there is a replica to promote.
+        wait_until("the sentinels are idle", || all_report("flags", "master"));
+    }
+
+    /// Enables the sentinels' failure detection, and waits for `condition`.
+    fn detect_failure_until(&self, what: &str, condition: impl Fn() -> bool) {
+        let (start, mut down_after) = (Instant::now(), 0);
+        wait_until(what, || {
             // Sentinels never promote a replica that was disconnected for ten times this setting
             // before they noticed the failure, so it has to grow if they are slow.
             let needed = 1000 * (1 + start.elapsed().as_secs() / 5);
             if mem::replace(&mut down_after, needed) != needed {
                 self.set_down_after(needed);
             }
-            all_report("port", &replica.server.port().to_string())
+            condition()
         });
-        self.set_down_after(NEVER_DOWN_MS);
-        // An election that a stall has started must end before there is a replica to promote.
-        wait_until("the sentinels are idle", || all_report("flags", "master"));
     }
 
     fn set_down_after(&self, millis: u64) {
@@ -111,4 +169,11 @@ impl Deployment {
             admin::<()>(sentinel, &command);
         }
     }
+}
+
+/// Lets a cluster replica replace its unresponsive primary.
+fn wait_for_election(replica: &Node) {
+    replica.run("CONFIG SET cluster-replica-no-failover no");
+    wait_until("the replica is elected", || replica.is_primary());
+    replica.run("CONFIG SET cluster-replica-no-failover yes");
 }

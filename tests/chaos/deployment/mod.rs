@@ -1,7 +1,7 @@
 //! The servers of each topology, and the proxies in front of them.
 //!
-//! Automatic failover is enabled only after a primary has been killed. Otherwise a scheduler stall
-//! could cause a data loss that the checker does not know about.
+//! Automatic failover is enabled only after a primary has been killed or frozen for that purpose.
+//! Otherwise a scheduler stall could cause a data loss that the checker does not know about.
 
 mod cluster;
 mod failover;
