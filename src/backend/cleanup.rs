@@ -7,7 +7,7 @@
 //! | Result | `Guard` | `Completion` | `Unattended` |
 //! |---|---|---|---|
 //! | Confirmed, with no [`Hazard`] | Done | Done | Done |
-//! | Confirmed, with a hazard | Repeat | Repeat | Repeat |
+//! | Confirmed, with a hazard | Repeat | Has none | Repeat |
 //! | Transient failure, such as a timeout | Retry | Retry | Retry |
 //! | Indeterminate reply to a second copy | Done | Retry | Repeat |
 //! | Connection refused for lack of a password | Done | Done | Retry |

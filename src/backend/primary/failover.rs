@@ -7,12 +7,14 @@
 //! 3. The old primary resumes. For a second or two, it grants locks and commits transactions.
 //! 4. It learns of the failover, and discards its data to follow the new primary.
 //!
-//! On Sentinel and Cluster, every reply therefore passes through a [`Judge`], which turns one from
-//! a replaced server into a lost reply. Each caller already deals with those: a grant is rolled
-//! back, a renewal fails, a completion or a release is resent, and a commit is indeterminate.
+//! On Sentinel and Cluster, a reply that a caller acts on therefore passes through a [`Judge`],
+//! which turns one from a replaced server into a lost reply. Each caller already deals with those:
+//! a grant is rolled back, a renewal fails, a completion or a release is resent, and a commit is
+//! indeterminate.
 //!
-//! The client may not know of the failover by step 3. That step always follows a *stall*, which
-//! `connection/health.rs` measures, and for [`FAILOVER_DELAY`] after one, replies are *suspect*:
+//! The client may not know of the failover by step 3. But unless it was idle, it has seen a
+//! *stall*, which `connection/health.rs` measures. For [`FAILOVER_DELAY`] after one, replies are
+//! *suspect*:
 //!
 //! | A suspect reply to | Is |
 //! |---|---|
@@ -50,7 +52,7 @@ pub(super) struct Judge<'a> {
 }
 
 impl<'a> Judge<'a> {
-    /// Call this before the request is sent to `node`.
+    /// Creates a judge for the replies that `node` sends from now on.
     pub(super) fn new(authority: Authority<'a>, node: &'a Node) -> Self {
         Self {
             authority,

@@ -42,27 +42,45 @@ struct State {
     map: Option<Arc<SlotMap>>,
     /// The latest targets of redirects that have no slots in the map, such as a new primary that is
     /// importing its first one.
-    slotless: Vec<Arc<Member>>,
+    slotless: Vec<Redirect>,
     running_refresh: Option<Arc<Task<()>>>,
     /// When the last refresh that has finished began, and its result.
     last_refresh: Option<(BootTime, Result<()>)>,
 }
 
+struct Redirect {
+    slot: u16,
+    target: Arc<Member>,
+}
+
 impl State {
     fn is_primary(&self, node: &Node) -> bool {
         let has_slots = self.map.as_ref().is_some_and(|map| map.has_slots(node));
-        has_slots || self.slotless.iter().any(|member| member.is(node))
+        has_slots
+            || self
+                .slotless
+                .iter()
+                .any(|redirect| redirect.target.is(node))
     }
 
     /// Replaces the map. That is a topology change for each primary that it leaves without slots.
     fn install(&mut self, map: SlotMap) {
-        for former in self.map.iter().flat_map(|old| &old.primaries) {
+        let map = Arc::new(map);
+        let Some(old) = self.map.replace(map.clone()) else {
+            return;
+        };
+        // Once the map has caught up with a redirect, it also decides about the redirect's target.
+        let has_caught_up = |redirect: &mut Redirect| {
+            let owner = |map: &SlotMap| map.primary(redirect.slot).map(Arc::as_ptr);
+            map.has_slots(&redirect.target.node) || owner(&map) != owner(&old)
+        };
+        let redirects = self.slotless.extract_if(.., has_caught_up);
+        let targets = redirects.map(|redirect| redirect.target);
+        for former in old.primaries.iter().cloned().chain(targets) {
             if !map.has_slots(&former.node) {
                 former.node.endpoint.record_topology_change();
             }
         }
-        self.slotless.retain(|member| !map.has_slots(&member.node));
-        self.map = Some(Arc::new(map));
     }
 }
 
@@ -192,7 +210,8 @@ impl Discovery {
     fn contacts(&self) -> Vec<Arc<Member>> {
         let state = self.state.lock();
         let discovered = state.map.iter().flat_map(|map| &map.contacts);
-        let all = self.seeds.iter().chain(discovered).chain(&state.slotless);
+        let slotless = state.slotless.iter().map(|redirect| &redirect.target);
+        let all = self.seeds.iter().chain(discovered).chain(slotless);
         distinct(all.cloned().collect())
     }
 
@@ -206,13 +225,19 @@ impl Discovery {
         members.into_iter().map(with_address).collect()
     }
 
-    /// Returns the node at the `host:port` that `source` has redirected a request to.
-    pub(super) fn redirect_target(&self, target: &str, source: &Member) -> Option<Arc<Member>> {
+    /// Returns the node at the `host:port` that `source` has redirected a request for `slot` to.
+    pub(super) fn redirect_target(
+        &self,
+        slot: u16,
+        target: &str,
+        source: &Member,
+    ) -> Option<Arc<Member>> {
         let (host, port) = target.rsplit_once(':')?;
         let member = self.member_at(host, port.parse().ok()?, source, &mut self.members())?;
         let mut state = self.state.lock();
         if !state.is_primary(&member.node) {
-            state.slotless.insert(0, member.clone());
+            let target = member.clone();
+            state.slotless.insert(0, Redirect { slot, target });
             state.slotless.truncate(MAX_SLOTLESS_NODES);
         }
         Some(member)

@@ -83,14 +83,14 @@ impl Cluster {
         mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let primary = self.locate(slot, check, budget)?;
-        let failure = match self.follow_redirects(primary.clone(), budget, &mut request) {
+        let failure = match self.follow_redirects(slot, primary.clone(), budget, &mut request) {
             Err(failure) if may_indicate_failover(&failure) && may_resend(&failure) => failure,
             result => return result,
         };
         let refreshed = self.discovery.refresh(briefly(budget), |_| false);
         match refreshed.ok().and_then(|map| map.primary(slot).cloned()) {
             Some(successor) if !Arc::ptr_eq(&successor, &primary) => {
-                self.follow_redirects(successor, budget, &mut request)
+                self.follow_redirects(slot, successor, budget, &mut request)
             }
             _ => Err(failure),
         }
@@ -124,6 +124,7 @@ impl Cluster {
     /// Calls `request` with `member`, and then with each node that it is redirected to.
     fn follow_redirects<T>(
         &self,
+        slot: u16,
         mut member: Arc<Member>,
         budget: Budget,
         request: &mut impl FnMut(&Node, Addressing) -> Result<T, Failure>,
@@ -145,9 +146,18 @@ impl Cluster {
                 Cause::Ask(target) => (target, Addressing::Asking),
                 _ => return Err(failure),
             };
+            if next_addressing == Addressing::Plain {
+                // The slot may have moved because `member` was replaced. The client must know that
+                // before it uses the new primary, or it would still accept late grants of the old.
+                let has_moved = |map: &SlotMap| {
+                    map.primary(slot)
+                        .is_some_and(|primary| !primary.is(&member.node))
+                };
+                let _ = self.discovery.refresh(briefly(budget), has_moved);
+            }
             addressing = next_addressing;
             redirects += 1;
-            member = match self.discovery.redirect_target(target, &member) {
+            member = match self.discovery.redirect_target(slot, target, &member) {
                 Some(next) if redirects < MAX_REDIRECTS && !budget.remaining().is_zero() => next,
                 _ => {
                     let address = member.node.address();
