@@ -21,6 +21,7 @@ mod managed_servers;
 mod redis_py;
 mod redlock;
 mod redundancy;
+mod replaced_primary;
 mod replication;
 mod restart_quarantine;
 mod sentinel;

@@ -1,0 +1,436 @@
+//! A primary that freezes and is replaced, on Sentinel and on Cluster.
+//!
+//! When such a primary resumes, it answers as a primary for a moment, and then discards its data.
+
+use std::thread::JoinHandle;
+
+use leasehold::Result;
+use parking_lot::Mutex;
+use redis::pipe;
+use rstest::rstest;
+use test_support::prelude::*;
+
+use self::Kind::{Cluster, Sentinel};
+use crate::deployment::helpers::*;
+
+/// The hash tag of all names in this file. It selects the first shard of a cluster.
+const TAG: &str = "{b}";
+const LOCK: &str = "{b}lock";
+const DATA: &str = "{b}data";
+const PROBE: &str = "{b}probe";
+
+/// How long the primary is unresponsive before it is replaced. Exceeds the default I/O timeout.
+const DOWN_AFTER_MS: u64 = 3000;
+/// Neither a renewal nor an expiration happens during a test.
+const LONG_TTL: Duration = secs(3600);
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Sentinel,
+    Cluster,
+}
+
+enum Servers {
+    Sentinel {
+        fixture: Box<SentinelFixture>,
+        _spares: Vec<Server>,
+    },
+    Cluster(ClusterFixture),
+}
+
+impl Servers {
+    fn old_primary(&self) -> &Server {
+        match self {
+            Servers::Sentinel { fixture, .. } => &fixture.servers[0],
+            Servers::Cluster(cluster) => &cluster.nodes[0].server,
+        }
+    }
+
+    fn new_primary(&self) -> &Server {
+        match self {
+            Servers::Sentinel { fixture, .. } => &fixture.servers[1],
+            Servers::Cluster(cluster) => &cluster.nodes[cluster.primaries].server,
+        }
+    }
+}
+
+/// A primary, and the replica that replaces it once the test asks for that.
+struct Failover {
+    old_proxy: Proxy,
+    new_proxy: Proxy,
+    servers: Servers,
+    min_replicas: u32,
+}
+
+impl Failover {
+    /// Starts `min_replicas` spare replicas too, so that the new primary can confirm writes.
+    fn start(kind: Kind, min_replicas: u32) -> Failover {
+        let spares = min_replicas as usize;
+        let servers = match kind {
+            Sentinel => {
+                let fixture = Box::new(SentinelFixture::start());
+                let _spares = (0..spares).map(|_| fixture.add_spare_replica()).collect();
+                Servers::Sentinel { fixture, _spares }
+            }
+            Cluster => {
+                let cluster = ClusterFixture::start(3, 1 + spares);
+                assert_eq!(cluster.primary_of(TAG), 0);
+                set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
+                for spare in &cluster.nodes[2 * cluster.primaries..] {
+                    spare.query::<()>("CONFIG SET cluster-replica-no-failover yes");
+                }
+                Servers::Cluster(cluster)
+            }
+        };
+        Failover {
+            old_proxy: Proxy::to(servers.old_primary()),
+            new_proxy: Proxy::to(servers.new_primary()),
+            servers,
+            min_replicas,
+        }
+    }
+
+    fn old_primary(&self) -> &Server {
+        self.servers.old_primary()
+    }
+
+    fn new_primary(&self) -> &Server {
+        self.servers.new_primary()
+    }
+
+    fn builder(&self) -> ClientBuilder {
+        let builder = match &self.servers {
+            Servers::Sentinel { fixture, .. } => fixture.builder(),
+            Servers::Cluster(cluster) => cluster.builder(),
+        };
+        builder.min_replicas(self.min_replicas)
+    }
+
+    /// Builds clients that reach both primaries through their proxies.
+    fn proxied_builder(&self) -> ClientBuilder {
+        let routes = [
+            (self.old_primary().port(), self.old_proxy.port()),
+            (self.new_primary().port(), self.new_proxy.port()),
+        ];
+        let builder = self.builder().ttl(LONG_TTL);
+        builder.address_mapping(move |host: &str, port| {
+            let route = routes.iter().find(|(server, _)| *server == port);
+            (host.to_owned(), route.map_or(port, |(_, proxy)| *proxy))
+        })
+    }
+
+    /// Returns a proxied client whose requests outlast a failover.
+    fn patient_client(&self, pool_size: u32) -> Client {
+        let builder = self.proxied_builder().pool_size(pool_size);
+        let builder = builder.io_timeout(secs(60)).connect_timeout(secs(60));
+        builder.build().unwrap()
+    }
+
+    /// Waits until the replica has all writes so far.
+    fn wait_for_replication(&self) {
+        let offset = |server: &Server| {
+            let info: redis::InfoDict = server.query("INFO replication");
+            info.get::<u64>("master_repl_offset").unwrap()
+        };
+        let written = offset(self.old_primary());
+        eventually("the replica catches up", || {
+            offset(self.new_primary()) >= written
+        });
+    }
+
+    /// Waits until the replica has replaced the frozen primary. Clients may not know that yet.
+    fn promote(&self) {
+        self.set_down_after(DOWN_AFTER_MS);
+        wait_for_promotion(self.new_primary());
+        self.set_down_after(NEVER_DOWN_MS);
+    }
+
+    fn set_down_after(&self, millis: u64) {
+        match &self.servers {
+            Servers::Sentinel { fixture, .. } => fixture.set_down_after(millis),
+            Servers::Cluster(cluster) => {
+                // The first node is frozen, and would not reply.
+                set_node_timeout(&cluster.nodes[1..], millis);
+            }
+        }
+    }
+
+    /// Freezes the primary, and resumes it once it has been replaced.
+    fn replace_primary(&self) -> Result<()> {
+        self.wait_for_replication();
+        self.old_primary().pause()?;
+        self.promote();
+        self.old_primary().resume()
+    }
+
+    /// Repeats `read`, which reads `PROBE`, until the new primary has answered it.
+    fn use_new_primary<T>(&self, read: impl Fn() -> Result<T>) {
+        eventually("the client uses the new primary", || {
+            read().is_ok() && self.new_proxy.count(|request| request.contains(PROBE)) > 0
+        });
+    }
+
+    /// Keeps one of the client's pooled connections busy until the rule is removed.
+    fn occupy_connection(&self, client: &Client) -> RuleHandle {
+        let rule = self.old_proxy.once(named("GET"), Action::WithholdReply);
+        let value = client.shared_value::<u8>(format!("{TAG}occupied"));
+        thread::spawn(move || value.get());
+        assert!(rule.wait_hit(TIMEOUT));
+        rule
+    }
+}
+
+/// A kind of write that must survive a failover once it has been confirmed.
+#[derive(Clone, Copy, Debug)]
+enum Write {
+    Commit,
+    Completion,
+}
+
+impl Write {
+    /// Returns when the confirmed call began and ended.
+    fn run(self, client: &Client, name: &str) -> Result<(Instant, Instant)> {
+        match self {
+            Write::Commit => {
+                let guard = client.mutex(format!("{name}:lock")).lock()?;
+                let began = Instant::now();
+                guard.transaction::<()>(pipe().set(name, 1))?;
+                Ok((began, Instant::now()))
+            }
+            Write::Completion => {
+                let run = client.job(name).begin(Wait::default())?;
+                let began = Instant::now();
+                run.expect("the job is new").complete()?;
+                Ok((began, Instant::now()))
+            }
+        }
+    }
+
+    fn has_survived(self, client: &Client, primary: &mut Connection, name: &str) -> bool {
+        match self {
+            Write::Commit => exists(primary, name),
+            Write::Completion => matches!(client.job(name).begin(ms(0)), Ok(None)),
+        }
+    }
+}
+
+/// Fails over under 24 busy threads, and resumes the old primary before they know of the new one.
+fn assert_confirmed_writes_survive(kind: Kind, min_replicas: u32) -> TestResult {
+    const THREADS: usize = 24;
+    let failover = Failover::start(kind, min_replicas);
+    let client = failover.builder().build()?;
+    let confirmed = Mutex::new(Vec::new());
+    let wait_for_writes = || {
+        let target = confirmed.lock().len() + 10 * THREADS;
+        eventually_within(secs(60), "writes are confirmed", || {
+            confirmed.lock().len() >= target
+        });
+    };
+    let fail_over = || {
+        wait_for_writes();
+        failover.old_primary().pause().unwrap();
+        let frozen_at = Instant::now();
+        failover.promote();
+        let promoted_at = Instant::now();
+        thread::sleep(ms(200));
+        failover.old_primary().resume().unwrap();
+        // Unlike the writes, `WATCH` is not replicated.
+        eventually_within(secs(60), "the client uses the new primary", || {
+            command_calls(&mut failover.new_primary().connection(), "watch") > 0
+        });
+        wait_for_writes();
+        (frozen_at, promoted_at)
+    };
+    let (frozen_at, promoted_at) = thread::scope(|scope| {
+        let fault = scope.spawn(fail_over);
+        for_each(0..THREADS, |thread| {
+            let write = match thread % 4 {
+                0 => Write::Completion,
+                _ => Write::Commit,
+            };
+            for n in (0..).take_while(|_| !fault.is_finished()) {
+                let name = format!("{TAG}{thread}:{n}");
+                if let Ok((began, ended)) = write.run(&client, &name) {
+                    confirmed.lock().push((write, name, began, ended));
+                }
+            }
+        });
+        fault.join().unwrap()
+    });
+
+    // Replication is asynchronous, so a write confirmed just before the freeze may be lost.
+    let mut confirmed = confirmed.into_inner();
+    confirmed.retain(|&(_, _, began, ended)| began > frozen_at || ended > promoted_at);
+    let mut primary = failover.new_primary().connection();
+    let lost: Vec<_> = confirmed
+        .iter()
+        .filter(|(write, name, ..)| !write.has_survived(&client, &mut primary, name))
+        .map(|(write, name, ..)| (write, name))
+        .collect();
+    assert!(
+        lost.is_empty(),
+        "{} of {} confirmed writes are lost, such as {:?}",
+        lost.len(),
+        confirmed.len(),
+        lost[0]
+    );
+    Ok(())
+}
+
+#[rstest]
+fn confirmed_writes_survive_a_failover(
+    #[values(Sentinel, Cluster)] kind: Kind,
+    #[values(0, 1)] min_replicas: u32,
+) -> TestResult {
+    let _serial = serialize_cpu_heavy();
+    assert_confirmed_writes_survive(kind, min_replicas)
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn confirmed_writes_survive_ten_failovers() -> TestResult {
+    let cases = [(Sentinel, 0), (Sentinel, 1), (Cluster, 0), (Cluster, 1)];
+    try_each(cases, |(kind, min_replicas)| {
+        (0..10).try_for_each(|_| assert_confirmed_writes_survive(kind, min_replicas))
+    })
+}
+
+/// How an acquire reaches the server.
+#[derive(Clone, Copy, Debug)]
+enum Route {
+    Direct,
+    Multiplexed,
+    BlockedClaim,
+}
+
+/// Starts a call to `lock`, which the old primary grants. Removing the rule delivers the reply.
+fn withhold_grant(
+    failover: &Failover,
+    route: Route,
+) -> TestResult<(Client, JoinHandle<Result<Lease>>, RuleHandle)> {
+    let proxy = &failover.old_proxy;
+    let client = match route {
+        Route::Multiplexed => failover.patient_client(1),
+        Route::Direct | Route::BlockedClaim => failover.patient_client(2),
+    };
+    // Loads the scripts, so that the withheld reply is not `NOSCRIPT`.
+    probe(&client, LOCK)?;
+    let mutex = client.mutex(LOCK);
+    let lock = || thread::spawn(move || Ok(mutex.lock()?.lease().clone()));
+    let (call, grant) = match route {
+        Route::Direct => {
+            let grant = proxy.once(is_acquire, Action::WithholdReply);
+            (lock(), grant)
+        }
+        Route::Multiplexed => {
+            let occupied = failover.occupy_connection(&client);
+            let grant = proxy.once(is_acquire, Action::WithholdReply);
+            let call = lock();
+            assert!(grant.wait_hit(TIMEOUT));
+            occupied.remove();
+            (call, grant)
+        }
+        Route::BlockedClaim => {
+            // Claims are blocked only on a slow link.
+            proxy.set_latency(ms(2));
+            let holder = failover.builder().ttl(LONG_TTL).build()?;
+            let guard = Mutex::new(Some(holder.mutex(LOCK).lock()?.into_sendable()));
+            let release = move |request: &Request| {
+                let is_claim = request.name() == "BLPOP";
+                if is_claim {
+                    drop(guard.lock().take());
+                }
+                is_claim
+            };
+            let grant = proxy.once(release, Action::WithholdReply);
+            (lock(), grant)
+        }
+    };
+    assert!(grant.wait_hit(TIMEOUT));
+    let observer = failover.builder().build()?.mutex(LOCK);
+    eventually("the old primary grants the lock", || {
+        !observer.inspect().unwrap().holders.is_empty()
+    });
+    Ok((client, call, grant))
+}
+
+#[rstest]
+fn grant_of_a_replaced_primary_does_not_count(
+    #[values(Sentinel, Cluster)] kind: Kind,
+    #[values(Route::Direct, Route::Multiplexed, Route::BlockedClaim)] route: Route,
+) -> TestResult {
+    let failover = Failover::start(kind, 0);
+    let (client, call, grant) = withhold_grant(&failover, route)?;
+    failover.replace_primary()?;
+    // `get` uses the pool, so it does not queue behind a multiplexed grant.
+    failover.use_new_primary(|| client.shared_value::<u8>(PROBE).get());
+
+    // Deleting the lock has the same effect as a grant that was never replicated.
+    assert!(delete(&mut failover.new_primary().connection(), LOCK));
+    let rival = LockType::Mutex.of(&failover.builder().build()?, LOCK);
+    let guard = rival.lock()?;
+    assert!(exists(&mut failover.new_primary().connection(), LOCK));
+
+    grant.remove();
+    eventually("the call returns, or waits for the rival", || {
+        call.is_finished() || rival.waiters() == 1
+    });
+    assert!(!call.is_finished(), "two holders: {:?}", call.join());
+    assert_handoff(guard, call)?;
+    Ok(())
+}
+
+/// Acquires `LOCK`, and returns a function that commits a transaction under it on any thread.
+fn prepare_increment(client: &Client) -> Result<impl FnOnce() -> Result<()> + Send + use<>> {
+    let guard = client.mutex(LOCK).lock()?.into_sendable();
+    Ok(move || {
+        guard
+            .into_inner()
+            .transaction(pipe().incr(DATA, 1).ignore())
+    })
+}
+
+#[rstest]
+fn transaction_that_waited_for_a_connection_commits_on_the_new_primary(
+    #[values(Sentinel, Cluster)] kind: Kind,
+) -> TestResult {
+    let failover = Failover::start(kind, 0);
+    let client = failover.patient_client(1);
+    let increment = prepare_increment(&client)?;
+    let occupied = failover.occupy_connection(&client);
+    let transaction = thread::spawn(increment);
+    failover.replace_primary()?;
+    // `is_locked` is multiplexed, so it does not wait for the pool.
+    failover.use_new_primary(|| client.mutex(PROBE).is_locked());
+
+    occupied.remove();
+    join_thread(transaction)?;
+    let count: u8 = failover.new_primary().query(&format!("GET {DATA}"));
+    assert_eq!(count, 1);
+    Ok(())
+}
+
+/// The client makes no other call, so the transaction itself has to discover the failover.
+#[rstest]
+#[case::exec("EXEC", 0)]
+#[case::wait("WAIT", 1)]
+fn transaction_stops_waiting_for_a_replaced_primary(
+    #[values(Sentinel, Cluster)] kind: Kind,
+    #[case] command: &'static str,
+    #[case] min_replicas: u32,
+) -> TestResult {
+    let failover = Failover::start(kind, min_replicas);
+    let increment = prepare_increment(&failover.proxied_builder().build()?)?;
+    failover.wait_for_replication();
+    let unanswered = failover.old_proxy.once(named(command), Action::DropRequest);
+    let transaction = thread::spawn(increment);
+    assert!(unanswered.wait_hit(TIMEOUT));
+    failover.old_primary().pause()?;
+    failover.promote();
+
+    // It would otherwise wait for a minute, which is its limit with a long TTL.
+    eventually("the transaction returns", || transaction.is_finished());
+    let error = join_thread(transaction).unwrap_err();
+    assert!(error.is_indeterminate(), "{error:?}");
+    Ok(())
+}
