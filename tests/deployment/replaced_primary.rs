@@ -354,17 +354,12 @@ fn withhold_grant(
     Ok((client, call, grant))
 }
 
-#[rstest]
-fn grant_of_a_replaced_primary_does_not_count(
-    #[values(Sentinel, Cluster)] kind: Kind,
-    #[values(Route::Direct, Route::Multiplexed, Route::BlockedClaim)] route: Route,
+/// Lets a rival take the lock on the new primary, and then delivers the old primary's grant.
+fn assert_grant_does_not_count(
+    failover: &Failover,
+    call: JoinHandle<Result<Lease>>,
+    grant: &RuleHandle,
 ) -> TestResult {
-    let failover = Failover::start(kind, 0);
-    let (client, call, grant) = withhold_grant(&failover, route)?;
-    failover.replace_primary()?;
-    // `get` uses the pool, so it does not queue behind a multiplexed grant.
-    failover.use_new_primary(|| client.shared_value::<u8>(PROBE).get());
-
     // Deleting the lock has the same effect as a grant that was never replicated.
     assert!(delete(&mut failover.new_primary().connection(), LOCK));
     let rival = LockType::Mutex.of(&failover.builder().build()?, LOCK);
@@ -378,6 +373,35 @@ fn grant_of_a_replaced_primary_does_not_count(
     assert!(!call.is_finished(), "two holders: {:?}", call.join());
     assert_handoff(guard, call)?;
     Ok(())
+}
+
+#[rstest]
+fn grant_of_a_replaced_primary_does_not_count(
+    #[values(Sentinel, Cluster)] kind: Kind,
+    #[values(Route::Direct, Route::Multiplexed, Route::BlockedClaim)] route: Route,
+) -> TestResult {
+    let failover = Failover::start(kind, 0);
+    let (client, call, grant) = withhold_grant(&failover, route)?;
+    failover.replace_primary()?;
+    // `get` uses the pool, so it does not queue behind a multiplexed grant.
+    failover.use_new_primary(|| client.shared_value::<u8>(PROBE).get());
+    assert_grant_does_not_count(&failover, call, &grant)
+}
+
+/// The slot map may still list the old primary when that redirects the client to the new one.
+#[test]
+fn grant_does_not_count_after_a_redirect_to_the_new_primary() -> TestResult {
+    let failover = Failover::start(Cluster, 0);
+    let (client, call, grant) = withhold_grant(&failover, Route::Direct)?;
+    failover.wait_for_replication();
+    // A primary that has just replied gets the next request without a refresh of the slot map.
+    let read = || client.shared_value::<u8>(PROBE).get();
+    read()?;
+    failover
+        .new_primary()
+        .query::<()>("CLUSTER FAILOVER TAKEOVER");
+    failover.use_new_primary(read);
+    assert_grant_does_not_count(&failover, call, &grant)
 }
 
 /// Acquires `LOCK`, and returns a function that commits a transaction under it on any thread.
