@@ -165,8 +165,8 @@ impl Error {
     /// Returns `true` if the operation may have taken effect despite this error, or may still do
     /// so.
     ///
-    /// For example, when a release times out, the server may have executed it without its reply
-    /// arriving. A failed acquire is never indeterminate, because the client rolls it back.
+    /// For example, when `force_unlock` times out, the server may have executed it without its
+    /// reply arriving. A failed acquire is never indeterminate, because the client rolls it back.
     pub fn is_indeterminate(&self) -> bool {
         self.0.delivery == Delivery::MaybeApplied || self.kind() == ErrorKind::Indeterminate
     }
@@ -386,10 +386,8 @@ pub enum ErrorKind {
     /// The lock is no longer held, so another holder may be in the critical section. See
     /// [`Error::loss_reason`]. If the last renewal failed, the message says why.
     Lost,
-    /// The operation was interrupted, and there is no way to learn whether it took effect.
-    ///
-    /// For a release, this means that the first attempt got no reply, and the retry found the lock
-    /// gone. Either the first attempt released the lock, or it had already been lost.
+    /// The operation was interrupted, and there is no way to learn whether it took effect. For
+    /// example, the connection broke after a transaction had been sent.
     Indeterminate,
     /// The lease had nearly expired when it was granted, or has less time left than
     /// [`Lease::check_for`](crate::Lease::check_for) requires.
@@ -417,7 +415,7 @@ pub enum ErrorKind {
     /// One of the lock's keys holds unrelated data, which was left unchanged.
     ///
     /// An acquire also fails in this way if the lock's own key has no TTL. A call that waits treats
-    /// such a key as busy for one second, because another library may be about to set its TTL.
+    /// such a key as busy for up to a second, because another library may be about to set one.
     /// [`force_unlock`](crate::Mutex::force_unlock) frees a leasehold lock that has lost its TTL.
     KeyConflict,
     /// The data of a `SharedValue` does not parse as its type, or a new value cannot be stored as

@@ -62,12 +62,13 @@ pub(crate) const MIN_MEANINGFUL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Retries normally end after one TTL, but a fixed lease can last for hours.
 pub(crate) const MAX_CONFIRM_TIME: Duration = Duration::from_secs(5 * 60);
 
-/// How far a request may run past the caller's deadline, in addition to two measured round trips.
-pub(crate) const MIN_GRACE: Duration = Duration::from_millis(10);
+/// How long the requests of a call may continue after its timeout. The guide allows a second, and
+/// the rest of that is a margin for a busy machine.
+pub(crate) const MAX_OVERRUN: Duration = Duration::from_millis(800);
 
-/// How long the last request of a call may outlast the caller's timeout, if the server is likely to
-/// reply. A rollback should not be left to the background, because the process may exit.
-pub(crate) const FINAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a call that was cancelled or has run into an outage waits for a rollback. That should
+/// not be left to the background, because the process may exit.
+pub(crate) const ROLLBACK_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// How long the leases of a client last once its process has begun to exit.
 pub(crate) const EXIT_LEASE: Duration = Duration::from_secs(1);
@@ -109,6 +110,8 @@ const _: () = {
     // An exiting process has ended before its leases do, and before a delayed error is returned.
     assert!(MAX_EXIT_DELAY.as_millis() < KILL_DELAY.as_millis());
     assert!(KILL_DELAY.as_millis() < EXIT_LEASE.as_millis());
+    // A call that has timed out has time for its rollback.
+    assert!(ROLLBACK_TIMEOUT.as_millis() < MAX_OVERRUN.as_millis());
     // After an outage, a late outcome usually arrives before the next acquire.
     assert!(RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
 };

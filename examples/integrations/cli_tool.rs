@@ -39,8 +39,6 @@ fn export(path: &Path) -> Result<()> {
     if let Err(error) = write_rows(&guard, path) {
         // A normal release would tell the next holder that there is nothing to repair.
         guard.lease().abandon();
-        drop(guard);
-        client.flush(Duration::from_secs(5));
         return Err(error);
     }
     Ok(guard.unlock()?)

@@ -40,6 +40,7 @@ impl Timeouts {
         Budget {
             timeouts: self,
             max_round_trip,
+            began_at: Instant::now(),
             deadline,
         }
     }
@@ -53,12 +54,16 @@ pub(crate) struct Budget {
     timeouts: Timeouts,
     /// Shortens the configured timeouts, for the sake of a short lease.
     pub(super) max_round_trip: Duration,
+    began_at: Instant,
     deadline: Instant,
 }
 
 impl Budget {
-    /// Moves the deadline to `deadline`, unless it is already earlier.
-    pub(crate) fn capped_at(self, deadline: Instant) -> Self {
+    /// Moves the deadline to `deadline`, unless it is already earlier or that is `None`.
+    pub(crate) fn capped_at(self, deadline: impl Into<Option<Instant>>) -> Self {
+        let Some(deadline) = deadline.into() else {
+            return self;
+        };
         Self {
             deadline: self.deadline.min(deadline),
             ..self
@@ -100,9 +105,10 @@ impl Budget {
         self.remaining().saturating_sub(round_trip).max(round_trip)
     }
 
-    /// Whether a request would get the configured timeout. Missing a shorter one proves nothing.
-    pub(super) fn has_full_io_timeout(self) -> bool {
-        self.io_timeout() >= self.timeouts.io
+    /// Whether there was time for the configured timeout. Missing a shorter one proves nothing.
+    pub(crate) fn began_with_full_io_timeout(self) -> bool {
+        let total = self.deadline.saturating_duration_since(self.began_at);
+        total.min(self.max_round_trip) >= self.timeouts.io
     }
 }
 
@@ -123,9 +129,10 @@ mod tests {
         assert_eq!(budget(10 * hour).connect_timeout(), 5 * hour);
         assert_eq!(budget(hour).io_timeout(), hour);
         assert_eq!(budget(hour).connect_timeout(), 2 * hour);
-        assert!(budget(2 * hour).has_full_io_timeout() && !budget(hour).has_full_io_timeout());
+        assert!(budget(2 * hour).began_with_full_io_timeout());
+        assert!(!budget(hour).began_with_full_io_timeout());
 
-        let capped = |at| budget(hour).capped_at(at).deadline();
+        let capped = |at: Instant| budget(hour).capped_at(at).deadline();
         assert_eq!(capped(now + hour), now + hour);
         assert_eq!(capped(now + 200 * hour), now + 100 * hour);
         let spent = budget(hour).capped_at(now);

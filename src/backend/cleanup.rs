@@ -23,7 +23,7 @@
 //!
 //! A guard skips its own attempt, and submits the cleanup right away, if it could not join its
 //! watchdog or if a downgrade has failed. An ordinary release also skips it if no time is left, if
-//! the server is known to be unresponsive, or if the lease is already lost.
+//! the server is known to be unresponsive, or if the lease has expired.
 
 use std::time::Duration;
 

@@ -29,6 +29,8 @@ pub(crate) enum Cause {
     /// The connection is broken or leads to a replica. A new one may work.
     Disconnected,
     TimedOut,
+    /// No pooled connection became free in time, which says nothing about the server.
+    PoolBusy,
     /// The reply had the wrong shape.
     Malformed,
     /// The server does not allow one of the commands.
@@ -41,6 +43,8 @@ pub(crate) enum Cause {
     Migrating,
     /// The node has restarted, and grants nothing until a known time.
     Quarantined,
+    /// No quorum has confirmed a release, and a Redlock node no longer had the holder's vote.
+    LostVote,
     Other,
 }
 
@@ -165,7 +169,8 @@ impl Failure {
     /// Stores this as the cause of an outage. Any earlier one is more informative than a
     /// timeout, because the last attempts before a deadline get very little time.
     pub(crate) fn record_in(&self, cause: &mut Option<Self>) {
-        if self.cause != Cause::TimedOut || cause.is_none() {
+        let is_timeout = matches!(self.cause, Cause::TimedOut | Cause::PoolBusy);
+        if !is_timeout || cause.is_none() {
             *cause = Some(self.clone());
         }
     }

@@ -51,7 +51,7 @@ pub(crate) trait LockStore: CleanupTarget {
     /// Returns `true` only if the lock has neither a lease nor a waiter.
     fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure>;
 
-    /// Measures the time of one round trip. On Redlock, each node gets a full budget of its own.
+    /// Measures the time of one round trip.
     fn ping(&self, budget: Budget) -> Result<Duration, Failure>;
 
     /// Returns every node that stores locks. An outdated view of the topology is refreshed.
@@ -61,9 +61,6 @@ pub(crate) trait LockStore: CleanupTarget {
 
     /// Returns the nodes that last stored `keys`.
     fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>>;
-
-    /// Estimates the round-trip time of a request for `keys`. It is zero before the first reply.
-    fn latency(&self, keys: &Keys) -> Duration;
 
     /// Whether a blocked claim for `keys` is likely to save time. See `node/blocking.rs`.
     fn favors_blocking(&self, keys: &Keys) -> bool;

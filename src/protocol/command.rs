@@ -79,8 +79,7 @@ pub(crate) trait Command: Clone + Send + 'static {
 pub(crate) enum Route {
     /// A pooled connection, or the multiplexer for requests if the client is busy.
     Main,
-    /// The same, for commands that free a lock. They are sent even if their caller gives up. If one
-    /// times out, the next ones are deferred for a moment.
+    /// The same, for commands that free a lock. They are sent even if their caller gives up.
     Cleanups,
     /// The multiplexer for renewals.
     Renewals,

@@ -1,7 +1,7 @@
 //! FIFO queues for the threads of one client that contend for the same mutex.
 //!
-//! Only the head of a queue talks to the server. It may hand the lock off to the next thread
-//! without a round trip.
+//! Of the threads in a queue, only the head talks to the server. It may hand the lock off to the
+//! next thread without a round trip.
 //!
 //! A thread's state in a queue is given by the value that it owns:
 //!
@@ -36,8 +36,6 @@ struct Queue {
     waiters: VecDeque<LocalWaiter>,
     /// `None` until the head's first request has ended. The lock may well be free then.
     status: Option<Status>,
-    /// The threads that wait for a status rather than for the lock.
-    observers: Vec<Sender<Status>>,
     /// When a head last left the queue with the status `Held` or `Refused`.
     contended_at: Option<Instant>,
 }
@@ -149,18 +147,15 @@ impl LocalQueues {
         }
     }
 
-    /// Returns a channel that receives the queue's status as soon as there is one. It disconnects
-    /// instead if the queue is empty, or becomes empty first.
-    pub(super) fn observe(&self, key: &str) -> Receiver<Status> {
-        let (observer, receiver) = bounded(1);
-        if let Some(queue) = self.0.lock().get_mut(key) {
-            if let Some(status) = &queue.status {
-                let _ = observer.try_send(status.clone());
-            } else {
-                queue.observers.push(observer);
-            }
+    /// Whether a local thread holds the lock, or the server has told the head that it is busy.
+    pub(super) fn is_busy(&self, key: &str) -> bool {
+        let queues = self.0.lock();
+        match queues.get(key).and_then(|queue| queue.status.as_ref()) {
+            Some(Status::Held) => true,
+            // A key without a TTL is probably not a lock at all.
+            Some(Status::Refused(busy)) => !busy.lacks_ttl(),
+            Some(Status::Failing(_)) | None => false,
         }
-        receiver
     }
 
     fn outage(&self, key: &str) -> Option<Outage> {
@@ -268,9 +263,6 @@ impl Turn {
             && let Some(queues) = &head.queues
             && let Some(queue) = queues.0.lock().get_mut(&head.key)
         {
-            for observer in queue.observers.drain(..) {
-                let _ = observer.try_send(status.clone());
-            }
             queue.status = Some(status);
         }
     }

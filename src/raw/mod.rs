@@ -21,17 +21,17 @@
 //!
 //! # Releasing
 //!
-//! [`RawGuard::release`] joins the watchdog, ends the lease, and sends the script. Its `Ending` is
+//! [`RawGuard::release`] ends the lease, joins the watchdog, and sends the script. Its `Ending` is
 //! one of these:
 //!
 //! | Ending | Meaning | `unlock` returns |
 //! |---|---|---|
 //! | `Released` | The server confirmed it | `Ok` |
 //! | `HandedOff` | The next local thread took over, and nothing was sent | `Ok` |
-//! | `AlreadyLost` | The lease had been lost; any remains are freed in the background | `Lost` |
-//! | `Revoked` | The server no longer had the lease | `Lost` |
-//! | `Deferred` | The watchdog or the server did not respond; the background worker joins the one and retries the other | An indeterminate error |
-//! | `Failed` | The server rejected the script | That error |
+//! | `Unconfirmed` | The watchdog or the server did not respond in time; the background worker joins the one and retries the other | `Ok` |
+//! | `AlreadyLost` | The lease had been lost; any remains are freed | `Lost` |
+//! | `Revoked` | The server no longer had the lease, although it had not expired | `Lost` |
+//! | `Failed` | The server rejected the script, or a Redlock node has lost its vote | That error |
 //!
 //! # Lock order
 //!

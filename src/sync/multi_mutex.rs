@@ -305,9 +305,8 @@ impl MultiMutexGuard {
     ///
     /// # Errors
     ///
-    /// Same as [`MutexGuard::unlock`]. If several releases fail, only one error is returned. A lost
-    /// lock is reported in preference to an unconfirmed release, and that in preference to other
-    /// errors.
+    /// Same as [`MutexGuard::unlock`]. If several releases fail, a lost lock is reported in
+    /// preference to other errors.
     #[doc(alias = "release")]
     pub fn unlock(self) -> Result<()> {
         self.raw.unlock()

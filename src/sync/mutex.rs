@@ -168,13 +168,11 @@ impl Mutex {
 
     /// Attempts to acquire the mutex, blocking for at most `timeout`.
     ///
-    /// If Redis is unreachable, this retries until the timeout expires. The timeout also applies to
-    /// each request, so choose one that is longer than a round trip. A zero timeout is special: it
-    /// makes a single attempt and waits for the reply.
+    /// If Redis is unreachable, this retries until the timeout expires. Even a zero timeout makes
+    /// one attempt.
     ///
-    /// The call can return slightly late, typically by at most 20 ms plus four round trips, because
-    /// it lets its last request finish and then leaves the queue. If you have a hard deadline, see
-    /// [Limits](crate::guide::limits).
+    /// The call can return [up to a second late](crate::guide::limits#how-long-a-call-takes),
+    /// because it lets its last request finish and then leaves the queue.
     ///
     /// # Errors
     ///
@@ -274,7 +272,7 @@ impl Mutex {
 /// An RAII guard that releases a [`Mutex`] or a [`FairMutex`] when dropped.
 ///
 /// Dropping the guard stops and joins the watchdog thread and then releases the lock, so it can
-/// block on I/O. Failures are logged. Call [`unlock`](Self::unlock) to handle them instead.
+/// block on I/O. A lost lock is only logged. Call [`unlock`](Self::unlock) to get an error instead.
 ///
 /// Unlike the guard in `std`, it borrows nothing, so you can store it in a struct. It is not
 /// [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another thread.
@@ -397,15 +395,23 @@ impl MutexGuard {
         transaction(&[self.raw.lease()], pipeline)
     }
 
-    /// Releases the mutex, reporting errors that dropping the guard would only log.
+    /// Releases the mutex, and fails if it was lost before this call.
+    ///
+    /// If Redis does not confirm the release, this still returns `Ok`, because your work was
+    /// protected to its end. The client emits
+    /// [`ReleaseFailed`](crate::telemetry::EventKind::ReleaseFailed) and keeps trying in the
+    /// background. To wait for that before you exit, call [`Client::flush`].
+    ///
+    /// As with [`check`](Self::check), `Ok` does not prove that nobody revoked the lock.
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::Lost`] if the lock was lost before the release. [`Error::loss_reason`]
-    ///   returns the cause.
-    /// - An error for which [`Error::is_indeterminate`] is `true` if Redis did not confirm the
-    ///   release. It is retried in the background. Call [`Client::flush`] to wait for it before
-    ///   exiting.
+    /// - [`ErrorKind::Lost`] if the lease had ended, or if the server no longer has it although it
+    ///   has not expired. [`Error::loss_reason`] returns the cause.
+    /// - [`ErrorKind::Quorum`] if a Redlock node has lost its vote, and no quorum confirms the
+    ///   release.
+    /// - [`ErrorKind::AccessDenied`], [`ErrorKind::Unsupported`] or [`ErrorKind::Script`] if the
+    ///   server rejects the release. The lock then lasts until its lease expires.
     #[doc(alias = "release")]
     pub fn unlock(self) -> Result<()> {
         self.raw.unlock()

@@ -381,7 +381,8 @@ impl RwLockWriteGuard {
     ///
     /// # Errors
     ///
-    /// Same as [`unlock`](Self::unlock). After an error, the caller holds neither lock.
+    /// [`ErrorKind::Unavailable`] if the server does not confirm the downgrade. Other errors are the
+    /// same as for [`unlock`](Self::unlock). After an error, the caller holds neither lock.
     pub fn downgrade(self) -> Result<RwLockReadGuard> {
         let raw = ReentrantGuard::new(self.raw.downgrade()?);
         Ok(RwLockReadGuard {
@@ -390,7 +391,7 @@ impl RwLockWriteGuard {
         })
     }
 
-    /// Releases the write lock, reporting errors that dropping the guard would only log.
+    /// Releases the write lock, and fails if it was lost before this call.
     ///
     /// # Errors
     ///

@@ -334,7 +334,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         })
     }
 
-    /// Callers drop the guard rather than unlock it, because a failed release cannot undo a write.
+    /// Callers drop the guard rather than unlock it, because a later loss cannot undo their write.
     fn lock(&self, wait: &Wait) -> Result<RawGuard> {
         if let Some(expiry) = self.expiry {
             check_duration("expiry", expiry).map_err(|error| error.for_lock(self.name()))?;

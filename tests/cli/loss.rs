@@ -141,3 +141,32 @@ fn release_is_retried_until_the_server_recovers() {
     run.finish().code(3);
     assert!(!cli.is_locked());
 }
+
+/// The retry finds the lock free, and may not be able to tell whether the first attempt freed it.
+#[rstest]
+#[case("run", "release")]
+#[case("run -s", "permits/release")]
+#[case("once", "release")]
+fn lost_reply_to_a_release_keeps_the_exit_code(#[case] mode: &str, #[case] script: &'static str) {
+    let (cli, proxy) = proxied();
+    // Loads the script, so that the request whose reply is lost takes effect.
+    cli.run(&format!("{mode} job -- false")).code(1);
+    let mut run = cli.start(mode, "echo up; read line; exit 3");
+    let fault = proxy.once(
+        move |request| request.runs(script),
+        Action::DisconnectBeforeReply,
+    );
+    let log = stderr(run.send("\n").finish().code(3));
+    assert!(!log.contains("not released"), "{log}");
+    assert_eq!(fault.hits(), 1);
+    cli.ok(&format!("{mode} -n job -- true"));
+}
+
+#[rstest]
+fn rejected_release_is_reported_and_keeps_the_exit_code(cli: Cli) {
+    let mut run = cli.start("run --ttl 10m", "echo up; read line; exit 3");
+    cli.redis("ACL SETUSER default -@scripting");
+    let log = stderr(run.send("\n").finish().code(3));
+    assert_contains_all(&log, &["\"job\" was not released"]);
+    assert!(!log.contains("retrying"), "{log}");
+}

@@ -58,7 +58,6 @@ fn multi_mutex_times_out(#[case] env: Env) {
     eventually("the first lock is rolled back", || env.is_free("free"));
 }
 
-/// Only one of the threads sends a request, if the lock has a local queue.
 #[apply(each_type_and_topology)]
 fn outage_is_not_reported_as_contention(env: Env) -> TestResult {
     let client = env.builder().io_timeout(secs(1)).build()?;
@@ -74,12 +73,12 @@ fn outage_is_not_reported_as_contention(env: Env) -> TestResult {
 }
 
 #[apply(standalone_mutex)]
-fn wait_behind_an_unanswered_request_reports_an_outage(env: Env) {
+fn wait_behind_an_unanswered_request_ends_with_an_attempt_of_its_own(env: Env) {
     let request = env.proxy().once(is_acquire, Action::DropRequest);
     let lock = env.named("job").with_ttl(secs(3600));
     let head = Contender::with(&lock, AcquireMethod::Blocking);
     assert!(request.wait_hit(TIMEOUT));
-    assert_err(contend_for(&lock, SHORT_WAIT), Unavailable);
+    contend_for(&lock, SHORT_WAIT).unwrap();
     env.proxy().disconnect_all();
     head.join().unwrap();
 }
@@ -98,9 +97,9 @@ fn timeout_of_one_thread_does_not_fail_the_attempt_of_another(env: Env) -> TestR
 }
 
 #[apply(standalone_mutex)]
-fn simultaneous_attempts_on_a_free_mutex_share_one_request(env: Env) -> TestResult {
+fn one_of_several_simultaneous_attempts_gets_a_free_mutex(env: Env) -> TestResult {
     env.lock.lock()?.unlock()?;
-    let requests = env.proxy().always(is_acquire, Action::DelayReply(ms(200)));
+    env.proxy().always(is_acquire, Action::DelayReply(ms(200)));
     let all_have_tried = Barrier::new(8);
     let refusals = AtomicUsize::new(0);
     for_each(0..8, |_| {
@@ -111,7 +110,7 @@ fn simultaneous_attempts_on_a_free_mutex_share_one_request(env: Env) -> TestResu
             refusals.fetch_add(1, Ordering::SeqCst);
         }
     });
-    assert_eq!((refusals.into_inner(), requests.hits()), (7, 1));
+    assert_eq!(refusals.into_inner(), 7);
     Ok(())
 }
 

@@ -73,8 +73,8 @@ fn unresponsive_shard_does_not_defer_releases_on_another() -> TestResult {
     let client = cluster.builder().build()?;
     let [stuck, healthy] = [0, 1].map(|i| client.mutex(cluster.name_on("job", i)).lock());
     cluster.nodes[0].server.pause()?;
-    assert_fails(stuck?.unlock(), ErrorKind::Unavailable);
-    healthy?.unlock()?;
+    assert_unconfirmed(&client, || stuck?.unlock());
+    assert_confirmed(&client, || healthy?.unlock());
     Ok(cluster.nodes[0].server.resume()?)
 }
 

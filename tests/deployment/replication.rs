@@ -311,7 +311,7 @@ fn locks_survive_a_temporary_demotion() -> TestResult {
         let released = client.mutex("released").lock()?;
         // The server keeps its data, because its new primary is unreachable.
         node.query::<()>("REPLICAOF 127.0.0.1 1");
-        assert_fails(released.unlock(), ErrorKind::Unavailable);
+        assert_unconfirmed(&client, || released.unlock());
         eventually("a renewal fails", || client.metrics().renewal_failures > 0);
         node.query::<()>("REPLICAOF NO ONE");
         wait_for_renewals(&client, 1);

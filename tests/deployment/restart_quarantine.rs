@@ -67,8 +67,7 @@ fn node_that_lost_data_does_not_vote(#[case] save: bool, #[case] wipe: fn(&Serve
     // stale connection that would keep node 2 from voting anyway.
     let error = probe(&redlock.client(), "job").unwrap_err();
     assert!(error.is_busy() || format!("{error:?}").contains("quarantine"));
-    let kind = guard.unlock().unwrap_err().kind();
-    assert!(matches!(kind, ErrorKind::Lost | ErrorKind::Indeterminate));
+    assert_fails(guard.lease().verify(), ErrorKind::Lost);
     Ok(())
 }
 

@@ -243,12 +243,8 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
     let acquired = join_thread(acquire);
     assert_fails(probe(&other, "acquired"), ErrorKind::WouldBlock);
     assert_fails(probe(&other, "held"), ErrorKind::WouldBlock);
-    // A release that reaches the old primary fails, and is retried in the background.
-    for result in [join_thread(release), held.unlock()] {
-        if result.is_err() {
-            assert_fails(result, ErrorKind::Unavailable);
-        }
-    }
+    join_thread(release)?;
+    held.unlock()?;
     join_thread(completion)?;
     assert!(other.job("job").begin(TIMEOUT)?.is_none());
     other.mutex("released").try_lock_for(TIMEOUT)?.unlock()?;
@@ -300,7 +296,9 @@ fn only_a_release_works_without_a_majority() -> TestResult {
     assert_fails(mutex.inspect(), ErrorKind::Unavailable);
     assert_fails(guard.lease().verify(), ErrorKind::Unavailable);
     assert_fails(mutex.force_unlock(), ErrorKind::Unavailable);
-    Ok(guard.unlock()?)
+    guard.unlock()?;
+    assert!(!fixture.primary.query::<bool>("EXISTS job"));
+    Ok(())
 }
 
 #[test]

@@ -113,8 +113,7 @@ fn release_survives_a_dead_waiter(#[case] kind: LockType, #[case] infix: &str) -
         source.query::<()>(&format!("ZADD {{{name}}}:{infix}:queue 1 dead"));
         source.query::<()>(&format!("HSET {{{name}}}:{infix}:waiters dead 1"));
         slot.migrate(kind, || {
-            let error = error_kind(guard.unlock());
-            assert!(matches!(error, None | Some(ErrorKind::Unavailable)));
+            guard.unlock()?;
             let is_free = || nodes_with(slot.cluster, &kind.key(name)).is_empty();
             eventually("the lock is released", is_free);
             Ok(())
@@ -208,12 +207,11 @@ fn duplicate_release_does_not_restart_the_cooldown() -> TestResult {
 
 /// The first attempt deletes the key, so the retry is redirected to the target node.
 #[test]
-fn interrupted_release_is_indeterminate_after_a_redirect() -> TestResult {
+fn interrupted_release_is_unconfirmed_after_a_redirect() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
         let (source, guard) = (&slot.cluster.nodes[0], client.mutex(slot.name).lock()?);
         inject_once(source, "release_key", Action::DisconnectBeforeReply);
-        let result = slot.migrate(LockType::Mutex, || guard.unlock());
-        assert_fails(result, ErrorKind::Indeterminate);
+        assert_unconfirmed(&client, || slot.migrate(LockType::Mutex, || guard.unlock()));
         Ok(())
     })
 }

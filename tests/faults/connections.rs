@@ -103,7 +103,7 @@ fn stale_sentinel_connection_does_not_fail_try_lock() -> TestResult {
 }
 
 #[apply(topologies)]
-fn interrupted_unlocks_are_indeterminate<T: Topology>(#[case] _topology: PhantomData<T>) {
+fn only_a_forced_unlock_fails_if_it_is_interrupted<T: Topology>(#[case] _topology: PhantomData<T>) {
     for_each_script_set::<T>(|servers, kind| {
         let (lock, proxy) = (proxied_lock(servers, kind), servers.proxy());
         let guard = lock.lock().unwrap();
@@ -111,17 +111,18 @@ fn interrupted_unlocks_are_indeterminate<T: Topology>(#[case] _topology: Phantom
         assert_err(lock.force_unlock(), Indeterminate);
         assert!(kind.is_free(servers, "job"));
         proxy.once(script(kind, "release"), DisconnectBeforeReply);
-        assert_err(guard.unlock(), Indeterminate);
+        guard.unlock().unwrap();
     });
 }
 
 #[test]
-fn interrupted_release_of_a_deleted_lock_is_indeterminate() {
+fn interrupted_release_of_a_deleted_lock_is_unconfirmed() {
     let redis = ProxiedServer::start();
+    let client = redis.client();
     redis.proxy.once(is_release, DisconnectBeforeReply);
-    let guard = redis.client().mutex("job").lock().unwrap();
+    let guard = client.mutex("job").lock().unwrap();
     redis.query::<()>("DEL job");
-    assert_err(guard.unlock(), Indeterminate);
+    assert_unconfirmed(&client, || guard.unlock());
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn background_release_needs_no_reply<T: Topology>(#[case] _topology: PhantomData
         let guard = impatient_lock(servers, kind).lock().unwrap();
         servers.proxy().once(script(kind, "release"), DropRequest);
         servers.proxy().always(any_request, DropReply);
-        assert_err(guard.unlock(), T::OUTAGE_ERROR);
+        guard.unlock().unwrap();
         eventually("the lock is released", || kind.is_free(servers, "job"));
     });
 }

@@ -34,7 +34,7 @@ fn release_is_retried_once_a_second_at_the_connection_limit() -> TestResult {
     let guard = redis.client_with_ttl(LONG_TTL).mutex("job").lock()?;
     let refused = redis.proxy.always(any_request, reply_with(MAX_CLIENTS));
     let start = Instant::now();
-    assert_err(guard.unlock(), ErrorKind::Unavailable);
+    guard.unlock()?;
     // Each attempt tries two connections, so these are `unlock` and three in the background.
     assert!(refused.wait_hits(8, TIMEOUT));
     assert!(start.elapsed() >= secs(1), "{:?}", start.elapsed());
@@ -48,7 +48,7 @@ fn deferred_release_outlasts_a_demand_for_a_password() -> TestResult {
     let redis = ProxiedServer::start();
     let guard = redis.client_with_ttl(LONG_TTL).mutex("job").lock()?;
     let outage = redis.proxy.always(any_request, DisconnectBeforeRequest);
-    assert_err(guard.unlock(), ErrorKind::Unavailable);
+    guard.unlock()?;
     let mut admin = redis.connection();
     query::<()>(&mut admin, "CONFIG SET requirepass secret");
     redis.proxy.disconnect_all();

@@ -291,7 +291,7 @@ fn locally_queued_threads_reach_the_outage_limit_together() -> TestResult {
     let waiters = [&client; 10].map(spawn_waiter);
     eventually("all threads are queued", || queued(&client) == 10);
     redis.server.kill()?;
-    assert_err(guard.unlock(), Unavailable);
+    guard.unlock()?;
     for result in roughly_within(OUTAGE_LIMIT + secs(2), || waiters.map(join_thread)) {
         assert_err(result, Unavailable);
     }

@@ -177,7 +177,7 @@ fn unlock_continues_after_an_error() -> TestResult {
 
 #[test]
 fn unlock_reports_the_most_serious_error() -> TestResult {
-    for (deleted, expected) in [("b", Indeterminate), ("b c", Lost)] {
+    for (deleted, expected) in [("b", AccessDenied), ("b c", Lost)] {
         let (server, client) = setup();
         let guard = client.multi_mutex(NAMES).with_ttl(HOUR).lock()?;
         server.query::<()>(&format!("DEL {deleted}"));

@@ -105,7 +105,7 @@ mod unlock {
         let client = server.builder().io_timeout(secs(1)).build()?;
         let guard = client.mutex("job").lock()?;
         let dropped = server.proxy.always(is_release, Action::DropRequest);
-        assert!(assert_err(guard.unlock(), Unavailable).is_indeterminate());
+        assert_unconfirmed(&client, || guard.unlock());
         assert!(server.exists("job"));
         dropped.remove();
         eventually("the release is retried", || !server.exists("job"));

@@ -86,14 +86,15 @@ fn late_propagation_does_not_lower_the_fencing_token() -> TestResult {
 #[test]
 fn only_the_first_release_waits_for_an_unresponsive_quorum() -> TestResult {
     let redlock = RedlockFixture::start(3);
-    let client = redlock.client();
+    let (client, failed) = FailedReleases::observe(redlock.builder());
     let (first, second) = (client.mutex("a").lock()?, client.mutex("b").lock()?);
     // A vote that is still outstanding would delay that node's release by another timeout.
     assert!(client.flush(TIMEOUT));
     redlock.nodes[0].server.pause()?;
     redlock.nodes[1].server.pause()?;
-    first.unlock().unwrap_err();
-    let error = second.unlock().unwrap_err();
-    assert!(error.to_string().contains("is unresponsive"), "{error}");
+    first.unlock()?;
+    second.unlock()?;
+    failed.expect("no quorum");
+    failed.expect("is unresponsive");
     Ok(())
 }

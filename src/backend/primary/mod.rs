@@ -20,7 +20,7 @@ use super::background::CleanupTarget;
 use super::budget::Budget;
 use super::cleanup::Hazard;
 use super::failure::{Cause, Failure};
-use super::node::{Addressing, Commit, Node, resolve_retry};
+use super::node::{Addressing, Commit, CommitDeadline, Node, resolve_retry};
 use super::store::{LockStore, TopologyKind};
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::{
@@ -77,14 +77,14 @@ impl Primaries {
     pub(super) fn transact(
         &self,
         transaction: &Transaction,
-        await_until: Instant,
+        deadline: CommitDeadline<'_>,
         budget: Budget,
     ) -> Result<Commit, Failure> {
         let key = &transaction.fences[0].keys.lock;
         let check = PrimaryCheck::Recent;
         self.on_primary(key, check, budget, is_not_applied, |node, _| {
             let judge = self.judge(node);
-            let reply = node.transact(transaction, await_until, &judge, budget)?;
+            let reply = node.transact(transaction, deadline, &judge, budget)?;
             match reply.value {
                 Commit::Committed(_) | Commit::Unreplicated(_) => judge.accept_durable(reply),
                 // Nothing was written, and the node has had the judge check the fences' reply.
@@ -242,14 +242,6 @@ impl LockStore for Primaries {
 
     fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>> {
         self.cached_primary(keys).into_iter().collect()
-    }
-
-    fn latency(&self, keys: &Keys) -> Duration {
-        match self {
-            Self::Standalone(node) => node.endpoint.health.latency(),
-            Self::Sentinel(sentinel) => sentinel.latency(),
-            Self::Cluster(cluster) => cluster.latency(Keys::slot_of(&keys.lock)),
-        }
     }
 
     fn favors_blocking(&self, keys: &Keys) -> bool {

@@ -51,8 +51,6 @@ pub(crate) struct Sentinel {
     confirmed_at: Mutex<Option<BootTime>>,
     /// When a request through `on_primary` last had a transient failure.
     failed_at: Mutex<Option<BootTime>>,
-    /// The round-trip time of the slowest sentinel among those that last agreed on the primary.
-    discovery_latency: Mutex<Duration>,
 }
 
 /// One sentinel, and the thread that queries it. Every renewal asks the sentinels, so a `Task` for
@@ -140,7 +138,6 @@ impl Sentinel {
             discovering: Mutex::default(),
             confirmed_at: Mutex::default(),
             failed_at: Mutex::default(),
-            discovery_latency: Mutex::default(),
         })
     }
 
@@ -151,11 +148,6 @@ impl Sentinel {
     /// Returns the sentinels that the client was configured with.
     pub(crate) fn nodes(&self) -> Vec<&Node> {
         self.sentinels.iter().map(|one| &*one.node).collect()
-    }
-
-    /// Estimates how long a request takes, including the discovery of the primary.
-    pub(crate) fn latency(&self) -> Duration {
-        *self.discovery_latency.lock() + self.primary.endpoint.health.latency()
     }
 
     /// Calls `request` with the primary.
@@ -281,32 +273,12 @@ impl Sentinel {
             };
             answers[index] = Some(answer);
             if let Some(Ok(primary)) = &answers[index]
-                && let Some(latency) = self.majority_latency(primary, &answers)
+                && has_majority(primary, &answers)
             {
-                *self.discovery_latency.lock() = latency;
                 return Ok(primary.clone());
             }
         }
         Err(self.no_majority(answers))
-    }
-
-    /// Returns the latency of the slowest sentinel that has named `primary`, if they are a
-    /// majority.
-    fn majority_latency(
-        &self,
-        primary: &(String, u16),
-        answers: &[Option<Answer>],
-    ) -> Option<Duration> {
-        let mut latencies = Vec::new();
-        for (sentinel, answer) in self.sentinels.iter().zip(answers) {
-            if matches!(answer, Some(Ok(other)) if other == primary) {
-                latencies.push(sentinel.node.endpoint.health.latency());
-            }
-        }
-        if latencies.len() <= self.sentinels.len() / 2 {
-            return None;
-        }
-        latencies.into_iter().max()
     }
 
     /// Returns an error that lists each sentinel's answer. A missing one counts as a timeout.
@@ -359,6 +331,12 @@ impl SentinelNode {
             Err(_) => query(),
         }
     }
+}
+
+/// Whether most of the `answers`, of which there is one per sentinel, name `primary`.
+fn has_majority(primary: &(String, u16), answers: &[Option<Answer>]) -> bool {
+    let agrees = |answer: &&Option<Answer>| matches!(answer, Some(Ok(other)) if other == primary);
+    answers.iter().filter(agrees).count() > answers.len() / 2
 }
 
 fn query_primary(sentinel: &Node, service: &str, budget: Budget) -> Answer {

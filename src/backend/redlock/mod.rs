@@ -62,7 +62,7 @@ use self::collector::reconcile;
 use self::decider::MAX_OPTIONAL_WAIT;
 use self::voter::Voter;
 use crate::backend::background::CleanupTarget;
-use crate::backend::budget::{Budget, Timeouts};
+use crate::backend::budget::Budget;
 use crate::backend::cleanup::Hazard;
 use crate::backend::config::NodeConfig;
 use crate::backend::connection::{Tls, join_addresses, parse_voters};
@@ -74,6 +74,7 @@ use crate::protocol::{
     Cleanup, Command, ForceUnlock, Inspect, Keys, LockKind, Ownership, Renew, RestoreVote,
     RevokeVote, Shorten, Snapshot,
 };
+use crate::util::task::Task;
 use crate::util::worker::recv_parked;
 
 /// How long to wait for replies after a deadline. A request to a node times out at about the same
@@ -129,7 +130,6 @@ impl Latch {
 pub(crate) struct Redlock {
     description: Arc<str>,
     voters: Vec<Arc<Voter>>,
-    timeouts: Timeouts,
 }
 
 impl Redlock {
@@ -144,7 +144,6 @@ impl Redlock {
                 .into_iter()
                 .map(|endpoint| Arc::new(Voter::new(Node::new(endpoint, config), config)))
                 .collect(),
-            timeouts: config.timeouts,
         })
     }
 
@@ -170,7 +169,10 @@ impl Redlock {
         undecided: Undecided,
         has_lost_a_vote: bool,
     ) -> Result<Ownership, Failure> {
-        let failure = self.no_quorum(undecided.failures);
+        let mut failure = self.no_quorum(undecided.failures);
+        if has_lost_a_vote {
+            failure.cause = Cause::LostVote;
+        }
         // An ambiguous release or a failure in this process is more than a node that is down.
         let has_specific_cause = failure.error.kind() != ErrorKind::Quorum;
         if undecided.replies < self.quorum() || has_lost_a_vote || has_specific_cause {
@@ -429,15 +431,23 @@ impl LockStore for Redlock {
         Ok(false)
     }
 
-    /// Returns the round-trip time of the slowest node in the fastest quorum. The nodes are asked
-    /// in turn, so each gets a budget of its own.
-    fn ping(&self, _: Budget) -> Result<Duration, Failure> {
+    /// Returns the round-trip time of the slowest node in the fastest quorum.
+    fn ping(&self, budget: Budget) -> Result<Duration, Failure> {
+        let start_ping = |node: &Arc<Node>| {
+            let node = node.clone();
+            let task = Task::new();
+            task.start("leasehold-query", move |_| node.ping(budget));
+            task
+        };
+        let nodes = self.all_nodes();
+        let pings: Vec<_> = nodes.iter().map(start_ping).collect();
         let mut times = Vec::new();
         let mut failures = Vec::new();
-        for voter in &self.voters {
-            match voter.node.ping(self.timeouts.budget()) {
-                Ok(time) => times.push(time),
-                Err(failure) => failures.push(failure),
+        for (node, ping) in nodes.iter().zip(pings) {
+            match ping.wait(budget.deadline()) {
+                Some(Ok(time)) => times.push(*time),
+                Some(Err(failure)) => failures.push(failure.clone()),
+                None => failures.push(node.endpoint.timed_out(Delivery::NotApplied)),
             }
         }
         times.sort_unstable();
@@ -475,20 +485,6 @@ impl LockStore for Redlock {
             |node: &&Arc<Node>| node.endpoint.health.has_timed_out() || node.is_unreachable();
         nodes().any(|node| node.endpoint.health.is_unresponsive(now))
             && nodes().filter(is_failing).count() > self.minority()
-    }
-
-    /// Estimates the round-trip time of the slowest node in the fastest healthy quorum. If there is
-    /// no such quorum, any node may be needed.
-    fn latency(&self, _: &Keys) -> Duration {
-        let mut healthy: Vec<_> = self.voters.iter().filter_map(|v| v.latency()).collect();
-        // A node that has never replied has a latency of zero.
-        healthy.retain(|latency| !latency.is_zero());
-        healthy.sort_unstable();
-        if let Some(latency) = healthy.get(self.quorum() - 1) {
-            return *latency;
-        }
-        let all = self.voters.iter().map(|v| v.node.endpoint.health.latency());
-        all.max().unwrap_or_default()
     }
 
     fn unresponsive_error(&self, _: &Keys) -> Error {

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use uuid::Uuid;
 
-use super::call::{Call, SET_IS_BUSY};
+use super::call::{Call, SET_IS_BUSY, hurried};
 use super::lock::RawLock;
 use super::retry::Retry;
 use super::waiter::Waiter;
@@ -27,7 +27,7 @@ use crate::raw::deadlock::{self, Deadlock};
 use crate::raw::guard::RawGuard;
 use crate::raw::local_queue::Turn;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
-use crate::timing::{FINAL_REQUEST_TIMEOUT, GATE_TTL, member_poll_interval};
+use crate::timing::{GATE_TTL, member_poll_interval};
 use crate::wait::Wait;
 
 /// Acquires one of `locks`, which are sorted by name. There must be at least one.
@@ -67,7 +67,7 @@ impl Search<'_> {
         let call = self.call;
         self.first.client.starter.ensure_ready()?;
         call.check_cancelled()?;
-        if !call.has_timeout && self.candidates().next().is_none() {
+        if !call.has_timeout() && self.candidates().next().is_none() {
             return Err(call.deadlock_error(Deadlock::AlreadyHeld));
         }
         if call.deadline.is_immediate {
@@ -105,7 +105,7 @@ impl Search<'_> {
         let gate = self.enter_gate(keys)?;
         let result = self.poll(has_waited);
         // If this fails, the gate is released in the background or expires.
-        let _ = gate.rollback_by(Some(Instant::now() + FINAL_REQUEST_TIMEOUT));
+        let _ = gate.rollback_by(Some(hurried(self.call.cutoff())));
         result
     }
 
@@ -123,7 +123,7 @@ impl Search<'_> {
     /// there is such a caller, or if every member is busy.
     fn try_unless_awaited(&self, gate: &Arc<Keys>) -> Result<Option<RawGuard>> {
         let backend = &self.first.client.backend;
-        let budget = self.call.cap(backend.budget(), backend.grace(gate));
+        let budget = backend.budget().capped_at(self.call.cutoff());
         if backend.store().is_idle(&Inspect(gate.clone()), budget)? {
             Ok(self.try_each(false)?)
         } else {
@@ -210,11 +210,7 @@ impl Search<'_> {
                     return Err(failure);
                 }
             }
-            // The round at the deadline gets as much extra time as one request would.
-            let grace = client.backend.grace(&member.keys);
-            if let Some(cutoff) = deadline.cutoff
-                && Instant::now() >= cutoff + grace
-            {
+            if self.call.is_out_of_time() {
                 break;
             }
         }

@@ -1,20 +1,22 @@
 //! One blocking call: when it gives up, what cancels it, and the errors that say so.
 
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Select};
 
 use super::deadline::Deadline;
 use super::missing_ttl::MissingTtls;
 use super::notice::Notice;
-use crate::backend::Budget;
+use crate::backend::Timeouts;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Mode;
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock::{self, Deadlock, LockId, Waiting};
 use crate::raw::exit_state::Unfinished;
+use crate::timing::{MAX_OVERRUN, ROLLBACK_TIMEOUT};
 use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
@@ -26,16 +28,11 @@ pub(super) const SET_IS_BUSY: &str = "every mutex of its set is held or has earl
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) deadline: Deadline,
-    /// Whether the application has limited the wait, either for this call or with `max_wait`.
-    ///
-    /// Such a call waits even for a lock that its own thread holds, and times out instead of
-    /// reporting a deadlock. `deadline` cannot decide that, because it also includes the end of a
-    /// job's occurrence, which may be days away.
-    pub(super) has_timeout: bool,
+    timeouts: Timeouts,
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
     pub(super) notice: Notice,
-    pub(super) missing_ttls: MissingTtls,
+    pub(super) missing_ttls: Rc<MissingTtls>,
     /// Makes an exit wait until the call has left its queue.
     _unfinished: Unfinished,
 }
@@ -51,8 +48,8 @@ impl Call {
             deadline.is_immediate = true;
         } else {
             deadline.at = timeout.into_iter().chain(wait.obsolete_at).min();
-            // A timeout that has already passed would leave no time for the first attempt.
-            deadline.cutoff = timeout.filter(|at| *at > now);
+            // Even a timeout that has long passed leaves time for one attempt.
+            deadline.timeout = timeout.map(|at| at.max(now));
         }
         match wait.outages {
             Outages::Limited => {}
@@ -70,24 +67,36 @@ impl Call {
         let signals = client.context.cancellations().chain(own);
         Self {
             deadline,
-            has_timeout: timeout.is_some() && !deadline.is_immediate,
+            timeouts: client.backend.config.timeouts,
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),
-            missing_ttls: MissingTtls::new(deadline.is_immediate),
+            missing_ttls: Rc::default(),
             _unfinished: exit.unfinished.add(),
         }
     }
 
-    /// Caps `budget` at `grace` past the caller's timeout, or at `grace` from now if that has
-    /// already passed.
-    pub(super) fn cap(&self, budget: Budget, grace: Duration) -> Budget {
-        let Some(cutoff) = self.deadline.cutoff else {
-            return budget;
-        };
-        match cutoff.max(Instant::now()).checked_add(grace) {
-            Some(end) => budget.capped_at(end),
-            None => budget,
+    /// Whether the application has limited the wait. Such a call waits even for a lock that its own
+    /// thread holds, and times out instead of reporting a deadlock.
+    pub(super) fn has_timeout(&self) -> bool {
+        self.deadline.timeout.is_some()
+    }
+
+    /// Returns when the call must stop waiting for the server, for a lock that it asks for now.
+    /// That covers every attempt and every rollback, and so bounds the duration of the call.
+    pub(super) fn cutoff(&self) -> Option<Instant> {
+        match self.deadline.timeout {
+            Some(timeout) => timeout.checked_add(MAX_OVERRUN),
+            None if self.deadline.is_immediate => {
+                Some(self.timeouts.budget().deadline() + ROLLBACK_TIMEOUT)
+            }
+            None => None,
         }
+    }
+
+    /// Whether the cutoff is too close to ask for another mutex of a set, and still roll back.
+    pub(super) fn is_out_of_time(&self) -> bool {
+        let timeout = self.deadline.timeout;
+        timeout.is_some_and(|timeout| timeout.elapsed() >= MAX_OVERRUN - ROLLBACK_TIMEOUT)
     }
 
     pub(super) fn check_cancelled(&self) -> Result<()> {
@@ -139,7 +148,7 @@ impl Call {
 
     /// Fails if the current thread holds `lock`, unless the call has a timeout.
     pub(super) fn check_not_held(&self, lock: &LockId, now: BootTime) -> Result<()> {
-        if !self.has_timeout && deadlock::is_held_by_current_thread(lock, now) {
+        if !self.has_timeout() && deadlock::is_held_by_current_thread(lock, now) {
             return Err(self.deadlock_error(Deadlock::AlreadyHeld));
         }
         Ok(())
@@ -176,12 +185,20 @@ impl Call {
     }
 }
 
+/// Returns the cutoff for a rollback that must not keep its caller waiting for long.
+pub(super) fn hurried(cutoff: Option<Instant>) -> Instant {
+    let soon = Instant::now() + ROLLBACK_TIMEOUT;
+    cutoff.map_or(soon, |cutoff| cutoff.min(soon))
+}
+
 fn cancelled() -> Error {
     Error::new(ErrorKind::Cancelled, "the wait was cancelled")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::Client;
 
@@ -206,23 +223,20 @@ mod tests {
         ] {
             let deadline = start(&client, wait).deadline;
             let expected = Some(deadline.started_at + timeout);
-            assert_eq!((deadline.at, deadline.cutoff), (expected, expected));
+            assert_eq!((deadline.at, deadline.timeout), (expected, expected));
         }
         let at = Instant::now() + HOUR;
         let deadline = start(&client, Wait::until(at)).deadline;
-        assert_eq!((deadline.at, deadline.cutoff), (Some(at), Some(at)));
+        assert_eq!((deadline.at, deadline.timeout), (Some(at), Some(at)));
     }
 
     #[test]
-    fn request_is_cut_short_one_grace_period_after_a_nonzero_timeout() {
+    fn cutoff_follows_the_timeout_even_if_that_has_passed() {
         let client = client(100 * HOUR);
         let now = Instant::now();
-        let timeouts = client.inner.backend.config.timeouts;
-        let budget = timeouts.budget_until(now + 10 * HOUR, Duration::MAX);
-        let end = |wait| start(&client, wait).cap(budget, HOUR).deadline();
-        assert_eq!(end(Wait::until(now + 2 * HOUR)), now + 3 * HOUR);
-        assert_eq!(end(Wait::until(now + 20 * HOUR)), budget.deadline());
-        assert_eq!(end(Wait::for_duration(Duration::ZERO)), budget.deadline());
-        assert_eq!(end(Wait::immediate()), budget.deadline());
+        let call = start(&client, Wait::until(now + HOUR));
+        assert_eq!(call.cutoff(), Some(now + HOUR + MAX_OVERRUN));
+        let call = start(&client, Wait::until(now));
+        assert_eq!(call.cutoff(), Some(call.deadline.started_at + MAX_OVERRUN));
     }
 }

@@ -7,7 +7,6 @@ use super::retry::Retry;
 use crate::backend::Budget;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::Mode;
-use crate::timing::FINAL_REQUEST_TIMEOUT;
 use crate::wait::Wait;
 
 const MIN_DELAY: Duration = Duration::from_millis(5);
@@ -26,7 +25,7 @@ impl RawLock {
         let result = self.run(call, |call| {
             let attempt = |_| {
                 call.check_cancelled()?;
-                let budget = call.cap(self.client.backend.budget(), FINAL_REQUEST_TIMEOUT);
+                let budget = self.client.backend.budget().capped_at(call.cutoff());
                 Ok(attempt(budget)?)
             };
             let busy = || still_waiting(call.deadline.is_immediate);

@@ -10,9 +10,9 @@ pub(super) struct Deadline {
     pub(super) is_immediate: bool,
     /// When the wait times out, if ever.
     pub(super) at: Option<Instant>,
-    /// The time after which a request in flight gets only a short grace period. It is `None`
-    /// without a timeout, and also for a zero timeout, which gets one full attempt.
-    pub(super) cutoff: Option<Instant>,
+    /// Like `at`, but only if the application has limited the wait, for this call or with
+    /// `max_wait`. `at` also includes the end of a job's occurrence, which may be days away.
+    pub(super) timeout: Option<Instant>,
     /// How long the servers may be unavailable. `None` is unlimited.
     pub(super) max_outage: Option<Duration>,
     /// Replaces `max_outage` until the servers have replied once, because their address may simply
@@ -27,7 +27,7 @@ impl Deadline {
             started_at,
             is_immediate: false,
             at: None,
-            cutoff: None,
+            timeout: None,
             max_outage: Some(max_outage),
             max_outage_before_contact: Some(max_outage),
         }

@@ -134,7 +134,14 @@ impl RawLock {
     }
 
     /// Names the lock in the `error` of an acquire, and emits it as an event.
-    pub(super) fn report_failure(&self, error: Error, call: &Call) -> Error {
+    pub(super) fn report_failure(&self, mut error: Error, call: &Call) -> Error {
+        // A key without a TTL never becomes free, so a caller that skips a busy lock would skip its
+        // work forever.
+        if error.is_busy()
+            && let Some(conflict) = call.missing_ttls.conflict()
+        {
+            error = conflict;
+        }
         let error = error.or_about(self.subject());
         self.client.context.telemetry.emit(Event {
             name: self.name.clone(),

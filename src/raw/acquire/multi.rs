@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use crossbeam_channel::Receiver;
 
-use super::call::Call;
+use super::call::{Call, hurried};
 use super::lock::RawLock;
 use crate::error::{ErrorKind, Result};
 use crate::protocol::{Mode, MutexClaim};
 use crate::raw::guard::RawGuard;
 use crate::raw::lease::Lease;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
-use crate::timing::FINAL_REQUEST_TIMEOUT;
 use crate::util::signal::Signal;
 use crate::wait::Wait;
 
@@ -42,10 +41,13 @@ impl RawMultiGuard {
         call.cancellations.push(all.ended.clone());
         locks[0].run(call, |call| {
             for (lock, request) in locks.iter().zip(requests) {
+                let mut cutoff = call.cutoff();
                 if let Err(error) = all.add(lock, request, call) {
                     let error = lock.report_failure(error, call);
-                    let budget = call.cap(lock.client.backend.budget(), FINAL_REQUEST_TIMEOUT);
-                    let _ = all.release_all(|guard| guard.rollback_by(Some(budget.deadline())));
+                    if error.kind() == ErrorKind::Cancelled {
+                        cutoff = Some(hurried(cutoff));
+                    }
+                    let _ = all.release_all(|guard| guard.rollback_by(cutoff));
                     return Err(error);
                 }
             }
@@ -55,6 +57,9 @@ impl RawMultiGuard {
 
     /// Acquires one more lock, and checks that the earlier ones are still held.
     fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
+        if call.is_out_of_time() {
+            return Err(call.busy_error("the other mutexes of its set took too long"));
+        }
         let ended = self.ended.clone();
         match lock.acquire(request, MutexClaim, Queueing::Server, call, ended) {
             Ok(Admission::Granted(guard)) => {
@@ -105,11 +110,7 @@ impl RawMultiGuard {
     fn release_all(self, release: impl Fn(RawGuard) -> Result<()>) -> Result<()> {
         let guards = self.guards.into_iter();
         let errors = guards.filter_map(|guard| release(guard).err());
-        let most_serious = errors.min_by_key(|error| match error.kind() {
-            ErrorKind::Lost => 0,
-            ErrorKind::Indeterminate => 1,
-            _ => 2,
-        });
+        let most_serious = errors.min_by_key(|error| !error.is_lost());
         match most_serious {
             Some(error) => Err(error),
             None => Ok(()),

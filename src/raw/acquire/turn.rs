@@ -9,7 +9,7 @@ use crate::raw::client::ClientInner;
 use crate::raw::local_queue::{Position, Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition};
 
-/// Blocks until the current thread is the head of the lock's local queue.
+/// Blocks until the current thread is the head of the lock's local queue, or has no time to wait.
 pub(super) fn wait_for_turn(
     client: &ClientInner,
     request: &AcquireRequest,
@@ -21,7 +21,7 @@ pub(super) fn wait_for_turn(
         return Ok(turn);
     }
     if call.deadline.is_immediate {
-        return share_outcome(client, request, call);
+        return overtake(client, request, call, false);
     }
     let lock = client.lock_id(&request.keys);
     let now = client.context.clock.now();
@@ -39,36 +39,28 @@ pub(super) fn wait_for_turn(
     if let Some(turn) = position.leave() {
         return Ok(turn);
     }
-    if error.is_busy() && !has_seen_contention {
-        return share_outcome(client, request, call);
+    if error.is_busy() {
+        return overtake(client, request, call, has_seen_contention);
     }
     Err(error)
 }
 
-/// Ends a call that has no time to wait for the lock, with the outcome of the head's request.
-///
-/// A thread ahead of this one does not prove that the lock is busy, because it may be waiting for
-/// an unresponsive server. Asking the server directly would overtake the queue, so this waits for
-/// the head's request as if it were its own. If the queue empties first, it takes the turn.
-fn share_outcome(client: &ClientInner, request: &AcquireRequest, call: &Call) -> Result<Turn> {
-    let keys = &request.keys;
-    let grace = client.backend.grace(keys);
-    let until = call.deadline.cutoff.map(|cutoff| cutoff + grace);
-    loop {
-        match call.recv(&client.local_queues.observe(&keys.lock), until)? {
-            Some(Status::Held | Status::Refused(_)) => {
-                return Err(call.busy_error(CONTENDED_LOCALLY));
-            }
-            Some(Status::Failing(outage)) => return Err(outage.error),
-            None if until.is_some_and(|until| Instant::now() >= until) => {
-                return Err(client.backend.store().unresponsive_error(keys));
-            }
-            None => {}
-        }
-        if let Some(turn) = client.local_queues.try_enter(&keys.lock) {
-            return Ok(turn);
-        }
+/// Lets a call that has no time to wait make an attempt of its own, unless the lock is known to be
+/// busy. A thread ahead of it proves nothing, because that may be waiting for an unresponsive
+/// server, with a timeout of its own.
+fn overtake(
+    client: &ClientInner,
+    request: &AcquireRequest,
+    call: &Call,
+    has_waited: bool,
+) -> Result<Turn> {
+    if client.local_queues.is_busy(&request.keys.lock) {
+        return Err(call.busy_error(CONTENDED_LOCALLY));
     }
+    Ok(Turn {
+        has_waited,
+        ..Turn::unqueued()
+    })
 }
 
 /// Blocks until the thread becomes the head, and returns the lock if it was handed off.
@@ -100,8 +92,8 @@ fn wait_for_promotion(
         // never have begun, so a limit that was reached while sleeping is computed again first.
         if give_up_at.is_some_and(|at| at <= now) {
             return Err(match outage {
-                Some(outage) => outage.error,
-                None => call.busy_error(CONTENDED_LOCALLY),
+                Some(outage) if !call.deadline.has_passed(now) => outage.error,
+                _ => call.busy_error(CONTENDED_LOCALLY),
             });
         }
         call.notice.emit_if_due(client, &request.keys, reason);

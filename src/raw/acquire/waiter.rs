@@ -27,7 +27,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY};
+use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY, hurried};
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
 use crate::backend::{
@@ -42,13 +42,15 @@ use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
 use crate::raw::local_queue::{Outage, Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
-use crate::timing::{FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK};
+use crate::timing::{FAST_POLL_INTERVAL, MAX_BLOCK};
 
 pub(super) struct Waiter<'a, C: Claim> {
     client: &'a ClientInner,
     request: &'a AcquireRequest,
     call: &'a Call,
     turn: &'a Turn,
+    /// When every attempt and every rollback must have ended.
+    cutoff: Option<Instant>,
     command: Acquire<C>,
     retry: Retry<'a>,
     acquirer: Box<dyn Acquirer<C> + 'a>,
@@ -93,6 +95,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             request,
             call,
             turn,
+            cutoff: call.cutoff(),
             command: Acquire {
                 keys: request.keys.clone(),
                 owner,
@@ -118,14 +121,14 @@ impl<'a, C: Claim> Waiter<'a, C> {
     pub(super) fn run(mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
         let result = self.poll();
         match &result {
-            Ok(_) => self.turn.report(Status::Held),
+            Ok(_) => {
+                self.call.missing_ttls.forget(&self.request.keys);
+                self.turn.report(Status::Held);
+            }
             // Without a rollback, a grant whose reply was lost would keep everybody out for a TTL.
             // A place in the queue would delay the next waiter, because the server reserves the
             // lock for the head of the queue.
-            Err(failure) => {
-                let is_cancelled = failure.error.kind() == ErrorKind::Cancelled;
-                self.roll_back(self.rollback_timeout(is_cancelled));
-            }
+            Err(_) => self.roll_back(),
         }
         result
     }
@@ -134,7 +137,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let clock = &self.client.context.clock;
         let lease = self.request.options.lease;
         loop {
-            let budget = self.budget(lease.max_round_trip());
+            let budget = self.budget();
             let blocks = self.block == Block::Ready;
             let sent_at = clock.now();
             let reply = self.send(budget);
@@ -254,11 +257,11 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let delay = match action {
             Action::Pause(delay) => delay,
             Action::Restart(delay) => {
-                self.restart(self.rollback_timeout(false));
+                self.restart();
                 delay
             }
             Action::RestartNow => {
-                self.restart(self.request.options.lease.max_round_trip());
+                self.restart();
                 return Ok(());
             }
             Action::GiveUp(reason) => return Err(self.retry.give_up(reason, || self.busy_error())),
@@ -273,13 +276,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
-    /// Returns the outage to report to the threads behind this one. A request that this call's
-    /// timeout has cut short does not count, because theirs may have enough time.
+    /// Returns the outage to report to the threads behind this one.
     fn outage(&self) -> Option<Outage> {
-        let cutoff = self.call.deadline.cutoff;
-        if cutoff.is_some_and(|cutoff| Instant::now() >= cutoff) {
-            return None;
-        }
         let since = self.retry.state.outage_start()?;
         let error = self.retry.outage.as_ref()?.error.clone();
         Some(Outage { since, error })
@@ -363,10 +361,10 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Whether this waiter could send its claim in advance, once it is at the head of the queue.
     fn can_block_now(&self) -> bool {
         let lease = self.request.options.lease;
-        let timeout = self.budget(lease.max_round_trip()).io_timeout();
+        let timeout = self.budget().capped_at(self.call.deadline.at).io_timeout();
         self.block == Block::Unused
             && self.client.backend.favors_blocking(&self.request.keys)
-            && can_afford_block(lease, timeout.saturating_sub(self.grace()))
+            && can_afford_block(lease, timeout)
     }
 
     /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
@@ -381,7 +379,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         if !is_ready || !self.can_block_now() {
             return false;
         }
-        let budget = self.budget(self.request.options.lease.max_round_trip());
+        let budget = self.budget();
         if !self.acquirer.prepare_to_block(&self.request.keys, budget) {
             return false;
         }
@@ -419,8 +417,8 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// 3. The rollback arrives, finds that ID in the lock, and frees it.
     ///
     /// Another caller could then acquire the lock while this one still trusts its lease.
-    fn restart(&mut self, timeout: Duration) {
-        self.roll_back(timeout);
+    fn restart(&mut self) {
+        self.roll_back();
         self.delivery = Delivery::NotApplied;
         self.command.claim.on_abandon(self.command.owner);
         self.command.owner = Owner::generate(self.request.mode);
@@ -431,7 +429,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Removes whatever the current owner ID may have left on the server.
-    fn roll_back(&mut self, timeout: Duration) {
+    fn roll_back(&mut self) {
         if self.delivery == Delivery::NotApplied {
             return;
         }
@@ -440,7 +438,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             owner: self.command.owner,
         });
         let store = self.client.backend.store();
-        let result = store.clean_up(&rollback, self.budget(timeout));
+        let result = store.clean_up(&rollback, self.rollback_budget());
         // After a transient failure, even a confirmed rollback may have overtaken the request:
         //
         // 1. The request is delayed in the network, and times out.
@@ -458,25 +456,23 @@ impl<'a, C: Claim> Waiter<'a, C> {
         }
     }
 
-    /// Starts the budget for one request, which may outlast the caller's deadline only briefly.
-    fn budget(&self, max_round_trip: Duration) -> Budget {
+    /// Starts the budget for one attempt.
+    fn budget(&self) -> Budget {
         let timeouts = self.client.backend.config.timeouts;
-        self.call
-            .cap(timeouts.budget_within(max_round_trip), self.grace())
+        let max_round_trip = self.request.options.lease.max_round_trip();
+        timeouts
+            .budget_within(max_round_trip)
+            .capped_at(self.cutoff)
     }
 
-    fn grace(&self) -> Duration {
-        self.client.backend.grace(&self.request.keys)
-    }
-
-    /// During an outage, the rollback is unlikely to succeed in the foreground. A cancelled call
-    /// waits all the same, because its program is probably shutting down, and may exit before the
-    /// background worker has sent anything.
-    fn rollback_timeout(&self, is_cancelled: bool) -> Duration {
-        if is_cancelled || self.retry.outage.is_none() {
-            FINAL_REQUEST_TIMEOUT.max(self.grace())
+    /// Starts the budget for a rollback. During an outage, it is unlikely to succeed soon, and a
+    /// cancelled caller does not want to wait.
+    fn rollback_budget(&self) -> Budget {
+        let budget = self.client.backend.budget();
+        if self.retry.outage.is_some() || self.call.check_cancelled().is_err() {
+            budget.capped_at(hurried(self.cutoff))
         } else {
-            self.grace()
+            budget.capped_at(self.cutoff)
         }
     }
 
@@ -536,7 +532,7 @@ mod tests {
     use crate::protocol::LockKind;
     use crate::protocol::MutexClaim;
     use crate::raw::RawLock;
-    use crate::timing::{MIN_GRACE, POLL_INTERVAL};
+    use crate::timing::{MAX_OVERRUN, POLL_INTERVAL, ROLLBACK_TIMEOUT};
     use crate::{Client, Wait};
 
     #[test]
@@ -584,20 +580,20 @@ mod tests {
     }
 
     #[test]
-    fn rollback_gets_extra_time_unless_an_outage_ended_the_wait() -> Result<()> {
+    fn rollback_is_hurried_during_an_outage() -> Result<()> {
         with_waiter(Wait::default(), |mut waiter| {
-            assert_eq!(waiter.rollback_timeout(false), FINAL_REQUEST_TIMEOUT);
+            assert!(waiter.rollback_budget().began_with_full_io_timeout());
             waiter.retry.outage = Some(Error::unavailable("outage").into());
-            assert_eq!(waiter.rollback_timeout(false), MIN_GRACE);
-            assert_eq!(waiter.rollback_timeout(true), FINAL_REQUEST_TIMEOUT);
+            assert!(waiter.rollback_budget().remaining() <= ROLLBACK_TIMEOUT);
         })
     }
 
     #[test]
-    fn request_gets_only_the_grace_period_after_the_timeout() -> Result<()> {
-        with_waiter(Duration::from_nanos(1).into(), |waiter| {
-            let budget = waiter.budget(Duration::MAX);
-            assert!(budget.io_timeout() <= MIN_GRACE + Duration::from_nanos(1));
+    fn attempt_and_rollback_share_the_time_after_the_timeout() -> Result<()> {
+        with_waiter(Duration::ZERO.into(), |waiter| {
+            let cutoff = waiter.call.deadline.started_at + MAX_OVERRUN;
+            assert_eq!(waiter.budget().deadline(), cutoff);
+            assert_eq!(waiter.rollback_budget().deadline(), cutoff);
         })
     }
 

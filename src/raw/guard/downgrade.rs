@@ -51,11 +51,13 @@ impl RawGuard {
     /// Like [`release`](Self::release), but passes the lease on to `reader`.
     fn release_to(&mut self, reader: &Holder) -> Ending {
         let release_writer = self.unlock_command(None);
-        let unjoined = self.join_watchdog(self.join_timeout(None));
+        let budget = self.client.backend.budget();
+        let unjoined = self.join_watchdog(budget.io_timeout());
         let state = &self.lease.state;
         let backend = &self.client.backend;
         if let Err(lost) = state.finish(LossReason::Downgraded) {
-            return self.free_lost(release_writer, unjoined, lost);
+            self.free_lost(release_writer, unjoined, budget);
+            return Ending::AlreadyLost(lost);
         }
         if unjoined.is_some() {
             return self.defer(release_writer, unjoined, self.unresponsive());
@@ -65,7 +67,7 @@ impl RawGuard {
             writer: state.owner(),
             reader: reader.clone(),
         };
-        match backend.execute(&command, backend.budget()) {
+        match backend.execute(&command, budget) {
             // A downgrade is not a cleanup, and is not repeated after a failover.
             Ok(ownership) => self.conclude(release_writer, Ok(ownership), Hazard::None),
             Err(failure) => {
@@ -73,7 +75,7 @@ impl RawGuard {
                 let background = &self.client.background;
                 background.submit(release_writer, None);
                 background.submit(self.rollback_command(reader.owner), None);
-                Ending::Deferred(failure.into_write_error())
+                Ending::Unconfirmed(failure.into_write_error())
             }
         }
     }

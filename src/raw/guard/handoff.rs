@@ -61,6 +61,7 @@ fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
     if since_grant >= window || acquisition.handoffs >= MAX_HANDOFFS {
         return false;
     }
-    // The next thread's watchdog needs time to start and renew the lease.
-    lease.remaining() > ttl / 2
+    // No renewal may be due. One that was in flight during the release may have found the lease
+    // revoked, and the next thread would not hear of that.
+    lease.remaining() > ttl * 2 / 3
 }

@@ -19,10 +19,10 @@ use std::{fmt, mem};
 use super::client::ClientHandle;
 use super::deadlock;
 use super::exit_state::Unfinished;
-use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
+use super::lease::{Lease, LeaseState, Registrations, Watchdog, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use crate::backend::{Budget, Failure, FollowUp, Hazard, Origin, follow_up};
+use crate::backend::{Budget, Cause, Failure, FollowUp, Hazard, Origin, follow_up};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Ownership, Release, Rollback};
 use crate::telemetry::EventKind;
@@ -48,9 +48,10 @@ enum Ending {
     AlreadyLost(Error),
     /// The server no longer had the lease.
     Revoked,
-    /// The background worker has taken over.
-    Deferred(Error),
-    /// The server rejected the script, and would do so again.
+    /// The lease was valid when the release began, but the server has not confirmed the release.
+    /// If the lock may still be there, the background worker has taken over.
+    Unconfirmed(Error),
+    /// The server rejected the script and would do so again, or a Redlock node has lost its vote.
     Failed(Error),
 }
 
@@ -126,7 +127,7 @@ impl RawGuard {
     /// Releases the lock, and records the `reason` why the run of a job has failed.
     pub(crate) fn unlock_with(mut self, reason: Option<String>) -> Result<()> {
         let ending = self.release(self.unlock_command(reason), None);
-        self.lease.delay_error(self.report(ending))
+        self.lease.delay_error(self.report_release(ending))
     }
 
     /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
@@ -147,22 +148,30 @@ impl RawGuard {
             self.release_command(outcome, Duration::ZERO)
         };
         let ending = self.release(command, cutoff);
-        self.report(ending)
+        self.report_release(ending)
     }
 
     /// Frees the lock with `command`. Whatever is unfinished at `cutoff` is deferred.
     fn release(&mut self, command: Cleanup, cutoff: Option<Instant>) -> Ending {
         let _unfinished = self.begin_release();
+        let budget = self.budget(cutoff);
 
-        // 1. Join the watchdog, so that no renewal follows the release.
-        let unjoined = self.join_watchdog(self.join_timeout(cutoff));
+        // 1. End the lease, so that nobody in this process trusts it any longer. The critical
+        //    section has ended, so it does not matter if the lease expires during the next steps.
+        let watchdog = self.stop_watchdog();
+        let finished = self.lease.state.finish(LossReason::Released);
 
-        // 2. End the lease, so that nobody in this process trusts it any longer.
-        let mut queue_head = match self.lease.state.finish(LossReason::Released) {
+        // 2. Join the watchdog, so that no renewal follows the release.
+        let unjoined = watchdog.and_then(|watchdog| watchdog.join(budget.io_timeout()));
+        let mut queue_head = match finished {
             Ok(queue_head) => queue_head,
-            Err(lost) => return self.free_lost(command, unjoined, lost),
+            Err(lost) => {
+                self.free_lost(command, unjoined, budget);
+                return Ending::AlreadyLost(lost);
+            }
         };
         if unjoined.is_some() {
+            self.record_timeout(budget);
             return self.defer(command, unjoined, self.unresponsive());
         }
 
@@ -176,14 +185,32 @@ impl RawGuard {
         {
             return Ending::HandedOff;
         }
-        let Some(budget) = self.budget(cutoff) else {
-            // No time is left, or the server is known to be unresponsive.
+        self.send(command, budget)
+    }
+
+    /// Makes one attempt at `command`, and defers it if that fails or no time is left.
+    fn send(&self, command: Cleanup, budget: Budget) -> Ending {
+        if budget.remaining().is_zero() {
             return self.defer(command, None, self.unresponsive());
-        };
+        }
         let store = self.client.backend.store();
         let reply = store.clean_up(&command, budget);
+        if matches!(&reply, Err(failure) if failure.cause == Cause::TimedOut) {
+            self.record_timeout(budget);
+        }
+        let is_missing = match &reply {
+            Ok(ownership) => *ownership == Ownership::NotHeld,
+            Err(failure) => failure.cause == Cause::LostVote,
+        };
         let hazard = store.release_hazard(command.keys());
-        self.conclude(command, reply, hazard)
+        let ending = self.conclude(command, reply, hazard);
+        // The release may have waited in a frozen server until the lease expired there. A missing
+        // lease then says nothing about the critical section, which ended earlier.
+        if is_missing && self.lease.state.remaining().is_zero() {
+            let message = "the lease expired before the server confirmed its release";
+            return Ending::Unconfirmed(Error::new(ErrorKind::Indeterminate, message));
+        }
+        ending
     }
 
     /// Makes an exit wait for this release, which makes it unnecessary to shorten the lease.
@@ -200,69 +227,64 @@ impl RawGuard {
         release
     }
 
-    /// Stops the watchdog, and returns its thread if it is still in a renewal after `timeout`.
-    fn join_watchdog(&mut self, timeout: Duration) -> Option<JoinHandle<()>> {
-        let watchdog = self.watchdog.take().expect("a guard is released once");
+    /// Tells the watchdog to stop, and returns it if there is one to join.
+    fn stop_watchdog(&mut self) -> Option<Watchdog> {
+        let slot = self.watchdog.take().expect("a guard is released once");
         if self.client.context.is_forked() {
             // The watchdog belongs to the parent, and its state may be locked forever.
-            mem::forget((watchdog, self.lease.state.clone()));
+            mem::forget((slot, self.lease.state.clone()));
             return None;
         }
-        let unjoined = watchdog.stop_and_join(timeout);
-        let backend = &self.client.backend;
-        // A renewal that outlasts a full timeout shows that the server is unresponsive, which
-        // spares the next guard the same wait. The watchdog of a lost lease shows nothing, because
-        // it may be in the logger rather than in a renewal.
-        if unjoined.is_some() && timeout >= backend.config.timeouts.io && self.lease.is_held() {
-            backend.record_timeout(&self.lease.state.request.keys);
-        }
-        unjoined
+        slot.stop()
     }
 
-    /// Returns how long to wait for a renewal that is in flight.
-    fn join_timeout(&self, cutoff: Option<Instant>) -> Duration {
-        match self.budget(cutoff) {
-            Some(budget) => budget.io_timeout(),
-            None => Duration::ZERO,
-        }
+    /// Stops the watchdog, and returns its thread if it is still in a renewal after `timeout`.
+    fn join_watchdog(&mut self, timeout: Duration) -> Option<JoinHandle<()>> {
+        self.stop_watchdog()?.join(timeout)
     }
 
-    /// Returns `None` if there is no time left, or if the server is unresponsive. Dropping many
-    /// guards then costs only one timeout.
-    fn budget(&self, cutoff: Option<Instant>) -> Option<Budget> {
+    /// Starts the budget that the join and the script share. It is empty if the server is known to
+    /// be unresponsive, so that dropping many guards costs only one timeout.
+    fn budget(&self, cutoff: Option<Instant>) -> Budget {
         let backend = &self.client.backend;
         let keys = &self.lease.state.request.keys;
-        if self.client.context.is_forked() || backend.store().is_unresponsive(keys, Instant::now())
-        {
-            return None;
+        let now = Instant::now();
+        if self.client.context.is_forked() || backend.store().is_unresponsive(keys, now) {
+            return backend.budget().capped_at(now);
         }
-        let mut budget = backend.budget();
-        if let Some(cutoff) = cutoff {
-            budget = budget.capped_at(cutoff);
-        }
-        if budget.remaining().is_zero() {
-            return None;
-        }
-        Some(budget)
+        backend.budget().capped_at(cutoff)
     }
 
-    /// Frees a lost lock in the background. The server may still have the lease, for example if
-    /// only its replies were lost.
+    /// Marks the server as unresponsive, unless `budget` was too short to prove that.
+    fn record_timeout(&self, budget: Budget) {
+        if budget.began_with_full_io_timeout() {
+            let keys = &self.lease.state.request.keys;
+            self.client.backend.record_timeout(keys);
+        }
+    }
+
+    /// Frees a lost lock, which the server may still have.
     ///
     /// The critical section has outlasted its lease, so the release reports a crash. The next
     /// holder then checks the work, as it would if the lease had simply expired.
-    fn free_lost(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, lost: Error) -> Ending {
+    fn free_lost(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, budget: Budget) {
+        // After a fork, the lock still belongs to the parent.
+        if self.client.context.is_forked() {
+            return;
+        }
         let state = &self.lease.state;
         let crash = Outcome::Crashed(Crash::Expired(state.acquisition.holder.clone()));
         let command = match command {
             Cleanup::Release(_) => self.release_command(crash, state.mandatory_cooldown()),
             Cleanup::Rollback(_) => command,
         };
-        // After a fork, the lock still belongs to the parent.
-        if !self.client.context.is_forked() {
+        // A lease that was given up early still keeps others waiting, and the program may be about
+        // to exit. One that is past its deadline is not worth waiting for the server.
+        if unjoined.is_none() && !state.remaining().is_zero() {
+            let _ = self.send(command, budget);
+        } else {
             self.client.background.submit(command, unjoined);
         }
-        Ending::AlreadyLost(lost)
     }
 
     /// Leaves `command` to the background worker, which first joins the watchdog if it is
@@ -270,7 +292,7 @@ impl RawGuard {
     fn defer(&self, command: Cleanup, unjoined: Option<JoinHandle<()>>, cause: Error) -> Ending {
         self.client.background.submit(command, unjoined);
         let hint = "the release is retried in the background; failing that, the lease expires";
-        Ending::Deferred(cause.with_delivery(Delivery::MaybeApplied).with_hint(hint))
+        Ending::Unconfirmed(cause.with_delivery(Delivery::MaybeApplied).with_hint(hint))
     }
 
     /// Turns the `reply` to `command` into an ending, and hands the command to the background
@@ -292,12 +314,28 @@ impl RawGuard {
                     Ownership::NotHeld => Ending::Revoked,
                 }
             }
-            Err(failure) if is_done => Ending::Failed(failure.into_write_error()),
-            Err(failure) => self.defer(command, None, failure.error),
+            Err(failure) if failure.cause == Cause::LostVote => {
+                self.client.background.submit(command, None);
+                Ending::Failed(failure.into_write_error())
+            }
+            Err(failure) if !is_done => self.defer(command, None, failure.error),
+            // A retry has found the lock gone, which its own first attempt may have done.
+            Err(failure) if failure.error.kind() == ErrorKind::Indeterminate => {
+                Ending::Unconfirmed(failure.into_write_error())
+            }
+            Err(failure) => Ending::Failed(failure.into_write_error()),
         }
     }
 
-    /// Emits the event for `ending`, and returns what the caller learns of it.
+    /// Like [`report`](Self::report), but an unconfirmed release is a success. The critical section
+    /// was protected to its end, and a caller that saw an error would repeat its work.
+    fn report_release(&self, ending: Ending) -> Result<()> {
+        let is_unconfirmed = matches!(ending, Ending::Unconfirmed(_));
+        let result = self.report(ending);
+        if is_unconfirmed { Ok(()) } else { result }
+    }
+
+    /// Emits the event for `ending`, and fails unless the release has been confirmed.
     fn report(&self, ending: Ending) -> Result<()> {
         let state = &self.lease.state;
         // A loss was reported when it was detected.
@@ -319,7 +357,7 @@ impl RawGuard {
             Ending::Released | Ending::HandedOff => Ok(()),
             Ending::AlreadyLost(lost) => Err(lost),
             Ending::Revoked => Err(self.lease.state.lost(LossReason::Revoked)),
-            Ending::Deferred(error) | Ending::Failed(error) => {
+            Ending::Unconfirmed(error) | Ending::Failed(error) => {
                 Err(error.about(self.lease.subject()))
             }
         }

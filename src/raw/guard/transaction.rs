@@ -1,11 +1,12 @@
 //! Retries a fenced transaction for as long as that is safe.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use redis::{FromRedisValue, Pipeline};
 
-use crate::backend::{Commit, Failure};
+use crate::backend::{Commit, CommitDeadline, Failure};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Fence, Transaction};
 use crate::raw::lease::{Lease, LeaseState};
@@ -54,6 +55,7 @@ fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipel
     let backend = first.backend()?;
     let max_outage = first.policy().max_outage();
     let give_up_at = Instant::now() + max_outage;
+    let cancellations: Vec<_> = first.context.cancellations().map(Arc::as_ref).collect();
     let mut backoff = RETRY_DELAY;
     let mut last_error = None;
     loop {
@@ -64,12 +66,15 @@ fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipel
             return Err(error);
         }
         // Giving up on the `EXEC` of a write ends the leases, so it is awaited while they last.
-        let mut await_until = Instant::now();
+        let mut deadline = CommitDeadline {
+            at: Instant::now(),
+            cancellations: &cancellations,
+        };
         if access == Access::Write {
             let remaining = leases.iter().map(|lease| lease.remaining());
-            await_until += remaining.fold(max_outage, Ord::min);
+            deadline.at += remaining.fold(max_outage, Ord::min);
         }
-        let failure = match backend.transact(&transaction, await_until) {
+        let failure = match backend.transact(&transaction, deadline) {
             Ok(Commit::Committed(results)) => return transaction.decode(results),
             Ok(Commit::NotHeld(index)) => {
                 return Err(leases[index].state.lose(LossReason::Revoked));

@@ -22,7 +22,7 @@ pub(super) use self::registry::LeaseRegistry;
 pub(super) use self::shorten::shorten_in_background;
 pub(super) use self::state::{LeaseContext, LeaseState, Registrations};
 pub(crate) use self::watchdog::Starter;
-pub(super) use self::watchdog::WatchdogSlot;
+pub(super) use self::watchdog::{Watchdog, WatchdogSlot};
 use crate::backend::Failure;
 use crate::error::{Error, ErrorKind, LossReason, Result, Subject};
 use crate::fencing::FencingToken;
@@ -299,9 +299,9 @@ impl Lease {
 
     /// Gives up the lock, and tells the next holder that the work was left unfinished.
     ///
-    /// The lease counts as lost from now on, and is no longer renewed. When you drop the guard, the
-    /// lock is freed [in the background](crate::Client::flush), and the next holder sees
-    /// [`Predecessor::Abandoned`], just as it would after a crash.
+    /// The lease counts as lost from now on, and is no longer renewed. Dropping the guard releases
+    /// the lock as usual, but the next holder sees [`Predecessor::Abandoned`], just as it would
+    /// after a crash.
     ///
     /// This has no effect if the lease has already ended.
     ///

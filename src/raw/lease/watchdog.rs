@@ -42,7 +42,7 @@ const STARTER_INTERVAL: Duration = Duration::from_millis(5);
 /// Timers stop while the machine is suspended but leases do not, so sleeps are capped.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
-struct Watchdog {
+pub(crate) struct Watchdog {
     /// Wakes the thread, and withdraws a renewal that is still waiting for a connection.
     stop: Arc<Signal>,
     thread: JoinHandle<()>,
@@ -76,9 +76,8 @@ impl Watchdog {
         })
     }
 
-    /// Returns the thread if it has not finished within `timeout`.
-    fn stop_and_join(self, timeout: Duration) -> Option<JoinHandle<()>> {
-        self.stop.send();
+    /// Joins the thread, or returns it if it is still in a renewal after `timeout`.
+    pub(crate) fn join(self, timeout: Duration) -> Option<JoinHandle<()>> {
         if self.finished.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
             return Some(self.thread);
         }
@@ -304,8 +303,12 @@ impl WatchdogSlot {
         let mut state = self.0.lock();
         // If this finds the lease expired, the logger must run elsewhere. Blocking the starter
         // would leave every later lock of the client without a watchdog.
+        //
+        // During an exit, a lost lease gets its watchdog too. The exit may have found the lease
+        // still held, and left it to the watchdog to shorten it.
         if let SlotState::Pending(lease) = &*state
-            && lease.check_with(Telemetry::report_deferred).is_ok()
+            && (lease.check_with(Telemetry::report_deferred).is_ok()
+                || lease.context.exit.has_begun())
         {
             *state = SlotState::Running(Watchdog::spawn(lease.clone(), self.clone())?);
         } else {
@@ -314,12 +317,11 @@ impl WatchdogSlot {
         Ok(())
     }
 
-    /// Stops and joins the watchdog, or prevents it from being spawned. Returns the thread instead
-    /// if it is still in a renewal after `timeout`.
-    pub(crate) fn stop_and_join(&self, timeout: Duration) -> Option<JoinHandle<()>> {
-        // The slot is unlocked before the join, because the thread locks it as it finishes.
+    /// Tells the watchdog to stop and returns it, or else prevents it from being spawned.
+    pub(crate) fn stop(&self) -> Option<Watchdog> {
         let watchdog = self.0.lock().stop()?;
-        watchdog.stop_and_join(timeout)
+        watchdog.stop.send();
+        Some(watchdog)
     }
 }
 

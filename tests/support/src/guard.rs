@@ -4,8 +4,9 @@ use std::fmt::Debug;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use crossbeam_channel::{RecvTimeoutError, TryRecvError};
-use leasehold::{Lease, Predecessor, Result};
+use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError, unbounded};
+use leasehold::telemetry::EventKind;
+use leasehold::{Error, Lease, Predecessor, Result};
 
 use crate::prelude::*;
 
@@ -138,4 +139,45 @@ pub fn drop_while_panicking<T>(value: T) {
         let _value = value;
         resume_unwind(Box::new(()));
     }));
+}
+
+/// Asserts that `release` succeeds, although the server does not confirm it.
+#[track_caller]
+pub fn assert_unconfirmed(client: &Client, release: impl FnOnce() -> Result<()>) {
+    assert_eq!(count_release_errors(client, release), 1);
+}
+
+/// Asserts that `release` succeeds, and that the server confirms it.
+#[track_caller]
+pub fn assert_confirmed(client: &Client, release: impl FnOnce() -> Result<()>) {
+    assert_eq!(count_release_errors(client, release), 0);
+}
+
+#[track_caller]
+fn count_release_errors(client: &Client, release: impl FnOnce() -> Result<()>) -> u64 {
+    let before = client.metrics().release_errors;
+    release().unwrap();
+    client.metrics().release_errors - before
+}
+
+/// Receives the error of each `ReleaseFailed` event of a client.
+pub struct FailedReleases(Receiver<Error>);
+
+impl FailedReleases {
+    pub fn observe(builder: ClientBuilder) -> (Client, FailedReleases) {
+        let (sender, errors) = unbounded();
+        let builder = builder.observer(move |event| {
+            if let EventKind::ReleaseFailed(error) = event.kind() {
+                let _ = sender.send(error.clone());
+            }
+        });
+        (builder.build().unwrap(), FailedReleases(errors))
+    }
+
+    /// Asserts that the next error contains `text`.
+    #[track_caller]
+    pub fn expect(&self, text: &str) {
+        let error = self.0.recv_timeout(TIMEOUT).expect("no release failed");
+        assert!(error.to_string().contains(text), "no {text:?} in: {error}");
+    }
 }

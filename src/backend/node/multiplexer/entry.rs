@@ -132,12 +132,12 @@ impl Entry {
     /// Returns how soon this request needs a dead connection to be replaced. `Duration::MAX` leaves
     /// that to the configured timeouts.
     ///
-    /// The budget of a cleanup limits only how long its caller waits. If it limited the connection
-    /// too, the hurried rollback of a caller that gives up would close it for everyone.
+    /// Only renewals may close the connection early, because the others on it can be resent. An
+    /// acquire cannot, so on the other multiplexer, a caller with less time only stops waiting.
     pub(super) fn max_round_trip(&self) -> Duration {
         match self.route {
-            Route::Main | Route::Renewals => self.request.budget.max_round_trip,
-            Route::Polls | Route::Cleanups => Duration::MAX,
+            Route::Renewals => self.request.budget.max_round_trip,
+            Route::Main | Route::Polls | Route::Cleanups => Duration::MAX,
         }
     }
 }

@@ -22,7 +22,7 @@ mod slot_map;
 mod survey;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use self::discovery::Discovery;
 use self::member::Member;
@@ -200,17 +200,6 @@ impl Cluster {
         let map = self.discovery.refresh(budget, |_| false)?;
         let nodes = map.primaries.iter().map(|primary| primary.node.clone());
         Ok(nodes.collect())
-    }
-
-    /// Estimates how long a request for `slot` takes, including a refresh of the slot map.
-    pub(crate) fn latency(&self, slot: u16) -> Duration {
-        let Some(map) = self.discovery.map() else {
-            return Duration::ZERO;
-        };
-        let members = map.primary(slot).into_iter().chain([&map.source]);
-        members
-            .map(|member| member.node.endpoint.health.latency())
-            .sum()
     }
 
     /// Whether the primary of `slot` is unresponsive. Time spent waiting for another node does not

@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold::__private::{Admission, Skip, begin, report_token};
 use leasehold::connection::TopologyKind;
 use leasehold::{
-    Client, ErrorKind, FencingToken, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard,
-    Predecessor, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
+    Client, FencingToken, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard, Predecessor,
+    Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
 };
 
 use crate::args::{CommonOptions, Lock, Once, WaitPolicy};
@@ -97,8 +97,8 @@ impl Guard {
             Self::Mutex(guard) => guard.unlock(),
             Self::Read(guard) => guard.unlock(),
             Self::Pair { write, mutex } => match (write.unlock(), mutex.unlock()) {
-                // A loss takes precedence over a release that is being retried.
-                (Err(e), _) if e.is_lost() || e.kind() == ErrorKind::Indeterminate => Err(e),
+                // A loss takes precedence over a rejection.
+                (Err(e), _) if e.is_lost() => Err(e),
                 (write, mutex) => mutex.and(write),
             },
             Self::Semaphore(guard) => guard.release(),
@@ -109,14 +109,16 @@ impl Guard {
         }
     }
 
-    pub(super) fn rollback(self) -> Result<()> {
-        match self {
+    /// Releases a lock under which no command ran. This starts no cooldown and preserves the record
+    /// of a crashed predecessor.
+    pub(super) fn rollback(self) {
+        let _ = match self {
             Self::Mutex(guard) => guard.release_unused(),
             Self::Read(guard) => guard.release_unused(),
             Self::Pair { write, mutex } => write.release_unused().and(mutex.release_unused()),
             Self::Semaphore(guard) => guard.release_unused(),
             Self::Job(run) => run.release_unused(),
-        }
+        };
     }
 }
 
@@ -274,11 +276,11 @@ fn add_write_lock(mutex: MutexGuard, rw_lock: &RwLock, wait: Wait) -> Result<Gua
     }
 }
 
-/// Fails with [`ErrorKind::Lost`], holding neither lock, if the mutex was lost in the meantime.
+/// Fails with `ErrorKind::Lost`, holding neither lock, if the mutex was lost in the meantime.
 fn pair(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<Guard> {
     let pair = Guard::Pair { write, mutex };
     if let Err(loss) = pair.lease().check() {
-        let _ = pair.rollback();
+        pair.rollback();
         return Err(loss);
     }
     for lease in pair.leases() {

@@ -32,7 +32,7 @@ use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
 use lock::{Guard, Mode};
 use progress::Progress;
-use release::{Exit, ROLLBACK_TIMEOUT, abandon, release, rollback};
+use release::{Exit, ROLLBACK_TIMEOUT, abandon, release};
 
 /// Returns the exit status of the command, unless it timed out or the lock was lost.
 pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -> Result<u8> {
@@ -63,7 +63,7 @@ pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -
     let client = connection.build(builder)?;
     let acquired = acquire(connection, &client, common, mode, &signals, progress);
     if acquired.is_err() {
-        // Let the library roll back an acquire whose reply was lost.
+        // Let the library roll back an acquire that was interrupted or whose reply was lost.
         client.flush(ROLLBACK_TIMEOUT);
     }
     let guard = match acquired? {
@@ -120,7 +120,8 @@ pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -
             Err(failure)
         }
         Err(failure) => {
-            rollback(guard, &client);
+            guard.rollback();
+            client.flush(ROLLBACK_TIMEOUT);
             Err(failure)
         }
     }
@@ -150,7 +151,7 @@ fn acquire(
     progress.finish();
     if let Ok(signal) = signals.received.try_recv() {
         if let Ok(Admission::Granted(guard)) = acquired {
-            rollback(guard, client);
+            guard.rollback();
         }
         if signal.is_from_keyboard {
             reraise_keyboard_signal(signal.number);

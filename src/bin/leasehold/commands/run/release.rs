@@ -50,14 +50,6 @@ impl Exit {
     }
 }
 
-/// Releases a lock under which no command ran. This starts no cooldown and preserves the record of
-/// a crashed predecessor.
-pub(super) fn rollback(guard: Guard, client: &Client) {
-    if guard.rollback().is_err() {
-        client.flush(ROLLBACK_TIMEOUT);
-    }
-}
-
 /// Releases a lock that was lost or about to expire. The lease may still be valid, but the next
 /// holder must not find a clean predecessor.
 pub(super) fn abandon(guard: Guard, client: &Client) {
@@ -86,51 +78,72 @@ pub(super) fn release(
             keep_predecessor(lease);
         }
     }
-    let start = Instant::now();
-    let remaining = guard.lease().remaining();
+    let expiry = Instant::now() + guard.lease().remaining();
     let name = guard.lease().name().to_owned();
+    let earlier_errors = client.metrics().release_errors;
     let is_completion = code == 0 && matches!(guard, Guard::Job(_));
     let result = if is_completion {
         complete(guard, &name, signals)
     } else {
         guard.finish(Some(&reason))
     };
-    let Err(error) = result else {
-        client.flush(match client.topology() {
-            // A release returns with a quorum, and may still be on its way to a distant node.
-            TopologyKind::Redlock => EXIT_GRACE,
-            // After a stall, a release is repeated in case the primary has been replaced.
-            _ => ROLLBACK_TIMEOUT,
-        });
-        return code;
-    };
-    if error.is_lost() || error.kind() == ErrorKind::Indeterminate {
-        if common.on_lost == OnLost::Ignore {
-            return code;
+    match result {
+        // `flush` alone cannot tell, because it also waits for a dead minority of Redlock nodes.
+        Ok(()) if client.metrics().release_errors > earlier_errors => {
+            if !await_release(client, &name, expiry, signals) {
+                report(&unreleased(&name, expiry));
+            }
         }
-        let message = describe(&error);
-        report(&format!("{message}; the command exited with {code}"));
-        return LOST;
-    }
-    let error = problem(&error);
-    if is_completion {
-        report(&format!("{error}; {}", unconfirmed(&name)));
-        return code;
-    }
-    // Background retries stop when this process exits, so wait for them.
-    let timeout = remaining.min(RELEASE_TIMEOUT);
-    report(&format!("{error}; retrying for up to {}", rounded(timeout)));
-    while !client.flush(SIGNAL_POLL_INTERVAL)
-        && start.elapsed() < timeout
-        && !signals.received.try_iter().any(Received::is_termination)
-    {}
-    if !client.flush(Duration::ZERO) {
-        let remaining = rounded(remaining.saturating_sub(start.elapsed()));
-        report(&format!(
-            "lock {name:?} was not released; it expires in {remaining}"
-        ));
+        Ok(()) => {
+            client.flush(match client.topology() {
+                // A release returns with a quorum, and may still be on its way to a distant node.
+                TopologyKind::Redlock => EXIT_GRACE,
+                // After a stall, a release is repeated in case the primary has been replaced.
+                _ => ROLLBACK_TIMEOUT,
+            });
+        }
+        Err(error) if error.is_lost() || error.kind() == ErrorKind::Indeterminate => {
+            if common.on_lost != OnLost::Ignore {
+                let message = describe(&error);
+                report(&format!("{message}; the command exited with {code}"));
+                return LOST;
+            }
+        }
+        Err(error) if is_completion => {
+            report(&format!("{}; {}", problem(&error), unconfirmed(&name)));
+        }
+        Err(error) => {
+            client.flush(ROLLBACK_TIMEOUT);
+            report(&problem(&error));
+            report(&unreleased(&name, expiry));
+        }
     }
     code
+}
+
+/// Waits for the library's retries, which stop when this process exits. Returns `false` if the time
+/// runs out or a termination signal arrives first.
+fn await_release(client: &Client, name: &str, expiry: Instant, signals: &Signals) -> bool {
+    if client.flush(EXIT_GRACE) {
+        return true;
+    }
+    let start = Instant::now();
+    let timeout = expiry.duration_since(start).min(RELEASE_TIMEOUT);
+    report(&format!(
+        "the release of {name:?} is not confirmed yet; retrying for up to {}",
+        rounded(timeout)
+    ));
+    while !client.flush(SIGNAL_POLL_INTERVAL) {
+        if start.elapsed() >= timeout || signals.received.try_iter().any(Received::is_termination) {
+            return false;
+        }
+    }
+    true
+}
+
+fn unreleased(name: &str, expiry: Instant) -> String {
+    let remaining = rounded(expiry.duration_since(Instant::now()));
+    format!("lock {name:?} was not released; it expires in {remaining}")
 }
 
 /// Completes a job. During an outage the library blocks for up to one TTL, so another thread

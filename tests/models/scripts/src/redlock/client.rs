@@ -14,8 +14,8 @@ use super::world::World;
 use crate::deadline::Deadline;
 use crate::redis::Reply;
 use crate::timing::{
-    FAST_POLL_INTERVAL, FINAL_REQUEST_TIMEOUT, MAX_BLOCK, MAX_RESTORE_PAUSE, MIN_GRACE,
-    RESTORE_DELAY, RESTORE_ROUNDS,
+    FAST_POLL_INTERVAL, MAX_BLOCK, MAX_OVERRUN, MAX_RESTORE_PAUSE, RESTORE_DELAY, RESTORE_ROUNDS,
+    ROLLBACK_TIMEOUT,
 };
 use crate::wait_state::{Action, Setback, WaitState};
 
@@ -89,7 +89,7 @@ impl Client {
             0 => deadline.is_immediate = true,
             1 => {
                 deadline.at = Some(world.now() + random.delay());
-                deadline.cutoff = deadline.at;
+                deadline.timeout = deadline.at;
             }
             _ => {}
         }
@@ -107,7 +107,7 @@ impl Client {
             None => {
                 world.checks.on_leave(world, self.id);
                 let cleanup = rollback(&self.owner());
-                self.clean_up(world, cleanup, FINAL_REQUEST_TIMEOUT).await;
+                self.clean_up(world, cleanup, ROLLBACK_TIMEOUT).await;
                 self.change_owner(world, Rule::RollbackEndsOwner);
             }
         }
@@ -252,7 +252,7 @@ impl<'a> Waiter<'a> {
     async fn run(mut self) -> Option<(Grant, Instant)> {
         let (world, mut blocks) = (self.world, false);
         loop {
-            let (sent_at, deadline) = (world.now(), world.now() + self.timeout());
+            let (sent_at, deadline) = (world.now(), world.now() + self.timeout(MAX_OVERRUN));
             self.collector.may_block = self.may_block();
             self.has_blocked |= blocks;
             let busy = match self.collector.acquire(blocks, deadline).await {
@@ -288,11 +288,11 @@ impl<'a> Waiter<'a> {
         let delay = match self.state.on(setback, world.now()) {
             Action::Pause(delay) => delay,
             Action::Restart(delay) => {
-                self.restart(self.grace()).await;
+                self.restart().await;
                 delay
             }
             Action::RestartNow => {
-                self.restart(world.scenario.ttl / 6).await;
+                self.restart().await;
                 return Some(false);
             }
             Action::GiveUp(_) => return None,
@@ -314,33 +314,25 @@ impl<'a> Waiter<'a> {
         has_time.then_some(wakeup == Some(Wakeup::Next))
     }
 
-    async fn restart(&self, timeout: Duration) {
+    async fn restart(&self) {
         let (world, client) = (self.world, self.client);
         let cleanup = rollback(&client.owner());
-        client.clean_up(world, cleanup, timeout).await;
+        client.clean_up(world, cleanup, ROLLBACK_TIMEOUT).await;
         client.change_owner(world, Rule::RollbackEndsOwner);
     }
 
     fn may_block(&self) -> bool {
-        let can_afford = self.timeout().saturating_sub(self.grace()) > MAX_BLOCK;
+        let can_afford = self.timeout(Duration::ZERO) > MAX_BLOCK;
         self.world.scenario.allows_blocking && !self.has_blocked && can_afford
     }
 
-    /// Returns the time limit of an attempt.
-    fn timeout(&self) -> Duration {
+    /// Returns the time limit of an attempt that may last for `overrun` past the call's timeout.
+    fn timeout(&self, overrun: Duration) -> Duration {
         let limit = self.world.scenario.ttl / 6;
-        let left = |at: Instant| at.saturating_duration_since(self.world.now()) + self.grace();
-        self.deadline.cutoff.map_or(limit, |at| limit.min(left(at)))
-    }
-
-    fn grace(&self) -> Duration {
-        let voters = || self.client.voters.iter();
-        let mut healthy = Vec::from_iter(voters().filter_map(|voter| voter.latency()));
-        healthy.retain(|latency| !latency.is_zero());
-        healthy.sort_unstable();
-        let latency = healthy.get(self.world.scenario.quorum() - 1).copied();
-        let slowest = voters().map(|voter| voter.round_trip()).max();
-        MIN_GRACE + 2 * latency.or(slowest).unwrap_or_default()
+        let left = |at: Instant| (at + overrun).saturating_duration_since(self.world.now());
+        self.deadline
+            .timeout
+            .map_or(limit, |at| limit.min(left(at)))
     }
 }
 

@@ -50,10 +50,10 @@ impl Entry {
 
     /// Returns how long the socket may be silent. A caller that gives up sooner leaves it open.
     fn timeout(&self, world: &World) -> Duration {
-        if self.is_cleanup() || matches!(self.request.script, "redlock/yield" | "redlock/restore") {
-            IO_TIMEOUT
-        } else {
+        if self.is_renewal() {
             world.scenario.ttl / 6
+        } else {
+            IO_TIMEOUT
         }
     }
 
