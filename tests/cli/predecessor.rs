@@ -50,3 +50,34 @@ fn killed_command_keeps_its_cooldown_and_its_reason(cli: Cli) {
     cli.run("once job -c 'kill -KILL $$'").code(137);
     assert_contains_all(&cli.ok("history job"), &["killed by signal 9"]);
 }
+
+#[rstest]
+fn show_reports_a_crash_under_every_kind_of_lock(cli: Cli) -> TestResult {
+    let client = &cli.client;
+    drop_while_panicking(client.mutex("mutex").lock()?);
+    drop_while_panicking(client.rw_lock("rw_lock").write()?);
+    drop_while_panicking(client.semaphore("semaphore", 1).acquire()?);
+    let value = client.shared_value::<u32>("shared_value");
+    thread::spawn(move || value.update(|_| panic!("crash")))
+        .join()
+        .unwrap_err();
+    cli.run("once job -c 'kill -KILL $$'").code(137);
+    for kind in ["mutex", "job", "rw_lock", "semaphore", "shared_value"] {
+        let lock = &cli.json(&format!("show {kind}"))[0];
+        assert_eq!(lock["kind"], kind);
+        assert_ne!(lock["predecessor"]["outcome"], "clean", "{lock}");
+        assert_contains_all(&cli.ok(&format!("show {kind}")), &["last crash"]);
+    }
+    Ok(())
+}
+
+/// An exclusive run holds two locks, which are shown as one.
+#[rstest]
+fn show_reports_the_crash_of_an_exclusive_run_once(cli: Cli) {
+    let crashes = || cli.ok("show job").matches("last crash").count();
+    drop_while_panicking(cli.rw_lock().write().unwrap());
+    let mut repair = cli.hold("run");
+    assert_eq!(crashes(), 1);
+    repair.signal(Signal::TERM).finish().code(143);
+    assert_eq!(crashes(), 1);
+}

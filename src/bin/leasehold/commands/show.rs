@@ -1,7 +1,7 @@
 //! `leasehold show`: describes every lock with a given name.
 
-use leasehold::ErrorKind;
 use leasehold::inspect::{JobStatus, LockInfo, LockKind, LockState};
+use leasehold::{ErrorKind, Predecessor};
 use serde::Serialize;
 
 use crate::args::Show;
@@ -20,8 +20,11 @@ struct Entry {
 }
 
 impl Entry {
-    fn is_in_use(&self) -> bool {
-        self.info.state != LockState::Free || self.info.waiter_count > 0 || self.job.is_some()
+    fn is_worth_showing(&self) -> bool {
+        self.info.state != LockState::Free
+            || self.info.waiter_count > 0
+            || self.info.predecessor != Predecessor::Clean
+            || self.job.is_some()
     }
 }
 
@@ -43,8 +46,8 @@ pub(super) fn show(connection: &Connection, options: &Show) -> Result<String> {
         Err(e) if matches!(e.kind(), ErrorKind::InvalidName | ErrorKind::InvalidOptions) => {}
         Err(e) => return Err(e.into()),
     }
-    if entries.iter().any(Entry::is_in_use) {
-        entries.retain(Entry::is_in_use);
+    if entries.iter().any(Entry::is_worth_showing) {
+        entries.retain(Entry::is_worth_showing);
     } else {
         // An unused name is shown as a free mutex.
         entries.truncate(1);

@@ -31,7 +31,8 @@ fn belong_together(mutex: &LockInfo, rw_lock: &LockInfo) -> bool {
 }
 
 /// Gives both locks the tokens that an earlier run passed to its command: the larger of each two.
-fn share_past_tokens(mutex: &mut LockInfo, rw_lock: &mut LockInfo) {
+/// Returns whether both locks record the crash of the same run.
+fn share_past_tokens(mutex: &mut LockInfo, rw_lock: &mut LockInfo) -> bool {
     if let (Some(first), Some(second)) = (mutex.fencing_token, rw_lock.fencing_token)
         && mutex.holder_count + rw_lock.holder_count == 0
     {
@@ -52,14 +53,20 @@ fn share_past_tokens(mutex: &mut LockInfo, rw_lock: &mut LockInfo) {
     {
         *first = (*first).max(*second);
         *second = *first;
+        return true;
     }
+    false
 }
 
 /// Merges each pair into one entry. `locks` must be sorted by name and kind.
 pub(crate) fn merge(mut locks: Vec<LockInfo>) -> Vec<LockInfo> {
     locks.dedup_by(|rw_lock, mutex| {
-        if belong_together(mutex, rw_lock) {
-            share_past_tokens(mutex, rw_lock);
+        if !belong_together(mutex, rw_lock) {
+            return false;
+        }
+        let is_same_crash = share_past_tokens(mutex, rw_lock);
+        if is_same_crash && !rw_lock.is_locked() && rw_lock.waiter_count == 0 {
+            return true;
         }
         let Some(kind) = representative(mutex, rw_lock) else {
             return false;
@@ -67,6 +74,9 @@ pub(crate) fn merge(mut locks: Vec<LockInfo>) -> Vec<LockInfo> {
         let waiters = rw_lock.waiters.drain(..).chain(mutex.waiters.drain(..));
         let waiters = waiters.take(LockInfo::MAX_LISTED).collect();
         let count = rw_lock.waiter_count + mutex.waiter_count;
+        let predecessor = match (&mutex.predecessor, &rw_lock.predecessor) {
+            (Predecessor::Clean, other) | (other, _) => other.clone(),
+        };
         let merged = mutex;
         if kind == LockKind::RwLock {
             merged.clone_from(rw_lock);
@@ -74,6 +84,7 @@ pub(crate) fn merge(mut locks: Vec<LockInfo>) -> Vec<LockInfo> {
             merged.fencing_token = merged.fencing_token.max(rw_lock.fencing_token);
         }
         (merged.waiters, merged.waiter_count) = (waiters, count);
+        merged.predecessor = predecessor;
         true
     });
     locks
