@@ -270,3 +270,19 @@ fn thread_limit_is_reported_without_a_panic(mut cli: Cli) {
     });
     assert!(required > Some(0), "{required:?}");
 }
+
+/// With `--url` alone, the run would lack the caller's namespace, and take another lock.
+#[rstest]
+#[case::sudo("SUDO_USER", "sudo -E")]
+#[case::ssh("SSH_CONNECTION", "ssh")]
+fn advice_for_a_dropped_environment_keeps_the_namespace(
+    mut cli: Cli,
+    #[case] variable: &'static str,
+    #[case] advice: &str,
+) {
+    cli.env.remove("LEASEHOLD_URL");
+    cli.set(variable, "set");
+    let error = cli.fails("run job -- true", 64, advice);
+    assert_contains_all(&error, &["LEASEHOLD_NAMESPACE"]);
+    assert!(!error.contains("--url"), "{error}");
+}

@@ -3,6 +3,8 @@
 use leasehold::__private::{self, Remedy};
 use leasehold::{Error, ErrorKind, LossReason};
 
+use crate::connection::is_set;
+
 /// `status` found a failed or overdue job (CRITICAL in Nagios).
 pub(crate) const CRITICAL: u8 = 2;
 /// `status` found no job, or could not check (UNKNOWN in Nagios).
@@ -166,6 +168,14 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
             "check the server's certificate; to trust a private CA, use --cacert"
         }
         Remedy::Sentinel => "connect to the primary instead of a replica, or use --sentinel",
+        // With `--url` alone, a run would lack the caller's namespace, and take another lock.
+        Remedy::ServerUrl if is_set("SUDO_USER") => {
+            "use 'sudo -E' to keep LEASEHOLD_URL, LEASEHOLD_NAMESPACE and the other variables"
+        }
+        Remedy::ServerUrl if is_set("SSH_CONNECTION") => {
+            "ssh does not forward variables, so set LEASEHOLD_URL on this host, along with \
+             LEASEHOLD_NAMESPACE and any others that you use"
+        }
         Remedy::ServerUrl => "add --url redis://host:6379/ or set LEASEHOLD_URL",
         Remedy::TlsOptions => {
             "use a plain rediss:// URL, with --cacert, --cert, --key or --insecure if necessary"
