@@ -6,7 +6,6 @@ use crate::prelude::*;
 fn waiting_for_an_enclosing_run_is_a_deadlock(cli: Cli) {
     for (outer, inner) in [
         ("run", "run"),
-        ("once", "once"),
         ("run", "run -w 1m"),
         ("run", "run -s"),
         ("run -s", "run"),
@@ -17,6 +16,8 @@ fn waiting_for_an_enclosing_run_is_a_deadlock(cli: Cli) {
         ("run --permits 1", "run --permits 1"),
         ("run --permits 4", "run --permits 1"),
         ("run", "run other -- leasehold run"),
+        // Last, because a later `run` would also warn about the job.
+        ("once", "once"),
     ] {
         let run = format!("{outer} job -- leasehold {inner} job -- true");
         assert_contains_all(&cli.fails(&run, 64, "deadlock"), &["\"job\""]);

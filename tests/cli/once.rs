@@ -542,3 +542,21 @@ fn metrics_of_a_named_job_say_that_it_was_forgotten(cli: Cli) {
     let metrics = cli.ok("status --prometheus job");
     assert_contains_all(&metrics, &["leasehold_job_forgotten{name=\"job\"} 1"]);
 }
+
+#[rstest]
+fn run_warns_that_a_job_with_its_name_does_not_exclude_it(cli: Cli) {
+    let assert_warns = || {
+        for flags in ["", "--shared", "--permits 2", "--any"] {
+            let run = cli.run(&format!("run {flags} job -- echo ran"));
+            let warning = stderr(run.success().stdout("ran\n"));
+            assert_contains_all(&warning, &["does not exclude", "once --force"]);
+        }
+    };
+    cli.run("run job -- true").success().stderr("");
+    let mut job = cli.hold("once");
+    assert_warns();
+    job.send("\n").finish().success();
+    assert_warns();
+    let own_command = cli.run("once --force job -- leasehold run job -- true");
+    own_command.success().stderr("");
+}

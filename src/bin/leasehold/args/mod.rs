@@ -203,7 +203,7 @@ pub(crate) struct Once {
 /// The command, the name of its lock, and the options that `run` and `once` share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CommonOptions {
-    /// Name of the lock or job
+    /// Name of the lock (run) or job (once); these do not exclude each other
     pub(crate) name: String,
     /// Command to run, with its arguments
     #[arg(

@@ -149,6 +149,9 @@ fn acquire(
     }
     let acquired = lock::acquire(client, common, mode, policy);
     progress.finish();
+    if let (Mode::Run(_), Ok(Admission::Granted(guard))) = (mode, &acquired) {
+        warn_about_job(client, guard.lease().name());
+    }
     if let Ok(signal) = signals.received.try_recv() {
         if let Ok(Admission::Granted(guard)) = acquired {
             guard.rollback();
@@ -162,6 +165,16 @@ fn acquire(
         Err(e) if e.is_busy() && would_deadlock => Err(nested::deadlock(&common.name)),
         Err(e) if e.is_busy() => Err(conflict(connection, client, common, mode)),
         acquired => Ok(acquired?),
+    }
+}
+
+/// Warns if a job has this name, because `run` looks like the way to rerun it by hand. An idle job
+/// counts too, since its scheduler may start it at any moment.
+fn warn_about_job(client: &Client, name: &str) {
+    if !nested::is_inside(name) && matches!(client.job(name).status(), Ok(Some(_))) {
+        report(&format!(
+            "job {name:?} does not exclude this run; to rerun the job, use 'leasehold once --force'"
+        ));
     }
 }
 

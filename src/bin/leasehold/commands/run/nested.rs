@@ -35,6 +35,11 @@ fn enclosing_runs() -> Vec<EnclosingRun> {
     serde_json::from_str(&env::var(RUNS).unwrap_or_default()).unwrap_or_default()
 }
 
+/// Returns whether an enclosing run holds a lock or a job with this name.
+pub(super) fn is_inside(name: &str) -> bool {
+    enclosing_runs().iter().any(|run| run.lock == name)
+}
+
 /// Returns the value of [`RUNS`], which identifies this run and its enclosing runs to the command.
 pub(super) fn runs(lock: &str) -> String {
     let mut runs = enclosing_runs();
