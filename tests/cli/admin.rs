@@ -158,6 +158,17 @@ fn list_prints_an_escaped_table_or_json(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+fn list_names_the_first_waiter(cli: Cli) {
+    let _holder = cli.hold("run --label holder");
+    let _waiters = [("early", 1), ("late", 2)].map(|(label, position)| {
+        let waiter = cli.spawn(&format!("run --label {label} job -- true"));
+        wait_for_queue(position, || cli.mutex().inspect());
+        waiter
+    });
+    assert_contains_all(&cli.ok("list"), &["holder@", "2 (first: early@"]);
+}
+
+#[rstest]
 fn unlock_requires_confirmation_and_names_the_holder(cli: Cli) {
     let guard = cli.mutex().lock().unwrap();
     cli.rejects("unlock job", 64, "--force");

@@ -119,7 +119,7 @@ fn list_and_show_name_the_runs_that_wait_for_a_set(cli: Cli) -> TestResult {
     eventually("the table names a run", || {
         let table = cli.ok("list");
         let set = table.lines().nth(2).unwrap_or_default();
-        set.starts_with("a ") && set.contains(" mutex-set ") && set.contains("(awaited by ")
+        set.starts_with("a ") && set.contains(" mutex-set ") && set.contains("(first: ")
     });
     eventually("show names both runs", || {
         let text = cli.ok("show b,a");

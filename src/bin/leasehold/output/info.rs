@@ -68,12 +68,9 @@ pub(crate) fn summary(info: &LockInfo) -> String {
 
 /// Names the oldest holder and counts the others. Falls back to the state if there is no holder.
 fn holders(info: &LockInfo) -> String {
-    let mut text = match (info.holders.first(), info.waiters.first()) {
-        (Some(oldest), _) => escape(oldest),
-        (_, Some(next)) if info.state == LockState::Awaited => {
-            format!("(awaited by {})", escape(next))
-        }
-        _ => format!("({})", state_name(info.state)),
+    let mut text = match info.holders.first() {
+        Some(oldest) => escape(oldest),
+        None => format!("({})", state_name(info.state)),
     };
     if info.holder_count > 1 {
         text += &format!(" and {} more", info.holder_count - 1);
@@ -107,7 +104,10 @@ pub(crate) fn row(info: &LockInfo) -> [String; 7] {
         holders(info),
         duration(info.holders.first().map(|holder| age(holder.since))),
         time_left(info).unwrap_or("-".into()),
-        info.waiter_count.to_string(),
+        match info.waiters.first() {
+            Some(first) => format!("{} (first: {})", info.waiter_count, escape(first)),
+            None => info.waiter_count.to_string(),
+        },
         info.fencing_token
             .map_or("-".into(), |token| token.to_string()),
     ]
