@@ -8,9 +8,8 @@ use crate::fencing::FencingToken;
 /// Longer lock names are truncated in messages.
 const MAX_DISPLAYED_CHARS: usize = 100;
 
-const REVOKED_HINT: &str = "stop working: another process may hold the lock; unless it was \
-    force-unlocked or its key was overwritten, suspect a server that was frozen for longer than \
-    the lease, eviction, a restart or a failover, and check the server with doctor()";
+const REVOKED_HINT: &str =
+    "stop working: another process may hold the lock; doctor() finds causes such as eviction";
 
 /// A specialized `Result` type for lock operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -37,7 +37,9 @@ fn revocation_terminates_the_command(cli: Cli) {
     let mut run = cli.start("run --ttl 6", &exit_on_sigterm());
     assert!(cli.mutex().force_unlock().unwrap());
     let log = stderr(run.finish().code(75).stdout("up\nsignaled\n"));
-    assert_contains_all(&log, &["\"job\"", "no longer"]);
+    assert_contains_all(&log, &["\"job\"", "no longer", "'leasehold doctor'"]);
+    let line = log.lines().next().unwrap();
+    assert!(line.split(' ').count() <= 40, "{line}");
 }
 
 #[rstest]

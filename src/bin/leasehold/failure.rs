@@ -122,9 +122,7 @@ pub(crate) fn flag(option: &str) -> String {
 fn advice(error: &Error) -> Option<&'static str> {
     match error.kind() {
         ErrorKind::Lost if error.loss_reason() == Some(LossReason::Revoked) => Some(
-            "another process may hold the lock; unless it was force-unlocked or its key was \
-             overwritten, suspect a server that was frozen for longer than the lease, eviction, \
-             a restart or a failover, and run 'leasehold doctor'",
+            "another process may hold the lock; 'leasehold doctor' finds causes such as eviction",
         ),
         ErrorKind::Lost => Some("another process may hold the lock"),
         ErrorKind::Exhausted => Some("to try again, pass --force"),
