@@ -312,6 +312,21 @@ fn daemons_live_on(#[from(scripts)] cli: Cli, #[case] subcommand: &str, #[case] 
     cli.sh("kill $(cat pids)").finish().success();
 }
 
+/// A shell's background processes ignore SIGINT, and would continue the work without the lock.
+#[rstest]
+fn handled_ctrl_c_spares_no_daemons_as_the_man_page_says(#[from(scripts)] cli: Cli) {
+    let work = "./escape < /dev/null > /dev/null";
+    cli.write("script", format!("trap 'exit 0' INT; {work}; {IDLE}"));
+    let mut run = cli.terminal("exec leasehold run job -- sh script");
+    run.stdout.expect("up");
+    run.send("\x03").finish().success();
+    wait_until_killed(&cli);
+
+    cli.ok("install-docs .");
+    let page = std::fs::read_to_string(cli.path("man/man1/leasehold.1")).unwrap();
+    assert_contains_all(&page, &["even if the command handles it and exits with 0"]);
+}
+
 /// Suspends the CLI, and waits until it cannot react to anything.
 fn suspend(cli: &Cli, run: &mut Process) {
     run.signal(Signal::STOP);
