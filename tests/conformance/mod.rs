@@ -6,6 +6,7 @@
 //! multi-node behavior belong in the `deployment` suite.
 
 mod acquisition;
+mod call_limits;
 #[cfg(unix)]
 mod exit;
 mod fixture;
