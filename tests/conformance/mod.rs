@@ -26,5 +26,6 @@ mod server_limits;
 mod shared_value;
 mod timeouts;
 mod transactions;
+mod unconfirmed_release;
 mod validation;
 mod waiting;

@@ -7,6 +7,7 @@ mod blocked_claims;
 mod busy_pool;
 mod cleanup;
 mod connections;
+mod exactly_once;
 mod host_process;
 mod lease_validity;
 mod malformed_replies;
