@@ -14,6 +14,7 @@ mod foreign_holders;
 #[cfg(unix)]
 mod fork;
 mod inspection;
+mod interference;
 mod keys;
 mod leaks;
 mod leases;
