@@ -93,3 +93,63 @@ fn redlock_reports_a_missing_ttl_only_on_a_quorum() -> TestResult {
     assert!(elapsed >= secs(1), "{elapsed:?}");
     Ok(())
 }
+
+/// Shorter than the time for which a wait tolerates a key without a TTL.
+const SHORT_WAIT: Duration = ms(300);
+
+/// Returns the error of a short wait. After a stall, it could report an outage instead.
+fn error_of<T>(wait: impl Fn() -> Result<T>) -> Option<ErrorKind> {
+    repeat_if_stalled(SHORT_WAIT / 2, || error_kind(wait()))
+}
+
+#[apply(mutexes)]
+fn short_wait_reports_unrelated_data(env: Env) -> TestResult {
+    env.lock.lock()?.unlock()?;
+    env.query::<()>("SET job 12");
+    set_foreign_lock(&mut env.connection(), "other", secs(3600));
+    let all = env.client.multi_mutex(["free", "job"]);
+    let any = env.client.multi_mutex(["job", "other"]);
+
+    let conflict = Some(KeyConflict);
+    assert_eq!(error_of(|| env.lock.try_lock_for(Duration::ZERO)), conflict);
+    assert_eq!(error_of(|| env.lock.try_lock_for(SHORT_WAIT)), conflict);
+    assert_eq!(error_of(|| all.try_lock_for(SHORT_WAIT)), conflict);
+    assert_eq!(error_of(|| any.lock_any_with(SHORT_WAIT)), conflict);
+    Ok(())
+}
+
+#[apply(mutexes)]
+fn short_wait_behind_another_thread_reports_unrelated_data(env: Env) -> TestResult {
+    env.lock.lock()?.unlock()?;
+    env.query::<()>("SET job 12");
+    let error = error_of(|| {
+        let before = env.calls("acquire", "job");
+        let head = Contender::with(&env.lock, AcquireMethod::Blocking);
+        eventually("the head is refused", || {
+            env.calls("acquire", "job") >= before + 2
+        });
+        let result = env.lock.try_lock_for(SHORT_WAIT);
+        assert_err(head.join(), KeyConflict);
+        result
+    });
+    assert_eq!(error, Some(KeyConflict));
+    Ok(())
+}
+
+#[apply(mutexes)]
+fn short_wait_times_out_if_the_key_gets_a_ttl(env: Env) {
+    let error = error_of(|| {
+        delete(&mut env.connection(), "job");
+        hold_with_late_expire(&env).unwrap();
+        env.lock.try_lock_for(2 * SHORT_WAIT)
+    });
+    assert_eq!(error, Some(TimedOut));
+}
+
+#[apply(mutexes)]
+fn timed_lock_any_waits_between_setnx_and_expire(env: Env) -> TestResult {
+    let set = env.client.multi_mutex(["job", "other"]);
+    set_foreign_lock(&mut env.connection(), "other", secs(3600));
+    hold_with_late_expire(&env)?;
+    Ok(set.lock_any_with(TIMEOUT)?.unlock()?)
+}
