@@ -491,3 +491,19 @@ fn expired_claim_costs_the_exit_no_request(env: Env) {
         .assert_success(TIMEOUT);
     assert_eq!(env.proxy().count(is_shorten), 0);
 }
+
+/// A young lease has no watchdog yet, and the exit has already looked for leases that are lost.
+#[apply(all_scripts)]
+fn young_lease_that_is_abandoned_during_the_exit_is_shortened(env: Env) -> TestResult {
+    let client = env.builder().ttl(TTL).build()?;
+    let guard = env.kind.of(&client, "job").lock()?;
+    thread::scope(|scope| {
+        scope.spawn(|| begin_exit(&client));
+        // `eventually` would leave the watchdog too much time to start.
+        while guard.remaining() > secs(1) {
+            thread::sleep(Duration::from_micros(200));
+        }
+        guard.abandon();
+    });
+    Ok(succeed(&env, "job")?.unlock()?)
+}
