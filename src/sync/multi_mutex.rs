@@ -126,8 +126,9 @@ impl MultiMutex {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::TimedOut`] if the timeout expires. Other errors are the same as for
-    /// [`lock`](Self::lock).
+    /// [`ErrorKind::TimedOut`] if a mutex is still held when the timeout expires, or
+    /// [`ErrorKind::Unavailable`] if the timeout is too short for one round trip per mutex. Other
+    /// errors are the same as for [`lock`](Self::lock).
     pub fn try_lock_for(&self, timeout: Duration) -> Result<MultiMutexGuard> {
         self.lock_with(Wait::for_duration(timeout))
     }

@@ -287,7 +287,7 @@ impl SemaphorePermit {
         self.permits
     }
 
-    /// Releases the permits, reporting errors that dropping the guard would only log.
+    /// Releases the permits, and fails if they were lost before this call.
     ///
     /// # Errors
     ///

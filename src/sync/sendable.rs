@@ -127,7 +127,7 @@ impl<G: FencedGuard> Sendable<G> {
 }
 
 impl Sendable<MutexGuard> {
-    /// Releases the mutex, reporting errors that dropping the guard would only log.
+    /// Releases the mutex, and fails if it was lost before this call.
     ///
     /// # Errors
     ///
@@ -138,7 +138,7 @@ impl Sendable<MutexGuard> {
 }
 
 impl Sendable<RwLockWriteGuard> {
-    /// Releases the write lock, reporting errors that dropping the guard would only log.
+    /// Releases the write lock, and fails if it was lost before this call.
     ///
     /// # Errors
     ///

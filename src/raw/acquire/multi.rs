@@ -7,7 +7,7 @@ use crossbeam_channel::Receiver;
 
 use super::call::{Call, hurried};
 use super::lock::RawLock;
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Mode, MutexClaim};
 use crate::raw::guard::RawGuard;
 use crate::raw::lease::Lease;
@@ -58,7 +58,9 @@ impl RawMultiGuard {
     /// Acquires one more lock, and checks that the earlier ones are still held.
     fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
         if call.is_out_of_time() {
-            return Err(call.busy_error("the other mutexes of its set took too long"));
+            // This mutex may well be free, so the error must not say that it is busy.
+            let error = Error::unavailable("the timeout passed before its set could be locked");
+            return Err(error.with_hint("allow one round trip for each mutex"));
         }
         let ended = self.ended.clone();
         match lock.acquire(request, MutexClaim, Queueing::Server, call, ended) {
@@ -108,10 +110,16 @@ impl RawMultiGuard {
 
     /// Releases every lock, even after an error, and returns the most serious error.
     fn release_all(self, release: impl Fn(RawGuard) -> Result<()>) -> Result<()> {
+        // The releases take turns, so a lease can expire while an earlier one waits for the server.
+        // If all were held at this point, the critical section was protected all the same.
+        let was_held = self.check_promptly().is_ok();
+        let has_expired_since = |error: &Error| {
+            was_held && error.is_lost() && error.loss_reason() != Some(LossReason::Revoked)
+        };
         let guards = self.guards.into_iter();
         let errors = guards.filter_map(|guard| release(guard).err());
-        let most_serious = errors.min_by_key(|error| !error.is_lost());
-        match most_serious {
+        let errors = errors.filter(|error| !has_expired_since(error));
+        match errors.min_by_key(|error| !error.is_lost()) {
             Some(error) => Err(error),
             None => Ok(()),
         }

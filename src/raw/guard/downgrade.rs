@@ -48,7 +48,8 @@ impl RawGuard {
         Ok(guard)
     }
 
-    /// Like [`release`](Self::release), but passes the lease on to `reader`.
+    /// Like [`release`](Self::release), but passes the lease on to `reader`. The lease continues,
+    /// so a renewal in flight is awaited first, and the lease must still be held afterward.
     fn release_to(&mut self, reader: &Holder) -> Ending {
         let release_writer = self.unlock_command(None);
         let budget = self.client.backend.budget();

@@ -48,8 +48,8 @@ enum Ending {
     AlreadyLost(Error),
     /// The server no longer had the lease.
     Revoked,
-    /// The lease was valid when the release began, but the server has not confirmed the release.
-    /// If the lock may still be there, the background worker has taken over.
+    /// The server has neither confirmed nor refused the release. If the lock may still be there,
+    /// the background worker has taken over.
     Unconfirmed(Error),
     /// The server rejected the script and would do so again, or a Redlock node has lost its vote.
     Failed(Error),
@@ -203,6 +203,7 @@ impl RawGuard {
             Err(failure) => failure.cause == Cause::LostVote,
         };
         let hazard = store.release_hazard(command.keys());
+        // This also submits the command again if necessary, whichever ending is returned.
         let ending = self.conclude(command, reply, hazard);
         // The release may have waited in a frozen server until the lease expired there. A missing
         // lease then says nothing about the critical section, which ended earlier.

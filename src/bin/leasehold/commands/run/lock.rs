@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold::__private::{Admission, Skip, begin, report_token};
 use leasehold::connection::TopologyKind;
 use leasehold::{
-    Client, FencingToken, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard, Predecessor,
-    Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
+    Client, FencingToken, JobRun, Lease, LockOptions, LossReason, MultiMutex, Mutex, MutexGuard,
+    Predecessor, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
 };
 
 use crate::args::{CommonOptions, Lock, Once, WaitPolicy};
@@ -96,11 +96,18 @@ impl Guard {
         match self {
             Self::Mutex(guard) => guard.unlock(),
             Self::Read(guard) => guard.unlock(),
-            Self::Pair { write, mutex } => match (write.unlock(), mutex.unlock()) {
-                // A loss takes precedence over a rejection.
-                (Err(e), _) if e.is_lost() => Err(e),
-                (write, mutex) => mutex.and(write),
-            },
+            Self::Pair { write, mutex } => {
+                // The mutex can expire while the first release waits for the server, but by then
+                // the command has exited.
+                let was_held = mutex.check();
+                match (write.unlock(), mutex.unlock()) {
+                    (Err(e), _) if e.is_lost() => Err(e),
+                    (write, Err(e)) if e.loss_reason() == Some(LossReason::Expired) => {
+                        was_held.and(write)
+                    }
+                    (write, mutex) => mutex.and(write),
+                }
+            }
             Self::Semaphore(guard) => guard.release(),
             Self::Job(run) => match failure {
                 None => run.complete(),

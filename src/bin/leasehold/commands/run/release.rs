@@ -87,9 +87,13 @@ pub(super) fn release(
     } else {
         guard.finish(Some(&reason))
     };
+    // `flush` alone cannot tell, because it also waits for a dead minority of Redlock nodes.
+    let is_retried = match &result {
+        Ok(()) => client.metrics().release_errors > earlier_errors,
+        Err(error) => error.kind() == ErrorKind::Quorum,
+    };
     match result {
-        // `flush` alone cannot tell, because it also waits for a dead minority of Redlock nodes.
-        Ok(()) if client.metrics().release_errors > earlier_errors => {
+        _ if is_retried => {
             if !await_release(client, &name, expiry, signals) {
                 report(&unreleased(&name, expiry));
             }
