@@ -79,7 +79,7 @@ impl LockOptions {
     /// A critical section that outlasts its lease can overlap with the next one. Use
     /// [`Lease::extend`] if you need more time.
     ///
-    /// For a claim that simply expires, even if you drop its guard, pass the same duration to
+    /// For a lock that simply expires, even if you drop its guard, pass the same duration to
     /// [`hold_at_least`](Self::hold_at_least).
     ///
     /// Must be between 50 ms and 365 days. Replaces an earlier [`ttl`](Self::ttl).

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{is_cluster, query};
 use crate::backend::{Backend, Cause, MIGRATION_HINT, Node, Sentinel, TopologyKind};
 use crate::error::{Error, ErrorKind, Remedy, Result};
-use crate::protocol::{self, LockKind, MutexClaim};
+use crate::protocol::{self, LockKind, MutexSpec};
 use crate::raw::{ClientHandle, Queueing, RawLock};
 use crate::wait::Wait;
 
@@ -158,7 +158,7 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
     };
     let try_lock = |name: String| {
         let lock = RawLock::new(client, name, LockKind::Mutex);
-        lock.lock(MutexClaim, Queueing::Server, &Wait::immediate())
+        lock.lock(MutexSpec, Queueing::Server, &Wait::immediate())
     };
     // Each name leaves a record for a while, so a fixed one is preferred. That it is held proves
     // nothing: the holder may be another user, or an acquire that failed halfway.

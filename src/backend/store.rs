@@ -13,7 +13,8 @@ use super::failure::Failure;
 use super::node::{Node, Notifications};
 use crate::error::{Error, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, Claim, ForceUnlock, Inspect, Keys, Ownership, Renew, Shorten, Snapshot,
+    Acquire, AcquireReply, AcquireSpec, ForceUnlock, Inspect, Keys, Ownership, Renew, Shorten,
+    Snapshot,
 };
 
 /// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
@@ -80,15 +81,15 @@ pub(crate) trait LockStore: CleanupTarget {
 }
 
 /// Makes the attempts of one call, and keeps what the deployment must remember between them.
-pub(crate) trait Acquirer<C: Claim> {
+pub(crate) trait Acquirer<S: AcquireSpec> {
     /// Makes one attempt. After [`prepare_to_block`](Self::prepare_to_block), the server first
     /// waits for the lock to be released.
     fn attempt(
         &mut self,
-        acquire: &Acquire<C>,
+        acquire: &Acquire<S>,
         notifications: Option<&Notifications>,
         budget: Budget,
-    ) -> Result<AcquireReply<C::Reply>, Failure>;
+    ) -> Result<AcquireReply<S::Reply>, Failure>;
 
     /// Makes the next attempt a blocked claim. Returns `false` if no connection is available.
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool;

@@ -1,4 +1,4 @@
-//! The acquire command, and the claim that each kind of lock makes with it.
+//! The acquire command, and the part of it that depends on the kind of lock.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::error::Result;
 pub(super) const QUARANTINE_KEY: &str = "leasehold:lh:boot";
 
 /// The part of an acquire that depends on the kind of lock: its script and its own replies.
-pub(crate) trait Claim: Clone + Send + 'static {
+pub(crate) trait AcquireSpec: Clone + Send + 'static {
     /// A reply that ends the wait without granting the lock.
     type Reply: FromRedisValue + Send;
     /// What such a reply means for the caller, unless it is an error.
@@ -30,16 +30,16 @@ pub(crate) trait Claim: Clone + Send + 'static {
 
     fn conclude(&self, reply: Self::Reply) -> Result<Self::Done>;
 
-    /// Updates the claim for the next attempt.
+    /// Updates the spec for the next attempt.
     fn on_busy(&mut self, _busy: &Busy) {}
 
     /// Notes that the caller continues without `owner`, whose rollback may be delayed.
-    fn on_abandon(&mut self, _owner: Owner) {}
+    fn on_restart(&mut self, _owner: Owner) {}
 }
 
 /// Acquires a lock, or joins its queue if there is a `channel` to be notified on.
 #[derive(Clone, Debug)]
-pub(crate) struct Acquire<C> {
+pub(crate) struct Acquire<S> {
     pub(crate) keys: Arc<Keys>,
     pub(crate) owner: Owner,
     pub(crate) identity: Identity,
@@ -52,7 +52,7 @@ pub(crate) struct Acquire<C> {
     pub(crate) quarantine: Option<Duration>,
     /// Whether this is a routine repetition, which is always multiplexed.
     pub(crate) is_poll: bool,
-    pub(crate) claim: C,
+    pub(crate) spec: S,
 }
 
 /// The list that a blocked claim waits on.
@@ -64,8 +64,8 @@ pub(super) enum WakeKey {
     Own,
 }
 
-impl<C> Acquire<C> {
-    /// Calls `script` with the arguments that all claims share. A claim may append more.
+impl<S> Acquire<S> {
+    /// Calls `script` with the arguments that all acquires share. A spec may append more.
     pub(super) fn invoke(&self, script: &'static Script) -> Invocation {
         self.invoke_with_wake_key(script, WakeKey::Shared)
     }
@@ -102,15 +102,15 @@ impl<C> Acquire<C> {
     }
 }
 
-impl<C: Claim> Command for Acquire<C> {
-    type Reply = AcquireReply<C::Reply>;
+impl<S: AcquireSpec> Command for Acquire<S> {
+    type Reply = AcquireReply<S::Reply>;
 
     fn keys(&self) -> &Keys {
         &self.keys
     }
 
     fn invocation(&self) -> Invocation {
-        C::invocation(self)
+        S::invocation(self)
     }
 
     fn route(&self) -> Route {
@@ -146,7 +146,7 @@ impl<C: Claim> Command for Acquire<C> {
 
 /// Asks for an exclusive lock.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MutexClaim;
+pub(crate) struct MutexSpec;
 
 /// The replies of a script that only grants or refuses the lock.
 #[derive(Clone, Copy, Debug)]
@@ -158,7 +158,7 @@ impl FromRedisValue for NoReply {
     }
 }
 
-impl Claim for MutexClaim {
+impl AcquireSpec for MutexSpec {
     type Reply = NoReply;
     type Done = Infallible;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
-use super::acquire::{Acquire, Claim};
+use super::acquire::{Acquire, AcquireSpec};
 use super::command::{Command, Replication, millis};
 use super::entry::{Entry, printable};
 use super::keys::Keys;
@@ -24,7 +24,7 @@ pub(crate) const MAX_REASON_LEN: usize = 200;
 
 /// How far two clocks may disagree before that is an error. `job/acquire.lua` has the same limit.
 pub(crate) const MAX_SKEW: Duration = Duration::from_secs(60);
-/// How many of its earlier owner IDs a claim names.
+/// How many of its earlier owner IDs an acquire names.
 const MAX_ABANDONED: usize = 100;
 
 /// A scheduled time and its successor, in Unix milliseconds.
@@ -36,7 +36,7 @@ pub(crate) struct Occurrence {
 
 /// Asks to run a job, unless it has completed.
 #[derive(Clone, Debug)]
-pub(crate) struct RunClaim {
+pub(crate) struct RunSpec {
     pub(crate) occurrence: Option<Occurrence>,
     /// The schedule does not say when in its period the job starts.
     pub(crate) starts_any_time: bool,
@@ -96,7 +96,7 @@ impl FromRedisValue for RunReply {
     }
 }
 
-impl Claim for RunClaim {
+impl AcquireSpec for RunSpec {
     type Reply = RunReply;
     type Done = Skip;
 
@@ -105,7 +105,7 @@ impl Claim for RunClaim {
     }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
-        let run = &acquire.claim;
+        let run = &acquire.spec;
         let mut call = acquire
             .invoke(&lua::JOB_ACQUIRE)
             .optional_arg(run.occurrence.map(|occurrence| occurrence.time))
@@ -167,7 +167,7 @@ impl Claim for RunClaim {
         self.abandoned.clear();
     }
 
-    fn on_abandon(&mut self, owner: Owner) {
+    fn on_restart(&mut self, owner: Owner) {
         if self.abandoned.len() < MAX_ABANDONED {
             self.abandoned.push(owner);
         }

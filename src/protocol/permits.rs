@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use super::acquire::{Acquire, Claim, NoReply};
+use super::acquire::{Acquire, AcquireSpec, NoReply};
 use super::command::{Command, PrimaryCheck, Replication};
 use super::keys::Keys;
 use super::lua;
@@ -14,9 +14,9 @@ use crate::error::{Error, Result};
 
 /// Asks for some of a counted lock's permits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PermitsClaim(Mode);
+pub(crate) struct PermitsSpec(Mode);
 
-impl PermitsClaim {
+impl PermitsSpec {
     pub(crate) const READ: Self = Self(Mode::Read);
     pub(crate) const WRITE: Self = Self(Mode::Write);
 
@@ -33,7 +33,7 @@ impl PermitsClaim {
     }
 }
 
-impl Claim for PermitsClaim {
+impl AcquireSpec for PermitsSpec {
     type Reply = NoReply;
     type Done = Infallible;
 

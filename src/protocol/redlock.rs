@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::acquire::{Acquire, Claim, NoReply, QUARANTINE_KEY, WakeKey};
+use super::acquire::{Acquire, AcquireSpec, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
 use super::command::{Command, Route, millis};
 use super::keys::Keys;
@@ -16,15 +16,15 @@ use crate::fencing::FencingToken;
 
 /// Asks for a node's vote, or joins its queue.
 #[derive(Clone, Debug)]
-pub(crate) struct RequestVote<C> {
-    pub(crate) acquire: Acquire<C>,
+pub(crate) struct RequestVote<S> {
+    pub(crate) acquire: Acquire<S>,
     /// Increases with each attempt of one owner ID, so that a node can recognize a late request.
     pub(crate) attempt: u32,
     /// The waiter's position in every node's queue, in Unix microseconds.
     pub(crate) ticket: Option<u64>,
 }
 
-impl<C> RequestVote<C> {
+impl<S> RequestVote<S> {
     /// Returns the list behind which this request can block. Each waiter has its own, because nodes
     /// can briefly disagree about who is next.
     pub(crate) fn wake_key(&self) -> Option<String> {
@@ -40,7 +40,7 @@ impl<C> RequestVote<C> {
     }
 }
 
-impl<C: Claim> Command for RequestVote<C> {
+impl<S: AcquireSpec> Command for RequestVote<S> {
     type Reply = AcquireReply<NoReply>;
 
     fn keys(&self) -> &Keys {
@@ -63,9 +63,9 @@ impl<C: Claim> Command for RequestVote<C> {
 
 /// Gives back the vote that a request may have won, and moves the waiter to its ticket.
 #[derive(Clone, Debug)]
-pub(crate) struct YieldVote<C>(pub(crate) RequestVote<C>);
+pub(crate) struct YieldVote<S>(pub(crate) RequestVote<S>);
 
-impl<C: Claim> Command for YieldVote<C> {
+impl<S: AcquireSpec> Command for YieldVote<S> {
     type Reply = ();
 
     fn keys(&self) -> &Keys {

@@ -43,7 +43,7 @@ impl FromRedisValue for Ownership {
 pub(crate) enum AcquireReply<T> {
     Granted(Grant),
     Busy(Busy),
-    /// A reply of the claim's own, which ends the wait.
+    /// A reply that only one kind of lock has, and that ends the wait.
     Done(T),
 }
 

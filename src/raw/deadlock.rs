@@ -61,7 +61,7 @@ pub(crate) enum Deadlock {
 
 /// An edge in the wait-for graph, which is removed on drop.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct Edge {
     thread: ThreadId,
     lock: LockId,
     /// The lease deadline of a holder, or `None` for a waiter. Its address identifies the holder's
@@ -71,7 +71,7 @@ pub(crate) struct Entry {
 }
 
 /// Records that the current thread holds `lock` until `deadline`.
-pub(crate) fn register_holder(lock: LockId, mode: Mode, deadline: Arc<AtomicBootTime>) -> Entry {
+pub(crate) fn register_holder(lock: LockId, mode: Mode, deadline: Arc<AtomicBootTime>) -> Edge {
     let thread = thread::current().id();
     let holder = Holding {
         thread,
@@ -80,7 +80,7 @@ pub(crate) fn register_holder(lock: LockId, mode: Mode, deadline: Arc<AtomicBoot
     };
     let mut graph = GRAPH.lock();
     graph.holders.entry(lock.clone()).or_default().push(holder);
-    Entry {
+    Edge {
         thread,
         lock,
         deadline: Some(deadline),
@@ -88,7 +88,7 @@ pub(crate) fn register_holder(lock: LockId, mode: Mode, deadline: Arc<AtomicBoot
 }
 
 /// Records that the current thread is waiting, unless that would close a cycle.
-pub(crate) fn register_waiter(waiting: Waiting, now: BootTime) -> Result<Entry, Deadlock> {
+pub(crate) fn register_waiter(waiting: Waiting, now: BootTime) -> Result<Edge, Deadlock> {
     let lock = waiting.lock.clone();
     let thread = thread::current().id();
     let mut graph = GRAPH.lock();
@@ -99,7 +99,7 @@ pub(crate) fn register_waiter(waiting: Waiting, now: BootTime) -> Result<Entry, 
         graph.waits.remove(&thread);
         return Err(Deadlock::Cycle);
     }
-    Ok(Entry {
+    Ok(Edge {
         thread,
         lock,
         deadline: None,
@@ -172,7 +172,7 @@ impl WaitForGraph {
     }
 }
 
-impl Drop for Entry {
+impl Drop for Edge {
     fn drop(&mut self) {
         let mut graph = GRAPH.lock();
         let Some(deadline) = &self.deadline else {
@@ -209,7 +209,7 @@ mod tests {
         Arc::new(AtomicBootTime::new(NOW + Duration::from_secs(seconds)))
     }
 
-    fn wait_for(lock: LockId) -> Result<Entry, Deadlock> {
+    fn wait_for(lock: LockId) -> Result<Edge, Deadlock> {
         let waiting = Waiting {
             lock,
             mode: Exclusive,

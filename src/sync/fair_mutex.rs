@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::error::ErrorKind;
 use crate::error::Result;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, MutexClaim};
+use crate::protocol::{LockKind, MutexSpec};
 use crate::raw::{Queueing, RawLock};
 use crate::wait::Wait;
 
@@ -126,7 +126,7 @@ impl FairMutex {
     /// [`ErrorKind::Cancelled`] if the wait is cancelled. Other errors are the same as for
     /// [`try_lock_for`](Self::try_lock_for).
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
-        let raw = self.raw.lock(MutexClaim, Queueing::Server, &wait.into())?;
+        let raw = self.raw.lock(MutexSpec, Queueing::Server, &wait.into())?;
         Ok(MutexGuard::new(raw))
     }
 

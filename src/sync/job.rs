@@ -10,7 +10,7 @@ use crate::admin::{self, Attempt, JobStatus, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LockOptions, check_duration};
-use crate::protocol::{LockKind, MAX_HISTORY, NewCompletion, Occurrence, RunClaim, Skip};
+use crate::protocol::{LockKind, MAX_HISTORY, NewCompletion, Occurrence, RunSpec, Skip};
 use crate::raw::{Admission, Queueing, RawLock};
 use crate::schedule::Schedule;
 #[cfg(feature = "cron")]
@@ -495,7 +495,7 @@ impl Job {
             .map_err(|error| error.about(self.raw.subject()))?;
         let min = occurrence.map(|occurrence| occurrence.until_next() + YEAR);
         let retention = retention.max(min.unwrap_or_default());
-        let claim = RunClaim {
+        let spec = RunSpec {
             occurrence,
             starts_any_time: schedule.is_some_and(Schedule::starts_any_time),
             history_retention: retention.max(WEEK),
@@ -515,7 +515,7 @@ impl Job {
         let until_next = occurrence.map(|occurrence| occurrence.until_next());
         wait.obsolete_at = until_next.map(|left| Instant::now() + left);
         let is_next_due = || wait.obsolete_at.is_some_and(|due| due <= Instant::now());
-        let raw = match self.raw.admit(claim, Queueing::Server, &wait) {
+        let raw = match self.raw.admit(spec, Queueing::Server, &wait) {
             Ok(Admission::Granted(raw)) => raw,
             Ok(Admission::Done(skip)) => return Ok(Admission::Done(skip)),
             Err(error) if error.kind() == ErrorKind::TimedOut && is_next_due() => {

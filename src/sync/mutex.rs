@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::fencing::FencingToken;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, MutexClaim};
+use crate::protocol::{LockKind, MutexSpec};
 use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -218,7 +218,7 @@ impl Mutex {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MutexGuard> {
-        let raw = self.raw.lock(MutexClaim, Queueing::Local, &wait.into())?;
+        let raw = self.raw.lock(MutexSpec, Queueing::Local, &wait.into())?;
         Ok(MutexGuard::new(raw))
     }
 

@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::fencing::FencingToken;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, MutexClaim};
+use crate::protocol::{LockKind, MutexSpec};
 use crate::raw::{Lease, Predecessor, Queueing, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -141,7 +141,7 @@ impl ReentrantMutex {
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<ReentrantMutexGuard> {
         let raw = self
             .raw
-            .lock_reentrant(MutexClaim, Queueing::Local, &wait.into())?;
+            .lock_reentrant(MutexSpec, Queueing::Local, &wait.into())?;
         Ok(ReentrantMutexGuard {
             raw,
             marker: PhantomData,

@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::fencing::FencingToken;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, PermitsClaim};
+use crate::protocol::{LockKind, PermitsSpec};
 use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock, ReentrantGuard, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -152,7 +152,7 @@ impl RwLock {
     pub fn read_with(&self, wait: impl Into<Wait>) -> Result<RwLockReadGuard> {
         let raw = self
             .raw
-            .lock_reentrant(PermitsClaim::READ, Queueing::Server, &wait.into())?;
+            .lock_reentrant(PermitsSpec::READ, Queueing::Server, &wait.into())?;
         Ok(RwLockReadGuard {
             raw,
             marker: PhantomData,
@@ -211,7 +211,7 @@ impl RwLock {
     pub fn write_with(&self, wait: impl Into<Wait>) -> Result<RwLockWriteGuard> {
         let raw = self
             .raw
-            .lock(PermitsClaim::WRITE, Queueing::Server, &wait.into())?;
+            .lock(PermitsSpec::WRITE, Queueing::Server, &wait.into())?;
         Ok(RwLockWriteGuard {
             raw,
             marker: PhantomData,

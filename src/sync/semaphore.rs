@@ -7,7 +7,7 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, PermitsClaim};
+use crate::protocol::{LockKind, PermitsSpec};
 use crate::raw::{Lease, Queueing, RawGuard, RawLock};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -197,9 +197,9 @@ impl Semaphore {
     /// [`ErrorKind::TimedOut`] if the timeout expires, or [`ErrorKind::Cancelled`] if the wait is
     /// cancelled. Other errors are the same as for [`acquire_many`](Self::acquire_many).
     pub fn acquire_many_with(&self, n: u32, wait: impl Into<Wait>) -> Result<SemaphorePermit> {
-        let claim =
-            PermitsClaim::new(n, self.permits).map_err(|error| error.for_lock(self.name()))?;
-        let raw = self.raw.lock(claim, Queueing::Server, &wait.into())?;
+        let spec =
+            PermitsSpec::new(n, self.permits).map_err(|error| error.for_lock(self.name()))?;
+        let raw = self.raw.lock(spec, Queueing::Server, &wait.into())?;
         Ok(SemaphorePermit { raw, permits: n })
     }
 

@@ -13,7 +13,7 @@ use crate::backend::Budget;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LockOptions, check_duration};
-use crate::protocol::{Keys, LockKind, MutexClaim, is_mutex_value};
+use crate::protocol::{Keys, LockKind, MutexSpec, is_mutex_value};
 use crate::raw::{Access, Queueing, RawGuard, RawLock, transaction, transaction_with};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -339,7 +339,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         if let Some(expiry) = self.expiry {
             check_duration("expiry", expiry).map_err(|error| error.for_lock(self.name()))?;
         }
-        self.raw.lock(MutexClaim, Queueing::Local, wait)
+        self.raw.lock(MutexSpec, Queueing::Local, wait)
     }
 
     fn get_within(&self, budget: Budget) -> Result<T> {

@@ -11,14 +11,14 @@ use crate::protocol::{Command, Invocation, Route};
 
 /// Gives a request at most one more attempt, on another socket to the same node.
 #[derive(Default)]
-pub(super) struct Retry {
+pub(super) struct Resend {
     /// See [`Command::is_retry_safe`].
     is_safe: bool,
     /// The delivery of the first attempt, once the second has been granted.
     earlier: Option<Delivery>,
 }
 
-impl Retry {
+impl Resend {
     /// Returns whether to try again after `failure`.
     ///
     /// | The first attempt | It was not applied | It may have been applied |
@@ -28,7 +28,7 @@ impl Retry {
     /// | Failed in another way | Fails | Fails |
     ///
     /// Another address helps because a socket that was open when its machine died just times out.
-    pub(super) fn try_claim(
+    pub(super) fn try_use(
         &mut self,
         endpoint: &Endpoint,
         failure: &Failure,
@@ -58,7 +58,7 @@ pub(super) struct Request {
     invocation: Invocation,
     /// Whether to send the script itself rather than its hash.
     includes_source: bool,
-    retry: Retry,
+    resend: Resend,
     /// The term of the connection on which the request was last sent.
     term: Term,
 }
@@ -72,7 +72,7 @@ impl Request {
             needs_ping: !command.is_blind() && command.route() != Route::Renewals,
             invocation: command.invocation(),
             includes_source: command.is_blind(),
-            retry: Retry {
+            resend: Resend {
                 is_safe: command.is_retry_safe(),
                 earlier: None,
             },
@@ -96,7 +96,7 @@ impl Request {
             self.includes_source = true;
             return true;
         }
-        self.retry.try_claim(endpoint, failure, self.budget)
+        self.resend.try_use(endpoint, failure, self.budget)
     }
 
     /// Turns the `reply` to the last attempt into the result of `command`.
@@ -106,7 +106,7 @@ impl Request {
         command: &C,
         reply: Result<Value, Failure>,
     ) -> Result<Reply<C::Reply>, Failure> {
-        let earlier = self.retry.earlier.unwrap_or(Delivery::NotApplied);
+        let earlier = self.resend.earlier.unwrap_or(Delivery::NotApplied);
         let result = parse_reply(endpoint, command, reply);
         Ok(Reply {
             value: resolve_retry(endpoint, command, earlier, result)?,

@@ -9,7 +9,7 @@ use crate::backend::failure::Failure;
 use crate::backend::node::{BlockingConnection, Node, Notifications};
 use crate::backend::store::Acquirer;
 use crate::error::Delivery;
-use crate::protocol::{Acquire, AcquireReply, Claim, Keys, PrimaryCheck};
+use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Keys, PrimaryCheck};
 
 pub(crate) struct PrimaryAcquirer<'a> {
     primaries: &'a Primaries,
@@ -40,13 +40,13 @@ impl<'a> PrimaryAcquirer<'a> {
     }
 }
 
-impl<C: Claim> Acquirer<C> for PrimaryAcquirer<'_> {
+impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_> {
     fn attempt(
         &mut self,
-        acquire: &Acquire<C>,
+        acquire: &Acquire<S>,
         _: Option<&Notifications>,
         budget: Budget,
-    ) -> Result<AcquireReply<C::Reply>, Failure> {
+    ) -> Result<AcquireReply<S::Reply>, Failure> {
         if let Some(blocking) = self.blocking.take()
             && let Some(wake_key) = &acquire.keys.wake
         {

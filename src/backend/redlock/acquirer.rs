@@ -12,7 +12,7 @@ use crate::backend::node::Notifications;
 use crate::backend::store::Acquirer;
 use crate::error::Delivery;
 use crate::protocol::{
-    Acquire, AcquireReply, Claim, Grant, Keys, Ownership, RaiseToken, RequestVote, YieldVote,
+    Acquire, AcquireReply, AcquireSpec, Grant, Keys, Ownership, RaiseToken, RequestVote, YieldVote,
 };
 
 pub(crate) struct RedlockAcquirer<'a> {
@@ -64,9 +64,9 @@ impl<'a> RedlockAcquirer<'a> {
     /// 2. The next holder wins on B and C, which have never seen that token, and gets a lower one.
     ///
     /// Any two quorums share a node, so once a quorum has stored the token, the next one is higher.
-    fn agree_on_token<C>(
+    fn agree_on_token<S>(
         &self,
-        request: &RequestVote<C>,
+        request: &RequestVote<S>,
         grants: &[(usize, Grant)],
         budget: Budget,
     ) -> Result<Grant, Failure> {
@@ -105,15 +105,15 @@ impl<'a> RedlockAcquirer<'a> {
     }
 }
 
-impl<C: Claim> Acquirer<C> for RedlockAcquirer<'_> {
+impl<S: AcquireSpec> Acquirer<S> for RedlockAcquirer<'_> {
     /// Unless the lock is granted, the caller must roll back when it gives up, and also after a
     /// failure.
     fn attempt(
         &mut self,
-        acquire: &Acquire<C>,
+        acquire: &Acquire<S>,
         notifications: Option<&Notifications>,
         budget: Budget,
-    ) -> Result<AcquireReply<C::Reply>, Failure> {
+    ) -> Result<AcquireReply<S::Reply>, Failure> {
         let blocks = mem::take(&mut self.blocks);
         check_supported(&acquire.keys)?;
         let latencies = self.redlock.voters.iter().map(|voter| voter.latency());

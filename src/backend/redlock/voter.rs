@@ -36,8 +36,8 @@ use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node};
 use crate::error::Delivery;
 use crate::protocol::{
-    Acquire, AcquireReply, Claim, Cleanup, Command, Keys, NoReply, Owner, Ownership, RaiseToken,
-    RemoveVote, Renew, RequestVote, RestoreVote, Rollback, YieldVote,
+    Acquire, AcquireReply, AcquireSpec, Cleanup, Command, Keys, NoReply, Owner, Ownership,
+    RaiseToken, RemoveVote, Renew, RequestVote, RestoreVote, Rollback, YieldVote,
 };
 use crate::timing::RECOVERY_DELAY;
 use crate::util::counter::{Counted, Counter};
@@ -306,9 +306,9 @@ impl Voter {
 
     /// Asks for this node's vote, as a blocked claim if that is wanted and possible. Whatever the
     /// result, [`clean_up`](Self::clean_up) must follow.
-    pub(super) fn request_vote<C: Claim>(
+    pub(super) fn request_vote<S: AcquireSpec>(
         self: &Arc<Self>,
-        request: RequestVote<C>,
+        request: RequestVote<S>,
         wants_to_block: bool,
         budget: Budget,
         report: impl Report<AcquireReply<NoReply>>,
@@ -342,7 +342,7 @@ impl Voter {
 
     /// Gives back the vote of an attempt that has lost, without waiting for the result. If that
     /// fails, the next attempt replaces the vote, or the cleanup removes it.
-    pub(super) fn yield_vote<C: Claim>(self: &Arc<Self>, command: YieldVote<C>) {
+    pub(super) fn yield_vote<S: AcquireSpec>(self: &Arc<Self>, command: YieldVote<S>) {
         let acquire = &command.0.acquire;
         let pending = self.track(&acquire.keys, acquire.owner, false);
         // A yield puts a waiter back in the wait queue, so it can leave a trace too.
@@ -440,10 +440,10 @@ impl Voter {
 
     /// Sends a blocked claim, and waits for the reply. If blocking does not work, it sends the same
     /// attempt as an ordinary request.
-    fn claim<C: Claim>(
+    fn claim<S: AcquireSpec>(
         self: &Arc<Self>,
         connection: BlockingConnection,
-        request: RequestVote<C>,
+        request: RequestVote<S>,
         budget: Budget,
         report: impl Report<AcquireReply<NoReply>>,
     ) {

@@ -22,7 +22,7 @@ use super::waiter::Waiter;
 use crate::backend::Failure;
 use crate::error::{Error, Result};
 use crate::options::{LeaseOptions, LeasePolicy};
-use crate::protocol::{Inspect, Keys, Mode, MutexClaim};
+use crate::protocol::{Inspect, Keys, Mode, MutexSpec};
 use crate::raw::deadlock::{self, Deadlock};
 use crate::raw::guard::RawGuard;
 use crate::raw::local_queue::Turn;
@@ -148,7 +148,7 @@ impl Search<'_> {
         };
         let first = self.first;
         let ended = Arc::default();
-        match first.acquire(request, MutexClaim, Queueing::Server, self.call, ended) {
+        match first.acquire(request, MutexSpec, Queueing::Server, self.call, ended) {
             Ok(Admission::Granted(gate)) => Ok(gate),
             // The application does not know of the gate, so the error describes the set.
             Err(error) if error.is_busy() => Err(self.busy_error()),
@@ -196,7 +196,7 @@ impl Search<'_> {
         members.sort_by_cached_key(|_| Uuid::new_v4());
         for member in members {
             attempt.check_cancelled()?;
-            match Waiter::new(client, member, MutexClaim, attempt, &turn).run() {
+            match Waiter::new(client, member, MutexSpec, attempt, &turn).run() {
                 Ok(Admission::Granted(acquisition)) => {
                     let request = member.clone();
                     let ended = Arc::default();

@@ -160,7 +160,7 @@ impl Call {
         lock: LockId,
         mode: Mode,
         now: BootTime,
-    ) -> Result<deadlock::Entry> {
+    ) -> Result<deadlock::Edge> {
         self.check_not_held(&lock, now)?;
         let waiting = Waiting {
             lock,

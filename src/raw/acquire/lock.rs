@@ -10,7 +10,7 @@ use super::turn::wait_for_turn;
 use super::waiter::Waiter;
 use crate::error::{Error, Result, Subject};
 use crate::options::LockOptions;
-use crate::protocol::{Claim, Keys, LockKind, Mode};
+use crate::protocol::{AcquireSpec, Keys, LockKind, Mode};
 use crate::raw::client::ClientHandle;
 use crate::raw::guard::RawGuard;
 use crate::raw::guard::reentrant::ReentrantGuard;
@@ -43,14 +43,14 @@ impl RawLock {
         }
     }
 
-    /// Acquires a lock whose claim is always either granted or refused.
+    /// Acquires a lock of a kind that the server always either grants or refuses.
     pub(crate) fn lock(
         &self,
-        claim: impl Claim<Done = Infallible>,
+        spec: impl AcquireSpec<Done = Infallible>,
         queueing: Queueing,
         wait: &Wait,
     ) -> Result<RawGuard> {
-        let Admission::Granted(guard) = self.admit(claim, queueing, wait)?;
+        let Admission::Granted(guard) = self.admit(spec, queueing, wait)?;
         Ok(guard)
     }
 
@@ -60,7 +60,7 @@ impl RawLock {
     /// outer critical section is no longer protected.
     pub(crate) fn lock_reentrant(
         &self,
-        claim: impl Claim<Done = Infallible>,
+        spec: impl AcquireSpec<Done = Infallible>,
         queueing: Queueing,
         wait: &Wait,
     ) -> Result<ReentrantGuard> {
@@ -69,19 +69,19 @@ impl RawLock {
             guard.lease().check()?;
             return Ok(guard);
         }
-        self.lock(claim, queueing, wait).map(ReentrantGuard::new)
+        self.lock(spec, queueing, wait).map(ReentrantGuard::new)
     }
 
-    /// Acquires the lock, unless the server replies that `claim` does not need it.
-    pub(crate) fn admit<C: Claim>(
+    /// Acquires the lock, unless the server replies that `spec` does not need it.
+    pub(crate) fn admit<S: AcquireSpec>(
         &self,
-        claim: C,
+        spec: S,
         queueing: Queueing,
         wait: &Wait,
-    ) -> Result<Admission<RawGuard, C::Done>> {
-        let request = self.request(claim.mode())?;
+    ) -> Result<Admission<RawGuard, S::Done>> {
+        let request = self.request(spec.mode())?;
         self.run(self.start(&request, wait), |call| {
-            self.acquire(request, claim, queueing, call, Arc::default())
+            self.acquire(request, spec, queueing, call, Arc::default())
                 .map_err(|error| self.report_failure(error, call))
         })
     }
@@ -98,14 +98,14 @@ impl RawLock {
 
     /// Waits in this process and then on the server. An error leaves nothing held or queued.
     /// `ended` is signaled when the lease ends; the leases of a `MultiMutex` share one.
-    pub(super) fn acquire<C: Claim>(
+    pub(super) fn acquire<S: AcquireSpec>(
         &self,
         request: AcquireRequest,
-        claim: C,
+        spec: S,
         queueing: Queueing,
         call: &Call,
         ended: Arc<Signal>,
-    ) -> Result<Admission<RawGuard, C::Done>> {
+    ) -> Result<Admission<RawGuard, S::Done>> {
         let client = &self.client;
         client.starter.ensure_ready()?;
         call.check_cancelled()?;
@@ -122,7 +122,7 @@ impl RawLock {
         // Otherwise, repeat the acquire script until the server grants the lock.
         let acquisition = match turn.handoff.take() {
             Some(acquisition) => acquisition,
-            None => match Waiter::new(client, &request, claim, call, &turn).run()? {
+            None => match Waiter::new(client, &request, spec, call, &turn).run()? {
                 Admission::Granted(acquisition) => acquisition,
                 Admission::Done(done) => return Ok(Admission::Done(done)),
             },

@@ -1,7 +1,7 @@
 //! Acquiring a lock.
 //!
-//! [`RawLock::acquire`] takes a `Claim`, which supplies the script and the replies of one kind of
-//! lock, and a `Call`, which says when to give up.
+//! [`RawLock::acquire`] takes an `AcquireSpec`, which supplies the script and the replies of one
+//! kind of lock, and a `Call`, which says when to give up.
 //!
 //! 1. The threads of a client that want the same mutex wait for their `turn`, so that only one of
 //!    them talks to the server.
@@ -9,7 +9,7 @@
 //!    notified or a poll is due. It rolls back any request whose outcome is indeterminate, and
 //!    never uses that owner ID again. At the head of the queue, it may send one attempt in advance,
 //!    which the server runs as soon as the lock is released. The server may also reply that the
-//!    claim is `Done` and needs no lock.
+//!    caller is `Done` and needs no lock.
 //! 3. The grant becomes a guard. If that is still alive a moment later, a watchdog is spawned.
 //!
 //! `multi` and `any` repeat these steps for a set of mutexes. `condition` waits for a shared value

@@ -8,7 +8,7 @@ use crossbeam_channel::Receiver;
 use super::call::{Call, hurried};
 use super::lock::RawLock;
 use crate::error::{Error, ErrorKind, LossReason, Result};
-use crate::protocol::{Mode, MutexClaim};
+use crate::protocol::{Mode, MutexSpec};
 use crate::raw::guard::RawGuard;
 use crate::raw::lease::Lease;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
@@ -63,7 +63,7 @@ impl RawMultiGuard {
             return Err(error.with_hint("allow one round trip for each mutex"));
         }
         let ended = self.ended.clone();
-        match lock.acquire(request, MutexClaim, Queueing::Server, call, ended) {
+        match lock.acquire(request, MutexSpec, Queueing::Server, call, ended) {
             Ok(Admission::Granted(guard)) => {
                 self.leases.push(guard.lease().clone());
                 self.guards.push(guard);

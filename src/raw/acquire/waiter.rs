@@ -36,7 +36,7 @@ use crate::backend::{
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{
-    Acquire, AcquireReply, Busy, Claim, Cleanup, Holder, Mode, Occupant, Owner, Rollback,
+    Acquire, AcquireReply, AcquireSpec, Busy, Cleanup, Holder, Mode, Occupant, Owner, Rollback,
 };
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
@@ -44,16 +44,16 @@ use crate::raw::local_queue::{Outage, Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::timing::{FAST_POLL_INTERVAL, MAX_BLOCK};
 
-pub(super) struct Waiter<'a, C: Claim> {
+pub(super) struct Waiter<'a, S: AcquireSpec> {
     client: &'a ClientInner,
     request: &'a AcquireRequest,
     call: &'a Call,
     turn: &'a Turn,
     /// When every attempt and every rollback must have ended.
     cutoff: Option<Instant>,
-    command: Acquire<C>,
+    command: Acquire<S>,
     retry: Retry<'a>,
-    acquirer: Box<dyn Acquirer<C> + 'a>,
+    acquirer: Box<dyn Acquirer<S> + 'a>,
     /// `None` if the caller does not wait, and so does not join the queue.
     notifications: Option<Notifications>,
     /// Whether the server may have queued or granted the current owner ID.
@@ -61,7 +61,7 @@ pub(super) struct Waiter<'a, C: Claim> {
     block: Block,
     /// The server's latest refusal. It is stale during an outage.
     last_busy: Option<Busy>,
-    deadlock_entry: Option<deadlock::Entry>,
+    deadlock_edge: Option<deadlock::Edge>,
 }
 
 /// A waiter makes at most one blocked claim. A longer wait gains little from saving a round trip.
@@ -73,11 +73,11 @@ enum Block {
     Spent,
 }
 
-impl<'a, C: Claim> Waiter<'a, C> {
+impl<'a, S: AcquireSpec> Waiter<'a, S> {
     pub(super) fn new(
         client: &'a ClientInner,
         request: &'a AcquireRequest,
-        claim: C,
+        spec: S,
         call: &'a Call,
         turn: &'a Turn,
     ) -> Self {
@@ -105,7 +105,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
                 wants_wake_push: false,
                 quarantine: config.quarantine(),
                 is_poll: false,
-                claim,
+                spec,
             },
             retry,
             acquirer: client.backend.acquirer(waits),
@@ -113,12 +113,12 @@ impl<'a, C: Claim> Waiter<'a, C> {
             delivery: Delivery::NotApplied,
             block: Block::Unused,
             last_busy: None,
-            deadlock_entry: None,
+            deadlock_edge: None,
         }
     }
 
     /// Waits for the lock. Before it returns an error, it rolls back.
-    pub(super) fn run(mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
+    pub(super) fn run(mut self) -> Result<Admission<Acquisition, S::Done>, Failure> {
         let result = self.poll();
         match &result {
             Ok(_) => {
@@ -133,7 +133,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         result
     }
 
-    fn poll(&mut self) -> Result<Admission<Acquisition, C::Done>, Failure> {
+    fn poll(&mut self) -> Result<Admission<Acquisition, S::Done>, Failure> {
         let clock = &self.client.context.clock;
         let lease = self.request.options.lease;
         loop {
@@ -162,7 +162,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
                     return Ok(Admission::Granted(acquisition));
                 }
                 Ok(AcquireReply::Done(reply)) => {
-                    return Ok(Admission::Done(self.command.claim.conclude(reply)?));
+                    return Ok(Admission::Done(self.command.spec.conclude(reply)?));
                 }
                 Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
                 Err(failure) => self.on_failure(failure)?,
@@ -181,7 +181,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     }
 
     /// Makes one attempt.
-    fn send(&mut self, budget: Budget) -> Result<AcquireReply<C::Reply>, Failure> {
+    fn send(&mut self, budget: Budget) -> Result<AcquireReply<S::Reply>, Failure> {
         self.command.wants_wake_push = self.can_block_now();
         if self.block == Block::Ready {
             self.block = Block::Spent;
@@ -190,14 +190,14 @@ impl<'a, C: Claim> Waiter<'a, C> {
         self.acquirer.attempt(&self.command, notifications, budget)
     }
 
-    /// Fails if the call was cancelled while it waited for the `reply` to a blocked claim, even if
+    /// Fails if the call was cancelled while it waited for the `reply` to a blocked spec, even if
     /// that has granted the lock. The rollback then frees it.
     ///
     /// A cancellation does not interrupt the block itself. If it did, the claim would stay on the
     /// server, and could be granted after its rollback.
     fn check_cancelled_during_block(
         &mut self,
-        reply: &Result<AcquireReply<C::Reply>, Failure>,
+        reply: &Result<AcquireReply<S::Reply>, Failure>,
     ) -> Result<()> {
         let Err(cancelled) = self.call.check_cancelled() else {
             return Ok(());
@@ -219,7 +219,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
         let setback = self.retry.on_busy();
         let keys = &self.request.keys;
         self.call.missing_ttls.check(keys, &busy, Instant::now())?;
-        self.command.claim.on_busy(&busy);
+        self.command.spec.on_busy(&busy);
         self.call.notice.on_busy(Instant::now());
         self.turn.report(Status::Refused(busy.clone()));
         self.last_busy = Some(busy);
@@ -237,12 +237,12 @@ impl<'a, C: Claim> Waiter<'a, C> {
     /// Enters this thread into the process's wait-for graph, and fails if that closes a cycle.
     fn check_deadlock(&mut self) -> Result<()> {
         // A permit does not belong to a thread.
-        if self.deadlock_entry.is_some() || self.request.mode.is_semaphore() {
+        if self.deadlock_edge.is_some() || self.request.mode.is_semaphore() {
             return Ok(());
         }
         let lock = self.client.lock_id(&self.request.keys);
         let now = self.client.context.clock.now();
-        self.deadlock_entry = Some(self.call.register_waiter(lock, self.request.mode, now)?);
+        self.deadlock_edge = Some(self.call.register_waiter(lock, self.request.mode, now)?);
         Ok(())
     }
 
@@ -367,7 +367,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
             && can_afford_block(lease, timeout)
     }
 
-    /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
+    /// Makes the next attempt a blocked spec, and returns `true`, if that is possible.
     fn prepare_to_block(&mut self) -> bool {
         let backend = &self.client.backend;
         // A blocked claim waits behind a `BLPOP`, which a release ends only if the last request has
@@ -420,7 +420,7 @@ impl<'a, C: Claim> Waiter<'a, C> {
     fn restart(&mut self) {
         self.roll_back();
         self.delivery = Delivery::NotApplied;
-        self.command.claim.on_abandon(self.command.owner);
+        self.command.spec.on_restart(self.command.owner);
         self.command.owner = Owner::generate(self.request.mode);
         if let Some(notifications) = &mut self.notifications {
             let subscription = &self.client.backend.subscription;
@@ -530,7 +530,7 @@ fn late_grant(ttl: Duration) -> Failure {
 mod tests {
     use super::*;
     use crate::protocol::LockKind;
-    use crate::protocol::MutexClaim;
+    use crate::protocol::MutexSpec;
     use crate::raw::RawLock;
     use crate::timing::{MAX_OVERRUN, POLL_INTERVAL, ROLLBACK_TIMEOUT};
     use crate::{Client, Wait};
@@ -549,7 +549,7 @@ mod tests {
             (cooldown(), false, None, Some(FAST_POLL_INTERVAL)),
             (cooldown(), true, Some(failure), None),
         ] {
-            let mut waiter = Waiter::new(&client.inner, &request, MutexClaim, &call, &turn);
+            let mut waiter = Waiter::new(&client.inner, &request, MutexSpec, &call, &turn);
             waiter.retry.outage = last_error.map(Failure::from);
             waiter.last_busy = Some(Busy {
                 occupant,
@@ -563,7 +563,7 @@ mod tests {
     }
 
     /// Runs `test` on a waiter that has not contacted the server.
-    fn with_waiter(wait: Wait, test: impl FnOnce(Waiter<'_, MutexClaim>)) -> Result<()> {
+    fn with_waiter(wait: Wait, test: impl FnOnce(Waiter<'_, MutexSpec>)) -> Result<()> {
         let client = Client::open("redis://127.0.0.1/")?;
         let lock = RawLock::new(&client.inner, "a".into(), LockKind::Mutex);
         let request = lock.request(Mode::Exclusive)?;
@@ -572,7 +572,7 @@ mod tests {
         test(Waiter::new(
             &client.inner,
             &request,
-            MutexClaim,
+            MutexSpec,
             &call,
             &turn,
         ));

@@ -24,15 +24,15 @@ static HELD: LazyLock<Mutex<HashMap<Key, Weak<Shared>>>> = LazyLock::new(Mutex::
 /// One acquisition. Its strong count is the number of guards that share it.
 #[derive(Debug)]
 struct Shared {
-    _entry: Entry,
+    _key: HeldKey,
     guard: RawGuard,
 }
 
 /// Removes its key from [`HELD`] when dropped.
 #[derive(Debug)]
-struct Entry(Key);
+struct HeldKey(Key);
 
-impl Drop for Entry {
+impl Drop for HeldKey {
     fn drop(&mut self) {
         let mut held = HELD.lock();
         // The key may belong to a newer guard by now:
@@ -58,7 +58,7 @@ impl ReentrantGuard {
     pub(crate) fn new(guard: RawGuard) -> Self {
         let key = key(&guard.client, &guard.lease().state.request.keys);
         let shared = Arc::new(Shared {
-            _entry: Entry(key.clone()),
+            _key: HeldKey(key.clone()),
             guard,
         });
         HELD.lock().insert(key, Arc::downgrade(&shared));
@@ -104,10 +104,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropping_an_entry_removes_its_key() {
+    fn dropping_an_key_removes_its_key() {
         let key: Key = (thread::current().id(), 0, "a".into());
         HELD.lock().insert(key.clone(), Weak::new());
-        drop(Entry(key.clone()));
+        drop(HeldKey(key.clone()));
         assert!(!HELD.lock().contains_key(&key));
     }
 }

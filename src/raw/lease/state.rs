@@ -98,7 +98,7 @@ pub(crate) struct LeaseState {
 /// lost lock would keep the other threads of its client from acquiring it.
 #[derive(Default)]
 pub(crate) struct Registrations {
-    pub(crate) deadlock: Option<deadlock::Entry>,
+    pub(crate) deadlock: Option<deadlock::Edge>,
     pub(crate) queue_head: Option<QueueHead>,
 }
 
@@ -291,7 +291,7 @@ impl LeaseState {
             return earlier;
         }
         // The server's lease ends about now too. An exit would otherwise spend a thread and a
-        // request on each claim that the program has ever left to expire.
+        // request on each lease that the program has ever left to expire.
         if let LossReason::FixedLeaseExpired | LossReason::MaxHoldExceeded = reason {
             drop(self.take_unshortened());
         }

@@ -12,7 +12,7 @@ use crate::util::clock::BootTime;
 
 /// How long a reply shows that a primary has not been replaced. A cluster waits for at least its
 /// node timeout, and then for half a second, before it replaces one that has stopped replying.
-const MAX_SILENCE: Duration = Duration::from_secs(1);
+const MAX_REPLY_AGE: Duration = Duration::from_secs(1);
 
 pub(super) struct Member {
     pub(super) node: Arc<Node>,
@@ -78,7 +78,7 @@ impl Member {
     /// Whether this node has served a request so recently that it is still worth sending it one.
     pub(super) fn is_responsive(&self, now: BootTime) -> bool {
         let served_at = self.history.lock().served_at;
-        served_at.is_some_and(|at| now.since(at) < MAX_SILENCE)
+        served_at.is_some_and(|at| now.since(at) < MAX_REPLY_AGE)
     }
 
     /// Whether a request has failed or been redirected at `time` or later.

@@ -4,13 +4,13 @@
 //! hides the indeterminate outcome that calls for a rollback.
 //!
 //! After a failover, the old primary may be frozen. A request that is sent there costs a full
-//! timeout and has an indeterminate outcome, so a primary that has been silent gets a request only
-//! after the `slot_map` has been refreshed:
+//! timeout and has an indeterminate outcome, so a primary without a recent reply gets a request
+//! only after the `slot_map` has been refreshed:
 //!
 //! | The slot's primary | Acquires, transactions and reads | Renewals and releases |
 //! |---|---|---|
 //! | Has served a request within a second | Go there. Every few seconds, one of them waits briefly for a refresh | The same |
-//! | Has been silent, or has failed | Wait for a fresh map, and fail without one | Wait briefly, and then use the old map |
+//! | Has not, or has failed | Wait for a fresh map, and fail without one | Wait briefly, and then use the old map |
 //!
 //! `discovery` runs those refreshes. Each is a `survey`, which picks the best `report` that a
 //! `member` of the cluster has to offer.

@@ -10,7 +10,7 @@ use super::report::{Address, Report};
 use crate::backend::node::Node;
 use crate::util::clock::BootTime;
 
-/// How long a map is good enough for a primary that has been silent. This is also the least time
+/// How long a map is good enough for a primary without a recent reply. This is also the least time
 /// that passes between a primary being flagged as failing and its replacement.
 const MAX_FRESH_AGE: Duration = Duration::from_millis(500);
 
@@ -73,7 +73,7 @@ impl SlotMap {
     }
 
     /// Whether a call that began at `now` can rely on this map for `slot`, even if its primary has
-    /// been silent.
+    /// not replied recently.
     pub(super) fn is_fresh(&self, slot: u16, now: BootTime) -> bool {
         if self.asked_at >= now {
             return true;

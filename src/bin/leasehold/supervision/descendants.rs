@@ -98,7 +98,7 @@ impl Descendants {
     }
 
     /// Signals those of `processes` that [`signal_group`](Self::signal_group) does not reach.
-    fn signal_outside_group(&self, processes: &[Entry], signal: Signal) {
+    fn signal_outside_group(&self, processes: &[ProcessInfo], signal: Signal) {
         for process in processes {
             let is_outside = match self.group {
                 Some(group) => process.group != Some(group),
@@ -116,7 +116,7 @@ impl Descendants {
     /// A nested `leasehold` forwards the signal to its own command, and many programs abort on a
     /// second one. Only its reaper knows which processes have had theirs, so it signals the rest.
     pub(super) fn terminate(&self, target: Target) -> Option<String> {
-        let is_reaper = |process: &Entry| process.name == REAPER_NAME;
+        let is_reaper = |process: &ProcessInfo| process.name == REAPER_NAME;
         let (reapers, mut processes): (Vec<_>, Vec<_>) = self
             .list_down_to(is_reaper)
             .into_iter()
@@ -215,18 +215,18 @@ impl Descendants {
         }
     }
 
-    fn living(&self) -> Vec<Entry> {
+    fn living(&self) -> Vec<ProcessInfo> {
         let processes = self.list().into_iter();
         processes.filter(|process| !process.is_zombie).collect()
     }
 
     /// Lists the processes below the root, parents first.
-    fn list(&self) -> Vec<Entry> {
+    fn list(&self) -> Vec<ProcessInfo> {
         self.list_down_to(|_| false)
     }
 
     /// Like [`list`](Self::list), but omits everything below a process that `is_leaf` accepts.
-    fn list_down_to(&self, is_leaf: impl Fn(&Entry) -> bool) -> Vec<Entry> {
+    fn list_down_to(&self, is_leaf: impl Fn(&ProcessInfo) -> bool) -> Vec<ProcessInfo> {
         let Some(root) = self.root else {
             return Vec::new();
         };
@@ -246,13 +246,13 @@ impl Descendants {
     }
 }
 
-fn notice(signal: &str, processes: &[Entry]) -> Option<String> {
+fn notice(signal: &str, processes: &[ProcessInfo]) -> Option<String> {
     names(processes).map(|names| format!("sent {signal} to the command's processes: {names}"))
 }
 
 /// Lists names and PIDs. Arguments are omitted because they may contain secrets.
-fn names(processes: &[Entry]) -> Option<String> {
-    let name = |process: &Entry| format!("{} (PID {})", escape(&process.name), process.pid);
+fn names(processes: &[ProcessInfo]) -> Option<String> {
+    let name = |process: &ProcessInfo| format!("{} (PID {})", escape(&process.name), process.pid);
     let names: Vec<_> = processes.iter().take(MAX_NAMES).map(name).collect();
     let names = names.join(", ");
     match processes.len() {
@@ -301,14 +301,14 @@ pub(super) fn cutoff(reaper: Pid) -> Option<Birth> {
     has_older.then_some(birth)
 }
 
-fn children() -> Vec<Entry> {
+fn children() -> Vec<ProcessInfo> {
     let mut processes = process_table();
     processes.retain(|process| process.parent == Some(getpid()));
     processes
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Entry {
+struct ProcessInfo {
     pid: Pid,
     name: String,
     birth: Birth,
@@ -317,7 +317,7 @@ struct Entry {
     is_zombie: bool,
 }
 
-fn process_table() -> Vec<Entry> {
+fn process_table() -> Vec<ProcessInfo> {
     // The `/proc` of another PID namespace would make us signal unrelated processes.
     let own_pid = getpid().to_string();
     if !fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == own_pid.as_str()) {
@@ -334,7 +334,7 @@ fn process_table() -> Vec<Entry> {
 
 /// Parses `PID (NAME) STATE PARENT GROUP …`, where the name may contain any byte. The start time
 /// is field 22.
-fn parse_stat(pid: Pid, stat: &[u8]) -> Option<Entry> {
+fn parse_stat(pid: Pid, stat: &[u8]) -> Option<ProcessInfo> {
     let stat = String::from_utf8_lossy(stat);
     let (name, after_name) = stat.split_once('(')?.1.rsplit_once(')')?;
     let mut fields = after_name.split_whitespace();
@@ -343,7 +343,7 @@ fn parse_stat(pid: Pid, stat: &[u8]) -> Option<Entry> {
     let group = fields.next()?;
     // This is field 22 in proc_pid_stat(5), and `group` was field 5.
     let start_time = fields.nth(16)?.parse().ok()?;
-    Some(Entry {
+    Some(ProcessInfo {
         pid,
         name: name.into(),
         birth: (start_time, pid.as_raw_nonzero().get()),
@@ -365,7 +365,7 @@ mod tests {
     #[test]
     fn process_name_cannot_hide_a_process() {
         let pid = Pid::from_raw(7).unwrap();
-        let expected = Entry {
+        let expected = ProcessInfo {
             pid,
             name: "\u{fffd}) Z 1 1\n".into(),
             birth: (22, 7),

@@ -1,6 +1,6 @@
 //! One request in a multiplexer.
 //!
-//! A multiplexer mixes commands with different reply types. An [`Entry`] therefore copies what the
+//! A multiplexer mixes commands with different reply types. A [`Submission`] therefore copies what the
 //! driver needs to know about its command, and keeps the typed part in a closure.
 
 use std::sync::{Arc, OnceLock};
@@ -42,7 +42,7 @@ impl Fate {
 }
 
 /// A request, and the function that receives its result.
-pub(super) struct Entry {
+pub(super) struct Submission {
     pub(super) request: Request,
     pub(super) fate: Fate,
     /// When the request was last written, or else when it was submitted.
@@ -58,7 +58,7 @@ type OnReply = Box<dyn FnOnce(&Request, &Endpoint, Result<Value, Failure>) -> Fi
 /// Takes the result of a `WAIT`, and reports a reply that counts only if that has succeeded.
 pub(super) type OnReplicated = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
-/// What is left to do after an entry has been given its reply.
+/// What is left to do after a submission has been given its reply.
 pub(super) enum Finished {
     Reported,
     /// The caller has been told that the reply had the wrong shape.
@@ -66,7 +66,7 @@ pub(super) enum Finished {
     Unreplicated(OnReplicated),
 }
 
-impl Entry {
+impl Submission {
     pub(super) fn new<C: Command>(
         command: C,
         budget: Budget,
