@@ -1,8 +1,8 @@
 //! Client configuration.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fmt};
 
 use redis::ConnectionInfo;
 
@@ -11,7 +11,6 @@ use crate::backend::{
     Endpoint, Node, NodeConfig, Primaries, Redlock, Scheduler, Sentinel, Timeouts, Tls, Topology,
 };
 use crate::client::Client;
-use crate::client::env::Variables;
 use crate::error::{Error, Remedy, Result};
 use crate::options::{LeaseOptions, LeasePolicy, check_duration, check_text};
 use crate::raw::{ClientHandle, Settings, Starter};
@@ -86,49 +85,6 @@ impl fmt::Debug for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Creates a builder from the same environment variables as the CLI.
-    ///
-    /// Set one of these variables to select the servers. If none is set, `REDIS_URL` is used.
-    ///
-    /// - `LEASEHOLD_URL`: the URL of a standalone server.
-    /// - `LEASEHOLD_SENTINEL`: the service name followed by the sentinels, comma-separated.
-    /// - `LEASEHOLD_CLUSTER`: comma-separated URLs of seed nodes.
-    /// - `LEASEHOLD_REDLOCK`: comma-separated URLs of Redlock nodes.
-    ///
-    /// The remaining variables are optional. An empty variable counts as unset. To override a
-    /// variable, call the corresponding method on the returned builder.
-    ///
-    /// | Variable | Sets | Value |
-    /// |---|---|---|
-    /// | `LEASEHOLD_NAMESPACE` | [`namespace`](Self::namespace) | Text |
-    /// | `LEASEHOLD_LABEL` | [`label`](Self::label) | Text |
-    /// | `LEASEHOLD_MIN_REPLICAS` | [`min_replicas`](Self::min_replicas) | A number |
-    /// | `LEASEHOLD_RESTART_QUARANTINE` | [`restart_quarantine`](Self::restart_quarantine) | `true` or `false` |
-    /// | `LEASEHOLD_MAX_TTL` | [`max_ttl`](Self::max_ttl) | Seconds (`0.5`) or units (`1m 30s`) |
-    /// | `LEASEHOLD_CONNECT_TIMEOUT` | [`connect_timeout`](Self::connect_timeout) | Seconds or units |
-    /// | `LEASEHOLD_IO_TIMEOUT` | [`io_timeout`](Self::io_timeout) | Seconds or units |
-    /// | `LEASEHOLD_MAP_ADDRESS` | [`address_mapping`](Self::address_mapping) | Comma-separated `FROM=TO` rules |
-    /// | `LEASEHOLD_PASSWORD_FILE` | [`credentials_provider`](Self::credentials_provider) | A file, read for each new connection |
-    /// | `LEASEHOLD_USER` | The user for that password | Text |
-    /// | `LEASEHOLD_CACERT` | `tls_roots` | A PEM file |
-    /// | `LEASEHOLD_CERT`, `LEASEHOLD_KEY` | `tls_identity` | PEM files |
-    /// | `LEASEHOLD_INSECURE` | `tls_insecure` | `true` or `false` |
-    ///
-    /// In `LEASEHOLD_MAP_ADDRESS`, a rule such as `10.0.0.5:6379=cache.example.com:7001` replaces
-    /// the address on the left with the one on the right. The first matching rule applies. Each
-    /// side is `HOST` or `HOST:PORT`, with IPv6 addresses in brackets. On the left, `*` matches any
-    /// host. If the right side has no port, the port is unchanged.
-    ///
-    /// # Errors
-    ///
-    /// - [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if no variable or several select the
-    ///   servers, a value is malformed, or a file is unreadable or invalid.
-    /// - [`Unsupported`](crate::ErrorKind::Unsupported) if a TLS variable is set without the Cargo
-    ///   feature that it needs.
-    pub fn from_env() -> Result<ClientBuilder> {
-        Variables(&|name| env::var_os(name)).builder()
-    }
-
     /// Uses the standalone server at `url`. See [`Client::open`] for the format.
     pub fn url(mut self, url: impl AsRef<str>) -> Self {
         self.servers = Some(Servers::Url(url.as_ref().to_owned()));

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value};
 
-use super::command::{Command, Replication, Route, millis};
+use super::command::{Command, Replication, Route};
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Identity, Mode, Owner};
 use super::reply::{AcquireReply, Busy};
-use super::script::Invocation;
+use super::script::{Invocation, millis};
 use crate::error::Result;
 
 /// The key of `lib/quarantine.lua`. It is not a valid lock name.

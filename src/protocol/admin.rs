@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::acquire::QUARANTINE_KEY;
-use super::command::{Command, by_kind, millis};
+use super::command::{Command, by_kind};
 use super::keys::Keys;
 use super::lua;
 use super::reply::{Ownership, Snapshot};
-use super::script::Invocation;
+use super::script::{Invocation, millis};
 use crate::fencing::FencingToken;
 
 #[derive(Clone, Debug)]

@@ -7,13 +7,13 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, AcquireSpec};
-use super::command::{Command, Replication, millis};
+use super::command::{Command, Replication};
 use super::entry::{Entry, printable};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode, Owner};
 use super::reply::{Busy, split_status};
-use super::script::Invocation;
+use super::script::{Invocation, millis};
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::fencing::FencingToken;
 

@@ -4,14 +4,14 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::command::{Command, PrimaryCheck, Replication, Route, millis};
+use super::command::{Command, PrimaryCheck, Replication, Route};
 use super::entry::escape;
 use super::job::NewCompletion;
 use super::keys::{Keys, LockKind};
 use super::lua::{self, Script};
 use super::record::{Crash, Holder, Owner};
 use super::reply::Ownership;
-use super::script::Invocation;
+use super::script::{Invocation, millis};
 use crate::fencing::FencingToken;
 
 /// A command that frees a lock.

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering::SeqCst;
 ///
 /// Unlike `Arc::strong_count`, this is sequentially consistent. If work joins a second counter
 /// before it leaves the first, a thread that reads the first and then the second cannot miss it.
-#[derive(Default)]
+/// Its clones share the count.
+#[derive(Clone, Default)]
 pub(crate) struct Counter(Arc<AtomicUsize>);
 
 /// Counts as one until it is dropped. So does each of its clones.
@@ -21,14 +22,14 @@ impl Counter {
 
     pub(crate) fn add(&self) -> Counted {
         self.0.fetch_add(1, SeqCst);
-        Counted(Self(self.0.clone()))
+        Counted(self.clone())
     }
 
     /// Like [`add`](Self::add), unless the count has reached `limit`.
     pub(crate) fn try_add(&self, limit: usize) -> Option<Counted> {
         let increment = |count| (count < limit).then_some(count + 1);
         self.0.fetch_update(SeqCst, SeqCst, increment).ok()?;
-        Some(Counted(Self(self.0.clone())))
+        Some(Counted(self.clone()))
     }
 }
 

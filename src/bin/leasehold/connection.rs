@@ -11,7 +11,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::parser::ValueSource;
 use leasehold::{__private, Client, ClientBuilder, Error};
 
-use crate::failure::{Failure, Result, USAGE, describe_as, flag};
+use crate::failure::{Failure, Result, USAGE, describe_as, flag, is_set};
 
 /// The variables that select the servers.
 const SERVERS: [&str; 4] = [
@@ -173,8 +173,4 @@ impl Connection {
         let is_given = self.0.value_source(&id) == Some(ValueSource::CommandLine);
         is_given.then(|| values.join(OsStr::new(",")))
     }
-}
-
-pub(crate) fn is_set(variable: &str) -> bool {
-    env::var_os(variable).is_some_and(|value| !value.is_empty())
 }

@@ -3,8 +3,6 @@
 use leasehold::__private::{self, Remedy};
 use leasehold::{Error, ErrorKind, LossReason};
 
-use crate::connection::is_set;
-
 /// `status` found a failed or overdue job (CRITICAL in Nagios).
 pub(crate) const CRITICAL: u8 = 2;
 /// `status` found no job, or could not check (UNKNOWN in Nagios).
@@ -73,6 +71,11 @@ impl From<Error> for Failure {
         }
         Failure::new(code, text)
     }
+}
+
+/// Whether `variable` has a value. An empty one counts as unset.
+pub(crate) fn is_set(variable: &str) -> bool {
+    std::env::var_os(variable).is_some_and(|value| !value.is_empty())
 }
 
 /// Returns the status that a shell reports for a process killed by `signal`.
