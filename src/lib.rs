@@ -112,11 +112,11 @@ mod fencing;
 #[doc(hidden)]
 #[allow(missing_docs)]
 pub mod fuzzing;
+mod job;
 mod options;
 mod participant;
 mod protocol;
 mod raw;
-mod schedule;
 mod sync;
 pub mod telemetry;
 #[cfg(all(feature = "testing", unix))]
@@ -145,9 +145,8 @@ pub mod inspect {
     //! [`Client::list`](crate::Client::list), [`Job::history`](crate::Job::history),
     //! [`Job::status`](crate::Job::status) and [`Client::doctor`](crate::Client::doctor).
 
-    pub use crate::admin::{
-        Attempt, Finding, JobState, JobStatus, LockInfo, LockState, Permits, Severity,
-    };
+    pub use crate::admin::{Finding, LockInfo, LockState, Permits, Severity};
+    pub use crate::job::{Attempt, JobState, JobStatus};
     pub use crate::participant::Participant;
     pub use crate::protocol::{AttemptOutcome, LockKind};
 }
@@ -155,14 +154,15 @@ pub mod inspect {
 pub use client::{Client, ClientBuilder};
 pub use error::{BusyAsNone, Error, ErrorKind, LossReason, Result};
 pub use fencing::FencingToken;
+pub use job::{Job, JobRun, TryRun};
 pub use options::LockOptions;
 pub use raw::{Lease, Predecessor};
 #[cfg(feature = "serde")]
 pub use sync::SharedValue;
 pub use sync::{
-    FairMutex, FencedGuard, Guard, Job, JobRun, MultiMutex, MultiMutexGuard, Mutex, MutexGuard,
-    ReentrantMutex, ReentrantMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore,
-    SemaphorePermit, Sendable, TryRun,
+    FairMutex, FencedGuard, Guard, MultiMutex, MultiMutexGuard, Mutex, MutexGuard, ReentrantMutex,
+    ReentrantMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit,
+    Sendable,
 };
 pub use wait::{CancellationToken, Wait};
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::job;
 use crate::error::{ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::participant::Participant;
@@ -135,7 +134,7 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
             if info.kind == LockKind::Job
                 && info.state != LockState::Held
                 && !snapshot.leases.iter().any(is_stuck)
-                && let Some(completion) = job::completion(&job::stored_history(lock)?)
+                && let Some(completion) = super::stored_history(lock)?.current_completion()
             {
                 info.state = LockState::Completed;
                 info.expires_in = completion.expires_in;

@@ -2,9 +2,7 @@
 
 mod doctor;
 mod inspect;
-pub(crate) mod job;
 mod list;
-mod status;
 
 use std::collections::HashSet;
 
@@ -12,16 +10,13 @@ pub(crate) use doctor::doctor;
 pub use doctor::{Finding, Severity};
 pub use inspect::{LockInfo, LockState, Permits};
 pub(crate) use inspect::{inspect, inspect_set};
-pub use job::Attempt;
 pub(crate) use list::{job_names, list};
 use redis::{FromRedisValue, InfoDict};
-pub(crate) use status::status;
-pub use status::{JobState, JobStatus};
 
 use crate::backend::{Backend, Cause, Node};
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
-use crate::protocol::{self, ForceUnlock, Inspect, Occupant, Ownership};
+use crate::protocol::{self, ForceUnlock, GetHistory, Inspect, Occupant, Ownership, StoredHistory};
 use crate::raw::{ClientInner, RawLock};
 
 /// Reads a lock's state. Unlike [`inspect()`], this fails if one of its keys holds other data.
@@ -30,6 +25,15 @@ pub(crate) fn snapshot(lock: &RawLock) -> Result<protocol::Snapshot> {
     backend
         .store()
         .inspect(&Inspect(lock.keys()?), backend.budget())
+        .map_err(|failure| failure.error.about(lock.subject()))
+}
+
+/// Reads a job's completion and its attempts.
+pub(crate) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
+    let backend = &lock.client.backend;
+    let keys = lock.keys()?;
+    backend
+        .execute(&GetHistory { keys }, backend.budget())
         .map_err(|failure| failure.error.about(lock.subject()))
 }
 

@@ -283,6 +283,15 @@ pub(crate) struct StoredHistory {
     pub(crate) lock_expires_in: Option<Duration>,
 }
 
+impl StoredHistory {
+    /// Returns the completion that currently keeps the job from running again, if any.
+    pub(crate) fn current_completion(&self) -> Option<&StoredCompletion> {
+        self.completion.as_ref().filter(|stored| {
+            stored.occurrence.is_some() || stored.expires_in != Some(Duration::ZERO)
+        })
+    }
+}
+
 impl FromRedisValue for StoredHistory {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
         let (now, mut entries, completion, lock_ttl): (_, Vec<HistoryEntry>, _, i64) =

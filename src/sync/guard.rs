@@ -7,9 +7,11 @@ use std::{fmt, slice};
 use crossbeam_channel::Receiver;
 
 use super::{
-    JobRun, MultiMutexGuard, MutexGuard, ReentrantMutexGuard, RwLockReadGuard, RwLockWriteGuard,
+    MultiMutexGuard, MutexGuard, ReentrantMutexGuard, RwLockReadGuard, RwLockWriteGuard,
     SemaphorePermit,
 };
+#[cfg(doc)]
+use crate::JobRun;
 use crate::error::Result;
 use crate::fencing::FencingToken;
 use crate::raw::{Lease, Predecessor};
@@ -115,19 +117,12 @@ pub trait FencedGuard: Guard {
 #[allow(unreachable_pub)]
 pub trait Sealed {}
 
-impl Sealed for JobRun {}
 impl Sealed for MultiMutexGuard {}
 impl Sealed for MutexGuard {}
 impl Sealed for ReentrantMutexGuard {}
 impl Sealed for RwLockReadGuard {}
 impl Sealed for RwLockWriteGuard {}
 impl Sealed for SemaphorePermit {}
-
-impl Guard for JobRun {
-    fn leases(&self) -> &[Lease] {
-        slice::from_ref(self.lease())
-    }
-}
 
 impl Guard for MultiMutexGuard {
     fn leases(&self) -> &[Lease] {
@@ -165,7 +160,6 @@ impl Guard for SemaphorePermit {
     }
 }
 
-impl FencedGuard for JobRun {}
 impl FencedGuard for MutexGuard {}
 impl FencedGuard for ReentrantMutexGuard {}
 impl FencedGuard for RwLockWriteGuard {}

@@ -2,8 +2,6 @@
 
 mod fair_mutex;
 mod guard;
-mod job;
-mod job_run;
 mod multi_mutex;
 mod mutex;
 mod reentrant_mutex;
@@ -16,9 +14,8 @@ mod shared_value;
 use std::marker::PhantomData;
 
 pub use fair_mutex::FairMutex;
+pub(crate) use guard::Sealed;
 pub use guard::{FencedGuard, Guard};
-pub use job::{Job, TryRun};
-pub use job_run::JobRun;
 pub use multi_mutex::{MultiMutex, MultiMutexGuard};
 pub use mutex::{Mutex, MutexGuard};
 pub use reentrant_mutex::{ReentrantMutex, ReentrantMutexGuard};
@@ -30,4 +27,4 @@ pub use shared_value::SharedValue;
 
 /// Makes a guard `Sync` but not `Send`, because deadlock detection and reentrancy track which
 /// thread holds each lock.
-struct ThreadBound(PhantomData<std::sync::MutexGuard<'static, ()>>);
+pub(crate) struct ThreadBound(PhantomData<std::sync::MutexGuard<'static, ()>>);

@@ -7,7 +7,7 @@ use crossbeam_channel::Receiver;
 use redis::{FromRedisValue, Pipeline};
 
 use super::guard::{FencedGuard, Guard, Sealed};
-use super::{JobRun, MultiMutexGuard, MutexGuard, RwLockWriteGuard};
+use super::{MultiMutexGuard, MutexGuard, RwLockWriteGuard};
 #[cfg(doc)]
 use crate::ErrorKind;
 use crate::error::Result;
@@ -70,7 +70,7 @@ impl<G: FencedGuard> FencedGuard for Sendable<G> {}
 
 impl<G> Sendable<G> {
     /// The caller must have excluded `leases` from deadlock detection.
-    pub(super) fn new(
+    pub(crate) fn new(
         leases: Vec<Lease>,
         rebuild: impl FnOnce() -> G + Send + Sync + 'static,
     ) -> Self {
@@ -167,28 +167,6 @@ impl Sendable<MultiMutexGuard> {
     /// Same as [`MultiMutexGuard::unlock`].
     pub fn unlock(self) -> Result<()> {
         self.into_inner().unlock()
-    }
-}
-
-impl Sendable<JobRun> {
-    /// Records that the job has succeeded, and releases its lock.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`JobRun::complete`].
-    pub fn complete(self) -> Result<()> {
-        self.into_inner().complete()
-    }
-
-    /// Leaves the job to the next caller and records `reason` in the history.
-    ///
-    /// See [`JobRun::fail`] for how the reason is stored.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`JobRun::fail`].
-    pub fn fail(self, reason: impl fmt::Display) -> Result<()> {
-        self.into_inner().fail(reason)
     }
 }
 

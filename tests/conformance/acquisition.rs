@@ -191,7 +191,7 @@ fn only_diagnostics_and_schedules_read_the_wall_clock() -> TestResult {
         "admin/doctor.rs",
         "bin/leasehold/commands/run/mod.rs",
         "bin/leasehold/output/status.rs",
-        "schedule/mod.rs",
+        "job/schedule/mod.rs",
     ];
     assert_eq!(readers, expected);
     Ok(())

@@ -2,14 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::schedule::from_unix_millis;
+use crate::admin;
 use crate::error::Result;
 use crate::participant::Participant;
-use crate::protocol::{
-    AttemptOutcome, Discard, GetHistory, HistoryEntry, LockKind, MAX_HISTORY, StoredCompletion,
-    StoredHistory,
-};
+use crate::protocol::{AttemptOutcome, Discard, HistoryEntry, LockKind, MAX_HISTORY};
 use crate::raw::RawLock;
-use crate::schedule::from_unix_millis;
 
 /// One run of a job, as returned by [`Job::history`](crate::Job::history).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,29 +49,17 @@ impl Attempt {
     }
 }
 
-/// Returns the completion that currently keeps the job from running again, if any.
-pub(super) fn completion(history: &StoredHistory) -> Option<&StoredCompletion> {
-    let stored = history.completion.as_ref();
-    stored.filter(|stored| stored.occurrence.is_some() || stored.expires_in != Some(Duration::ZERO))
-}
-
-pub(super) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
-    let backend = &lock.client.backend;
-    let keys = lock.keys()?;
-    backend
-        .execute(&GetHistory { keys }, backend.budget())
-        .map_err(|failure| failure.error.about(lock.subject()))
-}
-
-pub(crate) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
-    let entries = stored_history(lock)?.entries;
+pub(super) fn history(lock: &RawLock) -> Result<Vec<Attempt>> {
+    let entries = admin::stored_history(lock)?.entries;
     let newest = entries.iter().take(MAX_HISTORY as usize);
     Ok(newest.map(Attempt::new).collect())
 }
 
-pub(crate) fn forget(lock: &RawLock) -> Result<bool> {
-    let history = stored_history(lock)?;
-    let completed = completion(&history).map(|completion| completion.holder.fencing_token);
+pub(super) fn forget(lock: &RawLock) -> Result<bool> {
+    let history = admin::stored_history(lock)?;
+    let completed = history
+        .current_completion()
+        .map(|completion| completion.holder.fencing_token);
     let last_attempt = history
         .entries
         .iter()

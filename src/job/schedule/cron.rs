@@ -159,7 +159,7 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     use super::*;
-    use crate::schedule::{MAX_EARLY_START, Schedule, from_unix_millis};
+    use crate::job::schedule::{MAX_EARLY_START, Schedule, from_unix_millis};
 
     /// In 2026, 02:00–03:00 is skipped on March 29 and repeated on October 25.
     const BERLIN: &str = "Europe/Berlin";

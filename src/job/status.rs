@@ -3,11 +3,12 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::job::{self, Attempt};
+use super::history::Attempt;
+use super::schedule::from_unix_millis;
+use crate::admin;
 use crate::error::Result;
 use crate::protocol::{AttemptOutcome, HistoryEntry, MAX_SKEW, StoredHistory};
 use crate::raw::RawLock;
-use crate::schedule::from_unix_millis;
 
 /// The health of a job, as returned by [`Job::status`](crate::Job::status).
 ///
@@ -110,8 +111,8 @@ impl fmt::Display for JobState {
     }
 }
 
-pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<JobStatus>> {
-    let mut history = job::stored_history(lock)?;
+pub(super) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<JobStatus>> {
+    let mut history = admin::stored_history(lock)?;
     history.entries.retain(|entry| !entry.is_forgotten);
     let Some(last) = history.entries.first() else {
         return Ok(None);
@@ -122,7 +123,9 @@ pub(crate) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
     let success = entries.find(|entry| entry.outcome == AttemptOutcome::Succeeded);
     let last_success = match success {
         Some(success) => success.ended_at,
-        None => job::completion(&history).map(|completion| completion.completed_at),
+        None => history
+            .current_completion()
+            .map(|completion| completion.completed_at),
     };
     let mut entries = history.entries.iter();
     let last_ended = entries.find(|entry| entry.outcome != AttemptOutcome::Running);
@@ -159,7 +162,7 @@ fn is_lock_stuck(history: &StoredHistory, last: &HistoryEntry) -> bool {
 
 /// Returns whether a completion from the server's future keeps the job from running.
 fn is_completion_postdated(history: &StoredHistory) -> bool {
-    job::completion(history).is_some_and(|completion| {
+    history.current_completion().is_some_and(|completion| {
         let depends_on_date = completion.occurrence.is_some() || completion.expires_in.is_some();
         let occurrence = Duration::from_millis(completion.occurrence.unwrap_or_default());
         depends_on_date && is_future(history, occurrence.max(completion.completed_at))

@@ -1,20 +1,31 @@
 //! A job that runs on one of several hosts.
+//!
+//! A [`Job`] is a lock that remembers its completion. Its `schedule` says which occurrence a call
+//! belongs to, and each attempt is a `run`. The server keeps a `history` of those, from which the
+//! job's `status` follows.
+
+mod history;
+mod run;
+mod schedule;
+mod status;
 
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime};
 
-use super::JobRun;
+pub use self::history::Attempt;
+pub use self::run::JobRun;
+use self::schedule::Schedule;
+#[cfg(feature = "cron")]
+use self::schedule::cron::Crontab;
+pub use self::status::{JobState, JobStatus};
 #[cfg(doc)]
 use crate::Mutex;
-use crate::admin::{self, Attempt, JobStatus, LockInfo};
+use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{LockKind, MAX_HISTORY, NewCompletion, Occurrence, RunSpec, Skip};
 use crate::raw::{Admission, Queueing, RawLock};
-use crate::schedule::Schedule;
-#[cfg(feature = "cron")]
-use crate::schedule::cron::Crontab;
 use crate::wait::Wait;
 
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -602,7 +613,7 @@ impl Job {
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     pub fn status(&self) -> Result<Option<JobStatus>> {
-        admin::status(&self.raw, self.grace_period)
+        status::status(&self.raw, self.grace_period)
     }
 
     /// Fetches the last 20 attempts, newest first.
@@ -615,7 +626,7 @@ impl Job {
     ///
     /// Same as [`inspect`](Self::inspect).
     pub fn history(&self) -> Result<Vec<Attempt>> {
-        admin::job::history(&self.raw)
+        history::history(&self.raw)
     }
 
     /// Forgets that the job has completed, so that the next call runs it again. Returns `false` if
@@ -630,7 +641,7 @@ impl Job {
     /// Same as [`inspect`](Self::inspect). An interrupted or unreplicated request is
     /// [indeterminate](Error::is_indeterminate).
     pub fn forget(&self) -> Result<bool> {
-        admin::job::forget(&self.raw)
+        history::forget(&self.raw)
     }
 
     /// Returns the name of the job.

@@ -1,18 +1,18 @@
 //! The guard for one run of a job.
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::SystemTime;
+use std::{fmt, slice};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{Sendable, ThreadBound};
+use super::schedule::from_unix_millis;
 use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
 use crate::protocol::{MAX_REASON_LEN, NewCompletion, Outcome, printable};
 use crate::raw::{Lease, Predecessor, RawGuard, transaction};
-use crate::schedule::from_unix_millis;
+use crate::sync::{FencedGuard, Guard, Sealed, Sendable, ThreadBound};
 #[cfg(doc)]
 use crate::{ErrorKind, Job, MutexGuard};
 
@@ -168,6 +168,38 @@ impl JobRun {
                 Err(error)
             }
         }
+    }
+}
+
+impl Sealed for JobRun {}
+
+impl Guard for JobRun {
+    fn leases(&self) -> &[Lease] {
+        slice::from_ref(self.lease())
+    }
+}
+
+impl FencedGuard for JobRun {}
+
+impl Sendable<JobRun> {
+    /// Records that the job has succeeded, and releases its lock.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`JobRun::complete`].
+    pub fn complete(self) -> Result<()> {
+        self.into_inner().complete()
+    }
+
+    /// Leaves the job to the next caller and records `reason` in the history.
+    ///
+    /// See [`JobRun::fail`] for how the reason is stored.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`JobRun::fail`].
+    pub fn fail(self, reason: impl fmt::Display) -> Result<()> {
+        self.into_inner().fail(reason)
     }
 }
 
