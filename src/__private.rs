@@ -6,7 +6,6 @@ use crate::client::Variables;
 pub use crate::client::parse_duration;
 pub use crate::error::Remedy;
 use crate::inspect::{Finding, LockInfo};
-use crate::protocol::Crash;
 pub use crate::protocol::Skip;
 pub use crate::raw::Admission;
 use crate::raw::RawLock;
@@ -51,21 +50,20 @@ pub fn check_keys(client: &Client, lock: &LockInfo) -> Result<()> {
 
 /// Returns why renewals are failing, if they are.
 pub fn renewal_error(lease: &Lease) -> Option<Error> {
-    lease.state.renewal_error()
+    lease.renewal_error()
 }
 
 /// Makes later errors and events of `lease` name `token` instead of its own.
 pub fn report_token(lease: &Lease, token: FencingToken) {
-    let _ = lease.state.shared_token.set(token);
+    lease.report_as(token);
 }
 
 /// Makes the next holder see the same predecessor as this one.
 pub fn keep_predecessor(lease: &Lease) {
-    lease.state.keep_predecessor();
+    lease.keep_predecessor();
 }
 
 /// Makes the next holder see this one as abandoned, although the lock is released as usual.
 pub fn record_crash(lease: &Lease) {
-    let holder = lease.state.acquisition.holder.clone();
-    *lease.state.unrepaired.lock() = Some(Crash::Expired(holder));
+    lease.record_crash();
 }

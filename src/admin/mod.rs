@@ -40,12 +40,11 @@ pub(crate) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
 /// Revokes all current leases, and returns whether there were any.
 pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
     let backend = &lock.client.backend;
-    let registry = &lock.client.leases;
     let keys = lock.keys()?;
     // A lease that predates the snapshot is either about to be revoked or already gone.
-    let mut own = registry.all();
-    own.retain(|lease| lease.request.keys.lock == keys.lock);
-    let mut owners: HashSet<_> = own.into_iter().map(|lease| lease.owner()).collect();
+    let leases = lock.client.all_leases();
+    let own = leases.filter(|lease| lease.keys().lock == keys.lock);
+    let mut owners: HashSet<_> = own.map(|lease| lease.holder().owner).collect();
     let snapshot = snapshot(lock)?;
     let mut values = Vec::new();
     for lease in snapshot.leases {
@@ -67,7 +66,7 @@ pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
             .force_unlock(&command, backend.budget())
             .map_err(|failure| failure.into_write_error().about(lock.subject()))?;
     }
-    registry.revoke(&owners);
+    lock.client.leases.revoke(&owners);
     Ok(ownership == Ownership::Held)
 }
 

@@ -539,9 +539,9 @@ impl Job {
             Err(error) => return Err(error),
         };
         // A run that does not complete the job has not repaired an earlier crash.
-        raw.lease().state.keep_predecessor();
+        raw.lease().keep_predecessor();
         let completion = NewCompletion {
-            holder: raw.lease().state.acquisition.holder.clone(),
+            holder: raw.lease().holder().clone(),
             occurrence,
             retention,
             is_permanent,

@@ -8,7 +8,7 @@ use std::{env, process, thread};
 
 use super::deadlock::LockId;
 use super::exit_state::Exit;
-use super::lease::{LeaseContext, LeaseRegistry, Starter};
+use super::lease::{Lease, LeaseContext, LeaseRegistry, Starter};
 use super::local_queue::LocalQueues;
 use super::request::renewal_plan;
 use crate::backend::{Backend, BackgroundWorker};
@@ -109,6 +109,11 @@ impl ClientInner {
     /// Whether no release or rollback is left to the background.
     pub(crate) fn is_flushed(&self) -> bool {
         !self.background.has_pending() && !self.backend.store().has_pending()
+    }
+
+    /// Returns every lease of this client that is still referenced, even if it has ended.
+    pub(crate) fn all_leases(&self) -> impl Iterator<Item = Lease> {
+        self.leases.all().into_iter().map(|state| Lease { state })
     }
 
     pub(super) fn lock_id(&self, keys: &Keys) -> LockId {

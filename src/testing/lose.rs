@@ -1,19 +1,17 @@
 //! Simulates the loss of a lock.
 
 use crate::protocol::ForceUnlock;
-use crate::{Client, Lease, LossReason};
+use crate::{Client, Lease};
 
 /// Revokes a lease. Its guard reports the loss immediately, and the next holder sees
 /// [`Predecessor::Abandoned`](crate::Predecessor::Abandoned).
 ///
 /// If the test has no access to the guard, use [`lose_by_name`].
 pub fn lose(lease: &Lease) {
-    let state = &lease.state;
-    if let Ok(backend) = lease.check().and_then(|()| state.backend()) {
-        state.lose(LossReason::Revoked);
+    if let Ok(backend) = lease.revoke() {
         let command = ForceUnlock {
-            keys: state.request.keys.clone(),
-            values: vec![state.owner().to_string().into()],
+            keys: lease.keys().clone(),
+            values: vec![lease.holder().owner.to_string().into()],
             fencing_token: lease.fencing_token(),
         };
         // If this fails, the lease expires on the server.
@@ -51,8 +49,7 @@ pub fn lose(lease: &Lease) {
 /// ```
 #[must_use = "if no such lock was held, the test has not simulated a loss"]
 pub fn lose_by_name(client: &Client, name: &str) -> bool {
-    let states = client.inner.leases.all().into_iter();
-    let mut leases: Vec<_> = states.map(|state| Lease { state }).collect();
+    let mut leases: Vec<_> = client.inner.all_leases().collect();
     leases.retain(|lease| lease.name() == name && lease.is_held());
     for lease in &leases {
         lose(lease);

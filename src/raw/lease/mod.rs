@@ -27,7 +27,7 @@ use crate::backend::Failure;
 use crate::error::{Error, ErrorKind, LossReason, Result, Subject};
 use crate::fencing::FencingToken;
 use crate::options::{LeasePolicy, check_duration, check_max_ttl};
-use crate::protocol::Inspect;
+use crate::protocol::{Crash, Holder, Inspect, Keys};
 use crate::telemetry::EventKind;
 
 /// A handle for checking whether a lock is still held.
@@ -81,13 +81,13 @@ use crate::telemetry::EventKind;
 /// ```
 #[derive(Clone)]
 pub struct Lease {
-    pub(crate) state: Arc<LeaseState>,
+    pub(super) state: Arc<LeaseState>,
 }
 
 impl Lease {
     /// Returns the name of the lock.
     pub fn name(&self) -> &str {
-        &self.state.request.keys.name
+        &self.keys().name
     }
 
     /// Returns the fencing token of this acquisition.
@@ -95,7 +95,7 @@ impl Lease {
     /// For a read lock or a semaphore permit, the token only identifies the holder. It cannot
     /// protect a resource, because those holders run concurrently.
     pub fn fencing_token(&self) -> FencingToken {
-        self.state.acquisition.holder.fencing_token
+        self.holder().fencing_token
     }
 
     /// Returns how the previous holder left its critical section.
@@ -178,7 +178,7 @@ impl Lease {
     }
 
     pub(crate) fn subject(&self) -> Subject<'_> {
-        self.state.request.keys.subject()
+        self.keys().subject()
     }
 
     /// Returns how long the lease lasts without another renewal, or zero if the lock is not held.
@@ -330,6 +330,45 @@ impl Lease {
     /// [metrics](crate::telemetry::Metrics::stale_writes_rejected). It does not affect the lock.
     pub fn report_stale_write(&self) {
         self.state.emit(EventKind::StaleWriteRejected);
+    }
+}
+
+/// What the rest of the crate may know and change.
+impl Lease {
+    pub(crate) fn holder(&self) -> &Holder {
+        &self.state.acquisition.holder
+    }
+
+    pub(crate) fn keys(&self) -> &Arc<Keys> {
+        &self.state.request.keys
+    }
+
+    /// Returns why renewals are failing, if they are.
+    pub(crate) fn renewal_error(&self) -> Option<Error> {
+        self.state.renewal_error()
+    }
+
+    /// Makes later errors and events name `token`, for a caller that presents two leases as one.
+    pub(crate) fn report_as(&self, token: FencingToken) {
+        let _ = self.state.reported_token.set(token);
+    }
+
+    /// Makes the next holder see the same predecessor, because this one has repaired nothing.
+    pub(crate) fn keep_predecessor(&self) {
+        *self.state.unrepaired.lock() = self.state.acquisition.previous_crash.clone();
+    }
+
+    /// Makes the next holder see this one as abandoned, although the lock is released as usual.
+    pub(crate) fn record_crash(&self) {
+        *self.state.unrepaired.lock() = Some(Crash::Expired(self.holder().clone()));
+    }
+
+    /// Ends the lease as if it had been revoked, and returns its backend.
+    #[cfg(all(feature = "testing", unix))]
+    pub(crate) fn revoke(&self) -> Result<Arc<crate::backend::Backend>> {
+        self.check()?;
+        self.state.lose(LossReason::Revoked);
+        self.state.backend()
     }
 }
 

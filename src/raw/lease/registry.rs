@@ -67,7 +67,7 @@ impl LeaseRegistry {
     }
 
     /// Returns every lease that is still referenced, including those that have ended.
-    pub(crate) fn all(&self) -> Vec<Arc<LeaseState>> {
+    pub(in crate::raw) fn all(&self) -> Vec<Arc<LeaseState>> {
         let registry = self.0.lock();
         registry.leases.iter().filter_map(Weak::upgrade).collect()
     }

@@ -64,19 +64,19 @@ impl LeaseContext {
 
 /// One acquisition of a lock. The module's documentation lists its states.
 pub(crate) struct LeaseState {
-    pub(crate) context: Arc<LeaseContext>,
-    pub(crate) request: AcquireRequest,
-    pub(crate) acquisition: Acquisition,
-    pub(crate) predecessor: Predecessor,
+    pub(in crate::raw) context: Arc<LeaseContext>,
+    pub(in crate::raw) request: AcquireRequest,
+    pub(in crate::raw) acquisition: Acquisition,
+    pub(in crate::raw) predecessor: Predecessor,
     acquired_at: BootTime,
     /// The server's lease lasts at least until then, unless an exit shortens it.
-    pub(crate) deadline: Arc<AtomicBootTime>,
+    pub(in crate::raw) deadline: Arc<AtomicBootTime>,
     /// Why renewals are failing, if they are.
     pub(super) renewal_failure: Mutex<Option<Failure>>,
     /// The crash that an ordinary release leaves on record. By default, it leaves none.
-    pub(crate) unrepaired: Mutex<Option<Crash>>,
-    /// Replaces the lease's token in errors and events. The CLI presents two leases as one lock.
-    pub(crate) shared_token: OnceLock<FencingToken>,
+    pub(in crate::raw) unrepaired: Mutex<Option<Crash>>,
+    /// Replaces the lease's own token in errors and events.
+    pub(super) reported_token: OnceLock<FencingToken>,
     /// Set once, by the thread that finishes the lease or first notices its loss.
     end_reason: OnceLock<LossReason>,
     /// Whether a transaction may or may not have committed. `end_reason` does not always say so,
@@ -85,8 +85,8 @@ pub(crate) struct LeaseState {
     /// Delays an exit. It is taken by the thread that shortens or releases the lease.
     unshortened: Mutex<Option<Unfinished>>,
     /// Sent after `end_reason` has been set, so a thread that it wakes finds the reason.
-    pub(crate) ended: Arc<Signal>,
-    pub(crate) registrations: Mutex<Registrations>,
+    pub(in crate::raw) ended: Arc<Signal>,
+    pub(in crate::raw) registrations: Mutex<Registrations>,
     /// Lets a loss stop the watchdog. It is created just before the watchdog is spawned, so a loss
     /// that does not find it is seen by the watchdog's first `check` instead.
     pub(super) stop_watchdog: OnceLock<Arc<Signal>>,
@@ -119,7 +119,7 @@ impl LeaseState {
             acquisition,
             renewal_failure: Mutex::default(),
             unrepaired: Mutex::default(),
-            shared_token: OnceLock::new(),
+            reported_token: OnceLock::new(),
             end_reason: OnceLock::new(),
             has_indeterminate_write: AtomicBool::new(false),
             ended,
@@ -134,11 +134,6 @@ impl LeaseState {
 
     pub(crate) fn policy(&self) -> LeasePolicy {
         self.request.options.lease
-    }
-
-    /// Makes the next holder see the same predecessor, because this one has repaired nothing.
-    pub(crate) fn keep_predecessor(&self) {
-        *self.unrepaired.lock() = self.acquisition.previous_crash.clone();
     }
 
     /// Returns the backend, which the guard keeps alive.
@@ -343,7 +338,7 @@ impl LeaseState {
 
     fn reported_token(&self) -> FencingToken {
         let own = self.acquisition.holder.fencing_token;
-        self.shared_token.get().copied().unwrap_or(own)
+        self.reported_token.get().copied().unwrap_or(own)
     }
 
     /// Returns the error for a lease that ended for `reason`. Unlike [`lose`](Self::lose), this
