@@ -7,7 +7,7 @@
 //!    them talks to the server.
 //! 2. A `waiter` sends the acquire script through the backend, and repeats it whenever it is
 //!    notified or a poll is due. It rolls back any request whose outcome is indeterminate, and
-//!    never uses that owner ID again. At the head of the queue, it may send one attempt in advance,
+//!    never uses that owner ID again. At the head of the queue, it may send a `blocked_claim`,
 //!    which the server runs as soon as the lock is released. The server may also reply that the
 //!    caller is `Done` and needs no lock.
 //! 3. The grant becomes a guard. If that is still alive a moment later, a watchdog is spawned.
@@ -18,6 +18,7 @@
 //! the wait for a key that would never expire.
 
 mod any;
+mod blocked_claim;
 mod call;
 #[cfg(feature = "serde")]
 mod condition;

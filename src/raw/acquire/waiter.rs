@@ -6,8 +6,7 @@
 //! notifications, and show the server that the waiter is alive. `wait_state` decides how long to
 //! sleep and when to give up.
 //!
-//! Near the head of the queue, an attempt can be a *blocked claim*: it is sent in advance, and the
-//! server runs it as soon as the lock is released. That saves one round trip.
+//! At the head of the queue, one attempt can be a [`BlockedClaim`], which is sent in advance.
 //!
 //! # Leaving nothing behind
 //!
@@ -25,8 +24,10 @@
 //! | `MaybeApplied` | `None` | A grant, or a place in the queue | Sent once, unless it fails |
 //! | `MaybeApplied` | `Some` | Those, or a request that has yet to arrive | Repeated in the background |
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use super::blocked_claim::{BlockedClaim, awaits_only_a_release};
 use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY, hurried};
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
@@ -34,15 +35,16 @@ use crate::backend::{
     Acquirer, Budget, Failure, FollowUp, Hazard, Notifications, Origin, Wakeup, follow_up,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
-use crate::options::LeasePolicy;
 use crate::protocol::{
-    Acquire, AcquireReply, AcquireSpec, Busy, Cleanup, Holder, Mode, Occupant, Owner, Rollback,
+    Acquire, AcquireReply, AcquireSpec, Busy, Cleanup, Grant, Holder, Mode, Occupant, Owner,
+    Rollback,
 };
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
 use crate::raw::local_queue::{Outage, Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
-use crate::timing::{FAST_POLL_INTERVAL, MAX_BLOCK};
+use crate::timing::FAST_POLL_INTERVAL;
+use crate::util::clock::BootTime;
 
 pub(super) struct Waiter<'a, S: AcquireSpec> {
     client: &'a ClientInner,
@@ -58,22 +60,117 @@ pub(super) struct Waiter<'a, S: AcquireSpec> {
     notifications: Option<Notifications>,
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
-    block: Block,
+    blocked_claim: BlockedClaim<'a>,
     /// The server's latest refusal. It is stale during an outage.
     last_busy: Option<Busy>,
     deadlock_edge: Option<deadlock::Edge>,
 }
 
-/// A waiter makes at most one blocked claim. A longer wait gains little from saving a round trip.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Block {
-    Unused,
-    /// The next attempt is the blocked claim.
-    Ready,
-    Spent,
-}
-
 impl<'a, S: AcquireSpec> Waiter<'a, S> {
+    /// Waits for the lock. Before it returns an error, it rolls back.
+    pub(super) fn run(mut self) -> Result<Admission<Acquisition, S::Done>, Failure> {
+        let result = self.repeat_attempts();
+        if result.is_ok() {
+            self.call.missing_ttls.forget(&self.request.keys);
+            self.turn.report(Status::Held);
+        } else {
+            // Without a rollback, a grant whose reply was lost would keep everybody out for a TTL.
+            // A place in the queue would delay the next waiter, because the server reserves the
+            // lock for the head of the queue.
+            self.roll_back();
+        }
+        result
+    }
+
+    fn repeat_attempts(&mut self) -> Result<Admission<Acquisition, S::Done>, Failure> {
+        let clock = &self.client.context.clock;
+        loop {
+            let sent_at = clock.now();
+            let reply = self.attempt();
+            let round_trip = sent_at..clock.now();
+            self.check_cancelled_during_block(&reply)?;
+            let setback = match reply {
+                Ok(AcquireReply::Granted(grant)) => match self.accept(grant, round_trip) {
+                    Ok(acquisition) => return Ok(Admission::Granted(acquisition)),
+                    Err(failure) => self.on_failure(failure)?,
+                },
+                Ok(AcquireReply::Done(reply)) => {
+                    return Ok(Admission::Done(self.command.spec.conclude(reply)?));
+                }
+                Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
+                Err(failure) => self.on_failure(failure)?,
+            };
+            self.wait(setback)?;
+        }
+    }
+
+    /// Sends the acquire script once.
+    fn attempt(&mut self) -> Result<AcquireReply<S::Reply>, Failure> {
+        let budget = self.budget();
+        let until_deadline = budget.capped_at(self.call.deadline.at);
+        self.command.wants_wake_push = self.blocked_claim.begin_attempt(until_deadline);
+        let notifications = self.notifications.as_ref();
+        self.acquirer.attempt(&self.command, notifications, budget)
+    }
+
+    /// Blocks until the next attempt is due, or fails if there will be none.
+    fn wait(&mut self, setback: Setback) -> Result<(), Failure> {
+        // Redlock's nodes can split their votes so that nobody wins. A caller that does not wait
+        // then tries again a few times, because all contenders would otherwise report a free lock
+        // as busy. A queued caller takes the ordinary path.
+        if let Some(pause) = self.acquirer.retry_in()
+            && !self.call.deadline.has_passed(Instant::now())
+        {
+            self.recv(Instant::now() + pause)?;
+            return Ok(());
+        }
+        let action = self.retry.state.on(setback, Instant::now());
+        // The threads that wait behind this one never contact the server, so they learn of an
+        // outage from us. Otherwise, each would begin to count it only when its turn came.
+        if let Some(outage) = self.outage() {
+            self.turn.report(Status::Failing(outage));
+        }
+        let delay = match action {
+            Action::Pause(delay) => delay,
+            Action::Restart(delay) => {
+                self.restart();
+                delay
+            }
+            Action::RestartNow => {
+                self.restart();
+                return Ok(());
+            }
+            Action::GiveUp(reason) => return Err(self.retry.give_up(reason, || self.busy_error())),
+        };
+        self.retry.report_outage();
+        let wakeup = self.sleep(delay)?;
+        // A notified waiter is likely to get the lock, so its attempt may use a pooled connection.
+        self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
+        match self.retry.state.expired(Instant::now()) {
+            Some(reason) => Err(self.retry.give_up(reason, || self.busy_error())),
+            None => Ok(()),
+        }
+    }
+
+    /// Accepts a grant, unless its reply took most of the TTL.
+    ///
+    /// The lease began on the server at some time after the request was sent. The caller would
+    /// otherwise enter its critical section with a lease that is about to expire, or that has
+    /// already passed to somebody else. The request's timeout does not prevent that if this process
+    /// was paused. The failure is transient, so a caller that waits rolls back and tries again.
+    fn accept(&self, grant: Grant, round_trip: Range<BootTime>) -> Result<Acquisition, Failure> {
+        let ttl = self.request.options.lease.initial_ttl();
+        if round_trip.end.since(round_trip.start) >= ttl * 9 / 10 {
+            let message = format!("the lease of {ttl:?} had nearly expired when the reply arrived");
+            let error = Error::new(ErrorKind::LeaseTooShort, message);
+            return Err(Failure::maybe_applied(error));
+        }
+        let who = (self.command.owner, self.command.identity.clone());
+        let was_busy = self.retry.state.was_busy;
+        let acquisition = Acquisition::new(self.request, who, grant, round_trip, was_busy);
+        Ok(acquisition)
+    }
+
     pub(super) fn new(
         client: &'a ClientInner,
         request: &'a AcquireRequest,
@@ -111,83 +208,10 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             acquirer: client.backend.acquirer(waits),
             notifications,
             delivery: Delivery::NotApplied,
-            block: Block::Unused,
+            blocked_claim: BlockedClaim::new(&client.backend, request),
             last_busy: None,
             deadlock_edge: None,
         }
-    }
-
-    /// Waits for the lock. Before it returns an error, it rolls back.
-    pub(super) fn run(mut self) -> Result<Admission<Acquisition, S::Done>, Failure> {
-        let result = self.poll();
-        match &result {
-            Ok(_) => {
-                self.call.missing_ttls.forget(&self.request.keys);
-                self.turn.report(Status::Held);
-            }
-            // Without a rollback, a grant whose reply was lost would keep everybody out for a TTL.
-            // A place in the queue would delay the next waiter, because the server reserves the
-            // lock for the head of the queue.
-            Err(_) => self.roll_back(),
-        }
-        result
-    }
-
-    fn poll(&mut self) -> Result<Admission<Acquisition, S::Done>, Failure> {
-        let clock = &self.client.context.clock;
-        let lease = self.request.options.lease;
-        loop {
-            let budget = self.budget();
-            let blocks = self.block == Block::Ready;
-            let sent_at = clock.now();
-            let reply = self.send(budget);
-            if blocks {
-                self.check_cancelled_during_block(&reply)?;
-            }
-            let latency = clock.now().since(sent_at);
-            let setback = match reply {
-                // The lease began on the server at some time after the request was sent. If the
-                // reply took most of the TTL, the caller would enter its critical section with a
-                // lease that is about to expire, or that has already passed to somebody else. The
-                // request's timeout does not prevent that if this process was paused. Such a grant
-                // counts as a transient failure, so a caller that waits rolls back and tries again.
-                Ok(AcquireReply::Granted(_)) if latency >= lease.initial_ttl() * 9 / 10 => {
-                    self.on_failure(late_grant(lease.initial_ttl()))?
-                }
-                Ok(AcquireReply::Granted(grant)) => {
-                    let who = (self.command.owner, self.command.identity.clone());
-                    let when = sent_at..clock.now();
-                    let was_busy = self.retry.state.was_busy;
-                    let acquisition = Acquisition::new(self.request, who, grant, when, was_busy);
-                    return Ok(Admission::Granted(acquisition));
-                }
-                Ok(AcquireReply::Done(reply)) => {
-                    return Ok(Admission::Done(self.command.spec.conclude(reply)?));
-                }
-                Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
-                Err(failure) => self.on_failure(failure)?,
-            };
-            // Redlock's nodes can split their votes so that nobody wins. A caller that does not
-            // wait then tries again a few times, because all contenders would otherwise report a
-            // free lock as busy. A queued caller takes the ordinary path.
-            if let Some(pause) = self.acquirer.retry_in()
-                && !self.call.deadline.has_passed(Instant::now())
-            {
-                self.recv(Instant::now() + pause)?;
-            } else {
-                self.prepare_retry(setback)?;
-            }
-        }
-    }
-
-    /// Makes one attempt.
-    fn send(&mut self, budget: Budget) -> Result<AcquireReply<S::Reply>, Failure> {
-        self.command.wants_wake_push = self.can_block_now();
-        if self.block == Block::Ready {
-            self.block = Block::Spent;
-        }
-        let notifications = self.notifications.as_ref();
-        self.acquirer.attempt(&self.command, notifications, budget)
     }
 
     /// Fails if the call was cancelled while it waited for the `reply` to a blocked spec, even if
@@ -199,6 +223,9 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         &mut self,
         reply: &Result<AcquireReply<S::Reply>, Failure>,
     ) -> Result<()> {
+        if !self.blocked_claim.was_sent() {
+            return Ok(());
+        }
         let Err(cancelled) = self.call.check_cancelled() else {
             return Ok(());
         };
@@ -246,36 +273,6 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         Ok(())
     }
 
-    /// Blocks until the next attempt is due, or fails if there will be none.
-    fn prepare_retry(&mut self, setback: Setback) -> Result<(), Failure> {
-        let action = self.retry.state.on(setback, Instant::now());
-        // The threads that wait behind this one never contact the server, so they learn of an
-        // outage from us. Otherwise, each would begin to count it only when its turn came.
-        if let Some(outage) = self.outage() {
-            self.turn.report(Status::Failing(outage));
-        }
-        let delay = match action {
-            Action::Pause(delay) => delay,
-            Action::Restart(delay) => {
-                self.restart();
-                delay
-            }
-            Action::RestartNow => {
-                self.restart();
-                return Ok(());
-            }
-            Action::GiveUp(reason) => return Err(self.retry.give_up(reason, || self.busy_error())),
-        };
-        self.retry.report_outage();
-        let wakeup = self.wait_for_next_attempt(delay)?;
-        // A notified waiter is likely to get the lock, so its attempt may use a pooled connection.
-        self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
-        match self.retry.state.expired(Instant::now()) {
-            Some(reason) => Err(self.retry.give_up(reason, || self.busy_error())),
-            None => Ok(()),
-        }
-    }
-
     /// Returns the outage to report to the threads behind this one.
     fn outage(&self) -> Option<Outage> {
         let since = self.retry.state.outage_start()?;
@@ -287,10 +284,10 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     ///
     /// `Next` says that this waiter is at the head of the queue, while somebody else still holds
     /// the lock. An ordinary attempt would be refused, so it goes back to sleep if it cannot block.
-    fn wait_for_next_attempt(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
+    fn sleep(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
         let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
         let until = Instant::now() + self.shorten(delay, is_subscribed);
-        let mut wakeup = if self.awaits_only_a_release() {
+        let mut wakeup = if self.last_busy.as_ref().is_some_and(awaits_only_a_release) {
             Some(Wakeup::Next)
         } else {
             self.recv(until)?
@@ -299,6 +296,12 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             wakeup = self.recv(until)?;
         }
         Ok(wakeup)
+    }
+
+    /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
+    fn prepare_to_block(&mut self) -> bool {
+        let budget = self.budget().capped_at(self.call.deadline.at);
+        self.retry.outage.is_none() && self.blocked_claim.prepare(&mut *self.acquirer, budget)
     }
 
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
@@ -348,48 +351,6 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         // One attempt answers all the wakeups so far, so none of them may cause another.
         let others = wakeups.try_iter().max();
         Ok(first.max(others))
-    }
-
-    /// Whether the last reply says that only a release stands between this waiter and the lock.
-    fn awaits_only_a_release(&self) -> bool {
-        self.last_busy.as_ref().is_some_and(|busy| {
-            let is_held = matches!(busy.occupant, Some(Occupant::Holder(_)));
-            busy.is_head && is_held && busy.expires_in > MAX_BLOCK
-        })
-    }
-
-    /// Whether this waiter could send its claim in advance, once it is at the head of the queue.
-    fn can_block_now(&self) -> bool {
-        let lease = self.request.options.lease;
-        let timeout = self.budget().capped_at(self.call.deadline.at).io_timeout();
-        self.block == Block::Unused
-            && self.client.backend.favors_blocking(&self.request.keys)
-            && can_afford_block(lease, timeout)
-    }
-
-    /// Makes the next attempt a blocked spec, and returns `true`, if that is possible.
-    fn prepare_to_block(&mut self) -> bool {
-        let backend = &self.client.backend;
-        // A blocked claim waits behind a `BLPOP`, which a release ends only if the last request has
-        // asked for that. A server that refuses subscriptions may be a proxy, which would hang up
-        // on `BLPOP`.
-        let is_ready = self.command.wants_wake_push
-            && self.retry.outage.is_none()
-            && backend.is_subscribed(&self.request.keys);
-        if !is_ready || !self.can_block_now() {
-            return false;
-        }
-        let budget = self.budget();
-        if !self.acquirer.prepare_to_block(&self.request.keys, budget) {
-            return false;
-        }
-        // Connecting may have used up the time.
-        if !self.can_block_now() {
-            self.acquirer.cancel_block();
-            return false;
-        }
-        self.block = Block::Ready;
-        true
     }
 
     /// Returns when to poll for the end of the current lease or cooldown, which the server does not
@@ -512,20 +473,6 @@ pub(super) fn describe_busy(busy: &Busy, request: &AcquireRequest) -> String {
     }
 }
 
-/// Whether the longest block fits into a request's `timeout`, which already reflects the TTL and
-/// the caller's deadline.
-///
-/// A lease counts from before the block, so the caller loses that time. Renewals make up for it,
-/// but not under a `max_hold`, which counts from the same moment.
-fn can_afford_block(lease: LeasePolicy, timeout: Duration) -> bool {
-    matches!(lease, LeasePolicy::Renewed { max_hold: None, .. }) && timeout > MAX_BLOCK
-}
-
-fn late_grant(ttl: Duration) -> Failure {
-    let message = format!("the lease of {ttl:?} had nearly expired when the reply arrived");
-    Failure::maybe_applied(Error::new(ErrorKind::LeaseTooShort, message))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -631,17 +578,7 @@ mod tests {
 
             // This would hang if the pause ignored the expiry.
             let day = Duration::from_secs(86_400);
-            assert!(matches!(waiter.wait_for_next_attempt(day), Ok(None)));
+            assert!(matches!(waiter.sleep(day), Ok(None)));
         })
-    }
-
-    #[test]
-    fn block_needs_a_renewed_lease_and_time_for_an_overshoot() {
-        let ttl = Duration::from_secs(30);
-        let renewed = |max_hold| LeasePolicy::Renewed { ttl, max_hold };
-        assert!(can_afford_block(renewed(None), 2 * MAX_BLOCK));
-        assert!(!can_afford_block(renewed(None), MAX_BLOCK));
-        assert!(!can_afford_block(renewed(Some(ttl)), 2 * MAX_BLOCK));
-        assert!(!can_afford_block(LeasePolicy::Fixed(ttl), 2 * MAX_BLOCK));
     }
 }
