@@ -20,6 +20,7 @@ use super::socket::{Socket, Stream};
 #[cfg(feature = "tls-no-provider")]
 use super::tls::Connector;
 use super::tls::Tls;
+use crate::backend::classify::classify;
 use crate::backend::failure::{Cause, Failure, Limit};
 use crate::error::{Delivery, Error, Result};
 use crate::timing::MIN_TIMEOUT;
@@ -199,7 +200,7 @@ impl Endpoint {
     }
 
     pub(super) fn classify(&self, error: RedisError) -> Failure {
-        Failure::from_redis(error, &self.address())
+        classify(&error, &self.address())
     }
 
     /// Adds the likely cause to the failure of a request or connection attempt that had `limit`.
