@@ -145,6 +145,7 @@ impl Error {
                     | TimedOut
                     | LeaseTooShort
                     | Unavailable
+                    | TooManyLocks
                     | Quorum
                     | Replication
                     | OutOfMemory
@@ -298,7 +299,7 @@ impl Error {
         self.remedy().is_some()
             || matches!(
                 self.kind(),
-                InvalidOptions | InvalidName | AccessDenied | Unsupported
+                InvalidOptions | InvalidName | AccessDenied | Unsupported | ClockSkew
             )
     }
 
@@ -376,6 +377,9 @@ pub enum ErrorKind {
     /// A [`Job`](crate::Job) has used up its [attempts](crate::Job::with_max_attempts) without a
     /// success.
     Exhausted,
+    /// The occurrence of a scheduled [`Job`](crate::Job), or its last completion, is more than a
+    /// minute in the future by the server's clock. One of the clocks is wrong, or was then.
+    ClockSkew,
     /// A [`CancellationToken`](crate::CancellationToken) interrupted the wait.
     Cancelled,
     /// A wait without a timeout would never end. Either the current thread already holds the lock,
@@ -393,11 +397,14 @@ pub enum ErrorKind {
     LeaseTooShort,
     /// The server is unreachable, unresponsive or temporarily unable to serve requests.
     ///
-    /// This kind is also used when the process cannot spawn a thread, or has reached its limit on
-    /// held locks. Each held lock needs a watchdog thread, so on Linux the limit is an eighth of
+    /// This kind is also used when the process cannot spawn a thread.
+    Unavailable,
+    /// The process has reached its limit on held locks.
+    ///
+    /// Each held lock needs a watchdog thread, so on Linux the limit is an eighth of
     /// `vm.max_map_count` (8,191 by default). Locks that are already held are unaffected, and a
     /// lease that has ended does not count, even if its guard was never dropped.
-    Unavailable,
+    TooManyLocks,
     /// Authentication or certificate verification failed, or an ACL denies access to a key.
     AccessDenied,
     /// Fewer than a majority of the Redlock nodes agreed.
@@ -450,6 +457,8 @@ impl ErrorKind {
             KeyConflict => "choose another name, or force-unlock a lock whose key has lost its TTL",
             InvalidName => "choose another name for the lock",
             Missed => "check the job's history for an overrun, and this host's clock",
+            ClockSkew => "check the clocks of this host and the server",
+            TooManyLocks => "hold fewer locks at once, or raise vm.max_map_count",
             Exhausted => "fix the cause, and then forget the job or run it without the limit",
             Command | Cancelled | InvalidData | InvalidOptions | Unsupported => return None,
         })
@@ -463,12 +472,14 @@ impl fmt::Display for ErrorKind {
             Self::TimedOut => "timed out",
             Self::Missed => "occurrence missed",
             Self::Exhausted => "attempts exhausted",
+            Self::ClockSkew => "clock skew",
             Self::Cancelled => "cancelled",
             Self::Deadlock => "deadlock",
             Self::Lost => "lock lost",
             Self::Indeterminate => "indeterminate outcome",
             Self::LeaseTooShort => "lease too short",
             Self::Unavailable => "unavailable",
+            Self::TooManyLocks => "too many locks",
             Self::AccessDenied => "access denied",
             Self::Quorum => "no quorum",
             Self::Replication => "not replicated",

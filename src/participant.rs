@@ -34,13 +34,13 @@ pub struct Participant {
     /// Whether this holder should have renewed its lease by now, because less than half of its TTL
     /// remains. On Redlock, that must be so on a quorum of the nodes.
     ///
-    /// An overdue holder is dead, frozen or cut off from the server, or it has
+    /// Such a holder is dead, frozen or cut off from the server, or it has
     /// [abandoned](crate::Lease::abandon) the lock. Unless it recovers, its lease will expire.
     ///
     /// This is `false` for a [fixed lease](crate::LockOptions::fixed_lease), and for one that has
     /// been renewed to within a third of a TTL of its [`max_hold`](crate::LockOptions::max_hold).
     /// It is also `false` anywhere but in [`LockInfo::holders`](crate::inspect::LockInfo::holders).
-    pub overdue: bool,
+    pub renewal_overdue: bool,
 }
 
 impl Participant {
@@ -68,7 +68,7 @@ impl Participant {
             since: SystemTime::UNIX_EPOCH + since,
             permits: permits.filter(|_| is_semaphore).unwrap_or(1),
             shared: is_semaphore || permits == Some(1),
-            overdue: false,
+            renewal_overdue: false,
         }
     }
 }

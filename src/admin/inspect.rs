@@ -97,7 +97,7 @@ impl LockInfo {
 pub enum LockState {
     /// Nobody holds the lock.
     Free,
-    /// The lock has at least one holder, which may be [overdue](Participant::overdue).
+    /// The lock has at least one holder, which may be [overdue](Participant::renewal_overdue).
     Held,
     /// A mutex or job has been handed off to a waiter, which has 3 seconds to claim it.
     Reserved,
@@ -119,11 +119,11 @@ pub enum LockState {
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Permits {
-    /// `total` minus the permits that are held or in cooldown, or zero if those exceed it.
+    /// `limit` minus the permits that are held or in cooldown, or zero if those exceed it.
     pub available: u32,
     /// The limit of the handle that acquired permits most recently. Other handles
     /// [may differ](crate::Semaphore#changing-the-limit).
-    pub total: u32,
+    pub limit: u32,
 }
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
@@ -173,7 +173,7 @@ pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
     set.waiters = [gate.holders, gate.waiters].concat();
     // The gate's lease is internal. To the caller, its holder is a waiter with nothing to renew.
     for waiter in &mut set.waiters {
-        waiter.overdue = false;
+        waiter.renewal_overdue = false;
     }
     set.waiters.truncate(LockInfo::MAX_LISTED);
     if set.waiter_count > 0 {
@@ -188,7 +188,7 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
     for lease in leases {
         if let Occupant::Holder(holder) = &lease.occupant {
             holders.push(Participant {
-                overdue: lease.is_overdue,
+                renewal_overdue: lease.is_overdue,
                 ..Participant::holder(holder, kind)
             });
         }
@@ -221,7 +221,7 @@ fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {
             .filter(|_| kind == LockKind::Semaphore && !snapshot.is_idle())
             .map(|limit| Permits {
                 available: snapshot.available_permits(limit),
-                total: limit,
+                limit,
             }),
         fencing_token: snapshot.fencing_token,
         expires_in: leases.iter().filter_map(|lease| lease.expires_in).max(),

@@ -173,7 +173,7 @@ impl Job {
     /// [`try_run`](Self::try_run) and calls with a timeout sleep in this way.
     ///
     /// To catch a host whose clock is wrong, the server checks each call against its own clock. The
-    /// call fails with [`ErrorKind::InvalidOptions`] if its occurrence is more than a minute in the
+    /// call fails with [`ErrorKind::ClockSkew`] if its occurrence is more than a minute in the
     /// future, and with [`ErrorKind::Missed`] if its period ended more than a minute ago.
     #[must_use]
     pub fn every(mut self, period: Duration) -> Self {
@@ -383,7 +383,7 @@ impl Job {
     ///   other job for as long as [`Mutex::lock`] does.
     /// - [`ErrorKind::InvalidOptions`] if the job has run with a schedule before, but this handle
     ///   has none. To remove the schedule, call [`forget`](Self::forget).
-    /// - [`ErrorKind::InvalidOptions`] if the job's last completion is more than a minute in the
+    /// - [`ErrorKind::ClockSkew`] if the job's last completion is more than a minute in the
     ///   future by the server's clock. If the clock was wrong then and is correct now, call
     ///   [`forget`](Self::forget).
     /// - [`ErrorKind::Unsupported`] on Redlock.

@@ -129,12 +129,12 @@ impl AcquireSpec for RunSpec {
                 let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
                 let message = format!("its last completion is {ahead} ahead of the server's clock");
                 let hint = "if the clock was wrong then and is right now, call forget()";
-                Err(Error::invalid(message).suggesting(Remedy::ForgetCompletion, hint))
+                let error = Error::new(ErrorKind::ClockSkew, message);
+                Err(error.suggesting(Remedy::ForgetCompletion, hint))
             }
             RunReply::Premature(ahead) => {
                 let message = format!("the occurrence is {ahead:.0?} ahead of the server's clock");
-                Err(Error::invalid(message)
-                    .with_hint("check the clocks of this host and the server"))
+                Err(Error::new(ErrorKind::ClockSkew, message))
             }
             RunReply::Missed(late) => {
                 let message = format!("occurrence missed because the next was due {late:.0?} ago");

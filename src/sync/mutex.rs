@@ -121,9 +121,7 @@ impl Mutex {
     ///   most 60 seconds. Waiting for a restart quarantine to end does not count toward that time.
     ///   To keep waiting through any outage, pass [`Wait::forever`] to
     ///   [`lock_with`](Self::lock_with).
-    /// - [`ErrorKind::Unavailable`] if the process already holds too many locks, because each one
-    ///   needs a watchdog thread. On Linux, the limit is an eighth of `vm.max_map_count`, or 8,191
-    ///   locks with the kernel's default. The locks that are already held are not affected.
+    /// - [`ErrorKind::TooManyLocks`] if the process already holds thousands of locks.
     /// - [`ErrorKind::InvalidName`] or [`ErrorKind::InvalidOptions`] if the handle is
     ///   misconfigured.
     /// - [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if [`ClientBuilder::max_wait`] or

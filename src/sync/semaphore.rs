@@ -297,13 +297,6 @@ impl SemaphorePermit {
         self.raw.unlock()
     }
 
-    // rustc ignores the doc aliases of other crates, so only this makes it suggest `release`.
-    #[doc(hidden)]
-    #[deprecated(note = "use `release`")]
-    pub fn unlock(self) -> Result<()> {
-        self.release()
-    }
-
     /// Returns unused permits without a [cooldown](LockOptions::hold_at_least).
     ///
     /// See [`MutexGuard::release_unused`].

@@ -54,7 +54,10 @@ fn show_and_list_say_that_a_renewal_is_overdue(
         for command in ["show job", "list"] {
             let text = cli.ok(command);
             assert_eq!(text.contains("renewal overdue"), is_overdue, "{text}");
-            assert_eq!(cli.json(command)[0]["holders"][0]["overdue"], is_overdue);
+            assert_eq!(
+                cli.json(command)[0]["holders"][0]["renewal_overdue"],
+                is_overdue
+            );
         }
     }
 }
@@ -209,7 +212,7 @@ fn each_run_has_its_own_limit_and_the_latest_is_shown(cli: Cli) {
     cli.run("run -n --permits 1 job -- true").code(1);
     for command in ["list", "show job"] {
         assert_contains_all(&cli.ok(command), &["semaphore", "2 of 3"]);
-        let expected = serde_json::json!({"available": 2, "total": 3});
+        let expected = serde_json::json!({"available": 2, "limit": 3});
         assert_eq!(cli.json(command)[0]["permits"], expected);
     }
 }

@@ -6,7 +6,10 @@ const TTL: Duration = secs(60);
 
 fn overdue(lock: &AnyLock) -> Vec<bool> {
     let holders = lock.inspect().unwrap().holders;
-    holders.iter().map(|holder| holder.overdue).collect()
+    holders
+        .iter()
+        .map(|holder| holder.renewal_overdue)
+        .collect()
 }
 
 /// Leaves a third of the TTL to the oldest holder, as if it had missed two renewals.

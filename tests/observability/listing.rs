@@ -37,7 +37,7 @@ fn lists_held_locks_that_match_the_pattern(#[case] builder: ClientBuilder) -> Te
     assert_eq!(all[0].holders[0].label.as_deref(), Some("worker"));
     assert_eq!(all[0].fencing_token, Some(guard.fencing_token()));
     assert_eq!(all[1].holder_count, 1);
-    assert_eq!(all[2].permits.map(|p| (p.available, p.total)), Some((3, 5)));
+    assert_eq!(all[2].permits.map(|p| (p.available, p.limit)), Some((3, 5)));
     Ok(())
 }
 

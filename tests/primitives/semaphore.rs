@@ -170,10 +170,10 @@ fn each_handle_counts_against_its_own_limit() -> TestResult {
     for (limit, available) in [(2, 0), (3, 0), (5, 2), (u32::MAX, u32::MAX - 3)] {
         assert_eq!(handle(limit).available_permits()?, available);
         let latest = handle(limit).inspect()?.permits.unwrap();
-        assert_eq!((latest.available, latest.total), (2, 5));
+        assert_eq!((latest.available, latest.limit), (2, 5));
     }
     let _rest = handle(u32::MAX).try_acquire_many(u32::MAX - 3)?;
-    assert_eq!(handle(1).inspect()?.permits.unwrap().total, u32::MAX);
+    assert_eq!(handle(1).inspect()?.permits.unwrap().limit, u32::MAX);
     Ok(())
 }
 

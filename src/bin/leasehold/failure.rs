@@ -52,7 +52,9 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         use ErrorKind::*;
         let code = match error.kind() {
-            Deadlock | KeyConflict | InvalidName | InvalidOptions | Unsupported => USAGE,
+            Deadlock | KeyConflict | InvalidName | InvalidOptions | ClockSkew | Unsupported => {
+                USAGE
+            }
             Lost | Indeterminate | Missed => LOST,
             Exhausted => EXHAUSTED,
             _ => UNAVAILABLE,

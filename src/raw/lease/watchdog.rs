@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use super::restore::Restorer;
 use super::shorten::shorten_if_exiting;
 use super::state::LeaseState;
-use crate::error::{Error, LossReason, Result};
+use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Renew;
 use crate::telemetry::{EventKind, Telemetry};
@@ -351,8 +351,7 @@ impl Starter {
         let limit = max_slots();
         if SLOTS.load(Ordering::Relaxed) >= limit {
             let message = format!("this process holds {limit} locks, and each needs a thread");
-            let hint = "hold fewer locks at once, or raise vm.max_map_count";
-            return Err(Error::unavailable(message).with_hint(hint));
+            return Err(Error::new(ErrorKind::TooManyLocks, message));
         }
         match &*self.spawn_error.lock() {
             Some(error) => Err(error.clone()),

@@ -82,7 +82,7 @@ fn completed_occurrence_in_the_future_is_an_error() -> TestResult {
     let job = job.for_occurrence(now, now + HOUR);
     assert!(call(&job)?);
     server.query::<()>("HINCRBY {job}:lh:job:completion occurrence 86400000");
-    assert!(error_text(call(&job), InvalidOptions).contains("forget()"));
+    assert!(error_text(call(&job), ClockSkew).contains("forget()"));
     assert!(!job.status()?.unwrap().state.is_healthy());
     Ok(())
 }
@@ -114,7 +114,7 @@ fn completion_in_the_future_is_an_error() -> TestResult {
     let (server, job) = setup_job();
     assert!(call(&job)?);
     postdate_completion(&server);
-    let error = error_text(call(&job), InvalidOptions);
+    let error = error_text(call(&job), ClockSkew);
     assert!(
         error.starts_with("job ") && error.contains("forget()"),
         "{error}"

@@ -141,7 +141,7 @@ fn tolerates_one_minute_of_clock_skew() -> TestResult {
     let (server, job) = setup_job();
     let ahead = |skew| call(&between(&job, now() + secs(skew), now() + HOUR));
     let behind = |skew| call(&between(&job, now() - HOUR, now() - secs(skew)));
-    assert_err(ahead(70), InvalidOptions);
+    assert_err(ahead(70), ClockSkew);
     assert_err(behind(61), Missed);
     assert_eq!(server.query::<u32>("DBSIZE"), 0);
     assert!(behind(50)? && ahead(60)?);

@@ -75,13 +75,14 @@ fn holders(info: &LockInfo) -> String {
     if info.holder_count > 1 {
         text += &format!(" and {} more", info.holder_count - 1);
     }
-    match info.holders.iter().filter(|holder| holder.overdue).count() {
+    let overdue = info.holders.iter().filter(|holder| holder.renewal_overdue);
+    match overdue.count() {
         0 => {}
         _ if info.holder_count == 1 => text += " (renewal overdue)",
         count => text += &format!(" (renewal overdue for {count} of them)"),
     }
     if let Some(permits) = info.permits {
-        text += &format!(" ({} of {} permits free)", permits.available, permits.total);
+        text += &format!(" ({} of {} permits free)", permits.available, permits.limit);
     }
     text
 }
@@ -121,7 +122,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
     };
     let permits = info
         .permits
-        .map(|permits| format!("{} of {} free", permits.available, permits.total));
+        .map(|permits| format!("{} of {} free", permits.available, permits.limit));
     let earlier_failure = job.and_then(|job| {
         let failure = job.last_failure.as_ref();
         failure.filter(|failure| **failure != job.last_attempt)
@@ -167,7 +168,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
 
 fn describe_participant(participant: &Participant, kind: LockKind) -> String {
     let mut text = format!("{participant} since {}", time_and_age(participant.since));
-    if participant.overdue {
+    if participant.renewal_overdue {
         text += ", renewal overdue";
     }
     match kind {
