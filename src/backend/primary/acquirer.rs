@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Primaries;
+use super::failover::Judge;
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
 use crate::backend::node::{BlockingConnection, Node, Notifications};
@@ -51,7 +52,7 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_> {
             && let Some(wake_key) = &acquire.keys.wake
         {
             let (node, connection) = *blocking;
-            let judge = self.primaries.judge(&node);
+            let judge = Judge::new(self.primaries, &node);
             match connection.claim(acquire, wake_key, || true, budget) {
                 // The ordinary path deals with a missing script or a redirect.
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}

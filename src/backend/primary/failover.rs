@@ -25,8 +25,7 @@
 use std::thread;
 use std::time::Instant;
 
-use super::cluster::Cluster;
-use super::sentinel::Sentinel;
+use super::Primaries;
 use crate::backend::budget::Budget;
 use crate::backend::connection::{Reply, Term};
 use crate::backend::failure::{Cause, Failure};
@@ -35,27 +34,18 @@ use crate::error::{Delivery, Error};
 use crate::protocol::PrimaryCheck;
 use crate::timing::FAILOVER_DELAY;
 
-/// Who knows which servers are primaries.
-#[derive(Clone, Copy)]
-pub(super) enum Authority<'a> {
-    /// Nobody, because the client does not follow failovers. Every reply counts.
-    None,
-    Sentinel(&'a Sentinel),
-    Cluster(&'a Cluster),
-}
-
 /// Decides whether the replies to one request count.
 pub(super) struct Judge<'a> {
-    authority: Authority<'a>,
+    primaries: &'a Primaries,
     node: &'a Node,
     began_at: Instant,
 }
 
 impl<'a> Judge<'a> {
     /// Creates a judge for the replies that `node` sends from now on.
-    pub(super) fn new(authority: Authority<'a>, node: &'a Node) -> Self {
+    pub(super) fn new(primaries: &'a Primaries, node: &'a Node) -> Self {
         Self {
-            authority,
+            primaries,
             node,
             began_at: Instant::now(),
         }
@@ -82,7 +72,7 @@ impl<'a> Judge<'a> {
     /// This compares with the start of the request, and not with the present. A thread that is
     /// paused after its reply would otherwise trust it without having asked anybody.
     pub(super) fn suspect_until(&self) -> Option<Instant> {
-        if let Authority::None = self.authority {
+        if !self.primaries.fails_over() {
             return None;
         }
         let until = self.node.endpoint.health.resumed_at()? + FAILOVER_DELAY;
@@ -93,12 +83,12 @@ impl<'a> Judge<'a> {
 impl Monitor for Judge<'_> {
     fn check(&self, term: Term) -> Result<(), Failure> {
         let is_current = term == self.node.endpoint.term();
-        let is_primary = match self.authority {
-            Authority::None => true,
-            Authority::Sentinel(_) => is_current,
+        let is_primary = match self.primaries {
+            Primaries::Standalone(_) => true,
+            Primaries::Sentinel(_) => is_current,
             // Here, a node keeps its address. A request that was waiting for a connection during
             // the failover opens one to the old primary, in the current term.
-            Authority::Cluster(cluster) => is_current && cluster.is_primary(self.node),
+            Primaries::Cluster(cluster) => is_current && cluster.is_primary(self.node),
         };
         if is_primary {
             return Ok(());
@@ -111,10 +101,10 @@ impl Monitor for Judge<'_> {
     }
 
     fn refresh(&self, budget: Budget) -> Result<(), Failure> {
-        let result = match self.authority {
-            Authority::None => Ok(()),
-            Authority::Sentinel(sentinel) => sentinel.check_primary(PrimaryCheck::Always, budget),
-            Authority::Cluster(cluster) => cluster.primaries(budget).map(drop).map_err(Into::into),
+        let result = match self.primaries {
+            Primaries::Standalone(_) => Ok(()),
+            Primaries::Sentinel(sentinel) => sentinel.check_primary(PrimaryCheck::Always, budget),
+            Primaries::Cluster(cluster) => cluster.primaries(budget).map(drop).map_err(Into::into),
         };
         result.map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))
     }

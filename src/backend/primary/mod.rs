@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 pub(super) use self::acquirer::PrimaryAcquirer;
 pub(crate) use self::cluster::Cluster;
-use self::failover::{Authority, Judge};
+use self::failover::Judge;
 pub(crate) use self::sentinel::Sentinel;
 use super::background::CleanupTarget;
 use super::budget::Budget;
@@ -58,7 +58,7 @@ impl Primaries {
         let key = &command.keys().lock;
         let check = command.primary_check();
         self.on_primary(key, check, budget, may_resend, |node, addressing| {
-            let judge = self.judge(node);
+            let judge = Judge::new(self, node);
             let result = match node.execute(addressing, command, budget) {
                 Ok(reply) if command.is_durable() => judge.accept_durable(reply),
                 Ok(reply) => judge.accept(reply),
@@ -83,7 +83,7 @@ impl Primaries {
         let key = &transaction.fences[0].keys.lock;
         let check = PrimaryCheck::Recent;
         self.on_primary(key, check, budget, is_not_applied, |node, _| {
-            let judge = self.judge(node);
+            let judge = Judge::new(self, node);
             let reply = node.transact(transaction, deadline, &judge, budget)?;
             match reply.value {
                 Commit::Committed(_) | Commit::Unreplicated(_) => judge.accept_durable(reply),
@@ -98,7 +98,7 @@ impl Primaries {
     pub(super) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
         let check = PrimaryCheck::Recent;
         self.on_primary(key, check, budget, is_not_applied, |node, addressing| {
-            let judge = self.judge(node);
+            let judge = Judge::new(self, node);
             let result = judge.accept(node.get(addressing, key, budget)?);
             result.map_err(|failure| failure.with_delivery(Delivery::NotApplied))
         })
@@ -123,15 +123,6 @@ impl Primaries {
                 cluster.on_slot(Keys::slot_of(key), check, budget, may_resend, request)
             }
         }
-    }
-
-    fn judge<'a>(&'a self, node: &'a Node) -> Judge<'a> {
-        let authority = match self {
-            Self::Standalone(_) => Authority::None,
-            Self::Sentinel(sentinel) => Authority::Sentinel(sentinel),
-            Self::Cluster(cluster) => Authority::Cluster(cluster),
-        };
-        Judge::new(authority, node)
     }
 
     /// Releases a lock. An exclusive lock is released one key at a time during a migration.
@@ -264,7 +255,7 @@ impl LockStore for Primaries {
     /// A primary that has just stalled may have been replaced in the meantime.
     fn release_hazard(&self, keys: &Keys) -> Hazard {
         if let Some(node) = self.cached_primary(keys)
-            && self.judge(&node).suspect_until().is_some()
+            && Judge::new(self, &node).suspect_until().is_some()
         {
             Hazard::Failover
         } else {
