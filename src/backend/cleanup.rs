@@ -4,14 +4,13 @@
 //! twice does no harm, because it affects only its own owner ID, which is never used again. So
 //! whoever has sent a cleanup passes the result to [`follow_up`], which applies this table:
 //!
-//! | Result | `Guard` | `Completion` | `Unattended` |
-//! |---|---|---|---|
-//! | Confirmed, with no [`Hazard`] | Done | Done | Done |
-//! | Confirmed, with a hazard | Repeat | Has none | Repeat |
-//! | Transient failure, such as a timeout | Retry | Retry | Retry |
-//! | Indeterminate reply to a second copy | Done | Retry | Repeat |
-//! | Connection refused for lack of a password | Done | Done | Retry |
-//! | Any other error | Done | Done | Repeat |
+//! | Result | `Guard` | `Unattended` |
+//! |---|---|---|
+//! | Confirmed, with no [`Hazard`] | Done | Done |
+//! | Confirmed, with a hazard | Repeat | Repeat |
+//! | Transient failure, such as a timeout | Retry | Retry |
+//! | Connection refused for lack of a password | Done | Retry |
+//! | Any other error | Done | Repeat |
 //!
 //! The columns are the kinds of [`Origin`]. To *retry* is to send the cleanup until its result
 //! changes or the time runs out. To *repeat* is to send it only once more, after a delay.
@@ -28,7 +27,6 @@
 use std::time::Duration;
 
 use super::failure::Failure;
-use crate::error::ErrorKind;
 use crate::timing::{FAILOVER_DELAY, ROLLBACK_REPEAT_DELAY};
 
 /// On whose behalf a cleanup was sent. This decides which failures are final.
@@ -36,9 +34,6 @@ use crate::timing::{FAILOVER_DELAY, ROLLBACK_REPEAT_DELAY};
 pub(crate) enum Origin {
     /// A guard, which reports a failure to the program.
     Guard,
-    /// A job's completion, which is costly to lose. The server recognizes a copy that it has
-    /// already recorded, so another attempt can settle an indeterminate one.
-    Completion,
     /// A waiter's rollback, one Redlock node, or the background worker. Nobody would hear of a
     /// failure, so even one that looks final is worth another attempt.
     Unattended,
@@ -89,8 +84,7 @@ pub(crate) fn follow_up<T>(
         return FollowUp::Retry;
     }
     match origin {
-        Origin::Completion if failure.error.kind() == ErrorKind::Indeterminate => FollowUp::Retry,
-        Origin::Guard | Origin::Completion => FollowUp::Done,
+        Origin::Guard => FollowUp::Done,
         Origin::Unattended if failure.is_turned_away => FollowUp::Retry,
         Origin::Unattended => FollowUp::Repeat(ROLLBACK_REPEAT_DELAY),
     }

@@ -11,7 +11,7 @@ use super::budget::Budget;
 use super::cleanup::Hazard;
 use super::failure::Failure;
 use super::node::{Node, Notifications};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::protocol::{
     Acquire, AcquireReply, AcquireSpec, ForceUnlock, Inspect, Keys, Ownership, Renew, Shorten,
     Snapshot,
@@ -70,9 +70,6 @@ pub(crate) trait LockStore: CleanupTarget {
     /// since.
     fn is_unresponsive(&self, keys: &Keys, now: Instant) -> bool;
 
-    /// Returns the error for a request that was not sent because of earlier timeouts.
-    fn unresponsive_error(&self, keys: &Keys) -> Error;
-
     /// Returns what could undo a release of `keys` that has just been confirmed.
     fn release_hazard(&self, keys: &Keys) -> Hazard;
 
@@ -93,9 +90,6 @@ pub(crate) trait Acquirer<S: AcquireSpec> {
 
     /// Makes the next attempt a blocked claim. Returns `false` if no connection is available.
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool;
-
-    /// Undoes [`prepare_to_block`](Self::prepare_to_block).
-    fn cancel_block(&mut self);
 
     /// Whether a refused attempt needs a rollback even if it has not joined the queue.
     fn refusal_needs_rollback(&self) -> bool;

@@ -149,8 +149,7 @@ impl LocalQueues {
 
     /// Whether a local thread holds the lock, or the server has told the head that it is busy.
     pub(super) fn is_busy(&self, key: &str) -> bool {
-        let queues = self.0.lock();
-        match queues.get(key).and_then(|queue| queue.status.as_ref()) {
+        match self.status(key) {
             Some(Status::Held) => true,
             // A key without a TTL is probably not a lock at all.
             Some(Status::Refused(busy)) => !busy.lacks_ttl(),
@@ -158,11 +157,16 @@ impl LocalQueues {
         }
     }
 
-    fn outage(&self, key: &str) -> Option<Outage> {
-        match &self.0.lock().get(key)?.status {
-            Some(Status::Failing(outage)) => Some(outage.clone()),
+    /// Returns the outage that the current or the previous head has run into.
+    pub(super) fn outage(&self, key: &str) -> Option<Outage> {
+        match self.status(key)? {
+            Status::Failing(outage) => Some(outage),
             _ => None,
         }
+    }
+
+    pub(super) fn status(&self, key: &str) -> Option<Status> {
+        self.0.lock().get(key)?.status.clone()
     }
 
     fn head(self: &Arc<Self>, key: &Arc<str>) -> QueueHead {
@@ -188,15 +192,6 @@ impl LocalQueues {
 }
 
 impl Position {
-    /// Returns the outage that the head has run into.
-    pub(super) fn outage(&self) -> Option<Outage> {
-        self.queues.outage(&self.key)
-    }
-
-    pub(super) fn status(&self) -> Option<Status> {
-        self.queues.0.lock().get(&self.key)?.status.clone()
-    }
-
     /// Whether a head has held the lock, or been refused, since this thread joined the queue.
     pub(super) fn has_seen_contention(&self) -> bool {
         self.queues.0.lock().get(&self.key).is_some_and(|queue| {

@@ -67,10 +67,6 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_> {
         self.blocking.is_some()
     }
 
-    fn cancel_block(&mut self) {
-        self.blocking = None;
-    }
-
     fn refusal_needs_rollback(&self) -> bool {
         false
     }

@@ -20,9 +20,9 @@ use super::background::CleanupTarget;
 use super::budget::Budget;
 use super::cleanup::Hazard;
 use super::failure::{Cause, Failure};
-use super::node::{Addressing, Commit, CommitDeadline, Node, resolve_retry};
+use super::node::{Addressing, Commit, CommitTimeout, Node, resolve_retry};
 use super::store::{LockStore, TopologyKind};
-use crate::error::{Delivery, Error, Result};
+use crate::error::{Delivery, Result};
 use crate::protocol::{
     Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Release, Renew, Shorten,
     Snapshot, Transaction,
@@ -77,14 +77,14 @@ impl Primaries {
     pub(super) fn transact(
         &self,
         transaction: &Transaction,
-        deadline: CommitDeadline<'_>,
+        timeout: CommitTimeout<'_>,
         budget: Budget,
     ) -> Result<Commit, Failure> {
         let key = &transaction.fences[0].keys.lock;
         let check = PrimaryCheck::Recent;
         self.on_primary(key, check, budget, is_not_applied, |node, _| {
             let judge = Judge::new(self, node);
-            let reply = node.transact(transaction, deadline, &judge, budget)?;
+            let reply = node.transact(transaction, timeout, &judge, budget)?;
             match reply.value {
                 Commit::Committed(_) | Commit::Unreplicated(_) => judge.accept_durable(reply),
                 // Nothing was written, and the node has had the judge check the fences' reply.
@@ -246,10 +246,6 @@ impl LockStore for Primaries {
             Self::Sentinel(sentinel) => sentinel.primary.endpoint.health.is_unresponsive(now),
             Self::Cluster(cluster) => cluster.is_unresponsive(Keys::slot_of(&keys.lock), now),
         }
-    }
-
-    fn unresponsive_error(&self, keys: &Keys) -> Error {
-        Error::unavailable(format!("{} is unresponsive", self.node_address(keys)))
     }
 
     /// A primary that has just stalled may have been replaced in the meantime.

@@ -165,10 +165,6 @@ impl<S: AcquireSpec> Acquirer<S> for RedlockAcquirer<'_> {
         true
     }
 
-    fn cancel_block(&mut self) {
-        self.blocks = false;
-    }
-
     /// A minority of the nodes may have granted the lock.
     fn refusal_needs_rollback(&self) -> bool {
         true

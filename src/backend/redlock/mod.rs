@@ -94,38 +94,6 @@ struct Undecided {
     failures: Vec<Failure>,
 }
 
-/// Waits for a chosen set of callbacks to finish.
-///
-/// Nothing is ever sent on the channel. It disconnects when the last sender is dropped.
-struct Latch {
-    sender: crossbeam_channel::Sender<()>,
-    receiver: Receiver<()>,
-}
-
-/// Keeps a [`Latch`] closed until it is dropped.
-struct LatchGuard {
-    _sender: crossbeam_channel::Sender<()>,
-}
-
-impl Latch {
-    fn new() -> Self {
-        let (sender, receiver) = bounded(0);
-        Self { sender, receiver }
-    }
-
-    fn guard(&self) -> LatchGuard {
-        LatchGuard {
-            _sender: self.sender.clone(),
-        }
-    }
-
-    /// Blocks until every guard has been dropped, or until `deadline`.
-    fn wait(self, deadline: Instant) {
-        drop(self.sender);
-        recv_parked(&self.receiver, Some(deadline));
-    }
-}
-
 /// The nodes of one client. A node is identified by its index in `voters`.
 pub(crate) struct Redlock {
     description: Arc<str>,
@@ -487,13 +455,6 @@ impl LockStore for Redlock {
             && nodes().filter(is_failing).count() > self.minority()
     }
 
-    fn unresponsive_error(&self, _: &Keys) -> Error {
-        Error::new(
-            ErrorKind::Quorum,
-            format!("{} is unresponsive", self.description),
-        )
-    }
-
     /// Each voter follows up on its own node.
     fn release_hazard(&self, _: &Keys) -> Hazard {
         Hazard::None
@@ -514,18 +475,15 @@ impl CleanupTarget for Redlock {
     fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         check_supported(cleanup.keys())?;
         let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
-        let stragglers = Latch::new();
+        // Nothing is sent on this channel. It disconnects once every awaited node has reported.
+        let (pending, stragglers) = bounded::<()>(0);
         // Whether a node that had voted for the holder no longer has that vote. `Relaxed` suffices,
         // because a callback sets this before it sends its reply through the channel.
         let has_lost_a_vote = Arc::new(AtomicBool::new(false));
         let votes = self.ask_all(|voter, on_reply| {
             // Both questions come first, because the cleanup makes the voter forget the owner ID.
             let had_vote = voter.has_voted_for(cleanup.owner());
-            let awaited = if voter.is_worth_awaiting(cleanup) {
-                Some(stragglers.guard())
-            } else {
-                None
-            };
+            let awaited = voter.is_worth_awaiting(cleanup).then(|| pending.clone());
             let has_lost_a_vote = has_lost_a_vote.clone();
             voter.clean_up(cleanup.clone(), move |vote| {
                 if had_vote && matches!(vote, Ok(Ownership::NotHeld)) {
@@ -545,7 +503,8 @@ impl CleanupTarget for Redlock {
             }
         };
         let grace = budget.capped_at(Instant::now() + MAX_OPTIONAL_WAIT);
-        stragglers.wait(grace.deadline());
+        drop(pending);
+        recv_parked(&stragglers, Some(grace.deadline()));
         Ok(ownership)
     }
 

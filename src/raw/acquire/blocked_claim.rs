@@ -68,11 +68,6 @@ impl<'a> BlockedClaim<'a> {
         if !is_possible || !self.is_worthwhile(budget) || !acquirer.prepare_to_block(keys, budget) {
             return false;
         }
-        // Connecting may have used up the time.
-        if !self.is_worthwhile(budget) {
-            acquirer.cancel_block();
-            return false;
-        }
         self.state = State::Ready;
         true
     }

@@ -74,13 +74,13 @@ fn wait_for_promotion(
 ) -> Result<Option<Acquisition>> {
     // Of the threads that wait for one lock, only one gets its event logged. That need not be the
     // head, so each of them names the holder that the server has reported to the head.
-    let reason = || match position.status() {
+    let reason = || match client.local_queues.status(&request.keys.lock) {
         Some(Status::Refused(busy)) => describe_busy(&busy, request),
         _ => CONTENDED_LOCALLY.into(),
     };
     loop {
         let now = Instant::now();
-        let outage = position.outage();
+        let outage = client.local_queues.outage(&request.keys.lock);
         // Nothing wakes this thread when an outage begins, so it assumes that one begins now.
         let since = outage.as_ref().map_or(now, |outage| outage.since);
         let give_up_at = call.deadline.during_outage(since, true);

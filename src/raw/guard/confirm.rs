@@ -5,8 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Ending, RawGuard};
-use crate::backend::{Failure, FollowUp, Hazard, Origin, follow_up};
-use crate::error::{Delivery, LossReason, Result};
+use crate::backend::{Failure, Hazard};
+use crate::error::{Delivery, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Outcome, Ownership};
 use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
 
@@ -65,16 +65,19 @@ impl RawGuard {
         let backend = &self.client.backend;
         let mut delivery = Delivery::NotApplied;
         loop {
-            let result = backend.store().clean_up(command, backend.budget());
-            let result = result.map_err(|failure| failure.after(delivery));
-            let next = follow_up(Origin::Completion, &result, Hazard::None);
+            let failure = match backend.store().clean_up(command, backend.budget()) {
+                Ok(ownership) => return Ok(ownership),
+                Err(failure) => failure.after(delivery),
+            };
+            // The server recognizes a copy that it has already recorded, so another attempt can
+            // settle an indeterminate one.
+            let may_succeed =
+                failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
             let left = give_up_at.saturating_duration_since(Instant::now());
-            match result {
-                Err(failure) if next == FollowUp::Retry && !left.is_zero() => {
-                    delivery = failure.delivery;
-                }
-                result => return result,
+            if !may_succeed || left.is_zero() {
+                return Err(failure);
             }
+            delivery = failure.delivery;
             thread::sleep(RETRY_DELAY.min(left));
         }
     }

@@ -389,7 +389,8 @@ impl RawGuard {
 
     fn unresponsive(&self) -> Error {
         let keys = &self.lease.state.request.keys;
-        self.client.backend.store().unresponsive_error(keys)
+        let address = self.client.backend.store().node_address(keys);
+        Error::unavailable(format!("{address} is unresponsive"))
     }
 }
 

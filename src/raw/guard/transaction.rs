@@ -1,12 +1,11 @@
 //! Retries a fenced transaction for as long as that is safe.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use crate::backend::{Commit, CommitDeadline, Failure};
+use crate::backend::{Commit, Failure};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Fence, Transaction};
 use crate::raw::lease::{Lease, LeaseState};
@@ -55,7 +54,6 @@ fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipel
     let backend = first.backend()?;
     let max_outage = first.policy().max_outage();
     let give_up_at = Instant::now() + max_outage;
-    let cancellations: Vec<_> = first.context.cancellations().map(Arc::as_ref).collect();
     let mut backoff = RETRY_DELAY;
     let mut last_error = None;
     loop {
@@ -66,15 +64,18 @@ fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipel
             return Err(error);
         }
         // Giving up on the `EXEC` of a write ends the leases, so it is awaited while they last.
-        let mut deadline = CommitDeadline {
-            at: Instant::now(),
-            cancellations: &cancellations,
-        };
+        let mut await_until = Instant::now();
         if access == Access::Write {
             let remaining = leases.iter().map(|lease| lease.remaining());
-            deadline.at += remaining.fold(max_outage, Ord::min);
+            await_until += remaining.fold(max_outage, Ord::min);
         }
-        let failure = match backend.transact(&transaction, deadline) {
+        let timeout = || {
+            if first.context.is_cancelled() {
+                return Duration::ZERO;
+            }
+            await_until.saturating_duration_since(Instant::now())
+        };
+        let failure = match backend.transact(&transaction, &timeout) {
             Ok(Commit::Committed(results)) => return transaction.decode(results),
             Ok(Commit::NotHeld(index)) => {
                 return Err(leases[index].state.lose(LossReason::Revoked));
@@ -103,10 +104,10 @@ fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipel
 
 /// Sleeps `until` the next attempt or the end of `lease`. Fails if the client is cancelled.
 fn pause(lease: &LeaseState, until: Instant) -> Result<()> {
-    let cancellations = || lease.context.cancellations().map(|signal| &**signal);
-    let signals: Vec<_> = cancellations().chain([&*lease.ended]).collect();
+    let cancellations = lease.context.cancellations().map(|signal| &**signal);
+    let signals: Vec<_> = cancellations.chain([&*lease.ended]).collect();
     Signal::wait_for_any(&signals, until);
-    if cancellations().any(Signal::is_sent) {
+    if lease.context.is_cancelled() {
         let message = "the transaction was cancelled during an outage";
         return Err(Error::new(ErrorKind::Cancelled, message));
     }

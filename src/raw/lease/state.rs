@@ -57,6 +57,10 @@ impl LeaseContext {
         self.cancellation.iter().chain([&self.exit.begun])
     }
 
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.cancellations().any(|signal| signal.is_sent())
+    }
+
     pub(crate) fn is_forked(&self) -> bool {
         std::process::id() != self.pid
     }
