@@ -43,7 +43,7 @@ Any other run only prints its report, unless it has --save.
   --peers-in A,B      Skip the peers in all other scenarios
   --rounds N          Repeat each measurement this many times [default: 3]
   --seconds S         Set the length of a contended round [default: 2]
-  --warmup SECONDS    Set the length of the JVM warm-up [default: 180]
+  --warmup SECONDS    Set the least length of the JVM warm-up [default: 180]
   --quick             Run one short round without the JVM warm-up
   --save NAME         Write NAME.md and, with a delay, NAME.svg, relative to benches/peers
   --render NAME       Rewrite those files from the saved raw results instead of benchmarking

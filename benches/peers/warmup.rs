@@ -9,7 +9,9 @@ use crate::toolchain::Toolchain;
 use crate::worker::Launcher;
 
 /// The number of cycles in each of the two windows that are compared.
-const WINDOW: usize = 3;
+const WINDOW: usize = 10;
+/// The JVM is warm once its throughput rises by less than this from one window to the next.
+const MAX_GAIN: f64 = 0.01;
 /// One cycle, with durations in milliseconds. `Saturated` exercises the wakeup path the most.
 const CYCLE: [(Scenario, u64); 6] = [
     (Scenario::Uncontended, 200),
@@ -20,20 +22,22 @@ const CYCLE: [(Scenario, u64); 6] = [
     (Scenario::RedlockContended, 300),
 ];
 
+/// Exercises the JVM for at least `min_duration`, and then until it has stopped getting faster.
+///
 /// Returns a description of the outcome for the report.
 pub(crate) fn warm_jvm(
     launcher: &mut Launcher,
     subjects: &mut [Subject],
-    duration: Duration,
+    min_duration: Duration,
     results: &mut Results,
 ) -> String {
     let is_java = |subject: &Subject| subject.config.toolchain == Toolchain::Java;
-    if duration.is_zero() || !subjects.iter().any(is_java) {
+    if min_duration.is_zero() || !subjects.iter().any(is_java) {
         return "skipped".into();
     }
     let start = Instant::now();
     let mut throughput = BTreeMap::<_, Vec<f64>>::new();
-    while start.elapsed() < duration {
+    loop {
         for subject in subjects.iter_mut().filter(|subject| is_java(subject)) {
             for (scenario, millis) in CYCLE {
                 if !subject.config.runs(scenario) {
@@ -49,12 +53,22 @@ pub(crate) fn warm_jvm(
                 }
             }
         }
-    }
-    let seconds = start.elapsed().as_secs();
-    let gain = throughput.values().filter_map(|v| gain(v)).reduce(f64::max);
-    match gain {
-        Some(gain) => format!("{seconds} s (largest remaining gain: {:.0}%)", gain * 100.0),
-        None => format!("{seconds} s"),
+        if start.elapsed() < min_duration {
+            continue;
+        }
+        let seconds = start.elapsed().as_secs();
+        let gains: Vec<f64> = throughput.values().filter_map(|v| gain(v)).collect();
+        if gains.is_empty() {
+            return format!("{seconds} s, which is too short to tell whether it has finished");
+        }
+        // One scenario is too noisy to decide.
+        let mean = gains.iter().sum::<f64>() / gains.len() as f64;
+        if mean < MAX_GAIN {
+            return format!(
+                "{seconds} s (last change in throughput: {:+.1}%)",
+                mean * 100.0
+            );
+        }
     }
 }
 
