@@ -21,6 +21,50 @@ fn show_describes_every_lock_with_the_name(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+fn quiet_show_exits_with_0_only_while_the_lock_is_held(
+    cli: Cli,
+    #[values("run", "run --shared", "run --permits 2", "once")] args: &str,
+) {
+    let show = |code: i32| cli.run("show --quiet job").code(code).stdout("").stderr("");
+    show(1);
+    let mut holder = cli.hold(args);
+    show(0);
+    holder.send("\n");
+    holder.finish().success();
+    show(1);
+}
+
+#[rstest]
+fn quiet_show_counts_a_cooldown_and_a_foreign_lock_as_held(cli: Cli) {
+    cli.ok("run --hold-at-least 1h job -- true");
+    assert_eq!(cli.ok("show --quiet job"), "");
+    cli.redis("SET foreign owner PX 3600000");
+    assert_eq!(cli.ok("show --quiet foreign"), "");
+}
+
+#[rstest]
+fn quiet_show_does_not_report_an_error_as_a_free_lock(cli: Cli) {
+    let unreachable = "redis://127.0.0.1:1";
+    cli.fails(
+        &format!("show --quiet job --url {unreachable}"),
+        69,
+        "127.0.0.1:1",
+    );
+    cli.run("show --quiet --json job").code(64);
+}
+
+#[rstest]
+fn quiet_show_does_not_trust_a_minority_of_redlock_nodes(mut cli: Cli) {
+    let nodes = format!(
+        "{},redis://127.0.0.1:1,redis://127.0.0.1:2",
+        cli.server.url()
+    );
+    cli.env.remove("LEASEHOLD_URL");
+    cli.set("LEASEHOLD_REDLOCK", nodes);
+    cli.fails("show --quiet job", 69, "127.0.0.1:1");
+}
+
+#[rstest]
 fn show_lists_holders_and_waiters_in_order(cli: Cli) {
     let semaphore = || cli.client.semaphore("job", 2);
     let _permits = ["one", "two"].map(|label| {

@@ -98,6 +98,10 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "Save the details for an incident report",
                 "leasehold show deploy --json > deploy-lock.json",
             ),
+            (
+                "From a script, check whether a deployment is in progress",
+                "leasehold show --quiet deploy && echo 'deployment in progress'",
+            ),
         ],
         "unlock" => &[
             (

@@ -445,6 +445,15 @@ pub(crate) struct Show {
     /// Print JSON, with durations in seconds and timestamps in Unix time
     #[arg(long)]
     pub(crate) json: bool,
+    /// Print nothing; exit with 0 if the lock is held, and with 1 if it is free
+    ///
+    /// Any kind of lock with that name counts, as does one that is reserved, in cooldown or
+    /// foreign. A job counts as free once it has completed.
+    ///
+    /// An error is still printed, and exits with another status, such as 69 if Redis is
+    /// unreachable. To find out whether the lock is free, test for 1 rather than for any failure.
+    #[arg(long, short, conflicts_with = "json")]
+    pub(crate) quiet: bool,
 }
 
 #[derive(Debug, clap::Args)]

@@ -34,6 +34,7 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
         Command::Status(options) => return Ok(status::status(connection, options)),
         Command::History(options) => history::history(connection, options),
         Command::Forget { name } => forget::forget(connection, name),
+        Command::Show(options) if options.quiet => return show::quiet(connection, options),
         Command::Show(options) => show::show(connection, options),
         Command::List(options) if options.watch => return list::watch(connection, options),
         Command::List(options) => list::list(connection, options),

@@ -28,6 +28,13 @@ impl Entry {
     }
 }
 
+/// Returns 0 if any lock with the name is held, and 1 if all are free. No error exits with either.
+pub(super) fn quiet(connection: &Connection, options: &Show) -> Result<u8> {
+    let locks = inspect_all(&connection.client()?, &options.name)?;
+    let is_held = locks.iter().any(|(_, info)| info.is_locked());
+    Ok(if is_held { 0 } else { 1 })
+}
+
 /// Succeeds even if the lock is free.
 pub(super) fn show(connection: &Connection, options: &Show) -> Result<String> {
     let client = connection.client()?;
