@@ -1,3 +1,6 @@
+// Many doctests start a server through `testing`, so this skips the doctests without that feature.
+// A checkout always enables it. This must come first in order to cover the crate's own example.
+#![cfg(any(not(doctest), feature = "testing"))]
 //! Synchronous distributed locks, backed by Redis or Valkey.
 //!
 //! Use this crate when threads in different processes, or on different hosts, must take turns with

@@ -48,9 +48,12 @@ pub use time::*;
 pub use tls::*;
 pub use topology::*;
 
+/// For the expansion of [`entry_point!`].
+pub use inventory;
+
 /// The dependencies of tests/cli.
 #[cfg(feature = "cli")]
-pub use {assert_cmd, predicates, rstest, shlex, tempfile};
+pub use {assert_cmd, predicates, rstest, tempfile};
 
 /// Everything in this crate, plus the `std`, `leasehold` and `redis` items that most tests need.
 pub mod prelude {

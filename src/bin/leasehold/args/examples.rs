@@ -149,8 +149,6 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
 
 #[cfg(test)]
 mod tests {
-    use test_support::shlex;
-
     use super::*;
     use crate::args::help;
 
