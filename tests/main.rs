@@ -9,3 +9,9 @@ mod conformance;
 mod deployment;
 mod faults;
 mod observability;
+
+/// Every `Child` of this binary starts in this test.
+#[test]
+fn child_process_runs_its_entry_point() -> std::process::ExitCode {
+    test_support::run_or_test_child()
+}

@@ -87,8 +87,6 @@ impl Incrementer {
     }
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn worker() {
     let args = child_args();
     let mut incrementer = Incrementer::new(&args[0], &args[1]);
@@ -108,6 +106,7 @@ fn worker() {
     } = incrementer;
     send_line(format!("{ok} {rejected} {indeterminate}"));
 }
+entry_point!(worker);
 
 #[derive(Debug, Default)]
 struct Totals {

@@ -46,8 +46,6 @@ fn update(ledger: &SharedValue<Ledger>, writer: &str, after_read: impl FnOnce())
     result.ok()
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn worker() {
     let args = child_args();
     let (ledger, writer) = (ledger(&args[0]), std::process::id().to_string());
@@ -69,6 +67,7 @@ fn worker() {
         }
     }
 }
+entry_point!(worker);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {

@@ -187,8 +187,6 @@ impl Process {
     }
 }
 
-#[test]
-#[ignore = "child process entry point"]
 pub(crate) fn main() -> TestResult {
     let config: Config = serde_json::from_str(&child_args()[0])?;
     let process = &Process {
@@ -230,6 +228,7 @@ pub(crate) fn main() -> TestResult {
     });
     Ok(())
 }
+entry_point!(main);
 
 /// An operation in progress.
 struct Held {

@@ -28,8 +28,6 @@ fn work(jobs: &[Job], upload: impl Fn(&JobRun) -> TestResult) -> usize {
 }
 
 /// Runs the batch on four threads. A `stuck` worker never finishes an item.
-#[test]
-#[ignore = "child process entry point"]
 fn worker() -> TestResult {
     let args = child_args();
     let (client, is_stuck) = (Client::open(&args[0])?, args[1] == "stuck");
@@ -58,6 +56,7 @@ fn worker() -> TestResult {
     }
     Ok(())
 }
+entry_point!(worker);
 
 #[rstest]
 fn batch_survives_a_kill_and_reports_the_item_that_always_fails(cli: Cli) {

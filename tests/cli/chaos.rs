@@ -62,8 +62,6 @@ fn pending(log: &Path, end: u32) -> usize {
     callers - read(log).into_iter().filter(is_outcome).count()
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn caller() {
     let args = child_args();
     let (url, log, n, time): (&str, &Path, u32, _) = serde_json::from_str(&args[0]).unwrap();
@@ -110,6 +108,7 @@ fn caller() {
     }
     client.flush(TIMEOUT);
 }
+entry_point!(caller);
 
 fn spawn_caller(url: &str, log: &Path, n: u32, time: SystemTime) {
     let args = serde_json::to_string(&(url, log, n, time)).unwrap();

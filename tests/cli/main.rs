@@ -39,3 +39,9 @@ mod prelude {
     pub(crate) use crate::fixture::*;
     pub(crate) use crate::process::*;
 }
+
+/// Every `Child` of this binary starts in this test.
+#[test]
+fn child_process_runs_its_entry_point() -> std::process::ExitCode {
+    test_support::run_or_test_child()
+}

@@ -83,13 +83,12 @@ fn succeed(env: &Env, name: &str) -> Result<AnyGuard> {
     roughly_within(secs(1), || rival.try_lock_for(TIMEOUT))
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold() -> TestResult {
     let (client, kind, name) = start_program()?;
     let _guard = kind.of(&client, &name).lock()?;
     idle()
 }
+entry_point!(hold);
 
 #[apply(all_combinations)]
 fn next_holder_waits_a_second_and_learns_of_the_interruption(env: Env) -> TestResult {
@@ -99,8 +98,6 @@ fn next_holder_waits_a_second_and_learns_of_the_interruption(env: Env) -> TestRe
     Ok(next.unlock()?)
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_unusual_leases() -> TestResult {
     let (client, kind, name) = start_program()?;
     let lock = |suffix| kind.of(&client, &format!("{name}-{suffix}"));
@@ -111,6 +108,7 @@ fn hold_unusual_leases() -> TestResult {
     mem::forget(lock("forgotten").lock()?);
     idle()
 }
+entry_point!(hold_unusual_leases);
 
 #[apply(all_scripts)]
 fn every_kind_of_lease_is_shortened(env: Env) -> TestResult {
@@ -121,14 +119,13 @@ fn every_kind_of_lease_is_shortened(env: Env) -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_a_thousand() -> TestResult {
     let (client, kind, name) = start_program()?;
     let lock = |index| kind.of(&client, &format!("{name}-{index}")).lock();
     let _guards = (0..1000).map(lock).collect::<Result<Vec<_>>>()?;
     idle()
 }
+entry_point!(hold_a_thousand);
 
 #[apply(all_scripts)]
 #[ignore = "requires a quiet machine for 1,000 threads"]
@@ -140,14 +137,13 @@ fn thousand_leases_are_shortened(env: Env) -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn downgrade_and_update() -> TestResult {
     let (client, _, name) = start_program()?;
     let _reader = client.rw_lock(&name).write()?.downgrade()?;
     let value = client.shared_value::<u32>(name);
     value.update(|_| idle())?
 }
+entry_point!(downgrade_and_update);
 
 #[apply(standalone_mutex)]
 fn downgraded_lock_and_shared_value_are_shortened(env: Env) -> TestResult {
@@ -161,8 +157,6 @@ fn downgraded_lock_and_shared_value_are_shortened(env: Env) -> TestResult {
 
 /// Two threads wait, because one of them may be queued in the process. A failure that reached
 /// either of them would end the process with another code.
-#[test]
-#[ignore = "child process entry point"]
 fn wait() -> TestResult {
     let (client, kind, _) = start_program()?;
     send_line("ready");
@@ -172,6 +166,7 @@ fn wait() -> TestResult {
     });
     Ok(())
 }
+entry_point!(wait);
 
 #[apply(each_type_and_topology)]
 fn process_that_was_only_waiting_delays_nobody(env: Env) -> TestResult {
@@ -186,8 +181,6 @@ fn process_that_was_only_waiting_delays_nobody(env: Env) -> TestResult {
     Ok(env.rival.try_lock()?.unlock()?)
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn run_batch() -> TestResult {
     let (client, _, name) = start_program()?;
     let client = &client;
@@ -223,6 +216,7 @@ fn run_batch() -> TestResult {
     });
     Ok(())
 }
+entry_point!(run_batch);
 
 #[apply(standalone_mutex)]
 fn busy_threads_leave_no_long_lease_and_no_waiter(env: Env) -> TestResult {
@@ -235,8 +229,6 @@ fn busy_threads_leave_no_long_lease_and_no_waiter(env: Env) -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_and_linger() -> TestResult {
     let (client, kind, _) = start_program_with(begin_exit)?;
     let guard = kind.of(&client, "job").lock()?;
@@ -245,6 +237,7 @@ fn hold_and_linger() -> TestResult {
     send_line(format!("{result:?}"));
     sleep_forever()
 }
+entry_point!(hold_and_linger);
 
 #[apply(all_scripts)]
 fn process_that_is_paused_during_its_exit_does_not_trust_its_lease(
@@ -265,14 +258,13 @@ fn process_that_is_paused_during_its_exit_does_not_trust_its_lease(
     Ok(next.unlock()?)
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn acquire_and_linger() -> TestResult {
     let (client, kind, _) = start_program_with(begin_exit)?;
     let result = kind.of(&client, "job").lock();
     send_line(format!("{:?}", error_kind(result)));
     sleep_forever()
 }
+entry_point!(acquire_and_linger);
 
 #[apply(all_scripts)]
 fn grant_that_arrives_during_the_exit_is_rolled_back(env: Env) -> TestResult {
@@ -288,8 +280,6 @@ fn grant_that_arrives_during_the_exit_is_rolled_back(env: Env) -> TestResult {
     Ok(next.unlock()?)
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn exit_in_fork() -> TestResult {
     let (client, kind, _) = start_program()?;
     let guard = kind.of(&client, "job").lock()?;
@@ -297,6 +287,7 @@ fn exit_in_fork() -> TestResult {
     guard.check_for(TTL / 2)?;
     Ok(guard.unlock()?)
 }
+entry_point!(exit_in_fork);
 
 #[apply(standalone_mutex)]
 fn forked_child_only_exits(env: Env) {
@@ -305,8 +296,6 @@ fn forked_child_only_exits(env: Env) {
 }
 
 /// Relies on its lease until that fails, and then does as a `main` that returns an error would.
-#[test]
-#[ignore = "child process entry point"]
 fn work_in_steps() -> TestResult {
     let (client, kind, name) = start_program()?;
     let guard = kind.of(&client, &name).lock()?;
@@ -316,6 +305,7 @@ fn work_in_steps() -> TestResult {
     }
     process::exit(1)
 }
+entry_point!(work_in_steps);
 
 #[apply(each_type_and_topology)]
 fn frozen_server_does_not_delay_the_exit_or_change_its_code(env: Env) {
@@ -341,8 +331,6 @@ impl log::Log for StuckLogger {
     fn flush(&self) {}
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_with_a_stuck_logger() -> TestResult {
     let (client, kind, name) = start_program()?;
     log::set_logger(&StuckLogger).unwrap();
@@ -350,14 +338,13 @@ fn hold_with_a_stuck_logger() -> TestResult {
     let _guard = kind.of(&client, &name).lock()?;
     Ok(())
 }
+entry_point!(hold_with_a_stuck_logger);
 
 #[apply(standalone_mutex)]
 fn stuck_logger_does_not_delay_the_exit(env: Env) {
     interrupt(|| env.spawn(hold_with_a_stuck_logger), || {});
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn exit_from_a_panic_hook() -> TestResult {
     let (builder, kind) = child_env();
     let client = builder.ttl(TTL).build()?;
@@ -368,6 +355,7 @@ fn exit_from_a_panic_hook() -> TestResult {
     signals.forever().next();
     panic!("a bug");
 }
+entry_point!(exit_from_a_panic_hook);
 
 #[apply(standalone_mutex)]
 fn panic_hook_can_exit(env: Env) -> TestResult {
@@ -376,14 +364,13 @@ fn panic_hook_can_exit(env: Env) -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_rate_limit() -> TestResult {
     let (client, _, name) = start_program()?;
     let limit = client.semaphore(name, 1).with_ttl(secs(7200));
     let _permit = limit.with_options(hold_at_least(secs(3600))).acquire()?;
     idle()
 }
+entry_point!(hold_rate_limit);
 
 #[apply(standalone_mutex)]
 fn permit_of_a_rate_limit_lasts_until_the_end_of_its_cooldown(env: Env) {
@@ -396,8 +383,6 @@ fn permit_of_a_rate_limit_lasts_until_the_end_of_its_cooldown(env: Env) {
 }
 
 /// Finishes its work when the parent says so.
-#[test]
-#[ignore = "child process entry point"]
 fn finish_during_the_exit() -> TestResult {
     let (client, _, _) = start_program_with(begin_exit)?;
     let run = client.job("job").begin(Wait::default())?.unwrap();
@@ -410,6 +395,7 @@ fn finish_during_the_exit() -> TestResult {
     ));
     sleep_forever()
 }
+entry_point!(finish_during_the_exit);
 
 #[apply(standalone_mutex)]
 fn late_request_undoes_neither_a_completion_nor_a_cooldown(env: Env) -> TestResult {
@@ -445,8 +431,6 @@ fn late_request_undoes_neither_a_completion_nor_a_cooldown(env: Env) -> TestResu
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 #[allow(unsafe_code)]
 fn hold_with_a_stuck_exit_handler() -> TestResult {
     extern "C" fn at_exit() {
@@ -456,6 +440,7 @@ fn hold_with_a_stuck_exit_handler() -> TestResult {
     assert_eq!(unsafe { libc::atexit(at_exit) }, 0);
     hold()
 }
+entry_point!(hold_with_a_stuck_exit_handler);
 
 #[apply(standalone_mutex)]
 fn slow_exit_handler_does_not_outlive_the_lease(env: Env) {
@@ -472,8 +457,6 @@ fn slow_exit_handler_does_not_outlive_the_lease(env: Env) {
     assert!(status.is_some(), "the process has outlived its lease");
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn exit_after_a_claim_has_expired() -> TestResult {
     let (client, kind, name) = start_program()?;
     let claim = kind.of(&client, &name).with_options(fixed_lease(TTL));
@@ -484,6 +467,7 @@ fn exit_after_a_claim_has_expired() -> TestResult {
     begin_exit(&client);
     Ok(())
 }
+entry_point!(exit_after_a_claim_has_expired);
 
 #[apply(standalone_mutex)]
 fn expired_claim_costs_the_exit_no_request(env: Env) {

@@ -2,8 +2,6 @@
 
 use crate::conformance::fixture::*;
 
-#[test]
-#[ignore = "child process entry point"]
 fn fork_while_holding() -> TestResult {
     let (builder, kind) = child_env();
     let client = builder.ttl(secs(3)).build()?;
@@ -35,6 +33,7 @@ fn fork_while_holding() -> TestResult {
     client.ping()?;
     Ok(())
 }
+entry_point!(fork_while_holding);
 
 #[apply(each_type_and_topology)]
 fn inherited_clients_and_guards_are_inert(env: Env) -> TestResult {
@@ -49,8 +48,6 @@ fn inherited_clients_and_guards_are_inert(env: Env) -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn build_client_in_fork() -> TestResult {
     let build = || child_env().0.ttl(secs(3)).build().unwrap();
     let _inherited = build().mutex("held").lock()?;
@@ -71,6 +68,7 @@ fn build_client_in_fork() -> TestResult {
     });
     Ok(())
 }
+entry_point!(build_client_in_fork);
 
 #[apply(standalone_mutex)]
 fn client_built_after_the_fork_works(env: Env) -> TestResult {

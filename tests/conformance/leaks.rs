@@ -236,8 +236,6 @@ impl Workload {
     }
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn use_many_names() {
     exit_with_parent();
     let args = child_args();
@@ -276,6 +274,7 @@ fn use_many_names() {
     // Keeps the clients alive while the parent examines the server.
     recv_line();
 }
+entry_point!(use_many_names);
 
 /// Returns the longest TTL that `key` may have.
 fn retention(key: &str, primitive: Primitive, is_redlock: bool) -> Duration {

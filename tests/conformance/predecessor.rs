@@ -7,8 +7,6 @@ use leasehold::testing::queued;
 
 use crate::conformance::fixture::*;
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_lock() -> TestResult {
     let (builder, kind) = child_env();
     let client = builder.ttl(SHORT_TTL).label("victim").build()?;
@@ -17,6 +15,7 @@ fn hold_lock() -> TestResult {
     recv_line();
     Ok(guard.unlock()?)
 }
+entry_point!(hold_lock);
 
 #[apply(all_scripts)]
 fn first_use_and_release_are_clean(env: Env) -> TestResult {

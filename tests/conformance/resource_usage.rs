@@ -67,8 +67,6 @@ fn churn(lock: &AnyLock, rival: &AnyLock) -> TestResult<Option<AnyGuard>> {
     Ok(expiring.inspect(|guard| wait_until_ended(guard)))
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn churn_and_drop_clients() -> TestResult {
     let (builder, kind) = child_env();
     let baseline = thread_count();
@@ -99,6 +97,7 @@ fn churn_and_drop_clients() -> TestResult {
     recv_line();
     Ok(())
 }
+entry_point!(churn_and_drop_clients);
 
 fn assert_churn_leaves_only_records(env: &Env, names: usize) -> TestResult {
     let mut child = env.spawn(churn_and_drop_clients);

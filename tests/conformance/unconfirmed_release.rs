@@ -60,8 +60,6 @@ fn release_that_arrives_after_the_lease_has_expired_succeeds(env: Env) -> TestRe
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn abandon_and_return() -> TestResult {
     let (builder, kind) = child_env();
     let client = client_with_long_timeouts(builder);
@@ -69,6 +67,7 @@ fn abandon_and_return() -> TestResult {
     guard.abandon();
     Ok(())
 }
+entry_point!(abandon_and_return);
 
 #[apply(each_type_and_topology)]
 fn process_that_abandons_its_lease_frees_the_lock_before_it_ends(env: Env) -> TestResult {

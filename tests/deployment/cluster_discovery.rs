@@ -379,8 +379,6 @@ fn process_without_threads_follows_a_failover() -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn renew_without_threads() -> TestResult {
     let builder = Client::builder().cluster(child_args());
     let mutex = builder.io_timeout(secs(6)).build()?.mutex("job");
@@ -392,3 +390,4 @@ fn renew_without_threads() -> TestResult {
         guard.unlock()
     })?)
 }
+entry_point!(renew_without_threads);

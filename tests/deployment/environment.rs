@@ -13,8 +13,6 @@ use crate::deployment::helpers::*;
 const LOCKED: &str = "locked";
 
 /// Reports whether it could lock `job`, and keeps the lock until it is killed.
-#[test]
-#[ignore = "child process entry point"]
 fn lock_from_env() {
     let guard = Client::from_env().and_then(|client| client.mutex("job").try_lock());
     match &guard {
@@ -23,6 +21,7 @@ fn lock_from_env() {
     }
     recv_line();
 }
+entry_point!(lock_from_env);
 
 /// Spawns [`lock_from_env`] with `variables`, whose names omit `LEASEHOLD_`.
 fn spawn(variables: &[(&str, &str)]) -> (Child, String) {

@@ -117,14 +117,13 @@ fn process_that_is_out_of_threads_gets_past_a_dead_address() -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn connect_without_threads() -> TestResult {
     let url = format!("redis://{}", child_args()[0]);
     let client = client_with_long_timeouts(Client::builder().url(&url));
     without_new_threads(|| client.ping())?;
     Ok(())
 }
+entry_point!(connect_without_threads);
 
 #[test]
 fn every_topology_gets_past_a_dead_address() {

@@ -95,8 +95,6 @@ fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn connect_slowly() {
     let port = &child_args()[0];
     let ping = |host| Client::open(format!("redis://job:s3cret@{host}:{port}"))?.ping();
@@ -105,6 +103,7 @@ fn connect_slowly() {
     assert!(latency >= ms(200), "{latency:?}");
     assert_contains(ping("hung.test").unwrap_err(), "timed out");
 }
+entry_point!(connect_slowly);
 
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -121,8 +120,6 @@ fn holder_does_not_fall_back_to_a_server_whose_name_has_moved() -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_until_lost() -> TestResult {
     let client = Client::open(format!("redis://moving.test:{}", child_args()[0]))?;
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
@@ -131,3 +128,4 @@ fn hold_until_lost() -> TestResult {
     assert_lost(guard.unlock(), LossReason::Expired);
     Ok(())
 }
+entry_point!(hold_until_lost);

@@ -130,8 +130,6 @@ fn exit_is_detected_if_setsockopt_fails_as_on_macos() -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn outlive_servers() {
     let server = Server::start().unwrap();
     let socket = server.unix_socket().unwrap();
@@ -144,10 +142,9 @@ fn outlive_servers() {
     let error = Server::start_with(["--no-such-setting", "1"]).unwrap_err();
     assert_contains(error, "exited during startup");
 }
+entry_point!(outlive_servers);
 
 /// Sends either the error, or `started` followed by the server's port and directory.
-#[test]
-#[ignore = "child process entry point"]
 fn own_server() {
     let paused = child_args() == ["true"];
     let server = match Server::start() {
@@ -162,6 +159,7 @@ fn own_server() {
     send_line(directory(&server).to_str().unwrap());
     recv_line();
 }
+entry_point!(own_server);
 
 #[track_caller]
 fn assert_started(child: &Child) {

@@ -106,8 +106,6 @@ fn system_roots_are_trusted_unless_they_are_replaced() -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn connect_with_system_roots() -> TestResult {
     let url = &child_args()[0];
     client_with_long_timeouts(Client::builder().url(url)).ping()?;
@@ -115,6 +113,7 @@ fn connect_with_system_roots() -> TestResult {
     assert_fails_fast(other, ErrorKind::AccessDenied);
     Ok(())
 }
+entry_point!(connect_with_system_roots);
 
 #[test]
 fn invalid_options_are_rejected() {

@@ -13,8 +13,6 @@ use rustix::process::Resource;
 use crate::faults::util::*;
 
 /// Acquires `job` with the given TTL in seconds, and then follows the parent's instruction.
-#[test]
-#[ignore = "child process entry point"]
 fn holder() -> TestResult {
     let args = child_args();
     let builder = Client::builder().url(&args[0]).io_timeout(TIMEOUT);
@@ -30,6 +28,7 @@ fn holder() -> TestResult {
     assert_err(guard.unlock(), Lost);
     Ok(())
 }
+entry_point!(holder);
 
 /// See <https://github.com/samcook/RedLock.net/issues/93> and
 /// <https://github.com/redisson/redisson/issues/4698>.

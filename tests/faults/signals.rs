@@ -54,8 +54,6 @@ enum Transport {
 }
 
 /// Runs the given number of cycles on four threads, two of which contend for each lock.
-#[test]
-#[ignore = "child process entry point"]
 fn cycle_under_signals() -> TestResult {
     const THREADS: usize = 4;
     let [url, root, cycles] = &child_args()[..] else {
@@ -90,6 +88,7 @@ fn cycle_under_signals() -> TestResult {
     send_line(format!("{SIGNALS:?}"));
     Ok(())
 }
+entry_point!(cycle_under_signals);
 
 /// Set `LEASEHOLD_SIGNAL_CYCLES` for a longer run.
 #[rstest]
@@ -153,13 +152,12 @@ fn signals_do_not_restart_the_timeout() {
     });
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn lock_and_unlock() -> TestResult {
     let builder = Client::builder().url(&child_args()[0]).io_timeout(secs(3));
     let guard = builder.ttl(LONG_TTL).build()?.mutex("job").lock()?;
     Ok(guard.unlock()?)
 }
+entry_point!(lock_and_unlock);
 
 /// The timeout passes while the process is stopped, but the reply is there when it continues.
 #[test]

@@ -148,8 +148,6 @@ impl log::Log for ParentLogger {
     fn flush(&self) {}
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn lock_two_mutexes() -> TestResult {
     log::set_logger(&ParentLogger).unwrap();
     log::set_max_level(log::LevelFilter::Info);
@@ -161,6 +159,7 @@ fn lock_two_mutexes() -> TestResult {
     let _second = client.mutex(&args[2]).lock()?;
     Ok(())
 }
+entry_point!(lock_two_mutexes);
 
 #[test]
 fn processes_that_deadlock_log_each_other() -> TestResult {

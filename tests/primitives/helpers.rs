@@ -70,8 +70,6 @@ pub(crate) fn spawn_process(server: &ProxiedServer, kind: LockType, threads: usi
     child.arg(format!("{kind:?}")).arg(threads).spawn()
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_until_killed() -> TestResult {
     let args = child_args();
     let client = Client::builder().url(&args[0]).ttl(SHORT_TTL).build()?;
@@ -83,3 +81,4 @@ fn hold_until_killed() -> TestResult {
     });
     Ok(())
 }
+entry_point!(hold_until_killed);

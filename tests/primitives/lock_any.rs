@@ -351,8 +351,6 @@ impl Servers {
 }
 
 /// Alternately locks a GPU and unlocks it, each time that it reads a line. Prints the GPU's name.
-#[test]
-#[ignore = "child process entry point"]
 fn worker() -> TestResult {
     let client = builder_from_spec(&child_args()[0]).ttl(secs(60)).build()?;
     loop {
@@ -362,6 +360,7 @@ fn worker() -> TestResult {
         recv_line();
     }
 }
+entry_point!(worker);
 
 /// Returns the next worker that reports a GPU, and the name of that GPU.
 fn next_grant(workers: &[Child]) -> (usize, String) {

@@ -21,3 +21,9 @@ mod redlock;
 mod stored_format;
 #[cfg(target_os = "linux")]
 mod watchdog;
+
+/// Every `Child` of this binary starts in this test.
+#[test]
+fn child_process_runs_its_entry_point() -> std::process::ExitCode {
+    test_support::run_or_test_child()
+}

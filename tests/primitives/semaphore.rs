@@ -261,8 +261,6 @@ fn deleting_the_key_revokes_holders_and_admits_waiters() -> TestResult {
 
 const PERIOD: Duration = secs(2);
 
-#[test]
-#[ignore = "child process entry point"]
 fn hold_a_permit_with_a_short_lease() -> TestResult {
     let semaphore = Client::open(&child_args()[0])?.semaphore("job", 3);
     let semaphore = semaphore.with_options(hold_at_least(PERIOD));
@@ -271,6 +269,7 @@ fn hold_a_permit_with_a_short_lease() -> TestResult {
     recv_line();
     Ok(())
 }
+entry_point!(hold_a_permit_with_a_short_lease);
 
 #[test]
 fn cooldown_acts_as_a_rate_limit_even_if_a_holder_is_killed() {

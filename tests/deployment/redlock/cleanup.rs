@@ -136,14 +136,13 @@ fn release_waits_for_a_late_vote_after_a_second_round() {
     }
 }
 
-#[test]
-#[ignore = "child process entry point"]
 fn try_lock_both_and_exit() {
     let urls = child_args();
     let client = client_with_long_timeouts(Client::builder().redlock(urls));
     assert_busy(client.multi_mutex(["a", "z"]).try_lock());
     std::process::exit(0);
 }
+entry_point!(try_lock_both_and_exit);
 
 #[test]
 fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {

@@ -1,7 +1,10 @@
 //! Child processes that tests can pause and kill.
 //!
-//! A child re-executes the test binary and runs one entry point: a function marked `#[test]` and
-//! `#[ignore = "child process entry point"]`. It exchanges lines of text with its parent.
+//! A child re-executes the test binary and runs one entry point: a function that is registered with
+//! [`entry_point!`](crate::entry_point). It exchanges lines of text with its parent.
+//!
+//! The test harness owns `main`, so a child can only start in a test. Each test binary therefore has
+//! one that calls [`run_or_test_child`].
 
 use std::any::type_name_of_val;
 use std::env;
@@ -17,6 +20,8 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::prelude::*;
 
+/// The test in which a child starts, at the root of each test binary.
+const CHILD_TEST: &str = "child_process_runs_its_entry_point";
 const ENTRY_POINT_VAR: &str = "LEASEHOLD_CHILD";
 const ARGS_VAR: &str = "LEASEHOLD_CHILD_ARGS";
 /// Unlikely in an argument, but allowed in an environment variable.
@@ -25,6 +30,59 @@ const SEPARATOR: char = '\u{1f}';
 const MESSAGE_PREFIX: &str = "@@ ";
 const ISOLATED_TIMEOUT: Duration = secs(180);
 const ISOLATED_PASSED: &str = "isolated test passed";
+
+/// Registers a function without parameters, so that [`Child::builder`] can run it.
+#[macro_export]
+macro_rules! entry_point {
+    ($function:ident) => {
+        $crate::inventory::submit!($crate::EntryPoint {
+            name: || std::any::type_name_of_val(&$function),
+            run: || std::process::Termination::report($function()),
+        });
+    };
+}
+
+pub struct EntryPoint {
+    /// A function, because `type_name_of_val` is not `const`.
+    pub name: fn() -> &'static str,
+    pub run: fn() -> ExitCode,
+}
+
+inventory::collect!(EntryPoint);
+
+impl EntryPoint {
+    #[track_caller]
+    fn find(name: &str) -> &'static EntryPoint {
+        let mut registered = inventory::iter::<EntryPoint>.into_iter();
+        let Some(entry_point) = registered.find(|entry_point| (entry_point.name)() == name) else {
+            panic!("{name} is not registered with `entry_point!`");
+        };
+        entry_point
+    }
+}
+
+/// In a child, runs the entry point. Otherwise, tests that a child receives its arguments and its
+/// input, and that its exit status reflects the entry point's result.
+pub fn run_or_test_child() -> ExitCode {
+    if let Ok(name) = env::var(ENTRY_POINT_VAR) {
+        return (EntryPoint::find(&name).run)();
+    }
+    for (input, succeeds) in [("7", true), ("seven", false)] {
+        let mut child = Child::builder(greet_and_parse).arg("hello").spawn();
+        assert_eq!(child.recv_line(TIMEOUT), "hello");
+        child.send_line(input);
+        let status = child.wait(TIMEOUT).expect("the child is still running");
+        assert_eq!(status.success(), succeeds, "{input}: {}", child.stderr());
+    }
+    ExitCode::SUCCESS
+}
+
+fn greet_and_parse() -> TestResult {
+    send_line(&child_args()[0]);
+    recv_line().parse::<u32>()?;
+    Ok(())
+}
+entry_point!(greet_and_parse);
 
 pub(super) fn is_child() -> bool {
     env::var_os(ENTRY_POINT_VAR).is_some()
@@ -49,8 +107,9 @@ pub fn isolated<R: Termination>(test: impl FnOnce() -> R) {
 #[track_caller]
 pub(super) fn run_isolated(configure: impl FnOnce(ChildBuilder) -> ChildBuilder) {
     // The harness names each thread after its test.
-    let builder = Child::for_test(thread::current().name().expect("not on a test thread"));
-    let mut child = configure(builder).spawn();
+    let thread = thread::current();
+    let test = thread.name().expect("not on a test thread");
+    let mut child = configure(Child::for_test(test, test)).spawn();
     child.wait_for(ISOLATED_PASSED, ISOLATED_TIMEOUT);
     child.assert_success(TIMEOUT);
 }
@@ -183,22 +242,22 @@ impl ChildBuilder {
 }
 
 impl Child {
-    /// Prepares a process that runs `entry_point`, which must name a `#[test]` function directly
+    /// Prepares a process that runs `entry_point`, which must name a registered function directly
     /// (not through a closure or function pointer).
+    #[track_caller]
     pub fn builder<R>(entry_point: impl FnOnce() -> R) -> ChildBuilder {
-        // Test names omit the crate name.
-        let (_, name) = type_name_of_val(&entry_point)
-            .split_once("::")
-            .expect("entry point must be a function item");
-        Child::for_test(name)
+        let name = type_name_of_val(&entry_point);
+        // Fail here rather than in the child, whose failure the test may expect.
+        EntryPoint::find(name);
+        Child::for_test(CHILD_TEST, name)
     }
 
-    fn for_test(name: &str) -> ChildBuilder {
+    fn for_test(test: &str, name: &str) -> ChildBuilder {
         let mut command = Command::new(env::current_exe().unwrap());
         command
             .args([
                 "--exact",
-                name,
+                test,
                 "--include-ignored",
                 "--nocapture",
                 "--test-threads=1",
@@ -315,7 +374,7 @@ impl Child {
             None => self.fail(&format!("still running after {timeout:?}")),
         }
         // The harness also succeeds if no test matches.
-        eventually("the harness finds the entry point", || {
+        eventually("the harness finds the test", || {
             self.stdout.lock().contains("running 1 test")
         });
     }
