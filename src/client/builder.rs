@@ -227,6 +227,7 @@ impl ClientBuilder {
 
     /// Sets the PEM-encoded root certificates for `rediss://` URLs, replacing the system's roots.
     #[cfg(feature = "tls-no-provider")]
+    #[cfg_attr(docsrs, doc(cfg(any(feature = "tls", feature = "tls-no-provider"))))]
     pub fn tls_roots(mut self, certificates: impl Into<Vec<u8>>) -> Self {
         self.tls.roots = Some(certificates.into());
         self
@@ -234,6 +235,7 @@ impl ClientBuilder {
 
     /// Sets the PEM-encoded client certificate chain and private key for mutual TLS.
     #[cfg(feature = "tls-no-provider")]
+    #[cfg_attr(docsrs, doc(cfg(any(feature = "tls", feature = "tls-no-provider"))))]
     pub fn tls_identity(
         mut self,
         certificate: impl Into<Vec<u8>>,
@@ -251,6 +253,9 @@ impl ClientBuilder {
     ///
     /// Disabled by default. [`build`](Self::build) fails if this is combined with
     /// [`tls_roots`](Self::tls_roots).
+    ///
+    /// The `tls-insecure` feature selects no crypto provider. Unless your program has its own,
+    /// enable `tls` as well.
     #[cfg(feature = "tls-insecure")]
     pub fn tls_insecure(mut self, insecure: bool) -> Self {
         self.tls.insecure = insecure;
