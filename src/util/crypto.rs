@@ -29,7 +29,8 @@ pub(crate) fn provider() -> Result<Arc<CryptoProvider>> {
     dead_code,
     unused_imports,
     clippy::useless_conversion,
-    reason = "depends on the features of rustls"
+    deprecated,
+    reason = "depends on the features of rustls, and version 0.23.48 deprecates `ring`"
 )]
 fn built_in() -> Option<CryptoProvider> {
     mod placeholder {
