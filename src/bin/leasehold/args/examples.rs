@@ -20,7 +20,7 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
             ),
             (
                 "Run a nightly job on one of several hosts (from each crontab)",
-                "leasehold once --schedule '0 3 * * *' report -- report.sh",
+                "leasehold once --schedule '0 3 * * *' --max-hold 1h report -- report.sh",
             ),
         ],
         "run" => &[
@@ -40,7 +40,7 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
         "once" => &[
             (
                 "Run a nightly job on one of several hosts (from each crontab)",
-                "leasehold once --schedule '0 3 * * *' report -- report.sh",
+                "leasehold once --schedule '0 3 * * *' --max-hold 1h report -- report.sh",
             ),
             (
                 "Migrate the database once per release, while the other hosts wait",
