@@ -105,7 +105,7 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
         ],
         "unlock" => &[
             (
-                "Revoke the lock of a hung deployment, after a confirmation prompt",
+                "Free the lock of a host that has crashed, after a confirmation prompt",
                 "leasehold unlock --force deploy",
             ),
             (
