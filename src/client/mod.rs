@@ -153,9 +153,10 @@ impl Client {
 
     /// Terminates the process, and lets this client's locks expire a second later.
     ///
-    /// Use this in place of [`std::process::exit`], typically to handle Ctrl-C. A process that ends
-    /// without dropping its guards would otherwise keep its locks for up to a full TTL, which is 30
-    /// seconds by default.
+    /// Use this in place of [`std::process::exit`], and to handle Ctrl-C and `SIGTERM`. A process
+    /// that ends without dropping its guards would otherwise keep its locks for up to a full TTL,
+    /// which is 30 seconds by default. A service gets `SIGTERM` in every deploy, so each deploy
+    /// could stall all the processes that share its locks.
     ///
     /// The locks are not released, because other threads may still be in their critical sections.
     /// Their leases are shortened to one second instead, so the next holder sees

@@ -31,6 +31,9 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// Readers and writers share one FIFO queue, and consecutive readers are admitted together. A
 /// waiting writer blocks new readers, so neither side starves.
 ///
+/// A reader that is killed can therefore stall everyone until its lease expires. In a service, call
+/// [`Client::exit`] on `SIGTERM`, so that a deploy does not have that effect.
+///
 /// # Differences from [`std::sync::RwLock`]
 ///
 /// - Like a [`Mutex`], the lock does not wrap a value, is never poisoned, and can be

@@ -17,7 +17,8 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///
 /// A semaphore limits how many *permits* are in use. Each caller acquires one or more, and waits if
 /// too few are available. Every acquisition has its own lease, so the permits of a crashed holder
-/// become available again after its TTL.
+/// become available again after its TTL. In a service, call [`Client::exit`] on `SIGTERM`, so that
+/// a deploy does not tie up permits for that long.
 ///
 /// Like any lock, a permit can be [lost](crate::guide::limits) while held. It cannot protect writes
 /// with a fencing token, because several holders run concurrently.
