@@ -27,8 +27,9 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// outermost one, so the options of its own handle are ignored. Both handles must be
 /// `ReentrantMutex`es from the same [`Client`] or its clones.
 ///
-/// Async tasks that share a thread, as under `join!` or a `LocalSet`, count as one holder. If one
-/// keeps a guard across `.await`, the others can enter too.
+/// **Tasks that share a thread count as one holder.** A rayon thread runs other tasks while it waits
+/// for a nested iterator, and so does an async runtime at each `.await` under `join!` or a
+/// `LocalSet`. Those tasks can enter too, even with `try_lock`, so use a [`Mutex`] there.
 ///
 /// In all other respects, including fairness, this type behaves like a [`Mutex`]. A
 /// `ReentrantMutex` and a `Mutex` with the same name are the same lock.
