@@ -36,6 +36,8 @@ pub struct Participant {
     ///
     /// Such a holder is dead, frozen or cut off from the server, or it has
     /// [abandoned](crate::Lease::abandon) the lock. Unless it recovers, its lease will expire.
+    /// A permit's lease also covers its [cooldown](crate::LockOptions::hold_at_least), so a permit
+    /// with a long cooldown becomes overdue only toward the end of it.
     ///
     /// This is `false` for a [fixed lease](crate::LockOptions::fixed_lease), and for one that has
     /// been renewed to within a third of a TTL of its [`max_hold`](crate::LockOptions::max_hold).

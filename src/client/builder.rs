@@ -186,6 +186,10 @@ impl ClientBuilder {
     /// replica, the failure of either server therefore stops all acquires, and every held lock
     /// expires. [`Client::doctor`] checks this.
     ///
+    /// Replicas must acknowledge within half of the [`io_timeout`](Self::io_timeout), or within a
+    /// twelfth of the TTL if that is shorter. While they lag by more, no renewal succeeds, so every
+    /// held lock expires. Choose both settings to allow for your worst lag.
+    ///
     /// If too few replicas acknowledge an acquire, it is rolled back and retried, as in any outage.
     /// When the retries run out, it fails with [`Replication`](crate::ErrorKind::Replication).
     ///

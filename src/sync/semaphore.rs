@@ -63,7 +63,8 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///
 /// To limit how often something starts, set [`LockOptions::hold_at_least`]. Each permit then stays
 /// in use for at least that long after the acquire returns, even if its holder releases it earlier
-/// or crashes.
+/// or crashes. Add a margin to the period, because each request reaches its service a little after
+/// the grant, and some take longer than others.
 ///
 /// ```
 /// # let server = leasehold::testing::Server::start()?;
@@ -73,10 +74,10 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// use std::time::Duration;
 ///
 /// // Start at most ten requests per minute across all hosts.
-/// let per_minute = LockOptions::new().hold_at_least(Duration::from_secs(60));
+/// let per_minute = LockOptions::new().hold_at_least(Duration::from_secs(61));
 /// let limiter = client.semaphore("requests", 10).with_options(per_minute);
 /// // Release right away, so that a slow request does not lower the rate.
-/// drop(limiter.acquire()?);
+/// limiter.acquire()?.release()?;
 /// assert_eq!(limiter.available_permits()?, 9);
 /// send_request();
 /// # Ok::<(), Box<dyn std::error::Error>>(())

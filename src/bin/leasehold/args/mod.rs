@@ -358,6 +358,9 @@ pub(crate) struct Lock {
     /// The time counts from when the lock or permit was acquired. leasehold still exits with the
     /// command, and leaves the lock in a cooldown that also keeps out --shared runs. For example,
     /// --permits 10 --hold-at-least 1m is a rate limit of ten starts per minute.
+    ///
+    /// If leasehold itself is killed, a permit still lasts this long, but any other lock expires
+    /// after its TTL. To keep such a lock too, pass the same duration to --lease.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "shared")]
     pub(crate) hold_at_least: Option<Duration>,
 }
