@@ -426,10 +426,13 @@ impl ClientBuilder {
     /// If a host name has several addresses, the client starts with the one that last worked. It
     /// tries the next one as well after 250 ms, or sooner if the timeout is short.
     ///
-    /// A DNS lookup that outlasts the timeout continues in the background, and its answer serves
-    /// the attempts of the next 30 seconds. With slow DNS, a call that waits therefore succeeds,
-    /// but a new client's `try_lock` needs a longer timeout. For those 30 seconds, an answer also
-    /// stands in for a lookup that fails temporarily, but not for a name that no longer exists.
+    /// If a DNS lookup takes longer than this timeout, the connection attempt fails, but the lookup
+    /// continues in the background. A call that retries, such as `lock`, succeeds once the answer
+    /// has arrived. `try_lock` makes only one attempt, so raise the timeout if you call it on a new
+    /// client and your DNS is slow.
+    ///
+    /// The client remembers each answer for 30 seconds, and falls back on it if the next lookup is
+    /// slow or fails temporarily. It discards the answer if DNS says that the name does not exist.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = Some(timeout);
         self
