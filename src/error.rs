@@ -561,6 +561,7 @@ pub trait BusyAsNone<G>: private::Sealed {
     /// let client = leasehold::Client::open("redis://127.0.0.1/")?;
     /// if let Some(guard) = client.mutex("compaction").try_lock().busy_as_none()? {
     ///     println!("compacting with fencing token {}", guard.fencing_token());
+    ///     guard.unlock()?;
     /// }
     /// # Ok(()) }
     /// ```

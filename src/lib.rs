@@ -17,7 +17,7 @@
 //! println!("acquired with fencing token {}", guard.fencing_token());
 //! assert!(mutex.is_locked()?);
 //!
-//! drop(guard); // Joins the watchdog, then releases the lock.
+//! guard.unlock()?; // Fails if the lock was lost. Dropping the guard also releases it.
 //! assert!(!mutex.is_locked()?);
 //! # Ok::<(), leasehold::Error>(())
 //! ```

@@ -129,8 +129,9 @@ impl LockOptions {
     ///
     /// let options = LockOptions::new().hold_at_least(Duration::from_secs(60));
     /// let mutex = client.mutex("reminder").with_options(options);
-    /// if let Some(_guard) = mutex.try_lock().busy_as_none()? {
+    /// if let Some(guard) = mutex.try_lock().busy_as_none()? {
     ///     send_reminder();
+    ///     guard.unlock()?;
     /// }
     ///
     /// // Hosts whose schedulers fire up to a minute late skip the job.

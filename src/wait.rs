@@ -253,6 +253,7 @@ impl CancellationToken {
     ///         default(std::time::Duration::from_secs(60)) => {}
     ///     }
     /// }
+    /// leader.unlock()?;
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     #[must_use]

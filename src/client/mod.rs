@@ -27,8 +27,10 @@ use crate::telemetry::Metrics;
 /// ```no_run
 /// # fn main() -> leasehold::Result<()> {
 /// let client = leasehold::Client::open("redis://127.0.0.1:6379/")?;
-/// let guard = client.mutex("nightly-report").lock()?;
-/// # drop(guard); Ok(()) }
+/// let guard = client.mutex("deploy").lock()?;
+/// println!("deploying");
+/// guard.unlock()?;
+/// # Ok(()) }
 /// ```
 ///
 /// # Connections
@@ -194,7 +196,9 @@ impl Client {
     /// let handle = client.clone();
     /// ctrlc::set_handler(move || handle.exit(130))?;
     ///
-    /// let _guard = client.mutex("importer").lock()?;
+    /// let guard = client.mutex("importer").lock()?;
+    /// println!("importing");
+    /// guard.unlock()?;
     /// # Ok(()) }
     /// ```
     pub fn exit(&self, code: i32) -> ! {

@@ -465,12 +465,14 @@ impl Job {
     ///
     /// ```no_run
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
-    /// if let Some(run) = client.job("migrate").begin(leasehold::Wait::default())? {
+    /// let job = client.job("migrate:v42").with_retention(std::time::Duration::MAX);
+    /// if let Some(run) = job.begin(leasehold::Wait::default())? {
     ///     let status = std::process::Command::new("./migrate.sh").status()?;
     ///     if status.success() {
     ///         run.complete()?;
     ///     } else {
     ///         run.fail(status)?;
+    ///         return Err("the migration failed".into());
     ///     }
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())

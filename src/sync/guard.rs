@@ -35,7 +35,7 @@ use crate::raw::{Lease, Predecessor};
 ///         guard.check()?;
 ///         write_batch(batch);
 ///     }
-///     Ok(())
+///     guard.check() // The lock may have been lost during the last batch.
 /// }
 ///
 /// export(&client.mutex("orders").lock()?)?;

@@ -154,8 +154,9 @@ impl Mutex {
     /// # let mut refresh_cache = || refreshed = true;
     /// use leasehold::BusyAsNone;
     ///
-    /// if let Some(_guard) = client.mutex("cache-refresh").try_lock().busy_as_none()? {
+    /// if let Some(guard) = client.mutex("cache-refresh").try_lock().busy_as_none()? {
     ///     refresh_cache();
+    ///     guard.unlock()?;
     /// }
     /// # assert!(refreshed);
     /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -54,7 +54,7 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// assert_eq!(uploads.available_permits()?, 4);
 /// upload();
 ///
-/// drop(permit);
+/// permit.release()?;
 /// assert_eq!(uploads.available_permits()?, 5);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

@@ -112,6 +112,7 @@ impl Lease {
     ///     // If the repair fails, `?` alone would release the lock and erase the crash report.
     ///     remove_partial_files().inspect_err(|_| guard.lease().abandon())?;
     /// }
+    /// guard.unlock()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn predecessor(&self) -> &Predecessor {
@@ -243,6 +244,7 @@ impl Lease {
     ///     upload(chunk);
     ///     guard.lease().extend(minute)?;
     /// }
+    /// guard.unlock()?;
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     pub fn extend(&self, lease: Duration) -> Result<()> {
@@ -290,6 +292,7 @@ impl Lease {
     ///     }
     ///     recv(guard.lease().ended()) -> _ => guard.check()?,
     /// }
+    /// guard.unlock()?;
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     #[must_use]
@@ -311,11 +314,13 @@ impl Lease {
     /// # fn export() -> std::io::Result<()> { Ok(()) }
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
     /// let guard = client.mutex("export").lock()?;
-    /// if export().is_err() {
+    /// if let Err(error) = export() {
     ///     // Tells the next holder to remove the partial files.
     ///     guard.lease().abandon();
+    ///     return Err(error.into());
     /// }
-    /// # Ok::<(), leasehold::Error>(())
+    /// guard.unlock()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn abandon(&self) {
         if self.is_held() {
