@@ -27,6 +27,10 @@ fn run_node(client: &Client, address: &str, stop: &CancellationToken) -> Result<
             // Do one unit of work here. Leadership can be lost at any time, so fence writes with
             // `leadership.transaction`.
         }
+        // A node that has lost the lock stands for election again.
+        if let Err(error) = leadership.unlock() {
+            eprintln!("{address} is no longer the leader: {error}");
+        }
     }
     Ok(())
 }

@@ -27,7 +27,8 @@ fn reentrant_mutex(client: &Client) -> Result<()> {
     let inner = account.lock()?; // No round trip.
     assert_eq!(inner.fencing_token(), outer.fencing_token());
     println!("ReentrantMutex: recursion depth {}", outer.depth());
-    Ok(())
+    inner.unlock()?;
+    outer.unlock()
 }
 
 /// Waiters acquire the lock in FIFO order.
@@ -74,12 +75,13 @@ fn rw_lock(client: &Client) -> Result<()> {
 /// Limits concurrency to three across all hosts.
 fn semaphore(client: &Client) -> Result<()> {
     let uploads = client.semaphore("uploads", 3);
-    let _two = uploads.acquire_many(2)?;
-    let _one = uploads.acquire()?;
+    let two = uploads.acquire_many(2)?;
+    let one = uploads.acquire()?;
     let error = uploads.try_acquire().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::WouldBlock);
     println!("Semaphore: {} permits left", uploads.available_permits()?);
-    Ok(())
+    one.release()?;
+    two.release()
 }
 
 /// Acquires locks in sorted order, so that transfers in opposite directions cannot deadlock.

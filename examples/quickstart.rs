@@ -31,7 +31,7 @@ pub(crate) fn work(label: &str, url: &str, namespace: &str) -> Result<()> {
         if let Predecessor::Abandoned { .. } = guard.predecessor() {
             println!("{label}: taking over after the previous holder's lease expired");
         }
-        match settle_next_month(label, &guard, namespace) {
+        match settle_next_month(label, guard, namespace) {
             Ok(true) => {}
             Ok(false) => return Ok(()),
             // Safe to retry, because the next attempt reads the ledger again.
@@ -44,17 +44,19 @@ pub(crate) fn work(label: &str, url: &str, namespace: &str) -> Result<()> {
 }
 
 /// Settles the first open month, or returns `false` if there is none.
-fn settle_next_month(label: &str, guard: &MutexGuard, namespace: &str) -> leasehold::Result<bool> {
+fn settle_next_month(label: &str, guard: MutexGuard, namespace: &str) -> leasehold::Result<bool> {
     let ledger = format!("{namespace}:months");
     let (settled,): (u32,) = guard.transaction(redis::pipe().llen(&ledger))?;
     let month = settled + 1;
     if month > 12 {
+        guard.unlock()?;
         return Ok(false);
     }
     println!("{label}: settling month {month}");
     thread::sleep(Duration::from_millis(60));
     // Commits only if the lock is still held, however long this process was paused.
     let () = guard.transaction(redis::pipe().rpush(&ledger, month))?;
+    guard.unlock()?;
     Ok(true)
 }
 
@@ -95,7 +97,7 @@ fn main() -> Result<()> {
     }
     let read = redis::Cmd::lrange(format!("{}:months", setup.namespace), 0, -1);
     let settled: Vec<u32> = read.query(&mut redis::Client::open(&*setup.url)?)?;
-    assert_eq!(settled, Vec::from_iter(1..=12));
+    assert_eq!(settled, (1..=12).collect::<Vec<_>>());
     println!("\nAll twelve months were settled exactly once.");
     Ok(())
 }

@@ -19,5 +19,5 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The lock is an ordinary key in the existing client's database.
     let owner: String = redis.get_connection()?.get("stock:tea")?;
     println!("owner ID {owner}, fencing token {}", guard.fencing_token());
-    Ok(())
+    Ok(guard.unlock()?)
 }

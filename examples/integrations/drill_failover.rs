@@ -82,7 +82,7 @@ fn drill(db: &Database) -> Result<()> {
     let _ = first.lease().ended().recv_timeout(2 * TTL);
     let error = first.check().expect_err("the loss went undetected");
     println!("first holder: {error}");
-    Ok(())
+    Ok(second.unlock()?)
 }
 
 fn main() -> Result<()> {

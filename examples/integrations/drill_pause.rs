@@ -37,6 +37,7 @@ fn paused_holder(url: &str, db: &Database) -> Result<()> {
     io::read_to_string(io::stdin())?; // Blocks until the parent closes the pipe.
     assert!(!fenced_write(db, guard.lease())?);
     assert_eq!(client.metrics().stale_writes_rejected, 1);
+    assert!(guard.unlock().is_err_and(|error| error.is_lost()));
     Ok(())
 }
 
@@ -71,7 +72,7 @@ fn drill(db: &Database) -> Result<()> {
     drop(child.stdin.take());
     assert!(child.wait()?.success());
     println!("the first holder resumed, and its stale write was rejected and counted");
-    Ok(())
+    Ok(guard.unlock()?)
 }
 
 fn main() -> Result<()> {

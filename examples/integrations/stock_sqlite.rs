@@ -32,11 +32,10 @@ fn write(db: &Connection, lease: &Lease, item: &str, qty: u32) -> Result<()> {
 }
 
 /// Sells one item, or returns `false` if it is sold out.
-fn sell(client: &Client, db: &Connection, item: &str) -> Result<bool> {
-    let guard = client.mutex(format!("stock:{item}")).lock()?;
-    let qty = claim(db, guard.lease(), item)?;
+fn sell(db: &Connection, lease: &Lease, item: &str) -> Result<bool> {
+    let qty = claim(db, lease, item)?;
     if qty > 0 {
-        write(db, guard.lease(), item, qty - 1)?;
+        write(db, lease, item, qty - 1)?;
     }
     Ok(qty > 0)
 }
@@ -56,12 +55,13 @@ fn main() -> Result<()> {
     let stale = mutex.lock()?.into_sendable();
     let stale_qty = claim(&db, stale.lease(), "tea")?;
 
+    let guard = client.mutex("stock:tea").lock()?;
     for _ in 0..5 {
-        assert!(sell(&client, &db, "tea")?);
+        assert!(sell(&db, guard.lease(), "tea")?);
     }
     // Without fencing, this would put four sold items back in stock.
     assert!(write(&db, stale.lease(), "tea", stale_qty - 1).is_err());
-    assert!(!sell(&client, &db, "tea")?);
+    assert!(!sell(&db, guard.lease(), "tea")?);
     println!("sold 5 items, and rejected the stale holder's write");
-    Ok(())
+    Ok(guard.unlock()?)
 }
