@@ -9,8 +9,10 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{Client, Result, SharedValue}; // `SharedValue` requires the `serde` feature.
+use leasehold::{Client, SharedValue}; // `SharedValue` requires the `serde` feature.
 use serde::{Deserialize, Serialize};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 static TOKENS_ISSUED: AtomicU32 = AtomicU32::new(0);
 
@@ -21,14 +23,14 @@ struct Token {
 }
 
 /// Stands in for an OAuth endpoint.
-fn fetch_token() -> Token {
+fn fetch_token() -> Result<Token> {
     let serial = TOKENS_ISSUED.fetch_add(1, SeqCst) + 1;
     let lifetime = Duration::from_secs(3600);
-    Token {
+    Ok(Token {
         secret: format!("token-{serial}"),
         // Leaves a margin for requests in flight.
         refresh_at: SystemTime::now() + lifetime * 9 / 10,
-    }
+    })
 }
 
 /// Stands in for an API that has revoked the first token. Returns the HTTP status.
@@ -45,9 +47,10 @@ fn access_token(shared: &SharedValue<Option<Token>>, rejected: Option<&Token>) -
         return Ok(token);
     }
     // Check again under the lock, because another client may have refreshed it in the meantime.
-    shared.update(|stored| match stored {
-        Some(token) if is_usable(token) => token.clone(),
-        _ => stored.insert(fetch_token()).clone(),
+    // If the refresh fails, nothing is stored, and the next caller tries again.
+    shared.update_if_ok(|stored| match stored {
+        Some(token) if is_usable(token) => Ok(token.clone()),
+        _ => Ok(stored.insert(fetch_token()?).clone()),
     })
 }
 
@@ -60,7 +63,7 @@ fn request(client: &Client) -> Result<u16> {
     }
 }
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+fn main() -> Result<()> {
     let server = Server::start()?;
     let mut hosts = Vec::new();
     for _ in 0..10 {

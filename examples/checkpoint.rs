@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::thread;
+use std::time::Duration;
 
 use leasehold::testing::Server; // Requires the `testing` feature.
 use leasehold::{Client, Result}; // `SharedValue` requires the `serde` feature.
@@ -54,12 +55,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     println!("resuming at row {}", checkpoint.get()?.next_row);
 
+    let mut workers = Vec::new();
     for worker in 0..WORKERS {
         let client = Client::open(server.url())?;
-        thread::spawn(move || work(&client, worker).expect("the worker failed"));
+        workers.push(thread::spawn(move || work(&client, worker)));
     }
     let latch = client.shared_value::<BTreeSet<usize>>("batch:finished");
-    latch.wait_while(|finished| finished.len() < WORKERS)?;
+    // A worker that fails never arrives, so the wait needs a timeout.
+    let timeout = Duration::from_secs(60);
+    let arrival = latch.wait_while_with(timeout, |finished| finished.len() < WORKERS);
+    // The last worker may still hold the latch's lock, which returning from `main` would strand.
+    for worker in workers {
+        worker.join().unwrap()?;
+    }
+    arrival?;
 
     let sum = checkpoint.get()?.sum;
     assert_eq!(sum, (0..ROWS).sum::<u64>());
