@@ -27,8 +27,8 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// outermost one, so the options of its own handle are ignored. Both handles must be
 /// `ReentrantMutex`es from the same [`Client`] or its clones.
 ///
-/// **Tasks that share a thread count as one holder.** A rayon thread runs other tasks while it waits
-/// for a nested iterator, and so does an async runtime at each `.await` under `join!` or a
+/// **Tasks that share a thread count as one holder.** A rayon thread runs other tasks while it
+/// waits for a nested iterator, and so does an async runtime at each `.await` under `join!` or a
 /// `LocalSet`. Those tasks can enter too, even with `try_lock`, so use a [`Mutex`] there.
 ///
 /// In all other respects, including fairness, this type behaves like a [`Mutex`]. A

@@ -360,7 +360,7 @@ pub(crate) struct Lock {
     /// --permits 10 --hold-at-least 1m is a rate limit of ten starts per minute.
     ///
     /// If leasehold itself is killed, a permit still lasts this long, but any other lock expires
-    /// after its TTL. To keep such a lock too, pass the same duration to --lease.
+    /// after its TTL. To run a command once per period, use `leasehold once --every` instead.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "shared")]
     pub(crate) hold_at_least: Option<Duration>,
 }
