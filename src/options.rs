@@ -80,7 +80,9 @@ impl LockOptions {
     /// [`Lease::extend`] if you need more time.
     ///
     /// For a lock that simply expires, even if you drop its guard, pass the same duration to
-    /// [`hold_at_least`](Self::hold_at_least).
+    /// [`hold_at_least`](Self::hold_at_least). Such a lock also outlasts a crash, but calling
+    /// [`Lease::abandon`] or [`Client::exit`](crate::Client::exit) while you hold it frees it
+    /// early.
     ///
     /// Must be between 50 ms and 365 days. Replaces an earlier [`ttl`](Self::ttl).
     pub fn fixed_lease(mut self, lease: Duration) -> Self {
