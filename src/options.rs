@@ -42,7 +42,7 @@ pub(crate) const MAX_LABEL_LEN: usize = 128;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use = "options have no effect until they are passed to `with_options`"]
 pub struct LockOptions {
-    term: Option<Term>,
+    length: Option<Length>,
     max_hold: Option<Duration>,
     hold_at_least: Option<Duration>,
     label: Option<Arc<str>>,
@@ -50,7 +50,7 @@ pub struct LockOptions {
 
 /// The two mutually exclusive ways to set the length of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Term {
+enum Length {
     Renewed(Duration),
     Fixed(Duration),
 }
@@ -70,7 +70,7 @@ impl LockOptions {
     /// Must be between 50 ms and 365 days. Defaults to [`ClientBuilder::ttl`], which is 30 seconds
     /// unless configured. Replaces an earlier [`fixed_lease`](Self::fixed_lease).
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.term = Some(Term::Renewed(ttl));
+        self.length = Some(Length::Renewed(ttl));
         self
     }
 
@@ -86,7 +86,7 @@ impl LockOptions {
     ///
     /// Must be between 50 ms and 365 days. Replaces an earlier [`ttl`](Self::ttl).
     pub fn fixed_lease(mut self, lease: Duration) -> Self {
-        self.term = Some(Term::Fixed(lease));
+        self.length = Some(Length::Fixed(lease));
         self
     }
 
@@ -174,7 +174,7 @@ impl LockOptions {
 
     /// Overwrites the options that are set in `other`.
     pub(crate) fn merge(&mut self, other: Self) {
-        self.term = other.term.or(self.term);
+        self.length = other.length.or(self.length);
         self.max_hold = other.max_hold.or(self.max_hold);
         self.hold_at_least = other.hold_at_least.or(self.hold_at_least);
         self.label = other.label.or(self.label.take());
@@ -183,11 +183,11 @@ impl LockOptions {
     /// Fills in the client's defaults, and rejects options that conflict with each other or with
     /// the `kind` of lock.
     pub(crate) fn resolve(&self, defaults: &LeaseOptions, kind: LockKind) -> Result<LeaseOptions> {
-        let term = self.term.unwrap_or(Term::Renewed(defaults.lease.ttl()));
-        let lease = match (term, self.max_hold) {
-            (Term::Renewed(ttl), max_hold) => LeasePolicy::Renewed { ttl, max_hold },
-            (Term::Fixed(lease), None) => LeasePolicy::Fixed(lease),
-            (Term::Fixed(_), Some(_)) => {
+        let length = self.length.unwrap_or(Length::Renewed(defaults.lease.ttl()));
+        let lease = match (length, self.max_hold) {
+            (Length::Renewed(ttl), max_hold) => LeasePolicy::Renewed { ttl, max_hold },
+            (Length::Fixed(lease), None) => LeasePolicy::Fixed(lease),
+            (Length::Fixed(_), Some(_)) => {
                 let message = "a fixed lease cannot have a maximum hold time";
                 return Err(Error::invalid(message).for_option("max_hold"));
             }

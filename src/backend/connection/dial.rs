@@ -38,7 +38,7 @@ pub(super) fn connect(
     let mut last_error = io::Error::other("the host has no address");
     // Each iteration follows a failure or a delay, and either one starts the next attempt.
     loop {
-        match untried.next().map(|address| Attempt::start(*address)) {
+        match untried.next().map(|address| PendingSocket::start(*address)) {
             Some(Ok(attempt)) => pending.push(attempt),
             Some(Err(error)) => {
                 last_error = error;
@@ -75,12 +75,12 @@ fn attempt_delay(timeout: Duration, addresses: usize) -> Duration {
 }
 
 /// A connection that is being opened.
-struct Attempt {
+struct PendingSocket {
     socket: Socket,
     address: SocketAddr,
 }
 
-impl Attempt {
+impl PendingSocket {
     fn start(address: SocketAddr) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         socket.set_nonblocking(true)?;

@@ -50,9 +50,9 @@ const MAX_BACKLOG: usize = 4096;
 ///
 /// It usually runs on another thread, but a request that fails at once calls it on the current one.
 /// Never hold a mutex that it needs while submitting a request.
-pub(super) trait Report<R>: FnOnce(Result<R, Failure>) + Send + 'static {}
+pub(super) trait OnVote<R>: FnOnce(Result<R, Failure>) + Send + 'static {}
 
-impl<R, F: FnOnce(Result<R, Failure>) + Send + 'static> Report<R> for F {}
+impl<R, F: FnOnce(Result<R, Failure>) + Send + 'static> OnVote<R> for F {}
 
 /// What the requests of one owner ID may have left on the node, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -279,11 +279,11 @@ impl Voter {
         self: &Arc<Self>,
         command: C,
         budget: Budget,
-        report: impl Report<C::Reply>,
+        on_vote: impl OnVote<C::Reply>,
     ) {
         match self.check_ready() {
-            Ok(()) => self.send(command, budget, report),
-            Err(failure) => report(Err(failure)),
+            Ok(()) => self.send(command, budget, on_vote),
+            Err(failure) => on_vote(Err(failure)),
         }
     }
 
@@ -291,7 +291,7 @@ impl Voter {
         self: &Arc<Self>,
         command: C,
         budget: Budget,
-        report: impl Report<C::Reply>,
+        on_vote: impl OnVote<C::Reply>,
     ) {
         let voter = self.clone();
         let unfinished = self.unfinished.add();
@@ -299,7 +299,7 @@ impl Voter {
             let result = result.map(|reply| reply.value);
             let failure = result.as_ref().err().cloned();
             *voter.failure.lock() = failure.map(|failure| (Instant::now(), failure));
-            report(result);
+            on_vote(result);
             drop(unfinished);
         });
     }
@@ -311,7 +311,7 @@ impl Voter {
         request: RequestVote<S>,
         wants_to_block: bool,
         budget: Budget,
-        report: impl Report<AcquireReply<NoReply>>,
+        on_vote: impl OnVote<AcquireReply<NoReply>>,
     ) {
         let connection = if wants_to_block {
             self.prepare_to_block(budget)
@@ -322,21 +322,21 @@ impl Voter {
         let pending = self.track(keys, *owner, connection.is_some());
         let joins_queue = request.acquire.channel.is_some();
         let attempt = request.attempt;
-        let report = move |result: Result<AcquireReply<NoReply>, Failure>| {
+        let on_vote = move |result: Result<AcquireReply<NoReply>, Failure>| {
             if matches!(result, Ok(AcquireReply::Granted(_))) {
                 pending.settle(Trace::Stored, Some(attempt));
             } else {
                 pending.settle(Trace::of(&result, joins_queue), None);
             }
-            report(result);
+            on_vote(result);
         };
         match connection {
             Some(connection) => {
                 let voter = self.clone();
-                let claim = move || voter.claim(connection, request, budget, report);
+                let claim = move || voter.claim(connection, request, budget, on_vote);
                 let _ = self.blockers.sender().send(Box::new(claim));
             }
-            None => self.submit(request, budget, report),
+            None => self.submit(request, budget, on_vote),
         }
     }
 
@@ -347,8 +347,8 @@ impl Voter {
         let pending = self.track(&acquire.keys, acquire.owner, false);
         // A yield puts a waiter back in the wait queue, so it can leave a trace too.
         let joins_queue = acquire.channel.is_some();
-        let report = move |result| pending.settle(Trace::of(&result, joins_queue), None);
-        self.submit(command, self.timeouts.budget(), report);
+        let on_vote = move |result| pending.settle(Trace::of(&result, joins_queue), None);
+        self.submit(command, self.timeouts.budget(), on_vote);
     }
 
     /// Sends the second round of an attempt that has won, which stores the agreed fencing token.
@@ -366,12 +366,12 @@ impl Voter {
         self: &Arc<Self>,
         command: RaiseToken,
         budget: Budget,
-        report: impl Report<Ownership>,
+        on_vote: impl OnVote<Ownership>,
     ) {
         let pending = self.track(&command.keys, command.owner.without_attempt(), false);
         self.submit(command, budget, move |result| {
             pending.settle(Trace::Nothing, None);
-            report(result);
+            on_vote(result);
         });
     }
 
@@ -384,7 +384,7 @@ impl Voter {
         self: &Arc<Self>,
         renew: Renew,
         budget: Budget,
-        report: impl Report<Ownership>,
+        on_vote: impl OnVote<Ownership>,
     ) {
         let voter = self.clone();
         let owner = renew.owner;
@@ -395,7 +395,7 @@ impl Voter {
             {
                 state.record_renewal(owner.attempt, *ownership);
             }
-            report(result);
+            on_vote(result);
         });
     }
 
@@ -445,7 +445,7 @@ impl Voter {
         connection: BlockingConnection,
         request: RequestVote<S>,
         budget: Budget,
-        report: impl Report<AcquireReply<NoReply>>,
+        on_vote: impl OnVote<AcquireReply<NoReply>>,
     ) {
         // If a claim is granted although nothing ended its `BLPOP`, the connection concludes that
         // wakeups do not work on this node, and suspends blocked claims. `is_queued` rules out a
@@ -460,10 +460,10 @@ impl Voter {
         {
             match connection.claim(&request, &wake_key, is_queued, budget) {
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
-                result => return report(result.map(|reply| reply.value)),
+                result => return on_vote(result.map(|reply| reply.value)),
             }
         }
-        self.submit(request, budget, report);
+        self.submit(request, budget, on_vote);
     }
 
     /// Counts a request of `owner` as pending. Call this before sending the request, because a
@@ -510,7 +510,7 @@ impl Voter {
 
     /// Ends an owner ID with a release or a rollback, and continues in the background if anything
     /// may remain. [`OwnerState`] lists the cases.
-    pub(super) fn clean_up(self: &Arc<Self>, cleanup: Cleanup, report: impl Report<Ownership>) {
+    pub(super) fn clean_up(self: &Arc<Self>, cleanup: Cleanup, on_vote: impl OnVote<Ownership>) {
         let owner = cleanup.owner().without_attempt();
         let mut owners = self.owners.lock();
         let state = owners.get(&owner).copied().unwrap_or_default();
@@ -538,14 +538,14 @@ impl Voter {
         // vote, and tells the node how the lease ended.
         let is_rollback = matches!(cleanup, Cleanup::Rollback(_));
         if state.is_untouched() && self.latency().is_some() && is_rollback {
-            report(Ok(Ownership::NotHeld));
+            on_vote(Ok(Ownership::NotHeld));
         } else if state.is_untouched()
             && let Err(failure) = self.check_ready()
         {
             // Only a cleanup that has nothing to remove is ever turned away.
-            report(Err(failure));
+            on_vote(Err(failure));
         } else {
-            self.send_cleanup(cleanup, state.trace, report);
+            self.send_cleanup(cleanup, state.trace, on_vote);
         }
     }
 
@@ -567,7 +567,7 @@ impl Voter {
         self: &Arc<Self>,
         cleanup: Cleanup,
         trace: Trace,
-        report: impl Report<Ownership>,
+        on_vote: impl OnVote<Ownership>,
     ) {
         let voter = self.clone();
         let command = RemoveVote(cleanup.clone());
@@ -582,7 +582,7 @@ impl Voter {
                 voter.node.endpoint.health.record_timeout();
             }
             voter.defer_if_needed(cleanup, trace.max(state.trace), &result);
-            report(result);
+            on_vote(result);
         });
     }
 

@@ -19,11 +19,11 @@ type Key = (ThreadId, usize, Arc<str>);
 ///
 /// This is not a thread-local, because that could be inaccessible from the destructor of another
 /// thread-local, which may own a guard.
-static HELD: LazyLock<Mutex<HashMap<Key, Weak<Shared>>>> = LazyLock::new(Mutex::default);
+static HELD: LazyLock<Mutex<HashMap<Key, Weak<SharedGuard>>>> = LazyLock::new(Mutex::default);
 
 /// One acquisition. Its strong count is the number of guards that share it.
 #[derive(Debug)]
-struct Shared {
+struct SharedGuard {
     _key: HeldKey,
     guard: RawGuard,
 }
@@ -51,13 +51,13 @@ impl Drop for HeldKey {
 }
 
 #[derive(Debug)]
-pub(crate) struct ReentrantGuard(Arc<Shared>);
+pub(crate) struct ReentrantGuard(Arc<SharedGuard>);
 
 impl ReentrantGuard {
     /// Registers `guard` as held by the current thread.
     pub(crate) fn new(guard: RawGuard) -> Self {
         let key = key(&guard.client, &guard.lease().state.request.keys);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedGuard {
             _key: HeldKey(key.clone()),
             guard,
         });

@@ -18,11 +18,11 @@ use crate::util::crypto;
 pub(crate) struct Connector {
     /// `None` stands for the system's roots.
     roots: Option<Arc<RootCertStore>>,
-    identity: Option<Identity>,
+    identity: Option<ClientCertificate>,
     insecure: bool,
 }
 
-struct Identity {
+struct ClientCertificate {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
@@ -49,7 +49,7 @@ impl Connector {
         if let Some((chain, key)) = &tls.identity {
             let message = "the client certificate or its key is not valid PEM";
             let error = || invalid("tls_identity", message);
-            connector.identity = Some(Identity {
+            connector.identity = Some(ClientCertificate {
                 chain: parse_certificates(chain).ok_or_else(error)?,
                 key: PrivateKeyDer::from_pem_slice(key).map_err(|_| error())?,
             });
@@ -80,7 +80,7 @@ impl Connector {
             .with_root_certificates(roots);
         #[cfg_attr(not(feature = "tls-insecure"), expect(unused_mut))]
         let mut config = match &self.identity {
-            Some(Identity { chain, key }) => builder
+            Some(ClientCertificate { chain, key }) => builder
                 .with_client_auth_cert(chain.clone(), key.clone_key())
                 .map_err(|error| {
                     let message = format!("the client certificate cannot be used: {error}");

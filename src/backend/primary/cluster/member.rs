@@ -18,11 +18,11 @@ pub(super) struct Member {
     pub(super) node: Arc<Node>,
     /// Whether the application has configured this address.
     pub(super) is_seed: bool,
-    history: Mutex<History>,
+    standing: Mutex<Standing>,
 }
 
 #[derive(Default)]
-struct History {
+struct Standing {
     /// When the latest request that succeeded was sent, unless another has failed since. A query
     /// for the slot map does not count, because a replica or a stranger would answer that too.
     served_at: Option<BootTime>,
@@ -49,7 +49,7 @@ impl Member {
         Arc::new(Self {
             node: Arc::new(node),
             is_seed,
-            history: Mutex::default(),
+            standing: Mutex::default(),
         })
     }
 
@@ -58,17 +58,17 @@ impl Member {
     }
 
     pub(super) fn record_success(&self, sent_at: BootTime) {
-        let mut history = self.history.lock();
+        let mut standing = self.standing.lock();
         // Concurrent requests can finish in any order.
-        history.served_at = history.served_at.max(Some(sent_at));
+        standing.served_at = standing.served_at.max(Some(sent_at));
     }
 
     pub(super) fn record_redirect(&self, now: BootTime) {
-        self.history.lock().doubted_at = Some(now);
+        self.standing.lock().doubted_at = Some(now);
     }
 
     pub(super) fn record_failure(&self, now: BootTime) {
-        *self.history.lock() = History {
+        *self.standing.lock() = Standing {
             served_at: None,
             doubted_at: Some(now),
             passed_over_at: Some(now),
@@ -77,28 +77,28 @@ impl Member {
 
     /// Whether this node has served a request so recently that it is still worth sending it one.
     pub(super) fn is_responsive(&self, now: BootTime) -> bool {
-        let served_at = self.history.lock().served_at;
+        let served_at = self.standing.lock().served_at;
         served_at.is_some_and(|at| now.since(at) < MAX_REPLY_AGE)
     }
 
     /// Whether a request has failed or been redirected at `time` or later.
     pub(super) fn is_doubted_since(&self, time: BootTime) -> bool {
-        let doubted_at = self.history.lock().doubted_at;
+        let doubted_at = self.standing.lock().doubted_at;
         doubted_at.is_some_and(|at| at >= time)
     }
 
     /// Makes this node the last to be asked for the slot map.
     pub(super) fn pass_over(&self, now: BootTime) {
-        self.history.lock().passed_over_at = Some(now);
+        self.standing.lock().passed_over_at = Some(now);
     }
 
     /// Undoes [`pass_over`](Self::pass_over).
     pub(super) fn reinstate(&self) {
-        self.history.lock().passed_over_at = None;
+        self.standing.lock().passed_over_at = None;
     }
 
     pub(super) fn query_order(&self, now: BootTime) -> QueryOrder {
-        match self.history.lock().passed_over_at {
+        match self.standing.lock().passed_over_at {
             Some(at) if now.since(at) < SUSPENSION => QueryOrder::RecentlyPassedOver { at },
             passed_over_at if self.is_seed => QueryOrder::Seed { passed_over_at },
             passed_over_at => QueryOrder::Discovered { passed_over_at },

@@ -12,14 +12,14 @@ use crate::output::info::describe;
 use crate::output::text::to_json;
 
 #[derive(Serialize)]
-struct Entry {
+struct Section {
     #[serde(flatten)]
     info: LockInfo,
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<JobStatus>,
 }
 
-impl Entry {
+impl Section {
     fn is_worth_showing(&self) -> bool {
         self.info.state != LockState::Free
             || self.info.waiter_count > 0
@@ -38,31 +38,31 @@ pub(super) fn quiet(connection: &Connection, options: &Show) -> Result<u8> {
 /// Succeeds even if the lock is free.
 pub(super) fn show(connection: &Connection, options: &Show) -> Result<String> {
     let client = connection.client()?;
-    let mut entries = Vec::new();
+    let mut sections = Vec::new();
     let locks = inspect_all(&client, &options.name)?;
     for info in pair::merge(locks.into_iter().map(|(_, info)| info).collect()) {
         let job = match info.kind {
             LockKind::Job => client.job(&options.name).status()?,
             _ => None,
         };
-        entries.push(Entry { info, job });
+        sections.push(Section { info, job });
     }
     match client.multi_mutex(split_names(&options.name)).inspect_any() {
-        Ok(info) => entries.push(Entry { info, job: None }),
+        Ok(info) => sections.push(Section { info, job: None }),
         // A valid name is not always a valid list of names.
         Err(e) if matches!(e.kind(), ErrorKind::InvalidName | ErrorKind::InvalidOptions) => {}
         Err(e) => return Err(e.into()),
     }
-    if entries.iter().any(Entry::is_worth_showing) {
-        entries.retain(Entry::is_worth_showing);
+    if sections.iter().any(Section::is_worth_showing) {
+        sections.retain(Section::is_worth_showing);
     } else {
         // An unused name is shown as a free mutex.
-        entries.truncate(1);
+        sections.truncate(1);
     }
     if options.json {
-        return Ok(to_json(&entries));
+        return Ok(to_json(&sections));
     }
-    let section = |entry: &Entry| describe(&entry.info, entry.job.as_ref());
-    let sections: Vec<_> = entries.iter().map(section).collect();
-    Ok(sections.join("\n"))
+    let text = |section: &Section| describe(&section.info, section.job.as_ref());
+    let texts: Vec<_> = sections.iter().map(text).collect();
+    Ok(texts.join("\n"))
 }
