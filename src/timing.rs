@@ -57,7 +57,7 @@ pub(crate) const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 /// Missing a shorter timeout says more about the caller's deadline than about the server.
 pub(crate) const MIN_MEANINGFUL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The longest time for which a confirmed release is retried.
+/// The longest time for which `raw/guard/confirm.rs` retries a release.
 ///
 /// Retries normally end after one TTL, but a fixed lease can last for hours.
 pub(crate) const MAX_CONFIRM_TIME: Duration = Duration::from_secs(5 * 60);

@@ -384,8 +384,8 @@ impl RwLockWriteGuard {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Unavailable`] if the server does not confirm the downgrade. Other errors are the
-    /// same as for [`unlock`](Self::unlock). After an error, the caller holds neither lock.
+    /// [`ErrorKind::Unavailable`] if the server does not confirm the downgrade. Other errors are
+    /// the same as for [`unlock`](Self::unlock). After an error, the caller holds neither lock.
     pub fn downgrade(self) -> Result<RwLockReadGuard> {
         let raw = ReentrantGuard::new(self.raw.downgrade()?);
         Ok(RwLockReadGuard {

@@ -457,21 +457,21 @@ fn slow_exit_handler_does_not_outlive_the_lease(env: Env) {
     assert!(status.is_some(), "the process has outlived its lease");
 }
 
-fn exit_after_a_claim_has_expired() -> TestResult {
+fn exit_after_a_lease_has_expired() -> TestResult {
     let (client, kind, name) = start_program()?;
-    let claim = kind.of(&client, &name).with_options(fixed_lease(TTL));
-    let guard = claim.lock()?;
+    let lock = kind.of(&client, &name).with_options(fixed_lease(TTL));
+    let guard = lock.lock()?;
     suspend(&client, TTL);
     assert_err(guard.lease().check(), Lost);
     mem::forget(guard);
     begin_exit(&client);
     Ok(())
 }
-entry_point!(exit_after_a_claim_has_expired);
+entry_point!(exit_after_a_lease_has_expired);
 
 #[apply(standalone_mutex)]
-fn expired_claim_costs_the_exit_no_request(env: Env) {
-    env.spawn(exit_after_a_claim_has_expired)
+fn expired_lease_costs_the_exit_no_request(env: Env) {
+    env.spawn(exit_after_a_lease_has_expired)
         .assert_success(TIMEOUT);
     assert_eq!(env.proxy().count(is_shorten), 0);
 }

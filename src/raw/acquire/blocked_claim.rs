@@ -19,6 +19,13 @@ pub(super) struct BlockedClaim<'a> {
     state: State,
 }
 
+/// | State | Next state |
+/// |---|---|
+/// | `Unused` | `Announced`, if blocking is worthwhile when an attempt begins |
+/// | `Announced` | `Ready` after `prepare`, or `Unused` if blocking is no longer worthwhile |
+/// | `Ready` | `Sent`, when the next attempt begins |
+/// | `Sent` | `Spent`, when the next attempt begins |
+/// | `Spent` | None |
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Unused,

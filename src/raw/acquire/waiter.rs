@@ -171,50 +171,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         Ok(acquisition)
     }
 
-    pub(super) fn new(
-        client: &'a ClientInner,
-        request: &'a AcquireRequest,
-        spec: S,
-        call: &'a Call,
-        turn: &'a Turn,
-    ) -> Self {
-        let config = &client.backend.config;
-        let owner = Owner::generate(request.mode);
-        let waits = !call.deadline.is_immediate;
-        let subscription = &client.backend.subscription;
-        // Register before the first attempt, because a notification can overtake its reply.
-        let notifications = waits.then(|| subscription.register(owner));
-        let mut retry = Retry::new(client, &request.keys, call);
-        retry.state.was_busy = turn.has_waited;
-        retry.state.unavailable_since = turn.outage().map(|outage| outage.since);
-        Self {
-            client,
-            request,
-            call,
-            turn,
-            cutoff: call.cutoff(),
-            command: Acquire {
-                keys: request.keys.clone(),
-                owner,
-                identity: client.identity(&request.options),
-                ttl: request.server_ttl(config.timeouts.io),
-                channel: waits.then(|| subscription.channel()),
-                wants_wake_push: false,
-                quarantine: config.quarantine(),
-                is_poll: false,
-                spec,
-            },
-            retry,
-            acquirer: client.backend.acquirer(waits),
-            notifications,
-            delivery: Delivery::NotApplied,
-            blocked_claim: BlockedClaim::new(&client.backend, request),
-            last_busy: None,
-            deadlock_edge: None,
-        }
-    }
-
-    /// Fails if the call was cancelled while it waited for the `reply` to a blocked spec, even if
+    /// Fails if the call was cancelled while it waited for the `reply` to a blocked claim, even if
     /// that has granted the lock. The rollback then frees it.
     ///
     /// A cancellation does not interrupt the block itself. If it did, the claim would stay on the
@@ -259,6 +216,49 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         // A request that was never sent does not undo what an earlier one has left.
         self.delivery = self.delivery.max(failure.delivery);
         self.retry.on_failure(failure)
+    }
+
+    pub(super) fn new(
+        client: &'a ClientInner,
+        request: &'a AcquireRequest,
+        spec: S,
+        call: &'a Call,
+        turn: &'a Turn,
+    ) -> Self {
+        let config = &client.backend.config;
+        let owner = Owner::generate(request.mode);
+        let waits = !call.deadline.is_immediate;
+        let subscription = &client.backend.subscription;
+        // Register before the first attempt, because a notification can overtake its reply.
+        let notifications = waits.then(|| subscription.register(owner));
+        let mut retry = Retry::new(client, &request.keys, call);
+        retry.state.was_busy = turn.has_waited;
+        retry.state.unavailable_since = turn.outage().map(|outage| outage.since);
+        Self {
+            client,
+            request,
+            call,
+            turn,
+            cutoff: call.cutoff(),
+            command: Acquire {
+                keys: request.keys.clone(),
+                owner,
+                identity: client.identity(&request.options),
+                ttl: request.server_ttl(config.timeouts.io),
+                channel: waits.then(|| subscription.channel()),
+                wants_wake_push: false,
+                quarantine: config.quarantine(),
+                is_poll: false,
+                spec,
+            },
+            retry,
+            acquirer: client.backend.acquirer(waits),
+            notifications,
+            delivery: Delivery::NotApplied,
+            blocked_claim: BlockedClaim::new(&client.backend, request),
+            last_busy: None,
+            deadlock_edge: None,
+        }
     }
 
     /// Enters this thread into the process's wait-for graph, and fails if that closes a cycle.

@@ -1,7 +1,7 @@
 //! One request in a multiplexer.
 //!
-//! A multiplexer mixes commands with different reply types. A [`Submission`] therefore copies what the
-//! driver needs to know about its command, and keeps the typed part in a closure.
+//! A multiplexer mixes commands with different reply types. A [`Submission`] therefore copies what
+//! the driver needs to know about its command, and keeps the typed part in a closure.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};

@@ -105,8 +105,8 @@ pub(crate) enum Command {
     /// see who is waiting with `run --any`, pass the same comma-separated list as NAME.
     ///
     /// A holder with less than half of its TTL left is dead, frozen or cut off from Redis. It is
-    /// marked "renewal overdue", and has "renewal_overdue": true in JSON. This does not apply to a fixed
-    /// lease, or to one that has reached its --max-hold. With --redlock, a quorum must agree.
+    /// marked "renewal overdue", and has "renewal_overdue": true in JSON. This does not apply to a
+    /// fixed lease, or to one that has reached its --max-hold. With --redlock, a quorum must agree.
     Show(Show),
     /// Revoke a lock from its holders
     ///
