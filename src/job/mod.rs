@@ -383,9 +383,9 @@ impl Job {
     ///   other job for as long as [`Mutex::lock`] does.
     /// - [`ErrorKind::InvalidOptions`] if the job has run with a schedule before, but this handle
     ///   has none. To remove the schedule, call [`forget`](Self::forget).
-    /// - [`ErrorKind::ClockSkew`] if the job's last completion is more than a minute in the
-    ///   future by the server's clock. If the clock was wrong then and is correct now, call
-    ///   [`forget`](Self::forget).
+    /// - [`ErrorKind::ClockSkew`] if the call's occurrence, or the job's last completion, is more
+    ///   than a minute in the future by the server's clock. Correct the clock. If it has dated the
+    ///   completion wrongly, also call [`forget`](Self::forget).
     /// - [`ErrorKind::Unsupported`] on Redlock.
     /// - Any other error of [`Mutex::lock`] or [`JobRun::complete`].
     pub fn run<T, E: From<Error> + fmt::Display>(

@@ -357,7 +357,8 @@ pub(crate) struct Lock {
     ///
     /// The time counts from when the lock or permit was acquired. leasehold still exits with the
     /// command, and leaves the lock in a cooldown that also keeps out --shared runs. For example,
-    /// --permits 10 --hold-at-least 1m is a rate limit of ten starts per minute.
+    /// --permits 10 --hold-at-least 61s is a rate limit of ten starts per minute. The extra second
+    /// allows for the time that a command takes to start.
     ///
     /// If leasehold itself is killed, a permit still lasts this long, but any other lock expires
     /// after its TTL. To run a command once per period, use `leasehold once --every` instead.
