@@ -172,3 +172,13 @@ fn rejected_release_is_reported_and_keeps_the_exit_code(cli: Cli) {
     assert_contains_all(&log, &["\"job\" was not released"]);
     assert!(!log.contains("retrying"), "{log}");
 }
+
+/// `run` holds two locks, and releases one after the other.
+#[test]
+fn lease_that_expires_during_the_release_keeps_the_exit_code() {
+    let (cli, proxy) = proxied();
+    let first_release = |request: &Request| request.runs("permits/release");
+    let fault = proxy.once(first_release, Action::DelayReply(ms(5_100)));
+    cli.ok("run --lease 5s --io-timeout 1m job -- true");
+    assert_eq!(fault.hits(), 1);
+}

@@ -102,7 +102,9 @@ impl Guard {
                 let was_held = mutex.check();
                 match (write.unlock(), mutex.unlock()) {
                     (Err(e), _) if e.is_lost() => Err(e),
-                    (write, Err(e)) if e.loss_reason() == Some(LossReason::Expired) => {
+                    (write, Err(e))
+                        if e.loss_reason().is_some_and(|r| r != LossReason::Revoked) =>
+                    {
                         was_held.and(write)
                     }
                     (write, mutex) => mutex.and(write),
