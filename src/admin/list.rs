@@ -32,23 +32,10 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
     Ok(locks)
 }
 
-pub(crate) fn job_names(client: &ClientHandle, pattern: &str) -> Result<Vec<String>> {
-    client.check_not_forked()?;
-    if client.backend.is_redlock() {
-        return Err(Error::new(
-            ErrorKind::Unsupported,
-            "Redlock does not support jobs",
-        ));
-    }
-    let locks = scan(client, pattern)?.into_iter();
-    let jobs = locks.filter(|(_, kind, _)| *kind == LockKind::Job);
-    Ok(jobs.map(|(name, ..)| name).collect())
-}
-
 /// A name, a kind, and the ID that tells the sets with the same first mutex apart.
 type Found = (String, LockKind, Option<String>);
 
-fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
+pub(crate) fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
     let backend = &client.backend;
     let namespace = &client.settings.namespace;
     let mut names = BTreeSet::new();

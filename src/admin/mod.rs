@@ -10,7 +10,7 @@ pub(crate) use doctor::doctor;
 pub use doctor::{Finding, Severity};
 pub use inspect::{LockInfo, LockState, Permits};
 pub(crate) use inspect::{inspect, inspect_set};
-pub(crate) use list::{job_names, list};
+pub(crate) use list::{list, scan};
 use redis::{FromRedisValue, InfoDict};
 
 use crate::backend::{Backend, Cause, Node};

@@ -129,8 +129,16 @@ impl Client {
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     pub fn jobs(&self, pattern: &str) -> Result<Vec<Job>> {
-        let names = admin::job_names(&self.inner, pattern)?;
-        Ok(names.into_iter().map(|name| self.job(name)).collect())
+        self.inner.check_not_forked()?;
+        if self.inner.backend.is_redlock() {
+            return Err(Error::new(
+                ErrorKind::Unsupported,
+                "Redlock does not support jobs",
+            ));
+        }
+        let locks = admin::scan(&self.inner, pattern)?.into_iter();
+        let jobs = locks.filter(|(_, kind, _)| *kind == LockKind::Job);
+        Ok(jobs.map(|(name, ..)| self.job(name)).collect())
     }
 }
 
