@@ -62,7 +62,7 @@ fn try_lock_does_not_repeat_the_error_of_another_thread(env: Env) -> TestResult 
     let waiter = Contender::with(&lock, AcquireMethod::Blocking);
     assert!(has_failed.wait_timeout(TIMEOUT));
     env.proxy().refuse(false);
-    eventually("the outage is over", || lock.is_locked().is_ok());
+    eventually("the outage has ended", || lock.is_locked().is_ok());
 
     // The waiter is usually still backing off, but may already hold the lock.
     let error = error_kind(lock.try_lock());
