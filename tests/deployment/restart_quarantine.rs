@@ -47,16 +47,8 @@ fn node_that_lost_data_does_not_vote(#[case] save: bool, #[case] wipe: fn(&Serve
         node.query::<()>("SAVE");
     }
     // Node 0 never votes for the holder.
-    let unreachable = inject(
-        &redlock.nodes[0],
-        "acquire",
-        Action::DisconnectBeforeRequest,
-    );
-    inject(
-        &redlock.nodes[0],
-        "restore",
-        Action::DisconnectBeforeRequest,
-    );
+    let unreachable = inject(&redlock.nodes[0], "acquire", Action::Reject);
+    inject(&redlock.nodes[0], "restore", Action::Reject);
     let guard = redlock.client().mutex("job").lock()?;
     assert!(unreachable.wait_hit(TIMEOUT));
     wipe(&node.server);

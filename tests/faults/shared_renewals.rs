@@ -133,8 +133,11 @@ fn dead_connection_does_not_cost_a_short_lease_its_lock() -> TestResult {
     assert!(dead.wait_hit(TIMEOUT));
     // Its own first connection is dead too.
     redis.proxy.once(runs_on("renew", "short"), DropRequest);
-    let short = client.mutex("short").with_ttl(secs(4)).lock()?;
-    wait_for_renewals(&client, 3);
+    // The TTL only has to be shorter than the I/O timeout. Its first renewal is due at once.
+    let ttl = secs(18);
+    redis.suspend_during(runs_on("acquire", "short"), &client, ttl / 3);
+    let short = client.mutex("short").with_ttl(ttl).lock()?;
+    wait_for_renewals(&client, 1);
     short.unlock()?;
     dead.remove();
     redis.proxy.disconnect_all();

@@ -116,11 +116,7 @@ struct Standby {
 impl Standby {
     fn start(redlock: &RedlockFixture, restarted: usize) -> TestResult<Standby> {
         let leader = hold(redlock);
-        inject(
-            &redlock.nodes[restarted],
-            "restore",
-            Action::DisconnectBeforeRequest,
-        );
+        inject(&redlock.nodes[restarted], "restore", Action::Reject);
         redlock.nodes[restarted].server.restart()?;
         redlock.client().end_quarantine()?;
         let ((proxies, builder), token) = (private_links(redlock), CancellationToken::new());

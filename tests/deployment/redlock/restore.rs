@@ -68,8 +68,8 @@ fn holder_of_a_bare_majority_survives_the_loss_of_a_minority(
 /// stopped asking for its vote, and the first node is dead by then.
 fn lose_the_majority(redlock: &RedlockFixture, mutex: &leasehold::Mutex) -> MutexGuard {
     let node = &redlock.nodes[2];
-    let refused = inject(node, "acquire", Action::DisconnectBeforeRequest);
-    let withheld = inject(node, "restore", Action::DisconnectBeforeRequest);
+    let refused = inject(node, "acquire", Action::Reject);
+    let withheld = inject(node, "restore", Action::Reject);
     let guard = mutex.lock().unwrap();
     assert!(refused.wait_hit(TIMEOUT) && withheld.wait_hit(TIMEOUT));
     redlock.nodes[0].server.kill().unwrap();
@@ -106,11 +106,7 @@ fn fixed_lease_regains_a_vote_in_time_to_be_extended() -> TestResult {
 #[test]
 fn release_succeeds_although_a_node_dies_before_the_vote_is_restored() -> TestResult {
     let (redlock, client) = start(3);
-    inject(
-        &redlock.nodes[2],
-        "restore",
-        Action::DisconnectBeforeRequest,
-    );
+    inject(&redlock.nodes[2], "restore", Action::Reject);
     let guard = win_narrowly(&redlock, &client.mutex("job"));
     redlock.nodes[0].server.kill()?;
     guard.unlock()?;
@@ -167,7 +163,7 @@ fn vote_that_has_expired_on_one_node_is_not_a_crash() -> TestResult {
     let node = &redlock.nodes[2];
     // Its reply to the renewal comes after the quorum's.
     inject(node, "renew", Action::DelayReply(ms(100)));
-    let withheld = inject(node, "restore", Action::DisconnectBeforeRequest);
+    let withheld = inject(node, "restore", Action::Reject);
     node.query::<()>("DEL job");
     assert_fails(probe(&redlock.client(), "job"), ErrorKind::WouldBlock);
     eventually("the node records a crash", || {
@@ -240,7 +236,7 @@ fn delayed_request_does_not_undo_force_unlock() -> TestResult {
 fn node_that_never_had_the_vote_refuses_it_after_force_unlock() -> TestResult {
     let (redlock, client) = start(3);
     let node = &redlock.nodes[2];
-    let withheld = inject(node, "restore", Action::DisconnectBeforeRequest);
+    let withheld = inject(node, "restore", Action::Reject);
     let _guard = win_narrowly(&redlock, &client.mutex("job"));
     assert!(withheld.wait_hit(TIMEOUT));
     let operator = redlock.client();
@@ -254,7 +250,7 @@ fn node_that_never_had_the_vote_refuses_it_after_force_unlock() -> TestResult {
 fn node_that_never_had_the_vote_refuses_it_after_the_release(#[values(false, true)] panics: bool) {
     let (redlock, client) = start(3);
     let node = &redlock.nodes[2];
-    let withheld = inject(node, "restore", Action::DisconnectBeforeRequest);
+    let withheld = inject(node, "restore", Action::Reject);
     let guard = win_narrowly(&redlock, &client.mutex("job"));
     assert!(withheld.wait_hit(TIMEOUT));
     if panics {

@@ -7,13 +7,14 @@ mod rules;
 mod shared;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{io, mem};
 
 use leasehold::testing::{Port, Server};
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::{eventually_within, spawn_named};
 use connection::Connection;
@@ -35,6 +36,7 @@ pub struct Proxy {
 impl Proxy {
     /// Starts a proxy to `upstream`, such as `127.0.0.1:6379`, which need not be listening yet.
     pub fn start(upstream: impl Into<String>) -> Proxy {
+        raise_descriptor_limit();
         let upstream = upstream.into();
         let upstream: SocketAddr = upstream
             .parse()
@@ -237,6 +239,18 @@ impl Drop for Proxy {
             let _ = thread.join();
         }
     }
+}
+
+/// A proxied connection takes three descriptors, and all tests of a binary share one process. They
+/// need more than the 1,024 that many shells allow by default.
+fn raise_descriptor_limit() {
+    static RAISED: Once = Once::new();
+    RAISED.call_once(|| {
+        let mut limit = getrlimit(Resource::Nofile);
+        // macOS has no hard limit, but rejects a soft one above 10,240.
+        limit.current = limit.maximum.or(Some(10_240));
+        let _ = setrlimit(Resource::Nofile, limit);
+    });
 }
 
 /// The reservation keeps other tests from taking the port while the proxy refuses connections.

@@ -230,6 +230,12 @@ impl RequestForwarder<'_> {
                 rule.record_hit(self.shared);
                 return Ok(());
             }
+            Action::Reject => {
+                // A `PING` takes the request's place, which keeps the replies in order.
+                let error = ReplyAction::Replace(b"-LOADING try again\r\n".to_vec());
+                self.enqueue(&request, b"*1\r\n$4\r\nPING\r\n", error, Some(rule));
+                return Ok(());
+            }
             Action::DisconnectBeforeRequest => {
                 let _ = self.flush();
                 rule.record_hit(self.shared);

@@ -54,6 +54,9 @@ pub enum Action {
     DropRequest,
     /// Forwards the request and drops its reply.
     DropReply,
+    /// Answers the request with a transient error instead of forwarding it. Unlike a disconnect,
+    /// this spares the other requests on its connection.
+    Reject,
     /// Disconnects the client instead of forwarding the request.
     DisconnectBeforeRequest,
     /// Forwards the request, then disconnects the client instead of forwarding the reply.
