@@ -43,12 +43,12 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.step }}
-      - if: matrix.step != 'ignored'
+      - if: matrix.step != 'serial'
         run: .ci/run ${{ matrix.step }}
       # Some CLI tests need root, to switch users and to create namespaces.
-      - if: matrix.step == 'ignored'
+      - if: matrix.step == 'serial'
         run: |
-          sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run ignored
+          sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run serial
           sudo chown -R "$USER" target ~/.cargo # Lets the cache action prune and save them.
 
   macos:

@@ -212,11 +212,13 @@ fn url(port: u16) -> String {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn standalone_loses_no_updates() {
     check("standalone", &ProxiedServer::start(), url);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn sentinel_loses_no_updates() {
     let mut running = None;
     check("sentinel", &ProxiedServer::start(), |port| {
@@ -225,6 +227,7 @@ fn sentinel_loses_no_updates() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn cluster_loses_no_updates() {
     let cluster = ClusterFixture::start(2, 0);
     let primary = &cluster.nodes[0];
@@ -240,6 +243,7 @@ fn cluster_loses_no_updates() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn unfenced_control_loses_updates() {
     let primary = ProxiedServer::start();
     let totals = run("unfenced", &primary.server.url(), &primary);

@@ -165,6 +165,7 @@ fn coverage_gap(
 }
 
 #[test]
+#[ignore = "long tier"]
 fn standalone() {
     let mut losses = vec![RestartEmpty, DeleteLock, FlushAll];
     if clock_file().is_some() {
@@ -175,12 +176,14 @@ fn standalone() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn sentinel() {
     let losses = [ReplaceFrozenPrimary, Failover];
     soak(Topology::Sentinel, &[PauseSentinel], &losses);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn cluster() {
     let faults = [MigrateSlot, MigrateSlot, MigrateSlot, PlannedFailover];
     soak(
@@ -191,46 +194,51 @@ fn cluster() {
 }
 
 #[rstest]
+#[ignore = "long tier"]
 #[case::three_nodes(3)]
 #[ignore = "for longer runs"]
-#[case::five_nodes(5)]
+#[case::serial_five_nodes(5)]
 fn redlock(#[case] nodes: usize) {
     let faults = [Restart, MovingPartition, MovingPartition, MovingPartition];
     soak(Topology::Redlock(nodes), &faults, &[RestartEmpty, FlushAll]);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn moving_address() {
     soak(Topology::MovingAddress, &[PlannedFailover; 2], &[Failover]);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn min_replicas() {
     soak(Topology::MinReplicas, &[PlannedFailover; 2], &[Failover]);
 }
 
 #[rstest]
+#[ignore = "long tier"]
 #[case::one_server(Topology::Standalone, &[Restart], &[RestartEmpty, DeleteLock, FlushAll])]
+#[ignore = "long tier"]
 #[case::one_replica(Topology::MinReplicas, &[PlannedFailover; 2], &[Failover])]
 #[ignore = "for longer runs"]
-#[case::behind_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]
+#[case::serial_behind_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]
 #[ignore = "for longer runs"]
-#[case::on_shards(Topology::Cluster, &[MigrateSlot, MigrateSlot, PlannedFailover], &[Failover])]
+#[case::serial_on_shards(Topology::Cluster, &[MigrateSlot, MigrateSlot, PlannedFailover], &[Failover])]
 fn exhausted_pool(#[case] topology: Topology, #[case] faults: &[Fault], #[case] losses: &[Fault]) {
     soak_with(topology, Pool::Exhausted, faults, losses);
 }
 
 #[rstest]
 #[ignore = "needs a quiet machine"]
-#[case::crowd_on_one_server(Topology::Standalone, &[Restart], &[RestartEmpty, FlushAll])]
+#[case::serial_crowd_on_one_server(Topology::Standalone, &[Restart], &[RestartEmpty, FlushAll])]
 #[ignore = "needs a quiet machine"]
-#[case::crowd_with_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]
+#[case::serial_crowd_with_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]
 #[ignore = "needs a quiet machine"]
-#[case::crowd_on_a_cluster(Topology::Cluster, &[MigrateSlot, PlannedFailover], &[Failover])]
+#[case::serial_crowd_on_a_cluster(Topology::Cluster, &[MigrateSlot, PlannedFailover], &[Failover])]
 #[ignore = "needs a quiet machine"]
-#[case::crowd_on_redlock(Topology::Redlock(3), &[Restart], &[RestartEmpty, FlushAll])]
+#[case::serial_crowd_on_redlock(Topology::Redlock(3), &[Restart], &[RestartEmpty, FlushAll])]
 #[ignore = "needs a quiet machine"]
-#[case::crowd_with_a_lagging_replica(Topology::LaggingReplica, &[], &[Failover])]
+#[case::serial_crowd_with_a_lagging_replica(Topology::LaggingReplica, &[], &[Failover])]
 fn crowded(#[case] topology: Topology, #[case] faults: &[Fault], #[case] losses: &[Fault]) {
     soak_with(topology, Pool::Crowded, faults, losses);
 }

@@ -116,6 +116,7 @@ fn with_password_file() -> Cli {
 }
 
 #[rstest]
+#[ignore = "long tier"]
 #[case::with_forced_reconnects(10, true)]
 #[case::with_a_stale_file(4, false)]
 fn job_survives_password_rotation(#[case] rotations: u32, #[case] reconnect: bool) {

@@ -449,7 +449,7 @@ fn inherited_children_are_spared(cli: Cli, #[values("exit 3", "kill -9 $PPID")] 
 #[case::running("run other -c 'echo up; exec sleep 60'", "up")]
 #[case::watching("list --watch", "NAME")]
 #[ignore = "requires root"]
-fn orphans_are_reaped_as_pid_1(cli: Cli, #[case] args: &str, #[case] output: &str) {
+fn serial_orphans_are_reaped_as_pid_1(cli: Cli, #[case] args: &str, #[case] output: &str) {
     let container = "unshare --pid --fork --mount-proc --kill-child";
     let sidecar = "until [ -e go ]; do sleep 0.1; done
         orphan=$(setsid -f sh -c 'echo $$')
@@ -471,7 +471,7 @@ fn orphans_are_reaped_as_pid_1(cli: Cli, #[case] args: &str, #[case] output: &st
 /// The CLI cannot signal a process that was started through `sudo`.
 #[rstest]
 #[ignore = "requires root"]
-fn unkillable_process_is_reported_and_the_lease_left_to_expire(cli: Cli) {
+fn serial_unkillable_process_is_reported_and_the_lease_left_to_expire(cli: Cli) {
     let mut run = cli.sh(r#"
         chgrp 65534 . && chmod 750 .
         install "$(command -v leasehold)" .

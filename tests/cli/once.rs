@@ -406,7 +406,7 @@ fn timezone_flag_overrides_local_time(mut cli: Cli) {
 /// See <https://github.com/woodpecker-ci/woodpecker/issues/6688>.
 #[rstest]
 #[ignore = "requires root"]
-fn time_zones_work_without_tzdata(cli: Cli) {
+fn serial_time_zones_work_without_tzdata(cli: Cli) {
     let unshare = r#"unshare -rm sh -c 'mount -t tmpfs none /usr/share && exec "$@"' sh"#;
     for (name, zone, flags, time) in [
         ("a", "EST5", "--timezone UTC", "T00:00:00Z"),

@@ -96,18 +96,19 @@ fn standby_finishes_the_job_after_an_outage() {
 
 #[test]
 #[ignore = "takes 40 s; a scaled-down version runs by default"]
-fn standby_finishes_the_job_after_a_40_second_outage_with_default_settings() {
+fn serial_standby_finishes_the_job_after_a_40_second_outage_with_default_settings() {
     assert_survives_an_outage("", secs(40));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn standby_finishes_the_job_after_a_sentinel_failover() {
     assert_survives_a_failover(SHORT_TTL, 8000);
 }
 
 #[test]
 #[ignore = "takes 40 s; a scaled-down version runs by default"]
-fn standby_finishes_the_job_after_a_sentinel_failover_with_default_settings() {
+fn serial_standby_finishes_the_job_after_a_sentinel_failover_with_default_settings() {
     assert_survives_a_failover("", 30_000);
 }
 

@@ -15,6 +15,7 @@ fn assert_no_survivors(run: &mut Process) {
 
 #[rstest]
 #[cfg_attr(not(target_os = "linux"), ignore = "uses Linux signal numbers")]
+#[ignore = "long tier"]
 fn no_signal_leaves_survivors(cli: Cli, #[values("run", "once")] subcommand: &str) {
     use signal_hook::consts::*;
     for signal in 1..=64 {

@@ -86,7 +86,7 @@ fn ignored_signal_stays_ignored(cli: Cli) {
 /// macOS has no `/proc`.
 #[rstest]
 #[ignore = "requires root"]
-fn nohup_works_without_proc(cli: Cli) {
+fn serial_nohup_works_without_proc(cli: Cli) {
     let without_proc = r#"unshare -rm sh -c 'mount -t tmpfs none /proc && exec "$@"' sh"#;
     let run = "nohup leasehold run job -c 'kill -HUP $CLI $PPID $$; exit 5'";
     let mut run = cli.sh(&format!("CLI=$$ exec {without_proc} {run}"));
@@ -135,7 +135,7 @@ fn duplicate_signal_is_forwarded_once(cli: Cli) {
 /// Like PID 1 of many containers, `timeout` does not reap orphans.
 #[rstest]
 #[ignore = "requires root"]
-fn zombies_do_not_delay_the_release(cli: Cli) {
+fn serial_zombies_do_not_delay_the_release(cli: Cli) {
     let container = "unshare --pid --fork --mount-proc timeout 60";
     let script = "sleep 60 & sleep 60 & sleep 60 & kill $PPID; wait";
     let run = format!("{container} leasehold run --kill-after 1h job -c '{script}'");

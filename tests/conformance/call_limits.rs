@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use leasehold::{JobRun, MultiMutex, SharedValue};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use redis::{Pipeline, pipe};
 
 use crate::conformance::fixture::*;
@@ -550,6 +550,12 @@ impl<T: Topology> Deployment for T {
 
 struct ThreeNodes(RedlockFixture);
 
+impl ThreeNodes {
+    fn start() -> Self {
+        Self(RedlockFixture::start(3))
+    }
+}
+
 impl Deployment for ThreeNodes {
     fn run(&self, fault: Fault, company: Company) {
         let nodes: Vec<_> = self.0.nodes.iter().collect();
@@ -576,23 +582,36 @@ fn run_case(
     case.run(builder);
 }
 
-/// Limits how many cases run at once, because each has up to two thousand sleeping threads.
-fn wait_for_slot() -> MutexGuard<'static, ()> {
-    static SLOTS: [Mutex<()>; 3] = [const { Mutex::new(()) }; 3];
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    SLOTS[NEXT.fetch_add(1, Ordering::Relaxed) % SLOTS.len()].lock()
-}
-
 #[rstest]
-#[case::standalone(Standalone::start())]
-#[case::sentinel(Sentinel::start())]
-#[case::cluster(Cluster::start())]
-#[case::redlock(ThreeNodes(RedlockFixture::start(3)))]
-fn every_call_returns_within_its_limit(
-    #[case] servers: impl Deployment,
-    #[values(Fault::Frozen, Fault::Refusing, Fault::Stalling)] fault: Fault,
-    #[values(Company::Alone, Company::BesideOtherThreads)] company: Company,
+#[case::standalone_frozen(Standalone::start, Fault::Frozen, Company::Alone)]
+#[ignore = "long tier"]
+#[case::standalone_refusing(Standalone::start, Fault::Refusing, Company::BesideOtherThreads)]
+#[ignore = "long tier"]
+#[case::standalone_stalling(Standalone::start, Fault::Stalling, Company::BesideOtherThreads)]
+#[ignore = "long tier"]
+#[case::sentinel_frozen(Sentinel::start, Fault::Frozen, Company::BesideOtherThreads)]
+#[ignore = "long tier"]
+#[case::sentinel_refusing(Sentinel::start, Fault::Refusing, Company::Alone)]
+#[ignore = "long tier"]
+#[case::sentinel_stalling(Sentinel::start, Fault::Stalling, Company::Alone)]
+#[ignore = "long tier"]
+#[case::cluster_frozen(Cluster::start, Fault::Frozen, Company::BesideOtherThreads)]
+#[ignore = "long tier"]
+#[case::cluster_refusing(Cluster::start, Fault::Refusing, Company::Alone)]
+#[ignore = "long tier"]
+#[case::cluster_stalling(Cluster::start, Fault::Stalling, Company::Alone)]
+#[ignore = "long tier"]
+#[case::redlock_frozen(ThreeNodes::start, Fault::Frozen, Company::BesideOtherThreads)]
+#[ignore = "long tier"]
+#[case::redlock_refusing(ThreeNodes::start, Fault::Refusing, Company::Alone)]
+#[ignore = "long tier"]
+#[case::redlock_stalling(ThreeNodes::start, Fault::Stalling, Company::Alone)]
+fn every_call_returns_within_its_limit<D: Deployment>(
+    #[case] start: fn() -> D,
+    #[case] fault: Fault,
+    #[case] company: Company,
 ) {
-    let _slot = wait_for_slot();
-    servers.run(fault, company);
+    // With neighbors, a case has up to two thousand threads.
+    let _serial = (company == Company::BesideOtherThreads).then(serialize_cpu_heavy);
+    start().run(fault, company);
 }

@@ -127,9 +127,12 @@ fn hold_a_thousand() -> TestResult {
 }
 entry_point!(hold_a_thousand);
 
-#[apply(all_scripts)]
+#[rstest]
+#[case::mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[case::permits(Env::start::<Standalone>(LockType::Permits))]
+#[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 #[ignore = "requires a quiet machine for 1,000 threads"]
-fn thousand_leases_are_shortened(env: Env) -> TestResult {
+fn serial_thousand_leases_are_shortened(#[case] env: Env) -> TestResult {
     let name = interrupt(|| env.spawn(hold_a_thousand), || {});
     for index in 0..1000 {
         succeed(&env, &format!("{name}-{index}"))?.unlock()?;

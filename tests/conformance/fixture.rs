@@ -13,8 +13,8 @@ pub(crate) use test_support::prelude::*;
 /// survives a stall of 1.5 s.
 pub(crate) const SHORT_TTL: Duration = ms(2400);
 
-// Every lock type runs on a standalone server. A topology never sees the type, only its scripts and
-// keys, so the others run just the types that differ in a way that matters to them:
+// Every lock type runs at least once. A topology never sees the type, only its scripts and keys, so
+// each runs just the types that differ in a way that matters to it:
 //
 // - With replicas, `WAIT` follows a script. There are three sets: mutex, permits and job.
 // - Sentinel only finds the primary, which is the same for every type.
@@ -26,20 +26,23 @@ pub(crate) const SHORT_TTL: Duration = ms(2400);
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
 #[case::standalone_reentrant_mutex(Env::start::<Standalone>(LockType::Reentrant))]
 #[case::standalone_fair_mutex(Env::start::<Standalone>(LockType::Fair))]
-#[case::standalone_rw_lock_write(Env::start::<Standalone>(LockType::Write))]
 #[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
-#[case::standalone_job(Env::start::<Standalone>(LockType::Job))]
-#[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
 #[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
+#[ignore = "long tier"]
 #[case::replicated_mutex(Env::start::<Replicated>(LockType::Mutex))]
 #[case::replicated_job(Env::start::<Replicated>(LockType::Job))]
+#[ignore = "long tier"]
 #[case::replicated_semaphore(Env::start::<Replicated>(LockType::Permit))]
 #[case::sentinel_mutex(Env::start::<Sentinel>(LockType::Mutex))]
+#[ignore = "long tier"]
 #[case::cluster_mutex(Env::start::<Cluster>(LockType::Mutex))]
 #[case::cluster_rw_lock_write(Env::start::<Cluster>(LockType::Write))]
+#[ignore = "long tier"]
 #[case::cluster_job(Env::start::<Cluster>(LockType::Job))]
+#[ignore = "long tier"]
 #[case::cluster_semaphore_many(Env::start::<Cluster>(LockType::Permits))]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
+#[ignore = "long tier"]
 #[case::redlock_fair_mutex(Env::start::<Redlock>(LockType::Fair))]
 fn all_combinations(#[case] env: Env) {}
 
@@ -47,11 +50,17 @@ fn all_combinations(#[case] env: Env) {}
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[ignore = "long tier"]
 #[case::standalone_reentrant_mutex(Env::start::<Standalone>(LockType::Reentrant))]
+#[ignore = "long tier"]
 #[case::standalone_fair_mutex(Env::start::<Standalone>(LockType::Fair))]
+#[ignore = "long tier"]
 #[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
+#[ignore = "long tier"]
 #[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
+#[ignore = "long tier"]
 #[case::replicated_job(Env::start::<Replicated>(LockType::Job))]
+#[ignore = "long tier"]
 #[case::sentinel_semaphore(Env::start::<Sentinel>(LockType::Permit))]
 #[case::cluster_rw_lock_write(Env::start::<Cluster>(LockType::Write))]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
@@ -60,12 +69,17 @@ fn each_type_and_topology(#[case] env: Env) {}
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[ignore = "long tier"]
 #[case::standalone_reentrant_mutex(Env::start::<Standalone>(LockType::Reentrant))]
+#[ignore = "long tier"]
 #[case::standalone_fair_mutex(Env::start::<Standalone>(LockType::Fair))]
+#[ignore = "long tier"]
 #[case::standalone_rw_lock_write(Env::start::<Standalone>(LockType::Write))]
+#[ignore = "long tier"]
 #[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
 #[case::standalone_job(Env::start::<Standalone>(LockType::Job))]
 #[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
+#[ignore = "long tier"]
 #[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
 fn standalone_locks(#[case] env: Env) {}
 
@@ -75,9 +89,13 @@ fn standalone_locks(#[case] env: Env) {}
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
 #[case::standalone_rw_lock_write(Env::start::<Standalone>(LockType::Write))]
+#[ignore = "long tier"]
 #[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
+#[ignore = "long tier"]
 #[case::standalone_job(Env::start::<Standalone>(LockType::Job))]
+#[ignore = "long tier"]
 #[case::standalone_semaphore(Env::start::<Standalone>(LockType::Permit))]
+#[ignore = "long tier"]
 #[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
 fn all_scripts(#[case] env: Env) {}

@@ -1,10 +1,8 @@
 //! A lock's keys never overwrite foreign data, always expire, and share a hash slot.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-use proptest::prelude::{Just, Strategy, any, prop, prop_oneof};
-use proptest::test_runner::{Config, TestRunner};
+use fastrand::Rng;
 
 use crate::conformance::fixture::*;
 
@@ -209,14 +207,13 @@ fn redlock_mutex_second_round_leaves_no_persistent_record() -> TestResult {
     Ok(())
 }
 
-fn names() -> impl Strategy<Value = String> {
-    let part = prop_oneof![
-        6 => "[{}]",
-        4 => ":|:|%3A|:lh:",
-        4 => "[a-c]{1,3}",
-        1 => any::<char>().prop_map(String::from),
+/// Returns a name that is rich in hash tags and separators.
+fn random_name(rng: &mut Rng) -> String {
+    const PARTS: [&str; 15] = [
+        "{", "{", "{", "}", "}", "}", ":", ":", "%3A", ":lh:", "a", "b", "ab", "abc", "é",
     ];
-    prop::collection::vec(part, 1..7).prop_map(|parts| parts.concat())
+    let length = rng.usize(1..7);
+    (0..length).filter_map(|_| rng.choice(PARTS)).collect()
 }
 
 fn call_every_script(client: &Client, name: &str) -> Result<()> {
@@ -248,21 +245,25 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
 fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
     let server = ProxiedServer::start();
     let oracle = Server::start_with(["--cluster-enabled", "yes"])?;
-    let (rejected, called) = (Cell::new(0), RefCell::new(BTreeSet::new()));
-    let printable = names().prop_filter("printable", |name| !name.contains(char::is_control));
-    let namespaces = prop_oneof![2 => Just(String::new()), 3 => printable];
-    let mut config = Config::with_cases(60);
-    config.failure_persistence = None;
-    TestRunner::new(config).run(&(namespaces, names()), |(namespace, name)| {
+    let mut rejected = 0;
+    let mut called = BTreeSet::new();
+    let mut rng = Rng::with_seed(1);
+    for _ in 0..60 {
+        let name = random_name(&mut rng);
+        let namespace = if rng.bool() {
+            random_name(&mut rng)
+        } else {
+            String::new()
+        };
         let proxy = Proxy::to(&server.server);
         let builder = Client::builder().url(proxy.url()).namespace(&namespace);
         if let Err(error) = call_every_script(&builder.pool_size(1).build()?, &name) {
             assert_eq!((error.kind(), proxy.round_trips()), (InvalidName, 0));
-            rejected.set(rejected.get() + 1);
+            rejected += 1;
         }
         let mut oracle = oracle.connection();
         for request in proxy.commands() {
-            called.borrow_mut().extend(request.script());
+            called.extend(request.script());
             let mut slots = BTreeSet::<u16>::new();
             for key in request.keys() {
                 let args = ("KEYSLOT", key);
@@ -270,16 +271,15 @@ fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
             }
             assert!(slots.len() <= 1, "{request:?}");
         }
-        Ok(())
-    })?;
-    assert!((6..50).contains(&rejected.get()), "{rejected:?}");
+    }
+    assert!((6..50).contains(&rejected), "{rejected:?}");
     // These are used only by Redlock, during a slot migration, or when the process exits.
     let exempt = "job/release_completion job/release_history mutex/check_quarantine \
         mutex/end_quarantine mutex/release_key mutex/release_record mutex/shorten \
         permits/shorten";
-    called.borrow_mut().extend(exempt.split(' '));
+    called.extend(exempt.split(' '));
     let redlock = script_names().filter(|name| name.starts_with("redlock/"));
-    called.borrow_mut().extend(redlock);
-    assert_eq!(called.into_inner(), script_names().collect());
+    called.extend(redlock);
+    assert_eq!(called, script_names().collect());
     Ok(())
 }

@@ -322,15 +322,24 @@ fn assert_no_leak<T: Topology>(primitive: Primitive) {
 
 #[rstest]
 #[case::mutex(Lock(LockType::Mutex))]
+#[ignore = "long tier"]
 #[case::reentrant_mutex(Lock(LockType::Reentrant))]
+#[ignore = "long tier"]
 #[case::fair_mutex(Lock(LockType::Fair))]
+#[ignore = "long tier"]
 #[case::rw_lock_write(Lock(LockType::Write))]
+#[ignore = "long tier"]
 #[case::rw_lock_read(Lock(LockType::Read))]
+#[ignore = "long tier"]
 #[case::job(Lock(LockType::Job))]
+#[ignore = "long tier"]
 #[case::semaphore(Lock(LockType::Permit))]
 #[case::semaphore_many(Lock(LockType::Permits))]
+#[ignore = "long tier"]
 #[case::multi_mutex(LockAll)]
+#[ignore = "long tier"]
 #[case::lock_any(LockAny)]
+#[ignore = "long tier"]
 #[case::shared_value(SharedValue)]
 fn standalone_names_leave_nothing_behind(#[case] primitive: Primitive) {
     assert_no_leak::<Standalone>(primitive);
@@ -338,8 +347,11 @@ fn standalone_names_leave_nothing_behind(#[case] primitive: Primitive) {
 
 #[rstest]
 #[case::mutex(Lock(LockType::Mutex))]
+#[ignore = "long tier"]
 #[case::fair_mutex(Lock(LockType::Fair))]
+#[ignore = "long tier"]
 #[case::multi_mutex(LockAll)]
+#[ignore = "long tier"]
 #[case::lock_any(LockAny)]
 fn redlock_names_leave_nothing_behind(#[case] primitive: Primitive) {
     assert_no_leak::<Redlock>(primitive);

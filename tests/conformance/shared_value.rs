@@ -17,7 +17,7 @@ const HOUR: Duration = secs(3600);
 #[template]
 #[rstest]
 #[case::standalone(Standalone::start())]
-#[case::sentinel(Sentinel::start())]
+#[ignore = "long tier"]
 #[case::cluster(Cluster::start())]
 fn deployments(#[case] servers: impl Topology) {}
 

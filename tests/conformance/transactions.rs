@@ -27,10 +27,9 @@ enum Kind {
 #[template]
 #[rstest]
 #[case::mutex(Kind::Mutex)]
-#[case::fair_mutex(Kind::Fair)]
-#[case::reentrant_mutex(Kind::Reentrant)]
 #[case::multi_mutex(Kind::Multi)]
 #[case::rw_lock_write(Kind::Write)]
+#[ignore = "long tier"]
 #[case::job(Kind::Job)]
 fn guard_types(#[case] kind: Kind) {}
 
@@ -100,6 +99,20 @@ impl Kind {
             _ => LOCK,
         }
     }
+}
+
+/// These guards share the fence of a `Mutex`, so the default tier does not repeat its other tests.
+#[rstest]
+fn other_guards_commit_only_while_they_hold_the_lock(
+    #[values(Kind::Fair, Kind::Reentrant, Kind::Job)] kind: Kind,
+) -> TestResult {
+    let server = ProxiedServer::start();
+    let guard = kind.lock(&server.client());
+    assert_eq!(guard.increment()?, 1);
+    assert!(delete(&mut server.connection(), kind.key()));
+    assert_err(guard.increment(), Lost);
+    assert_eq!(counter(&server), 1);
+    Ok(())
 }
 
 #[apply(guard_types)]

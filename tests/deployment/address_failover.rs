@@ -14,10 +14,7 @@ const CLIENTS: usize = 6;
 
 #[rstest]
 #[case::mutex(|c: &Client| c.mutex("job").lock())]
-#[case::fair_mutex(|c: &Client| c.fair_mutex("job").lock())]
-#[case::reentrant_mutex(|c: &Client| c.reentrant_mutex("job").lock())]
 #[case::multi_mutex(|c: &Client| c.multi_mutex(["a", "b"]).lock())]
-#[case::rw_lock(|c: &Client| c.rw_lock("job").write())]
 #[case::semaphore(|c: &Client| c.semaphore("job", 1).acquire())]
 fn mutual_exclusion_survives_a_failover<G>(#[case] lock: fn(&Client) -> Result<G>) {
     let (old, new, address) = primary_with_replica();

@@ -144,6 +144,7 @@ impl log::Log for Logger {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn lock_survives_ten_rotations_without_leaking_a_secret() {
     static LOG: Logger = Logger(Mutex::new(String::new()));
     static VERSION: AtomicUsize = AtomicUsize::new(0);

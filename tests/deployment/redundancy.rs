@@ -1,6 +1,5 @@
 //! Each topology with redundancy hides the failure of one server, whichever it is.
 
-use parking_lot::{Mutex, MutexGuard};
 use rstest::rstest;
 use test_support::prelude::*;
 
@@ -144,22 +143,13 @@ fn names() -> Names {
     ["held", "contended", "free", "other"].map(String::from)
 }
 
-/// Limits how many of these cases run at once.
-///
-/// Each keeps several servers and dozens of threads busy. If they all ran together on two cores,
-/// starting the thread for a DNS lookup could take longer than the default connect timeout.
-fn take_slot() -> MutexGuard<'static, ()> {
-    static SLOTS: [Mutex<()>; 6] = [const { Mutex::new(()) }; _];
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    SLOTS[NEXT.fetch_add(1, Ordering::Relaxed) % SLOTS.len()].lock()
-}
-
 #[rstest]
-fn redlock_hides_a_node(
-    #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
-    #[values(0, 1, 2)] node: usize,
-) -> TestResult {
-    let _slot = take_slot();
+#[case::frozen(Fault::Frozen, 0)]
+#[ignore = "long tier"]
+#[case::killed(Fault::Killed, 1)]
+#[ignore = "long tier"]
+#[case::slow(Fault::Slow, 2)]
+fn redlock_hides_a_node(#[case] fault: Fault, #[case] node: usize) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let node = &redlock.nodes[node];
     assert_hidden(redlock_builders(&redlock), names(), || {
@@ -169,11 +159,12 @@ fn redlock_hides_a_node(
 }
 
 #[rstest]
-fn sentinel_hides_a_sentinel(
-    #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
-    #[values(0, 1, 2)] index: usize,
-) -> TestResult {
-    let _slot = take_slot();
+#[case::frozen(Fault::Frozen, 0)]
+#[ignore = "long tier"]
+#[case::killed(Fault::Killed, 1)]
+#[ignore = "long tier"]
+#[case::slow(Fault::Slow, 2)]
+fn sentinel_hides_a_sentinel(#[case] fault: Fault, #[case] index: usize) -> TestResult {
     let fixture = SentinelFixture::start();
     let (sentinel, proxy) = (&fixture.sentinels[index], &fixture.proxies[index]);
     assert_hidden(sentinel_builders(&fixture), names(), || {
@@ -184,10 +175,10 @@ fn sentinel_hides_a_sentinel(
 
 /// Without `min_replicas`, no request goes to the replica or waits for it, so it cannot be slow.
 #[rstest]
+#[ignore = "long tier"]
 fn sentinel_hides_the_replica(
     #[values(Server::kill, Server::pause)] fault: fn(&Server) -> leasehold::Result<()>,
 ) -> TestResult {
-    let _slot = take_slot();
     let fixture = SentinelFixture::start();
     assert_hidden(sentinel_builders(&fixture), names(), || {
         fault(&fixture.servers[1]).unwrap()
@@ -196,11 +187,19 @@ fn sentinel_hides_the_replica(
 }
 
 #[rstest]
+#[case::frozen(Fault::Frozen, 0)]
+#[ignore = "long tier"]
+#[case::killed(Fault::Killed, 1)]
+#[ignore = "long tier"]
+#[case::slow(Fault::Slow, 2)]
+#[ignore = "long tier"]
+#[case::first_seed_killed(Fault::Killed, 0)]
+#[ignore = "long tier"]
+#[case::first_seed_slow(Fault::Slow, 0)]
 fn cluster_confines_the_failure_of_a_primary_to_its_own_locks(
-    #[values(Fault::Killed, Fault::Frozen, Fault::Slow)] fault: Fault,
-    #[values(0, 1, 2)] failed: usize,
+    #[case] fault: Fault,
+    #[case] failed: usize,
 ) -> TestResult {
-    let _slot = take_slot();
     let cluster = ClusterFixture::start(3, 0);
     for node in &cluster.nodes {
         node.query::<()>("CONFIG SET cluster-require-full-coverage no");

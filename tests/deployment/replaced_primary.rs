@@ -278,6 +278,7 @@ fn assert_confirmed_writes_survive(kind: Kind, min_replicas: u32) -> TestResult 
 }
 
 #[rstest]
+#[ignore = "long tier"]
 fn confirmed_writes_survive_a_failover(
     #[values(Sentinel, Cluster)] kind: Kind,
     #[values(0, 1)] min_replicas: u32,
@@ -288,7 +289,7 @@ fn confirmed_writes_survive_a_failover(
 
 #[test]
 #[ignore = "takes minutes"]
-fn confirmed_writes_survive_ten_failovers() -> TestResult {
+fn serial_confirmed_writes_survive_ten_failovers() -> TestResult {
     let cases = [(Sentinel, 0), (Sentinel, 1), (Cluster, 0), (Cluster, 1)];
     try_each(cases, |(kind, min_replicas)| {
         (0..10).try_for_each(|_| assert_confirmed_writes_survive(kind, min_replicas))
@@ -376,9 +377,16 @@ fn assert_grant_does_not_count(
 }
 
 #[rstest]
+#[case::sentinel_direct(Sentinel, Route::Direct)]
+#[case::cluster_multiplexed(Cluster, Route::Multiplexed)]
+#[case::sentinel_blocked(Sentinel, Route::BlockedClaim)]
+#[ignore = "long tier"]
+#[case::sentinel_multiplexed(Sentinel, Route::Multiplexed)]
+#[ignore = "long tier"]
+#[case::cluster_blocked(Cluster, Route::BlockedClaim)]
 fn grant_of_a_replaced_primary_does_not_count(
-    #[values(Sentinel, Cluster)] kind: Kind,
-    #[values(Route::Direct, Route::Multiplexed, Route::BlockedClaim)] route: Route,
+    #[case] kind: Kind,
+    #[case] route: Route,
 ) -> TestResult {
     let failover = Failover::start(kind, 0);
     let (client, call, grant) = withhold_grant(&failover, route)?;
@@ -415,8 +423,11 @@ fn prepare_increment(client: &Client) -> Result<impl FnOnce() -> Result<()> + Se
 }
 
 #[rstest]
+#[case::sentinel(Sentinel)]
+#[ignore = "long tier"]
+#[case::cluster(Cluster)]
 fn transaction_that_waited_for_a_connection_commits_on_the_new_primary(
-    #[values(Sentinel, Cluster)] kind: Kind,
+    #[case] kind: Kind,
 ) -> TestResult {
     let failover = Failover::start(kind, 0);
     let client = failover.patient_client(1);
@@ -437,6 +448,7 @@ fn transaction_that_waited_for_a_connection_commits_on_the_new_primary(
 /// The client makes no other call, so the transaction itself has to discover the failover.
 #[rstest]
 #[case::exec("EXEC", 0)]
+#[ignore = "long tier"]
 #[case::wait("WAIT", 1)]
 fn transaction_stops_waiting_for_a_replaced_primary(
     #[values(Sentinel, Cluster)] kind: Kind,

@@ -123,6 +123,7 @@ fn blocking_acquires(client: &Client, kinds: &[LockType]) -> Vec<Acquire> {
 }
 
 #[rstest]
+#[ignore = "long tier"]
 fn blocking_acquire_outwaits_the_quarantine_of_redlock(
     #[values(false, true)] is_node_down: bool,
 ) -> TestResult {
@@ -141,6 +142,7 @@ fn blocking_acquire_outwaits_the_quarantine_of_a_standalone_server() -> TestResu
 }
 
 #[test]
+#[ignore = "long tier"]
 fn lock_any_outwaits_the_quarantine() -> TestResult {
     let redlock = RedlockFixture::quarantined(3);
     let client = redlock.builder().ttl(TTL).build()?;
@@ -168,6 +170,7 @@ fn timeout_applies_during_a_quarantine() -> TestResult {
 
 /// The end of the quarantine would not restore the quorum.
 #[test]
+#[ignore = "long tier"]
 fn quarantined_minority_does_not_excuse_an_outage() -> TestResult {
     let redlock = RedlockFixture::quarantined(3);
     (1..3).for_each(|node| redlock.set_partitioned(node, true));
@@ -188,6 +191,7 @@ fn doctor_starts_the_quarantine() -> TestResult {
 
 /// The quarantine outlasts the five seconds for which this caller would wait out an outage.
 #[test]
+#[ignore = "long tier"]
 fn lock_any_waits_for_a_quarantine_that_begins_while_it_holds_the_gate() -> TestResult {
     let node = ProxiedServer::start();
     let client = node

@@ -119,6 +119,7 @@ fn tls_client_installs_no_crypto_provider() {
 
 /// Each step has its own timeout, so the test requires progress but no particular throughput.
 #[test]
+#[ignore = "long tier"]
 fn five_thousand_threads_share_one_mutex() -> TestResult {
     const THREADS: usize = 5000;
     static COUNTER: parking_lot::Mutex<usize> = parking_lot::Mutex::new(0);

@@ -18,7 +18,7 @@ fn lock_order(client: &Client, number: usize) {
 /// A slow machine locks fewer names, so the limits are relative to the rate that it achieves.
 #[test]
 #[ignore = "takes four minutes"]
-fn memory_levels_off_at_a_thousand_new_names_a_second() -> TestResult {
+fn serial_memory_levels_off_at_a_thousand_new_names_a_second() -> TestResult {
     let server = Server::start()?;
     let client = client_with_long_timeouts(Client::builder().url(server.url()));
     lock_order(&client, 0);
@@ -68,7 +68,7 @@ fn memory_levels_off_at_a_thousand_new_names_a_second() -> TestResult {
 
 #[test]
 #[ignore = "a measurement for the guide"]
-fn memory_per_name_on_a_redlock_node() {
+fn serial_memory_per_name_on_a_redlock_node() {
     const NAMES: usize = 50_000;
     /// The figure in `src/guide/limits.md`.
     const DOCUMENTED_BYTES: usize = 380;

@@ -16,9 +16,13 @@ enum Refusal {
 
 #[rstest]
 #[case::standalone(Standalone::start())]
+#[ignore = "long tier"]
 #[case::replicated(Replicated::start())]
+#[ignore = "long tier"]
 #[case::sentinel(Sentinel::start())]
+#[ignore = "long tier"]
 #[case::cluster(Cluster::start())]
+#[ignore = "long tier"]
 #[case::redlock(Redlock::start())]
 fn lock_is_renewed_on_the_connection_that_acquired_it(
     #[case] servers: impl Topology,
@@ -55,6 +59,7 @@ fn lock_is_renewed_although_new_connections_hang() -> TestResult {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn lock_is_renewed_although_the_replacement_of_its_connection_hangs() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.builder_as("default", "any").ttl(secs(9)).build()?;
@@ -147,6 +152,7 @@ fn acquire_with_a_short_timeout_does_not_close_the_last_connection() -> TestResu
 }
 
 #[test]
+#[ignore = "long tier"]
 fn slowly_failing_credentials_provider_costs_no_lock() -> TestResult {
     let redis = ProxiedServer::start();
     let is_down = Arc::new(AtomicBool::new(false));

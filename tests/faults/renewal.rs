@@ -44,7 +44,10 @@ fn failed_renewals_are_retried() {
 
 /// Two of the longer I/O timeouts would use up the rest of the lease.
 #[rstest]
-fn lock_survives_an_outage_of_half_its_ttl(#[values(2, 6)] io_timeout: u64) -> TestResult {
+#[case::default_timeout(2)]
+#[ignore = "long tier"]
+#[case::long_timeout(6)]
+fn lock_survives_an_outage_of_half_its_ttl(#[case] io_timeout: u64) -> TestResult {
     let ttl = secs(18);
     let redis = ProxiedServer::start();
     // In the worst case, the outage begins just as a renewal is due.
@@ -76,6 +79,7 @@ fn unanswered_renewals_do_not_affect_other_locks() -> TestResult {
 
 /// Advancing the clock makes all renewals due at once, without a deadline for the machine to meet.
 #[test]
+#[ignore = "long tier"]
 fn hundreds_of_locks_survive_a_partition() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(LONG_TTL);

@@ -62,16 +62,18 @@ fn hold_locks(deployment: Deployment, count: usize, link: Duration, ttl: Duratio
 
 /// One request at a time could renew 30 of these locks.
 #[rstest]
-fn renewals_keep_up_on_a_slow_link(
-    #[values(Deployment::Standalone, Deployment::Replicated, Deployment::Redlock)]
-    deployment: Deployment,
-) {
+#[case::standalone(Deployment::Standalone)]
+#[ignore = "long tier"]
+#[case::replicated(Deployment::Replicated)]
+#[ignore = "long tier"]
+#[case::redlock(Deployment::Redlock)]
+fn renewals_keep_up_on_a_slow_link(#[case] deployment: Deployment) {
     hold_locks(deployment, 200, ms(300), secs(9), 1);
 }
 
 #[rstest]
 #[ignore = "takes two minutes and 5,000 threads"]
-fn five_thousand_locks_outlast_three_default_ttls(
+fn serial_five_thousand_locks_outlast_three_default_ttls(
     #[values(Deployment::Standalone, Deployment::Replicated, Deployment::Redlock)]
     deployment: Deployment,
 ) {
@@ -137,9 +139,8 @@ fn dead_connection_does_not_cost_a_short_lease_its_lock() -> TestResult {
     let ttl = secs(18);
     redis.suspend_during(runs_on("acquire", "short"), &client, ttl / 3);
     let short = client.mutex("short").with_ttl(ttl).lock()?;
-    wait_for_renewals(&client, 1);
-    short.unlock()?;
+    wait_for_renewals(&client, 2);
     dead.remove();
     redis.proxy.disconnect_all();
-    Ok(())
+    Ok(short.unlock()?)
 }

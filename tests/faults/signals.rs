@@ -92,9 +92,12 @@ entry_point!(cycle_under_signals);
 
 /// Set `LEASEHOLD_SIGNAL_CYCLES` for a longer run.
 #[rstest]
-fn no_request_fails_under_signals_and_subprocesses(
-    #[values(Transport::Tcp, Transport::Tls, Transport::Unix)] transport: Transport,
-) -> TestResult {
+#[case::tcp(Transport::Tcp)]
+#[ignore = "long tier"]
+#[case::tls(Transport::Tls)]
+#[ignore = "long tier"]
+#[case::unix(Transport::Unix)]
+fn no_request_fails_under_signals_and_subprocesses(#[case] transport: Transport) -> TestResult {
     let cycles: u32 = std::env::var("LEASEHOLD_SIGNAL_CYCLES").map_or(Ok(400), |n| n.parse())?;
     let ca = CertificateAuthority::generate();
     let tls = TlsServer::start(&ca, &ca.sign(&["localhost"], false), false);

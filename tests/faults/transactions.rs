@@ -14,8 +14,11 @@ fn increment(guard: &leasehold::MutexGuard) -> leasehold::Result<()> {
 
 #[rstest]
 #[case::standalone(Standalone::start())]
+#[ignore = "long tier"]
 #[case::replicated(Replicated::start())]
+#[ignore = "long tier"]
 #[case::sentinel(Sentinel::start())]
+#[ignore = "long tier"]
 #[case::cluster(Cluster::start())]
 fn batch_writes_exactly_once_through_a_freeze(#[case] servers: impl Topology) -> TestResult {
     const THREADS: usize = 64;

@@ -18,6 +18,7 @@ def passes(selection):
     subprocess.run([*command, "--quiet", "--no-run"], check=True)
     # That test edits the scripts itself, so it can fail for a harmless mutant.
     command += ["--quiet", "--", "--skip=injected_bugs_are_detected"]
+    command += ["--include-ignored", "--skip=serial_"]
     return subprocess.run(command).returncode == 0
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures how many of a random sample of cargo-mutants' mutants the whole test suite catches.
+"""Measures how many of a random sample of cargo-mutants' mutants the default tier catches.
 
 Building and testing each mutant separately takes ten minutes per survivor. This script instead
 compiles them all into one build, where an environment variable enables any subset, and runs the

@@ -429,11 +429,13 @@ fn twenty_processes_share_four_gpus_while_some_are_killed() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn twenty_processes_share_four_gpus_on_cluster() {
     share_four_gpus_among_twenty_processes(Layout::Cluster);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn twenty_processes_share_four_gpus_on_redlock() {
     share_four_gpus_among_twenty_processes(Layout::Redlock);
 }

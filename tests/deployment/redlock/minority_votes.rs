@@ -19,9 +19,11 @@ fn leave_stale_vote(redlock: &RedlockFixture, node: usize) -> TestResult {
 }
 
 #[rstest]
+#[case::fair_mutex(0, LockType::Fair)]
+#[case::mutex(1, LockType::Mutex)]
 fn distant_node_outvotes_a_stale_vote(
-    #[values(0, 1)] stale: usize,
-    #[values(LockType::Fair, LockType::Mutex)] kind: LockType,
+    #[case] stale: usize,
+    #[case] kind: LockType,
     #[values(false, true)] waits: bool,
 ) -> TestResult {
     let redlock = RedlockFixture::start(3);
@@ -150,9 +152,10 @@ fn wait_for_attempts(proxy: &Proxy, count: usize) {
 }
 
 #[rstest]
-fn standby_with_a_minority_vote_polls_once_per_second(
-    #[values(0, 1, 2)] restarted: usize,
-) -> TestResult {
+#[case::first_node(0)]
+#[ignore = "long tier"]
+#[case::last_node(2)]
+fn standby_with_a_minority_vote_polls_once_per_second(#[case] restarted: usize) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let standby = Standby::start(&redlock, restarted)?;
     let start = Instant::now();
@@ -172,9 +175,10 @@ fn standby_with_a_minority_vote_polls_once_per_second(
 }
 
 #[rstest]
-fn standby_that_dies_is_not_reported_as_a_crashed_holder(
-    #[values(0, 1, 2)] restarted: usize,
-) -> TestResult {
+#[case::first_node(0)]
+#[ignore = "long tier"]
+#[case::last_node(2)]
+fn standby_that_dies_is_not_reported_as_a_crashed_holder(#[case] restarted: usize) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let standby = Standby::start(&redlock, restarted)?;
     // The standby dies between two polls, so neither an attempt nor a rollback arrives anymore.

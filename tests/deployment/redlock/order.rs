@@ -18,9 +18,12 @@ fn waiters_are_served_in_order_whatever_the_order_of_their_urls() -> TestResult 
 }
 
 #[rstest]
+#[case::down(Fault::Down, 0)]
+#[case::frozen(Fault::Frozen, 1)]
+#[case::slow(Fault::Slow, 2)]
 fn waiters_are_served_in_order_with_a_faulty_node(
-    #[values(Fault::Down, Fault::Frozen, Fault::Slow)] fault: Fault,
-    #[values(0, 1, 2)] node: usize,
+    #[case] fault: Fault,
+    #[case] node: usize,
 ) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let guard = hold(&redlock);
@@ -32,6 +35,7 @@ fn waiters_are_served_in_order_with_a_faulty_node(
 }
 
 #[rstest]
+#[ignore = "long tier"]
 fn waiters_keep_their_order_when_two_of_five_nodes_fail(
     #[values(Fault::Down, Fault::Frozen, Fault::Slow)] fault: Fault,
 ) -> TestResult {

@@ -176,6 +176,7 @@ fn vote_that_has_expired_on_one_node_is_not_a_crash() -> TestResult {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn leader_and_standby_go_through_a_rolling_restart() -> TestResult {
     let (redlock, client) = start(3);
     let leader = LockType::Mutex.of(&redlock.builder().ttl(secs(6)).build()?, "job");
@@ -318,9 +319,9 @@ fn cleanup_removes_a_vote_that_is_being_restored(
 /// Three clients race for each name, and one node dies two seconds after the last win.
 #[rstest]
 #[ignore = "takes a minute"]
-#[case::hundred_leaders_survive_on_three_nodes(&[1, 1, 20])]
+#[case::serial_hundred_leaders_survive_on_three_nodes(&[1, 1, 20])]
 #[ignore = "takes a minute"]
-#[case::hundred_leaders_survive_on_five_nodes(&[1, 1, 5, 20, 20])]
+#[case::serial_hundred_leaders_survive_on_five_nodes(&[1, 1, 5, 20, 20])]
 fn leaders_survive_the_death_of_a_node(#[case] links: &[u64]) -> TestResult {
     let mut narrow_wins = 0;
     for round in 0..10 {
