@@ -95,7 +95,7 @@ fn standby_finishes_the_job_after_an_outage() {
 }
 
 #[test]
-#[ignore = "takes 40 s; a scaled-down version runs by default"]
+#[ignore = "takes 40 s"]
 fn serial_standby_finishes_the_job_after_a_40_second_outage_with_default_settings() {
     assert_survives_an_outage("", secs(40));
 }
@@ -107,7 +107,7 @@ fn standby_finishes_the_job_after_a_sentinel_failover() {
 }
 
 #[test]
-#[ignore = "takes 40 s; a scaled-down version runs by default"]
+#[ignore = "takes 40 s"]
 fn serial_standby_finishes_the_job_after_a_sentinel_failover_with_default_settings() {
     assert_survives_a_failover("", 30_000);
 }

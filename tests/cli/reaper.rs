@@ -13,8 +13,8 @@ fn assert_no_survivors(run: &mut Process) {
     let _ = run.finish();
 }
 
+#[cfg(target_os = "linux")] // For its signal numbers.
 #[rstest]
-#[cfg_attr(not(target_os = "linux"), ignore = "uses Linux signal numbers")]
 #[ignore = "long tier"]
 fn no_signal_leaves_survivors(cli: Cli, #[values("run", "once")] subcommand: &str) {
     use signal_hook::consts::*;

@@ -338,7 +338,8 @@ impl Case<'_> {
                 (caller.call.body)(caller).expect("failed to prepare the call");
             });
         });
-        self.recover(&callers);
+        let (elapsed, ()) = timed(|| self.recover(&callers));
+        println!("The cleanups took {elapsed:.2?}");
         for (row, (elapsed, call)) in self.longest.lock().iter() {
             let limit = self.limit(*row);
             println!("{row:?}: {elapsed:.2?} of {limit:.2?}, in {call}");
@@ -606,6 +607,18 @@ fn run_case(
 #[case::redlock_refusing(ThreeNodes::start, Fault::Refusing, Company::Alone)]
 #[ignore = "long tier"]
 #[case::redlock_stalling(ThreeNodes::start, Fault::Stalling, Company::Alone)]
+#[ignore = "long tier"]
+#[case::redlock_refusing_beside_threads(
+    ThreeNodes::start,
+    Fault::Refusing,
+    Company::BesideOtherThreads
+)]
+#[ignore = "long tier"]
+#[case::redlock_stalling_beside_threads(
+    ThreeNodes::start,
+    Fault::Stalling,
+    Company::BesideOtherThreads
+)]
 fn every_call_returns_within_its_limit<D: Deployment>(
     #[case] start: fn() -> D,
     #[case] fault: Fault,

@@ -44,6 +44,10 @@ pub(crate) const SHORT_TTL: Duration = ms(2400);
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
 #[ignore = "long tier"]
 #[case::redlock_fair_mutex(Env::start::<Redlock>(LockType::Fair))]
+#[ignore = "long tier"]
+#[case::standalone_rw_lock_write(Env::start::<Standalone>(LockType::Write))]
+#[ignore = "long tier"]
+#[case::standalone_job(Env::start::<Standalone>(LockType::Job))]
 fn all_combinations(#[case] env: Env) {}
 
 // The basic operations run on all of those. The rest needs each type and each topology only once.

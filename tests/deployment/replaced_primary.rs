@@ -384,6 +384,8 @@ fn assert_grant_does_not_count(
 #[case::sentinel_multiplexed(Sentinel, Route::Multiplexed)]
 #[ignore = "long tier"]
 #[case::cluster_blocked(Cluster, Route::BlockedClaim)]
+#[ignore = "long tier"]
+#[case::cluster_direct(Cluster, Route::Direct)]
 fn grant_of_a_replaced_primary_does_not_count(
     #[case] kind: Kind,
     #[case] route: Route,

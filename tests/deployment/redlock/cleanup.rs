@@ -15,7 +15,7 @@ fn node_whose_reply_was_lost_is_not_rolled_back_under_the_holder() -> TestResult
         unreachable!()
     };
     let lost_reply = inject_once(third, "acquire", Action::DisconnectBeforeReply);
-    let stalled_rollback = inject(third, "rollback", Action::DisconnectBeforeRequest);
+    let stalled_rollback = inject(third, "rollback", Action::Reject);
     let guard = client
         .mutex("job")
         .with_options(fixed_lease(secs(30)))

@@ -96,7 +96,7 @@ fn head_keeps_its_position_if_it_outruns_the_release() -> TestResult {
     let guard = hold(&redlock);
     let waiters = enqueue(&redlock, &redlock.nodes, 2);
     let tickets = queue(&redlock.nodes[1]);
-    let withhold = |node| inject(node, "release", Action::DisconnectBeforeRequest);
+    let withhold = |node| inject(node, "release", Action::Reject);
     let withheld: Vec<_> = redlock.nodes[1..].iter().map(withhold).collect();
     let yields = redlock.nodes[0].watch(is_yield);
     drop(guard);
