@@ -62,7 +62,7 @@ pub(crate) const MIN_MEANINGFUL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Retries normally end after one TTL, but a fixed lease can last for hours.
 pub(crate) const MAX_CONFIRM_TIME: Duration = Duration::from_secs(5 * 60);
 
-/// How long the requests of a call may continue after its timeout. The guide allows a second, and
+/// How long a call waits for an answer once its timeout has passed. The guide allows a second, and
 /// the rest of that is a margin for a busy machine.
 pub(crate) const MAX_OVERRUN: Duration = Duration::from_millis(800);
 
@@ -110,8 +110,6 @@ const _: () = {
     // An exiting process has ended before its leases do, and before a delayed error is returned.
     assert!(MAX_EXIT_DELAY.as_millis() < KILL_DELAY.as_millis());
     assert!(KILL_DELAY.as_millis() < EXIT_LEASE.as_millis());
-    // A call that has timed out has time for its rollback.
-    assert!(ROLLBACK_TIMEOUT.as_millis() < MAX_OVERRUN.as_millis());
     // After an outage, a late outcome usually arrives before the next acquire.
     assert!(RETRY_DELAY.as_millis() < POLL_INTERVAL.as_millis());
 };

@@ -29,10 +29,19 @@ impl Timeouts {
     /// Like [`budget`](Self::budget), with at most `max_round_trip` for each round trip and twice
     /// that in total.
     pub(crate) fn budget_within(self, max_round_trip: Duration) -> Budget {
+        let total = self.total_within(max_round_trip);
+        self.budget_until(Instant::now() + total, max_round_trip)
+    }
+
+    /// Returns the length of a [`budget`](Self::budget).
+    pub(crate) fn total(self) -> Duration {
+        self.total_within(Duration::MAX)
+    }
+
+    fn total_within(self, max_round_trip: Duration) -> Duration {
         let io = self.io.min(max_round_trip);
         let connect_or_retry = io.max(self.connect);
-        let total = (io + connect_or_retry).min(max_round_trip.saturating_mul(2));
-        self.budget_until(Instant::now() + total, max_round_trip)
+        (io + connect_or_retry).min(max_round_trip.saturating_mul(2))
     }
 
     /// Starts a budget that ends at `deadline`, with at most `max_round_trip` for each round trip.

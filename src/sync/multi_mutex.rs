@@ -33,8 +33,10 @@ const MAX_LOCKS: usize = 64;
 /// it must follow that order too.
 ///
 /// If one of the mutexes cannot be acquired, the earlier ones are released as
-/// [unused](MutexGuard::release_unused). This cleanup can make the call return up to 500 ms after
-/// its timeout.
+/// [unused](MutexGuard::release_unused).
+///
+/// A timeout limits only the wait for other holders. Whatever the timeout, locking a set takes one
+/// round trip for each mutex, and so does releasing it.
 ///
 /// # Fairness
 ///
@@ -120,15 +122,14 @@ impl MultiMutex {
         self.lock_with(Wait::immediate())
     }
 
-    /// Attempts to acquire all mutexes, blocking for at most `timeout`.
+    /// Attempts to acquire all mutexes, waiting for other holders for at most `timeout`.
     ///
     /// See [`Mutex::try_lock_for`] for how outages and short timeouts are handled.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::TimedOut`] if a mutex is still held when the timeout expires, or
-    /// [`ErrorKind::Unavailable`] if the timeout is too short for one round trip per mutex. Other
-    /// errors are the same as for [`lock`](Self::lock).
+    /// [`ErrorKind::TimedOut`] if a mutex is still held when the timeout expires. Other errors
+    /// are the same as for [`lock`](Self::lock).
     pub fn try_lock_for(&self, timeout: Duration) -> Result<MultiMutexGuard> {
         self.lock_with(Wait::for_duration(timeout))
     }
@@ -224,7 +225,8 @@ impl MultiMutex {
     /// Attempts to acquire any one of the mutexes with the timeout and cancellation token of a
     /// [`Wait`].
     ///
-    /// The call can return up to 500 ms after its timeout, because it has to leave the queue.
+    /// A call that has begun to try the mutexes tries all of them, even if its timeout passes in
+    /// the meantime. That takes one round trip for each mutex.
     ///
     /// # Errors
     ///

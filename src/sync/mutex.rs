@@ -167,8 +167,9 @@ impl Mutex {
 
     /// Attempts to acquire the mutex, blocking for at most `timeout`.
     ///
-    /// If Redis is unreachable, this retries until the timeout expires. Even a zero timeout makes
-    /// one attempt.
+    /// If Redis is unreachable, this retries until the timeout expires. The timeout includes the
+    /// time to connect. A timeout of zero makes one attempt, with the time limits of
+    /// [`try_lock`](Self::try_lock).
     ///
     /// The call can return [up to a second late](crate::guide::limits#how-long-a-call-takes),
     /// because it lets its last request finish and then leaves the queue.

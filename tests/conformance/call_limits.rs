@@ -4,6 +4,9 @@
 //! needs, and then waits in [`Caller::measure`] until the outage has begun. Run this with
 //! `--nocapture` to see the longest duration of each row.
 
+mod distant_server;
+mod late_outage;
+
 use std::collections::BTreeMap;
 use std::fmt;
 

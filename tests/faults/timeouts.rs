@@ -152,7 +152,7 @@ fn unanswered_dequeue_is_not_an_outage() {
 }
 
 #[test]
-fn request_cut_short_after_a_local_wait_is_not_an_outage() -> TestResult {
+fn request_cut_short_after_a_local_wait_is_an_outage() -> TestResult {
     let redis = ProxiedServer::start();
     let client = client_with_long_timeouts(redis.builder());
     // A fixed lease is never handed off, so the waiter has to contact the server.
@@ -166,7 +166,7 @@ fn request_cut_short_after_a_local_wait_is_not_an_outage() -> TestResult {
     eventually("the waiter is queued", || queued(&client) == 1);
     guard.unlock()?;
     assert!(acquire.wait_hit(TIMEOUT));
-    assert_eq!(join_thread(waiter).kind(), TimedOut);
+    assert_eq!(join_thread(waiter).kind(), Unavailable);
     Ok(())
 }
 

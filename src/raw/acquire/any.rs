@@ -15,7 +15,8 @@ use std::time::Instant;
 
 use uuid::Uuid;
 
-use super::call::{Call, SET_IS_BUSY, hurried};
+use super::call::{Call, SET_IS_BUSY};
+use super::cutoff::hurried;
 use super::lock::RawLock;
 use super::retry::Retry;
 use super::waiter::Waiter;
@@ -105,7 +106,7 @@ impl Search<'_> {
         let gate = self.enter_gate(keys)?;
         let result = self.poll(has_waited);
         // If this fails, the gate is released in the background or expires.
-        let _ = gate.rollback_by(Some(hurried(self.call.cutoff())));
+        let _ = gate.rollback_by(Some(hurried(self.call.cutoff.get())));
         result
     }
 
@@ -123,8 +124,9 @@ impl Search<'_> {
     /// there is such a caller, or if every member is busy.
     fn try_unless_awaited(&self, gate: &Arc<Keys>) -> Result<Option<RawGuard>> {
         let backend = &self.first.client.backend;
-        let budget = backend.budget().capped_at(self.call.cutoff());
+        let budget = backend.budget().capped_at(self.call.cutoff.get());
         if backend.store().is_idle(&Inspect(gate.clone()), budget)? {
+            self.call.cutoff.extend(Instant::now());
             Ok(self.try_each(false)?)
         } else {
             Ok(None)
@@ -209,9 +211,6 @@ impl Search<'_> {
                     failure.error = failure.error.about(member.keys.subject());
                     return Err(failure);
                 }
-            }
-            if self.call.is_out_of_time() {
-                break;
             }
         }
         Ok(None)

@@ -6,17 +6,16 @@ use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Select};
 
+use super::cutoff::Cutoff;
 use super::deadline::Deadline;
 use super::missing_ttl::MissingTtls;
 use super::notice::Notice;
-use crate::backend::Timeouts;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Mode;
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock::{self, Deadlock, LockId, Waiting};
 use crate::raw::exit_state::Unfinished;
-use crate::timing::{MAX_OVERRUN, ROLLBACK_TIMEOUT};
 use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
@@ -28,7 +27,7 @@ pub(super) const SET_IS_BUSY: &str = "every mutex of its set is held or has earl
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) deadline: Deadline,
-    timeouts: Timeouts,
+    pub(super) cutoff: Rc<Cutoff>,
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
     pub(super) notice: Notice,
@@ -67,7 +66,10 @@ impl Call {
         let signals = client.context.cancellations().chain(own);
         Self {
             deadline,
-            timeouts: client.backend.config.timeouts,
+            cutoff: Rc::new(Cutoff::new(
+                &deadline,
+                client.backend.config.timeouts.total(),
+            )),
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),
             missing_ttls: Rc::default(),
@@ -79,24 +81,6 @@ impl Call {
     /// thread holds, and times out instead of reporting a deadlock.
     pub(super) fn has_timeout(&self) -> bool {
         self.deadline.timeout.is_some()
-    }
-
-    /// Returns when the call must stop waiting for the server, for a lock that it asks for now.
-    /// That covers every attempt and every rollback, and so bounds the duration of the call.
-    pub(super) fn cutoff(&self) -> Option<Instant> {
-        match self.deadline.timeout {
-            Some(timeout) => timeout.checked_add(MAX_OVERRUN),
-            None if self.deadline.is_immediate => {
-                Some(self.timeouts.budget().deadline() + ROLLBACK_TIMEOUT)
-            }
-            None => None,
-        }
-    }
-
-    /// Whether the cutoff is too close to ask for another mutex of a set, and still roll back.
-    pub(super) fn is_out_of_time(&self) -> bool {
-        let timeout = self.deadline.timeout;
-        timeout.is_some_and(|timeout| timeout.elapsed() >= MAX_OVERRUN - ROLLBACK_TIMEOUT)
     }
 
     pub(super) fn check_cancelled(&self) -> Result<()> {
@@ -185,12 +169,6 @@ impl Call {
     }
 }
 
-/// Returns the cutoff for a rollback that must not keep its caller waiting for long.
-pub(super) fn hurried(cutoff: Option<Instant>) -> Instant {
-    let soon = Instant::now() + ROLLBACK_TIMEOUT;
-    cutoff.map_or(soon, |cutoff| cutoff.min(soon))
-}
-
 fn cancelled() -> Error {
     Error::new(ErrorKind::Cancelled, "the wait was cancelled")
 }
@@ -228,15 +206,5 @@ mod tests {
         let at = Instant::now() + HOUR;
         let deadline = start(&client, Wait::until(at)).deadline;
         assert_eq!((deadline.at, deadline.timeout), (Some(at), Some(at)));
-    }
-
-    #[test]
-    fn cutoff_follows_the_timeout_even_if_that_has_passed() {
-        let client = client(100 * HOUR);
-        let now = Instant::now();
-        let call = start(&client, Wait::until(now + HOUR));
-        assert_eq!(call.cutoff(), Some(now + HOUR + MAX_OVERRUN));
-        let call = start(&client, Wait::until(now));
-        assert_eq!(call.cutoff(), Some(call.deadline.started_at + MAX_OVERRUN));
     }
 }

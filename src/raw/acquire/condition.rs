@@ -25,7 +25,7 @@ impl RawLock {
         let result = self.run(call, |call| {
             let attempt = |_| {
                 call.check_cancelled()?;
-                let budget = self.client.backend.budget().capped_at(call.cutoff());
+                let budget = self.client.backend.budget().capped_at(call.cutoff.get());
                 Ok(attempt(budget)?)
             };
             let busy = || still_waiting(call.deadline.is_immediate);

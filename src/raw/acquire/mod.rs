@@ -22,6 +22,7 @@ mod blocked_claim;
 mod call;
 #[cfg(feature = "serde")]
 mod condition;
+mod cutoff;
 mod deadline;
 mod lock;
 mod missing_ttl;

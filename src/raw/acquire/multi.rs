@@ -2,10 +2,12 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Instant;
 
 use crossbeam_channel::Receiver;
 
-use super::call::{Call, hurried};
+use super::call::Call;
+use super::cutoff::hurried;
 use super::lock::RawLock;
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Mode, MutexSpec};
@@ -41,13 +43,9 @@ impl RawMultiGuard {
         call.cancellations.push(all.ended.clone());
         locks[0].run(call, |call| {
             for (lock, request) in locks.iter().zip(requests) {
-                let mut cutoff = call.cutoff();
                 if let Err(error) = all.add(lock, request, call) {
                     let error = lock.report_failure(error, call);
-                    if error.kind() == ErrorKind::Cancelled {
-                        cutoff = Some(hurried(cutoff));
-                    }
-                    let _ = all.release_all(|guard| guard.rollback_by(cutoff));
+                    all.roll_back_after(&error, call);
                     return Err(error);
                 }
             }
@@ -55,13 +53,24 @@ impl RawMultiGuard {
         })
     }
 
+    /// Rolls back the locks of a call that has failed, for as long as the server answers.
+    fn roll_back_after(self, error: &Error, call: &Call) {
+        let next_cutoff = || match error.kind() {
+            ErrorKind::Cancelled => Some(hurried(call.cutoff.get())),
+            _ => call.cutoff.get(),
+        };
+        let mut cutoff = next_cutoff();
+        for guard in self.guards {
+            let _ = guard.rollback_by(cutoff);
+            if cutoff.is_some_and(|at| Instant::now() < at) {
+                call.cutoff.extend(Instant::now());
+                cutoff = next_cutoff();
+            }
+        }
+    }
+
     /// Acquires one more lock, and checks that the earlier ones are still held.
     fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
-        if call.is_out_of_time() {
-            // This mutex may well be free, so the error must not say that it is busy.
-            let error = Error::unavailable("the timeout passed before its set could be locked");
-            return Err(error.with_hint("allow one round trip for each mutex"));
-        }
         let ended = self.ended.clone();
         match lock.acquire(request, MutexSpec, Queueing::Server, call, ended) {
             Ok(Admission::Granted(guard)) => {

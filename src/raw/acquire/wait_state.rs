@@ -94,12 +94,6 @@ impl WaitState {
                 self.has_reconnected = true;
                 Action::RestartNow
             }
-            // A request cut short by the caller's deadline is not evidence of an outage.
-            Setback::Indeterminate | Setback::Rejected
-                if self.was_busy && self.expired(now) == Some(Reason::Busy) =>
-            {
-                Action::GiveUp(Reason::Busy)
-            }
             Setback::Rejected | Setback::Indeterminate | Setback::Disconnected => {
                 self.on_outage(setback, now)
             }
@@ -259,17 +253,6 @@ mod tests {
             state.on(first, start);
             assert!(matches!(state.on(Rejected, start + 4999 * MS), Pause(_)));
             assert_eq!(state.on(Rejected, start + 3_600_000 * MS), last);
-        }
-    }
-
-    #[test]
-    fn request_cut_short_by_the_deadline_is_a_timeout() {
-        for setback in [Indeterminate, Rejected] {
-            let steps = [
-                (0, Busy, Pause(POLL_INTERVAL)),
-                (1510, setback, GiveUp(Reason::Busy)),
-            ];
-            check(Some(1500), false, &steps);
         }
     }
 

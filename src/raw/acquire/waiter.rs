@@ -28,7 +28,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::blocked_claim::{BlockedClaim, awaits_only_a_release};
-use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY, hurried};
+use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY};
+use super::cutoff::hurried;
 use super::retry::Retry;
 use super::wait_state::{Action, Setback};
 use crate::backend::{
@@ -51,7 +52,7 @@ pub(super) struct Waiter<'a, S: AcquireSpec> {
     request: &'a AcquireRequest,
     call: &'a Call,
     turn: &'a Turn,
-    /// When every attempt and every rollback must have ended.
+    /// The call's cutoff when this waiter began. Later answers buy time only for other mutexes.
     cutoff: Option<Instant>,
     command: Acquire<S>,
     retry: Retry<'a>,
@@ -88,6 +89,9 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             let sent_at = clock.now();
             let reply = self.attempt();
             let round_trip = sent_at..clock.now();
+            if reply.is_ok() {
+                self.call.cutoff.extend(Instant::now());
+            }
             self.check_cancelled_during_block(&reply)?;
             let setback = match reply {
                 Ok(AcquireReply::Granted(grant)) => match self.accept(grant, round_trip) {
@@ -239,7 +243,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             request,
             call,
             turn,
-            cutoff: call.cutoff(),
+            cutoff: call.cutoff.get(),
             command: Acquire {
                 keys: request.keys.clone(),
                 owner,
@@ -400,6 +404,9 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         });
         let store = self.client.backend.store();
         let result = store.clean_up(&rollback, self.rollback_budget());
+        if result.is_ok() {
+            self.call.cutoff.extend(Instant::now());
+        }
         // After a transient failure, even a confirmed rollback may have overtaken the request:
         //
         // 1. The request is delayed in the network, and times out.
@@ -537,8 +544,9 @@ mod tests {
 
     #[test]
     fn attempt_and_rollback_share_the_time_after_the_timeout() -> Result<()> {
-        with_waiter(Duration::ZERO.into(), |waiter| {
-            let cutoff = waiter.call.deadline.started_at + MAX_OVERRUN;
+        let timeout = Duration::from_millis(1);
+        with_waiter(timeout.into(), |waiter| {
+            let cutoff = waiter.call.deadline.started_at + timeout + MAX_OVERRUN;
             assert_eq!(waiter.budget().deadline(), cutoff);
             assert_eq!(waiter.rollback_budget().deadline(), cutoff);
         })
