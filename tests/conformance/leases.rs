@@ -309,3 +309,13 @@ fn suspension_and_injected_loss_end_the_lease(env: Env) -> TestResult {
     assert_eq!(losses(&env), (2, 0, 0));
     Ok(())
 }
+
+#[apply(each_type_and_topology)]
+fn unlock_detects_a_rival_after_its_connection_was_closed(env: Env) -> TestResult {
+    let guard = env.lock.lock()?;
+    env.proxy().disconnect_all();
+    env.delete_key();
+    let rival = env.rival.try_lock()?;
+    assert_lost(guard.unlock(), LossReason::Revoked);
+    Ok(rival.unlock()?)
+}

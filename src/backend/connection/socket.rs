@@ -53,6 +53,13 @@ impl Socket {
         self.parser.parse_value(&mut self.transport)
     }
 
+    /// Whether bytes or a hangup have arrived. This does not wait.
+    pub(super) fn is_readable(&mut self) -> bool {
+        let stream = self.transport.stream();
+        stream.timeout = Duration::ZERO;
+        stream.wait().unwrap_or(true)
+    }
+
     /// Returns when bytes last arrived, or else when the socket was opened.
     pub(super) fn received_at(&mut self) -> Instant {
         self.transport.stream().received_at
