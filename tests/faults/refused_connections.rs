@@ -195,3 +195,32 @@ fn fallback_ends_when_connecting_works_again() -> TestResult {
     });
     Ok(guard.unlock()?)
 }
+
+#[test]
+fn rotated_password_is_a_permanent_error_only_once_no_connection_works() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = redis.builder_as("default", "old").build()?;
+    let guard = client
+        .mutex("job")
+        .with_ttl(LONG_TTL)
+        .lock()?
+        .into_sendable();
+    redis.query::<()>("CONFIG SET requirepass new");
+
+    // A commit keeps the only open connection for longer than an I/O timeout.
+    let commit = redis.proxy.once(named("EXEC"), WithholdReply);
+    let write = move || {
+        guard
+            .into_inner()
+            .transaction::<()>(redis::pipe().set("data", 1))
+    };
+    let writer = thread::spawn(write);
+    assert!(commit.wait_hit(TIMEOUT));
+    assert_err(client.mutex("other").try_lock(), ErrorKind::Unavailable);
+    commit.remove();
+    join_thread(writer)?;
+
+    redis.proxy.disconnect_all();
+    assert_err(client.mutex("other").try_lock(), ErrorKind::AccessDenied);
+    Ok(())
+}
