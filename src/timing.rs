@@ -47,8 +47,8 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to leave a node alone after a failure that would probably repeat.
 pub(crate) const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 
-/// How long to do without something optional that has failed: notifications, blocked claims, or
-/// the slot map of one cluster node.
+/// How long to do without something optional that has failed: notifications, blocked claims, the
+/// slot map of one cluster node, or asking the sentinels before a release.
 pub(crate) const SUSPENSION: Duration = Duration::from_secs(30);
 
 /// The time that connecting or a round trip gets even if its deadline has passed.

@@ -398,3 +398,58 @@ fn deadlock_detection_distinguishes_deployments_and_databases() -> TestResult {
     }
     Ok(())
 }
+
+/// Follows the guide's procedure. The client learns of the new primary before the last step.
+#[test]
+fn planned_failover_fails_no_transaction() -> TestResult {
+    let fixture = SentinelFixture::start();
+    let [old, new] = &fixture.servers;
+    let client = client_with_long_timeouts(fixture.builder());
+    let guard = client.mutex("job").lock()?.into_sendable();
+    wait_for_sync(old);
+    let mut operator = old.connection();
+    query::<()>(&mut operator, "CLIENT PAUSE 60000 WRITE");
+    let writer = thread::spawn(move || {
+        let guard = guard.into_inner();
+        guard.transaction::<()>(redis::pipe().incr("data", 1))?;
+        guard.unlock()
+    });
+    eventually("the transaction begins", || {
+        command_calls(&mut operator, "watch") > 0
+    });
+    request_failover(&fixture);
+    wait_for_agreement(&fixture.sentinels, new);
+    thread::sleep(ms(1200));
+    query::<()>(
+        &mut operator,
+        &format!("REPLICAOF 127.0.0.1 {}", new.port()),
+    );
+    query::<()>(&mut operator, "CLIENT UNPAUSE");
+    join_thread(writer)?;
+    assert_eq!(new.query::<u8>("GET data"), 1);
+    Ok(())
+}
+
+#[rstest]
+#[case::before_a_renewal(secs(1))]
+#[ignore = "long tier"]
+#[case::during_renewals(secs(11))]
+fn releases_wait_for_frozen_sentinels_only_once(#[case] frozen_for: Duration) -> TestResult {
+    let monitored = Monitored::start();
+    let client = monitored.builder(SERVICE_NAME).build()?;
+    let lock = |i| client.mutex(format!("job-{i}")).lock();
+    let guards: Vec<_> = (0..20).map(lock).collect::<leasehold::Result<_>>()?;
+    monitored.sentinels[0].pause()?;
+    monitored.sentinels[1].pause()?;
+    // The sentinels' last answer becomes too old to use. After ten seconds, renewals are due too.
+    thread::sleep(frozen_for);
+    for (index, guard) in guards.into_iter().enumerate() {
+        let limit = if index == 0 { secs(4) } else { Duration::ZERO };
+        roughly_within(limit, || guard.unlock())?;
+    }
+    assert_eq!(
+        monitored.primary.query::<Vec<String>>("KEYS job-*"),
+        [""; 0]
+    );
+    Ok(())
+}

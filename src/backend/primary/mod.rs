@@ -27,6 +27,7 @@ use crate::protocol::{
     Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Release, Renew, Shorten,
     Snapshot, Transaction,
 };
+use crate::util::signal::Signal;
 
 pub(crate) enum Primaries {
     Standalone(Arc<Node>),
@@ -51,13 +52,14 @@ impl Primaries {
         mut earlier: Delivery,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        let may_resend = |failure: &Failure| {
-            let is_withdrawn = command.withdrawn().is_some_and(|signal| signal.is_sent());
-            !is_withdrawn && (is_not_applied(failure) || command.is_retry_safe())
+        let withdrawn = command.withdrawn();
+        let routing = Routing {
+            check: command.primary_check(),
+            is_retry_safe: command.is_retry_safe(),
+            withdrawn: withdrawn.as_deref(),
         };
         let key = &command.keys().lock;
-        let check = command.primary_check();
-        self.on_primary(key, check, budget, may_resend, |node, addressing| {
+        self.on_primary(key, routing, budget, |node, addressing| {
             let judge = Judge::new(self, node);
             let result = match node.execute(addressing, command, budget) {
                 Ok(reply) if command.is_durable() => judge.accept_durable(reply),
@@ -81,8 +83,7 @@ impl Primaries {
         budget: Budget,
     ) -> Result<Commit, Failure> {
         let key = &transaction.fences[0].keys.lock;
-        let check = PrimaryCheck::Recent;
-        self.on_primary(key, check, budget, is_not_applied, |node, _| {
+        self.on_primary(key, Routing::DEFAULT, budget, |node, _| {
             let judge = Judge::new(self, node);
             let reply = node.transact(transaction, timeout, &judge, budget)?;
             match reply.value {
@@ -96,31 +97,36 @@ impl Primaries {
     /// Reads the string at `key`, without a fence.
     #[cfg(feature = "serde")]
     pub(super) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
-        let check = PrimaryCheck::Recent;
-        self.on_primary(key, check, budget, is_not_applied, |node, addressing| {
+        self.on_primary(key, Routing::DEFAULT, budget, |node, addressing| {
             let judge = Judge::new(self, node);
             let result = judge.accept(node.get(addressing, key, budget)?);
             result.map_err(|failure| failure.with_delivery(Delivery::NotApplied))
         })
     }
 
-    /// Calls `request` with the primary that serves `key`, and again if that has changed. On a
-    /// cluster, `may_resend` says after which failures it may be called again.
+    /// Calls `request` with the primary that serves `key`, and again if that has changed.
     fn on_primary<T>(
         &self,
         key: &str,
-        check: PrimaryCheck,
+        routing: Routing<'_>,
         budget: Budget,
-        may_resend: impl Fn(&Failure) -> bool,
         mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         match self {
             Self::Standalone(node) => request(node, Addressing::Plain),
             Self::Sentinel(sentinel) => {
-                sentinel.on_primary(check, budget, |node| request(node, Addressing::Plain))
+                let request = |node: &Node| request(node, Addressing::Plain);
+                sentinel.on_primary(routing.check, budget, routing.withdrawn, request)
             }
             Self::Cluster(cluster) => {
-                cluster.on_slot(Keys::slot_of(key), check, budget, may_resend, request)
+                let may_resend = |failure: &Failure| routing.may_resend(failure);
+                cluster.on_slot(
+                    Keys::slot_of(key),
+                    routing.check,
+                    budget,
+                    may_resend,
+                    request,
+                )
             }
         }
     }
@@ -167,8 +173,27 @@ impl Primaries {
     }
 }
 
-fn is_not_applied(failure: &Failure) -> bool {
-    failure.delivery == Delivery::NotApplied
+/// What the search for a primary needs to know about a request. See [`Command`] for the fields.
+#[derive(Clone, Copy)]
+struct Routing<'a> {
+    check: PrimaryCheck,
+    is_retry_safe: bool,
+    withdrawn: Option<&'a Signal>,
+}
+
+impl Routing<'_> {
+    /// For a request that is not a script.
+    const DEFAULT: Self = Self {
+        check: PrimaryCheck::Recent,
+        is_retry_safe: false,
+        withdrawn: None,
+    };
+
+    /// Whether the request may go to a new primary after `failure`.
+    fn may_resend(self, failure: &Failure) -> bool {
+        let is_safe = self.is_retry_safe || failure.delivery == Delivery::NotApplied;
+        is_safe && !self.withdrawn.is_some_and(Signal::is_sent)
+    }
 }
 
 impl LockStore for Primaries {
@@ -217,7 +242,7 @@ impl LockStore for Primaries {
     fn ping(&self, budget: Budget) -> Result<Duration, Failure> {
         let ping = |node: &Node, _| node.ping(budget);
         // On a cluster, the empty key selects slot 0.
-        self.on_primary("", PrimaryCheck::Recent, budget, is_not_applied, ping)
+        self.on_primary("", Routing::DEFAULT, budget, ping)
     }
 
     fn nodes(&self, budget: Budget) -> Result<Vec<Arc<Node>>> {

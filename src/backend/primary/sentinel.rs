@@ -16,6 +16,9 @@
 //!
 //! Once a request through [`Sentinel::on_primary`] has had a transient failure, no check accepts a
 //! discovery that began before it.
+//!
+//! Releases use `BestEffort`. After one of them has found no majority, the others skip the discovery
+//! for as long as the primary answers, so that dropping many guards costs only one timeout.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,8 +33,9 @@ use crate::backend::failure::{Cause, Failure, Limit};
 use crate::backend::node::Node;
 use crate::error::{Delivery, Error, Result};
 use crate::protocol::PrimaryCheck;
-use crate::timing::RETRY_DELAY;
+use crate::timing::{RETRY_DELAY, SUSPENSION};
 use crate::util::clock::{BootTime, Clock};
+use crate::util::signal::Signal;
 use crate::util::worker::{Worker, recv_parked};
 
 /// How long the sentinels' answer counts as [`PrimaryCheck::Recent`].
@@ -51,6 +55,8 @@ pub(crate) struct Sentinel {
     confirmed_at: Mutex<Option<BootTime>>,
     /// When a request through `on_primary` last had a transient failure.
     failed_at: Mutex<Option<BootTime>>,
+    /// When a `BestEffort` check last gave up on the sentinels.
+    gave_up_at: Mutex<Option<BootTime>>,
 }
 
 /// One sentinel, and the thread that queries it. Every renewal asks the sentinels, so a `Task` for
@@ -138,6 +144,7 @@ impl Sentinel {
             discovering: Mutex::default(),
             confirmed_at: Mutex::default(),
             failed_at: Mutex::default(),
+            gave_up_at: Mutex::default(),
         })
     }
 
@@ -158,10 +165,11 @@ impl Sentinel {
         &self,
         check: PrimaryCheck,
         budget: Budget,
+        withdrawn: Option<&Signal>,
         mut request: impl FnMut(&Node) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut attempt = || {
-            self.check_primary(check, budget)?;
+            self.check_unless_withdrawn(check, budget, withdrawn)?;
             let result = request(&self.primary);
             if result.as_ref().is_err_and(Failure::is_transient) {
                 *self.failed_at.lock() = Some(self.clock.now());
@@ -179,30 +187,65 @@ impl Sentinel {
     }
 
     pub(crate) fn check_primary(&self, check: PrimaryCheck, budget: Budget) -> Result<(), Failure> {
-        let result = match check {
-            PrimaryCheck::Always => self.discover(Duration::ZERO, budget),
-            PrimaryCheck::Recent => self.discover(MAX_DISCOVERY_AGE, budget),
+        self.check_unless_withdrawn(check, budget, None)
+    }
+
+    /// A guard withdraws its renewal before it joins the watchdog. If the renewal kept waiting for
+    /// the sentinels, so would the release.
+    fn check_unless_withdrawn(
+        &self,
+        check: PrimaryCheck,
+        budget: Budget,
+        withdrawn: Option<&Signal>,
+    ) -> Result<(), Failure> {
+        match check {
+            PrimaryCheck::Always => self.discover(Duration::ZERO, budget, withdrawn)?,
+            PrimaryCheck::Recent => self.discover(MAX_DISCOVERY_AGE, budget, withdrawn)?,
+            PrimaryCheck::BestEffort if self.has_given_up() => {}
             PrimaryCheck::BestEffort => {
                 // Unresponsive sentinels must leave time for the request itself.
-                let _ = self.discover(MAX_DISCOVERY_AGE, budget.half());
-                Ok(())
+                let result = self.discover(MAX_DISCOVERY_AGE, budget.half(), withdrawn);
+                if result.is_err() {
+                    *self.gave_up_at.lock() = Some(self.clock.now());
+                }
             }
-        };
-        result.map_err(Failure::not_applied)
+        }
+        Ok(())
+    }
+
+    /// Whether a `BestEffort` check has recently found no majority, and since then no discovery has
+    /// succeeded and no request has failed.
+    fn has_given_up(&self) -> bool {
+        let gave_up_at = *self.gave_up_at.lock();
+        gave_up_at.is_some_and(|at| self.clock.now().since(at) < SUSPENSION)
+            && gave_up_at > *self.confirmed_at.lock()
+            && gave_up_at > *self.failed_at.lock()
     }
 
     /// Finds the primary, unless a majority of the sentinels has agreed on it within `max_age`.
-    fn discover(&self, max_age: Duration, budget: Budget) -> Result<()> {
+    fn discover(
+        &self,
+        max_age: Duration,
+        budget: Budget,
+        withdrawn: Option<&Signal>,
+    ) -> Result<()> {
         let called_at = self.clock.now();
         let timeout = budget.io_timeout();
-        let Some(_discovering) = self.discovering.try_lock_for(timeout) else {
-            return Err(self.discovery_timed_out(Limit::Io(timeout)));
+        let turn = budget.capped_at(Instant::now() + timeout);
+        let _discovering = loop {
+            let pause = turn.remaining().min(RETRY_DELAY);
+            if let Some(discovering) = self.discovering.try_lock_for(pause) {
+                break discovering;
+            }
+            if !may_wait(turn, withdrawn) {
+                return Err(self.discovery_timed_out(Limit::Io(timeout)));
+            }
         };
         let began_at = self.clock.now();
         if self.is_confirmed(called_at, began_at, max_age) {
             return Ok(());
         }
-        let (host, port) = self.find_majority(budget)?;
+        let (host, port) = self.find_majority(budget, withdrawn)?;
         let (host, port) = self.address_mapping.apply(&host, port)?;
         self.primary.endpoint.move_to(&host, port);
         // The answers are only known to be as recent as the questions. A failure or a check that
@@ -241,7 +284,7 @@ impl Sentinel {
     }
 
     /// Asks all sentinels at once, and returns as soon as a majority agree.
-    fn find_majority(&self, budget: Budget) -> Answer {
+    fn find_majority(&self, budget: Budget, withdrawn: Option<&Signal>) -> Answer {
         // Each discovery has a channel of its own, so a late answer to an earlier one cannot count.
         let (sender, replies) = unbounded();
         let ask = |index: usize| {
@@ -258,7 +301,7 @@ impl Sentinel {
 
         // The latest answer of each sentinel, so that one that is asked twice still has one vote.
         let mut answers: Vec<Option<Answer>> = vec![None; self.sentinels.len()];
-        while answers.iter().any(Option::is_none) && !budget.remaining().is_zero() {
+        while answers.iter().any(Option::is_none) && may_wait(budget, withdrawn) {
             let pause = budget.capped_at(Instant::now() + RETRY_DELAY);
             let Some((index, answer)) = recv_parked(&replies, Some(pause.deadline())) else {
                 // The sentinels learn of a failover one after another. If two of three disagree and
@@ -331,6 +374,10 @@ impl SentinelNode {
             Err(_) => query(),
         }
     }
+}
+
+fn may_wait(budget: Budget, withdrawn: Option<&Signal>) -> bool {
+    !budget.remaining().is_zero() && !withdrawn.is_some_and(Signal::is_sent)
 }
 
 /// Whether most of the `answers`, of which there is one per sentinel, name `primary`.
@@ -431,15 +478,27 @@ mod tests {
     #[test]
     fn failure_of_the_primary_invalidates_its_confirmation() {
         let sentinel = confirmed();
-        assert!(sentinel.discover(Duration::MAX, TIMEOUTS.budget()).is_ok());
+        assert!(
+            sentinel
+                .discover(Duration::MAX, TIMEOUTS.budget(), None)
+                .is_ok()
+        );
         *sentinel.failed_at.lock() = Some(sentinel.clock.now());
-        assert!(sentinel.discover(Duration::MAX, TIMEOUTS.budget()).is_err());
+        assert!(
+            sentinel
+                .discover(Duration::MAX, TIMEOUTS.budget(), None)
+                .is_err()
+        );
     }
 
     #[test]
     fn wait_for_a_concurrent_discovery_times_out() {
         let sentinel = confirmed();
         let _in_progress = sentinel.discovering.lock();
-        assert!(sentinel.discover(Duration::MAX, TIMEOUTS.budget()).is_err());
+        assert!(
+            sentinel
+                .discover(Duration::MAX, TIMEOUTS.budget(), None)
+                .is_err()
+        );
     }
 }
