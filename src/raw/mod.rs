@@ -21,17 +21,15 @@
 //!
 //! # Releasing
 //!
-//! [`RawGuard::release`] ends the lease, joins the watchdog, and sends the script. Its `Ending` is
-//! one of these:
+//! A guard ends the lease, joins the watchdog, and sends the script. `guard/verdict.rs` then decides
+//! what the reply means:
 //!
-//! | Ending | Meaning | `unlock` returns |
-//! |---|---|---|
-//! | `Released` | The server confirmed it | `Ok` |
-//! | `HandedOff` | The next local thread took over, and nothing was sent | `Ok` |
-//! | `Unconfirmed` | The watchdog or the server did not respond in time; the background worker joins the one and retries the other | `Ok` |
-//! | `AlreadyLost` | The lease had been lost; any remains are freed | `Lost` |
-//! | `Revoked` | The server no longer had the lease, although it had not expired | `Lost` |
-//! | `Failed` | The server rejected the script, or a Redlock node has lost its vote | That error |
+//! | Case | `unlock` returns |
+//! |---|---|
+//! | The server confirmed it, or the next local thread took over | `Ok` |
+//! | The watchdog or the server did not respond in time, so the background worker takes over | `Ok` |
+//! | The lease had been lost, or the server no longer had it although it had not expired | `Lost` |
+//! | The server rejected the script, or a Redlock node has lost its vote | That error |
 //!
 //! # Lock order
 //!

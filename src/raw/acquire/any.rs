@@ -103,10 +103,11 @@ impl Search<'_> {
     /// Queues for the gate, and polls the members while holding it. `has_waited` says whether the
     /// call has already found the set busy, in which case its acquisition counts as contended.
     fn wait_at_gate(&self, keys: Arc<Keys>, has_waited: bool) -> Result<RawGuard> {
-        let gate = self.enter_gate(keys)?;
+        let mut gate = self.enter_gate(keys)?;
         let result = self.poll(has_waited);
         // If this fails, the gate is released in the background or expires.
-        let _ = gate.rollback_by(Some(hurried(self.call.cutoff.get())));
+        let cutoff = hurried(self.call.cutoff.get());
+        gate.end_unused().send(Some(cutoff));
         result
     }
 

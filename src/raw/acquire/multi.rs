@@ -60,8 +60,8 @@ impl RawMultiGuard {
             _ => call.cutoff.get(),
         };
         let mut cutoff = next_cutoff();
-        for guard in self.guards {
-            let _ = guard.rollback_by(cutoff);
+        for mut guard in self.guards {
+            guard.end_unused().send(cutoff);
             if cutoff.is_some_and(|at| Instant::now() < at) {
                 call.cutoff.extend(Instant::now());
                 cutoff = next_cutoff();

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Ending, RawGuard};
-use crate::backend::Hazard;
+use super::RawGuard;
+use super::verdict::interpret;
+use crate::backend::{FollowUp, Hazard};
 use crate::error::{LossReason, Result};
 use crate::protocol::{Downgrade, Holder, Mode, Owner};
 use crate::raw::request::Acquisition;
@@ -21,8 +22,7 @@ impl RawGuard {
         // This lasts until the reader has a lease of its own. An exit in between would otherwise
         // find nothing to wait for, and leave the read lock held for its full TTL.
         let unfinished = self.begin_release();
-        let ending = self.release_to(&reader);
-        if let Err(error) = self.report(ending) {
+        if let Err(error) = self.release_to(&reader) {
             drop(unfinished);
             return self.lease.delay_error(Err(error));
         }
@@ -48,36 +48,40 @@ impl RawGuard {
         Ok(guard)
     }
 
-    /// Like [`release`](Self::release), but passes the lease on to `reader`. The lease continues,
-    /// so a renewal in flight is awaited first, and the lease must still be held afterward.
-    fn release_to(&mut self, reader: &Holder) -> Ending {
-        let release_writer = self.unlock_command(None);
-        let budget = self.client.backend.budget();
-        let unjoined = self.join_watchdog(budget.io_timeout());
-        let state = &self.lease.state;
-        let backend = &self.client.backend;
-        if let Err(lost) = state.finish(LossReason::Downgraded) {
-            self.free_lost(release_writer, unjoined, budget);
-            return Ending::AlreadyLost(lost);
-        }
-        if unjoined.is_some() {
-            return self.defer(release_writer, unjoined, self.unresponsive());
+    /// Ends the writer's lease, and asks the server to pass it on to `reader`.
+    fn release_to(&mut self, reader: &Holder) -> Result<()> {
+        let client = self.client.clone();
+        let state = self.lease.state.clone();
+        let roll_back_reader = self.rollback_command(reader.owner);
+        let budget = client.backend.budget();
+        // The reader inherits the deadline, so a renewal in flight must still be able to move it.
+        let watchdog = self.watchdog.as_ref().and_then(|slot| slot.stop());
+        let unjoined = watchdog.and_then(|watchdog| watchdog.join(budget.io_timeout()));
+        let mut release = self.end(LossReason::Downgraded, self.unlock_command(None));
+        release.unjoined = unjoined;
+        if release.ended.is_err() {
+            return release.send(None).result;
         }
         let command = Downgrade {
             keys: state.request.keys.clone(),
             writer: state.owner(),
             reader: reader.clone(),
         };
-        match backend.execute(&command, budget) {
-            // A downgrade is not a cleanup, and is not repeated after a failover.
-            Ok(ownership) => self.conclude(release_writer, Ok(ownership), Hazard::None),
-            Err(failure) => {
-                // Either of the two may hold the lock now, so both are freed.
-                let background = &self.client.background;
-                background.submit(release_writer, None);
-                background.submit(self.rollback_command(reader.owner), None);
-                Ending::Unconfirmed(failure.into_write_error())
-            }
+        let reply = release
+            .join_watchdog(Duration::ZERO)
+            .and_then(|()| client.backend.execute(&command, budget));
+        let has_failed = reply.is_err();
+        // A downgrade is not a cleanup, and is not repeated after a failover.
+        let revoked = || Some(state.lost(LossReason::Revoked));
+        let mut verdict = interpret(reply, Hazard::None, revoked);
+        if has_failed {
+            // Either of the two may hold the lock now, so both are freed. The writer goes first,
+            // because a delayed downgrade could otherwise create the reader after its rollback.
+            verdict.follow_up = FollowUp::Retry;
+            let result = release.conclude(verdict).confirmation;
+            client.background.submit(roll_back_reader, None);
+            return result;
         }
+        release.conclude(verdict).confirmation
     }
 }

@@ -1,0 +1,158 @@
+//! The two steps of a release: ending the lease, and sending the script.
+
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use super::verdict::{Verdict, interpret};
+use super::{RawGuard, handoff};
+use crate::backend::{Budget, Cause, Failure, FollowUp, Hazard};
+use crate::error::{Error, LossReason, Result};
+use crate::protocol::{Cleanup, Crash, Outcome, Ownership};
+use crate::raw::exit_state::Unfinished;
+use crate::raw::lease::Watchdog;
+use crate::raw::local_queue::QueueHead;
+use crate::telemetry::EventKind;
+
+/// A release whose lease has ended, but whose script has not been sent.
+#[must_use]
+pub(in crate::raw) struct PendingRelease<'a> {
+    guard: &'a RawGuard,
+    pub(super) command: Cleanup,
+    /// The lease's place in the local queue, or the loss that had already ended it.
+    ///
+    /// The next thread waits until this is dropped, so that its acquire does not overtake the
+    /// release and find the lock busy.
+    pub(super) ended: Result<Option<QueueHead>>,
+    watchdog: Option<Watchdog>,
+    /// The watchdog's thread, if it was still in a renewal when the time for joining it ran out.
+    pub(super) unjoined: Option<JoinHandle<()>>,
+    _unfinished: Unfinished,
+}
+
+impl RawGuard {
+    /// Ends the lease without any I/O, so that nobody in this process trusts it any longer. The
+    /// critical section has ended, so it does not matter if the lease expires after this.
+    pub(super) fn end(&mut self, reason: LossReason, command: Cleanup) -> PendingRelease<'_> {
+        let unfinished = self.begin_release();
+        let watchdog = self.stop_watchdog();
+        PendingRelease {
+            guard: self,
+            command,
+            ended: self.lease.state.finish(reason),
+            watchdog,
+            unjoined: None,
+            _unfinished: unfinished,
+        }
+    }
+}
+
+impl PendingRelease<'_> {
+    /// Frees the lock. Whatever is unfinished at `cutoff` is left to the background.
+    pub(in crate::raw) fn send(mut self, cutoff: Option<Instant>) -> Verdict {
+        let guard = self.guard;
+        let state = &guard.lease.state;
+        let loss = self.ended.as_ref().err().cloned();
+        // After a fork, the lock still belongs to the parent.
+        if guard.client.context.is_forked() {
+            return interpret(Ok(Ownership::NotHeld), Hazard::None, || loss);
+        }
+        // If the critical section has outlasted its lease, the release reports a crash. The next
+        // holder then checks the work, as it would if the lease had simply expired.
+        if loss.is_some() && matches!(self.command, Cleanup::Release(_)) {
+            let crash = Outcome::Crashed(Crash::Expired(state.acquisition.holder.clone()));
+            self.command = guard.release_command(crash, state.mandatory_cooldown());
+        }
+
+        let backend = &guard.client.backend;
+        let budget = self.budget(cutoff);
+        let mut hazard = Hazard::None;
+        let reply = self.join_watchdog(budget.io_timeout()).and_then(|()| {
+            if self.try_hand_off() {
+                return Ok(Ownership::Held);
+            }
+            if budget.remaining().is_zero() {
+                return Err(self.unresponsive());
+            }
+            let reply = backend.store().clean_up(&self.command, budget);
+            hazard = backend.store().release_hazard(&state.request.keys);
+            reply
+        });
+        let has_timed_out = matches!(&reply, Err(failure) if failure.cause == Cause::TimedOut);
+        if has_timed_out && budget.began_with_full_io_timeout() {
+            backend.record_timeout(&state.request.keys);
+        }
+
+        let revoked = || (!state.remaining().is_zero()).then(|| state.lost(LossReason::Revoked));
+        let mut verdict = self.conclude(interpret(reply, hazard, revoked));
+        if let Some(loss) = loss {
+            verdict.result = Err(loss);
+        }
+        verdict
+    }
+
+    /// Starts the budget that the join and the script share.
+    ///
+    /// It is empty if the server is known to be unresponsive, so that dropping many guards costs
+    /// only one timeout. A lost lease that is past its deadline is not worth a wait either.
+    fn budget(&self, cutoff: Option<Instant>) -> Budget {
+        let backend = &self.guard.client.backend;
+        let now = Instant::now();
+        let has_expired = self.ended.is_err() && self.guard.lease.state.remaining().is_zero();
+        if has_expired || backend.store().is_unresponsive(self.command.keys(), now) {
+            return backend.budget().capped_at(now);
+        }
+        backend.budget().capped_at(cutoff)
+    }
+
+    /// Joins the watchdog, so that no renewal follows the release. After a failure, the script must
+    /// not be sent. The background worker then joins the thread, and sends it.
+    pub(super) fn join_watchdog(&mut self, timeout: Duration) -> Result<(), Failure> {
+        if let Some(watchdog) = self.watchdog.take() {
+            self.unjoined = watchdog.join(timeout);
+        }
+        match self.unjoined {
+            Some(_) => Err(self.unresponsive()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether the next local thread has taken the lock over, so that no script is needed.
+    fn try_hand_off(&mut self) -> bool {
+        let (Ok(Some(head)), Cleanup::Release(release)) = (&mut self.ended, &self.command) else {
+            return false;
+        };
+        let window = self.guard.client.settings.local_handoff;
+        handoff::try_hand_off(head, &self.guard.lease.state, &release.outcome, window)
+    }
+
+    /// Carries out the follow-up of `verdict`, emits its event, and names the lock in its errors.
+    pub(super) fn conclude(self, mut verdict: Verdict) -> Verdict {
+        let RawGuard { client, lease, .. } = self.guard;
+        if verdict.follow_up != FollowUp::Done {
+            client.background.submit(self.command, self.unjoined);
+        }
+        let about = |error: Error| error.about(lease.subject());
+        verdict.confirmation = verdict.confirmation.map_err(about);
+        verdict.result = verdict.result.map_err(about);
+        // A loss is a lease's last event.
+        if let Ok(queue_head) = self.ended {
+            // A logger may block, which must delay neither the next thread nor an exit.
+            drop((queue_head, self._unfinished));
+            let held = lease.state.held_for();
+            lease.state.emit(match &verdict.confirmation {
+                Ok(()) => EventKind::Released { held },
+                Err(error) => EventKind::ReleaseFailed(error.clone()),
+            });
+        }
+        verdict
+    }
+
+    fn unresponsive(&self) -> Failure {
+        let store = self.guard.client.backend.store();
+        let address = store.node_address(self.command.keys());
+        Failure {
+            cause: Cause::TimedOut,
+            ..Error::unavailable(format!("{address} is unresponsive")).into()
+        }
+    }
+}
