@@ -1,6 +1,7 @@
 //! What the `leasehold` binary needs beyond the public API. Any release may change it.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use crate::client::Variables;
 pub use crate::client::parse_duration;
@@ -8,8 +9,11 @@ pub use crate::error::Remedy;
 use crate::inspect::{Finding, LockInfo};
 pub use crate::protocol::Skip;
 pub use crate::raw::Admission;
-use crate::raw::RawLock;
-use crate::{Client, ClientBuilder, Error, FencingToken, Job, JobRun, Lease, Result, Wait, admin};
+use crate::raw::{RawGuard, RawLock};
+use crate::{
+    Client, ClientBuilder, Error, FencingToken, Job, JobRun, Lease, MutexGuard, Result,
+    RwLockWriteGuard, Wait, admin,
+};
 
 /// Creates a builder as `from_env` does, with `lookup` in place of the environment.
 pub fn builder_from(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientBuilder> {
@@ -66,4 +70,14 @@ pub fn keep_predecessor(lease: &Lease) {
 /// Makes the next holder see this one as abandoned, although the lock is released as usual.
 pub fn record_crash(lease: &Lease) {
     lease.record_crash();
+}
+
+/// Releases two locks of one client in this order, as a `MultiMutex` releases its own.
+pub fn unlock_both(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<()> {
+    RawGuard::unlock_all(vec![write.raw, mutex.raw])
+}
+
+/// Like `flush`, but waits neither for repetitions nor for a minority of Redlock's nodes.
+pub fn await_releases(client: &Client, timeout: Duration) -> bool {
+    client.inner.background.await_answers(timeout)
 }

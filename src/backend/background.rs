@@ -11,7 +11,7 @@
 //! |---|---|---|
 //! | Blocked | `watchdog` is set | That thread has finished |
 //! | Due | `due` has passed | An attempt is confirmed, or fails for good |
-//! | Awaiting its repetition | `is_repeat`, and `due` is in the future | `due` passes. It is then due again, but is not repeated a second time |
+//! | Awaiting its repetition | `unanswered` is unset, and `due` is in the future | `due` passes. It is then due again, but is not repeated a second time |
 //!
 //! In any state, a cleanup is dropped at the end of the first round after `expires_at`, and its
 //! lease is left to expire. `Client::flush` waits until every cleanup is finished or dropped.
@@ -27,7 +27,7 @@ use super::config::NodeConfig;
 use super::failure::Failure;
 use crate::protocol::{Cleanup, Keys, Ownership};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};
-use crate::util::counter::{Counted, Counter};
+use crate::util::counter::{Counted, Counter, wait_until};
 use crate::util::worker::{Inbox, Worker};
 
 /// One unresponsive node delays the cleanups on all others by this much.
@@ -63,6 +63,8 @@ pub(crate) struct BackgroundWorker<T> {
     worker: Worker<Pending>,
     /// Includes the cleanups that are in the channel, in a request, or awaiting their repetition.
     pending: Counter,
+    /// Like `pending`, but without the repetitions.
+    unanswered: Counter,
 }
 
 struct Pending {
@@ -77,7 +79,8 @@ struct Pending {
     due: Instant,
     /// When to give up, so that a server that never returns does not keep the thread alive.
     expires_at: Instant,
-    is_repeat: bool,
+    /// `None` once the server has answered, so that only the repetition is left.
+    unanswered: Option<Counted>,
     _pending: Counted,
 }
 
@@ -89,11 +92,18 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
             lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
             worker: Worker::new("leasehold-clean"),
             pending: Counter::default(),
+            unanswered: Counter::default(),
         }
     }
 
     pub(crate) fn has_pending(&self) -> bool {
         self.pending.get() > 0
+    }
+
+    /// Blocks until the servers have answered every cleanup, though not its repetition. Returns
+    /// `false` if `timeout` elapses first.
+    pub(crate) fn await_answers(&self, timeout: Duration) -> bool {
+        wait_until(timeout, || self.unanswered.get() == 0)
     }
 
     /// Hands `cleanup` to the worker, which sends it once `watchdog` has finished.
@@ -112,7 +122,7 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
                 watchdog,
                 due: now,
                 expires_at: now + self.lifetime,
-                is_repeat: false,
+                unanswered: Some(self.unanswered.add()),
                 _pending: counted,
             });
         }
@@ -230,7 +240,8 @@ impl Pending {
 
     /// Returns the cleanup, due after `delay`, unless its last attempt was already the repetition.
     fn repeat_once(self, delay: Duration) -> Option<Self> {
-        if self.is_repeat {
+        let is_repetition = self.unanswered.is_none();
+        if is_repetition {
             return None;
         }
         let due = Instant::now() + delay;
@@ -238,7 +249,7 @@ impl Pending {
             due,
             // The repetition is attempted even if the first one came at the last moment.
             expires_at: self.expires_at.max(due + REQUEST_TIMEOUT),
-            is_repeat: true,
+            unanswered: None,
             ..self
         })
     }

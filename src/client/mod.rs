@@ -3,8 +3,8 @@
 mod builder;
 mod env;
 
-use std::time::{Duration, Instant};
-use std::{fmt, thread};
+use std::fmt;
+use std::time::Duration;
 
 pub use self::builder::ClientBuilder;
 pub(crate) use self::env::Variables;
@@ -14,6 +14,7 @@ use crate::backend::TopologyKind;
 use crate::error::Result;
 use crate::raw::ClientHandle;
 use crate::telemetry::Metrics;
+use crate::util::counter::wait_until;
 
 /// A client for Redis-backed distributed locks.
 ///
@@ -126,9 +127,9 @@ impl Client {
     /// first.
     ///
     /// A lock is normally released by the time its guard has been dropped. If the release fails
-    /// with a transient error, the client keeps retrying it in the background. Call this method
-    /// before the process exits to let those retries finish. Otherwise, the lock stays held until
-    /// its lease expires.
+    /// with a transient error, the client keeps retrying it in the background. Its last guard waits
+    /// for those retries, but only for one I/O timeout. To ride out a longer outage, call this
+    /// method before the process exits. Otherwise, the lock stays held until its lease expires.
     ///
     /// A release also continues in the background in two other cases. On Redlock, the client does
     /// not wait for a node that lags more than 100 ms behind the quorum. With Sentinel or Cluster,
@@ -143,14 +144,7 @@ impl Client {
     /// - it has been retrying for ten minutes. On Redlock or with a restart quarantine, the limit
     ///   is [`max_ttl`](ClientBuilder::max_ttl) instead.
     pub fn flush(&self, timeout: Duration) -> bool {
-        let start = Instant::now();
-        while !self.inner.is_flushed() {
-            if start.elapsed() >= timeout {
-                return false;
-            }
-            thread::sleep(Duration::from_millis(5));
-        }
-        true
+        wait_until(timeout, || self.inner.is_flushed())
     }
 
     /// Terminates the process, and lets this client's locks expire a second later.

@@ -17,6 +17,7 @@ use crate::options::{LeaseOptions, MAX_LABEL_LEN};
 use crate::protocol::{Identity, Keys, printable};
 use crate::telemetry::Telemetry;
 use crate::util::clock::Clock;
+use crate::util::counter::Counter;
 use crate::wait::CancellationToken;
 
 /// A shared reference to a client. Locks and guards hold one, so they can outlive the `Client`.
@@ -34,6 +35,8 @@ pub(crate) struct ClientInner {
     /// The default label. A PID alone means little on another host, or once the process is gone.
     program: Option<Arc<str>>,
     pub(crate) leases: LeaseRegistry,
+    /// The guards whose release has not begun.
+    pub(super) guards: Counter,
 }
 
 pub(crate) struct Settings {
@@ -69,6 +72,7 @@ impl ClientHandle {
             host: host_name().into(),
             program: program_name(),
             leases: LeaseRegistry::default(),
+            guards: Counter::default(),
         }))
     }
 
@@ -109,6 +113,18 @@ impl ClientInner {
     /// Whether no release or rollback is left to the background.
     pub(crate) fn is_flushed(&self) -> bool {
         !self.background.has_pending() && !self.backend.store().has_pending()
+    }
+
+    /// Gives the background worker one I/O timeout to free the locks, unless a guard is left.
+    ///
+    /// The program may end after its last guard, and the worker with it. If every guard waited, an
+    /// outage would cost a timeout for each, while the other leases ran out. Waiting when the client
+    /// is dropped would not work either, because a Ctrl-C handler often keeps a clone.
+    pub(super) fn await_retries_after_last_guard(&self) {
+        if self.guards.get() == 0 {
+            self.background
+                .await_answers(self.backend.config.timeouts.io);
+        }
     }
 
     /// Returns every lease of this client that is still referenced, even if it has ended.

@@ -290,7 +290,7 @@ impl Mutex {
 /// lock held.
 #[must_use = "if unused, the lock is released immediately"]
 pub struct MutexGuard {
-    raw: RawGuard,
+    pub(crate) raw: RawGuard,
     marker: PhantomData<ThreadBound>,
 }
 
@@ -400,7 +400,8 @@ impl MutexGuard {
     /// If Redis does not confirm the release, this still returns `Ok`, because your work was
     /// protected to its end. The client emits
     /// [`ReleaseFailed`](crate::telemetry::EventKind::ReleaseFailed) and keeps trying in the
-    /// background. To wait for that before you exit, call [`Client::flush`].
+    /// background. If this is the client's last guard, it waits for those retries for up to one I/O
+    /// timeout, because your program may be about to end. To wait longer, call [`Client::flush`].
     ///
     /// As with [`check`](Self::check), `Ok` does not prove that nobody revoked the lock.
     ///

@@ -330,7 +330,7 @@ impl fmt::Debug for RwLockReadGuard {
 /// thread.
 #[must_use = "if unused, the lock is released immediately"]
 pub struct RwLockWriteGuard {
-    raw: RawGuard,
+    pub(crate) raw: RawGuard,
     marker: PhantomData<ThreadBound>,
 }
 

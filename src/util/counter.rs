@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
+use std::thread;
+use std::time::{Duration, Instant};
 
 /// The number of [`Counted`] values that it has issued and that have not been dropped.
 ///
@@ -44,4 +46,16 @@ impl Drop for Counted {
         let Counter(count) = &self.0;
         count.fetch_sub(1, SeqCst);
     }
+}
+
+/// Polls a `condition` on counters, which wake nobody. Returns `false` if `timeout` elapses first.
+pub(crate) fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let start = Instant::now();
+    while !condition() {
+        if start.elapsed() >= timeout {
+            return false;
+        }
+        thread::sleep(Duration::from_millis(5));
+    }
+    true
 }

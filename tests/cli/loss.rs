@@ -181,4 +181,8 @@ fn lease_that_expires_during_the_release_keeps_the_exit_code() {
     let fault = proxy.once(first_release, Action::DelayReply(ms(5_100)));
     cli.ok("run --lease 5s --io-timeout 1m job -- true");
     assert_eq!(fault.hits(), 1);
+    assert_eq!(
+        cli.mutex().inspect().unwrap().predecessor,
+        Predecessor::Clean
+    );
 }

@@ -47,7 +47,9 @@ impl Row {
             Row::SingleRequest => BUDGET + ms(500),
             Row::TimedWait => WAIT + secs(1),
             Row::Cancellation => WAIT + BUDGET + secs(1),
-            Row::Release | Row::EveryServer => BUDGET * silent_servers,
+            // Each of these guards is the last of its client.
+            Row::Release => BUDGET * silent_servers + IO_TIMEOUT,
+            Row::EveryServer => BUDGET * silent_servers,
             Row::Lock | Row::Update => RETRY_TTL + 2 * BUDGET + secs(2),
             Row::Transaction | Row::Complete => RETRY_TTL + BUDGET,
         }
@@ -189,7 +191,7 @@ const PRIMARY_CALLS: &[Entry] = &[
     ("available_permits", Row::SingleRequest, Expect::Outage, |c| {
         c.measure(|| c.client.semaphore(&c.name, 3).available_permits())
     }),
-    ("downgrade", Row::SingleRequest, Expect::OutageOrIndeterminate, |c| {
+    ("downgrade", Row::Release, Expect::OutageOrIndeterminate, |c| {
         let guard = c.client.rw_lock(&c.name).write()?;
         c.measure(|| guard.downgrade())
     }),

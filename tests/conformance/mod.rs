@@ -16,6 +16,7 @@ mod fork;
 mod inspection;
 mod interference;
 mod keys;
+mod last_guard;
 mod leaks;
 mod leases;
 mod network_faults;

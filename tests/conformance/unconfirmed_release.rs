@@ -78,16 +78,3 @@ fn process_that_abandons_its_lease_frees_the_lock_before_it_ends(env: Env) -> Te
     assert_eq!(abandoned_token(&next).is_some(), !env.kind.is_shared());
     Ok(next.unlock()?)
 }
-
-#[test]
-fn mutex_of_a_set_that_expires_while_another_is_released_was_not_lost() -> TestResult {
-    let redis = ProxiedServer::start();
-    let lease = secs(3);
-    let client = client_with_long_timeouts(redis.builder());
-    let both = client.multi_mutex(["a", "b"]);
-    let guard = both.with_options(fixed_lease(lease)).lock()?;
-    let fault = redis.proxy.once(is_release, DelayReply(lease + ms(100)));
-    guard.unlock()?;
-    assert_eq!(fault.hits(), 1);
-    Ok(())
-}

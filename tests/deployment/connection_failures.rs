@@ -96,6 +96,7 @@ fn last_answer_outlasts_failing_dns_but_not_a_deleted_name(
         });
         point_alias_at(FAILING_NAME);
         assert_contains(request().unwrap_err(), "cannot resolve");
+        point_alias_at("1.test");
         Ok(())
     });
 }

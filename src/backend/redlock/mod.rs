@@ -508,14 +508,20 @@ impl CleanupTarget for Redlock {
         Ok(ownership)
     }
 
-    /// Waits for no reply. Each voter multiplexes the cleanups, and retries those that fail.
-    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], _: Budget) -> usize {
-        for &cleanup in cleanups {
+    /// Waits only for the last cleanup. Each voter keeps them in order, and retries those that fail.
+    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {
+        let Some((last, earlier)) = cleanups.split_last() else {
+            return 0;
+        };
+        for &cleanup in earlier {
             for voter in &self.voters {
                 voter.clean_up(cleanup.clone(), drop);
             }
         }
-        cleanups.len()
+        match self.clean_up(last, budget) {
+            Ok(_) => cleanups.len(),
+            Err(_) => earlier.len(),
+        }
     }
 
     /// Each voter follows up on its own node.

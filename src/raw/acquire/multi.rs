@@ -1,6 +1,7 @@
 //! Ordered locking of several mutexes.
 
 use std::convert::Infallible;
+use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,9 +10,9 @@ use crossbeam_channel::Receiver;
 use super::call::Call;
 use super::cutoff::hurried;
 use super::lock::RawLock;
-use crate::error::{Error, ErrorKind, LossReason, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Mode, MutexSpec};
-use crate::raw::guard::RawGuard;
+use crate::raw::guard::{RawGuard, send_all};
 use crate::raw::lease::Lease;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
 use crate::util::signal::Signal;
@@ -54,15 +55,16 @@ impl RawMultiGuard {
     }
 
     /// Rolls back the locks of a call that has failed, for as long as the server answers.
-    fn roll_back_after(self, error: &Error, call: &Call) {
+    fn roll_back_after(mut self, error: &Error, call: &Call) {
         let next_cutoff = || match error.kind() {
             ErrorKind::Cancelled => Some(hurried(call.cutoff.get())),
             _ => call.cutoff.get(),
         };
         let mut cutoff = next_cutoff();
-        for mut guard in self.guards {
-            guard.end_unused().send(cutoff);
-            if cutoff.is_some_and(|at| Instant::now() < at) {
+        let mut guards = mem::take(&mut self.guards);
+        let releases: Vec<_> = guards.iter_mut().map(RawGuard::end_unused).collect();
+        for release in releases {
+            if release.send(cutoff).confirmation.is_ok() {
                 call.cutoff.extend(Instant::now());
                 cutoff = next_cutoff();
             }
@@ -109,28 +111,19 @@ impl RawMultiGuard {
         self.guards.iter().for_each(RawGuard::unbind);
     }
 
-    pub(crate) fn unlock(self) -> Result<()> {
-        self.release_all(RawGuard::unlock)
+    pub(crate) fn unlock(mut self) -> Result<()> {
+        RawGuard::unlock_all(mem::take(&mut self.guards))
     }
 
-    pub(crate) fn rollback(self) -> Result<()> {
-        self.release_all(RawGuard::rollback)
+    pub(crate) fn rollback(mut self) -> Result<()> {
+        let mut guards = mem::take(&mut self.guards);
+        let releases: Vec<_> = guards.iter_mut().map(RawGuard::end_unused).collect();
+        send_all(releases)
     }
+}
 
-    /// Releases every lock, even after an error, and returns the most serious error.
-    fn release_all(self, release: impl Fn(RawGuard) -> Result<()>) -> Result<()> {
-        // The releases take turns, so a lease can expire while an earlier one waits for the server.
-        // If all were held at this point, the critical section was protected all the same.
-        let was_held = self.check_promptly().is_ok();
-        let has_expired_since = |error: &Error| {
-            was_held && error.is_lost() && error.loss_reason() != Some(LossReason::Revoked)
-        };
-        let guards = self.guards.into_iter();
-        let errors = guards.filter_map(|guard| release(guard).err());
-        let errors = errors.filter(|error| !has_expired_since(error));
-        match errors.min_by_key(|error| !error.is_lost()) {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
+impl Drop for RawMultiGuard {
+    fn drop(&mut self) {
+        let _ = RawGuard::release_all(&mut self.guards);
     }
 }

@@ -55,7 +55,7 @@ impl RawGuard {
         let roll_back_reader = self.rollback_command(reader.owner);
         let budget = client.backend.budget();
         // The reader inherits the deadline, so a renewal in flight must still be able to move it.
-        let watchdog = self.watchdog.as_ref().and_then(|slot| slot.stop());
+        let watchdog = self.held.as_ref().and_then(|(slot, _)| slot.stop());
         let unjoined = watchdog.and_then(|watchdog| watchdog.join(budget.io_timeout()));
         let mut release = self.end(LossReason::Downgraded, self.unlock_command(None));
         release.unjoined = unjoined;
@@ -80,6 +80,7 @@ impl RawGuard {
             verdict.follow_up = FollowUp::Retry;
             let result = release.conclude(verdict).confirmation;
             client.background.submit(roll_back_reader, None);
+            client.await_retries_after_last_guard();
             return result;
         }
         release.conclude(verdict).confirmation

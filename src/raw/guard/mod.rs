@@ -18,6 +18,7 @@ use std::time::Duration;
 use std::{fmt, mem, thread};
 
 use self::release::PendingRelease;
+pub(super) use self::release::send_all;
 use super::client::ClientHandle;
 use super::deadlock;
 use super::exit_state::Unfinished;
@@ -27,13 +28,14 @@ use super::request::{AcquireRequest, Acquisition};
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Release, Rollback};
 use crate::telemetry::EventKind;
+use crate::util::counter::Counted;
 use crate::util::signal::Signal;
 
 pub(crate) struct RawGuard {
     lease: Lease,
     pub(super) client: ClientHandle,
-    /// `None` once the lock has been released.
-    watchdog: Option<Arc<WatchdogSlot>>,
+    /// The watchdog, and the guard's place in its client's count. `None` once the release begins.
+    held: Option<(Arc<WatchdogSlot>, Counted)>,
     /// A panic that began before the acquire did not interrupt the critical section.
     was_panicking: bool,
 }
@@ -76,7 +78,7 @@ impl RawGuard {
         Self {
             lease: Lease { state },
             client: client.clone(),
-            watchdog: Some(watchdog),
+            held: Some((watchdog, client.guards.add())),
             was_panicking: thread::panicking(),
         }
     }
@@ -109,13 +111,26 @@ impl RawGuard {
 
     /// Releases the lock, and records the `reason` why the run of a job has failed.
     pub(crate) fn unlock_with(mut self, reason: Option<String>) -> Result<()> {
-        let verdict = self.end_used(reason).send(None);
-        self.lease.delay_error(verdict.result)
+        let result = send_all([self.end_used(reason)]);
+        self.lease.delay_error(result)
+    }
+
+    /// Releases locks that were held together. There must be at least one.
+    pub(crate) fn unlock_all(mut guards: Vec<Self>) -> Result<()> {
+        let result = Self::release_all(&mut guards);
+        guards[0].lease.delay_error(result)
+    }
+
+    /// Ends every lease before it sends any script. A lease could otherwise expire while an earlier
+    /// release waits for the server, and would be recorded as a crash.
+    pub(super) fn release_all(guards: &mut [Self]) -> Result<()> {
+        let releases: Vec<_> = guards.iter_mut().map(|one| one.end_used(None)).collect();
+        send_all(releases)
     }
 
     /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
     pub(crate) fn rollback(mut self) -> Result<()> {
-        self.end_unused().send(None).result
+        send_all([self.end_unused()])
     }
 
     fn end_used(&mut self, reason: Option<String>) -> PendingRelease<'_> {
@@ -153,7 +168,7 @@ impl RawGuard {
 
     /// Tells the watchdog to stop, and returns it if there is one to join.
     fn stop_watchdog(&mut self) -> Option<Watchdog> {
-        let slot = self.watchdog.take().expect("a guard is released once");
+        let (slot, _) = self.held.take().expect("a guard is released once");
         if self.client.context.is_forked() {
             // The watchdog belongs to the parent, and its state may be locked forever.
             mem::forget((slot, self.lease.state.clone()));
@@ -188,8 +203,8 @@ impl RawGuard {
 
 impl Drop for RawGuard {
     fn drop(&mut self) {
-        if self.watchdog.is_some() {
-            self.end_used(None).send(None);
+        if self.held.is_some() {
+            let _ = send_all([self.end_used(None)]);
         }
     }
 }

@@ -46,6 +46,28 @@ impl RawGuard {
     }
 }
 
+/// Sends each of one client's `releases`, even after an error, and returns the most serious error.
+pub(in crate::raw) fn send_all<'a>(
+    releases: impl IntoIterator<Item = PendingRelease<'a>>,
+) -> Result<()> {
+    let mut errors = Vec::new();
+    let mut retrying = None;
+    for release in releases {
+        let client = &release.guard.client;
+        let has_expired = release.has_expired();
+        let verdict = release.send(None);
+        if verdict.follow_up == FollowUp::Retry && !has_expired {
+            retrying = Some(client);
+        }
+        errors.extend(verdict.result.err());
+    }
+    if let Some(client) = retrying {
+        client.await_retries_after_last_guard();
+    }
+    let worst = errors.into_iter().min_by_key(|error| !error.is_lost());
+    worst.map_or(Ok(()), Err)
+}
+
 impl PendingRelease<'_> {
     /// Frees the lock. Whatever is unfinished at `cutoff` is left to the background.
     pub(in crate::raw) fn send(mut self, cutoff: Option<Instant>) -> Verdict {
@@ -90,15 +112,19 @@ impl PendingRelease<'_> {
         verdict
     }
 
+    /// Whether the lease was lost and has run out. Its release is then not worth waiting for.
+    fn has_expired(&self) -> bool {
+        self.ended.is_err() && self.guard.lease.state.remaining().is_zero()
+    }
+
     /// Starts the budget that the join and the script share.
     ///
     /// It is empty if the server is known to be unresponsive, so that dropping many guards costs
-    /// only one timeout. A lost lease that is past its deadline is not worth a wait either.
+    /// only one timeout.
     fn budget(&self, cutoff: Option<Instant>) -> Budget {
         let backend = &self.guard.client.backend;
         let now = Instant::now();
-        let has_expired = self.ended.is_err() && self.guard.lease.state.remaining().is_zero();
-        if has_expired || backend.store().is_unresponsive(self.command.keys(), now) {
+        if self.has_expired() || backend.store().is_unresponsive(self.command.keys(), now) {
             return backend.budget().capped_at(now);
         }
         backend.budget().capped_at(cutoff)

@@ -99,11 +99,16 @@ fn head_keeps_its_position_if_it_outruns_the_release() -> TestResult {
     let withhold = |node| inject(node, "release", Action::Reject);
     let withheld: Vec<_> = redlock.nodes[1..].iter().map(withhold).collect();
     let yields = redlock.nodes[0].watch(is_yield);
-    drop(guard);
-    assert!(yields.wait_hits(2, TIMEOUT));
-    wait_for_queue(&redlock.nodes, 2);
-    assert_eq!(queue(&redlock.nodes[0]), tickets);
-    withheld.iter().for_each(RuleHandle::remove);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(yields.wait_hits(2, TIMEOUT));
+            wait_for_queue(&redlock.nodes, 2);
+            assert_eq!(queue(&redlock.nodes[0]), tickets);
+            withheld.iter().for_each(RuleHandle::remove);
+        });
+        // This waits until a quorum has the release.
+        drop(guard);
+    });
     assert_served_in_order(waiters);
     Ok(())
 }

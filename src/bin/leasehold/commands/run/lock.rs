@@ -3,11 +3,11 @@
 use std::thread;
 use std::time::Duration;
 
-use leasehold::__private::{Admission, Skip, begin, report_token};
+use leasehold::__private::{Admission, Skip, begin, report_token, unlock_both};
 use leasehold::connection::TopologyKind;
 use leasehold::{
-    Client, FencingToken, JobRun, Lease, LockOptions, LossReason, MultiMutex, Mutex, MutexGuard,
-    Predecessor, Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
+    Client, FencingToken, JobRun, Lease, LockOptions, MultiMutex, Mutex, MutexGuard, Predecessor,
+    Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
 };
 
 use crate::args::{CommonOptions, Lock, Once, WaitPolicy};
@@ -96,20 +96,7 @@ impl Guard {
         match self {
             Self::Mutex(guard) => guard.unlock(),
             Self::Read(guard) => guard.unlock(),
-            Self::Pair { write, mutex } => {
-                // The mutex can expire while the first release waits for the server, but by then
-                // the command has exited.
-                let was_held = mutex.check();
-                match (write.unlock(), mutex.unlock()) {
-                    (Err(e), _) if e.is_lost() => Err(e),
-                    (write, Err(e))
-                        if e.loss_reason().is_some_and(|r| r != LossReason::Revoked) =>
-                    {
-                        was_held.and(write)
-                    }
-                    (write, mutex) => mutex.and(write),
-                }
-            }
+            Self::Pair { write, mutex } => unlock_both(write, mutex),
             Self::Semaphore(guard) => guard.release(),
             Self::Job(run) => match failure {
                 None => run.complete(),

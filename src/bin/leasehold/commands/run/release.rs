@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
-use leasehold::__private::{keep_predecessor, record_crash};
+use leasehold::__private::{await_releases, keep_predecessor, record_crash};
 use leasehold::connection::TopologyKind;
 use leasehold::crossbeam_channel::{Receiver, after, bounded, select};
 use leasehold::{Client, ErrorKind};
@@ -80,31 +80,16 @@ pub(super) fn release(
     }
     let expiry = Instant::now() + guard.lease().remaining();
     let name = guard.lease().name().to_owned();
-    let earlier_errors = client.metrics().release_errors;
     let is_completion = code == 0 && matches!(guard, Guard::Job(_));
     let result = if is_completion {
         complete(guard, &name, signals)
     } else {
         guard.finish(Some(&reason))
     };
-    // `flush` alone cannot tell, because it also waits for a dead minority of Redlock nodes.
-    let is_retried = match &result {
-        Ok(()) => client.metrics().release_errors > earlier_errors,
-        Err(error) => error.kind() == ErrorKind::Quorum,
-    };
     match result {
-        _ if is_retried => {
-            if !await_release(client, &name, expiry, signals) {
-                report(&unreleased(&name, expiry));
-            }
-        }
-        Ok(()) => {
-            client.flush(match client.topology() {
-                // A release returns with a quorum, and may still be on its way to a distant node.
-                TopologyKind::Redlock => EXIT_GRACE,
-                // After a stall, a release is repeated in case the primary has been replaced.
-                _ => ROLLBACK_TIMEOUT,
-            });
+        Ok(()) => finish_release(client, &name, expiry, signals),
+        Err(error) if error.kind() == ErrorKind::Quorum => {
+            finish_release(client, &name, expiry, signals);
         }
         Err(error) if error.is_lost() || error.kind() == ErrorKind::Indeterminate => {
             if common.on_lost != OnLost::Ignore {
@@ -125,10 +110,23 @@ pub(super) fn release(
     code
 }
 
-/// Waits for the library's retries, which stop when this process exits. Returns `false` if the time
-/// runs out or a termination signal arrives first.
-fn await_release(client: &Client, name: &str, expiry: Instant, signals: &Signals) -> bool {
-    if client.flush(EXIT_GRACE) {
+/// Waits for what the library has left to the background, which stops when this process exits.
+fn finish_release(client: &Client, name: &str, expiry: Instant, signals: &Signals) {
+    if !await_retries(client, name, expiry, signals) {
+        report(&unreleased(name, expiry));
+        return;
+    }
+    client.flush(match client.topology() {
+        // A release returns with a quorum, and may still be on its way to a distant node.
+        TopologyKind::Redlock => EXIT_GRACE,
+        // After a stall, a release is repeated in case the primary has been replaced.
+        _ => ROLLBACK_TIMEOUT,
+    });
+}
+
+/// Returns `false` if the time runs out or a termination signal arrives before the server answers.
+fn await_retries(client: &Client, name: &str, expiry: Instant, signals: &Signals) -> bool {
+    if await_releases(client, EXIT_GRACE) {
         return true;
     }
     let start = Instant::now();
@@ -137,7 +135,7 @@ fn await_release(client: &Client, name: &str, expiry: Instant, signals: &Signals
         "the release of {name:?} is not confirmed yet; retrying for up to {}",
         rounded(timeout)
     ));
-    while !client.flush(SIGNAL_POLL_INTERVAL) {
+    while !await_releases(client, SIGNAL_POLL_INTERVAL) {
         if start.elapsed() >= timeout || signals.received.try_iter().any(Received::is_termination) {
             return false;
         }
