@@ -160,11 +160,15 @@ impl Failure {
         self.error.with_delivery(self.delivery)
     }
 
-    /// Stores this as the cause of an outage. Any earlier one is more informative than a
-    /// timeout, because the last attempts before a deadline get very little time.
+    /// Whether this should replace an earlier failure as the cause of an outage. A timeout should
+    /// not, because the last attempts before a deadline get very little time.
+    pub(crate) fn is_informative(&self) -> bool {
+        !matches!(self.cause, Cause::TimedOut | Cause::PoolBusy)
+    }
+
+    /// Stores this as the cause of an outage, unless the earlier one says more.
     pub(crate) fn record_in(&self, cause: &mut Option<Self>) {
-        let is_timeout = matches!(self.cause, Cause::TimedOut | Cause::PoolBusy);
-        if !is_timeout || cause.is_none() {
+        if self.is_informative() || cause.is_none() {
             *cause = Some(self.clone());
         }
     }

@@ -23,7 +23,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
 use super::request::Acquisition;
-use crate::error::Error;
+use crate::backend::Failure;
 use crate::options::LeaseOptions;
 use crate::protocol::{Busy, Identity};
 
@@ -57,18 +57,33 @@ impl Queue {
     }
 }
 
+/// Makes a waiter the head. It carries the lock if that is handed off.
+pub(super) type Promotion = Option<Acquisition>;
+
 struct LocalWaiter {
     options: LeaseOptions,
     identity: Identity,
-    /// Makes this waiter the head, with the lock if it is handed off.
-    promote: Sender<Option<Acquisition>>,
+    promote: Sender<Promotion>,
 }
 
 /// An uninterrupted series of failed requests.
 #[derive(Clone)]
 pub(super) struct Outage {
     pub(super) since: Instant,
-    pub(super) error: Error,
+    /// When it begins to count toward a caller's limit. A restart quarantine moves this, because it
+    /// has a known end and is worth waiting for.
+    pub(super) counts_from: Instant,
+    pub(super) failure: Failure,
+}
+
+impl Outage {
+    pub(super) fn new(failure: Failure, now: Instant) -> Self {
+        Self {
+            since: now,
+            counts_from: now,
+            failure,
+        }
+    }
 }
 
 /// A thread's turn to acquire the lock.
@@ -77,8 +92,6 @@ pub(super) struct Turn {
     pub(super) head: Option<QueueHead>,
     /// The lock, if the previous thread handed it off.
     pub(super) handoff: Option<Acquisition>,
-    /// Whether the call has already found the lock busy, so its acquisition counts as contended.
-    pub(super) has_waited: bool,
 }
 
 /// A thread's place behind the head of a queue.
@@ -91,9 +104,9 @@ pub(super) struct Position {
     key: Arc<str>,
     joined_at: Instant,
     /// Identifies the thread's entry in the queue.
-    promote: Sender<Option<Acquisition>>,
+    promote: Sender<Promotion>,
     /// Receives a message when the thread becomes the head, with the lock if it is handed off.
-    pub(super) promoted: Receiver<Option<Acquisition>>,
+    pub(super) promoted: Receiver<Promotion>,
 }
 
 /// The head position of a queue. Dropping it promotes the next thread.
@@ -204,7 +217,6 @@ impl Position {
         Turn {
             head: Some(self.queues.head(&self.key)),
             handoff,
-            has_waited: self.has_seen_contention(),
         }
     }
 
@@ -242,14 +254,7 @@ impl Turn {
         Self {
             head: None,
             handoff: None,
-            has_waited: false,
         }
-    }
-
-    /// Returns the outage that the previous head ran into.
-    pub(super) fn outage(&self) -> Option<Outage> {
-        let head = self.head.as_ref()?;
-        head.queues.as_ref()?.outage(&head.key)
     }
 
     /// Shares the outcome of a request with the other threads that want the lock.

@@ -15,13 +15,13 @@ use std::time::Instant;
 
 use uuid::Uuid;
 
-use super::call::{Call, SET_IS_BUSY};
+use super::call::Call;
 use super::cutoff::hurried;
+use super::last_seen::Obstacle;
 use super::lock::RawLock;
-use super::retry::Retry;
 use super::waiter::Waiter;
 use crate::backend::Failure;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{Inspect, Keys, Mode, MutexSpec};
 use crate::raw::deadlock::{self, Deadlock};
@@ -39,13 +39,10 @@ pub(crate) fn lock_any(locks: &[RawLock], wait: &Wait) -> Result<RawGuard> {
         .collect::<Result<Vec<_>>>()?;
     let first = &locks[0];
     first.run(first.start(&members[0], wait), |call| {
-        let mut attempt = call.clone();
-        attempt.deadline.is_immediate = true;
         let search = Search {
             first,
             members,
             call,
-            attempt,
         };
         search
             .run()
@@ -59,8 +56,6 @@ struct Search<'a> {
     first: &'a RawLock,
     members: Vec<AcquireRequest>,
     call: &'a Call,
-    /// A copy of `call` that does not wait, with which every round tries the members.
-    attempt: Call,
 }
 
 impl Search<'_> {
@@ -72,43 +67,31 @@ impl Search<'_> {
             return Err(call.deadlock_error(Deadlock::AlreadyHeld));
         }
         if call.deadline.is_immediate {
-            return self.poll(false);
+            return self.poll();
         }
 
         let gate = self.gate_keys();
         match self.try_unless_awaited(&gate) {
-            Ok(Some(guard)) => Ok(guard),
-            Ok(None) => {
-                if call.deadline.has_passed(Instant::now()) {
-                    return Err(self.busy_error());
-                }
-                self.wait_at_gate(gate, true)
-            }
-            Err(error) => {
-                if !error.is_retryable() || call.deadline.has_passed(Instant::now()) {
-                    return Err(error);
-                }
-                // The wait at the gate retries during an outage, as any acquire does.
-                self.wait_at_gate(gate, false)
-            }
+            Ok(Some(guard)) => return Ok(guard),
+            Ok(None) => call.on_busy(Obstacle::Set),
+            // The wait at the gate retries during an outage, as any acquire does.
+            Err(failure) => call.on_failure(failure)?,
+        };
+        if call.deadline.has_passed(Instant::now()) {
+            return Err(call.give_up().error);
         }
+
+        let mut gate = self.enter_gate(gate)?;
+        let result = self.poll();
+        // If this fails, the gate is released in the background or expires.
+        gate.end_unused().send(Some(hurried(call.cutoff.get())));
+        result
     }
 
     fn gate_keys(&self) -> Arc<Keys> {
         let members = self.members.iter();
         let keys: Vec<_> = members.map(|member| member.keys.clone()).collect();
         Arc::new(keys[0].gate(&Keys::set_id(&keys)))
-    }
-
-    /// Queues for the gate, and polls the members while holding it. `has_waited` says whether the
-    /// call has already found the set busy, in which case its acquisition counts as contended.
-    fn wait_at_gate(&self, keys: Arc<Keys>, has_waited: bool) -> Result<RawGuard> {
-        let mut gate = self.enter_gate(keys)?;
-        let result = self.poll(has_waited);
-        // If this fails, the gate is released in the background or expires.
-        let cutoff = hurried(self.call.cutoff.get());
-        gate.end_unused().send(Some(cutoff));
-        result
     }
 
     /// Returns the members that the current thread does not hold.
@@ -123,12 +106,12 @@ impl Search<'_> {
 
     /// Tries each member once, unless that would overtake a caller at the `gate`. Returns `None` if
     /// there is such a caller, or if every member is busy.
-    fn try_unless_awaited(&self, gate: &Arc<Keys>) -> Result<Option<RawGuard>> {
+    fn try_unless_awaited(&self, gate: &Arc<Keys>) -> Result<Option<RawGuard>, Failure> {
         let backend = &self.first.client.backend;
         let budget = backend.budget().capped_at(self.call.cutoff.get());
         if backend.store().is_idle(&Inspect(gate.clone()), budget)? {
             self.call.cutoff.extend(Instant::now());
-            Ok(self.try_each(false)?)
+            self.try_each()
         } else {
             Ok(None)
         }
@@ -154,13 +137,16 @@ impl Search<'_> {
         match first.acquire(request, MutexSpec, Queueing::Server, self.call, ended) {
             Ok(Admission::Granted(gate)) => Ok(gate),
             // The application does not know of the gate, so the error describes the set.
-            Err(error) if error.is_busy() => Err(self.busy_error()),
+            Err(error) if error.is_busy() => {
+                self.call.on_busy(Obstacle::Set);
+                Err(self.call.give_up().error)
+            }
             Err(error) => Err(error),
         }
     }
 
     /// Tries the members in rounds, until one is granted or the caller gives up.
-    fn poll(&self, has_waited: bool) -> Result<RawGuard> {
+    fn poll(&self) -> Result<RawGuard> {
         let client = &self.first.client;
         let keys = &self.members[0].keys;
         let notice = &self.call.notice;
@@ -171,35 +157,32 @@ impl Search<'_> {
                 None => interval,
             }
         };
-        let attempt = |was_busy: bool| {
-            let guard = self.try_each(has_waited || was_busy)?;
+        let attempt = || {
+            let guard = self.try_each()?;
             if guard.is_none() {
-                notice.on_busy(Instant::now());
-                notice.emit_if_due(client, keys, || SET_IS_BUSY.into());
+                notice.emit_if_due(client, keys, || Obstacle::Set.describe());
             }
             Ok(guard)
         };
-        let retry = Retry::new(client, keys, self.call);
-        retry.poll(pause, || self.busy_error(), attempt)
+        self.call.poll(client, keys, Obstacle::Set, pause, attempt)
     }
 
     /// Makes one attempt per member without joining its queue. Returns `None` if all are busy.
-    fn try_each(&self, has_waited: bool) -> Result<Option<RawGuard>, Failure> {
+    fn try_each(&self) -> Result<Option<RawGuard>, Failure> {
         let client = &self.first.client;
         let deadline = self.call.deadline;
-        let attempt = &self.attempt;
-        let turn = Turn {
-            has_waited,
-            ..Turn::unqueued()
-        };
+        let turn = Turn::unqueued();
         // The members are shuffled. In a fixed order, the busy ones would gather at the front, and
         // a broken resource that is released quickly would get every caller. Starting at a random
         // point in that order would still lead through long runs of busy members.
         let mut members: Vec<_> = self.candidates().collect();
         members.sort_by_cached_key(|_| Uuid::new_v4());
         for member in members {
+            // One busy member does not make the set busy, so the attempt gets a copy of the call.
+            let mut attempt = self.call.clone();
+            attempt.deadline.is_immediate = true;
             attempt.check_cancelled()?;
-            match Waiter::new(client, member, MutexSpec, attempt, &turn).run() {
+            match Waiter::new(client, member, MutexSpec, &attempt, &turn).run() {
                 Ok(Admission::Granted(acquisition)) => {
                     let request = member.clone();
                     let ended = Arc::default();
@@ -215,9 +198,5 @@ impl Search<'_> {
             }
         }
         Ok(None)
-    }
-
-    fn busy_error(&self) -> Error {
-        self.call.busy_error(SET_IS_BUSY)
     }
 }

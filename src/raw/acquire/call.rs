@@ -1,33 +1,36 @@
 //! One blocking call: when it gives up, what cancels it, and the errors that say so.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Select};
+use crossbeam_channel::{Receiver, Select, never};
 
 use super::cutoff::Cutoff;
 use super::deadline::Deadline;
+use super::last_seen::{LastSeen, Obstacle};
 use super::missing_ttl::MissingTtls;
 use super::notice::Notice;
-use crate::error::{Error, ErrorKind, Result};
+use super::wait_state::{Action, Setback, WaitState};
+use crate::backend::{Cause, Failure};
+use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::Mode;
+use crate::protocol::{Keys, Mode};
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock::{self, Deadlock, LockId, Waiting};
 use crate::raw::exit_state::Unfinished;
+use crate::telemetry::{Event, EventKind};
 use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
-
-pub(super) const CONTENDED_LOCALLY: &str = "another thread of this process holds it or is waiting";
-pub(super) const SET_IS_BUSY: &str = "every mutex of its set is held or has earlier waiters";
 
 /// The state of one call by the application, which may wait for several locks in turn.
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) deadline: Deadline,
     pub(super) cutoff: Rc<Cutoff>,
+    pub(super) seen: RefCell<LastSeen>,
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
     pub(super) notice: Notice,
@@ -70,6 +73,7 @@ impl Call {
                 &deadline,
                 client.backend.config.timeouts.total(),
             )),
+            seen: RefCell::default(),
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),
             missing_ttls: Rc::default(),
@@ -118,16 +122,84 @@ impl Call {
         }
     }
 
-    /// Returns the error for a lock that is still busy when the caller stops waiting.
-    pub(super) fn busy_error(&self, cause: &str) -> Error {
-        if self.deadline.is_immediate {
-            return Error::new(ErrorKind::WouldBlock, cause);
+    pub(super) fn on_busy(&self, obstacle: Obstacle) -> Setback {
+        self.seen.borrow_mut().on_busy(obstacle);
+        self.notice.on_busy(Instant::now());
+        Setback::Busy
+    }
+
+    /// Records and classifies a failed attempt. Returns an error only if retrying cannot help.
+    pub(super) fn on_failure(&self, failure: Failure) -> Result<Setback> {
+        if !failure.is_transient() {
+            return Err(failure.error);
         }
-        let waited = self.deadline.started_at.elapsed();
-        Error::new(
-            ErrorKind::TimedOut,
-            format!("not acquired within {waited:.1?}: {cause}"),
-        )
+        let setback = match (failure.delivery, &failure.cause) {
+            (Delivery::NotApplied, _) => Setback::Rejected,
+            (Delivery::MaybeApplied, Cause::Disconnected) => Setback::Disconnected,
+            (Delivery::MaybeApplied, _) => Setback::Indeterminate,
+        };
+        self.seen.borrow_mut().on_failure(failure, Instant::now());
+        Ok(setback)
+    }
+
+    pub(super) fn is_in_outage(&self) -> bool {
+        self.seen.borrow().outage().is_some()
+    }
+
+    pub(super) fn give_up_at(&self) -> Option<Instant> {
+        self.seen.borrow().give_up_at(&self.deadline)
+    }
+
+    pub(super) fn give_up(&self) -> Failure {
+        self.seen.borrow().give_up(&self.deadline)
+    }
+
+    /// Emits `AcquireRetrying` if there is an outage.
+    pub(super) fn report_outage(&self, client: &ClientInner, keys: &Keys) {
+        if let Some(outage) = self.seen.borrow().outage() {
+            let error = outage.failure.error.clone().or_about(keys.subject());
+            let outage = outage.since.elapsed();
+            client.context.telemetry.emit(Event {
+                name: keys.name.clone(),
+                fencing_token: None,
+                kind: EventKind::AcquireRetrying { outage, error },
+            });
+        }
+    }
+
+    /// Repeats `attempt` until it returns `Some`, for a wait that gets no notifications. The last
+    /// attempt is made at the deadline.
+    ///
+    /// - `attempt` returns `None` if `obstacle` is in its way. If it fails, it must roll itself
+    ///   back, so its failure counts as not applied.
+    /// - `pause` maps the time spent so far to the pause after an attempt that returned `None`.
+    pub(super) fn poll<T>(
+        &self,
+        client: &ClientInner,
+        keys: &Keys,
+        obstacle: Obstacle,
+        pause: impl Fn(Duration) -> Duration,
+        mut attempt: impl FnMut() -> Result<Option<T>, Failure>,
+    ) -> Result<T> {
+        let start = Instant::now();
+        let mut state = WaitState::new(self.deadline);
+        loop {
+            let setback = match attempt() {
+                Ok(Some(output)) => return Ok(output),
+                Ok(None) => self.on_busy(obstacle.clone()),
+                Err(failure) => self.on_failure(failure.with_delivery(Delivery::NotApplied))?,
+            };
+            let delay = match state.on(setback, self.give_up_at(), Instant::now()) {
+                Action::GiveUp => return Err(self.give_up().error),
+                Action::Pause(limit) if setback == Setback::Busy => {
+                    limit.min(pause(start.elapsed()))
+                }
+                Action::Pause(backoff) | Action::Restart(backoff) => backoff,
+                Action::RestartNow => Duration::ZERO,
+            };
+            self.report_outage(client, keys);
+            self.recv(&never::<()>(), Some(Instant::now() + delay))?;
+        }
     }
 
     /// Fails if the current thread holds `lock`, unless the call has a timeout.
@@ -162,7 +234,7 @@ impl Call {
             Deadlock::Cycle => "waiting would create a cycle among the threads of this process",
         };
         if self.deadline.is_immediate {
-            self.busy_error(message).with_hint("drop its guard first")
+            Error::new(ErrorKind::WouldBlock, message).with_hint("drop its guard first")
         } else {
             Error::new(ErrorKind::Deadlock, message)
         }
@@ -175,8 +247,6 @@ fn cancelled() -> Error {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::Client;
 

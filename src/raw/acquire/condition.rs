@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use super::last_seen::Obstacle;
 use super::lock::RawLock;
-use super::retry::Retry;
 use crate::backend::Budget;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::Result;
 use crate::protocol::Mode;
 use crate::wait::Wait;
 
@@ -23,13 +23,12 @@ impl RawLock {
         let call = self.start(&self.request(Mode::Exclusive)?, wait);
         let keys = self.keys()?;
         let result = self.run(call, |call| {
-            let attempt = |_| {
+            let attempt = || {
                 call.check_cancelled()?;
                 let budget = self.client.backend.budget().capped_at(call.cutoff.get());
                 Ok(attempt(budget)?)
             };
-            let busy = || still_waiting(call.deadline.is_immediate);
-            Retry::new(&self.client, &keys, call).poll(backoff, busy, attempt)
+            call.poll(&self.client, &keys, Obstacle::Condition, backoff, attempt)
         });
         result.map_err(|error| error.or_about(self.subject()))
     }
@@ -38,15 +37,6 @@ impl RawLock {
 /// Returns the delay before the next poll. Each delay doubles the time spent waiting so far.
 fn backoff(waited: Duration) -> Duration {
     waited.clamp(MIN_DELAY, MAX_DELAY)
-}
-
-fn still_waiting(is_immediate: bool) -> Error {
-    let kind = if is_immediate {
-        ErrorKind::WouldBlock
-    } else {
-        ErrorKind::TimedOut
-    };
-    Error::new(kind, "the condition still holds").with_hint("wait longer")
 }
 
 #[cfg(test)]

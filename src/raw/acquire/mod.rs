@@ -13,7 +13,9 @@
 //! 3. The grant becomes a guard. If that is still alive a moment later, a watchdog is spawned.
 //!
 //! `multi` and `any` repeat these steps for a set of mutexes. `condition` waits for a shared value
-//! to change, without any lock. All of them leave it to `retry` to decide what a failure means.
+//! to change, without any lock. All of them record what they learn in `last_seen`, which chooses
+//! the error, and they stop waiting for an unresponsive server at the `cutoff`.
+//!
 //! A call that finds its lock busy for long says so through its `notice`, and `missing_ttl` ends
 //! the wait for a key that would never expire.
 
@@ -24,11 +26,11 @@ mod call;
 mod condition;
 mod cutoff;
 mod deadline;
+mod last_seen;
 mod lock;
 mod missing_ttl;
 mod multi;
 mod notice;
-mod retry;
 mod turn;
 mod wait_state;
 mod waiter;

@@ -73,6 +73,8 @@ impl RawMultiGuard {
 
     /// Acquires one more lock, and checks that the earlier ones are still held.
     fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
+        // What the call has seen so far concerns the earlier locks.
+        call.seen.take();
         let ended = self.ended.clone();
         match lock.acquire(request, MutexSpec, Queueing::Server, call, ended) {
             Ok(Admission::Granted(guard)) => {

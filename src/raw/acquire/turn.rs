@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use super::call::{CONTENDED_LOCALLY, Call};
-use super::waiter::describe_busy;
+use super::call::Call;
+use super::last_seen::Obstacle;
 use crate::error::Result;
 use crate::raw::client::ClientInner;
-use crate::raw::local_queue::{Position, Status, Turn};
-use crate::raw::request::{AcquireRequest, Acquisition};
+use crate::raw::local_queue::{Position, Promotion, Status, Turn};
+use crate::raw::request::AcquireRequest;
 
 /// Blocks until the current thread is the head of the lock's local queue, or has no time to wait.
 pub(super) fn wait_for_turn(
@@ -21,7 +21,7 @@ pub(super) fn wait_for_turn(
         return Ok(turn);
     }
     if call.deadline.is_immediate {
-        return overtake(client, request, call, false);
+        return overtake(client, request, call);
     }
     let lock = client.lock_id(&request.keys);
     let now = client.context.clock.now();
@@ -29,41 +29,35 @@ pub(super) fn wait_for_turn(
     let identity = client.identity(options);
     let position = client.local_queues.join(key, options.clone(), identity);
     call.notice.on_busy(Instant::now());
-    let error = match wait_for_promotion(client, request, &position, call) {
-        Ok(handoff) => return Ok(position.into_turn(handoff)),
-        Err(error) => error,
-    };
-    let has_seen_contention = position.has_seen_contention();
+    let promotion = wait_for_promotion(client, request, &position, call);
+    call.seen.borrow_mut().was_busy |= position.has_seen_contention();
+    if let Ok(Some(handoff)) = promotion {
+        // The outage of the previous head continues, rather than starting over for each thread.
+        if let Some(outage) = client.local_queues.outage(key) {
+            call.seen.borrow_mut().on_outage(outage);
+        }
+        return Ok(position.into_turn(handoff));
+    }
     // If the lock was handed off just as the wait ended, the call succeeds after all. The previous
     // holder has sent no release, so only this thread can free the lock.
     if let Some(turn) = position.leave() {
         return Ok(turn);
     }
-    if error.is_busy() {
-        return overtake(client, request, call, has_seen_contention);
-    }
-    Err(error)
+    promotion.and_then(|_| overtake(client, request, call))
 }
 
 /// Lets a call that has no time to wait make an attempt of its own, unless the lock is known to be
 /// busy. A thread ahead of it proves nothing, because that may be waiting for an unresponsive
 /// server, with a timeout of its own.
-fn overtake(
-    client: &ClientInner,
-    request: &AcquireRequest,
-    call: &Call,
-    has_waited: bool,
-) -> Result<Turn> {
+fn overtake(client: &ClientInner, request: &AcquireRequest, call: &Call) -> Result<Turn> {
     if client.local_queues.is_busy(&request.keys.lock) {
-        return Err(call.busy_error(CONTENDED_LOCALLY));
+        call.on_busy(Obstacle::OtherThread);
+        return Err(call.give_up().error);
     }
-    Ok(Turn {
-        has_waited,
-        ..Turn::unqueued()
-    })
+    Ok(Turn::unqueued())
 }
 
-/// Blocks until the thread becomes the head, and returns the lock if it was handed off.
+/// Blocks until the thread becomes the head. Returns `None` if the deadline passes first.
 ///
 /// The thread sends no requests while it waits, so it learns of an outage from the head.
 fn wait_for_promotion(
@@ -71,30 +65,33 @@ fn wait_for_promotion(
     request: &AcquireRequest,
     position: &Position,
     call: &Call,
-) -> Result<Option<Acquisition>> {
+) -> Result<Option<Promotion>> {
     // Of the threads that wait for one lock, only one gets its event logged. That need not be the
     // head, so each of them names the holder that the server has reported to the head.
     let reason = || match client.local_queues.status(&request.keys.lock) {
-        Some(Status::Refused(busy)) => describe_busy(&busy, request),
-        _ => CONTENDED_LOCALLY.into(),
+        Some(Status::Refused(busy)) => Obstacle::Refusal(busy, request.mode).describe(),
+        _ => Obstacle::OtherThread.describe(),
     };
     loop {
         let now = Instant::now();
         let outage = client.local_queues.outage(&request.keys.lock);
         // Nothing wakes this thread when an outage begins, so it assumes that one begins now.
-        let since = outage.as_ref().map_or(now, |outage| outage.since);
+        let since = outage.as_ref().map_or(now, |outage| outage.counts_from);
         let give_up_at = call.deadline.during_outage(since, true);
         let wake_at = give_up_at.into_iter().chain(call.notice.due()).min();
         if let Some(handoff) = call.recv(&position.promoted, wake_at)? {
-            return Ok(handoff);
+            return Ok(Some(handoff));
         }
         // `now` is deliberately the time before the sleep. An outage may have ended since then, or
         // never have begun, so a limit that was reached while sleeping is computed again first.
-        if give_up_at.is_some_and(|at| at <= now) {
-            return Err(match outage {
-                Some(outage) if !call.deadline.has_passed(now) => outage.error,
-                _ => call.busy_error(CONTENDED_LOCALLY),
-            });
+        if call.deadline.has_passed(now) {
+            return Ok(None);
+        }
+        if let Some(outage) = outage
+            && give_up_at.is_some_and(|at| at <= now)
+        {
+            call.seen.borrow_mut().on_outage(outage);
+            return Err(call.give_up().error);
         }
         call.notice.emit_if_due(client, &request.keys, reason);
     }

@@ -14,35 +14,34 @@
 //! later. The waiter removes whatever an owner ID has left with a *rollback*, and never uses that
 //! ID again. It keeps its ID after a refusal, and after a request that is known not to have run.
 //!
-//! Two fields decide what the rollback has to do. `delivery` says whether any request of the owner
-//! ID may have left something. `retry.outage` is set during an *outage*, which lasts from a
-//! transient failure, such as a timeout, until the server next refuses the lock as busy.
+//! Two things decide what the rollback has to do. `delivery` says whether any request of the owner
+//! ID may have left something. An *outage* lasts from a transient failure, such as a timeout, until
+//! the server next refuses the lock as busy.
 //!
-//! | `delivery` | `retry.outage` | The server may have | The rollback is |
+//! | `delivery` | Outage | The server may have | The rollback is |
 //! |---|---|---|---|
 //! | `NotApplied` | Any | Nothing | Skipped |
-//! | `MaybeApplied` | `None` | A grant, or a place in the queue | Sent once, unless it fails |
-//! | `MaybeApplied` | `Some` | Those, or a request that has yet to arrive | Repeated in the background |
+//! | `MaybeApplied` | No | A grant, or a place in the queue | Sent once, unless it fails |
+//! | `MaybeApplied` | Yes | Those, or a request that has yet to arrive | Repeated in the background |
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::blocked_claim::{BlockedClaim, awaits_only_a_release};
-use super::call::{CONTENDED_LOCALLY, Call, SET_IS_BUSY};
+use super::call::Call;
 use super::cutoff::hurried;
-use super::retry::Retry;
-use super::wait_state::{Action, Setback};
+use super::last_seen::Obstacle;
+use super::wait_state::{Action, Setback, WaitState};
 use crate::backend::{
     Acquirer, Budget, Failure, FollowUp, Hazard, Notifications, Origin, Wakeup, follow_up,
 };
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
-    Acquire, AcquireReply, AcquireSpec, Busy, Cleanup, Grant, Holder, Mode, Occupant, Owner,
-    Rollback,
+    Acquire, AcquireReply, AcquireSpec, Busy, Cleanup, Grant, Mode, Occupant, Owner, Rollback,
 };
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
-use crate::raw::local_queue::{Outage, Status, Turn};
+use crate::raw::local_queue::{Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::timing::FAST_POLL_INTERVAL;
 use crate::util::clock::BootTime;
@@ -55,15 +54,13 @@ pub(super) struct Waiter<'a, S: AcquireSpec> {
     /// The call's cutoff when this waiter began. Later answers buy time only for other mutexes.
     cutoff: Option<Instant>,
     command: Acquire<S>,
-    retry: Retry<'a>,
+    state: WaitState,
     acquirer: Box<dyn Acquirer<S> + 'a>,
     /// `None` if the caller does not wait, and so does not join the queue.
     notifications: Option<Notifications>,
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
     blocked_claim: BlockedClaim<'a>,
-    /// The server's latest refusal. It is stale during an outage.
-    last_busy: Option<Busy>,
     deadlock_edge: Option<deadlock::Edge>,
 }
 
@@ -73,6 +70,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         let result = self.repeat_attempts();
         if result.is_ok() {
             self.call.missing_ttls.forget(&self.request.keys);
+            self.call.seen.borrow_mut().on_grant();
             self.turn.report(Status::Held);
         } else {
             // Without a rollback, a grant whose reply was lost would keep everybody out for a TTL.
@@ -128,11 +126,12 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             self.recv(Instant::now() + pause)?;
             return Ok(());
         }
-        let action = self.retry.state.on(setback, Instant::now());
+        let call = self.call;
+        let action = self.state.on(setback, call.give_up_at(), Instant::now());
         // The threads that wait behind this one never contact the server, so they learn of an
         // outage from us. Otherwise, each would begin to count it only when its turn came.
-        if let Some(outage) = self.outage() {
-            self.turn.report(Status::Failing(outage));
+        if let Some(outage) = call.seen.borrow().outage() {
+            self.turn.report(Status::Failing(outage.clone()));
         }
         let delay = match action {
             Action::Pause(delay) => delay,
@@ -144,16 +143,16 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
                 self.restart();
                 return Ok(());
             }
-            Action::GiveUp(reason) => return Err(self.retry.give_up(reason, || self.busy_error())),
+            Action::GiveUp => return Err(call.give_up()),
         };
-        self.retry.report_outage();
+        call.report_outage(self.client, &self.request.keys);
         let wakeup = self.sleep(delay)?;
         // A notified waiter is likely to get the lock, so its attempt may use a pooled connection.
         self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
-        match self.retry.state.expired(Instant::now()) {
-            Some(reason) => Err(self.retry.give_up(reason, || self.busy_error())),
-            None => Ok(()),
+        if call.deadline.has_passed(Instant::now()) {
+            return Err(call.give_up());
         }
+        Ok(())
     }
 
     /// Accepts a grant, unless its reply took most of the TTL.
@@ -170,7 +169,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             return Err(Failure::maybe_applied(error));
         }
         let who = (self.command.owner, self.command.identity.clone());
-        let was_busy = self.retry.state.was_busy;
+        let was_busy = self.call.seen.borrow().was_busy;
         let acquisition = Acquisition::new(self.request, who, grant, round_trip, was_busy);
         Ok(acquisition)
     }
@@ -204,13 +203,12 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         if self.notifications.is_some() || self.acquirer.refusal_needs_rollback() {
             self.delivery = Delivery::MaybeApplied;
         }
-        let setback = self.retry.on_busy();
+        let refusal = Obstacle::Refusal(busy.clone(), self.request.mode);
+        let setback = self.call.on_busy(refusal);
         let keys = &self.request.keys;
         self.call.missing_ttls.check(keys, &busy, Instant::now())?;
         self.command.spec.on_busy(&busy);
-        self.call.notice.on_busy(Instant::now());
-        self.turn.report(Status::Refused(busy.clone()));
-        self.last_busy = Some(busy);
+        self.turn.report(Status::Refused(busy));
         self.check_deadlock()?;
         Ok(setback)
     }
@@ -219,7 +217,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
         // A request that was never sent does not undo what an earlier one has left.
         self.delivery = self.delivery.max(failure.delivery);
-        self.retry.on_failure(failure)
+        self.call.on_failure(failure)
     }
 
     pub(super) fn new(
@@ -235,9 +233,6 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         let subscription = &client.backend.subscription;
         // Register before the first attempt, because a notification can overtake its reply.
         let notifications = waits.then(|| subscription.register(owner));
-        let mut retry = Retry::new(client, &request.keys, call);
-        retry.state.was_busy = turn.has_waited;
-        retry.state.unavailable_since = turn.outage().map(|outage| outage.since);
         Self {
             client,
             request,
@@ -255,12 +250,11 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
                 is_poll: false,
                 spec,
             },
-            retry,
+            state: WaitState::new(call.deadline),
             acquirer: client.backend.acquirer(waits),
             notifications,
             delivery: Delivery::NotApplied,
             blocked_claim: BlockedClaim::new(&client.backend, request),
-            last_busy: None,
             deadlock_edge: None,
         }
     }
@@ -277,11 +271,8 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         Ok(())
     }
 
-    /// Returns the outage to report to the threads behind this one.
-    fn outage(&self) -> Option<Outage> {
-        let since = self.retry.state.outage_start()?;
-        let error = self.retry.outage.as_ref()?.error.clone();
-        Some(Outage { since, error })
+    fn refusal(&self) -> Option<Busy> {
+        self.call.seen.borrow().refusal().cloned()
     }
 
     /// Sleeps for at most `delay`. Returns `Next` only after preparing a blocked claim.
@@ -291,7 +282,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     fn sleep(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
         let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
         let until = Instant::now() + self.shorten(delay, is_subscribed);
-        let mut wakeup = if self.last_busy.as_ref().is_some_and(awaits_only_a_release) {
+        let mut wakeup = if self.refusal().as_ref().is_some_and(awaits_only_a_release) {
             Some(Wakeup::Next)
         } else {
             self.recv(until)?
@@ -305,7 +296,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
     fn prepare_to_block(&mut self) -> bool {
         let budget = self.budget().capped_at(self.call.deadline.at);
-        self.retry.outage.is_none() && self.blocked_claim.prepare(&mut *self.acquirer, budget)
+        !self.call.is_in_outage() && self.blocked_claim.prepare(&mut *self.acquirer, budget)
     }
 
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
@@ -314,7 +305,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             delay = delay.min(expiry);
         }
         // Only a poll can discover a release without a subscription, or one by another library.
-        if (!is_subscribed || self.awaits_another_library()) && self.retry.outage.is_none() {
+        if (!is_subscribed || self.awaits_another_library()) && !self.call.is_in_outage() {
             delay = delay.min(FAST_POLL_INTERVAL);
         }
         delay
@@ -322,7 +313,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
 
     /// Whether this waiter depends on another library's release or `EXPIRE`, which notify nobody.
     fn awaits_another_library(&self) -> bool {
-        self.last_busy.as_ref().is_some_and(|busy| {
+        self.refusal().is_some_and(|busy| {
             let is_foreign =
                 self.request.mode == Mode::Exclusive && busy.occupant == Some(Occupant::Anonymous);
             (is_foreign && busy.is_head) || busy.lacks_ttl()
@@ -340,13 +331,18 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         // The `Waiting` event interrupts the pause without causing a poll. During an outage, the
         // last reply is stale, so the event is left until the server refuses the lock again.
         if let Some(due) = self.call.notice.due()
-            && let Some(busy) = &self.last_busy
+            && let Some(busy) = self.refusal()
             && due < until
-            && self.retry.outage.is_none()
         {
             first = self.call.recv(wakeups, Some(due))?;
             let keys = &self.request.keys;
-            let reason = || describe_busy(busy, self.request);
+            // Whoever holds the gate of `lock_any` is only an earlier waiter.
+            let obstacle = if self.request.is_internal {
+                Obstacle::Set
+            } else {
+                Obstacle::Refusal(busy, self.request.mode)
+            };
+            let reason = || obstacle.describe();
             self.call.notice.emit_if_due(self.client, keys, reason);
         }
         if first.is_none() {
@@ -360,10 +356,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     /// Returns when to poll for the end of the current lease or cooldown, which the server does not
     /// announce. That time is unknown after a failure.
     fn time_until_expiry(&self) -> Option<Duration> {
-        if self.retry.outage.is_some() {
-            return None;
-        }
-        let busy = self.last_busy.as_ref()?;
+        let busy = self.refusal()?;
         let expiry = busy.expires_in.checked_add(Duration::from_millis(1))?;
         // Only the head can get the lock, so a short lease must not make the whole queue poll fast.
         if busy.is_head {
@@ -414,7 +407,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         // 3. The request arrives, and the server grants the lock.
         //
         // Nobody would release that lock, so the background worker repeats the rollback later.
-        let hazard = if self.retry.outage.is_some() {
+        let hazard = if self.call.is_in_outage() {
             Hazard::LateAcquire
         } else {
             Hazard::None
@@ -437,46 +430,11 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     /// cancelled caller does not want to wait.
     fn rollback_budget(&self) -> Budget {
         let budget = self.client.backend.budget();
-        if self.retry.outage.is_some() || self.call.check_cancelled().is_err() {
+        if self.call.is_in_outage() || self.call.check_cancelled().is_err() {
             budget.capped_at(hurried(self.cutoff))
         } else {
             budget.capped_at(self.cutoff)
         }
-    }
-
-    fn busy_error(&self) -> Error {
-        let Some(busy) = &self.last_busy else {
-            return self.call.busy_error(CONTENDED_LOCALLY);
-        };
-        let error = self.call.busy_error(&describe_busy(busy, self.request));
-        match busy.occupant {
-            Some(Occupant::Cooldown) => error.with_hint(None),
-            _ => error,
-        }
-    }
-}
-
-/// Says what stands between `request` and its lock.
-pub(super) fn describe_busy(busy: &Busy, request: &AcquireRequest) -> String {
-    // Whoever holds the gate of `lock_any` is only an earlier waiter.
-    if request.is_internal {
-        return SET_IS_BUSY.into();
-    }
-    if busy.lacks_ttl() {
-        return "its key has no TTL".into();
-    }
-    let left = busy.expires_in;
-    match (&busy.occupant, request.mode) {
-        (Some(Occupant::Holder(Holder { identity, .. })), _) => {
-            format!("held by {identity} with {left:.0?} left on its lease")
-        }
-        (Some(Occupant::Cooldown), _) => format!("in cooldown for another {left:.0?}"),
-        (Some(Occupant::Reserved), _) => "reserved for the next waiter".into(),
-        (Some(Occupant::Anonymous), Mode::Exclusive) => "held through another library".into(),
-        (None, Mode::Exclusive) => "contended".into(),
-        (_, Mode::Read) => "a writer holds it or is waiting for it".into(),
-        (_, Mode::Write) => "held by readers or a writer".into(),
-        (_, Mode::Permits(_)) => "not enough permits are available".into(),
     }
 }
 
@@ -504,13 +462,17 @@ mod tests {
             (cooldown(), true, Some(failure), None),
         ] {
             let mut waiter = Waiter::new(&client.inner, &request, MutexSpec, &call, &turn);
-            waiter.retry.outage = last_error.map(Failure::from);
-            waiter.last_busy = Some(Busy {
-                occupant,
-                is_head,
-                expires_in: Duration::from_millis(7),
-                queued_at: None,
-            });
+            waiter
+                .on_busy(Busy {
+                    occupant,
+                    is_head,
+                    expires_in: Duration::from_millis(7),
+                    queued_at: None,
+                })
+                .unwrap();
+            if let Some(error) = last_error {
+                waiter.on_failure(error.into())?;
+            }
             assert_eq!(waiter.time_until_expiry(), expected);
         }
         Ok(())
@@ -537,7 +499,9 @@ mod tests {
     fn rollback_is_hurried_during_an_outage() -> Result<()> {
         with_waiter(Wait::default(), |mut waiter| {
             assert!(waiter.rollback_budget().began_with_full_io_timeout());
-            waiter.retry.outage = Some(Error::unavailable("outage").into());
+            waiter
+                .on_failure(Error::unavailable("outage").into())
+                .unwrap();
             assert!(waiter.rollback_budget().remaining() <= ROLLBACK_TIMEOUT);
         })
     }
@@ -560,12 +524,14 @@ mod tests {
                 (Occupant::Anonymous, false, POLL_INTERVAL),
                 (Occupant::Cooldown, true, POLL_INTERVAL),
             ] {
-                waiter.last_busy = Some(Busy {
-                    occupant: Some(occupant),
-                    is_head,
-                    expires_in: Duration::from_secs(60),
-                    queued_at: None,
-                });
+                waiter
+                    .on_busy(Busy {
+                        occupant: Some(occupant),
+                        is_head,
+                        expires_in: Duration::from_secs(60),
+                        queued_at: None,
+                    })
+                    .unwrap();
                 assert_eq!(waiter.shorten(POLL_INTERVAL, true), expected);
             }
         })
@@ -575,12 +541,14 @@ mod tests {
     fn pause_ends_at_the_delay_or_the_expiry_whichever_is_first() -> Result<()> {
         let ms = Duration::from_millis;
         with_waiter(Wait::immediate(), |mut waiter| {
-            waiter.last_busy = Some(Busy {
-                occupant: Some(Occupant::Anonymous),
-                is_head: true,
-                expires_in: ms(7),
-                queued_at: None,
-            });
+            waiter
+                .on_busy(Busy {
+                    occupant: Some(Occupant::Anonymous),
+                    is_head: true,
+                    expires_in: ms(7),
+                    queued_at: None,
+                })
+                .unwrap();
             assert_eq!(waiter.shorten(ms(3), true), ms(3));
             assert_eq!(waiter.shorten(POLL_INTERVAL, true), ms(8));
 

@@ -285,7 +285,7 @@ impl<'a> Waiter<'a> {
             None if world.strikes(50) => Setback::Disconnected,
             None => Setback::Indeterminate,
         };
-        let delay = match self.state.on(setback, world.now()) {
+        let delay = match self.state.on(setback, self.deadline.at, world.now()) {
             Action::Pause(delay) => delay,
             Action::Restart(delay) => {
                 self.restart().await;
@@ -295,7 +295,7 @@ impl<'a> Waiter<'a> {
                 self.restart().await;
                 return Some(false);
             }
-            Action::GiveUp(_) => return None,
+            Action::GiveUp => return None,
         };
         let until = world.now() + busy.map_or(delay, |busy| delay.min(time_until_expiry(busy)));
         let recv = || world.wait_for(until, || client.wakeup.take());
@@ -310,7 +310,7 @@ impl<'a> Waiter<'a> {
         while wakeup == Some(Wakeup::Next) && !(is_ready && self.may_block()) {
             wakeup = recv().await;
         }
-        let has_time = self.state.expired(world.now()).is_none();
+        let has_time = !self.deadline.has_passed(world.now());
         has_time.then_some(wakeup == Some(Wakeup::Next))
     }
 

@@ -114,12 +114,11 @@ impl Simulation<'_> {
     }
 
     pub(super) fn poll_if_due(&mut self, id: usize) {
-        let (now, instant) = (self.now(), self.instant());
+        let now = self.now();
         let client = &mut self.clients[id];
-        if let State::Waiting { wait, poll_at } = &mut client.state
+        if let State::Waiting { poll_at, .. } = &mut client.state
             && client.pending.is_none()
             && (client.is_notified || now >= *poll_at)
-            && wait.expired(instant).is_none()
         {
             self.poll(id);
         }
@@ -146,7 +145,7 @@ impl Simulation<'_> {
         let State::Waiting { wait, poll_at } = &mut self.clients[id].state else {
             return;
         };
-        match wait.on(setback, instant) {
+        match wait.on(setback, None, instant) {
             Action::Pause(delay) => *poll_at = now + delay.as_millis() as i64,
             Action::Restart(delay) => {
                 *poll_at = now + delay.as_millis() as i64;
