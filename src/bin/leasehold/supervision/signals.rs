@@ -1,7 +1,8 @@
 //! Signal handling. A signal cancels the acquire, or is forwarded once the command is running.
 
 use std::fs::File;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use std::{io, mem, ptr};
 
@@ -29,7 +30,8 @@ const DEBOUNCE_WINDOW: Duration = Duration::from_millis(100);
 pub(crate) struct Signals {
     pub(crate) cancellation: CancellationToken,
     pub(crate) received: Receiver<Received>,
-    termination: Arc<OnceLock<i32>>,
+    /// The number of the latest termination signal, or zero.
+    termination: Arc<AtomicUsize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,9 +48,12 @@ impl Received {
 }
 
 impl Signals {
-    /// Returns the first termination signal, even if it has not been taken from `received` yet.
+    /// Returns the latest termination signal, even if it has not arrived in `received` yet.
     pub(crate) fn termination(&self) -> Option<i32> {
-        self.termination.get().copied()
+        match self.termination.load(Ordering::SeqCst) {
+            0 => None,
+            number => Some(number as i32),
+        }
     }
 
     pub(crate) fn listen() -> io::Result<Signals> {
@@ -56,8 +61,17 @@ impl Signals {
         let cancellation = CancellationToken::new();
         let cancel = cancellation.clone();
         let (send, received) = unbounded();
-        let termination = Arc::new(OnceLock::new());
-        let first_termination = termination.clone();
+        // The handler itself records a termination signal, because the thread below can be late:
+        //
+        // 1. Ctrl-C reaches this process and the command, which handles it and exits with 0.
+        // 2. The supervisor learns of that exit before the thread has run.
+        //
+        // The supervisor would take the exit for an ordinary one. It would complete an interrupted
+        // job, and let the command's background processes continue without the lock.
+        let termination = Arc::new(AtomicUsize::new(0));
+        for number in forwarded().filter(|number| TERMINATION.contains(number)) {
+            signal_hook::flag::register_usize(number, termination.clone(), number as usize)?;
+        }
         let listen = move || {
             // Only on this thread, so that the reaper inherits the original mask.
             unblock(&[]);
@@ -68,11 +82,6 @@ impl Signals {
                     number,
                     is_from_keyboard: KEYBOARD.contains(&number) && is_from_terminal(&origin),
                 };
-                // Record it before sending it. The supervisor may forward the signal and get a
-                // `Detached` event that crossed it, and must then know to keep waiting.
-                if signal.is_termination() {
-                    first_termination.get_or_init(|| number);
-                }
                 if debounce.admits(signal, Instant::now()) {
                     // Send before canceling. Otherwise, the main thread could wake from its wait,
                     // find no signal in the channel, and report the cancellation as an error.
