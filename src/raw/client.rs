@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, process, thread};
 
@@ -37,6 +38,8 @@ pub(crate) struct ClientInner {
     pub(crate) leases: LeaseRegistry,
     /// The guards whose release has not begun.
     pub(super) guards: Counter,
+    /// Whether a guard has left its release to the background since the last wait for that.
+    has_retries: AtomicBool,
 }
 
 pub(crate) struct Settings {
@@ -73,6 +76,7 @@ impl ClientHandle {
             program: program_name(),
             leases: LeaseRegistry::default(),
             guards: Counter::default(),
+            has_retries: AtomicBool::new(false),
         }))
     }
 
@@ -115,13 +119,20 @@ impl ClientInner {
         !self.background.has_pending() && !self.backend.store().has_pending()
     }
 
-    /// Gives the background worker one I/O timeout to free the locks, unless a guard is left.
+    /// Notes whether a release `is_retried` in the background. The client's last guard gives such
+    /// retries one I/O timeout, whether they are its own or those of an earlier guard.
     ///
     /// The program may end after its last guard, and the worker with it. If every guard waited, an
     /// outage would cost a timeout for each, while the other leases ran out. Waiting when the client
     /// is dropped would not work either, because a Ctrl-C handler often keeps a clone.
-    pub(super) fn await_retries_after_last_guard(&self) {
-        if self.guards.get() == 0 {
+    pub(super) fn after_release(&self, is_retried: bool) {
+        if self.guards.get() > 0 {
+            self.has_retries.fetch_or(is_retried, Ordering::SeqCst);
+            return;
+        }
+        let has_earlier_retries = self.has_retries.swap(false, Ordering::SeqCst);
+        // After a fork, the worker belongs to the parent.
+        if (is_retried || has_earlier_retries) && !self.context.is_forked() {
             self.background
                 .await_answers(self.backend.config.timeouts.io);
         }

@@ -26,6 +26,7 @@ use super::request::Acquisition;
 use crate::backend::Failure;
 use crate::options::LeaseOptions;
 use crate::protocol::{Busy, Identity};
+use crate::timing::POLL_INTERVAL;
 
 /// The queues of one client, by lock key. A queue exists while it has a head.
 #[derive(Default)]
@@ -45,15 +46,15 @@ struct Queue {
 pub(super) enum Status {
     /// The head holds the lock.
     Held,
-    /// The server has refused the head's last request.
-    Refused(Busy),
+    /// The server has refused the head's last request, at this time.
+    Refused(Busy, Instant),
     /// The last request has failed. Unlike the others, this status passes to the next head.
     Failing(Outage),
 }
 
 impl Queue {
     fn is_contended(&self) -> bool {
-        matches!(self.status, Some(Status::Held | Status::Refused(_)))
+        matches!(self.status, Some(Status::Held | Status::Refused(..)))
     }
 }
 
@@ -164,8 +165,9 @@ impl LocalQueues {
     pub(super) fn is_busy(&self, key: &str) -> bool {
         match self.status(key) {
             Some(Status::Held) => true,
-            // A key without a TTL is probably not a lock at all.
-            Some(Status::Refused(busy)) => !busy.lacks_ttl(),
+            // A key without a TTL is probably not a lock at all. An old refusal means that the
+            // head's next poll is still unanswered, so an outage may have begun.
+            Some(Status::Refused(busy, at)) => !busy.lacks_ttl() && at.elapsed() < POLL_INTERVAL,
             Some(Status::Failing(_)) | None => false,
         }
     }

@@ -88,6 +88,18 @@ fn restart_of_a_persistent_server_strands_no_lock() -> TestResult {
     Ok(())
 }
 
+#[apply(standalone_mutex)]
+fn last_guard_waits_for_the_release_of_an_earlier_one(env: Env) -> TestResult {
+    let first = env.named("first").lock()?;
+    let last = env.lock.lock()?;
+    let release = runs_on("release", "first");
+    env.proxy().rule(release, Action::Reject, Times::N(8));
+    first.unlock()?;
+    last.unlock()?;
+    assert!(env.is_free("first"));
+    Ok(())
+}
+
 #[test]
 fn only_the_last_of_six_guards_waits() -> TestResult {
     let server = Server::start()?;

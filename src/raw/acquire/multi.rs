@@ -119,13 +119,15 @@ impl RawMultiGuard {
 
     pub(crate) fn rollback(mut self) -> Result<()> {
         let mut guards = mem::take(&mut self.guards);
-        let releases: Vec<_> = guards.iter_mut().map(RawGuard::end_unused).collect();
-        send_all(releases)
+        send_all(guards.iter_mut().map(RawGuard::end_unused).collect())
     }
 }
 
 impl Drop for RawMultiGuard {
     fn drop(&mut self) {
-        let _ = RawGuard::release_all(&mut self.guards);
+        if !self.guards.is_empty() {
+            let guards = self.guards.iter_mut();
+            let _ = send_all(guards.map(|guard| guard.end_used(None)).collect());
+        }
     }
 }

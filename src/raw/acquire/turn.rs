@@ -69,7 +69,7 @@ fn wait_for_promotion(
     // Of the threads that wait for one lock, only one gets its event logged. That need not be the
     // head, so each of them names the holder that the server has reported to the head.
     let reason = || match client.local_queues.status(&request.keys.lock) {
-        Some(Status::Refused(busy)) => Obstacle::Refusal(busy, request.mode).describe(),
+        Some(Status::Refused(busy, _)) => Obstacle::Refusal(busy, request.mode).describe(),
         _ => Obstacle::OtherThread.describe(),
     };
     loop {

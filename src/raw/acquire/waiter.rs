@@ -208,7 +208,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         let keys = &self.request.keys;
         self.call.missing_ttls.check(keys, &busy, Instant::now())?;
         self.command.spec.on_busy(&busy);
-        self.turn.report(Status::Refused(busy));
+        self.turn.report(Status::Refused(busy, Instant::now()));
         self.check_deadlock()?;
         Ok(setback)
     }

@@ -60,7 +60,7 @@ impl RawGuard {
         let mut release = self.end(LossReason::Downgraded, self.unlock_command(None));
         release.unjoined = unjoined;
         if release.ended.is_err() {
-            return release.send(None).result;
+            return release.send(Some(budget.deadline())).result;
         }
         let command = Downgrade {
             keys: state.request.keys.clone(),
@@ -80,7 +80,7 @@ impl RawGuard {
             verdict.follow_up = FollowUp::Retry;
             let result = release.conclude(verdict).confirmation;
             client.background.submit(roll_back_reader, None);
-            client.await_retries_after_last_guard();
+            client.after_release(true);
             return result;
         }
         release.conclude(verdict).confirmation

@@ -88,11 +88,11 @@ impl RawGuard {
     /// Cancelling a wait does not stop a grant that is already on its way. The caller would begin
     /// its critical section just before the process ends, and the next holder would be told of
     /// abandoned work that need never have started.
-    pub(super) fn unless_exiting(self) -> Result<Self> {
+    pub(super) fn unless_exiting(mut self) -> Result<Self> {
         if !self.client.context.exit.has_begun() {
             return Ok(self);
         }
-        let _ = self.rollback();
+        self.end_unused().send(None);
         Err(Error::new(ErrorKind::Cancelled, "the process is exiting"))
     }
 
@@ -111,29 +111,22 @@ impl RawGuard {
 
     /// Releases the lock, and records the `reason` why the run of a job has failed.
     pub(crate) fn unlock_with(mut self, reason: Option<String>) -> Result<()> {
-        let result = send_all([self.end_used(reason)]);
+        let result = send_all(vec![self.end_used(reason)]);
         self.lease.delay_error(result)
     }
 
     /// Releases locks that were held together. There must be at least one.
     pub(crate) fn unlock_all(mut guards: Vec<Self>) -> Result<()> {
-        let result = Self::release_all(&mut guards);
+        let result = send_all(guards.iter_mut().map(|one| one.end_used(None)).collect());
         guards[0].lease.delay_error(result)
-    }
-
-    /// Ends every lease before it sends any script. A lease could otherwise expire while an earlier
-    /// release waits for the server, and would be recorded as a crash.
-    pub(super) fn release_all(guards: &mut [Self]) -> Result<()> {
-        let releases: Vec<_> = guards.iter_mut().map(|one| one.end_used(None)).collect();
-        send_all(releases)
     }
 
     /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
     pub(crate) fn rollback(mut self) -> Result<()> {
-        send_all([self.end_unused()])
+        send_all(vec![self.end_unused()])
     }
 
-    fn end_used(&mut self, reason: Option<String>) -> PendingRelease<'_> {
+    pub(super) fn end_used(&mut self, reason: Option<String>) -> PendingRelease<'_> {
         self.end(LossReason::Released, self.unlock_command(reason))
     }
 
@@ -204,7 +197,7 @@ impl RawGuard {
 impl Drop for RawGuard {
     fn drop(&mut self) {
         if self.held.is_some() {
-            let _ = send_all([self.end_used(None)]);
+            let _ = send_all(vec![self.end_used(None)]);
         }
     }
 }

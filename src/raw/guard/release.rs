@@ -46,26 +46,24 @@ impl RawGuard {
     }
 }
 
-/// Sends each of one client's `releases`, even after an error, and returns the most serious error.
-pub(in crate::raw) fn send_all<'a>(
-    releases: impl IntoIterator<Item = PendingRelease<'a>>,
-) -> Result<()> {
+/// Sends each of one client's `releases`, even after an error. Returns a loss if there is one, and
+/// otherwise the first error.
+///
+/// Every lease has ended by now. One could otherwise expire while an earlier release waits for the
+/// server, and would be recorded as a crash.
+pub(in crate::raw) fn send_all(releases: Vec<PendingRelease<'_>>) -> Result<()> {
+    let guard = releases[0].guard;
     let mut errors = Vec::new();
-    let mut retrying = None;
+    let mut is_retried = false;
     for release in releases {
-        let client = &release.guard.client;
         let has_expired = release.has_expired();
         let verdict = release.send(None);
-        if verdict.follow_up == FollowUp::Retry && !has_expired {
-            retrying = Some(client);
-        }
+        is_retried |= verdict.follow_up == FollowUp::Retry && !has_expired;
         errors.extend(verdict.result.err());
     }
-    if let Some(client) = retrying {
-        client.await_retries_after_last_guard();
-    }
-    let worst = errors.into_iter().min_by_key(|error| !error.is_lost());
-    worst.map_or(Ok(()), Err)
+    guard.client.after_release(is_retried);
+    let loss = errors.iter().find(|error| error.is_lost());
+    loss.or(errors.first()).cloned().map_or(Ok(()), Err)
 }
 
 impl PendingRelease<'_> {
@@ -162,7 +160,7 @@ impl PendingRelease<'_> {
         verdict.result = verdict.result.map_err(about);
         // A loss is a lease's last event.
         if let Ok(queue_head) = self.ended {
-            // A logger may block, which must delay neither the next thread nor an exit.
+            // A logger may block, which must not delay the next thread.
             drop((queue_head, self._unfinished));
             let held = lease.state.held_for();
             lease.state.emit(match &verdict.confirmation {

@@ -68,3 +68,17 @@ fn threads_that_share_a_released_mutex_report_it(
         Ok(guard.unlock()?)
     })
 }
+
+#[apply(standalone_mutex)]
+fn thread_behind_an_unanswered_poll_reports_it(env: Env) -> TestResult {
+    let held = env.rival.lock()?;
+    let head = Contender::with(&env.lock, AcquireMethod::Blocking);
+    env.wait_until_blocked();
+    let outage = env.proxy().always(is_acquire, Action::WithholdReply);
+    assert!(outage.wait_hit(TIMEOUT));
+    assert_err(env.lock.try_lock_for(secs(1)), Unavailable);
+    outage.remove();
+    held.unlock()?;
+    head.join()?;
+    Ok(())
+}
