@@ -19,14 +19,12 @@ use super::call::Call;
 use super::cutoff::hurried;
 use super::last_seen::Obstacle;
 use super::lock::RawLock;
-use super::waiter::Waiter;
 use crate::backend::Failure;
 use crate::error::Result;
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{Inspect, Keys, Mode, MutexSpec};
 use crate::raw::deadlock::{self, Deadlock};
 use crate::raw::guard::RawGuard;
-use crate::raw::local_queue::Turn;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
 use crate::timing::{GATE_TTL, member_poll_interval};
 use crate::wait::Wait;
@@ -132,17 +130,20 @@ impl Search<'_> {
             },
             is_internal: true,
         };
-        let first = self.first;
-        let ended = Arc::default();
-        match first.acquire(request, MutexSpec, Queueing::Server, self.call, ended) {
-            Ok(Admission::Granted(gate)) => Ok(gate),
+        match self.acquire(request, self.call) {
             // The application does not know of the gate, so the error describes the set.
-            Err(error) if error.is_busy() => {
+            Err(failure) if failure.error.is_busy() => {
                 self.call.on_busy(Obstacle::Set);
                 Err(self.call.give_up().error)
             }
-            Err(error) => Err(error),
+            result => Ok(result?),
         }
+    }
+
+    fn acquire(&self, request: AcquireRequest, call: &Call) -> Result<RawGuard, Failure> {
+        let first = self.first;
+        let admission = first.acquire(request, MutexSpec, Queueing::Server, call, Arc::default());
+        admission.map(|Admission::Granted(guard)| guard)
     }
 
     /// Tries the members in rounds, until one is granted or the caller gives up.
@@ -169,9 +170,6 @@ impl Search<'_> {
 
     /// Makes one attempt per member without joining its queue. Returns `None` if all are busy.
     fn try_each(&self) -> Result<Option<RawGuard>, Failure> {
-        let client = &self.first.client;
-        let deadline = self.call.deadline;
-        let turn = Turn::unqueued();
         // The members are shuffled. In a fixed order, the busy ones would gather at the front, and
         // a broken resource that is released quickly would get every caller. Starting at a random
         // point in that order would still lead through long runs of busy members.
@@ -181,15 +179,8 @@ impl Search<'_> {
             // One busy member does not make the set busy, so the attempt gets a copy of the call.
             let mut attempt = self.call.clone();
             attempt.deadline.is_immediate = true;
-            attempt.check_cancelled()?;
-            match Waiter::new(client, member, MutexSpec, &attempt, &turn).run() {
-                Ok(Admission::Granted(acquisition)) => {
-                    let request = member.clone();
-                    let ended = Arc::default();
-                    let waited = deadline.started_at.elapsed();
-                    let guard = RawGuard::new(client, request, acquisition, None, ended, waited);
-                    return Ok(Some(guard.unless_exiting()?));
-                }
+            match self.acquire(member.clone(), &attempt) {
+                Ok(guard) => return Ok(Some(guard)),
                 Err(failure) if failure.error.is_busy() => {}
                 Err(mut failure) => {
                     failure.error = failure.error.about(member.keys.subject());

@@ -3,31 +3,22 @@
 
 use std::time::Duration;
 
-use crate::backend::{Acquirer, Backend, Budget};
 use crate::options::LeasePolicy;
-use crate::protocol::{AcquireSpec, Busy, Occupant};
-use crate::raw::request::AcquireRequest;
+use crate::protocol::{Busy, Occupant};
 use crate::timing::MAX_BLOCK;
 
 /// The one blocked claim that a waiter may make. A longer wait gains little from saving a round
 /// trip.
 ///
-/// The methods take the `budget` of an attempt, which must end at the waiter's deadline.
-pub(super) struct BlockedClaim<'a> {
-    backend: &'a Backend,
-    request: &'a AcquireRequest,
-    state: State,
-}
-
 /// | State | Next state |
 /// |---|---|
 /// | `Unused` | `Announced`, if blocking is worthwhile when an attempt begins |
-/// | `Announced` | `Ready` after `prepare`, or `Unused` if blocking is no longer worthwhile |
+/// | `Announced` | `Ready` once it has a connection, or `Unused` if blocking is no longer worthwhile |
 /// | `Ready` | `Sent`, when the next attempt begins |
 /// | `Sent` | `Spent`, when the next attempt begins |
 /// | `Spent` | None |
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+pub(super) enum BlockedClaim {
     Unused,
     /// The latest attempt has asked for a release to end the `BLPOP` that a claim waits behind.
     Announced,
@@ -38,50 +29,15 @@ enum State {
     Spent,
 }
 
-impl<'a> BlockedClaim<'a> {
-    pub(super) fn new(backend: &'a Backend, request: &'a AcquireRequest) -> Self {
-        Self {
-            backend,
-            request,
-            state: State::Unused,
+impl BlockedClaim {
+    /// Returns the state of the attempt that begins now.
+    pub(super) fn next(self, is_worthwhile: bool) -> Self {
+        match self {
+            Self::Unused | Self::Announced if is_worthwhile => Self::Announced,
+            Self::Unused | Self::Announced => Self::Unused,
+            Self::Ready => Self::Sent,
+            Self::Sent | Self::Spent => Self::Spent,
         }
-    }
-
-    /// Notes that an attempt begins, and returns whether it should announce a blocked claim.
-    pub(super) fn begin_attempt(&mut self, budget: Budget) -> bool {
-        self.state = match self.state {
-            State::Unused | State::Announced if self.is_worthwhile(budget) => State::Announced,
-            State::Unused | State::Announced => State::Unused,
-            State::Ready => State::Sent,
-            State::Sent | State::Spent => State::Spent,
-        };
-        self.state == State::Announced
-    }
-
-    /// Whether the latest attempt was the blocked claim.
-    pub(super) fn was_sent(&self) -> bool {
-        self.state == State::Sent
-    }
-
-    /// Makes the next attempt of `acquirer` a blocked claim, and returns `true`, if it can be one.
-    pub(super) fn prepare<S: AcquireSpec>(
-        &mut self,
-        acquirer: &mut dyn Acquirer<S>,
-        budget: Budget,
-    ) -> bool {
-        let keys = &self.request.keys;
-        // A server that refuses subscriptions may be a proxy, which would hang up on `BLPOP`.
-        let is_possible = self.state == State::Announced && self.backend.is_subscribed(keys);
-        if !is_possible || !self.is_worthwhile(budget) || !acquirer.prepare_to_block(keys, budget) {
-            return false;
-        }
-        self.state = State::Ready;
-        true
-    }
-
-    fn is_worthwhile(&self, budget: Budget) -> bool {
-        self.backend.favors_blocking(&self.request.keys)
-            && can_afford_block(self.request.options.lease, budget.io_timeout())
     }
 }
 
@@ -96,7 +52,7 @@ pub(super) fn awaits_only_a_release(busy: &Busy) -> bool {
 ///
 /// A lease counts from before the block, so the caller loses that time. Renewals make up for it,
 /// but not under a `max_hold`, which counts from the same moment.
-fn can_afford_block(lease: LeasePolicy, timeout: Duration) -> bool {
+pub(super) fn can_afford_block(lease: LeasePolicy, timeout: Duration) -> bool {
     matches!(lease, LeasePolicy::Renewed { max_hold: None, .. }) && timeout > MAX_BLOCK
 }
 

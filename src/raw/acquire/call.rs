@@ -1,4 +1,4 @@
-//! One blocking call: when it gives up, what cancels it, and the errors that say so.
+//! One blocking call: when it gives up, what cancels it, and what it has seen.
 
 use std::cell::RefCell;
 use std::rc::Rc;

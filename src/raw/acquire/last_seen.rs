@@ -21,7 +21,7 @@ pub(super) struct LastSeen {
 /// |---|---|---|
 /// | `Nothing` | The call begins, or gets a gate or one mutex of a set | `Unavailable` |
 /// | `Busy` | The server refuses the lock, or a local thread is known to have it | `TimedOut` or `WouldBlock` |
-/// | `Outage` | An attempt has a transient failure, even if the cutoff has ended it | That failure |
+/// | `Outage` | An attempt has a transient failure, even if the cutoff has ended it | The outage's cause |
 #[derive(Clone, Default)]
 enum State {
     #[default]

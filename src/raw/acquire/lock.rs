@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use super::call::Call;
 use super::turn::wait_for_turn;
 use super::waiter::Waiter;
+use crate::backend::Failure;
 use crate::error::{Error, Result, Subject};
 use crate::options::LockOptions;
 use crate::protocol::{AcquireSpec, Keys, LockKind, Mode};
@@ -82,7 +83,7 @@ impl RawLock {
         let request = self.request(spec.mode())?;
         self.run(self.start(&request, wait), |call| {
             self.acquire(request, spec, queueing, call, Arc::default())
-                .map_err(|error| self.report_failure(error, call))
+                .map_err(|failure| self.report_failure(failure.error, call))
         })
     }
 
@@ -105,7 +106,7 @@ impl RawLock {
         queueing: Queueing,
         call: &Call,
         ended: Arc<Signal>,
-    ) -> Result<Admission<RawGuard, S::Done>> {
+    ) -> Result<Admission<RawGuard, S::Done>, Failure> {
         let client = &self.client;
         client.starter.ensure_ready()?;
         call.check_cancelled()?;
@@ -130,7 +131,7 @@ impl RawLock {
         // The guard's watchdog renews the lease from here on.
         let waited = call.deadline.started_at.elapsed();
         let guard = RawGuard::new(client, request, acquisition, turn.head, ended, waited);
-        guard.unless_exiting().map(Admission::Granted)
+        Ok(Admission::Granted(guard.unless_exiting()?))
     }
 
     /// Names the lock in the `error` of an acquire, and emits it as an event.

@@ -76,25 +76,16 @@ impl RawMultiGuard {
         // What the call has seen so far concerns the earlier locks.
         call.seen.take();
         let ended = self.ended.clone();
-        match lock.acquire(request, MutexSpec, Queueing::Server, call, ended) {
-            Ok(Admission::Granted(guard)) => {
-                self.leases.push(guard.lease().clone());
-                self.guards.push(guard);
-            }
-            Err(error) => {
-                // The loss of an earlier lock cancels this wait. The caller needs to hear of the
-                // loss, rather than of a cancellation that it never asked for.
-                self.check_promptly()?;
-                return Err(error);
-            }
-        }
-        self.check_promptly()
-    }
-
-    /// Like [`check`](Self::check), but for use during the call. An exit waits for the call, so an
-    /// error must not wait for the exit.
-    fn check_promptly(&self) -> Result<()> {
-        self.leases.iter().try_for_each(Lease::check_promptly)
+        let result = lock.acquire(request, MutexSpec, Queueing::Server, call, ended);
+        let result = result.map(|Admission::Granted(guard)| {
+            self.leases.push(guard.lease().clone());
+            self.guards.push(guard);
+        });
+        // The loss of an earlier lock cancels the wait. The caller needs to hear of the loss, rather
+        // than of a cancellation that it never asked for. A plain `check` would wait for an exit,
+        // which in turn waits for this call.
+        self.leases.iter().try_for_each(Lease::check_promptly)?;
+        Ok(result?)
     }
 
     pub(crate) fn leases(&self) -> &[Lease] {

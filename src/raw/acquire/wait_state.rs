@@ -156,15 +156,12 @@ mod tests {
 
     #[test]
     fn backoff_doubles_until_the_server_answers() {
-        check(
-            None,
-            false,
-            &[
-                (0, Indeterminate, Restart(25 * MS)),
-                (30, Rejected, Pause(50 * MS)),
-                (81, Busy, Pause(POLL_INTERVAL)),
-                (100, Indeterminate, Restart(25 * MS)),
-            ],
-        );
+        let steps = [
+            (0, Indeterminate, Restart(25 * MS)),
+            (30, Rejected, Pause(50 * MS)),
+            (81, Busy, Pause(POLL_INTERVAL)),
+            (100, Indeterminate, Restart(25 * MS)),
+        ];
+        check(None, false, &steps);
     }
 }

@@ -4,7 +4,7 @@
 //! wants to wait, the server adds that ID to the lock's queue. The waiter then sleeps until the
 //! server notifies it or its next *poll* is due, and makes another attempt. Polls make up for lost
 //! notifications, and show the server that the waiter is alive. `wait_state` decides how long to
-//! sleep and when to give up.
+//! sleep, and `last_seen` when to give up.
 //!
 //! At the head of the queue, one attempt can be a [`BlockedClaim`], which is sent in advance.
 //!
@@ -27,7 +27,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::blocked_claim::{BlockedClaim, awaits_only_a_release};
+use super::blocked_claim::{BlockedClaim, awaits_only_a_release, can_afford_block};
 use super::call::Call;
 use super::cutoff::hurried;
 use super::last_seen::Obstacle;
@@ -60,7 +60,7 @@ pub(super) struct Waiter<'a, S: AcquireSpec> {
     notifications: Option<Notifications>,
     /// Whether the server may have queued or granted the current owner ID.
     delivery: Delivery,
-    blocked_claim: BlockedClaim<'a>,
+    blocked_claim: BlockedClaim,
     deadlock_edge: Option<deadlock::Edge>,
 }
 
@@ -109,8 +109,8 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     /// Sends the acquire script once.
     fn attempt(&mut self) -> Result<AcquireReply<S::Reply>, Failure> {
         let budget = self.budget();
-        let until_deadline = budget.capped_at(self.call.deadline.at);
-        self.command.wants_wake_push = self.blocked_claim.begin_attempt(until_deadline);
+        self.blocked_claim = self.blocked_claim.next(self.favors_blocking(budget));
+        self.command.wants_wake_push = self.blocked_claim == BlockedClaim::Announced;
         let notifications = self.notifications.as_ref();
         self.acquirer.attempt(&self.command, notifications, budget)
     }
@@ -183,7 +183,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         &mut self,
         reply: &Result<AcquireReply<S::Reply>, Failure>,
     ) -> Result<()> {
-        if !self.blocked_claim.was_sent() {
+        if self.blocked_claim != BlockedClaim::Sent {
             return Ok(());
         }
         let Err(cancelled) = self.call.check_cancelled() else {
@@ -254,7 +254,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             acquirer: client.backend.acquirer(waits),
             notifications,
             delivery: Delivery::NotApplied,
-            blocked_claim: BlockedClaim::new(&client.backend, request),
+            blocked_claim: BlockedClaim::Unused,
             deadlock_edge: None,
         }
     }
@@ -293,31 +293,45 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         Ok(wakeup)
     }
 
+    fn favors_blocking(&self, budget: Budget) -> bool {
+        let timeout = budget.capped_at(self.call.deadline.at).io_timeout();
+        self.client.backend.favors_blocking(&self.request.keys)
+            && can_afford_block(self.request.options.lease, timeout)
+    }
+
     /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
     fn prepare_to_block(&mut self) -> bool {
         let budget = self.budget().capped_at(self.call.deadline.at);
-        !self.call.is_in_outage() && self.blocked_claim.prepare(&mut *self.acquirer, budget)
+        // A server that refuses subscriptions may be a proxy, which would hang up on `BLPOP`.
+        let is_ready = self.blocked_claim == BlockedClaim::Announced
+            && !self.call.is_in_outage()
+            && self.client.backend.is_subscribed(&self.request.keys)
+            && self.favors_blocking(budget)
+            && self.acquirer.prepare_to_block(&self.request.keys, budget);
+        if is_ready {
+            self.blocked_claim = BlockedClaim::Ready;
+        }
+        is_ready
     }
 
     /// Returns how much of `delay` can pass without missing a chance to get the lock.
-    fn shorten(&self, mut delay: Duration, is_subscribed: bool) -> Duration {
-        if let Some(expiry) = self.time_until_expiry() {
-            delay = delay.min(expiry);
+    fn shorten(&self, delay: Duration, is_subscribed: bool) -> Duration {
+        let Some(busy) = self.refusal() else {
+            return delay;
+        };
+        // The server does not announce the end of a lease or a cooldown.
+        let mut limit = busy.expires_in.saturating_add(Duration::from_millis(1));
+        // Only the head can get the lock, so a short lease must not make the whole queue poll fast.
+        if !busy.is_head {
+            limit = limit.max(FAST_POLL_INTERVAL);
         }
-        // Only a poll can discover a release without a subscription, or one by another library.
-        if (!is_subscribed || self.awaits_another_library()) && !self.call.is_in_outage() {
-            delay = delay.min(FAST_POLL_INTERVAL);
+        // Another library's release or `EXPIRE` notifies nobody, so only a poll can discover it.
+        let is_foreign =
+            self.request.mode == Mode::Exclusive && busy.occupant == Some(Occupant::Anonymous);
+        if !is_subscribed || (is_foreign && busy.is_head) || busy.lacks_ttl() {
+            limit = limit.min(FAST_POLL_INTERVAL);
         }
-        delay
-    }
-
-    /// Whether this waiter depends on another library's release or `EXPIRE`, which notify nobody.
-    fn awaits_another_library(&self) -> bool {
-        self.refusal().is_some_and(|busy| {
-            let is_foreign =
-                self.request.mode == Mode::Exclusive && busy.occupant == Some(Occupant::Anonymous);
-            (is_foreign && busy.is_head) || busy.lacks_ttl()
-        })
+        delay.min(limit)
     }
 
     /// Waits for a wakeup, and returns the most important one that has arrived.
@@ -351,19 +365,6 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         // One attempt answers all the wakeups so far, so none of them may cause another.
         let others = wakeups.try_iter().max();
         Ok(first.max(others))
-    }
-
-    /// Returns when to poll for the end of the current lease or cooldown, which the server does not
-    /// announce. That time is unknown after a failure.
-    fn time_until_expiry(&self) -> Option<Duration> {
-        let busy = self.refusal()?;
-        let expiry = busy.expires_in.checked_add(Duration::from_millis(1))?;
-        // Only the head can get the lock, so a short lease must not make the whole queue poll fast.
-        if busy.is_head {
-            Some(expiry)
-        } else {
-            Some(expiry.max(FAST_POLL_INTERVAL))
-        }
     }
 
     /// Rolls back, and continues with a new owner ID.
@@ -447,37 +448,6 @@ mod tests {
     use crate::timing::{MAX_OVERRUN, POLL_INTERVAL, ROLLBACK_TIMEOUT};
     use crate::{Client, Wait};
 
-    #[test]
-    fn expiry_shortens_the_delay_only_if_it_is_known() -> Result<()> {
-        let client = Client::open("redis://127.0.0.1/")?;
-        let lock = RawLock::new(&client.inner, "a".into(), LockKind::Mutex);
-        let request = lock.request(Mode::Exclusive)?;
-        let call = lock.start(&request, &Wait::default());
-        let turn = Turn::unqueued();
-        let cooldown = || Some(Occupant::Cooldown);
-        let failure = Error::unavailable("outage");
-        for (occupant, is_head, last_error, expected) in [
-            (cooldown(), true, None, Some(Duration::from_millis(8))),
-            (cooldown(), false, None, Some(FAST_POLL_INTERVAL)),
-            (cooldown(), true, Some(failure), None),
-        ] {
-            let mut waiter = Waiter::new(&client.inner, &request, MutexSpec, &call, &turn);
-            waiter
-                .on_busy(Busy {
-                    occupant,
-                    is_head,
-                    expires_in: Duration::from_millis(7),
-                    queued_at: None,
-                })
-                .unwrap();
-            if let Some(error) = last_error {
-                waiter.on_failure(error.into())?;
-            }
-            assert_eq!(waiter.time_until_expiry(), expected);
-        }
-        Ok(())
-    }
-
     /// Runs `test` on a waiter that has not contacted the server.
     fn with_waiter(wait: Wait, test: impl FnOnce(Waiter<'_, MutexSpec>)) -> Result<()> {
         let client = Client::open("redis://127.0.0.1/")?;
@@ -517,44 +487,32 @@ mod tests {
     }
 
     #[test]
-    fn only_the_head_polls_fast_behind_another_library() -> Result<()> {
-        with_waiter(Wait::immediate(), |mut waiter| {
-            for (occupant, is_head, expected) in [
-                (Occupant::Anonymous, true, FAST_POLL_INTERVAL),
-                (Occupant::Anonymous, false, POLL_INTERVAL),
-                (Occupant::Cooldown, true, POLL_INTERVAL),
-            ] {
-                waiter
-                    .on_busy(Busy {
-                        occupant: Some(occupant),
-                        is_head,
-                        expires_in: Duration::from_secs(60),
-                        queued_at: None,
-                    })
-                    .unwrap();
-                assert_eq!(waiter.shorten(POLL_INTERVAL, true), expected);
-            }
-        })
-    }
-
-    #[test]
-    fn pause_ends_at_the_delay_or_the_expiry_whichever_is_first() -> Result<()> {
+    fn pause_ends_early_for_whatever_the_server_does_not_announce() -> Result<()> {
         let ms = Duration::from_millis;
         with_waiter(Wait::immediate(), |mut waiter| {
-            waiter
-                .on_busy(Busy {
-                    occupant: Some(Occupant::Anonymous),
-                    is_head: true,
-                    expires_in: ms(7),
+            for (occupant, is_head, expires_in, expected) in [
+                (Occupant::Anonymous, true, ms(60_000), FAST_POLL_INTERVAL),
+                (Occupant::Anonymous, false, ms(60_000), POLL_INTERVAL),
+                (Occupant::Cooldown, true, ms(60_000), POLL_INTERVAL),
+                (Occupant::Cooldown, false, ms(7), FAST_POLL_INTERVAL),
+                (Occupant::Cooldown, true, ms(7), ms(8)),
+            ] {
+                let busy = Busy {
+                    occupant: Some(occupant),
+                    is_head,
+                    expires_in,
                     queued_at: None,
-                })
-                .unwrap();
-            assert_eq!(waiter.shorten(ms(3), true), ms(3));
-            assert_eq!(waiter.shorten(POLL_INTERVAL, true), ms(8));
-
+                };
+                waiter.on_busy(busy).unwrap();
+                assert_eq!(waiter.shorten(POLL_INTERVAL, true), expected);
+                assert_eq!(waiter.shorten(ms(3), true), ms(3));
+            }
             // This would hang if the pause ignored the expiry.
-            let day = Duration::from_secs(86_400);
-            assert!(matches!(waiter.sleep(day), Ok(None)));
+            assert!(matches!(waiter.sleep(ms(86_400_000)), Ok(None)));
+
+            let outage = Error::unavailable("outage");
+            waiter.on_failure(outage.into()).unwrap();
+            assert_eq!(waiter.shorten(POLL_INTERVAL, true), POLL_INTERVAL);
         })
     }
 }

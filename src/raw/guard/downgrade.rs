@@ -21,7 +21,8 @@ impl RawGuard {
         };
         // This lasts until the reader has a lease of its own. An exit in between would otherwise
         // find nothing to wait for, and leave the read lock held for its full TTL.
-        let unfinished = self.begin_release();
+        let unfinished = self.client.context.exit.unfinished.add();
+        drop(state.take_unshortened());
         if let Err(error) = self.release_to(&reader) {
             drop(unfinished);
             return self.lease.delay_error(Err(error));
@@ -58,7 +59,7 @@ impl RawGuard {
         let watchdog = self.held.as_ref().and_then(|(slot, _)| slot.stop());
         let unjoined = watchdog.and_then(|watchdog| watchdog.join(budget.io_timeout()));
         let mut release = self.end(LossReason::Downgraded, self.unlock_command(None));
-        release.unjoined = unjoined;
+        release.watchdog = unjoined;
         if release.ended.is_err() {
             return release.send(Some(budget.deadline())).result;
         }

@@ -15,14 +15,13 @@ mod verdict;
 
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, mem, thread};
+use std::{fmt, thread};
 
 use self::release::PendingRelease;
 pub(super) use self::release::send_all;
 use super::client::ClientHandle;
 use super::deadlock;
-use super::exit_state::Unfinished;
-use super::lease::{Lease, LeaseState, Registrations, Watchdog, WatchdogSlot};
+use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
 use crate::error::{Error, ErrorKind, LossReason, Result};
@@ -143,31 +142,6 @@ impl RawGuard {
             self.release_command(outcome, Duration::ZERO)
         };
         self.end(LossReason::Released, command)
-    }
-
-    /// Makes an exit wait for this release, which makes it unnecessary to shorten the lease.
-    ///
-    /// The release is counted before the lease stops being counted. In the other order, an exit
-    /// could find nothing unfinished in between, and leave the lock held for its full TTL.
-    fn begin_release(&self) -> Unfinished {
-        let context = &self.client.context;
-        let release = context.exit.unfinished.add();
-        // After a fork, the lease's state may be locked forever.
-        if !context.is_forked() {
-            drop(self.lease.state.take_unshortened());
-        }
-        release
-    }
-
-    /// Tells the watchdog to stop, and returns it if there is one to join.
-    fn stop_watchdog(&mut self) -> Option<Watchdog> {
-        let (slot, _) = self.held.take().expect("a guard is released once");
-        if self.client.context.is_forked() {
-            // The watchdog belongs to the parent, and its state may be locked forever.
-            mem::forget((slot, self.lease.state.clone()));
-            return None;
-        }
-        slot.stop()
     }
 
     fn unlock_command(&self, reason: Option<String>) -> Cleanup {

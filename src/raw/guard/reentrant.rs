@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropping_an_key_removes_its_key() {
+    fn dropping_a_key_removes_its_entry() {
         let key: Key = (thread::current().id(), 0, "a".into());
         HELD.lock().insert(key.clone(), Weak::new());
         drop(HeldKey(key.clone()));

@@ -1,6 +1,6 @@
 //! The two steps of a release: ending the lease, and sending the script.
 
-use std::thread::JoinHandle;
+use std::mem;
 use std::time::{Duration, Instant};
 
 use super::verdict::{Verdict, interpret};
@@ -23,9 +23,8 @@ pub(in crate::raw) struct PendingRelease<'a> {
     /// The next thread waits until this is dropped, so that its acquire does not overtake the
     /// release and find the lock busy.
     pub(super) ended: Result<Option<QueueHead>>,
-    watchdog: Option<Watchdog>,
-    /// The watchdog's thread, if it was still in a renewal when the time for joining it ran out.
-    pub(super) unjoined: Option<JoinHandle<()>>,
+    /// `None` once it has been joined.
+    pub(super) watchdog: Option<Watchdog>,
     _unfinished: Unfinished,
 }
 
@@ -33,14 +32,23 @@ impl RawGuard {
     /// Ends the lease without any I/O, so that nobody in this process trusts it any longer. The
     /// critical section has ended, so it does not matter if the lease expires after this.
     pub(super) fn end(&mut self, reason: LossReason, command: Cleanup) -> PendingRelease<'_> {
-        let unfinished = self.begin_release();
-        let watchdog = self.stop_watchdog();
+        // An exit waits for the release, which makes it unnecessary to shorten the lease. The release
+        // is counted first, or the exit could find nothing unfinished in between.
+        let unfinished = self.client.context.exit.unfinished.add();
+        let (slot, _) = self.held.take().expect("a guard is released once");
+        let watchdog = if self.client.context.is_forked() {
+            // The watchdog belongs to the parent, and its state may be locked forever.
+            mem::forget((slot, self.lease.state.clone()));
+            None
+        } else {
+            drop(self.lease.state.take_unshortened());
+            slot.stop()
+        };
         PendingRelease {
             guard: self,
             command,
             ended: self.lease.state.finish(reason),
             watchdog,
-            unjoined: None,
             _unfinished: unfinished,
         }
     }
@@ -132,9 +140,9 @@ impl PendingRelease<'_> {
     /// not be sent. The background worker then joins the thread, and sends it.
     pub(super) fn join_watchdog(&mut self, timeout: Duration) -> Result<(), Failure> {
         if let Some(watchdog) = self.watchdog.take() {
-            self.unjoined = watchdog.join(timeout);
+            self.watchdog = watchdog.join(timeout);
         }
-        match self.unjoined {
+        match self.watchdog {
             Some(_) => Err(self.unresponsive()),
             None => Ok(()),
         }
@@ -153,7 +161,8 @@ impl PendingRelease<'_> {
     pub(super) fn conclude(self, mut verdict: Verdict) -> Verdict {
         let RawGuard { client, lease, .. } = self.guard;
         if verdict.follow_up != FollowUp::Done {
-            client.background.submit(self.command, self.unjoined);
+            let unjoined = self.watchdog.map(|watchdog| watchdog.thread);
+            client.background.submit(self.command, unjoined);
         }
         let about = |error: Error| error.about(lease.subject());
         verdict.confirmation = verdict.confirmation.map_err(about);

@@ -45,7 +45,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(10);
 pub(crate) struct Watchdog {
     /// Wakes the thread, and withdraws a renewal that is still waiting for a connection.
     stop: Arc<Signal>,
-    thread: JoinHandle<()>,
+    pub(crate) thread: JoinHandle<()>,
     /// Disconnects when the thread finishes, which allows a join with a timeout.
     finished: Receiver<Infallible>,
 }
@@ -77,9 +77,9 @@ impl Watchdog {
     }
 
     /// Joins the thread, or returns it if it is still in a renewal after `timeout`.
-    pub(crate) fn join(self, timeout: Duration) -> Option<JoinHandle<()>> {
+    pub(crate) fn join(self, timeout: Duration) -> Option<Self> {
         if self.finished.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-            return Some(self.thread);
+            return Some(self);
         }
         let _ = self.thread.join();
         None
