@@ -65,6 +65,15 @@ pub(super) enum WakeKey {
 }
 
 impl<S> Acquire<S> {
+    /// Returns the list behind which this request can block on a primary. Several waiters can get
+    /// permits at once, so each of those has its own.
+    pub(crate) fn wake_key(&self) -> String {
+        match &self.keys.wake {
+            Some(shared) => shared.clone(),
+            None => self.keys.own_wake_key(self.owner),
+        }
+    }
+
     /// Calls `script` with the arguments that all acquires share. A spec may append more.
     pub(super) fn invoke(&self, script: &'static Script) -> Invocation {
         self.invoke_with_wake_key(script, WakeKey::Shared)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::record::Owner;
 use crate::error::{Error, ErrorKind, Result, Subject};
 
 /// Maximum length of a lock name, in bytes.
@@ -168,6 +169,12 @@ impl Keys {
             keys.push(&job.history);
         }
         keys
+    }
+
+    /// Returns the list that the waiter `owner` has to itself. `queue/operations.lua` must agree.
+    pub(super) fn own_wake_key(&self, owner: Owner) -> String {
+        let prefix = self.wake.as_ref().unwrap_or(&self.queue);
+        format!("{prefix}:{owner}")
     }
 
     pub(super) fn completion(&self) -> &str {

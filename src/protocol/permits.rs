@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use super::acquire::{Acquire, AcquireSpec, NoReply};
+use super::acquire::{Acquire, AcquireSpec, NoReply, WakeKey};
 use super::command::{Command, PrimaryCheck, Replication};
 use super::keys::Keys;
 use super::lua;
@@ -42,7 +42,7 @@ impl AcquireSpec for PermitsSpec {
     }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
-        acquire.invoke(&lua::PERMITS_ACQUIRE)
+        acquire.invoke_with_wake_key(&lua::PERMITS_ACQUIRE, WakeKey::Own)
     }
 
     fn conclude(&self, reply: NoReply) -> Result<Infallible> {

@@ -27,9 +27,8 @@ pub(crate) struct RequestVote<S> {
 impl<S> RequestVote<S> {
     /// Returns the list behind which this request can block. Each waiter has its own, because nodes
     /// can briefly disagree about who is next.
-    pub(crate) fn wake_key(&self) -> Option<String> {
-        let Acquire { keys, owner, .. } = &self.acquire;
-        Some(format!("{}:{owner}", keys.wake.as_ref()?))
+    pub(crate) fn wake_key(&self) -> String {
+        self.acquire.keys.own_wake_key(self.acquire.owner)
     }
 
     fn invoke(&self, script: &'static Script) -> Invocation {

@@ -1,5 +1,7 @@
 //! On a slow link, the head of the queue sends its claim in advance, behind a `BLPOP`.
 
+mod permits;
+
 use std::marker::PhantomData;
 use std::sync::mpsc::{Sender, channel};
 
@@ -40,12 +42,12 @@ fn stop_at_block<T>(proxy: &Proxy, start: impl FnOnce() -> T) -> (T, Sender<()>)
 #[case::cluster(PhantomData::<Cluster>)]
 fn release_grants_the_lock_without_another_request<T: Topology>(
     #[case] _topology: PhantomData<T>,
-    #[values(LockType::Mutex, LockType::Reentrant, LockType::Fair)] kind: LockType,
+    #[values(LockType::Mutex, LockType::Read, LockType::Permits)] kind: LockType,
 ) {
     let topology = T::start();
     let (proxy, mut raw) = (topology.proxy(), topology.connection());
     let (holder, client) = (topology.direct_client(), remote_client(&topology));
-    let guard = holder.mutex("job").lock().unwrap();
+    let guard = kind.conflicting().of(&holder, "job").lock().unwrap();
     let lock = kind.of(&client, "job");
     let (waiter, resume) = stop_at_block(proxy, || thread::spawn(move || lock.lock()?.unlock()));
     proxy.reset_counts();
@@ -53,8 +55,9 @@ fn release_grants_the_lock_without_another_request<T: Topology>(
     drop(resume);
     join_thread(waiter).unwrap();
     assert_eq!(proxy.count(named("WAIT")), T::COMMANDS - 1);
-    assert_eq!(proxy.count(is_acquire), 0);
-    assert!(!exists(&mut raw, WAKE_KEY));
+    assert_eq!(proxy.count(|r| kind.matches_script("acquire", "job", r)), 0);
+    let (_, wakeups): (u64, Vec<String>) = query(&mut raw, "SCAN 0 COUNT 100 TYPE list");
+    assert_eq!(wakeups, [""; 0]);
 }
 
 #[rstest]

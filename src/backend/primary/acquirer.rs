@@ -48,12 +48,10 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_> {
         _: Option<&Notifications>,
         budget: Budget,
     ) -> Result<AcquireReply<S::Reply>, Failure> {
-        if let Some(blocking) = self.blocking.take()
-            && let Some(wake_key) = &acquire.keys.wake
-        {
+        if let Some(blocking) = self.blocking.take() {
             let (node, connection) = *blocking;
             let judge = Judge::new(self.primaries, &node);
-            match connection.claim(acquire, wake_key, || true, budget) {
+            match connection.claim(acquire, &acquire.wake_key(), || true, budget) {
                 // The ordinary path deals with a missing script or a redirect.
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
                 result => return judge.accept(result?),

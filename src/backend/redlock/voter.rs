@@ -455,10 +455,8 @@ impl Voter {
         // 2. The release takes it out of this node's wait queue, so nobody will wake it.
         // 3. The `BLPOP` times out, and the claim finds the lock free.
         let is_queued = || self.owners.lock().contains_key(&request.acquire.owner);
-        if let Some(connection) = connection.open(budget)
-            && let Some(wake_key) = request.wake_key()
-        {
-            match connection.claim(&request, &wake_key, is_queued, budget) {
+        if let Some(connection) = connection.open(budget) {
+            match connection.claim(&request, &request.wake_key(), is_queued, budget) {
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
                 result => return on_vote(result.map(|reply| reply.value)),
             }

@@ -85,8 +85,8 @@ macro_rules! scripts {
 
 scripts! {
     MUTEX_ACQUIRE = "mutex/acquire" uses [] then "mutex/acquire_slow" uses [
-        common, quarantine, queue/operations, queue/enqueue, mutex/values, mutex/record,
-        mutex/handoff, mutex/grant, mutex/acquire
+        common, quarantine, queue/operations, queue/enqueue, queue/invite, mutex/values,
+        mutex/record, mutex/handoff, mutex/grant, mutex/acquire
     ];
     MUTEX_RENEW = "mutex/renew" uses [common];
     MUTEX_SHORTEN = "mutex/shorten" uses [];
@@ -108,8 +108,8 @@ scripts! {
     MUTEX_END_QUARANTINE = "mutex/end_quarantine" uses [common, quarantine];
 
     REDLOCK_ACQUIRE = "redlock/acquire" uses [common, quarantine] then "redlock/acquire_slow" uses [
-        queue/operations, queue/enqueue, redlock/ticket, mutex/values, mutex/record, mutex/ending,
-        mutex/grant, redlock/votes
+        queue/operations, queue/enqueue, queue/invite, redlock/ticket, mutex/values, mutex/record,
+        mutex/ending, mutex/grant, redlock/votes
     ];
     REDLOCK_YIELD = "redlock/yield" uses [
         common, queue/operations, queue/enqueue, redlock/ticket, mutex/values, mutex/ending,
@@ -132,7 +132,8 @@ scripts! {
     ];
 
     PERMITS_ACQUIRE = "permits/acquire" uses [
-        common, quarantine, queue/operations, queue/enqueue, permits/leases, permits/handoff
+        common, quarantine, queue/operations, queue/enqueue, queue/invite, permits/leases,
+        permits/handoff
     ];
     PERMITS_RENEW = "permits/renew" uses [common, permits/leases];
     PERMITS_SHORTEN = "permits/shorten" uses [common, permits/leases];
@@ -151,9 +152,9 @@ scripts! {
     ];
 
     JOB_ACQUIRE = "job/acquire" uses [
-        common, quarantine, queue/operations, queue/enqueue, mutex/values, mutex/record,
-        mutex/handoff, mutex/grant, mutex/acquire, mutex/ending, mutex/rollback, job/completion,
-        job/history
+        common, quarantine, queue/operations, queue/enqueue, queue/invite, mutex/values,
+        mutex/record, mutex/handoff, mutex/grant, mutex/acquire, mutex/ending, mutex/rollback,
+        job/completion, job/history
     ];
     JOB_RELEASE = "job/release" uses [
         common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release,

@@ -277,7 +277,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
 
     /// Sleeps for at most `delay`. Returns `Next` only after preparing a blocked claim.
     ///
-    /// `Next` says that this waiter is at the head of the queue, while somebody else still holds
+    /// `Next` says that this waiter is next in line, while somebody else still holds
     /// the lock. An ordinary attempt would be refused, so it goes back to sleep if it cannot block.
     fn sleep(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
         let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
@@ -295,7 +295,9 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
 
     fn favors_blocking(&self, budget: Budget) -> bool {
         let timeout = budget.capped_at(self.call.deadline.at).io_timeout();
-        self.client.backend.favors_blocking(&self.request.keys)
+        // A release under a rate limit starts a cooldown, so there is no handoff to speed up.
+        self.request.mandatory_cooldown().is_none()
+            && self.client.backend.favors_blocking(&self.request.keys)
             && can_afford_block(self.request.options.lease, timeout)
     }
 

@@ -17,6 +17,22 @@ local function ms_until_next_expiry(now_ms)
   return math.ceil((tonumber(lease[2]) or now_ms) - now_ms)
 end
 
+-- Invites the first waiters, as many as can be admitted at once. If `only` is set, the others have
+-- had their invitation already.
+local function invite_next(only)
+  local MAX_INVITED = 8
+  local wanted = 0
+  for _, waiter in ipairs(redis.call('ZRANGE', keys.queue, '0', MAX_INVITED - 1)) do
+    wanted = wanted + permit_count(waiter)
+    if wanted > permit_limit(waiter) then
+      return
+    end
+    if not only or waiter == only then
+      invite(keys.waiters, nil, waiter)
+    end
+  end
+end
+
 local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine_ms, clock_us())
 if refusal then
   return refusal
@@ -30,9 +46,16 @@ if redis.call('ZSCORE', keys.leases, owner) then
   -- Redis allows this `retain` when out of memory, and then the writes that follow.
   retain(state)
   redis.call('ZADD', keys.leases, now_ms + ttl_ms, owner)
-  -- A lease could expire before the head of the queue polls again.
-  if ms_until_next_expiry(now_ms) < POLL_INTERVAL_MS then
+  if field(contact, 'blocks') then
+    -- The handoff has pushed a wakeup, but this is not the blocked claim that would have taken it.
+    redis.pcall('DEL', open_queue(keys.waiters, keys.queue).own_wake_key(owner))
+  end
+  local left_ms = ms_until_next_expiry(now_ms)
+  if left_ms < POLL_INTERVAL_MS then
+    -- A lease could expire before the head of the queue polls again.
     open_queue(keys.waiters, keys.queue).notify_head()
+  elseif left_ms > MAX_BLOCK_MS then
+    invite_next()
   end
 elseif redis.call('EXISTS', keys.queue) == 0 and fits(state, owner) then
   -- A newcomer may take free permits only if nobody is waiting. Otherwise, a stream of small
@@ -41,6 +64,9 @@ elseif redis.call('EXISTS', keys.queue) == 0 and fits(state, owner) then
 else
   local left_ms = ms_until_next_expiry(now_ms)
   local place = enqueue(keys.waiters, keys.queue, owner, identity, contact)
+  if left_ms > MAX_BLOCK_MS and field(contact, 'blocks') then
+    invite_next(owner)
+  end
   return {'busy', left_ms, place}
 end
 

@@ -74,7 +74,7 @@ if ticket_us then
   redis.call('HSET', record, 'ticket', ARGV[7])
 end
 if queue then
-  leave_queue(queue, wake, owner)
+  leave_queue(queue, owner)
   alert_head(waiters, queue_key, wake, ttl_ms)
 end
 return {'granted', token, crash, released}

@@ -13,7 +13,7 @@ local has_vote = attempt_of(value, owner) ~= nil
 local queue = open_queue(waiters, queue_key, wake)
 if not has_vote then
   -- Delete first: Redis allows that when out of memory, and then the writes that follow.
-  leave_queue(queue, wake, owner)
+  leave_queue(queue, owner)
 end
 
 -- If the vote has expired, record the ending anyway unless somebody has had a vote since.

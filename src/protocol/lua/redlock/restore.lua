@@ -112,5 +112,5 @@ redis.call('HSET', record, 'holder', 'token=' .. token .. ' owner=' .. vote .. '
 raise_token(record, tonumber(token))
 redis.call('PEXPIRE', record, format_integer(left_ms + CRASH_RETENTION_MS))
 -- If this node refused the winning attempt, it also put the holder in its queue of waiters.
-leave_queue(open_queue(waiters, queue_key, wake), wake, owner)
+leave_queue(open_queue(waiters, queue_key, wake), owner)
 return 'held'

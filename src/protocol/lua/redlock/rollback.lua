@@ -5,7 +5,7 @@ local owner = ARGV[1]
 
 local queue = open_queue(waiters, queue_key, wake)
 local was_queued = redis.call('ZSCORE', queue_key, owner)
-leave_queue(queue, wake, owner)
+leave_queue(queue, owner)
 if had_last_vote(record, owner) then
   forget_holder(record, REDLOCK_RETENTION_MS)
 end

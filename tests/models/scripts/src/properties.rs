@@ -92,6 +92,32 @@ fn unresponsive_waiter_is_skipped() {
     assert_eq!(server.redis().published, [notification]);
 }
 
+/// Queues a waiter for each of `counts` behind a holder of all 20 permits, and returns how many of
+/// them are invited to block.
+fn count_invitations(holder_ttl: &str, counts: &[u32]) -> usize {
+    let server = Server::new();
+    eval(
+        &server,
+        "permits/acquire",
+        &["20/20:holder", holder_ttl, "me"],
+    );
+    for (index, count) in counts.iter().enumerate() {
+        server.redis().elapsed_ms += 1;
+        let owner = format!("{count}/20:{index}");
+        let args = [&owner, "60000", "me", "channel=c blocks=own"];
+        assert_eq!(eval(&server, "permits/acquire", &args), "busy");
+    }
+    server.redis().published.len()
+}
+
+#[test]
+fn waiters_are_invited_only_if_one_release_can_admit_them() {
+    assert_eq!(count_invitations("60000", &[10, 10, 1]), 2);
+    assert_eq!(count_invitations("60000", &[1, 20, 1]), 1);
+    assert_eq!(count_invitations("60000", &[1; 12]), 8);
+    assert_eq!(count_invitations("1100", &[1]), 0);
+}
+
 /// Short random searches can miss this schedule.
 #[test]
 fn duplicate_release_does_not_affect_the_next_holder() {

@@ -195,7 +195,10 @@ impl Redis {
                 list(&sorted)
             }
             ("ZRANGE", ["0", "-1", ..]) => list(&sorted),
-            ("ZRANGE", ["0", "0", ..]) => list(sorted.first().copied().as_slice()),
+            ("ZRANGE", ["0", last, ..]) => {
+                sorted.truncate(parse::<usize>(last)? + 1);
+                list(&sorted)
+            }
             ("ZRANGE", ["-1", "-1", ..]) => list(sorted.last().copied().as_slice()),
             _ => panic!("unsupported command: {name} {args:?}"),
         };

@@ -22,9 +22,6 @@ end
 
 -- Tells the head of the queue what it must know about a lease that has just been granted.
 local function alert_head(waiters, queue_key, wake, ttl_ms)
-  -- How long a BLPOP can delay a claim. Nothing would end it if the lease expired meanwhile.
-  local MAX_BLOCK_MS = 1100
-
   ttl_ms = tonumber(ttl_ms)
   if ttl_ms < POLL_INTERVAL_MS then
     -- The lease could expire before the head of the queue polls again.
@@ -33,14 +30,8 @@ local function alert_head(waiters, queue_key, wake, ttl_ms)
     -- The head can send its claim before the lock is released. That only saves a round trip, so it
     -- is not worth a search for the first live waiter.
     local owner = redis.call('ZRANGE', queue_key, '0', '0')[1]
-    local waiter = owner and redis.call('HGET', waiters, owner)
-    local blocks = field(waiter, 'blocks')
-    if blocks == 'shared' then
-      -- An earlier waiter's element would end the block at once.
-      redis.call('DEL', wake)
-    end
-    if blocks then
-      redis.pcall('PUBLISH', field(waiter, 'channel'), 'next ' .. owner)
+    if owner then
+      invite(waiters, wake, owner)
     end
   end
 end

@@ -5,7 +5,7 @@
 -- waiters    hash: owner ID to an entry with `polled` (ms), `channel`, the identity, and `blocks`
 --            if the waiter may send its claim in advance, behind a BLPOP
 -- wake       list: at most one element, which ends that BLPOP. Only exclusive locks have it.
---            On Redlock, `blocks` is `own`, and the waiter has such a list to itself.
+--            For permits and on Redlock, `blocks` is `own`, and each waiter has such a list.
 
 -- Returns the operations on a queue. They are defined on demand, so that an uncontended lock does
 -- not pay for them.
@@ -49,14 +49,20 @@ local function open_queue(waiters, queue_key, wake)
     end
   end
 
-  -- Ends the BLPOP that a waiter's claim is blocked behind, or will be.
+  -- Returns the list that a waiter has to itself. `Keys::own_wake_key` must agree.
+  function queue.own_wake_key(owner)
+    return (wake or queue_key) .. ':' .. owner
+  end
+
+  -- Ends the BLPOP that a waiter's claim is blocked behind, or will be. A migrating slot rejects
+  -- new keys, which must not abort the handoff.
   function queue.unblock(owner, waiter)
     local blocks = field(waiter, 'blocks')
     if blocks then
-      local key = blocks == 'own' and wake .. ':' .. owner or wake
-      redis.call('DEL', key)
+      local key = blocks == 'own' and queue.own_wake_key(owner) or wake
+      redis.pcall('DEL', key)
       redis.pcall('RPUSH', key, owner)
-      redis.call('PEXPIRE', key, queue.RESERVATION_MS)
+      redis.pcall('PEXPIRE', key, queue.RESERVATION_MS)
     end
   end
 

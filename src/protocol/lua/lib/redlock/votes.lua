@@ -39,7 +39,7 @@ local function reserve(lock, queue, value, caller)
   end
 end
 
-local function leave_queue(queue, wake, owner)
+local function leave_queue(queue, owner)
   queue.remove(owner)
-  redis.call('DEL', wake .. ':' .. owner)
+  redis.call('DEL', queue.own_wake_key(owner))
 end

@@ -101,12 +101,11 @@ impl Simulation<'_> {
         let owner = self.clients[id].owner.clone();
         let ttl = self.ttl.to_string();
         // A blocked claim is an acquire that arrives late, so only the wake key is left to model.
-        let blocks = if self.kind == Kind::Mutex {
-            " blocks=shared"
-        } else {
-            ""
+        let blocks = match self.kind {
+            Kind::Mutex => "shared",
+            Kind::Semaphore => "own",
         };
-        let contact = format!("channel={id}{blocks}");
+        let contact = format!("channel={id} blocks={blocks}");
         let args = [&*owner, &ttl, "pid=1", &contact];
         let request = self.send(id, "acquire", &args);
         self.clients[id].pending = Some(request);
