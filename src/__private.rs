@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::client::Variables;
 pub use crate::client::parse_duration;
 pub use crate::error::Remedy;
-use crate::inspect::{Finding, LockInfo};
+use crate::inspect::{Finding, JobStatus, LockInfo};
 pub use crate::protocol::Skip;
 pub use crate::raw::Admission;
 use crate::raw::{RawGuard, RawLock};
@@ -80,4 +80,12 @@ pub fn unlock_both(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<()> {
 /// Like `flush`, but waits neither for repetitions nor for a minority of Redlock's nodes.
 pub fn await_releases(client: &Client, timeout: Duration) -> bool {
     client.inner.background.await_answers(timeout)
+}
+
+/// Calls [`Job::status`] for each of `jobs`, in a pipeline.
+pub fn statuses<'a>(
+    client: &'a Client,
+    jobs: &'a [Job],
+) -> impl Iterator<Item = Result<Option<JobStatus>>> {
+    Job::statuses(client, jobs)
 }

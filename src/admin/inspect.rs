@@ -127,8 +127,12 @@ pub struct Permits {
 }
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
+    describe_lock(lock, super::snapshot(lock))
+}
+
+pub(super) fn describe_lock(lock: &RawLock, snapshot: Result<Snapshot>) -> Result<LockInfo> {
     let keys = lock.keys()?;
-    match super::snapshot(lock) {
+    match snapshot {
         Ok(snapshot) => {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job
@@ -165,7 +169,11 @@ pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
     let backend = &first.client.backend;
     let snapshot = backend.store().inspect(&gate, backend.budget());
     let snapshot = snapshot.map_err(|failure| failure.error.for_lock(first.name()))?;
-    let gate = describe(first.name(), LockKind::Mutex, &snapshot);
+    Ok(describe_set(first, &snapshot))
+}
+
+pub(super) fn describe_set(first: &RawLock, gate: &Snapshot) -> LockInfo {
+    let gate = describe(first.name(), LockKind::Mutex, gate);
 
     // The holder of the gate is first in line.
     let mut set = describe(first.name(), LockKind::MutexSet, &Snapshot::default());
@@ -179,7 +187,7 @@ pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
     if set.waiter_count > 0 {
         set.state = LockState::Awaited;
     }
-    Ok(set)
+    set
 }
 
 fn describe(name: &str, kind: LockKind, snapshot: &Snapshot) -> LockInfo {

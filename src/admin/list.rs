@@ -1,26 +1,45 @@
 //! Finds locks by scanning for their auxiliary keys.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use redis::{InfoDict, Value};
 
-use super::inspect::{LockInfo, inspect, inspect_set};
-use super::{is_cluster, query};
+use super::inspect::{LockInfo, describe_lock, describe_set};
+use super::{glob, is_cluster, pipeline, query};
 use crate::backend::{Backend, Node, TopologyKind};
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{Keys, LockKind};
+use crate::protocol::{Inspect, Keys, LockKind, Snapshot};
 use crate::raw::{ClientHandle, RawLock};
+
+/// The keys per `SCAN`. A step of this size keeps the server busy for a few milliseconds.
+const SCAN_COUNT: &str = "5000";
 
 pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>> {
     client.check_not_forked()?;
+    let backend = &*client.backend;
+    let mut found: Vec<_> = scan(client, pattern)?.into_iter().collect();
+    if backend.is_redlock() {
+        found.retain(|(_, kind, _)| matches!(kind, LockKind::Mutex | LockKind::MutexSet));
+    }
+    let snapshots = pipeline(backend, &found, |found, budget| {
+        match keys_of(client, found) {
+            Ok(keys) => backend.store().begin_inspect(Inspect(keys), budget),
+            Err(error) => Box::new(|| Err(error.into())),
+        }
+    });
     let mut locks = Vec::new();
-    for (name, kind, set_id) in scan(client, pattern)? {
-        let inspected = match set_id {
-            Some(id) => inspect_set(&RawLock::new(client, name, LockKind::Mutex), &id),
-            None if client.backend.is_redlock() && kind != LockKind::Mutex => continue,
-            None => inspect(&RawLock::new(client, name, kind)),
+    for ((name, kind, set_id), snapshot) in found.iter().zip(snapshots) {
+        if snapshot.as_ref().is_ok_and(Snapshot::is_idle) {
+            continue;
+        }
+        let lock = RawLock::new(client, name.clone(), *kind);
+        let snapshot = snapshot.map_err(|failure| failure.error.about(lock.subject()));
+        let described = match set_id {
+            Some(_) => snapshot.map(|gate| describe_set(&lock, &gate)),
+            None => describe_lock(&lock, snapshot),
         };
-        let info = match inspected {
+        let info = match described {
             // The key only looks like one of ours.
             Err(error) if error.kind() == ErrorKind::KeyConflict => continue,
             result => result?,
@@ -32,12 +51,21 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
     Ok(locks)
 }
 
+fn keys_of(client: &ClientHandle, (name, kind, set_id): &Found) -> Result<Arc<Keys>> {
+    let keys = Keys::new(&client.settings.namespace, name.as_str().into(), *kind)?;
+    match set_id {
+        Some(id) => Ok(Arc::new(keys.gate(id))),
+        None => Ok(Arc::new(keys)),
+    }
+}
+
 /// A name, a kind, and the ID that tells the sets with the same first mutex apart.
 type Found = (String, LockKind, Option<String>);
 
 pub(crate) fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
     let backend = &client.backend;
     let namespace = &client.settings.namespace;
+    let filter = Keys::glob(namespace, pattern);
     let mut names = BTreeSet::new();
     for node in backend.nodes()? {
         node.ping(backend.budget())?;
@@ -46,23 +74,23 @@ pub(crate) fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Foun
             let message = format!("{address} is a cluster node, and has only one shard's locks");
             return Err(Error::new(ErrorKind::Unsupported, message).suggesting_cluster());
         }
-        for glob in Keys::globs(namespace, pattern) {
-            let mut cursor = "0".to_owned();
-            loop {
-                let keys: Vec<Vec<u8>>;
-                (cursor, keys) = query(
-                    backend,
-                    &node,
-                    &["SCAN", &cursor, "MATCH", &glob, "COUNT", "500"],
-                )?;
-                for key in keys.iter().filter_map(|key| str::from_utf8(key).ok()) {
-                    if let Some((name, kind)) = Keys::name_of(namespace, key) {
-                        names.insert((name, kind, Keys::set_id_of(key)));
-                    }
+        let mut cursor = "0".to_owned();
+        loop {
+            let keys: Vec<Vec<u8>>;
+            (cursor, keys) = query(
+                backend,
+                &node,
+                &["SCAN", &cursor, "MATCH", &filter, "COUNT", SCAN_COUNT],
+            )?;
+            for key in keys.iter().filter_map(|key| str::from_utf8(key).ok()) {
+                if let Some((name, kind)) = Keys::name_of(namespace, key)
+                    && glob::matches(pattern, &name)
+                {
+                    names.insert((name, kind, Keys::set_id_of(key)));
                 }
-                if cursor == "0" {
-                    break;
-                }
+            }
+            if cursor == "0" {
+                break;
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Operations for inspecting and repairing locks from the outside.
 
 mod doctor;
+mod glob;
 mod inspect;
 mod list;
 
@@ -13,7 +14,7 @@ pub(crate) use inspect::{inspect, inspect_set};
 pub(crate) use list::{list, scan};
 use redis::{FromRedisValue, InfoDict};
 
-use crate::backend::{Backend, Cause, Node};
+use crate::backend::{Backend, Budget, Cause, Failure, Node, PendingReply};
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::protocol::{self, ForceUnlock, GetHistory, Inspect, Occupant, Ownership, StoredHistory};
@@ -35,6 +36,26 @@ pub(crate) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
     backend
         .execute(&GetHistory { keys }, backend.budget())
         .map_err(|failure| failure.error.about(lock.subject()))
+}
+
+/// Sends a request for each item, and yields the replies in order.
+///
+/// The requests are pipelined in batches, so that their round trips overlap. A batch is sent only
+/// when the previous one has been consumed, so a caller can stop at the first error.
+pub(crate) fn pipeline<'a, T, R>(
+    backend: &'a Backend,
+    items: &'a [T],
+    begin: impl Fn(&T, Budget) -> PendingReply<'a, R>,
+) -> impl Iterator<Item = Result<R, Failure>> {
+    const BATCH_SIZE: usize = 128;
+    let requests = items.chunks(BATCH_SIZE).flat_map(move |batch| {
+        let budget = backend.budget();
+        batch
+            .iter()
+            .map(|item| begin(item, budget))
+            .collect::<Vec<_>>()
+    });
+    requests.map(|reply| reply())
 }
 
 /// Revokes all current leases, and returns whether there were any.

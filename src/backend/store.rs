@@ -33,6 +33,9 @@ pub enum TopologyKind {
     Redlock,
 }
 
+/// A request that has been sent through a multiplexer. Calling it waits for the reply.
+pub(crate) type PendingReply<'a, R> = Box<dyn FnOnce() -> Result<R, Failure> + 'a>;
+
 /// The operations that every deployment supports, other than acquiring. Releases and rollbacks are
 /// in [`CleanupTarget`].
 pub(crate) trait LockStore: CleanupTarget {
@@ -48,6 +51,9 @@ pub(crate) trait LockStore: CleanupTarget {
     fn force_unlock(&self, command: &ForceUnlock, budget: Budget) -> Result<Ownership, Failure>;
 
     fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure>;
+
+    /// Like [`inspect`](Self::inspect), but does not wait for the reply.
+    fn begin_inspect(&self, inspect: Inspect, budget: Budget) -> PendingReply<'_, Snapshot>;
 
     /// Returns `true` only if the lock has neither a lease nor a waiter.
     fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure>;

@@ -24,7 +24,9 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LockOptions, check_duration};
-use crate::protocol::{LockKind, MAX_HISTORY, NewCompletion, Occurrence, RunSpec, Skip};
+use crate::protocol::{
+    GetHistory, LockKind, MAX_HISTORY, NewCompletion, Occurrence, RunSpec, Skip,
+};
 use crate::raw::{Admission, Queueing, RawLock};
 use crate::wait::Wait;
 
@@ -623,7 +625,24 @@ impl Job {
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     pub fn status(&self) -> Result<Option<JobStatus>> {
-        status::status(&self.raw, self.grace_period)
+        let history = admin::stored_history(&self.raw)?;
+        Ok(status::status(self.name(), history, self.grace_period))
+    }
+
+    /// Fetches the [`status`](Self::status) of each of `jobs`, which belong to `client`.
+    pub(crate) fn statuses<'a>(
+        client: &'a Client,
+        jobs: &'a [Job],
+    ) -> impl Iterator<Item = Result<Option<JobStatus>>> {
+        let backend = &*client.inner.backend;
+        let histories = admin::pipeline(backend, jobs, |job, budget| match job.raw.keys() {
+            Ok(keys) => backend.begin(GetHistory { keys }, budget),
+            Err(error) => Box::new(|| Err(error.into())),
+        });
+        jobs.iter().zip(histories).map(|(job, history)| {
+            let history = history.map_err(|failure| failure.error.about(job.raw.subject()))?;
+            Ok(status::status(job.name(), history, job.grace_period))
+        })
     }
 
     /// Fetches the last 20 attempts, newest first.

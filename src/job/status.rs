@@ -5,10 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::history::Attempt;
 use super::schedule::from_unix_millis;
-use crate::admin;
-use crate::error::Result;
 use crate::protocol::{AttemptOutcome, HistoryEntry, MAX_SKEW, StoredHistory};
-use crate::raw::RawLock;
 
 /// The health of a job, as returned by [`Job::status`](crate::Job::status).
 ///
@@ -111,12 +108,13 @@ impl fmt::Display for JobState {
     }
 }
 
-pub(super) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<JobStatus>> {
-    let mut history = admin::stored_history(lock)?;
+pub(super) fn status(
+    name: &str,
+    mut history: StoredHistory,
+    grace_period: Duration,
+) -> Option<JobStatus> {
     history.entries.retain(|entry| !entry.is_forgotten);
-    let Some(last) = history.entries.first() else {
-        return Ok(None);
-    };
+    let last = history.entries.first()?;
     // Failures can push the last success out of the history, and a short retention can expire the
     // completion first, so either may be the only evidence.
     let mut entries = history.entries.iter();
@@ -137,14 +135,14 @@ pub(super) fn status(lock: &RawLock, grace_period: Duration) -> Result<Option<Jo
     } else {
         JobState::derive(last.outcome, last_failure.is_some(), lateness, grace_period)
     };
-    Ok(Some(JobStatus {
-        name: lock.name().to_owned(),
+    Some(JobStatus {
+        name: name.to_owned(),
         state,
         last_success: last_success.map(|time| UNIX_EPOCH + time),
         last_attempt: Attempt::new(last),
         last_failure: last_failure.map(Attempt::new),
         next_occurrence: next.map(from_unix_millis),
-    }))
+    })
 }
 
 /// Returns whether the job's lock will not expire within its TTL.

@@ -191,9 +191,9 @@ impl Keys {
         crc16::State::<crc16::XMODEM>::calculate(tag.as_bytes()) % 16_384
     }
 
-    /// Returns `SCAN` patterns for the auxiliary keys of locks matching `pattern`: one for names
-    /// without a hash tag, and one for names with one.
-    pub(crate) fn globs(namespace: &str, pattern: &str) -> [String; 2] {
+    /// Returns a `SCAN` pattern for the auxiliary keys of the locks that match `pattern`. The name
+    /// in such a key may or may not be in braces, so it also matches some other keys.
+    pub(crate) fn glob(namespace: &str, pattern: &str) -> String {
         let mut full = String::new();
         for c in prefix(namespace).chars() {
             if "*?[]^-\\".contains(c) {
@@ -202,7 +202,7 @@ impl Keys {
             full.push(c);
         }
         full.push_str(pattern);
-        [format!("{{{full}}}:lh*"), format!("{full}:lh:t*")]
+        format!("*{full}*:lh*")
     }
 
     /// Recovers a lock's name and kind from one of its auxiliary keys.
@@ -356,7 +356,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(Keys::globs("b*", "n?"), ["{b\\*:n?}:lh*", "b\\*:n?:lh:t*"]);
+        assert_eq!(Keys::glob("b*", "n?"), "*b\\*:n?*:lh*");
     }
 
     #[test]

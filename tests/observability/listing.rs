@@ -82,14 +82,15 @@ fn counts_waiters_and_omits_foreign_locks() -> TestResult {
 }
 
 #[test]
-fn scans_a_large_keyspace_in_batches() -> TestResult {
+fn scans_a_large_keyspace_once_and_in_batches() -> TestResult {
     let server = Server::start()?;
     let (client, mut raw) = (server.client(), server.connection());
     let fill = "for i = 1, 20000 do redis.call('SET', 'data:' .. i, 'x') end";
     redis::cmd("EVAL").arg(fill).arg(0).exec(&mut raw)?;
     let guard = client.mutex("job").lock()?;
     assert_eq!(names(&client, "*"), ["job"]);
-    assert!(command_calls(&mut raw, "scan") >= 20);
+    let steps = command_calls(&mut raw, "scan");
+    assert!((4..=5).contains(&steps), "{steps} steps are not one pass");
     Ok(guard.unlock()?)
 }
 
@@ -132,4 +133,60 @@ fn redlock_omits_locks_without_a_quorum() -> TestResult {
     let jobs = redlock.client().jobs("*");
     assert_eq!(error_kind(jobs), Some(ErrorKind::Unsupported));
     Ok(())
+}
+
+#[rstest]
+#[case::standalone(Standalone::start())]
+#[case::redlock(Redlock::start())]
+fn inspections_do_not_wait_for_each_other(#[case] servers: impl Topology) -> TestResult {
+    let direct = servers.direct_client();
+    for i in 0..200 {
+        direct.mutex(format!("order:{i}")).lock()?.unlock()?;
+    }
+    let _guard = direct.mutex("order:99").lock()?;
+    let withheld = servers.proxy().always(is_admin, Action::WithholdReply);
+    let client = client_with_long_timeouts(servers.builder());
+    let listing = thread::spawn(move || names(&client, "*"));
+    eventually("many are in flight", || {
+        servers.proxy().count(is_admin) >= 64
+    });
+    withheld.remove();
+    assert_eq!(join_thread(listing), ["order:99"]);
+    Ok(())
+}
+
+#[test]
+fn pattern_means_what_it_means_to_the_server() -> TestResult {
+    let server = Server::start()?;
+    let client = server.client();
+    let all = [
+        "a", "b", "ab", "ba", "aab", "abab", "a*", "-", "]", "é", "{a}b", "b{a}",
+    ];
+    let _guard = client.multi_mutex(all).lock()?;
+    let parts = [
+        "a", "b", "*", "*", "?", "[ab]", "[^a]", "[b-a]", r"[\]]", r"\*", "{a}",
+    ];
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut raw = server.connection();
+    for _ in 0..200 {
+        let length = rng.usize(1..5);
+        let pattern: String = (0..length).filter_map(|_| rng.choice(parts)).collect();
+        let mut expected: Vec<String> = query(&mut raw, &format!("KEYS {pattern}"));
+        expected.retain(|key| !key.contains(":lh"));
+        expected.sort();
+        assert_eq!(names(&client, &pattern), expected, "{pattern}");
+    }
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn process_that_cannot_spawn_threads_still_lists() {
+    isolated(|| -> TestResult {
+        let server = Server::start()?;
+        let client = server.client();
+        let _guard = client.mutex("job").lock()?;
+        assert_eq!(without_new_threads(|| names(&client, "*")), ["job"]);
+        Ok(())
+    });
 }

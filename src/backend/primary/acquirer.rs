@@ -10,7 +10,7 @@ use crate::backend::failure::Failure;
 use crate::backend::node::{BlockingConnection, Node, Notifications};
 use crate::backend::store::Acquirer;
 use crate::error::Delivery;
-use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Keys, PrimaryCheck};
+use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Keys};
 
 pub(crate) struct PrimaryAcquirer<'a> {
     primaries: &'a Primaries,
@@ -31,11 +31,7 @@ impl<'a> PrimaryAcquirer<'a> {
         keys: &Keys,
         budget: Budget,
     ) -> Option<(Arc<Node>, BlockingConnection)> {
-        // A blocked claim bypasses `Primaries::execute`, which would otherwise make this check.
-        if let Primaries::Sentinel(sentinel) = self.primaries {
-            sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?;
-        }
-        let node = self.primaries.cached_primary(keys)?;
+        let node = self.primaries.recent_primary(keys, budget)?;
         let connection = node.blocking.try_get(budget)?.open(budget)?;
         Some((node, connection))
     }

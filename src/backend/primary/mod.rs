@@ -21,12 +21,13 @@ use super::budget::Budget;
 use super::cleanup::Hazard;
 use super::failure::{Cause, Failure};
 use super::node::{Addressing, Commit, CommitTimeout, Node, resolve_retry};
-use super::store::{LockStore, TopologyKind};
+use super::store::{LockStore, PendingReply, TopologyKind};
 use crate::error::{Delivery, Result};
 use crate::protocol::{
     Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Release, Renew, Shorten,
     Snapshot, Transaction,
 };
+use crate::util::oneshot::Oneshot;
 use crate::util::signal::Signal;
 
 pub(crate) enum Primaries {
@@ -43,6 +44,29 @@ impl Primaries {
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
         self.retry(command, Delivery::NotApplied, budget)
+    }
+
+    /// Sends a read-only `command` without waiting for its reply.
+    pub(super) fn begin<C: Command>(
+        &self,
+        command: C,
+        budget: Budget,
+    ) -> PendingReply<'_, C::Reply> {
+        let Some(node) = self.recent_primary(command.keys(), budget) else {
+            return Box::new(move || self.execute(&command, budget));
+        };
+        let result = Arc::new(Oneshot::new());
+        let sender = result.clone();
+        node.requests
+            .submit(command.clone(), budget, move |reply| sender.send(reply));
+        Box::new(move || match result.recv(budget.deadline()) {
+            Some(Ok(reply)) => Judge::new(self, &node).accept(reply),
+            Some(Err(failure)) if failure.cause == Cause::TimedOut => Err(failure),
+            // The ordinary path follows a redirect or a failover. Such retries take turns, so each
+            // needs a budget of its own.
+            Some(Err(_)) => self.execute(&command, node.timeouts().budget()),
+            None => Err(node.endpoint.timed_out(Delivery::NotApplied)),
+        })
     }
 
     /// Executes `command`, given the delivery of any `earlier` attempts.
@@ -158,6 +182,15 @@ impl Primaries {
             && keys.kind.is_exclusive()
     }
 
+    /// Returns the primary for a request that bypasses [`execute`](Self::execute). If a cluster has
+    /// moved the keys since, that request fails with a redirect.
+    fn recent_primary(&self, keys: &Keys, budget: Budget) -> Option<Arc<Node>> {
+        if let Self::Sentinel(sentinel) = self {
+            sentinel.check_primary(PrimaryCheck::Recent, budget).ok()?;
+        }
+        self.cached_primary(keys)
+    }
+
     /// Returns the primary that last served `keys`, without any I/O.
     fn cached_primary(&self, keys: &Keys) -> Option<Arc<Node>> {
         match self {
@@ -233,6 +266,10 @@ impl LockStore for Primaries {
 
     fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
         self.execute(inspect, budget)
+    }
+
+    fn begin_inspect(&self, inspect: Inspect, budget: Budget) -> PendingReply<'_, Snapshot> {
+        self.begin(inspect, budget)
     }
 
     fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure> {

@@ -68,7 +68,7 @@ use crate::backend::config::NodeConfig;
 use crate::backend::connection::{Tls, join_addresses, parse_voters};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::Node;
-use crate::backend::store::{LockStore, TopologyKind};
+use crate::backend::store::{LockStore, PendingReply, TopologyKind};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{
     Cleanup, Command, ForceUnlock, Inspect, Keys, LockKind, Ownership, Renew, RestoreVote,
@@ -147,6 +147,36 @@ impl Redlock {
             return Err(failure);
         }
         Ok(Ownership::Held)
+    }
+
+    /// Returns the state that a quorum agrees on, with the longest of their queues. If all nodes
+    /// reply and there is no such state, the lock is free.
+    fn collect_snapshots(
+        &self,
+        votes: Votes<Snapshot>,
+        budget: Budget,
+    ) -> Result<Snapshot, Failure> {
+        let mut snapshots = Vec::new();
+        let mut failures = Vec::new();
+        let deadline = budget.deadline() + REPORT_GRACE;
+        while let Some(vote) = recv_parked(&votes, Some(deadline)) {
+            match vote {
+                Ok(snapshot) => snapshots.push(snapshot),
+                Err(failure) => failures.push(failure),
+            }
+            // If only some nodes find a renewal overdue, the missing ones may complete a quorum.
+            if let Some(agreed) = self.agreed_snapshot(&snapshots)
+                && (agreed.is_overdue() || !snapshots.iter().any(Snapshot::is_overdue))
+            {
+                break;
+            }
+        }
+        let Some(mut snapshot) = self.agreed_snapshot(&snapshots) else {
+            return Err(self.no_quorum(failures));
+        };
+        snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
+        snapshot.fencing_token = snapshots.iter().filter_map(|s| s.fencing_token).max();
+        Ok(snapshot)
     }
 
     /// Chooses the snapshot for [`inspect`](Self::inspect), or returns `None` if that takes more
@@ -340,31 +370,13 @@ impl LockStore for Redlock {
         self.tally(0, &votes, budget)
     }
 
-    /// Returns the state that a quorum agrees on, with the longest of their queues. If all nodes
-    /// reply and there is no such state, the lock is free.
     fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
-        let votes = self.broadcast(inspect, budget)?;
-        let mut snapshots = Vec::new();
-        let mut failures = Vec::new();
-        let deadline = budget.deadline() + REPORT_GRACE;
-        while let Some(vote) = recv_parked(&votes, Some(deadline)) {
-            match vote {
-                Ok(snapshot) => snapshots.push(snapshot),
-                Err(failure) => failures.push(failure),
-            }
-            // If only some nodes find a renewal overdue, the missing ones may complete a quorum.
-            if let Some(agreed) = self.agreed_snapshot(&snapshots)
-                && (agreed.is_overdue() || !snapshots.iter().any(Snapshot::is_overdue))
-            {
-                break;
-            }
-        }
-        let Some(mut snapshot) = self.agreed_snapshot(&snapshots) else {
-            return Err(self.no_quorum(failures));
-        };
-        snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
-        snapshot.fencing_token = snapshots.iter().filter_map(|s| s.fencing_token).max();
-        Ok(snapshot)
+        self.collect_snapshots(self.broadcast(inspect, budget)?, budget)
+    }
+
+    fn begin_inspect(&self, inspect: Inspect, budget: Budget) -> PendingReply<'_, Snapshot> {
+        let votes = self.broadcast(&inspect, budget);
+        Box::new(move || self.collect_snapshots(votes?, budget))
     }
 
     /// Returns whether a quorum finds the lock [idle](Snapshot::is_idle).

@@ -1,5 +1,6 @@
 //! `leasehold status`: the health of jobs, with the exit codes of a Nagios check.
 
+use leasehold::__private::statuses;
 use leasehold::inspect::JobStatus;
 use leasehold::{Client, Error, ErrorKind, Job};
 
@@ -10,7 +11,6 @@ use crate::output::status::{HEADERS, prometheus, row, summary};
 use crate::output::stderr::report_blocking;
 use crate::output::term;
 use crate::output::text::{escape, table, to_json};
-use crate::thread::map_in_parallel;
 
 pub(super) fn status(connection: &Connection, options: &Status) -> u8 {
     check(connection, options).unwrap_or_else(|failure| {
@@ -95,9 +95,9 @@ struct Found {
 ///
 /// An exact name takes precedence over a pattern, and needs no `SCAN`.
 fn find(client: &Client, options: &Status) -> Result<Found> {
-    let status = |job: &Job| match options.grace {
-        Some(grace) => job.clone().with_grace_period(grace).status(),
-        None => job.status(),
+    let with_grace = |job: Job| match options.grace {
+        Some(grace) => job.with_grace_period(grace),
+        None => job,
     };
     let is_exact = |name: &str| {
         !name.contains(['*', '?', '[']) || matches!(client.job(name).status(), Ok(Some(_)))
@@ -106,8 +106,9 @@ fn find(client: &Client, options: &Status) -> Result<Found> {
         Some(name) if is_exact(name) => vec![client.job(name)],
         pattern => client.jobs(pattern.unwrap_or("*"))?,
     };
+    let jobs: Vec<_> = jobs.into_iter().map(with_grace).collect();
     let mut found = Found::default();
-    for (job, status) in jobs.iter().zip(map_in_parallel(&jobs, status)) {
+    for (job, status) in jobs.iter().zip(statuses(client, &jobs)) {
         match status {
             Ok(Some(status)) => found.jobs.push(status),
             Ok(None) => {
