@@ -13,6 +13,7 @@ mod batch;
 mod chaos;
 mod cluster;
 mod connection;
+mod deadlock;
 #[cfg(target_os = "linux")]
 mod descendants;
 mod errors;

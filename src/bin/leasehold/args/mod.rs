@@ -98,6 +98,9 @@ pub(crate) enum Command {
     ///
     /// Commands that are waiting with --any are listed as a mutex-set, under the first of their
     /// names in sort order.
+    ///
+    /// If threads have waited for each other's mutexes or read-write locks for 5 seconds, the cycle
+    /// is printed on standard error as a probable deadlock.
     List(List),
     /// Show a lock's holders and waiters, and a job's status
     ///

@@ -2,24 +2,37 @@
 
 use std::io::{IsTerminal, Write, stdout};
 use std::thread;
+use std::time::SystemTime;
+
+use leasehold::inspect::LockInfo;
 
 use crate::args::List;
 use crate::connection::Connection;
 use crate::failure::{Failure, Result, USAGE, describe};
-use crate::locks::pair;
+use crate::locks::{deadlock, pair};
 use crate::output::info::{HEADERS, row};
+use crate::output::stderr::report_blocking;
 use crate::output::term::{self, REFRESH_INTERVAL};
 use crate::output::text::{escape, table, to_json};
 
 /// Moves the cursor to the top left corner, and erases the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-pub(super) fn list(connection: &Connection, options: &List) -> Result<String> {
+pub(super) fn list(connection: &Connection, options: &List) -> Result<u8> {
+    let listed_at = SystemTime::now();
     let locks = pair::list(&connection.client()?, &options.pattern)?;
     if options.json {
-        Ok(to_json(&locks))
+        term::print(&to_json(&locks))?;
     } else {
-        Ok(table(HEADERS, locks.iter().map(row)))
+        term::print(&table(HEADERS, locks.iter().map(row)))?;
+    }
+    report_deadlock(&locks, listed_at);
+    Ok(0)
+}
+
+fn report_deadlock(locks: &[LockInfo], listed_at: SystemTime) {
+    if let Some(message) = deadlock::describe(locks, listed_at) {
+        report_blocking(&escape(message));
     }
 }
 
@@ -29,6 +42,7 @@ pub(super) fn watch(connection: &Connection, options: &List) -> Result<u8> {
         return Err(Failure::new(USAGE, "--watch needs a terminal"));
     }
     let client = connection.client()?;
+    let mut listed_at = SystemTime::now();
     let mut locks = Ok(pair::list(&client, &options.pattern)?);
     loop {
         // Unlike colors, this does not depend on `NO_COLOR`.
@@ -37,7 +51,11 @@ pub(super) fn watch(connection: &Connection, options: &List) -> Result<u8> {
             Ok(locks) => table(HEADERS, locks.iter().map(row)),
             Err(error) => format!("{}; retrying\n", escape(describe(error))),
         })?;
+        if let Ok(locks) = &locks {
+            report_deadlock(locks, listed_at);
+        }
         thread::sleep(REFRESH_INTERVAL);
+        listed_at = SystemTime::now();
         locks = pair::list(&client, &options.pattern);
     }
 }

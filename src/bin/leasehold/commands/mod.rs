@@ -37,7 +37,7 @@ pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8>
         Command::Show(options) if options.quiet => return show::quiet(connection, options),
         Command::Show(options) => show::show(connection, options),
         Command::List(options) if options.watch => return list::watch(connection, options),
-        Command::List(options) => list::list(connection, options),
+        Command::List(options) => return list::list(connection, options),
         Command::Doctor(options) => return doctor::doctor(connection, options),
         Command::Unlock(options) => return unlock::unlock(connection, options),
         Command::EndQuarantine(options) => end_quarantine::end_quarantine(connection, options),

@@ -1,5 +1,6 @@
 //! Finds locks by name, whatever their kind.
 
+pub(crate) mod deadlock;
 pub(crate) mod pair;
 
 use clap::ValueEnum;
