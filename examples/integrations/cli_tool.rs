@@ -18,7 +18,7 @@ use std::{env, thread};
 
 use leasehold::telemetry::EventKind;
 use leasehold::testing::Server; // Only the demonstration needs the `testing` feature.
-use leasehold::{ClientBuilder, MutexGuard, Predecessor};
+use leasehold::{ClientBuilder, MutexGuard};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -46,7 +46,7 @@ fn export(path: &Path) -> Result<()> {
 
 fn write_rows(guard: &MutexGuard, path: &Path) -> Result<()> {
     let partial = path.with_extension("partial");
-    if *guard.predecessor() != Predecessor::Clean && partial.exists() {
+    if !guard.predecessor().is_clean() && partial.exists() {
         eprintln!("removing a partial export, because {}", guard.predecessor());
         fs::remove_file(&partial)?;
     }

@@ -55,12 +55,10 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 /// # let client = server.client();
 /// # fn repair_order(_: leasehold::FencingToken) -> std::io::Result<()> { Ok(()) }
 /// # fn update_order(_: leasehold::FencingToken) {}
-/// use leasehold::Predecessor;
-///
 /// let mutex = client.mutex("order:42");
 /// let guard = mutex.lock()?;
 /// let token = guard.fencing_token();
-/// if *guard.predecessor() != Predecessor::Clean {
+/// if !guard.predecessor().is_clean() {
 ///     // If the repair fails, `abandon` tells the next holder to try again.
 ///     repair_order(token).inspect_err(|_| guard.lease().abandon())?;
 /// }
@@ -70,7 +68,7 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 ///
 /// let next = mutex.lock()?;
 /// assert!(next.fencing_token() > token);
-/// assert_eq!(*next.predecessor(), Predecessor::Clean);
+/// assert!(next.predecessor().is_clean());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]

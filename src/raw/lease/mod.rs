@@ -108,7 +108,7 @@ impl Lease {
     /// # fn remove_partial_files() -> std::io::Result<()> { Ok(()) }
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
     /// let guard = client.mutex("export").lock()?;
-    /// if *guard.predecessor() != leasehold::Predecessor::Clean {
+    /// if !guard.predecessor().is_clean() {
     ///     // If the repair fails, `?` alone would release the lock and erase the crash report.
     ///     remove_partial_files().inspect_err(|_| guard.lease().abandon())?;
     /// }

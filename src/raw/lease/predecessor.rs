@@ -56,6 +56,12 @@ pub enum Predecessor {
 }
 
 impl Predecessor {
+    /// Returns `true` if no panic or crash is on record, so that there is nothing to repair.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        matches!(self, Self::Clean)
+    }
+
     pub(crate) fn new(crash: Option<&Crash>, kind: LockKind) -> Self {
         match crash {
             None => Self::Clean,

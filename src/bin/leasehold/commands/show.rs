@@ -1,7 +1,7 @@
 //! `leasehold show`: describes every lock with a given name.
 
+use leasehold::ErrorKind;
 use leasehold::inspect::{JobStatus, LockInfo, LockKind, LockState};
-use leasehold::{ErrorKind, Predecessor};
 use serde::Serialize;
 
 use crate::args::Show;
@@ -23,7 +23,7 @@ impl Section {
     fn is_worth_showing(&self) -> bool {
         self.info.state != LockState::Free
             || self.info.waiter_count > 0
-            || self.info.predecessor != Predecessor::Clean
+            || !self.info.predecessor.is_clean()
             || self.job.is_some()
     }
 }

@@ -127,7 +127,7 @@ pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
         let failure = job.last_failure.as_ref();
         failure.filter(|failure| **failure != job.last_attempt)
     });
-    let crash = Some(&info.predecessor).filter(|previous| **previous != Predecessor::Clean);
+    let crash = Some(&info.predecessor).filter(|previous| !previous.is_clean());
     let mut rows = vec![
         ("name", Some(info.name.clone())),
         ("kind", Some(kind_name(info.kind).into())),
