@@ -49,14 +49,13 @@ fn settle_next_month(label: &str, guard: MutexGuard, namespace: &str) -> leaseho
     let (settled,): (u32,) = guard.transaction(redis::pipe().llen(&ledger))?;
     let month = settled + 1;
     if month > 12 {
-        guard.unlock()?;
         return Ok(false);
     }
     println!("{label}: settling month {month}");
     thread::sleep(Duration::from_millis(60));
     // Commits only if the lock is still held, however long this process was paused.
     let () = guard.transaction(redis::pipe().rpush(&ledger, month))?;
-    guard.unlock()?;
+    // Drop the guard: an error from `unlock` would make committed work look failed.
     Ok(true)
 }
 

@@ -20,13 +20,12 @@ fn sell(client: &Client, order: u32) -> Result<bool> {
     read.get("stock").sismember("{stock}:orders", order);
     let (stock, is_duplicate): (u32, bool) = guard.transaction(&read)?;
     if is_duplicate || stock == 0 {
-        guard.unlock()?;
         return Ok(is_duplicate);
     }
     let mut write = redis::pipe();
     write.set("stock", stock - 1).sadd("{stock}:orders", order);
     let () = guard.transaction(&write)?;
-    guard.unlock()?;
+    // Drop the guard: an error from `unlock` would make committed work look failed.
     Ok(true)
 }
 

@@ -64,7 +64,7 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 /// }
 /// // The database must reject tokens lower than the highest it has seen.
 /// update_order(token);
-/// guard.unlock()?;
+/// drop(guard); // An error from `unlock` would make the fenced update look failed.
 ///
 /// let next = mutex.lock()?;
 /// assert!(next.fencing_token() > token);

@@ -14,6 +14,7 @@ mod malformed_replies;
 mod memory;
 mod multiplexing;
 mod notifications;
+mod recipes;
 mod reconnects;
 mod refused_connections;
 mod renewal;

@@ -1,0 +1,115 @@
+//! The guide's recipes under the faults that they are meant to survive.
+//!
+//! The files in `recipes/` are exact copies of the guide's code blocks. `.ci/snippets` tests the
+//! tutorial's import, which is a whole program.
+
+#[test]
+fn recipes_are_tested_as_they_are_printed() {
+    let is_printed = |page: &str, code| page.contains(&format!("no_run\n{code}```"));
+    let errors = include_str!("../../src/guide/errors.md");
+    assert!(is_printed(errors, include_str!("recipes/retry_loop.rs")));
+    let patterns = include_str!("../../src/guide/patterns.md");
+    assert!(is_printed(patterns, include_str!("recipes/cache.rs")));
+}
+
+mod retry_loop {
+    use crate::faults::util::*;
+
+    include!("recipes/retry_loop.rs");
+
+    const TTL: Duration = secs(3);
+
+    /// Makes 100 transfers for each line of input. The amount of a transfer is its ID.
+    fn make_transfers() -> TestResult {
+        let client = Client::builder().url(&child_args()[0]).ttl(TTL).build()?;
+        for round in 0..4 {
+            recv_line();
+            for id in 100 * round + 1..=100 * (round + 1) {
+                transfer(&client, id, id.try_into()?)?;
+            }
+            send_line("done");
+        }
+        Ok(())
+    }
+    entry_point!(make_transfers);
+
+    #[test]
+    #[ignore = "long tier"]
+    fn each_of_400_transfers_is_applied_exactly_once() -> TestResult {
+        let redis = ProxiedServer::start();
+        redis.query::<()>("MSET {bank}:alice 0 {bank}:bob 0");
+        let mut worker = Child::builder(make_transfers)
+            .arg(redis.proxy.url())
+            .spawn();
+        // Each fault strikes once after a read, and once after a commit whose reply has yet to
+        // arrive.
+        for command in ["SISMEMBER", "SADD"] {
+            for freezes_redis in [true, false] {
+                let reply = redis.proxy.once(named(command), WithholdReply);
+                worker.send_line("");
+                assert!(reply.wait_hit(TIMEOUT));
+                if freezes_redis {
+                    redis.server.pause()?;
+                } else {
+                    worker.pause();
+                }
+                thread::sleep(TTL + secs(1));
+                reply.remove();
+                redis.server.resume()?;
+                worker.resume();
+                worker.wait_for("done", 3 * TIMEOUT);
+            }
+        }
+        worker.assert_success(TIMEOUT);
+        let total: i64 = (1..=400).sum();
+        let balances: [i64; 2] = redis.query("MGET {bank}:alice {bank}:bob");
+        assert_eq!(balances, [-total, total]);
+        assert_eq!(redis.query::<u32>("SCARD {bank}:done"), 400);
+        Ok(())
+    }
+}
+
+mod cache {
+    use crate::faults::util::*;
+
+    include!("recipes/cache.rs");
+
+    /// Reads a cache that looks fresh as soon as its rebuild has begun. A rebuild calls `halfway`.
+    fn read(url: &str, halfway: fn() -> TestResult) -> TestResult<String> {
+        let lock = Client::open(url)?.rw_lock("lock:cache").with_ttl(secs(4));
+        let cached = || get(&mut connect(url), "cache");
+        let rebuild = |guard: &RwLockWriteGuard| -> TestResult {
+            guard.transaction::<()>(redis::pipe().set("cache", "half"))?;
+            halfway()?;
+            Ok(guard.transaction(redis::pipe().set("cache", "whole"))?)
+        };
+        let _reader = read_cache(&lock, || cached().is_some(), rebuild)?;
+        Ok(cached().unwrap())
+    }
+
+    fn hang_in_a_rebuild() -> TestResult {
+        let hang = || {
+            send_line("halfway");
+            recv_line();
+            Ok(())
+        };
+        read(&child_args()[0], hang).map(drop)
+    }
+    entry_point!(hang_in_a_rebuild);
+
+    #[test]
+    fn half_built_cache_is_never_served() -> TestResult {
+        let server = Server::start()?;
+        let url = &server.url();
+        let mut rebuilder = Child::builder(hang_in_a_rebuild).arg(url).spawn();
+        rebuilder.wait_for("halfway", TIMEOUT);
+        rebuilder.kill();
+
+        let fail = || Err("no database".into());
+        assert_eq!(read(url, fail).unwrap_err().to_string(), "no database");
+        assert_eq!(read(url, || Ok(()))?, "whole");
+        // An intact cache is not rebuilt.
+        assert_eq!(read(url, fail)?, "whole");
+        Ok(())
+    }
+}

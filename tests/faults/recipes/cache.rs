@@ -1,0 +1,19 @@
+use leasehold::{Error, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+fn read_cache<E: From<Error>>(
+    lock: &RwLock,
+    is_fresh: impl Fn() -> bool,
+    rebuild: impl FnOnce(&RwLockWriteGuard) -> Result<(), E>,
+) -> Result<RwLockReadGuard, E> {
+    let reader = lock.read()?;
+    if reader.lease().predecessor().is_clean() && is_fresh() {
+        return Ok(reader);
+    }
+    drop(reader);
+
+    let writer = lock.write()?;
+    if !writer.lease().predecessor().is_clean() || !is_fresh() {
+        rebuild(&writer).inspect_err(|_| writer.lease().abandon())?;
+    }
+    Ok(writer.downgrade()?)
+}
