@@ -104,7 +104,7 @@ impl ClientBuilder {
     ///
     /// ```no_run
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let redis = redis::Client::open("redis://user:password@127.0.0.1/3")?;
+    /// let redis = leasehold::redis::Client::open("redis://user:password@127.0.0.1/3")?;
     /// let info = redis.get_connection_info().clone();
     /// let client = leasehold::Client::builder().connection(info).build()?;
     /// # drop(client); Ok(()) }

@@ -25,7 +25,8 @@ const MAX_LOCKS: usize = 64;
 /// A set of up to 64 [`Mutex`]es that are acquired and released together.
 ///
 /// Use it when one operation needs several locks, such as a transfer between two accounts. To
-/// acquire just one of the mutexes, whichever is available, use [`lock_any`](Self::lock_any).
+/// acquire just one of the mutexes, whichever is available, use [`lock_any`](Self::lock_any). To
+/// process more than 64 items, lock them in chunks, or protect all of them with one coarser mutex.
 ///
 /// The mutexes are acquired one at a time, sorted by the bytes of their names, and each is held
 /// while waiting for the next. Because every `MultiMutex` uses the same order, overlapping sets
@@ -257,7 +258,10 @@ impl MultiMutex {
         if !(1..=MAX_LOCKS).contains(&count) {
             return Err(Error::invalid(format!(
                 "a MultiMutex requires 1 to {MAX_LOCKS} names, got {count}"
-            )));
+            ))
+            .with_hint(
+                "lock a larger batch in chunks, or protect all of it with one coarser mutex",
+            ));
         }
         Ok(())
     }

@@ -273,7 +273,7 @@ fn thread_limit_is_reported_without_a_panic(mut cli: Cli) {
 
 /// With `--url` alone, the run would lack the caller's namespace, and take another lock.
 #[rstest]
-#[case::sudo("SUDO_USER", "sudo -E")]
+#[case::sudo("SUDO_USER", "sudo --preserve-env=LEASEHOLD_URL,")]
 #[case::ssh("SSH_CONNECTION", "ssh")]
 fn advice_for_a_dropped_environment_keeps_the_namespace(
     mut cli: Cli,

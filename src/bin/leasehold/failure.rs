@@ -173,7 +173,8 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
         Remedy::Sentinel => "connect to the primary instead of a replica, or use --sentinel",
         // With `--url` alone, a run would lack the caller's namespace, and take another lock.
         Remedy::ServerUrl if is_set("SUDO_USER") => {
-            "use 'sudo -E' to keep LEASEHOLD_URL, LEASEHOLD_NAMESPACE and the other variables"
+            "use 'sudo --preserve-env=LEASEHOLD_URL,LEASEHOLD_NAMESPACE', and add any other \
+             variables that you use"
         }
         Remedy::ServerUrl if is_set("SSH_CONNECTION") => {
             "ssh does not forward variables, so set LEASEHOLD_URL on this host, along with \
