@@ -12,14 +12,14 @@ use leasehold::{CancellationToken, Client, ErrorKind, Result, Wait};
 
 fn process_order(client: &Client, shutdown: &CancellationToken) -> Result<()> {
     let wait = Wait::default().cancelled_by(shutdown);
-    let guard = client.mutex("order:12345").lock_with(wait)?;
+    let guard = client.mutex("lock:order:12345").lock_with(wait)?;
     println!("processing the order");
     guard.unlock()
 }
 
 fn main() -> Result<()> {
     let server = Server::start()?;
-    let mutex = Client::open(server.url())?.mutex("order:12345");
+    let mutex = Client::open(server.url())?.mutex("lock:order:12345");
     let guard = mutex.lock()?;
 
     let shutdown = CancellationToken::new();

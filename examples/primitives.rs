@@ -22,7 +22,7 @@ fn main() -> Result<()> {
 
 /// The thread that holds the lock can acquire it again.
 fn reentrant_mutex(client: &Client) -> Result<()> {
-    let account = client.reentrant_mutex("account:7");
+    let account = client.reentrant_mutex("lock:account:7");
     let outer = account.lock()?;
     let inner = account.lock()?; // No round trip.
     assert_eq!(inner.fencing_token(), outer.fencing_token());
@@ -86,7 +86,7 @@ fn semaphore(client: &Client) -> Result<()> {
 
 /// Acquires locks in sorted order, so that transfers in opposite directions cannot deadlock.
 fn multi_mutex(client: &Client) -> Result<()> {
-    let accounts = client.multi_mutex(["account:7", "account:3"]);
+    let accounts = client.multi_mutex(["lock:account:7", "lock:account:3"]);
     let guard = accounts.lock()?;
     for lease in guard.leases() {
         let name = lease.name();

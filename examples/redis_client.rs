@@ -14,10 +14,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let info = redis.get_connection_info().clone();
     let client = leasehold::Client::builder().connection(info).build()?;
-    let guard = client.mutex("stock:tea").lock()?;
+    let guard = client.mutex("lock:stock:tea").lock()?;
 
     // The lock is an ordinary key in the existing client's database.
-    let owner: String = redis.get_connection()?.get("stock:tea")?;
+    let owner: String = redis.get_connection()?.get("lock:stock:tea")?;
     println!("owner ID {owner}, fencing token {}", guard.fencing_token());
     Ok(guard.unlock()?)
 }

@@ -11,7 +11,7 @@
 //! # let server = leasehold::testing::Server::start()?;
 //! # let url = &server.url();
 //! let client = leasehold::Client::open(url)?;
-//! let mutex = client.mutex("order:12345");
+//! let mutex = client.mutex("lock:order:12345");
 //!
 //! let guard = mutex.lock()?;
 //! println!("acquired with fencing token {}", guard.fencing_token());

@@ -28,7 +28,7 @@ use crate::util::signal::Signal;
 /// let client = leasehold::Client::open("redis://127.0.0.1/")?;
 /// let stop = CancellationToken::new();
 /// let wait = Wait::for_duration(Duration::from_secs(3)).cancelled_by(&stop);
-/// let guard = client.mutex("order:12345").lock_with(wait)?;
+/// let guard = client.mutex("lock:order:12345").lock_with(wait)?;
 /// # drop(guard); Ok(()) }
 /// ```
 #[derive(Clone, Debug)]

@@ -43,7 +43,12 @@ fn settle(mutex: Mutex, db: &Database) -> Result<Run> {
 fn race(db: &Database, configure: fn(Mutex) -> Mutex) -> Result<[Run; 2]> {
     db.recreate_table("drill_months", "month INTEGER PRIMARY KEY")?;
     let server = Server::start()?;
-    let instance = || settle(configure(Client::open(server.url())?.mutex("month:7")), db);
+    let instance = || {
+        settle(
+            configure(Client::open(server.url())?.mutex("lock:month:7")),
+            db,
+        )
+    };
     let [a, b] = thread::scope(|scope| {
         [scope.spawn(instance), scope.spawn(instance)].map(|thread| thread.join().unwrap())
     });

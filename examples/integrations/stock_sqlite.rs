@@ -50,12 +50,12 @@ fn main() -> Result<()> {
     )?;
 
     // Simulates another process that reads the row and then stalls until its lease expires.
-    let mutex = Client::open(server.url())?.mutex("stock:tea");
+    let mutex = Client::open(server.url())?.mutex("lock:stock:tea");
     let mutex = mutex.with_options(LockOptions::new().fixed_lease(Duration::from_secs(1)));
     let stale = mutex.lock()?.into_sendable();
     let stale_qty = claim(&db, stale.lease(), "tea")?;
 
-    let guard = client.mutex("stock:tea").lock()?;
+    let guard = client.mutex("lock:stock:tea").lock()?;
     for _ in 0..5 {
         assert!(sell(&db, guard.lease(), "tea")?);
     }

@@ -83,11 +83,13 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
             .map_err(Error::from)
             .and_then(|_| checks.run(&mut run_ids))
         {
-            checks.report(
-                Severity::Unsafe,
-                &format!("cannot be examined: {}", error.describe(None)),
-                "run doctor again when it is reachable without a proxy",
-            );
+            let problem = format!("cannot be examined: {}", error.describe(None));
+            if let (Some(remedy), Some(hint)) = (error.remedy(), error.hint()) {
+                checks.suggest(remedy, &problem, hint);
+            } else {
+                let remedy = "run doctor again when it is reachable without a proxy";
+                checks.report(Severity::Unsafe, &problem, remedy);
+            }
         }
         findings.append(&mut checks.findings);
     }

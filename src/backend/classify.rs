@@ -110,6 +110,9 @@ const FORBIDDEN_COMMAND: [&str; 4] = [
     "command is not allowed",
 ];
 
+/// The commands with which a call can begin, and which every server but a sentinel has by default.
+const UNKNOWN_TO_SENTINELS: [&str; 6] = ["EVAL", "EVALSHA", "GET", "SCAN", "SELECT", "TIME"];
+
 /// Returns the code of an error reply, such as `OOM`.
 ///
 /// Redis 6 wraps an error inside a script in a generic `ERR`, and `EXECABORT` wraps its cause. The
@@ -141,7 +144,14 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
     // Redis echoes the arguments of an unknown command, which may be secret.
     if let Some((problem, _)) = detail.split_once(", with args") {
         let message = format!("{address} replied: {problem}");
-        return Failure::not_applied(Error::new(ErrorKind::Unsupported, message));
+        let mut error = Error::new(ErrorKind::Unsupported, message);
+        let mut words = problem.split(['\'', '`']);
+        if words.any(|word| UNKNOWN_TO_SENTINELS.contains(&word)) {
+            error = error
+                .with_suffix(", so it is probably a sentinel")
+                .suggesting(Remedy::Sentinel, "connect with sentinel()");
+        }
+        return Failure::not_applied(error);
     }
     let text = format!("{} {detail}", source.code().unwrap_or("ERR"));
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| detail.contains(phrase));

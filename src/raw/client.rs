@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, process, thread};
 
-use super::deadlock::LockId;
+use super::deadlock::{self, LockId};
 use super::exit_state::Exit;
 use super::lease::{Lease, LeaseContext, LeaseRegistry, Starter};
 use super::local_queue::LocalQueues;
@@ -149,6 +149,10 @@ impl ClientInner {
             server: self.backend.description.clone(),
             key: keys.lock.clone(),
         }
+    }
+
+    pub(super) fn is_held_by_current_thread(&self, keys: &Keys) -> bool {
+        deadlock::is_held_by_current_thread(&self.lock_id(keys), self.context.clock.now())
     }
 
     /// Returns the identity of the current thread.

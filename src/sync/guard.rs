@@ -38,7 +38,7 @@ use crate::raw::{Lease, Predecessor};
 ///     guard.check() // The lock may have been lost during the last batch.
 /// }
 ///
-/// export(&client.mutex("orders").lock()?)?;
+/// export(&client.mutex("lock:orders").lock()?)?;
 /// export(&client.multi_mutex(["orders", "invoices"]).lock()?)?;
 /// client.job("export").run(|run| export(run))?;
 /// # Ok::<(), leasehold::Error>(())
@@ -64,7 +64,7 @@ pub trait Guard: fmt::Debug + Sealed {
     ///     Ok(())
     /// }
     ///
-    /// verify(&client.mutex("orders").lock()?)?;
+    /// verify(&client.mutex("lock:orders").lock()?)?;
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     fn leases(&self) -> &[Lease];

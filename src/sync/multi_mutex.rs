@@ -50,9 +50,9 @@ const MAX_LOCKS: usize = 64;
 /// # let server = leasehold::testing::Server::start()?;
 /// # let client = server.client();
 /// # fn transfer() {}
-/// let guard = client.multi_mutex(["account:7", "account:3"]).lock()?;
-/// assert!(client.mutex("account:3").is_locked()?);
-/// assert!(client.mutex("account:7").is_locked()?);
+/// let guard = client.multi_mutex(["lock:account:7", "lock:account:3"]).lock()?;
+/// assert!(client.mutex("lock:account:3").is_locked()?);
+/// assert!(client.mutex("lock:account:7").is_locked()?);
 /// transfer();
 /// guard.unlock()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

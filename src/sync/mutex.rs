@@ -55,7 +55,7 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 /// # let client = server.client();
 /// # fn repair_order(_: leasehold::FencingToken) -> std::io::Result<()> { Ok(()) }
 /// # fn update_order(_: leasehold::FencingToken) {}
-/// let mutex = client.mutex("order:42");
+/// let mutex = client.mutex("lock:order:42");
 /// let guard = mutex.lock()?;
 /// let token = guard.fencing_token();
 /// if !guard.predecessor().is_clean() {

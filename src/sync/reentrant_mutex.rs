@@ -47,7 +47,7 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 ///     guard.unlock()
 /// }
 ///
-/// let account = client.reentrant_mutex("account:7");
+/// let account = client.reentrant_mutex("lock:account:7");
 /// let guard = account.lock()?;
 /// charge_fee(&account)?;
 ///

@@ -286,3 +286,14 @@ fn advice_for_a_dropped_environment_keeps_the_namespace(
     assert_contains_all(&error, &["LEASEHOLD_NAMESPACE"]);
     assert!(!error.contains("--url"), "{error}");
 }
+
+#[rstest]
+fn port_of_a_sentinel_is_recognized(mut cli: Cli) {
+    let sentinel = start_sentinel(cli.server.port(), 1, NEVER_DOWN_MS);
+    cli.set("LEASEHOLD_URL", sentinel.url());
+    for args in ["run job -- true", "show job", "list", "doctor"] {
+        let output = stderr(cli.run(&format!("{args} >&2")).failure());
+        assert_contains_all(&output, &["probably a sentinel", "--sentinel"]);
+        assert!(!output.contains("proxy"), "{output}");
+    }
+}

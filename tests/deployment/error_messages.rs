@@ -158,8 +158,8 @@ fn rejected_certificate_is_explained() {
 }
 
 #[rstest]
-#[case::request("", "timed out after 300ms (the I/O timeout")]
-#[case::authentication(":s3cret", "timed out after 400ms (the connect timeout")]
+#[case::request("", "timed out after 300ms (limited by the I/O timeout")]
+#[case::authentication(":s3cret", "timed out after 400ms (limited by the connect timeout")]
 fn timeout_names_its_limit(
     #[case] credentials: &str,
     #[case] expected: &str,
@@ -192,7 +192,7 @@ fn waits_for_the_pool_and_for_replicas_name_their_limits() -> TestResult {
     let _exhausted = pool.get()?;
     assert_contains(
         message(client.ping()),
-        "ms (derived from the I/O and connect timeouts",
+        "ms (limited by the I/O and connect timeouts",
     );
     Ok(())
 }
@@ -205,7 +205,10 @@ fn slow_credentials_provider_names_its_limit() -> TestResult {
         Ok(leasehold::connection::Credentials::new(SECRET))
     };
     let client = builder.credentials_provider(provider).build()?;
-    assert_contains(message(client.ping()), "after 100ms (the connect timeout");
+    assert_contains(
+        message(client.ping()),
+        "after 100ms (limited by the connect timeout",
+    );
     Ok(())
 }
 
@@ -301,4 +304,42 @@ fn failed_discovery_includes_its_cause() -> TestResult {
 #[test]
 fn malformed_url_shows_the_syntax() {
     assert_contains(message(Client::open("localhost:6379")), "redis://");
+}
+
+#[test]
+fn timed_relock_names_the_current_thread() -> TestResult {
+    let server = Server::start()?;
+    let mutex = server.client().mutex("job");
+    let _guard = mutex.lock()?;
+    let error = assert_fails(mutex.try_lock_for(ms(1)), ErrorKind::TimedOut);
+    assert_contains(&error, "held by the current thread");
+    assert_contains(error.hint().unwrap(), "ReentrantMutex");
+    Ok(())
+}
+
+#[test]
+fn name_that_clashes_with_a_cached_value_is_pointed_out() -> TestResult {
+    let server = Server::start()?;
+    server.query::<()>("SET user:1 Ada EX 600");
+    let error = assert_fails(probe(&server.client(), "user:1"), ErrorKind::WouldBlock);
+    assert_contains(error.hint().unwrap(), "name is a Redis key");
+    Ok(())
+}
+
+#[test]
+fn waiter_names_its_namespace() -> TestResult {
+    let server = Server::start()?;
+    let (sender, lines) = crossbeam_channel::unbounded();
+    let builder = Client::builder().url(server.url()).namespace("billing");
+    let guard = LockType::Mutex
+        .of(&builder.clone().build()?, "job")
+        .lock()?;
+    let observed = builder.observer(move |event| drop(sender.send(event.to_string())));
+    let waiter = enqueue_waiter(LockType::Mutex.of(&observed.build()?, "job"));
+    while !lines
+        .recv_timeout(TIMEOUT)?
+        .contains("--namespace \"billing\"")
+    {}
+    assert_handoff(guard, waiter)?;
+    Ok(())
 }

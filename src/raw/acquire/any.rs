@@ -23,7 +23,7 @@ use crate::backend::Failure;
 use crate::error::Result;
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::protocol::{Inspect, Keys, Mode, MutexSpec};
-use crate::raw::deadlock::{self, Deadlock};
+use crate::raw::deadlock::Deadlock;
 use crate::raw::guard::RawGuard;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
 use crate::timing::{GATE_TTL, member_poll_interval};
@@ -95,11 +95,8 @@ impl Search<'_> {
     /// Returns the members that the current thread does not hold.
     fn candidates(&self) -> impl Iterator<Item = &AcquireRequest> {
         let client = &self.first.client;
-        self.members.iter().filter(|member| {
-            let lock = client.lock_id(&member.keys);
-            let now = client.context.clock.now();
-            !deadlock::is_held_by_current_thread(&lock, now)
-        })
+        let members = self.members.iter();
+        members.filter(|member| !client.is_held_by_current_thread(&member.keys))
     }
 
     /// Tries each member once, unless that would overtake a caller at the `gate`. Returns `None` if

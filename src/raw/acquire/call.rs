@@ -16,12 +16,12 @@ use super::wait_state::{Action, Setback, WaitState};
 use crate::backend::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::{Keys, Mode};
+use crate::protocol::Keys;
 use crate::raw::client::ClientInner;
-use crate::raw::deadlock::{self, Deadlock, LockId, Waiting};
+use crate::raw::deadlock::{self, Deadlock, Waiting};
 use crate::raw::exit_state::Unfinished;
+use crate::raw::request::AcquireRequest;
 use crate::telemetry::{Event, EventKind};
-use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
 
@@ -202,25 +202,25 @@ impl Call {
         }
     }
 
-    /// Fails if the current thread holds `lock`, unless the call has a timeout.
-    pub(super) fn check_not_held(&self, lock: &LockId, now: BootTime) -> Result<()> {
-        if !self.has_timeout() && deadlock::is_held_by_current_thread(lock, now) {
+    /// Fails if the current thread holds the lock, unless the call has a timeout.
+    pub(super) fn check_not_held(&self, client: &ClientInner, keys: &Keys) -> Result<()> {
+        if !self.has_timeout() && client.is_held_by_current_thread(keys) {
             return Err(self.deadlock_error(Deadlock::AlreadyHeld));
         }
         Ok(())
     }
 
-    /// Adds the current thread to the wait-for graph, unless waiting for `lock` would deadlock.
+    /// Adds the current thread to the wait-for graph, unless waiting for the lock would deadlock.
     pub(super) fn register_waiter(
         &self,
-        lock: LockId,
-        mode: Mode,
-        now: BootTime,
+        client: &ClientInner,
+        request: &AcquireRequest,
     ) -> Result<deadlock::Edge> {
-        self.check_not_held(&lock, now)?;
+        self.check_not_held(client, &request.keys)?;
+        let now = client.context.clock.now();
         let waiting = Waiting {
-            lock,
-            mode,
+            lock: client.lock_id(&request.keys),
+            mode: request.mode,
             has_deadline: self.deadline.is_immediate || self.deadline.at.is_some(),
         };
         deadlock::register_waiter(waiting, now).map_err(|deadlock| self.deadlock_error(deadlock))

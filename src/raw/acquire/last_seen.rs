@@ -8,6 +8,8 @@ use crate::error::{Error, ErrorKind};
 use crate::protocol::{Busy, Holder, Mode, Occupant};
 use crate::raw::local_queue::Outage;
 
+const CLASH_HINT: &str = "a lock's name is a Redis key; if that holds your data, rename the lock";
+
 /// One call can wait in several places: behind other threads, at a gate, and on the server. They
 /// all record what they learn here.
 #[derive(Clone, Default)]
@@ -35,6 +37,7 @@ enum State {
 pub(super) enum Obstacle {
     /// The server has refused a request for this mode.
     Refusal(Busy, Mode),
+    CurrentThread,
     OtherThread,
     /// No mutex of a set is available to `lock_any`.
     Set,
@@ -109,9 +112,12 @@ impl LastSeen {
             Error::new(ErrorKind::TimedOut, message)
         };
         Failure::from(match obstacle {
-            Obstacle::Refusal(busy, _) if busy.occupant == Some(Occupant::Cooldown) => {
-                error.with_hint(None)
-            }
+            Obstacle::Refusal(busy, mode) => match (&busy.occupant, mode) {
+                (Some(Occupant::Cooldown), _) => error.with_hint(None),
+                (Some(Occupant::Anonymous), Mode::Exclusive) => error.with_hint(CLASH_HINT),
+                _ => error,
+            },
+            Obstacle::CurrentThread => error.with_hint("drop its guard, or use a ReentrantMutex"),
             #[cfg(feature = "serde")]
             Obstacle::Condition => {
                 Error::new(error.kind(), obstacle.describe()).with_hint("wait longer")
@@ -125,6 +131,7 @@ impl Obstacle {
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Refusal(busy, mode) => describe_refusal(busy, *mode),
+            Self::CurrentThread => "already held by the current thread".into(),
             Self::OtherThread => "another thread of this process holds it or is waiting".into(),
             Self::Set => "every mutex of its set is held or has earlier waiters".into(),
             #[cfg(feature = "serde")]
@@ -144,7 +151,9 @@ fn describe_refusal(busy: &Busy, mode: Mode) -> String {
         }
         (Some(Occupant::Cooldown), _) => format!("in cooldown for another {left:.0?}"),
         (Some(Occupant::Reserved), _) => "reserved for the next waiter".into(),
-        (Some(Occupant::Anonymous), Mode::Exclusive) => "held through another library".into(),
+        (Some(Occupant::Anonymous), Mode::Exclusive) => {
+            "its key holds other data, or another library's lock".into()
+        }
         (None, Mode::Exclusive) => "contended".into(),
         (_, Mode::Read) => "a writer holds it or is waiting for it".into(),
         (_, Mode::Write) => "held by readers or a writer".into(),

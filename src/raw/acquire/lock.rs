@@ -112,7 +112,7 @@ impl RawLock {
         call.check_cancelled()?;
         // A reader can share the lock with itself, so it is checked only if it has to wait.
         if request.mode != Mode::Read {
-            call.check_not_held(&client.lock_id(&request.keys), client.context.clock.now())?;
+            call.check_not_held(client, &request.keys)?;
         }
 
         // Wait behind this client's other threads. The previous one may hand the lock off.

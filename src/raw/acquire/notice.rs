@@ -69,10 +69,14 @@ impl Notice {
         reason: impl FnOnce() -> String,
     ) {
         if self.take_if_due(Instant::now()) {
+            let reason = match &*client.settings.namespace {
+                "" => reason(),
+                name => format!("{}; to inspect it, pass --namespace {name:?}", reason()),
+            };
             client.context.telemetry.emit_deferred(Event {
                 name: keys.name.clone(),
                 fencing_token: None,
-                kind: EventKind::Waiting { reason: reason() },
+                kind: EventKind::Waiting { reason },
             });
         }
     }

@@ -23,9 +23,7 @@ pub(super) fn wait_for_turn(
     if call.deadline.is_immediate {
         return overtake(client, request, call);
     }
-    let lock = client.lock_id(&request.keys);
-    let now = client.context.clock.now();
-    let _waiting = call.register_waiter(lock, request.mode, now)?;
+    let _waiting = call.register_waiter(client, request)?;
     let identity = client.identity(options);
     let position = client.local_queues.join(key, options.clone(), identity);
     call.notice.on_busy(Instant::now());
@@ -51,10 +49,18 @@ pub(super) fn wait_for_turn(
 /// server, with a timeout of its own.
 fn overtake(client: &ClientInner, request: &AcquireRequest, call: &Call) -> Result<Turn> {
     if client.local_queues.is_busy(&request.keys.lock) {
-        call.on_busy(Obstacle::OtherThread);
+        call.on_busy(local_obstacle(client, request));
         return Err(call.give_up().error);
     }
     Ok(Turn::unqueued())
+}
+
+fn local_obstacle(client: &ClientInner, request: &AcquireRequest) -> Obstacle {
+    if client.is_held_by_current_thread(&request.keys) {
+        Obstacle::CurrentThread
+    } else {
+        Obstacle::OtherThread
+    }
 }
 
 /// Blocks until the thread becomes the head. Returns `None` if the deadline passes first.
@@ -70,7 +76,7 @@ fn wait_for_promotion(
     // head, so each of them names the holder that the server has reported to the head.
     let reason = || match client.local_queues.status(&request.keys.lock) {
         Some(Status::Refused(busy, _)) => Obstacle::Refusal(busy, request.mode).describe(),
-        _ => Obstacle::OtherThread.describe(),
+        _ => local_obstacle(client, request).describe(),
     };
     loop {
         let now = Instant::now();

@@ -265,9 +265,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         if self.deadlock_edge.is_some() || self.request.mode.is_semaphore() {
             return Ok(());
         }
-        let lock = self.client.lock_id(&self.request.keys);
-        let now = self.client.context.clock.now();
-        self.deadlock_edge = Some(self.call.register_waiter(lock, self.request.mode, now)?);
+        self.deadlock_edge = Some(self.call.register_waiter(self.client, self.request)?);
         Ok(())
     }
 

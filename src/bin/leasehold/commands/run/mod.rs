@@ -201,7 +201,7 @@ fn conflict(
     let state = match kind.inspect_blocker(client, name) {
         // The value may be a secret, and this line may end up in a CI log or in cron's mail.
         Ok(info) if info.state == LockState::Foreign && !is_interactive => {
-            format!("held by another program; {hint}")
+            format!("held by another program, or its name clashes with a key of your data; {hint}")
         }
         Ok(info) if info.state == LockState::Held && kind == Kind::Job => {
             format!("{}, and still running; {hint}", summary(&info))
