@@ -1,6 +1,7 @@
 // Many doctests start a server through `testing`, so this skips the doctests without that feature.
 // A checkout always enables it. This must come first in order to cover the crate's own example.
-#![cfg(any(not(doctest), feature = "testing"))]
+// With a plain `cfg`, docs.rs would mark every item as requiring the feature.
+#![cfg_attr(doctest, cfg(feature = "testing"))]
 //! Synchronous distributed locks, backed by Redis or Valkey.
 //!
 //! Use this crate when threads in different processes, or on different hosts, must take turns with
@@ -105,6 +106,9 @@
 #[cfg(interleaved)]
 extern crate interleaved as std;
 
+// rustdoc lists the methods of `Client` in the order of their modules, and the locks belong first.
+mod sync;
+
 #[doc(hidden)]
 pub mod __private;
 mod admin;
@@ -121,7 +125,6 @@ mod options;
 mod participant;
 mod protocol;
 mod raw;
-mod sync;
 pub mod telemetry;
 #[cfg(all(feature = "testing", unix))]
 #[cfg_attr(docsrs, doc(cfg(feature = "testing")))]

@@ -1,12 +1,14 @@
 //! The public locking primitives, each a thin wrapper around a raw lock.
 
-mod fair_mutex;
-mod guard;
-mod multi_mutex;
+// The constructors appear on the page of `Client` in this order.
 mod mutex;
 mod reentrant_mutex;
 mod rwlock;
 mod semaphore;
+
+mod fair_mutex;
+mod guard;
+mod multi_mutex;
 mod sendable;
 #[cfg(feature = "serde")]
 mod shared_value;
