@@ -10,6 +10,10 @@ on:
 permissions:
   contents: read
 
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
 env:
   RUST_VERSION: 1.95.0
 
@@ -35,7 +39,7 @@ jobs:
         step: ${{ fromJSON(needs.list.outputs.steps) }}
     steps:
       - uses: actions/checkout@v5
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - name: Install Rust
         run: |
           rustup toolchain install "$RUST_VERSION" --profile minimal --component clippy,rustfmt
@@ -48,8 +52,22 @@ jobs:
       # Some CLI tests need root, to switch users and to create namespaces.
       - if: matrix.step == 'serial'
         run: |
-          sudo -E env "HOME=$HOME" "PATH=$PATH" .ci/run serial
+          sudo env "HOME=$HOME" "PATH=$PATH" .ci/run serial
           sudo chown -R "$USER" target ~/.cargo # Lets the cache action prune and save them.
+
+  # The other jobs use the minimum Rust version.
+  stable:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v3
+      - name: Install Rust
+        run: |
+          rustup toolchain install stable --profile minimal --component clippy
+          rustup default stable
+      - uses: Swatinem/rust-cache@v2
+      - run: .ci/run test clippy docs
 
   macos:
     runs-on: macos-15
@@ -108,7 +126,7 @@ jobs:
       LEASEHOLD_CHAOS_DURATION: 30m
     steps:
       - uses: actions/checkout@v5
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - name: Install Rust
         run: |
           rustup toolchain install "$RUST_VERSION" --profile minimal
@@ -125,7 +143,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - name: Install Rust
         run: |
           rustup toolchain install "$RUST_VERSION" --profile minimal

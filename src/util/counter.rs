@@ -30,7 +30,7 @@ impl Counter {
     /// Like [`add`](Self::add), unless the count has reached `limit`.
     pub(crate) fn try_add(&self, limit: usize) -> Option<Counted> {
         let increment = |count| (count < limit).then_some(count + 1);
-        self.0.fetch_update(SeqCst, SeqCst, increment).ok()?;
+        self.0.try_update(SeqCst, SeqCst, increment).ok()?;
         Some(Counted(self.clone()))
     }
 }

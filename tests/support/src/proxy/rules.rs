@@ -144,7 +144,7 @@ impl Rule {
             && (self.matches)(request)
             && self
                 .remaining
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
                 .is_ok()
     }
 
