@@ -46,6 +46,15 @@ impl Config {
         self.label.split(',').next().unwrap_or(self.label)
     }
 
+    /// Returns the label, without the type if `scenario` uses another one.
+    pub(crate) fn label_in(&self, scenario: Scenario) -> &'static str {
+        if scenario.primitive().is_some() {
+            self.label.trim_end_matches(" `Mutex`")
+        } else {
+            self.label
+        }
+    }
+
     pub(crate) fn is_peer(&self) -> bool {
         matches!(self.role, Role::DefaultPeer | Role::TunedPeer)
     }
@@ -57,6 +66,15 @@ impl Config {
 
 const STANDALONE: &[Scenario] = &[Uncontended, NewNames, Handoff, Contended, Saturated, Idle];
 const BATCH: &[Scenario] = &[Batch8, Batch64, Batch256, BatchHold, BatchFar];
+const FAMILY: &[Scenario] = &[
+    Semaphore1,
+    Semaphore3,
+    RwLockMixed,
+    RwLockWriters,
+    MultiMutex,
+    Reentrant,
+    PermitsUncontended,
+];
 const REDLOCK: &[Scenario] = &[RedlockUncontended, RedlockNewNames, RedlockContended];
 const REDLOCK_THREADS: &[Scenario] = &[RedlockThreads, RedlockFar4, RedlockFar16, RedlockFar64];
 const FAULTS: &[Scenario] = &[RedlockKilled, RedlockFrozen, RedlockDistant];
@@ -74,7 +92,9 @@ pub(crate) const CONFIGS: &[Config] = &[
             REDLOCK,
             FAULTS,
             REDLOCK_THREADS,
-            &[LongHold, Threads, BatchReplicated],
+            FAMILY,
+            &[PermitsThreads, PermitsMutex],
+            &[LongHold, Threads, BatchWatchdog, BatchReplicated],
         ],
     },
     Config {
@@ -96,7 +116,9 @@ pub(crate) const CONFIGS: &[Config] = &[
             BATCH,
             REDLOCK,
             REDLOCK_THREADS,
-            &[LongHold, Threads, BatchReplicated],
+            FAMILY,
+            &[PermitsThreads, PermitsMutex],
+            &[LongHold, Threads, BatchWatchdog, BatchReplicated],
         ],
     },
     Config {
@@ -113,7 +135,10 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::Limit,
         toolchain: Toolchain::Leasehold,
         wait_signal: WaitSignal::Command("blpop"),
-        scenarios: &[&[Uncontended, Handoff, Contended, LongHold, Saturated, Idle]],
+        scenarios: &[
+            &[Uncontended, Handoff, Contended, LongHold, Saturated, Idle],
+            &[Semaphore1, Semaphore3, RwLockWriters],
+        ],
     },
     Config {
         id: "rslock-default",
@@ -121,7 +146,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::DefaultPeer,
         toolchain: Toolchain::Rust,
         wait_signal: WaitSignal::Command("set"),
-        scenarios: &[STANDALONE, BATCH, REDLOCK],
+        scenarios: &[STANDALONE, BATCH, REDLOCK, &[BatchWatchdog]],
     },
     Config {
         id: "rslock-1ms",
@@ -199,7 +224,13 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::DefaultPeer,
         toolchain: Toolchain::Java,
         wait_signal: WaitSignal::Command("subscribe"),
-        scenarios: &[STANDALONE, BATCH, REDLOCK, &[Threads]],
+        scenarios: &[
+            STANDALONE,
+            BATCH,
+            REDLOCK,
+            FAMILY,
+            &[Threads, BatchWatchdog],
+        ],
     },
     Config {
         id: "redisson-fair",

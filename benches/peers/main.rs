@@ -3,6 +3,7 @@
 mod builtin;
 mod chart;
 mod cost;
+mod family;
 mod interop;
 mod libraries;
 mod link;
@@ -10,6 +11,7 @@ mod protocol;
 mod report;
 mod results;
 mod scenarios;
+mod target;
 mod toolchain;
 mod warmup;
 mod worker;
@@ -62,6 +64,12 @@ const NETWORK_ONLY: [Scenario; 4] = [
     Scenario::Idle,
     Scenario::RedlockKilled,
     Scenario::RedlockFrozen,
+];
+/// The scenarios that run only on request, because similar ones show the same.
+const OPTIONAL: [Scenario; 3] = [
+    Scenario::BatchHold,
+    Scenario::RedlockFar4,
+    Scenario::RedlockFar16,
 ];
 
 struct Options {
@@ -131,7 +139,12 @@ impl Options {
                 // This scenario exposes CPU cost, which a delay hides.
                 &[Scenario::Saturated]
             };
-            let is_skipped = |id| skipped.iter().any(|scenario| scenario.id() == id);
+            let is_skipped = |id| {
+                skipped
+                    .iter()
+                    .chain(&OPTIONAL)
+                    .any(|scenario| scenario.id() == id)
+            };
             options.scenarios.retain(|&id| !is_skipped(id));
         }
         // Distance is a multiple of the delay.

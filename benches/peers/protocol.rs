@@ -16,6 +16,9 @@
 //! with a colon, it appends a counter, so that every lock has a new name. All times are in
 //! nanoseconds, and timestamps come from `CLOCK_MONOTONIC`. On failure, a worker replies with
 //! `error MESSAGE` and disconnects.
+//!
+//! For the Rust and Java workers, the `NAME` of a `run` can be a comma-separated list to cycle
+//! through. A name with a slash selects a primitive other than the mutex; see `target.rs`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -79,15 +82,16 @@ fn serve_thread<G>(
                 unlock(held.take().ok_or("no lock is held")?)?;
                 Ok(releasing.to_string())
             }
-            ["run", name, end, pause, holds @ ..] => {
+            ["run", names, end, pause, holds @ ..] => {
                 let (end, pause) = (end.parse()?, Duration::from_nanos(pause.parse()?));
                 samples.clear();
-                for (count, hold) in holds.iter().cycle().enumerate() {
+                let steps = names.split(',').cycle().zip(holds.iter().cycle());
+                for (count, (name, hold)) in steps.enumerate() {
                     let hold = Duration::from_nanos(hold.parse()?);
                     let name = if name.ends_with(':') {
                         format!("{name}{count}")
                     } else {
-                        (*name).to_owned()
+                        name.to_owned()
                     };
                     let started = now();
                     let guard = lock(&name)?;

@@ -201,12 +201,22 @@ fn description(scenario: Scenario) -> &'static str {
         }
         Saturated => "Eight clients, no hold.",
         Idle => "One client holds a lock and seven wait. One round.",
+        Semaphore1 => "Eight clients share one permit, with 1 ms holds and twice the delay.",
+        Semaphore3 => "The same with three permits.",
+        RwLockMixed => "The same with a `RwLock` and 10% writes.",
+        RwLockWriters => "The same with only writes.",
+        MultiMutex => "The same with a random two of eight mutexes. Each pair counts as one lock.",
+        Reentrant => "The same with three nested calls, which count as one lock.",
+        PermitsUncontended => "One client acquires and releases a permit, with twice the delay.",
+        PermitsThreads => "64 threads share one client and eight permits, with 1 ms holds.",
+        PermitsMutex => "Eight more threads of that client share a mutex. Only they are measured.",
         Batch8 => {
             "Eight threads that share one client lock new names, with no hold and twice the delay."
         }
         Batch64 => "The same with 64 threads.",
         Batch256 => "The same with 256 threads.",
         BatchHold => "The same with 64 threads and 10 ms holds.",
+        BatchWatchdog => "The same with 64 threads and 200 ms holds, which start the watchdog.",
         BatchFar => "The same with 32 threads, no hold and twenty times the delay.",
         BatchReplicated => "`batch-64` with `min_replicas(1)`. Only leasehold runs this.",
         RedlockUncontended => "One client acquires and releases a lock on three nodes.",
@@ -226,13 +236,13 @@ fn description(scenario: Scenario) -> &'static str {
             "Four threads that share one client lock new names, with twenty times the delay to every node."
         }
         RedlockFar16 => "The same with 16 threads.",
-        RedlockFar64 => "The same with 64 threads.",
+        RedlockFar64 => "`batch-far` with 64 threads and three nodes.",
     }
 }
 
 fn columns(scenario: Scenario) -> &'static [Column] {
     match scenario {
-        Uncontended | RedlockUncontended => &[
+        Uncontended | PermitsUncontended | RedlockUncontended => &[
             Value(Latency),
             VsBestPeer(Latency),
             Value(TailLatency),
@@ -266,6 +276,16 @@ fn columns(scenario: Scenario) -> &'static [Column] {
             Value(HandoffLatency),
             VsLimit(HandoffLatency),
         ],
+        Semaphore1 | Semaphore3 | RwLockMixed | RwLockWriters | MultiMutex | Reentrant
+        | PermitsThreads | PermitsMutex => &[
+            Value(Throughput),
+            VsLimit(Throughput),
+            VsBestPeer(Throughput),
+            Value(LongestWait),
+            Value(Fairness),
+            Value(ServerCpuPerLock),
+            Value(RequestsPerLock),
+        ],
         RedlockKilled | RedlockFrozen | RedlockDistant => &[
             Value(Throughput),
             VsHealthy(Throughput),
@@ -273,8 +293,8 @@ fn columns(scenario: Scenario) -> &'static [Column] {
             Value(LongestWait),
             Value(HandoffLatency),
         ],
-        Batch8 | Batch64 | Batch256 | BatchHold | BatchFar | BatchReplicated | RedlockFar4
-        | RedlockFar16 | RedlockFar64 => &[
+        Batch8 | Batch64 | Batch256 | BatchHold | BatchWatchdog | BatchFar | BatchReplicated
+        | RedlockFar4 | RedlockFar16 | RedlockFar64 => &[
             Value(Throughput),
             VsBestPeer(Throughput),
             Value(Latency),
@@ -393,7 +413,7 @@ fn details(results: &Results, scenario: Scenario) -> String {
     let columns = columns(scenario);
     let rows = CONFIGS.iter().map(|config| {
         let cells = columns.iter().map(|&c| cell(results, config, scenario, c));
-        let label = config.label.to_owned() + failure_mark(results, config, scenario);
+        let label = config.label_in(scenario).to_owned() + failure_mark(results, config, scenario);
         (label, cells.collect())
     });
     let titles = columns.iter().map(|column| match column {

@@ -14,16 +14,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::builtin::REPLICATED;
 use crate::cost::{self, Meter};
+use crate::family::{POOL_PERMITS, POOL_THREADS, Primitive};
 use crate::libraries::{Config, WaitSignal};
 use crate::link::{Link, Relay};
 use crate::protocol::Result;
 use crate::results::{Record, quantile};
+use crate::target::Target;
 use crate::worker::{Launcher, Worker, is_timeout};
 use crate::workload::{self, History, unique_name};
 
 const CLIENTS: usize = 8;
 const DISTINCT_THREADS: usize = 16;
-/// How many times longer the delay is to the server of a batch.
+/// How many times longer the delay is to the server of a batch, or of a [`Primitive`].
 const NEAR: u32 = 2;
 /// How many times longer the delay is to one distant node.
 const DISTANT: u32 = 10;
@@ -44,10 +46,20 @@ pub(crate) enum Scenario {
     Threads,
     Saturated,
     Idle,
+    Semaphore1,
+    Semaphore3,
+    RwLockMixed,
+    RwLockWriters,
+    MultiMutex,
+    Reentrant,
+    PermitsUncontended,
+    PermitsThreads,
+    PermitsMutex,
     Batch8,
     Batch64,
     Batch256,
     BatchHold,
+    BatchWatchdog,
     BatchFar,
     BatchReplicated,
     RedlockUncontended,
@@ -74,7 +86,7 @@ struct Batch {
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 24] = [
+    pub(crate) const ALL: [Self; 34] = [
         Self::Uncontended,
         Self::NewNames,
         Self::Handoff,
@@ -83,10 +95,20 @@ impl Scenario {
         Self::Threads,
         Self::Saturated,
         Self::Idle,
+        Self::Semaphore1,
+        Self::Semaphore3,
+        Self::RwLockMixed,
+        Self::RwLockWriters,
+        Self::MultiMutex,
+        Self::Reentrant,
+        Self::PermitsUncontended,
+        Self::PermitsThreads,
+        Self::PermitsMutex,
         Self::Batch8,
         Self::Batch64,
         Self::Batch256,
         Self::BatchHold,
+        Self::BatchWatchdog,
         Self::BatchFar,
         Self::BatchReplicated,
         Self::RedlockUncontended,
@@ -111,10 +133,20 @@ impl Scenario {
             Self::Threads => "threads",
             Self::Saturated => "saturated",
             Self::Idle => "idle",
+            Self::Semaphore1 => "semaphore-1",
+            Self::Semaphore3 => "semaphore-3",
+            Self::RwLockMixed => "rwlock-mixed",
+            Self::RwLockWriters => "rwlock-writers",
+            Self::MultiMutex => "multi-mutex",
+            Self::Reentrant => "reentrant",
+            Self::PermitsUncontended => "permits-uncontended",
+            Self::PermitsThreads => "permits-threads",
+            Self::PermitsMutex => "permits-mutex",
             Self::Batch8 => "batch-8",
             Self::Batch64 => "batch-64",
             Self::Batch256 => "batch-256",
             Self::BatchHold => "batch-hold",
+            Self::BatchWatchdog => "batch-watchdog",
             Self::BatchFar => "batch-far",
             Self::BatchReplicated => "batch-replicated",
             Self::RedlockUncontended => "redlock-uncontended",
@@ -136,7 +168,7 @@ impl Scenario {
             Self::Uncontended | Self::RedlockUncontended => Duration::from_millis(300),
             // python-redis-lock's leftovers expire after a second, and must still be there.
             Self::NewNames | Self::RedlockNewNames => Duration::from_millis(700),
-            Self::Handoff => Duration::from_millis(700),
+            Self::Handoff | Self::PermitsUncontended => Duration::from_millis(700),
             Self::Idle => Duration::from_secs(2),
             _ => contended,
         }
@@ -152,6 +184,26 @@ impl Scenario {
             }
             _ if self.batch().is_some() => None,
             _ => Some(self),
+        }
+    }
+
+    /// Returns the primitive that the scenario uses, unless it uses only plain mutexes.
+    pub(crate) fn primitive(self) -> Option<Primitive> {
+        match self {
+            Self::Semaphore1 => Some(Primitive::Semaphore { permits: 1 }),
+            Self::Semaphore3 => Some(Primitive::Semaphore { permits: 3 }),
+            Self::RwLockMixed => Some(Primitive::RwLock { percent_writes: 10 }),
+            Self::RwLockWriters => Some(Primitive::RwLock {
+                percent_writes: 100,
+            }),
+            Self::MultiMutex => Some(Primitive::MultiMutex),
+            Self::Reentrant => Some(Primitive::ReentrantMutex),
+            Self::PermitsUncontended | Self::PermitsThreads | Self::PermitsMutex => {
+                Some(Primitive::Semaphore {
+                    permits: POOL_PERMITS,
+                })
+            }
+            _ => None,
         }
     }
 
@@ -173,6 +225,10 @@ impl Scenario {
             Self::Batch256 => Some(standalone(256, NEAR)),
             Self::BatchHold => Some(Batch {
                 hold: Duration::from_millis(10),
+                ..standalone(64, NEAR)
+            }),
+            Self::BatchWatchdog => Some(Batch {
+                hold: Duration::from_millis(200),
                 ..standalone(64, NEAR)
             }),
             Self::BatchFar => Some(standalone(32, FAR)),
@@ -224,13 +280,15 @@ pub(crate) struct Subject {
     pub(crate) config: &'static Config,
     standalone: Group,
     threads: Group,
+    family: Group,
+    family_threads: Group,
     redlock: Group,
     redlock_threads: Group,
     relay: Option<Arc<Relay>>,
     /// A dedicated server keeps other libraries' keys and keepalives out of the results.
     server: Server,
-    /// Keeps the keepalives of a shared client's pool out of the idle load.
-    _threads_server: Server,
+    /// Keeps the keepalives of the other groups' clients out of the idle load.
+    _second_server: Server,
 }
 
 /// Workers that contend with each other. They are spawned on first use.
@@ -248,19 +306,22 @@ impl Subject {
         redlock_nodes: &[Server],
     ) -> Result<Self> {
         let server = Server::start()?;
-        let threads_server = Server::start()?;
+        let second_server = Server::start()?;
         let group = |servers, threads_per_client| -> Result<Group> {
             Group::new(relay, servers, |_| 1, threads_per_client)
         };
+        let near = |threads| Group::new(relay, slice::from_ref(&second_server), |_| NEAR, threads);
         Ok(Self {
             config,
             standalone: group(slice::from_ref(&server), 1)?,
-            threads: group(slice::from_ref(&threads_server), CLIENTS)?,
+            threads: group(slice::from_ref(&second_server), CLIENTS)?,
+            family: near(1)?,
+            family_threads: near(CLIENTS + POOL_THREADS)?,
             redlock: group(redlock_nodes, 1)?,
             redlock_threads: group(redlock_nodes, DISTINCT_THREADS)?,
             relay: relay.cloned(),
             server,
-            _threads_server: threads_server,
+            _second_server: second_server,
         })
     }
 
@@ -308,6 +369,8 @@ impl Subject {
             | Scenario::RedlockKilled
             | Scenario::RedlockFrozen
             | Scenario::RedlockDistant => &mut self.redlock,
+            Scenario::PermitsThreads | Scenario::PermitsMutex => &mut self.family_threads,
+            _ if scenario.primitive().is_some() => &mut self.family,
             _ => &mut self.standalone,
         }
     }
@@ -326,6 +389,22 @@ impl Subject {
         let group = self.group(scenario);
         group.prepare(launcher, config)?;
         let millis = Duration::from_millis;
+        if let Some(primitive) = scenario.primitive() {
+            // Without a hold, a warm-up gives the JIT compiler more calls.
+            let work = if round.is_some() {
+                millis(1)
+            } else {
+                Duration::ZERO
+            };
+            return match scenario {
+                Scenario::PermitsUncontended => {
+                    group.family(primitive, 1, duration, Duration::ZERO)
+                }
+                Scenario::PermitsThreads => group.family(primitive, POOL_THREADS, duration, work),
+                Scenario::PermitsMutex => group.mutex_beside(primitive, duration, work),
+                _ => group.family(primitive, CLIENTS, duration, work),
+            };
+        }
         match scenario {
             Scenario::Uncontended | Scenario::RedlockUncontended => group.distinct(1, duration),
             Scenario::NewNames | Scenario::RedlockNewNames => {
@@ -343,7 +422,7 @@ impl Subject {
                 self.degraded(launcher, scenario, duration, node)
             }
             Scenario::RedlockThreads => group.distinct(DISTINCT_THREADS, duration),
-            _ => unreachable!("{scenario:?} is a batch"),
+            _ => unreachable!("{scenario:?} was handled above"),
         }
     }
 
@@ -579,19 +658,58 @@ impl Group {
         let (history, mut measurement) = self.metered(duration, |workers| {
             workload::run(workers, duration, work, work)
         })?;
-        let History { samples, counts } = history;
-        let mean = f64::from(counts.iter().sum::<u32>().max(1)) / CLIENTS as f64;
-        let fewest = f64::from(counts.into_iter().min().unwrap_or(0));
-        measurement.insert(Metric::Fairness, fewest / mean);
-        let waits = samples.iter().map(|s| elapsed(s.started, s.acquired));
-        measurement.insert(Metric::LongestWait, waits.fold(0.0, f64::max));
+        measurement.extend(summarize_waits(&history));
         // Every worker acquires at least once, so the lock has changed hands.
-        let handoffs: Vec<_> = samples
+        let handoffs: Vec<_> = history
+            .samples
             .windows(2)
             .filter(|pair| pair[0].worker != pair[1].worker)
             .map(|pair| elapsed(pair[0].releasing, pair[1].acquired))
             .collect();
         measurement.insert(Metric::HandoffLatency, quantile(&handoffs, 0.5));
+        Ok(measurement)
+    }
+
+    /// Like [`Self::contended`], but has `count` workers share another primitive.
+    fn family(
+        &mut self,
+        primitive: Primitive,
+        count: usize,
+        duration: Duration,
+        work: Duration,
+    ) -> Result<Measurement> {
+        let name = unique_name();
+        let plans: Vec<_> = (0..count).map(|_| primitive.targets(&name)).collect();
+        // Redisson and bare `BLPOP` create their permits on first use, which must not count.
+        workload::run_plans(
+            &mut self.workers[..count],
+            &plans,
+            Duration::ZERO,
+            work,
+            work,
+        )?;
+        let (history, mut measurement) = self.metered(duration, |workers| {
+            workload::run_plans(&mut workers[..count], &plans, duration, work, work)
+        })?;
+        measurement.extend(summarize_waits(&history));
+        measurement.extend(summarize_cycles(&history));
+        Ok(measurement)
+    }
+
+    /// Measures the workers that contend for a mutex while the rest contend for `primitive`.
+    fn mutex_beside(
+        &mut self,
+        primitive: Primitive,
+        duration: Duration,
+        work: Duration,
+    ) -> Result<Measurement> {
+        let mut plans = vec![vec![Target::Mutex(unique_name())]; CLIENTS];
+        plans.resize(self.workers.len(), primitive.targets(&unique_name()));
+        let mut history = workload::run_plans(&mut self.workers, &plans, duration, work, work)?;
+        history.samples.retain(|sample| sample.worker < CLIENTS);
+        history.counts.truncate(CLIENTS);
+        let mut measurement = summarize_waits(&history);
+        measurement.insert(Metric::Throughput, throughput(&history, duration));
         Ok(measurement)
     }
 
@@ -607,9 +725,8 @@ impl Group {
         let cpu = self.meter.cpu_time()? - cpu_before;
 
         let locks = history.samples.len() as f64;
-        let throughput = f64::from(history.counts.iter().sum::<u32>()) / duration.as_secs_f64();
         let mut measurement = Measurement::from([
-            (Metric::Throughput, throughput),
+            (Metric::Throughput, throughput(&history, duration)),
             (Metric::ServerCpuPerLock, cpu * 1e6 / locks),
         ]);
         if let Some(traffic) = self.link.take_traffic() {
@@ -633,10 +750,27 @@ fn elapsed(from: u64, to: u64) -> f64 {
     (to - from) as f64 / 1e6
 }
 
-/// Summarizes the times from the start of an acquire to the end of its release.
+fn throughput(history: &History, duration: Duration) -> f64 {
+    f64::from(history.counts.iter().sum::<u32>()) / duration.as_secs_f64()
+}
+
+fn summarize_waits(history: &History) -> Measurement {
+    let History { samples, counts } = history;
+    let mean = f64::from(counts.iter().sum::<u32>().max(1)) / counts.len() as f64;
+    let fewest = f64::from(counts.iter().copied().min().unwrap_or(0));
+    let waits = samples.iter().map(|s| elapsed(s.started, s.acquired));
+    Measurement::from([
+        (Metric::Fairness, fewest / mean),
+        (Metric::LongestWait, waits.fold(0.0, f64::max)),
+    ])
+}
+
+/// Summarizes the time that an acquire and its release take together, without the hold.
 fn summarize_cycles(history: &History) -> Measurement {
     let samples = history.samples.iter();
-    let latencies: Vec<_> = samples.map(|s| elapsed(s.started, s.released)).collect();
+    let latencies: Vec<_> = samples
+        .map(|s| elapsed(s.started, s.acquired) + elapsed(s.releasing, s.released))
+        .collect();
     summarize(&latencies)
 }
 

@@ -13,11 +13,17 @@ const WINDOW: usize = 10;
 /// The JVM is warm once its throughput rises by less than this from one window to the next.
 const MAX_GAIN: f64 = 0.01;
 /// One cycle, with durations in milliseconds. `Saturated` exercises the wakeup path the most.
-const CYCLE: [(Scenario, u64); 6] = [
+const CYCLE: [(Scenario, u64); 12] = [
     (Scenario::Uncontended, 200),
     (Scenario::NewNames, 300),
     (Scenario::Saturated, 700),
     (Scenario::Contended, 150),
+    (Scenario::PermitsUncontended, 100),
+    (Scenario::Semaphore3, 300),
+    (Scenario::RwLockMixed, 200),
+    (Scenario::RwLockWriters, 200),
+    (Scenario::MultiMutex, 200),
+    (Scenario::Reentrant, 100),
     (Scenario::RedlockUncontended, 400),
     (Scenario::RedlockContended, 300),
 ];

@@ -1,14 +1,18 @@
-//! Runs workers against locks and verifies mutual exclusion.
+//! Runs workers against locks and verifies that no lock has too many holders.
 
+use std::collections::HashMap;
 use std::thread::sleep;
 use std::time::Duration;
 
 use crate::protocol::{Result, join, now};
+use crate::target::Target;
 use crate::worker::{Worker, is_timeout};
 
 /// The timestamps of one acquisition.
 pub(crate) struct Sample {
     pub(crate) worker: usize,
+    /// The number of earlier acquisitions by this worker in the same run.
+    sequence: usize,
     pub(crate) started: u64,
     pub(crate) acquired: u64,
     pub(crate) releasing: u64,
@@ -34,14 +38,52 @@ pub(crate) fn run(
     hold: Duration,
     pause: Duration,
 ) -> Result<History> {
-    let name = unique_name();
-    let history = record(workers, |_| name.clone(), duration, hold, pause)?;
-    let samples = &history.samples;
-    if let Some([first, second]) = samples.windows(2).find(|s| s[1].acquired < s[0].releasing) {
-        let (first, second) = (workers[first.worker].id, workers[second.worker].id);
-        return Err(format!("mutual exclusion violated by {first} and {second}").into());
-    }
+    let plans = vec![vec![Target::Mutex(unique_name())]; workers.len()];
+    run_plans(workers, &plans, duration, hold, pause)
+}
+
+/// Has each worker cycle through the targets at its index in `plans`, and verifies their limits.
+pub(crate) fn run_plans(
+    workers: &mut [Worker],
+    plans: &[Vec<Target>],
+    duration: Duration,
+    hold: Duration,
+    pause: Duration,
+) -> Result<History> {
+    let names = |worker: usize| {
+        let targets: Vec<_> = plans[worker].iter().map(Target::to_string).collect();
+        targets.join(",")
+    };
+    let history = record(workers, names, duration, hold, pause)?;
+    verify(workers, plans, &history)?;
     Ok(history)
+}
+
+/// Replays the acquisitions, and fails if a lock ever has more holders than one of them allows.
+fn verify(workers: &[Worker], plans: &[Vec<Target>], history: &History) -> Result<()> {
+    let target = |sample: &Sample| {
+        let plan = &plans[sample.worker];
+        &plan[sample.sequence % plan.len()]
+    };
+    let mut locks: HashMap<&str, Vec<&Sample>> = HashMap::new();
+    for sample in &history.samples {
+        for name in target(sample).names() {
+            let holders = locks.entry(name).or_default();
+            holders.retain(|holder| holder.releasing > sample.acquired);
+            holders.push(sample);
+            if holders
+                .iter()
+                .any(|holder| holders.len() > target(holder).max_holders())
+            {
+                let ids: Vec<_> = holders
+                    .iter()
+                    .map(|holder| workers[holder.worker].id)
+                    .collect();
+                return Err(format!("{name} had too many holders: {}", ids.join(", ")).into());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Has each worker repeatedly acquire the lock that `name` returns for its index. Hold times vary
@@ -68,13 +110,15 @@ pub(crate) fn record(
     let (mut samples, mut counts) = (Vec::new(), vec![0; workers.len()]);
     for (worker, count) in counts.iter_mut().enumerate() {
         let timestamps = workers[worker].call("samples")?;
-        for &[started, acquired, releasing, released] in timestamps.as_chunks().0 {
+        for (sequence, chunk) in timestamps.as_chunks().0.iter().enumerate() {
+            let [started, acquired, releasing, released] = *chunk;
             if !(end - length..now()).contains(&started) {
                 return Err(format!("{} uses a different clock", workers[worker].id).into());
             }
             *count += u32::from(acquired < end);
             samples.push(Sample {
                 worker,
+                sequence,
                 started,
                 acquired,
                 releasing,

@@ -4,6 +4,7 @@ import java.io.InputStreamReader;
 import java.net.Socket;
 import java.util.Arrays;
 import java.util.List;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Collectors;
@@ -21,13 +22,23 @@ import org.redisson.config.Config;
  * holds the arguments of a new client, which gets its own connections and one thread per port.
  */
 public final class Worker {
+    /** Matches the default TTL of Redisson's locks and of leasehold. */
+    private static final long PERMIT_LEASE_SECONDS = 30;
+    private static final int NESTING_DEPTH = 3;
+
     private final int port;
     private final boolean fair;
     private final List<RedissonClient> nodes;
     /** The number of threads that still use the client. The last one shuts it down. */
     private final AtomicInteger running;
-    private RLock held;
+    /** The last semaphore whose permits this worker has set. */
+    private String initializedSemaphore;
+    private Guard held;
     private LongStream.Builder samples;
+
+    private interface Guard {
+        void unlock();
+    }
 
     private Worker(int port, boolean fair, List<RedissonClient> nodes, AtomicInteger running) {
         this.port = port;
@@ -99,7 +110,7 @@ public final class Worker {
                 return Long.toString(releasing);
             case "run":
                 long[] holds = Arrays.stream(words).skip(4).mapToLong(Long::parseLong).toArray();
-                run(words[1], Long.parseLong(words[2]), Long.parseLong(words[3]), holds);
+                run(words[1].split(","), Long.parseLong(words[2]), Long.parseLong(words[3]), holds);
                 return "";
             case "samples":
                 return samples.build().mapToObj(Long::toString).collect(Collectors.joining(" "));
@@ -108,32 +119,84 @@ public final class Worker {
         }
     }
 
-    private void run(String name, long end, long pause, long[] holds) {
+    private void run(String[] names, long end, long pause, long[] holds) {
         samples = LongStream.builder();
         for (int i = 0; i == 0 || System.nanoTime() < end; i++) {
+            String name = names[i % names.length];
             String lockName = name.endsWith(":") ? name + i : name;
             long started = System.nanoTime();
-            RLock lock = acquire(lockName);
+            Guard guard = acquire(lockName);
             long acquired = System.nanoTime();
             sleep(holds[i % holds.length]);
             long releasing = System.nanoTime();
-            lock.unlock();
+            guard.unlock();
             samples.add(started).add(acquired).add(releasing).add(System.nanoTime());
             sleep(pause);
         }
     }
 
+    /** See target.rs for the syntax. */
+    private Guard acquire(String target) {
+        String[] parts = target.split("/");
+        if (parts.length == 1) {
+            return lock(mutex(target));
+        }
+        String name = parts[1];
+        RedissonClient client = nodes.get(0);
+        switch (parts[0]) {
+            case "permit":
+                return acquirePermit(name, Integer.parseInt(parts[2]));
+            case "read":
+                return lock(client.getReadWriteLock(name).readLock());
+            case "write":
+                return lock(client.getReadWriteLock(name).writeLock());
+            case "set":
+                var members = Arrays.stream(parts).skip(1).map(this::mutex);
+                return lock(client.getMultiLock(members.toArray(RLock[]::new)));
+            case "nested":
+                return lockNested(mutex(name));
+            default:
+                throw new IllegalArgumentException("unknown target: " + target);
+        }
+    }
+
+    private Guard acquirePermit(String name, int permits) {
+        var semaphore = nodes.get(0).getPermitExpirableSemaphore(name);
+        if (!name.equals(initializedSemaphore)) {
+            semaphore.trySetPermits(permits);
+            initializedSemaphore = name;
+        }
+        try {
+            String permit = semaphore.acquire(PERMIT_LEASE_SECONDS, TimeUnit.SECONDS);
+            return () -> semaphore.release(permit);
+        } catch (InterruptedException error) {
+            throw new IllegalStateException(error);
+        }
+    }
+
+    private static Guard lock(RLock lock) {
+        lock.lock();
+        return lock::unlock;
+    }
+
+    private static Guard lockNested(RLock lock) {
+        for (int i = 0; i < NESTING_DEPTH; i++) {
+            lock.lock();
+        }
+        return () -> {
+            for (int i = 0; i < NESTING_DEPTH; i++) {
+                lock.unlock();
+            }
+        };
+    }
+
     @SuppressWarnings("deprecation") // Redisson has deprecated its Redlock implementation.
-    private RLock acquire(String name) {
-        RLock lock;
+    private RLock mutex(String name) {
         if (nodes.size() > 1) {
             RLock[] locks = nodes.stream().map(node -> node.getLock(name)).toArray(RLock[]::new);
-            lock = new RedissonRedLock(locks);
-        } else {
-            lock = fair ? nodes.get(0).getFairLock(name) : nodes.get(0).getLock(name);
+            return new RedissonRedLock(locks);
         }
-        lock.lock();
-        return lock;
+        return fair ? nodes.get(0).getFairLock(name) : nodes.get(0).getLock(name);
     }
 
     /** Avoids Thread.sleep, which rounds to milliseconds before Java 21. */

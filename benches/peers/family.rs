@@ -1,0 +1,48 @@
+//! The workloads for the primitives other than a plain mutex.
+
+use std::iter;
+
+use crate::target::Target;
+
+/// The number of threads that share a client and a semaphore.
+pub(crate) const POOL_THREADS: usize = 64;
+/// The number of permits for those threads.
+pub(crate) const POOL_PERMITS: u32 = 8;
+/// The number of mutexes from which a set picks its two members.
+const ACCOUNTS: usize = 8;
+/// The number of acquisitions after which a worker's random choices repeat.
+const PERIOD: usize = 100;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Primitive {
+    Semaphore { permits: u32 },
+    RwLock { percent_writes: usize },
+    MultiMutex,
+    ReentrantMutex,
+}
+
+impl Primitive {
+    /// Returns the targets that one worker cycles through.
+    pub(crate) fn targets(self, name: &str) -> Vec<Target> {
+        match self {
+            Self::Semaphore { permits } => vec![Target::Permit(name.into(), permits)],
+            Self::RwLock { percent_writes } => {
+                let mut targets = vec![Target::Read(name.into()); PERIOD];
+                targets[..PERIOD * percent_writes / 100].fill(Target::Write(name.into()));
+                fastrand::shuffle(&mut targets);
+                targets
+            }
+            Self::MultiMutex => iter::repeat_with(|| random_pair(name))
+                .take(PERIOD)
+                .collect(),
+            Self::ReentrantMutex => vec![Target::Nested(name.into())],
+        }
+    }
+}
+
+fn random_pair(name: &str) -> Target {
+    let mut accounts = fastrand::choose_multiple(0..ACCOUNTS, 2);
+    // Redisson locks in the given order, and would otherwise deadlock until it times out.
+    accounts.sort_unstable();
+    Target::Set(accounts.iter().map(|id| format!("{name}-{id}")).collect())
+}
