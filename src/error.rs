@@ -453,7 +453,7 @@ impl ErrorKind {
             AccessDenied => "check the credentials and the user's ACL permissions",
             Replication => "check that the replicas are connected, or require fewer of them",
             Script => "check the server's version, and that no other program writes these keys",
-            OutOfMemory => "free memory on the server or raise its maxmemory",
+            OutOfMemory => "raise the server's maxmemory, or delete keys other than locks",
             KeyConflict => "choose another name, or force-unlock a lock whose key has lost its TTL",
             InvalidName => "choose another name for the lock",
             Missed => "check the job's history for an overrun, and this host's clock",

@@ -21,6 +21,11 @@ const MAX_CLOCK_SKEW_SECS: f64 = 1.0;
 const MAX_REPLICA_LAG_SECS: u64 = 10;
 /// The smallest group that still has a majority without one of its members.
 const MIN_VOTERS: usize = 3;
+/// A server that starts with `appendonly yes` ignores its snapshot, so the running server must
+/// write the append-only file first.
+const APPEND_ONLY_REMEDY: &str = "run CONFIG SET appendonly yes, wait until INFO shows no AOF \
+    rewrite in progress or scheduled, and then run CONFIG REWRITE (only editing redis.conf erases \
+    the data at the next restart)";
 
 /// A problem reported by [`Client::doctor`](crate::Client::doctor).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,7 +123,8 @@ fn check_sentinels(client: &ClientHandle, sentinel: &Sentinel) -> Vec<Finding> {
         findings.push(Finding::advisory(
             format!("this client lists only {listed} of the {total} sentinels"),
             "list each sentinel by its own address, so that the client follows their majority; if \
-             some no longer exist, run SENTINEL RESET on the others",
+             some no longer exist, run SENTINEL RESET <service> on the others, 30 seconds apart \
+             and only while the primary is up",
         ));
     } else if listed < MIN_VOTERS {
         findings.push(Finding::advisory(
@@ -325,7 +331,8 @@ impl<'a> NodeChecks<'a> {
             self.report(
                 number("maxmemory").map_or(Severity::Advisory, |_| Severity::Unsafe),
                 &format!("has the maxmemory-policy {policy}, so it may evict locks"),
-                "set maxmemory-policy noeviction",
+                "set maxmemory-policy noeviction; if this server is also a cache, use another for \
+                 locks instead, because a full cache would reject writes",
             );
         }
         let limit = number("maxmemory").or(number("total_system_memory"));
@@ -336,7 +343,7 @@ impl<'a> NodeChecks<'a> {
             self.report(
                 Severity::Advisory,
                 "is nearly out of memory, at which point no lock can be acquired",
-                "free memory or raise maxmemory",
+                "raise maxmemory, or delete keys other than locks",
             );
         }
     }
@@ -346,10 +353,11 @@ impl<'a> NodeChecks<'a> {
             let problem = "has no append-only file, so a restart loses all locks";
             // Cluster has no quarantine. With Sentinel, it would stop acquires after each failover.
             if is_cluster(info) || self.backend.sentinel().is_some() {
-                self.report(Severity::Unsafe, problem, "set appendonly yes");
+                self.report(Severity::Unsafe, problem, APPEND_ONLY_REMEDY);
             } else {
-                let remedy = "set appendonly yes, or use restart_quarantine in all clients";
-                self.suggest(Remedy::RestartQuarantine, problem, remedy);
+                let remedy =
+                    format!("{APPEND_ONLY_REMEDY}, or use restart_quarantine in all clients");
+                self.suggest(Remedy::RestartQuarantine, problem, &remedy);
             }
         }
     }
@@ -363,7 +371,8 @@ impl<'a> NodeChecks<'a> {
         let problem = "has replicas that may lack the latest locks after a failover";
         if self.backend.is_redlock() {
             if has_replicas {
-                let remedy = "Redlock nodes must have no replicas: remove them";
+                let remedy = "Redlock nodes must have no replicas: remove them, or use another \
+                              server if other data needs them";
                 self.report(Severity::Unsafe, problem, remedy);
             }
             return;
@@ -386,8 +395,8 @@ impl<'a> NodeChecks<'a> {
                 Severity::Advisory,
                 "would keep accepting writes after its replica is promoted",
                 "run at least two replicas, and then set min-replicas-to-write 1 on every server \
-                 (with only one, all locks expire while either server is down); also pause writes \
-                 before SENTINEL FAILOVER: see \"Planned failover\" in the guide",
+                 (with only one, no client can write while either server is down); also pause \
+                 writes before SENTINEL FAILOVER: see \"Planned failover\" in the guide",
             );
         }
     }
@@ -401,7 +410,10 @@ impl<'a> NodeChecks<'a> {
             "this client"
         };
         let count = format!("{working} connected, and {setting} requires {required}");
-        let remedy = format!("connect replicas until there are {}", required + 1);
+        let remedy = format!(
+            "add empty servers as replicas until there are {}",
+            required + 1
+        );
         let fails_over = self.backend.topology_kind() != TopologyKind::Standalone;
         if working < required {
             let problem =
@@ -414,7 +426,8 @@ impl<'a> NodeChecks<'a> {
             self.report(Severity::Advisory, &problem, &remedy);
         } else if working == 0 && fails_over {
             let problem = "has no replica, so its locks expire if it fails";
-            self.report(Severity::Advisory, problem, "connect two replicas");
+            let remedy = "add two empty servers as replicas";
+            self.report(Severity::Advisory, problem, remedy);
         }
     }
 
@@ -451,7 +464,10 @@ impl<'a> NodeChecks<'a> {
                     "waits {detection:?} before a failover, so a lock with a TTL of {ttl:?} may \
                      expire first"
                 ),
-                &format!("lower {setting} to a third of the TTL or less, or use a longer TTL"),
+                &format!(
+                    "lower {setting} to a third of the TTL or less on every node, or use a longer \
+                     TTL"
+                ),
             );
         }
     }

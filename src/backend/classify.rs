@@ -7,7 +7,7 @@ use crate::error::{Delivery, Error, ErrorKind, Remedy};
 
 /// What to do about a slot that is being migrated.
 pub(crate) const MIGRATION_HINT: &str = "wait until the migration has finished; if it was \
-    interrupted, finish it with `redis-cli --cluster fix`";
+    interrupted, finish it with `redis-cli --cluster fix HOST:PORT`";
 
 /// Classifies the error of a request that was sent to `address`.
 #[cold]

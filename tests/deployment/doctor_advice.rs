@@ -1,5 +1,6 @@
 //! The smallest redundant deployments on which `doctor` finds nothing survive the death of any one
-//! server. `observability::doctor` shows what it finds on smaller ones.
+//! server. `observability::doctor` shows what it finds on smaller ones. Following its advice
+//! keeps the data that a server already has.
 
 use leasehold::MutexGuard;
 use tempfile::TempDir;
@@ -151,4 +152,31 @@ fn serial_approved_redlock_deployment_survives_each_kill() -> TestResult {
         // This stands for the two minutes that the quarantine takes.
         eventually("the quarantine ends", || operator.end_quarantine().is_ok());
     })
+}
+
+#[test]
+fn append_only_remedy_keeps_existing_data() -> TestResult {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().to_str().unwrap();
+    let config = format!("{path}/redis.conf");
+    std::fs::write(&config, "appendonly no\n").unwrap();
+    let server = Server::start_with(["--dir", path, "--include", config.as_str()])?;
+    server.query::<()>("SET order paid");
+
+    let command = "CONFIG SET appendonly yes";
+    let findings = Client::open(server.url())?.doctor()?;
+    let is_recommended = findings.iter().any(|f| f.remedy.contains(command));
+    assert!(is_recommended, "{findings:#?}");
+    server.query::<()>(command);
+    eventually("the rewrite finishes", || {
+        let info: String = server.query("INFO persistence");
+        info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
+    });
+    // This stands for `CONFIG REWRITE`, which needs a main configuration file.
+    std::fs::write(&config, "appendonly yes\n").unwrap();
+
+    server.restart()?;
+    let order: Option<String> = server.query("GET order");
+    assert_eq!(order.as_deref(), Some("paid"));
+    Ok(())
 }

@@ -139,7 +139,7 @@ fn advice_to_wait_for_a_replica_asks_for_a_spare_one() {
         assert!(remedy.contains("at least two replicas"), "{remedy}");
     }
     // A quarantine would stop all acquires after each failover.
-    assert_eq!(remedy("appendonly"), "set appendonly yes");
+    assert!(!remedy("appendonly").contains("quarantine"));
 }
 
 #[test]

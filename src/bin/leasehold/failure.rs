@@ -166,7 +166,11 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
             "`openssl req -x509` creates those by default; reissue it with \
              basicConstraints=CA:FALSE, or use --insecure instead of --cacert"
         }
-        Remedy::RestartQuarantine => "set appendonly yes, or use --restart-quarantine on all hosts",
+        Remedy::RestartQuarantine => {
+            "run CONFIG SET appendonly yes, wait until INFO shows no AOF rewrite in progress or \
+             scheduled, and then run CONFIG REWRITE (only editing redis.conf erases the data at \
+             the next restart), or use --restart-quarantine on all hosts"
+        }
         Remedy::RootCertificates => {
             "check the server's certificate; to trust a private CA, use --cacert"
         }
