@@ -116,8 +116,8 @@ pub(crate) fn render(results: &Results) -> Result<String> {
             left.as_str(),
             "Right: the threads share one client and release each lock at once. The network \
             delay is twice as long.",
-            "leasehold uses its default settings. The other libraries use the fastest settings \
-            that we tried for each workload.",
+            "leasehold uses its default settings. We tuned the other libraries' retries and \
+            runtimes, but did not enlarge their pools.",
         ];
         let mut y = row_top(rows.len()) + 24;
         for line in footnote {

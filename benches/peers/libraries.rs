@@ -175,7 +175,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         role: Role::TunedPeer,
         toolchain: Toolchain::Rust,
         wait_signal: WaitSignal::Command("set"),
-        scenarios: &[BATCH, REDLOCK_THREADS],
+        scenarios: &[BATCH, REDLOCK_THREADS, &[BatchWatchdog]],
     },
     Config {
         id: "redsync-default",

@@ -2,6 +2,7 @@
 
 mod builtin;
 mod chart;
+mod conclusions;
 mod cost;
 mod family;
 mod interop;
@@ -47,13 +48,16 @@ Any other run only prints its report, unless it has --save.
   --seconds S         Set the length of a contended round [default: 2]
   --warmup SECONDS    Set the least length of the JVM warm-up [default: 180]
   --quick             Run one short round without the JVM warm-up
-  --save NAME         Write NAME.md and, with a delay, NAME.svg, relative to benches/peers
-  --render NAME       Rewrite those files from the saved raw results instead of benchmarking
+  --save NAME         Write NAME.json, NAME.md, NAME-details.md and, with a delay, NAME.svg to
+                      target/tmp; the reports and the chart of `results` go to benches/peers
+  --render NAME       Rewrite the other files from NAME.json instead of benchmarking
   --interop [A,B]     Check mutual exclusion with all or some libraries instead of benchmarking
 
 To compare two versions of leasehold, set LEASEHOLD_BASELINE to the absolute path of this
 executable as built from the other version, and pass `--libraries leasehold,baseline`.";
 
+/// The name of the only results that are checked in.
+const PUBLISHED: &str = "results";
 /// Exceeds rueidislock's 5-second TTL, so that a waiter can recover from a missed notification.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(7);
 /// The number of failures after which a configuration skips a scenario.
@@ -100,7 +104,7 @@ impl Options {
             contended: Duration::from_secs(2),
             warmup: Duration::from_secs(180),
             save: match args {
-                [] => Some("results".into()),
+                [] => Some(PUBLISHED.into()),
                 ["--loopback"] => Some("loopback".into()),
                 _ => None,
             },
@@ -208,7 +212,8 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Result<()> {
     let results = benchmark(options)?;
-    print!("{}", report::render(&results));
+    println!("{}", report::render(&results, "#benchmark-details"));
+    print!("{}", report::render_details(&results));
     if let Some(name) = &options.save {
         fs::write(raw_path(name), serde_json::to_string(&results)?)?;
         render(name)?;
@@ -234,8 +239,17 @@ fn render(name: &str) -> Result<()> {
     let json = fs::read_to_string(&path)
         .map_err(|error| format!("failed to read {}: {error}", path.display()))?;
     let results = serde_json::from_str(&json)?;
-    let dir = toolchain::source_dir();
-    fs::write(dir.join(format!("{name}.md")), report::render(&results))?;
+    let dir = if name == PUBLISHED {
+        toolchain::source_dir()
+    } else {
+        env!("CARGO_TARGET_TMPDIR").into()
+    };
+    let details = format!("{name}-details.md");
+    fs::write(
+        dir.join(format!("{name}.md")),
+        report::render(&results, &details),
+    )?;
+    fs::write(dir.join(details), report::render_details(&results))?;
     // The README's chart describes a network.
     if !results.delay.is_zero() {
         fs::write(dir.join(format!("{name}.svg")), chart::render(&results)?)?;

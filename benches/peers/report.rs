@@ -1,8 +1,10 @@
 //! Renders the results as Markdown.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::{fs, thread};
 
+use crate::conclusions::{self, FAMILY};
 use crate::libraries::{CONFIGS, Config, Role};
 use crate::protocol::Result;
 use crate::results::{Results, Spread, quantile};
@@ -26,70 +28,39 @@ use Column::*;
 struct Summary {
     title: &'static str,
     introduction: &'static str,
+    /// The scenario that selects each peer's configuration.
+    ranked_by: Scenario,
     columns: &'static [(&'static str, Scenario, Metric)],
 }
 
-/// Other documents link to these titles.
-const SUMMARIES: [Summary; 4] = [
-    Summary {
-        title: "### A new name for every lock",
-        introduction: "Eight clients lock and unlock as fast as they can, and never wait for each other.",
-        columns: &[
-            ("Locks/s", NewNames, Throughput),
-            ("Lock and unlock (ms)", NewNames, Latency),
-            ("Server CPU per lock (µs)", NewNames, ServerCpuPerLock),
-            ("Bytes left per lock", NewNames, BytesLeftPerLock),
-            ("Left for (s)", NewNames, Retention),
-        ],
-    },
-    Summary {
-        title: "### Threads that share one client",
-        introduction: "The threads of one process lock new names as fast as they can. Each library has its default\n\
-            connection pool.",
-        columns: &[
-            ("8 threads: locks/s", Batch8, Throughput),
-            ("64 threads: locks/s", Batch64, Throughput),
-            ("256 threads: locks/s", Batch256, Throughput),
-            ("256 threads: connections", Batch256, Connections),
-        ],
-    },
-    Summary {
-        title: "### One contended lock",
-        introduction: "Eight clients compete for one lock, and hold it for 1 ms. Bare `BLPOP` is not a usable lock, but shows\n\
-            the limit for any handoff that goes through the server.",
-        columns: &[
-            ("Locks/s", Contended, Throughput),
-            ("Longest wait (ms)", Contended, LongestWait),
-            ("Server CPU per lock (µs)", Contended, ServerCpuPerLock),
-            ("Requests per lock", Contended, RequestsPerLock),
-        ],
-    },
-    Summary {
-        title: "### Redlock",
-        introduction: "The same two workloads on three nodes. CPU time and memory are totals for all nodes. The nodes share\n\
-            this machine's cores with the clients, so CPU time limits these results, and losing a node can raise them.",
-        columns: &[
-            ("New names: locks/s", RedlockNewNames, Throughput),
-            (
-                "Server CPU per lock (µs)",
-                RedlockNewNames,
-                ServerCpuPerLock,
-            ),
-            ("Bytes left per lock", RedlockNewNames, BytesLeftPerLock),
-            ("Left for (s)", RedlockNewNames, Retention),
-            ("Contended: locks/s", RedlockContended, Throughput),
-            ("Longest wait (ms)", RedlockContended, LongestWait),
-            (
-                "Contended, one node down: locks/s",
-                RedlockKilled,
-                Throughput,
-            ),
-        ],
-    },
-];
+const CONTENDED: Summary = Summary {
+    title: "## One contended mutex",
+    introduction: "Eight clients compete for one lock, and hold it for 1 ms. Bare `BLPOP` is not a usable lock, but shows\n\
+        the limit for any handoff that goes through the server. Each peer has its fastest configuration.",
+    ranked_by: Contended,
+    columns: &[
+        ("Locks/s", Contended, Throughput),
+        ("Longest wait (ms)", Contended, LongestWait),
+        ("Server CPU per lock (µs)", Contended, ServerCpuPerLock),
+    ],
+};
 
-/// The factor by which a peer must beat leasehold to appear in the list of losses.
-const LOSS_THRESHOLD: f64 = 1.05;
+const THREAD_POOL: Summary = Summary {
+    title: "## A thread pool",
+    introduction: "Threads that share one client lock a new name each time, with twice the delay. Each library has its\n\
+        default connection pool.",
+    ranked_by: Batch64,
+    columns: &[
+        ("8 threads: locks/s", Batch8, Throughput),
+        ("64 threads: locks/s", Batch64, Throughput),
+        ("256 threads: locks/s", Batch256, Throughput),
+        (
+            "64 threads, 200 ms holds: locks/s",
+            BatchWatchdog,
+            Throughput,
+        ),
+    ],
+};
 
 pub(crate) fn machine(url: &str) -> Result<String> {
     let info: redis::InfoDict = redis::cmd("INFO").query(&mut redis::Client::open(url)?)?;
@@ -111,66 +82,65 @@ pub(crate) fn machine(url: &str) -> Result<String> {
     ))
 }
 
-pub(crate) fn render(results: &Results) -> String {
-    let mut out = introduction(results);
-    out += "\n## Summary\n\nEach row is one configuration of a library, and each value is the median of the rounds.\n";
+/// Renders the short report. `details_link` is the location of [`render_details`]'s output.
+pub(crate) fn render(results: &Results, details_link: &str) -> String {
+    let mut out = format!(
+        "# Benchmark results\n\n\
+        This run compares leasehold with other lock libraries, its peers, over\n{}.\n\n{}\n\
+        Values are medians of the rounds. The [details]({details_link}) have every scenario and\n\
+        configuration, with ranges, and the [method](method.md) explains them.\n",
+        results.network(),
+        conclusions::render(results),
+    );
     if results.records.iter().any(|record| record.error.is_some()) {
-        out += "A † means that some rounds [failed](#failures), so the value may come from only one.\n";
+        out += "A † means that some rounds failed. The details list the errors.\n";
     }
-    for summary in &SUMMARIES {
-        let table = summary_table(results, summary);
-        out += &section(summary.title, summary.introduction, table);
-    }
+    out += &summary(results, &CONTENDED);
+    out += &section(
+        "## The other primitives",
+        "Eight clients compete with 1 ms holds and twice the delay.",
+        family(results),
+    );
+    out += &summary(results, &THREAD_POOL);
+    // The README links to this title.
     out += &section(
         "## Where leasehold is slower",
-        "These are all the measurements in which a peer's median beats that of leasehold's `Mutex` by more\n\
-        than 5%, in speed or in cost. Each row names the best peer for that measurement. The factor says how\n\
-        many times worse leasehold's median is, and is missing where either value is zero.",
+        "Each scenario appears at most once, for the first of these in which a peer is more than 5% better:\n\
+        throughput, longest wait, latency and server CPU.",
         losses(results),
     );
-    out += &section("## Setup", &command(results), setup(results));
     out += &section(
         "## Compared with the baseline",
         "Each ratio divides this version's result by the baseline's in the same round.",
         baseline(results),
     );
-    out += "\n## All results\n\nEach cell shows the median of the rounds and their range, unless they agree.\n";
-    out += "Ratios are computed within each round, before rounding.\n";
-    out += "The best peer is the configuration with the best median for that measurement.\n";
-    out += "\"× limit\" divides by bare `BLPOP`, and \"× healthy\" by the same library on three healthy nodes.\n";
+    out + &section("## Setup", &command(results), setup(results))
+}
+
+/// Renders a table for every scenario, and the failures.
+pub(crate) fn render_details(results: &Results) -> String {
+    let mut out = String::from(
+        "# Benchmark details\n\n\
+        Each cell shows the median of the rounds and their range, unless they agree.\n\
+        Ratios are computed within each round, before rounding.\n\
+        The best peer is the configuration with the best median for that measurement.\n\
+        \"× limit\" divides by bare `BLPOP`, and \"× healthy\" by the same library on three healthy nodes.\n",
+    );
     for scenario in Scenario::ALL {
-        let title = format!("### `{}`", scenario.id());
+        let title = format!("## `{}`", scenario.id());
         out += &section(&title, description(scenario), details(results, scenario));
     }
-    let failures = results.records.iter().filter_map(|record| {
-        let (id, scenario) = (&record.config, record.scenario.id());
-        Some(format!("- {id}, {scenario}: {}\n", record.error.as_ref()?))
-    });
+    let mut failures = BTreeSet::new();
+    for record in &results.records {
+        if let Some(error) = &record.error {
+            let scenario = record.scenario.id();
+            failures.insert(format!("- {}, {scenario}: {error}\n", record.config));
+        }
+    }
     out + &section(
         "## Failures",
         "A † marks a configuration that failed in a round or during warm-up.",
-        failures.collect(),
-    )
-}
-
-fn introduction(results: &Results) -> String {
-    let (title, other) = if results.delay.is_zero() {
-        (
-            "Benchmark results on loopback",
-            "Without network latency, CPU time decides the results. If your server is on another host, see the\n\
-            [results over a network](results.md).",
-        )
-    } else {
-        (
-            "Benchmark results over a network",
-            "Network latency hides most differences in CPU time. If your server is on the same host, see the\n\
-            [results on loopback](loopback.md).",
-        )
-    };
-    format!(
-        "# {title}\n\nThis run compares leasehold with other lock libraries over {}.\n{other}\n\
-        The [method](method.md) explains the workloads, the measurements and the configurations.\n",
-        results.network()
+        failures.into_iter().collect(),
     )
 }
 
@@ -335,14 +305,47 @@ fn title(metric: Metric) -> &'static str {
     }
 }
 
-fn summary_table(results: &Results, summary: &Summary) -> String {
-    let rows = CONFIGS.iter().map(|config| {
+fn summary(results: &Results, summary: &Summary) -> String {
+    let configs = CONFIGS
+        .iter()
+        .filter(|config| !is_outdone(results, config, summary.ranked_by));
+    let rows = configs.map(|config| {
         let columns = summary.columns.iter();
         let cells = columns.map(|&(_, scenario, metric)| median(results, config, scenario, metric));
         (config.label.to_owned(), cells.collect())
     });
     let titles: Vec<_> = summary.columns.iter().map(|&(title, ..)| title).collect();
-    table("Library", &titles, rows.collect())
+    let body = table("Library", &titles, rows.collect());
+    section(summary.title, summary.introduction, body)
+}
+
+/// Returns whether the same library has a faster configuration. As in the chart, a slower one still
+/// deserves a row if it at least halves the longest wait.
+fn is_outdone(results: &Results, config: &Config, scenario: Scenario) -> bool {
+    let rate = |config| results.median(config, scenario, Throughput);
+    let wait = |config| results.median(config, scenario, LongestWait).unwrap_or(0.0);
+    CONFIGS
+        .iter()
+        .filter(|other| other.library() == config.library())
+        .any(|other| rate(other) > rate(config) && wait(config) >= wait(other) / 2.0)
+}
+
+fn family(results: &Results) -> String {
+    const COLUMNS: [(&str, &str, Metric); 5] = [
+        ("leasehold: locks/s", "leasehold", Throughput),
+        ("Redisson", "redisson", Throughput),
+        ("Bare `BLPOP`", "blpop", Throughput),
+        ("leasehold: longest wait (ms)", "leasehold", LongestWait),
+        ("Redisson", "redisson", LongestWait),
+    ];
+    let rows = FAMILY.map(|(scenario, label)| {
+        let cells = COLUMNS.map(|(_, id, metric)| {
+            let config = CONFIGS.iter().find(|config| config.id == id)?;
+            median(results, config, scenario, metric)
+        });
+        (label.to_owned(), cells.into())
+    });
+    table("Primitive", &COLUMNS.map(|(title, ..)| title), rows.into())
 }
 
 fn median(
@@ -353,7 +356,6 @@ fn median(
 ) -> Option<String> {
     let mark = failure_mark(results, config, scenario);
     match results.series(config.id, scenario, metric).spread() {
-        Some(spread) if metric == Connections => Some(whole(spread.median) + mark),
         Some(spread) => Some(spread.round(spread.median) + mark),
         None if mark.is_empty() => None,
         None => Some(format!("failed{mark}")),
@@ -366,47 +368,35 @@ fn whole(count: f64) -> String {
 }
 
 fn losses(results: &Results) -> String {
-    let mut rows = String::new();
+    let mut rows = Vec::new();
+    let mut cpu_only = Vec::new();
     for scenario in Scenario::ALL {
-        for column in columns(scenario) {
-            if let Value(metric) = *column {
-                rows.extend(loss(results, scenario, metric));
-            }
+        let Some(loss) = conclusions::loss(results, scenario) else {
+            continue;
+        };
+        let name = format!("`{}`", scenario.id());
+        if matches!(loss.metric, ServerCpuPerLock | ServerCpu) {
+            cpu_only.push(name);
+            continue;
         }
+        let cells = vec![
+            Some(title(loss.metric).into()),
+            median(results, Config::mutex(), scenario, loss.metric),
+            median(results, loss.peer, scenario, loss.metric),
+            Some(loss.peer.label.into()),
+        ];
+        rows.push((name, cells));
     }
-    if rows.is_empty() {
-        return "There were none in this run.\n".into();
+    let mut out = table(
+        "Scenario",
+        &["Measurement", "leasehold", "Best peer", "Peer"],
+        rows,
+    );
+    if !cpu_only.is_empty() {
+        let names = cpu_only.join(", ");
+        out += &format!("\nleasehold keeps up, but uses more server CPU, in {names}.\n");
     }
-    let header = "| Scenario | Measurement | leasehold | Best peer | Factor | Peer |";
-    format!("{header}\n|---|---|--:|--:|--:|---|\n{rows}")
-}
-
-/// Returns a table row if a peer beats leasehold in this measurement.
-fn loss(results: &Results, scenario: Scenario, metric: Metric) -> Option<String> {
-    let (mutex, peer) = (Config::mutex(), best_peer(results, scenario, metric)?);
-    let ours = results.median(mutex, scenario, metric)?;
-    let theirs = results.median(peer, scenario, metric)?;
-    let (dividend, divisor) = if metric.higher_is_better() {
-        (theirs, ours)
-    } else {
-        (ours, theirs)
-    };
-    if dividend <= divisor * LOSS_THRESHOLD {
-        return None;
-    }
-    let factor = if divisor > 0.0 {
-        format!("{:.2}", dividend / divisor)
-    } else {
-        "–".into()
-    };
-    Some(format!(
-        "| [`{id}`](#{id}) | {} | {} | {} | {factor} | {} |\n",
-        title(metric),
-        median(results, mutex, scenario, metric)?,
-        median(results, peer, scenario, metric)?,
-        peer.label,
-        id = scenario.id(),
-    ))
+    out
 }
 
 fn details(results: &Results, scenario: Scenario) -> String {
@@ -435,27 +425,11 @@ fn cell(results: &Results, config: &Config, scenario: Scenario, column: Column) 
             let limit = CONFIGS.iter().find(|c| c.role == Role::Limit)?;
             (metric, series(limit, metric))
         }
-        VsBestPeer(metric) => (
-            metric,
-            series(best_peer(results, scenario, metric)?, metric),
-        ),
+        VsBestPeer(metric) => (metric, series(results.best_peer(scenario, metric)?, metric)),
         VsHealthy(metric) => (metric, results.series(config.id, RedlockContended, metric)),
     };
     let ratios = series(config, metric).relative_to(&reference);
     ratios.spread().map(Spread::ratio)
-}
-
-fn best_peer(results: &Results, scenario: Scenario, metric: Metric) -> Option<&'static Config> {
-    let medians = CONFIGS
-        .iter()
-        .filter(|config| config.is_peer())
-        .filter_map(|c| Some((c, results.median(c, scenario, metric)?)));
-    let (best, _) = if metric.higher_is_better() {
-        medians.max_by(|a, b| a.1.total_cmp(&b.1))?
-    } else {
-        medians.min_by(|a, b| a.1.total_cmp(&b.1))?
-    };
-    Some(best)
 }
 
 fn baseline(results: &Results) -> String {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::libraries::Config;
+use crate::libraries::{CONFIGS, Config};
 use crate::scenarios::{Measurement, Metric, Scenario};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -54,6 +54,20 @@ impl Results {
         metric: Metric,
     ) -> Option<f64> {
         Some(self.series(config.id, scenario, metric).spread()?.median)
+    }
+
+    /// Returns the peer configuration with the best median.
+    pub(crate) fn best_peer(&self, scenario: Scenario, metric: Metric) -> Option<&'static Config> {
+        let medians = CONFIGS
+            .iter()
+            .filter(|config| config.is_peer())
+            .filter_map(|c| Some((c, self.median(c, scenario, metric)?)));
+        let (best, _) = if metric.higher_is_better() {
+            medians.max_by(|a, b| a.1.total_cmp(&b.1))?
+        } else {
+            medians.min_by(|a, b| a.1.total_cmp(&b.1))?
+        };
+        Some(best)
     }
 
     pub(crate) fn records(&self, id: &str, scenario: Scenario) -> impl Iterator<Item = &Record> {
