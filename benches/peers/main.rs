@@ -60,7 +60,7 @@ executable as built from the other version, and pass `--libraries leasehold,base
 const PUBLISHED: &str = "results";
 /// Exceeds rueidislock's 5-second TTL, so that a waiter can recover from a missed notification.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(7);
-/// The number of failures after which a configuration skips a scenario.
+/// The number of failed rounds after which a configuration skips a scenario.
 const MAX_FAILURES: usize = 2;
 /// The scenarios that loopback skips by default, because they would only repeat the other results.
 const NETWORK_ONLY: [Scenario; 4] = [
@@ -314,9 +314,12 @@ fn benchmark(options: &Options) -> Result<Results> {
             start.elapsed()
         );
         cells.retain(|&(index, scenario)| {
+            let failed_rounds = results
+                .records(subjects[index].config.id, scenario)
+                .filter(|record| record.round.is_some() && record.error.is_some())
+                .count();
             // Idle load varies the least, so one round is enough.
-            results.failures(subjects[index].config, scenario) < MAX_FAILURES
-                && (scenario != Scenario::Idle || round == 1)
+            failed_rounds < MAX_FAILURES && (scenario != Scenario::Idle || round == 1)
         });
         // Grouping by scenario keeps the measurements that are compared close together in time.
         fastrand::shuffle(&mut cells);

@@ -93,7 +93,7 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
         conclusions::render(results),
     );
     if results.records.iter().any(|record| record.error.is_some()) {
-        out += "A † means that some rounds failed. The details list the errors.\n";
+        out += "A † means that a round or a warm-up failed. The details list the errors.\n";
     }
     out += &summary(results, &CONTENDED);
     out += &section(
@@ -394,7 +394,10 @@ fn losses(results: &Results) -> String {
     );
     if !cpu_only.is_empty() {
         let names = cpu_only.join(", ");
-        out += &format!("\nleasehold keeps up, but uses more server CPU, in {names}.\n");
+        if !out.is_empty() {
+            out.push('\n');
+        }
+        out += &format!("leasehold keeps up, but uses more server CPU, in {names}.\n");
     }
     out
 }

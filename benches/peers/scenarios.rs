@@ -390,8 +390,10 @@ impl Subject {
         group.prepare(launcher, config)?;
         let millis = Duration::from_millis;
         if let Some(primitive) = scenario.primitive() {
-            // Without a hold, a warm-up gives the JIT compiler more calls.
-            let work = if round.is_some() {
+            // Without a hold, a warm-up gives the JIT compiler more calls. However, the last
+            // waiter for Redisson's write lock can stall if the holder releases at once.
+            let is_rw_lock = matches!(primitive, Primitive::RwLock { .. });
+            let work = if round.is_some() || is_rw_lock {
                 millis(1)
             } else {
                 Duration::ZERO
@@ -681,13 +683,9 @@ impl Group {
         let name = unique_name();
         let plans: Vec<_> = (0..count).map(|_| primitive.targets(&name)).collect();
         // Redisson and bare `BLPOP` create their permits on first use, which must not count.
-        workload::run_plans(
-            &mut self.workers[..count],
-            &plans,
-            Duration::ZERO,
-            work,
-            work,
-        )?;
+        for (worker, plan) in self.workers.iter_mut().zip(&plans) {
+            worker.call(&format!("run {} 0 0 0", plan[0]))?;
+        }
         let (history, mut measurement) = self.metered(duration, |workers| {
             workload::run_plans(&mut workers[..count], &plans, duration, work, work)
         })?;
