@@ -1,8 +1,14 @@
-//! Deployments in which each key has one primary.
+//! Routes requests on standalone, Sentinel and Cluster deployments, where each key has one primary.
 //!
-//! They differ only in how they find it. A standalone server needs no decision, `sentinel` asks the
-//! sentinels, and `cluster` looks up the key's hash slot. Once a server has replied, `failover`
-//! decides whether it is still the primary.
+//! A request takes three steps:
+//!
+//! 1. Find the primary. `sentinel` asks the sentinels, and `cluster` looks up the key's hash slot.
+//! 2. Send the request to that [`Node`].
+//! 3. Have a [`Judge`] check that the reply did not come from a primary that has been replaced.
+//!
+//! While a cluster *migrates* a slot, a lock's keys can be split between two nodes, and Redis then
+//! rejects a script that uses them all. Renewals and releases of exclusive locks fall back to
+//! scripts that use one key each.
 
 mod acquirer;
 mod cluster;
@@ -62,14 +68,15 @@ impl Primaries {
         Box::new(move || match result.recv(budget.deadline()) {
             Some(Ok(reply)) => Judge::new(self, &node).accept(reply),
             Some(Err(failure)) if failure.cause == Cause::TimedOut => Err(failure),
-            // The ordinary path follows a redirect or a failover. Such retries take turns, so each
-            // needs a budget of its own.
+            // Retry through `execute`, which follows redirects and failovers. The caller collects
+            // replies one at a time, so earlier retries may have used up `budget`. Start a new one.
             Some(Err(_)) => self.execute(&command, node.timeouts().budget()),
             None => Err(node.endpoint.timed_out(Delivery::NotApplied)),
         })
     }
 
-    /// Executes `command`, given the delivery of any `earlier` attempts.
+    /// Executes `command`. `earlier` says whether a previous attempt may have been applied, which
+    /// can change the meaning of this attempt's result.
     fn retry<C: Command>(
         &self,
         command: &C,
@@ -112,7 +119,8 @@ impl Primaries {
             let reply = node.transact(transaction, timeout, &judge, budget)?;
             match reply.value {
                 Commit::Committed(_) | Commit::Unreplicated(_) => judge.accept_durable(reply),
-                // Nothing was written, and the node has had the judge check the fences' reply.
+                // Nothing was written, so a failover has nothing to lose. `Node::transact` has
+                // already passed the reply to its ownership check through `judge`.
                 Commit::Aborted | Commit::NotHeld(_) => Ok(reply.value),
             }
         })
@@ -128,7 +136,8 @@ impl Primaries {
         })
     }
 
-    /// Calls `request` with the primary that serves `key`, and again if that has changed.
+    /// Calls `request` with the primary that serves `key`. After a failover or a redirect, it may
+    /// call `request` again with the new primary.
     fn on_primary<T>(
         &self,
         key: &str,
@@ -161,8 +170,9 @@ impl Primaries {
             Err(failure) if self.needs_single_keys(&release.keys, &failure) => failure,
             result => return result,
         };
-        // Accepting a completion after the lease expired takes all keys at once, so make sure that
-        // the lease outlasts the individual steps.
+        // A *completion* is a release that records a job's success. Once the lease has expired, the
+        // server needs all of the keys to decide whether to accept one. Renew the lease first, so
+        // that it does not expire between the single-key steps.
         let renew = Renew::new(release.keys.clone(), release.owner, budget.remaining());
         if release.is_completion()
             && self.execute(&renew.lock_key_only(), budget)? == Ownership::NotHeld
@@ -206,7 +216,7 @@ impl Primaries {
     }
 }
 
-/// What the search for a primary needs to know about a request. See [`Command`] for the fields.
+/// The properties of a request that affect its routing. See [`Command`] for the fields.
 #[derive(Clone, Copy)]
 struct Routing<'a> {
     check: PrimaryCheck,
@@ -310,7 +320,8 @@ impl LockStore for Primaries {
         }
     }
 
-    /// A primary that has just stalled may have been replaced in the meantime.
+    /// Reports whether a failover could undo a release. A primary that has just stalled may have
+    /// been replaced by a replica that still has the lock.
     fn release_hazard(&self, keys: &Keys) -> Hazard {
         if let Some(node) = self.cached_primary(keys)
             && Judge::new(self, &node).suspect_until().is_some()
@@ -360,8 +371,9 @@ impl CleanupTarget for Primaries {
     }
 
     fn deferred_hazard(&self, cleanup: &Cleanup) -> Hazard {
-        // The failure that deferred the cleanup may have been the start of a failover. The wait
-        // for a new primary is the longer one, so it covers a late acquire too.
+        // The failure that deferred this cleanup may have been the start of a failover, so the lock
+        // could reappear on the new primary. A delayed acquire could also recreate it, but
+        // `Failover` lasts longer than `LateAcquire`, and so covers both.
         if self.fails_over() {
             return Hazard::Failover;
         }

@@ -1,4 +1,7 @@
-//! A release that is retried until the server confirms it.
+//! Releases a job's lock, and waits for the server to confirm it.
+//!
+//! This release also records the job's outcome. If a success goes unrecorded, another host runs the
+//! job again, so the caller needs to know whether the release arrived.
 
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -14,8 +17,8 @@ use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
 impl RawGuard {
     /// Releases the lock of a job, and fails unless the server has recorded the `outcome`.
     ///
-    /// If a completion is lost, the job runs again. The program may exit right after this call, so
-    /// the retries run on the current thread rather than in the background.
+    /// Retries for one TTL or [`MAX_CONFIRM_TIME`], whichever is shorter. The program may exit
+    /// right after this call, so the retries run on the current thread.
     ///
     /// The outcome is sent even if the lease has expired, because the work is done all the same.
     /// The server decides whether it still counts.
@@ -27,8 +30,9 @@ impl RawGuard {
         if matches!(reason, Some(LossReason::Forked | LossReason::Abandoned))
             || state.has_indeterminate_write.load(Ordering::Relaxed)
         {
-            // The work may be unfinished, or it belongs to the parent process. An ordinary release
-            // records no outcome, and returns the loss.
+            // Do not record an outcome. If the lease was abandoned or a write was indeterminate,
+            // the work may be unfinished. After a fork, the job belongs to the parent process.
+            // `unlock` reports the loss instead.
             return self.unlock();
         }
 
@@ -41,10 +45,12 @@ impl RawGuard {
             .join_watchdog(timeout.max(backend.config.timeouts.io))
             .and_then(|()| send_until(&backend, &release.command, give_up_at));
 
-        // If the server refuses the outcome, an earlier loss says why.
+        // The server may reply that we do not hold the lock. If we already knew that the lease was
+        // lost, report that reason. Otherwise, report it as revoked.
         let loss = release.ended.as_ref().err().cloned();
         let revoked = || loss.or_else(|| Some(state.lost(LossReason::Revoked)));
-        // There is no hazard, because the backend rules out a failover before it confirms this.
+        // An ordinary release may have to be repeated in case a failover undoes it. This one needs
+        // no such `Hazard`, because the backend checks for a failover before confirming it.
         let verdict = release.conclude(interpret(reply, Hazard::None, revoked));
         lease.delay_error(verdict.confirmation)
     }
@@ -62,8 +68,8 @@ fn send_until(
             Ok(ownership) => return Ok(ownership),
             Err(failure) => failure.after(delivery),
         };
-        // An indeterminate attempt is worth repeating too. If the server has recorded it, it
-        // recognizes the next copy, and confirms that.
+        // It is safe to retry an attempt that may have been applied. If it was, the server
+        // recognizes the duplicate and confirms it.
         let may_succeed =
             failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
         let left = give_up_at.saturating_duration_since(Instant::now());
