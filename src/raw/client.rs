@@ -123,8 +123,8 @@ impl ClientInner {
     /// retries one I/O timeout, whether they are its own or those of an earlier guard.
     ///
     /// The program may end after its last guard, and the worker with it. If every guard waited, an
-    /// outage would cost a timeout for each, while the other leases ran out. Waiting when the client
-    /// is dropped would not work either, because a Ctrl-C handler often keeps a clone.
+    /// outage would cost a timeout for each, while the other leases ran out. Waiting when the
+    /// client is dropped would not work either, because a Ctrl-C handler often keeps a clone.
     pub(super) fn after_release(&self, is_retried: bool) {
         if self.guards.get() > 0 {
             self.has_retries.fetch_or(is_retried, Ordering::SeqCst);

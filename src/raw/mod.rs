@@ -21,8 +21,8 @@
 //!
 //! # Releasing
 //!
-//! A guard ends the lease, joins the watchdog, and sends the script. `guard/verdict.rs` then decides
-//! what the reply means:
+//! A guard ends the lease, joins the watchdog, and sends the script. `guard/verdict.rs` then
+//! decides what the reply means:
 //!
 //! | Case | `unlock` returns |
 //! |---|---|

@@ -17,8 +17,9 @@
 //! Once a request through [`Sentinel::on_primary`] has had a transient failure, no check accepts a
 //! discovery that began before it.
 //!
-//! Releases use `BestEffort`. After one of them has found no majority, the others skip the discovery
-//! for as long as the primary answers, so that dropping many guards costs only one timeout.
+//! Releases use `BestEffort`. After one of them has found no majority, the others skip the
+//! discovery for as long as the primary answers, so that dropping many guards costs only one
+//! timeout.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -520,7 +520,8 @@ impl CleanupTarget for Redlock {
         Ok(ownership)
     }
 
-    /// Waits only for the last cleanup. Each voter keeps them in order, and retries those that fail.
+    /// Waits only for the last cleanup. Each voter keeps them in order, and retries those that
+    /// fail.
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {
         let Some((last, earlier)) = cleanups.split_last() else {
             return 0;

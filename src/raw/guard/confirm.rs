@@ -49,8 +49,8 @@ impl RawGuard {
         // lost, report that reason. Otherwise, report it as revoked.
         let loss = release.ended.as_ref().err().cloned();
         let revoked = || loss.or_else(|| Some(state.lost(LossReason::Revoked)));
-        // An ordinary release may have to be repeated in case a failover undoes it. This one needs
-        // no such `Hazard`, because the backend checks for a failover before confirming it.
+        // An ordinary release may be repeated in case a failover undoes it. This one is not,
+        // because the backend checks for a failover before it confirms a successful job.
         let verdict = release.conclude(interpret(reply, Hazard::None, revoked));
         lease.delay_error(verdict.confirmation)
     }

@@ -1,8 +1,8 @@
 //! The RAII guard behind every public guard. It joins the watchdog, then releases the lock.
 //!
-//! A `release` ends the lease and sends the script, and a `verdict` says what the reply means. There
-//! are three variants: `handoff` passes the lease to another thread, `downgrade` passes it to a
-//! reader, and `confirm` retries on the caller's thread. `reentrant` shares one guard among a
+//! A `release` ends the lease and sends the script, and a `verdict` says what the reply means.
+//! There are three variants: `handoff` passes the lease to another thread, `downgrade` passes it to
+//! a reader, and `confirm` retries on the caller's thread. `reentrant` shares one guard among a
 //! thread's nested calls, and `transaction` writes to Redis while a guard is borrowed.
 
 mod confirm;

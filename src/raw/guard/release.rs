@@ -32,8 +32,8 @@ impl RawGuard {
     /// Ends the lease without any I/O, so that nobody in this process trusts it any longer. The
     /// critical section has ended, so it does not matter if the lease expires after this.
     pub(super) fn end(&mut self, reason: LossReason, command: Cleanup) -> PendingRelease<'_> {
-        // An exit waits for the release, which makes it unnecessary to shorten the lease. The release
-        // is counted first, or the exit could find nothing unfinished in between.
+        // An exit waits for the release, which makes it unnecessary to shorten the lease. The
+        // release is counted first, or the exit could find nothing unfinished in between.
         let unfinished = self.client.context.exit.unfinished.add();
         let (slot, _) = self.held.take().expect("a guard is released once");
         let watchdog = if self.client.context.is_forked() {

@@ -1,7 +1,7 @@
 //! A timeout never fails a call that a healthy server is answering.
 //!
-//! The sets are locked by child processes that end right afterward, so whatever a call leaves to the
-//! background stays on the server.
+//! The sets are locked by child processes that end right afterward, so whatever a call leaves to
+//! the background stays on the server.
 
 use crate::conformance::fixture::*;
 

@@ -137,7 +137,8 @@ fn release_in_a_migrating_slot_hands_off_without_a_wakeup() -> TestResult {
     let kept = semaphore.acquire()?;
     let held = semaphore.acquire_many(LIMIT - 1)?;
     let (waiter, resume) = stop_at_block(&source.proxy, || spawn_acquire(&client));
-    // A script cannot use a key that it has emptied in a migrating slot, so a holder and a waiter stay.
+    // A script cannot use a key that it has emptied in a migrating slot, so a holder and a waiter
+    // stay.
     let second = thread::spawn(move || semaphore.acquire_many(LIMIT)?.release());
     eventually("both wait", || {
         source.query::<u8>("ZCARD {job}:lh:sem:queue") == 2
