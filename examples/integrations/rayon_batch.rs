@@ -20,7 +20,7 @@ fn work(client: &Client) -> Result<()> {
     let job = |partition| client.job(format!("{{batch}}:partition:{partition}"));
 
     // Never wait for a lock on a rayon thread. Work stealing can start a second partition on a
-    // thread that still holds the first, and two processes would then wait for each other forever.
+    // thread that still holds the first, and two such threads could wait for each other forever.
     (0..PARTITIONS).into_par_iter().try_for_each(|partition| {
         // Skips a partition that is in progress elsewhere.
         job(partition)

@@ -63,5 +63,6 @@ fn main() -> Result<()> {
     assert!(write(&db, stale.lease(), "tea", stale_qty - 1).is_err());
     assert!(!sell(&db, guard.lease(), "tea")?);
     println!("sold 5 items, and rejected the stale holder's write");
-    Ok(guard.unlock()?)
+    // Drop the guard: an error from `unlock` would make committed work look failed.
+    Ok(())
 }
