@@ -148,7 +148,7 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
         let mut words = problem.split(['\'', '`']);
         if words.any(|word| UNKNOWN_TO_SENTINELS.contains(&word)) {
             error = error
-                .with_suffix(", so it is probably a sentinel")
+                .with_suffix(", so it may be a sentinel")
                 .suggesting(Remedy::Sentinel, "connect with sentinel()");
         }
         return Failure::not_applied(error);

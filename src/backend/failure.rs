@@ -56,10 +56,13 @@ impl fmt::Display for Limit {
         let (timeout, name) = match *self {
             Self::Connect(timeout) => (timeout, "the connect timeout"),
             Self::Io(timeout) => (timeout, "the I/O timeout"),
-            Self::Total(timeout) => (timeout, "the I/O and connect timeouts"),
+            Self::Total(timeout) => (timeout, "derived from the I/O and connect timeouts"),
         };
         let timeout = Duration::from_millis(timeout.as_millis() as u64);
-        write!(f, " after {timeout:?} (limited by {name})")
+        write!(
+            f,
+            " after {timeout:?} ({name}, unless the call had less time left)"
+        )
     }
 }
 

@@ -293,7 +293,7 @@ fn port_of_a_sentinel_is_recognized(mut cli: Cli) {
     cli.set("LEASEHOLD_URL", sentinel.url());
     for args in ["run job -- true", "show job", "list", "doctor"] {
         let output = stderr(cli.run(&format!("{args} >&2")).failure());
-        assert_contains_all(&output, &["probably a sentinel", "--sentinel"]);
+        assert_contains_all(&output, &["may be a sentinel", "--sentinel"]);
         assert!(!output.contains("proxy"), "{output}");
     }
 }

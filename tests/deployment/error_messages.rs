@@ -158,8 +158,8 @@ fn rejected_certificate_is_explained() {
 }
 
 #[rstest]
-#[case::request("", "timed out after 300ms (limited by the I/O timeout")]
-#[case::authentication(":s3cret", "timed out after 400ms (limited by the connect timeout")]
+#[case::request("", "timed out after 300ms (the I/O timeout")]
+#[case::authentication(":s3cret", "timed out after 400ms (the connect timeout")]
 fn timeout_names_its_limit(
     #[case] credentials: &str,
     #[case] expected: &str,
@@ -192,7 +192,7 @@ fn waits_for_the_pool_and_for_replicas_name_their_limits() -> TestResult {
     let _exhausted = pool.get()?;
     assert_contains(
         message(client.ping()),
-        "ms (limited by the I/O and connect timeouts",
+        "ms (derived from the I/O and connect timeouts",
     );
     Ok(())
 }
@@ -205,10 +205,7 @@ fn slow_credentials_provider_names_its_limit() -> TestResult {
         Ok(leasehold::connection::Credentials::new(SECRET))
     };
     let client = builder.credentials_provider(provider).build()?;
-    assert_contains(
-        message(client.ping()),
-        "after 100ms (limited by the connect timeout",
-    );
+    assert_contains(message(client.ping()), "after 100ms (the connect timeout");
     Ok(())
 }
 

@@ -42,9 +42,8 @@ pub(crate) fn lock_any(locks: &[RawLock], wait: &Wait) -> Result<RawGuard> {
             members,
             call,
         };
-        search
-            .run()
-            .map_err(|error| first.report_failure(error, call))
+        let result = search.run();
+        result.map_err(|error| first.report_failure(error, call))
     })
 }
 

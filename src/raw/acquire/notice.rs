@@ -71,7 +71,7 @@ impl Notice {
         if self.take_if_due(Instant::now()) {
             let reason = match &*client.settings.namespace {
                 "" => reason(),
-                name => format!("{}; to inspect it, pass --namespace {name:?}", reason()),
+                name => format!("{}; see `leasehold list --namespace {name:?}`", reason()),
             };
             client.context.telemetry.emit_deferred(Event {
                 name: keys.name.clone(),

@@ -111,16 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn polls_until_the_deadline() {
-        let steps = [
-            (0, Busy, Pause(POLL_INTERVAL)),
-            (1001, Busy, Pause(499 * MS)),
-        ];
-        check(Some(1500), false, &steps);
-    }
-
-    #[test]
     fn no_pause_outlasts_a_short_timeout() {
+        check(Some(1500), false, &[(0, Busy, Pause(POLL_INTERVAL))]);
         let contention = [(1, Busy, Pause(39 * MS)), (40, Busy, GiveUp)];
         check(Some(40), false, &contention);
         let outage = [
@@ -142,16 +134,13 @@ mod tests {
     fn broken_connection_is_replaced_once_even_for_one_attempt() {
         let steps = [(0, Disconnected, RestartNow), (1, Disconnected, GiveUp)];
         check(None, true, &steps);
-        check(
-            None,
-            false,
-            &[
-                (0, Disconnected, RestartNow),
-                (1, Disconnected, Restart(25 * MS)),
-                (30, Busy, Pause(POLL_INTERVAL)),
-                (1030, Disconnected, RestartNow),
-            ],
-        );
+        let steps = [
+            (0, Disconnected, RestartNow),
+            (1, Disconnected, Restart(25 * MS)),
+            (30, Busy, Pause(POLL_INTERVAL)),
+            (1030, Disconnected, RestartNow),
+        ];
+        check(None, false, &steps);
     }
 
     #[test]

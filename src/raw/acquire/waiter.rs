@@ -455,13 +455,8 @@ mod tests {
         let request = lock.request(Mode::Exclusive)?;
         let call = lock.start(&request, &wait);
         let turn = Turn::unqueued();
-        test(Waiter::new(
-            &client.inner,
-            &request,
-            MutexSpec,
-            &call,
-            &turn,
-        ));
+        let waiter = Waiter::new(&client.inner, &request, MutexSpec, &call, &turn);
+        test(waiter);
         Ok(())
     }
 
