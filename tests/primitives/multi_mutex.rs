@@ -68,7 +68,7 @@ fn rolls_back_before_reporting_a_timeout() {
     assert_err(multi.try_lock_for(Duration::ZERO), TimedOut);
     assert_eq!((locked(&server), delay.hits()), (vec!["c"], 1));
 
-    // Otherwise, the call gives up on a rollback only 500 ms after its timeout.
+    // Otherwise, the call gives up on a rollback only 800 ms after its timeout.
     proxy.once(is_first_rollback, Action::DropReply);
     let (elapsed, result) = timed(|| multi.try_lock_for(secs(2)));
     assert_err(result, TimedOut);
