@@ -27,8 +27,10 @@ local function invite_next(only)
     if wanted > permit_limit(waiter) then
       return
     end
-    if not only or waiter == only then
-      invite(keys.waiters, nil, waiter)
+    if (not only or waiter == only) and not invite(keys.waiters, nil, waiter) then
+      -- A crowd of threads never blocks, so looking further would only cost time. A later grant
+      -- invites whoever is behind this waiter.
+      return
     end
   end
 end

@@ -3,6 +3,7 @@
 local MAX_BLOCK_MS = 1100
 
 -- Tells a waiter to send its claim in advance, if it has announced one. This grants nothing.
+-- Returns a false value if the waiter never blocks.
 local function invite(waiters, wake, owner)
   local waiter = redis.call('HGET', waiters, owner)
   local blocks = field(waiter, 'blocks')
@@ -13,4 +14,5 @@ local function invite(waiters, wake, owner)
   if blocks then
     redis.pcall('PUBLISH', field(waiter, 'channel'), 'next ' .. owner)
   end
+  return blocks
 end
