@@ -189,6 +189,7 @@ fn only_diagnostics_and_schedules_read_the_wall_clock() -> TestResult {
     readers.sort();
     let expected = [
         "admin/doctor.rs",
+        "bin/leasehold/commands/list.rs",
         "bin/leasehold/commands/run/mod.rs",
         "bin/leasehold/output/status.rs",
         "job/schedule/mod.rs",
