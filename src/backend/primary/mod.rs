@@ -321,7 +321,7 @@ impl LockStore for Primaries {
     }
 
     /// Reports whether a failover could undo a release. A primary that has just stalled may have
-    /// been replaced by a replica that still has the lock.
+    /// been replaced by a replica that still stores the lease.
     fn release_hazard(&self, keys: &Keys) -> Hazard {
         if let Some(node) = self.cached_primary(keys)
             && Judge::new(self, &node).suspect_until().is_some()

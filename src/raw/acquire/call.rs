@@ -67,12 +67,10 @@ impl Call {
         let exit = &client.context.exit;
         let own = wait.cancellation.iter().map(|token| &token.0);
         let signals = client.context.cancellations().chain(own);
+        let budget = client.backend.config.timeouts.total();
         Self {
             deadline,
-            cutoff: Rc::new(Cutoff::new(
-                &deadline,
-                client.backend.config.timeouts.total(),
-            )),
+            cutoff: Rc::new(Cutoff::new(&deadline, budget)),
             seen: RefCell::default(),
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),
@@ -146,10 +144,6 @@ impl Call {
         self.seen.borrow().outage().is_some()
     }
 
-    pub(super) fn give_up_at(&self) -> Option<Instant> {
-        self.seen.borrow().give_up_at(&self.deadline)
-    }
-
     pub(super) fn give_up(&self) -> Failure {
         self.seen.borrow().give_up(&self.deadline)
     }
@@ -189,7 +183,8 @@ impl Call {
                 Ok(None) => self.on_busy(obstacle.clone()),
                 Err(failure) => self.on_failure(failure.with_delivery(Delivery::NotApplied))?,
             };
-            let delay = match state.on(setback, self.give_up_at(), Instant::now()) {
+            let give_up_at = self.seen.borrow().give_up_at(&self.deadline);
+            let delay = match state.on(setback, give_up_at, Instant::now()) {
                 Action::GiveUp => return Err(self.give_up().error),
                 Action::Pause(limit) if setback == Setback::Busy => {
                     limit.min(pause(start.elapsed()))

@@ -127,7 +127,8 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             return Ok(());
         }
         let call = self.call;
-        let action = self.state.on(setback, call.give_up_at(), Instant::now());
+        let give_up_at = call.seen.borrow().give_up_at(&call.deadline);
+        let action = self.state.on(setback, give_up_at, Instant::now());
         // The threads that wait behind this one never contact the server, so they learn of an
         // outage from us. Otherwise, each would begin to count it only when its turn came.
         if let Some(outage) = call.seen.borrow().outage() {
@@ -464,9 +465,8 @@ mod tests {
     fn rollback_is_hurried_during_an_outage() -> Result<()> {
         with_waiter(Wait::default(), |mut waiter| {
             assert!(waiter.rollback_budget().began_with_full_io_timeout());
-            waiter
-                .on_failure(Error::unavailable("outage").into())
-                .unwrap();
+            let outage = Error::unavailable("outage");
+            waiter.on_failure(outage.into()).unwrap();
             assert!(waiter.rollback_budget().remaining() <= ROLLBACK_TIMEOUT);
         })
     }
