@@ -30,7 +30,7 @@ fn drill(db: &Database) -> Result<()> {
     let first = connect()?.mutex("stock").lock()?.into_sendable();
     redis::Cmd::del("stock").exec(&mut redis::Client::open(server.url())?)?;
     let deleted_at = Instant::now();
-    let second = connect()?.mutex("stock").try_lock()?;
+    let _second = connect()?.mutex("stock").try_lock()?;
     println!("deleted the key, and a second client acquired the lock");
 
     assert_eq!([sell_one(db)?, sell_one(db)?], [true, false]);
@@ -41,7 +41,8 @@ fn drill(db: &Database) -> Result<()> {
     let error = first.check().expect_err("the deletion went undetected");
     assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
     println!("first holder, after {:.0?}: {error}", deleted_at.elapsed());
-    Ok(second.unlock()?)
+    // Drop the guard: an error from `unlock` would make committed work look failed.
+    Ok(())
 }
 
 fn main() -> Result<()> {
