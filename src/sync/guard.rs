@@ -39,7 +39,7 @@ use crate::raw::{Lease, Predecessor};
 /// }
 ///
 /// export(&client.mutex("lock:orders").lock()?)?;
-/// export(&client.multi_mutex(["orders", "invoices"]).lock()?)?;
+/// export(&client.multi_mutex(["lock:orders", "lock:invoices"]).lock()?)?;
 /// client.job("export").run(|run| export(run))?;
 /// # Ok::<(), leasehold::Error>(())
 /// ```
