@@ -89,7 +89,9 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
             .and_then(|_| checks.run(&mut run_ids))
         {
             let problem = format!("cannot be examined: {}", error.describe(None));
-            if let (Some(remedy), Some(hint)) = (error.remedy(), error.hint()) {
+            if let Some(remedy) = error.remedy()
+                && let Some(hint) = error.hint()
+            {
                 checks.suggest(remedy, &problem, hint);
             } else {
                 let remedy = "run doctor again when it is reachable without a proxy";

@@ -33,7 +33,8 @@ fn belong_together(mutex: &LockInfo, rw_lock: &LockInfo) -> bool {
 /// Gives both locks the tokens that an earlier run passed to its command: the larger of each two.
 /// Returns whether both locks record the crash of the same run.
 fn share_past_tokens(mutex: &mut LockInfo, rw_lock: &mut LockInfo) -> bool {
-    if let (Some(first), Some(second)) = (mutex.fencing_token, rw_lock.fencing_token)
+    if let Some(first) = mutex.fencing_token
+        && let Some(second) = rw_lock.fencing_token
         && mutex.holder_count + rw_lock.holder_count == 0
     {
         mutex.fencing_token = Some(first.max(second));

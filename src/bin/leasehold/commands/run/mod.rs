@@ -149,7 +149,9 @@ fn acquire(
     }
     let acquired = lock::acquire(client, common, mode, policy);
     progress.finish();
-    if let (Mode::Run(_), Ok(Admission::Granted(guard))) = (mode, &acquired) {
+    if let Mode::Run(_) = mode
+        && let Ok(Admission::Granted(guard)) = &acquired
+    {
         warn_about_job(client, guard.lease().name());
     }
     if let Ok(signal) = signals.received.try_recv() {
