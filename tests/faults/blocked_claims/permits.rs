@@ -166,17 +166,23 @@ fn limit_holds_and_every_waiter_is_served(#[case] options: LockOptions) {
         redis.query::<()>(rule);
     }
     let builder = redis.builder_as("locks", "PASSWORD").namespace("billing");
-    let held = hold_all(&client_with_long_timeouts(builder.clone())).unwrap();
+    let holder = client_with_long_timeouts(builder.clone());
+    let held = hold_all(&holder).unwrap();
+    let observed = holder.semaphore("job", LIMIT);
     let leases = parking_lot::Mutex::new(Vec::new());
     thread::scope(|scope| {
         scope.spawn(|| {
-            eventually("a claim is blocked", || blocks(&redis.proxy) > 0);
+            eventually("all six wait", || {
+                observed.inspect().unwrap().waiter_count == 6
+            });
             drop(held);
         });
         for_each(0..6, |index| {
             let client = client_with_long_timeouts(builder.clone());
             let mut semaphore = client.semaphore("job", LIMIT);
             if index % 2 == 0 {
+                // Only the first three waiters are invited to block, so these must not be first.
+                eventually("a claim is blocked", || blocks(&redis.proxy) > 0);
                 semaphore = semaphore.with_options(options.clone());
             }
             for _ in 0..10 {
