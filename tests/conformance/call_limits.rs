@@ -513,7 +513,7 @@ impl<'a> Caller<'a> {
         let Call { row, expect, .. } = *self.call;
         let description = format!("{self:?}");
         let limit = self.case.limit(row);
-        assert_in_time(elapsed.max(limit), limit, &description);
+        assert_within(elapsed, limit, &description);
         let kind = error.as_ref().map(leasehold::Error::kind);
         assert!(
             expect.allows(kind, self.case.outage_error),

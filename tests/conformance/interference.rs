@@ -42,7 +42,7 @@ fn try_lock_does_not_wait_for_the_attempts_of_other_threads(env: Env) -> TestRes
         outcome
     });
     let limit = ms(2500);
-    assert_in_time(elapsed.max(limit), limit, "try_lock");
+    assert_within(elapsed, limit, "try_lock");
     assert_eq!(error, Some(env.outage));
     Ok(())
 }
@@ -82,7 +82,7 @@ fn slow_replies_do_not_extend_a_later_timeout(env: Env) -> TestResult {
     lock.lock()?.unlock()?;
     env.proxy().black_hole(true);
     let timeout = ms(50);
-    let result = roughly_within(timeout + secs(1), || lock.try_lock_for(timeout));
+    let result = within(timeout + secs(1), || lock.try_lock_for(timeout));
     assert_err(result, env.outage);
     Ok(())
 }

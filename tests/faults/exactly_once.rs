@@ -101,17 +101,22 @@ fn cancelled_client_stops_waiting_for_a_commit(#[case] servers: impl Topology) -
     let unanswered = servers.proxy().always(named("EXEC"), DropReply);
     let writers = [0, 1, 2, 3, 4, 5, 6, 7].map(|i| {
         let mutex = client.mutex(format!("{LOCK}:{i}"));
-        thread::spawn(move || increment(&mutex.lock()?))
+        thread::spawn(move || {
+            let guard = mutex.lock().unwrap();
+            // Dropping the guard is another call, with a limit of its own.
+            (increment(&guard), guard.into_sendable())
+        })
     });
     assert!(unanswered.wait_hits(writers.len(), TIMEOUT));
     servers.node().server.pause()?;
 
     // With the default timeouts: one budget, a second, and one more I/O timeout.
-    let results = roughly_within(secs(4 + 1 + 2), || {
+    let results = within(secs(4 + 1 + 2), || {
         token.cancel();
         writers.map(join_thread)
     });
-    for result in results {
+    servers.node().server.resume()?;
+    for (result, _guard) in results {
         assert_err(result, Indeterminate);
     }
     Ok(())

@@ -11,7 +11,7 @@ type Fault = fn(&Server) -> Result<()>;
 
 #[track_caller]
 fn assert_outage<T>(kind: ErrorKind, call: impl FnOnce() -> Result<T>) {
-    assert_err(roughly_within(WAIT + secs(1), call), kind);
+    assert_err(within(WAIT + secs(1), call), kind);
 }
 
 #[rstest]

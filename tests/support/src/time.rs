@@ -60,12 +60,31 @@ pub fn timed<T>(f: impl FnOnce() -> T) -> (Duration, T) {
     (start.elapsed(), result)
 }
 
+/// Asserts that `f` keeps a `limit` that the guide publishes. See [`assert_within`].
+#[track_caller]
+pub fn within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
+    let (elapsed, result) = timed(f);
+    assert_within(elapsed, limit, "published limit");
+    result
+}
+
+/// Asserts that an operation has kept a `limit` that the guide publishes. Unless the machine is
+/// known to be idle, it may overrun by as much as [`assert_in_time`] tolerates.
+#[track_caller]
+pub fn assert_within(elapsed: Duration, limit: Duration, description: &str) {
+    if is_idle() {
+        assert_below(elapsed, limit, description);
+    } else {
+        assert_below(elapsed, limit + MAX_OVERRUN, description);
+    }
+}
+
 /// Asserts that `f` overruns `limit` by no more than [`assert_in_time`] tolerates. Use it for a
-/// limit that the library itself enforces.
+/// timeout that the library itself enforces.
 #[track_caller]
 pub fn roughly_within<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
     let (elapsed, result) = timed(f);
-    assert_in_time(elapsed.max(limit), limit, "upper bound");
+    assert_below(elapsed, limit + MAX_OVERRUN, "upper bound");
     result
 }
 
@@ -77,7 +96,18 @@ pub fn assert_in_time(elapsed: Duration, limit: Duration, description: &str) {
         elapsed >= limit,
         "{description}: returned after {elapsed:?}, before {limit:?}"
     );
-    if elapsed < limit + MAX_OVERRUN {
+    assert_below(elapsed, limit + MAX_OVERRUN, description);
+}
+
+/// Whether the allowance for a busy machine is turned off, as `.ci/run idle` does. Many small
+/// stalls can add up to enough time to hide a real overrun.
+fn is_idle() -> bool {
+    std::env::var_os("LEASEHOLD_IDLE").is_some()
+}
+
+#[track_caller]
+fn assert_below(elapsed: Duration, limit: Duration, description: &str) {
+    if elapsed < limit {
         return;
     }
     let start = Instant::now() - elapsed;
@@ -90,8 +120,8 @@ pub fn assert_in_time(elapsed: Duration, limit: Duration, description: &str) {
         .map(|(_, stall)| *stall)
         .sum();
     assert!(
-        elapsed < limit + MAX_OVERRUN + stalled,
-        "{description}: took {elapsed:?}, expected {limit:?} (scheduler stalls: {stalled:?})"
+        !is_idle() && elapsed < limit + stalled,
+        "{description}: took {elapsed:?}, limit {limit:?} (scheduler stalls: {stalled:?})"
     );
 }
 
