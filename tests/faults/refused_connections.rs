@@ -152,6 +152,40 @@ fn acquire_with_a_short_timeout_does_not_close_the_last_connection() -> TestResu
 }
 
 #[test]
+fn rollback_without_time_left_is_sent_and_keeps_the_last_connection() -> TestResult {
+    let (redis, client, rollback) = repeat_if_missed("the waiter sends a blocked claim", || {
+        let redis = ProxiedServer::start();
+        let _holder = hold_job(&redis);
+        let client = client_with_long_timeouts(redis.builder());
+        // A waiter blocks only on a slow link, and once it has subscribed.
+        redis.proxy.set_latency(ms(2));
+        assert!(client.mutex("job").try_lock_for(ms(300)).is_err());
+        // The claim uses up the call's time on a new connection, which begins a refusal.
+        let proxy = Arc::downgrade(&redis.proxy);
+        let refuse_others = move |request: &Request| {
+            let is_claim = request.name() == "BLPOP";
+            if is_claim && let Some(proxy) = proxy.upgrade() {
+                proxy.refuse(true);
+            }
+            is_claim
+        };
+        let claim = redis.proxy.once(refuse_others, WithholdReply);
+        let rollback = redis.proxy.once(|r| r.runs("rollback"), WithholdReply);
+        let result = within(secs(2 + 1), || client.mutex("job").try_lock_for(secs(2)));
+        assert!(result.is_err());
+        (claim.hits() > 0).then_some((redis, client, rollback))
+    });
+    assert!(rollback.wait_hit(TIMEOUT));
+    rollback.remove();
+    assert!(client.flush(TIMEOUT));
+
+    // The late reply is not mistaken for that of another request.
+    client.mutex("other").try_lock()?.unlock()?;
+    assert_eq!(queue_len(&redis), 0);
+    Ok(())
+}
+
+#[test]
 #[ignore = "long tier"]
 fn slowly_failing_credentials_provider_costs_no_lock() -> TestResult {
     let redis = ProxiedServer::start();
