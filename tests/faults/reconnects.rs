@@ -80,15 +80,21 @@ fn custom_pool_connects_once_with_a_wrong_password() -> TestResult {
 #[case::max_clients(MAX_CLIENTS)]
 fn redlock_node_that_refuses_the_client_is_not_dialed_for_every_lock(
     #[case] refusal: &str,
+    // Requests pile up for a distant node, so that some are discarded instead of being resent.
+    #[values(ms(0), ms(10))] round_trip: Duration,
 ) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let node = &redlock.nodes[2];
+    node.proxy.set_latency(round_trip);
     node.proxy.reset_counts();
     let refused = node.proxy.always(any_request, reply_with(refusal));
     let client = client_with_long_timeouts(redlock.builder().max_ttl(secs(60)));
     let cycle = || client.mutex("job").try_lock()?.unlock();
     let start = Instant::now();
-    (0..200).try_for_each(|_| cycle())?;
+    // The client tries the node again after a second, and no longer waits for its replies by then.
+    while start.elapsed() < ms(1900) {
+        cycle()?;
+    }
     // Up to three batches are under way before a refusal is known, and each is sent twice.
     let (dials, elapsed) = (node.proxy.connections_total(), start.elapsed());
     let limit = 6 * (1 + elapsed.as_secs() as usize);

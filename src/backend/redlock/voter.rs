@@ -218,7 +218,8 @@ pub(super) struct Voter {
     background: BackgroundWorker<Node>,
     /// The owner IDs that still need a cleanup. They are stored without an attempt number.
     owners: Mutex<HashMap<Owner, OwnerState>>,
-    /// When and why the latest request failed, if it did. Renewals and blocked claims do not count.
+    /// When and why the node failed, unless it has replied since. Renewals and blocked claims do
+    /// not count.
     failure: Mutex<Option<(Instant, Failure)>>,
     /// The requests whose result has not been handled yet, other than renewals.
     unfinished: Counter,
@@ -297,11 +298,21 @@ impl Voter {
         let unfinished = self.unfinished.add();
         self.node.requests.submit(command, budget, move |result| {
             let result = result.map(|reply| reply.value);
-            let failure = result.as_ref().err().cloned();
-            *voter.failure.lock() = failure.map(|failure| (Instant::now(), failure));
+            voter.record_result(&result);
             on_vote(result);
             drop(unfinished);
         });
+    }
+
+    fn record_result<R>(&self, result: &Result<R, Failure>) {
+        let mut latest = self.failure.lock();
+        match result {
+            Ok(_) => *latest = None,
+            // The multiplexer reports a timeout for a request that it discards instead of resending
+            // it. If that replaced a refusal, `check_ready` would let the next requests dial again.
+            Err(failure) if latest.is_some() && !failure.is_informative() => {}
+            Err(failure) => *latest = Some((Instant::now(), failure.clone())),
+        }
     }
 
     /// Asks for this node's vote, as a blocked claim if that is wanted and possible. Whatever the
