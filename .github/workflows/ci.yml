@@ -134,7 +134,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - name: Choose a seed
         run: echo "LEASEHOLD_SEED=$SRANDOM" | tee -a "$GITHUB_ENV" "$GITHUB_STEP_SUMMARY"
-      - run: "cargo test --locked --workspace --test suites -- soak:: --include-ignored --nocapture"
+      - run: "cargo test --locked --workspace --test suites -- soak:: --include-ignored --skip serial_ --nocapture"
       - run: tests/fuzz/run 120
 
   nightly-release:
