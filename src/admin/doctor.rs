@@ -7,7 +7,7 @@ use redis::{FromRedisValue, InfoDict};
 use uuid::Uuid;
 
 use super::{is_cluster, query};
-use crate::backend::{Backend, Cause, MIGRATION_HINT, Node, Sentinel, TopologyKind};
+use crate::backend::{Backend, Cause, MIGRATION_HINT, Node, Sentinel, TopologyKind, ignored_watch};
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::protocol::{self, LockKind, MutexSpec};
 use crate::raw::{ClientHandle, Queueing, RawLock};
@@ -43,6 +43,18 @@ pub struct Finding {
 }
 
 impl Finding {
+    fn from_error(severity: Severity, problem: &str, error: &Error) -> Self {
+        Self {
+            severity,
+            message: format!("{problem}: {}", error.message()),
+            remedy: error
+                .hint()
+                .unwrap_or("check the client's configuration")
+                .into(),
+            recommends: error.remedy(),
+        }
+    }
+
     fn advisory(message: impl Into<String>, remedy: &str) -> Self {
         Self {
             severity: Severity::Advisory,
@@ -62,7 +74,7 @@ impl Finding {
 )]
 #[non_exhaustive]
 pub enum Severity {
-    /// The configuration can lose locks, grant them twice, or make acquires fail.
+    /// The configuration can lose locks, grant them twice, or make acquires or fenced writes fail.
     Unsafe,
     /// Worth fixing, but not by itself a threat to mutual exclusion.
     Advisory,
@@ -78,6 +90,14 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         .collect();
     if pings.iter().all(Result::is_err) {
         pings[0].clone()?;
+    }
+
+    let honors_watch = probe_watch(client, &nodes[0]);
+    if let Ok(false) = honors_watch {
+        // The other checks would describe the proxy, which may even claim to be a cluster node.
+        let error = ignored_watch(&nodes[0].address());
+        let proxy = Finding::from_error(Severity::Unsafe, "unsupported proxy", &error);
+        return Ok([proxy].into_iter().chain(probe(client).err()).collect());
     }
 
     let mut findings = Vec::new();
@@ -104,7 +124,15 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         findings.extend(check_sentinels(client, sentinel));
     }
     findings.extend(check_majority(backend, nodes.len()));
-    findings.extend(probe(client).err());
+    if let Err(finding) = probe(client) {
+        findings.push(finding);
+    } else if let Err(error) = honors_watch {
+        findings.push(Finding::from_error(
+            Severity::Advisory,
+            "transactions fail",
+            &error,
+        ));
+    }
     findings.sort_by_key(|finding| finding.severity != Severity::Unsafe);
     Ok(findings)
 }
@@ -155,16 +183,19 @@ fn check_majority(backend: &Backend, primaries: usize) -> Option<Finding> {
     }
 }
 
+/// Makes the check that precedes a client's first fenced write.
+fn probe_watch(client: &ClientHandle, node: &Node) -> Result<bool> {
+    if client.backend.topology_kind() != TopologyKind::Standalone {
+        return Ok(true);
+    }
+    let keys = RawLock::new(client, PROBE_NAME.into(), LockKind::Mutex).keys()?;
+    Ok(node.honors_watch(&keys, client.backend.budget())?)
+}
+
 /// Tests the ACL and the server's Lua by acquiring, renewing and releasing a lock.
 fn probe(client: &ClientHandle) -> Result<(), Finding> {
-    let failed = |step: &str, error: Error| Finding {
-        severity: Severity::Unsafe,
-        message: format!("no lock can be {step}: {}", error.message()),
-        remedy: error
-            .hint()
-            .unwrap_or("check the client's configuration")
-            .into(),
-        recommends: error.remedy(),
+    let failed = |step: &str, error: Error| {
+        Finding::from_error(Severity::Unsafe, &format!("no lock can be {step}"), &error)
     };
     let try_lock = |name: String| {
         let lock = RawLock::new(client, name, LockKind::Mutex);

@@ -9,6 +9,14 @@ use crate::error::{Delivery, Error, ErrorKind, Remedy};
 pub(crate) const MIGRATION_HINT: &str = "wait until the migration has finished; if it was \
     interrupted, finish it with `redis-cli --cluster fix HOST:PORT`";
 
+/// Returns the error for a proxy at `address` that accepts `WATCH` without honoring it.
+pub(crate) fn ignored_watch(address: &str) -> Error {
+    let message = format!("{address} ignores WATCH, so writes cannot be fenced");
+    Error::new(ErrorKind::Unsupported, message)
+        .with_hint("connect to Redis directly, or through a TCP proxy")
+        .on_node(address)
+}
+
 /// Classifies the error of a request that was sent to `address`.
 #[cold]
 pub(super) fn classify(source: &RedisError, address: &str) -> Failure {

@@ -95,8 +95,7 @@ pub(crate) enum Occupant {
 }
 
 /// Whether `value` is one of the three forms in which a mutex is stored.
-#[cfg(feature = "serde")]
-pub(crate) fn is_mutex_value(value: &[u8]) -> bool {
+pub(super) fn is_mutex_value(value: &[u8]) -> bool {
     parse_owner(value).is_some() || Occupant::new(value, None) != Occupant::Anonymous
 }
 

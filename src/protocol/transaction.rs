@@ -7,7 +7,11 @@
 //! If Redis rejects `MULTI`, for example because of an ACL, commands pipelined behind it run
 //! unfenced. Probing with `MULTI` and `DISCARD` would not prevent that, because the real `MULTI`
 //! could still fail a round trip later.
+//!
+//! Commands that only read do no harm if they run without the lock, so they can be sent together
+//! with the first half. The client discards their results unless the fences hold.
 
+use std::any::type_name;
 use std::sync::Arc;
 
 use redis::{
@@ -17,6 +21,7 @@ use redis::{
 use super::command_keys::keys_of;
 use super::keys::Keys;
 use super::record::Owner;
+use super::reply::is_mutex_value;
 use crate::error::{Delivery, Error, ErrorKind, Result};
 
 /// Commands that would escape the transaction, change the state of a pooled connection, or delete
@@ -24,6 +29,24 @@ use crate::error::{Delivery, Error, ErrorKind, Result};
 const FORBIDDEN: &str = "ASKING AUTH CLIENT DISCARD EXEC FLUSHALL FLUSHDB HELLO MONITOR MULTI \
     PSUBSCRIBE PSYNC PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF RESET SCRIPT SELECT SSUBSCRIBE \
     SUBSCRIBE SUNSUBSCRIBE SWAPDB SYNC UNSUBSCRIBE UNWATCH WATCH";
+
+/// Common commands that never write, whatever their arguments. Any other counts as a write.
+const READS: &str = "EXISTS GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN HMGET HVALS \
+    LINDEX LLEN LRANGE MGET PTTL SCARD SISMEMBER SMEMBERS SMISMEMBER STRLEN TTL TYPE XLEN XRANGE \
+    XREVRANGE ZCARD ZCOUNT ZMSCORE ZRANGE ZRANGEBYSCORE ZRANK ZREVRANGE ZREVRANK ZSCORE";
+
+/// Returns a transaction that changes a key that it watches, and so must abort.
+///
+/// The key is derived from `keys`, so that an ACL that covers the lock covers it too.
+pub(crate) fn watch_probe(keys: &Keys) -> Pipeline {
+    let key = format!("{}:probe", keys.record);
+    let mut requests = redis::pipe();
+    requests.cmd("WATCH").arg(&key);
+    requests.cmd("SET").arg(&key).arg(1).arg("PX").arg(1);
+    // A proxy may answer an empty transaction by itself, which would prove nothing.
+    requests.cmd("MULTI").cmd("EXISTS").arg(&key).cmd("EXEC");
+    requests
+}
 
 /// A lock that must still be held when a transaction commits.
 pub(crate) struct Fence {
@@ -33,21 +56,48 @@ pub(crate) struct Fence {
 
 pub(crate) struct Transaction<'a> {
     pub(crate) fences: Vec<Fence>,
+    /// The key of a shared value, which a mutex of the same name would use too. It is watched and
+    /// checked along with the locks, so that a write never destroys such a mutex.
+    value_key: Option<&'a str>,
     pipeline: &'a Pipeline,
 }
 
 impl<'a> Transaction<'a> {
-    pub(crate) fn new(fences: Vec<Fence>, pipeline: &'a Pipeline) -> Result<Self> {
+    pub(crate) fn new(
+        fences: Vec<Fence>,
+        value_key: Option<&'a str>,
+        pipeline: &'a Pipeline,
+    ) -> Result<Self> {
         for command in pipeline.cmd_iter() {
             check_command(command, &fences)?;
         }
-        Ok(Self { fences, pipeline })
+        Ok(Self {
+            fences,
+            value_key,
+            pipeline,
+        })
+    }
+
+    /// Whether the commands are known to change nothing.
+    pub(crate) fn is_read(&self) -> bool {
+        self.pipeline.cmd_iter().all(|command| {
+            let Some(Arg::Simple(name)) = command.args_iter().next() else {
+                return false;
+            };
+            READS
+                .split(' ')
+                .any(|read| name.eq_ignore_ascii_case(read.as_bytes()))
+        })
     }
 
     /// Returns the first round trip.
     pub(crate) fn prepare(&self) -> Pipeline {
         let mut requests = redis::pipe();
-        requests.cmd("WATCH").arg(self.lock_keys()).cmd("TIME");
+        requests
+            .cmd("WATCH")
+            .arg(self.lock_keys())
+            .arg(self.value_key);
+        requests.cmd("TIME");
         for Fence { keys, owner } in &self.fences {
             if keys.kind.is_exclusive() {
                 requests.cmd("GET").arg(&*keys.lock);
@@ -55,8 +105,21 @@ impl<'a> Transaction<'a> {
                 requests.cmd("ZSCORE").arg(&*keys.lock).arg(owner);
             }
         }
+        if let Some(key) = self.value_key {
+            requests.get(key);
+        }
         requests.cmd("MULTI");
         requests
+    }
+
+    /// Fails if the replies to [`prepare`](Self::prepare) show a mutex in place of the value.
+    pub(crate) fn check_value(&self, replies: &[Value]) -> Result<()> {
+        if let Some(key) = self.value_key
+            && let [.., Value::BulkString(stored), _multi] = replies
+        {
+            return check_not_a_mutex(key, stored);
+        }
+        Ok(())
     }
 
     /// Returns the index of a fence that the replies to [`prepare`](Self::prepare) do not confirm.
@@ -98,6 +161,7 @@ impl<'a> Transaction<'a> {
         // Drop the result of the `EXISTS` that `commit` has appended.
         results.truncate(self.pipeline.len());
         let failed = describe_first_error(&results);
+        let has_nil = results.iter().any(contains_nil);
         if self.pipeline.is_transaction() {
             // An atomic pipeline expects its results as the reply to its own `EXEC`.
             results = vec![Value::Array(results)];
@@ -105,8 +169,15 @@ impl<'a> Transaction<'a> {
         // The conversion error is dropped because it quotes the data, which may be secret.
         self.pipeline.query(&mut Replay(results)).map_err(|_| {
             let problem = failed.unwrap_or_else(|| {
-                format!("its replies are not a `{}`", std::any::type_name::<T>())
+                let mut problem = format!("the replies are not a `{}`", type_name::<T>());
+                if has_nil {
+                    problem += "; one is nil, as for a missing key, which may need an `Option`";
+                }
+                problem
             });
+            if self.is_read() {
+                return Error::new(ErrorKind::Command, problem);
+            }
             Error::new(
                 ErrorKind::Command,
                 format!("the transaction committed, but {problem}"),
@@ -117,6 +188,23 @@ impl<'a> Transaction<'a> {
 
     fn lock_keys(&self) -> Vec<&str> {
         self.fences.iter().map(|fence| &*fence.keys.lock).collect()
+    }
+}
+
+/// Fails if what is `stored` at the `key` of a shared value is a mutex.
+pub(crate) fn check_not_a_mutex(key: &str, stored: &[u8]) -> Result<()> {
+    // A number with 32 digits would pass for an owner ID.
+    if is_mutex_value(stored) && !stored.iter().all(u8::is_ascii_digit) {
+        let message = format!("key {key:?} holds a mutex of the same name");
+        return Err(Error::new(ErrorKind::KeyConflict, message));
+    }
+    Ok(())
+}
+
+fn contains_nil(value: &Value) -> bool {
+    match value {
+        Value::Array(values) => values.iter().any(contains_nil),
+        _ => *value == Value::Nil,
     }
 }
 
@@ -204,13 +292,36 @@ mod tests {
     use crate::protocol::{LockKind, Mode};
 
     #[test]
+    #[cfg(feature = "testing")]
+    fn server_confirms_that_every_read_is_read_only() -> Result<(), crate::error::BoxError> {
+        let server = crate::testing::Server::start()?;
+        let mut connection = redis::Client::open(server.url())?.get_connection()?;
+        for name in READS.split(' ') {
+            let (info,): (Vec<Value>,) = redis::cmd("COMMAND")
+                .arg("INFO")
+                .arg(name)
+                .query(&mut connection)?;
+            // Redis 6.0 lacks these two.
+            if info.is_empty() && ["SMISMEMBER", "ZMSCORE"].contains(&name) {
+                continue;
+            }
+            let flags: Vec<String> = from_redis_value_ref(&info[2])?;
+            assert!(
+                flags.iter().any(|flag| flag == "readonly"),
+                "{name}: {flags:?}"
+            );
+        }
+        Ok(())
+    }
+
+    #[test]
     fn fence_of_a_writer_breaks_at_its_expiry() {
         let fence = Fence {
             keys: Arc::new(Keys::new("", "job".into(), LockKind::RwLock).unwrap()),
             owner: Owner::generate(Mode::Write),
         };
         let pipeline = redis::pipe();
-        let transaction = Transaction::new(vec![fence], &pipeline).unwrap();
+        let transaction = Transaction::new(vec![fence], None, &pipeline).unwrap();
         for (expiry, expected) in [(7250, Some(0)), (7251, None)] {
             let time = Value::Array(vec![Value::Int(7), Value::Int(250_000)]);
             let replies = [Value::Okay, time, Value::Int(expiry)];
@@ -223,7 +334,7 @@ mod tests {
         let mut pipeline = redis::pipe();
         pipeline.set("a", "text").incr("a", 1);
         let failure = redis::parse_redis_value(b"-ERR not an integer\r\n").unwrap();
-        let transaction = Transaction::new(Vec::new(), &pipeline).unwrap();
+        let transaction = Transaction::new(Vec::new(), None, &pipeline).unwrap();
         let result = transaction.decode::<()>(vec![Value::Okay, failure]);
         let message = result.unwrap_err().to_string();
         assert!(message.contains("command 2 failed: ERR not"), "{message}");

@@ -339,14 +339,23 @@ impl MutexGuard {
     /// Your keys are used as they are, without the client's namespace. In a cluster, they must all
     /// be in the lock's hash slot. See [Fenced transactions](crate::guide::fencing#data-in-redis).
     ///
-    /// A transaction takes two round trips: one to `WATCH` the lock and check its owner, and one to
-    /// `EXEC`. It rides out an outage for as long as [`Mutex::lock`] does, unless the lease ends
+    /// A transaction rides out an outage for as long as [`Mutex::lock`] does, unless the lease ends
     /// first. An attempt that has certainly not committed is retried, and one that may have
-    /// committed waits for its reply, so your commands never run twice.
+    /// committed waits for its reply, so a write never runs twice.
     ///
     /// As with any Redis transaction, a command that fails does not roll back the others, and a
     /// failover can lose a commit that was not yet replicated. To wait for replicas, set
     /// [`min_replicas`](crate::ClientBuilder::min_replicas).
+    ///
+    /// # Cost
+    ///
+    /// A write takes two round trips: one to `WATCH` the lock and check its owner, and one to
+    /// `EXEC`. A pipeline of common reads, such as `GET`, `HGETALL`, `SISMEMBER` and `ZRANGE`,
+    /// takes only one. It is never indeterminate, and does not wait for replicas. Scripts, scans
+    /// and other commands count as writes.
+    ///
+    /// Each transaction needs a pooled connection to itself. There are eight by default, so if
+    /// more threads run transactions at once, raise [`pool_size`](crate::ClientBuilder::pool_size).
     ///
     /// # Errors
     ///
@@ -354,7 +363,7 @@ impl MutexGuard {
     /// returns `true`.
     ///
     /// - [`ErrorKind::Lost`] if the mutex is no longer held.
-    /// - [`ErrorKind::Indeterminate`] if the reply to `EXEC` was lost, or if the primary was
+    /// - [`ErrorKind::Indeterminate`] if the reply to a write was lost, or if the primary was
     ///   [replaced](crate::guide::design#a-replaced-primary) during the commit. The transaction is
     ///   not retried, and the lease ends.
     /// - [`ErrorKind::Replication`] if too few replicas acknowledged the commit. The primary has
@@ -369,7 +378,8 @@ impl MutexGuard {
     ///   module's command, only the first argument.
     /// - [`ErrorKind::InvalidOptions`] if the pipeline contains `FLUSHDB`, `FLUSHALL`, or a command
     ///   that changes the state of the connection, such as `SELECT`, `WATCH` or `CLIENT`.
-    /// - [`ErrorKind::Unsupported`] on Redlock.
+    /// - [`ErrorKind::Unsupported`] on Redlock, or for a write behind a
+    ///   [proxy](crate::guide::servers#proxies) that ignores `WATCH`.
     ///
     /// # Examples
     ///

@@ -13,8 +13,8 @@ use crate::backend::Budget;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{LockOptions, check_duration};
-use crate::protocol::{Keys, LockKind, MutexSpec, is_mutex_value};
-use crate::raw::{Access, Queueing, RawGuard, RawLock, transaction, transaction_with};
+use crate::protocol::{Keys, LockKind, MutexSpec, check_not_a_mutex};
+use crate::raw::{Queueing, RawGuard, RawLock, transaction, write_value};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ClientBuilder, Mutex};
@@ -39,8 +39,8 @@ use crate::{ClientBuilder, Mutex};
 /// A write discards any stored fields that `T` does not have. If different versions of your program
 /// share the value, preserve unknown fields in a `#[serde(flatten)]` map.
 ///
-/// **Do not give a [`Mutex`] and a value the same name.** They would use the same key, so
-/// [`set`](Self::set) and [`remove`](Self::remove) would destroy the lock.
+/// Do not give a [`Mutex`] and a value the same name. They would use the same key, which causes
+/// [`ErrorKind::KeyConflict`].
 ///
 /// Like any data in Redis, a recent write can be lost in a restart or a failover; see
 /// [`ClientBuilder::min_replicas`]. Redlock is not supported.
@@ -168,7 +168,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///   a NaN becomes `null`, which is not a valid `f64`. In an `Option<f64>`, a NaN causes no
     ///   error and reads back as `None`.
     /// - [`ErrorKind::KeyConflict`] if the key holds a mutex, or something other than a string.
-    /// - [`ErrorKind::Unsupported`] on Redlock.
+    /// - [`ErrorKind::Unsupported`] on Redlock, or behind a [proxy](crate::guide::servers#proxies)
+    ///   that ignores `WATCH`.
     /// - Any error of [`Mutex::lock`], including [`ErrorKind::Deadlock`] for a nested update.
     pub fn update<R>(&self, f: impl FnOnce(&mut T) -> R) -> Result<R> {
         self.update_with(Wait::default(), f)
@@ -254,8 +255,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// # Errors
     ///
-    /// Same as [`update`](Self::update), except that invalid stored data is overwritten rather than
-    /// reported.
+    /// Same as [`update`](Self::update), except that any stored data other than a mutex is
+    /// overwritten rather than reported.
     pub fn set(&self, value: &T) -> Result<()> {
         let json = self.serialize(value)?;
         self.check_readable(&json)?;
@@ -270,7 +271,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// Same as [`set`](Self::set).
     pub fn remove(&self) -> Result<bool> {
         let guard = self.lock(&Wait::default())?;
-        let (existed,) = transaction(&[guard.lease()], redis::pipe().del(&self.key))?;
+        let (existed,) = write_value(guard.lease(), &self.key, redis::pipe().del(&self.key))?;
         Ok(existed)
     }
 
@@ -279,14 +280,34 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// The value may change right after you read it, and may be stale after a failover. To change
     /// the value based on what it contains, use [`update`](Self::update).
     ///
+    /// During an outage, this retries for as long as [`Mutex::lock`] does, or until the client's
+    /// [maximum wait](ClientBuilder::max_wait) has passed.
+    ///
     /// # Errors
     ///
     /// - [`ErrorKind::InvalidData`] or [`ErrorKind::KeyConflict`] if the stored data is not a `T`.
-    /// - [`ErrorKind::Unavailable`] if the server is unreachable.
+    /// - [`ErrorKind::Unavailable`] if an outage outlasts the retries.
+    /// - [`ErrorKind::Cancelled`] if there is an outage, and the client has been
+    ///   [cancelled](ClientBuilder::cancelled_by).
     /// - [`ErrorKind::InvalidName`] if the name is invalid.
     /// - [`ErrorKind::Unsupported`] on Redlock.
+    ///
+    /// # Examples
+    ///
+    /// To fail fast instead of retrying, make a single attempt:
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::Wait;
+    ///
+    /// let visits = client.shared_value::<u64>("visits");
+    /// let count = visits.wait_while_with(Wait::immediate(), |_| false)?;
+    /// # assert_eq!(count, 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn get(&self) -> Result<T> {
-        self.get_within(self.raw.client.backend.budget())
+        self.raw.retry(|budget| self.get_within(budget))
     }
 
     /// Blocks the current thread while `condition` returns `true`, and returns the first snapshot
@@ -343,8 +364,6 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     }
 
     fn get_within(&self, budget: Budget) -> Result<T> {
-        // Validates the name, and rejects a forked process.
-        self.raw.keys()?;
         match self.raw.client.backend.get(&self.key, budget) {
             Ok(stored) => self.decode(stored),
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
@@ -359,12 +378,10 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     fn read_fenced(&self, guard: &RawGuard) -> Result<(Option<Vec<u8>>, bool)> {
         let mut read = redis::pipe();
         read.get(&self.key).pttl(&self.key);
-        match transaction_with::<(_, i64)>(Access::Read, &[guard.lease()], &read) {
+        match transaction::<(_, i64)>(&[guard.lease()], &read) {
             Ok((stored, expires_in)) => Ok((stored, expires_in >= 0)),
             // The server has run the `GET`, and replied with an error.
-            Err(error) if error.kind() == ErrorKind::Command && error.is_indeterminate() => {
-                Err(self.not_a_string())
-            }
+            Err(error) if error.kind() == ErrorKind::Command => Err(self.not_a_string()),
             Err(error) => Err(error),
         }
     }
@@ -382,18 +399,15 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         } else {
             write.arg("KEEPTTL");
         }
-        transaction(&[guard.lease()], &write)
+        write_value(guard.lease(), &self.key, &write)
     }
 
     fn decode(&self, stored: Option<Vec<u8>>) -> Result<T> {
         let Some(json) = stored else {
             return Ok(T::default());
         };
+        check_not_a_mutex(&self.key, &json).map_err(|error| error.for_lock(self.name()))?;
         serde_json::from_slice(&json).map_err(|error| {
-            if is_mutex_value(&json) {
-                let message = format!("key {:?} holds a mutex of the same name", self.key);
-                return Error::new(ErrorKind::KeyConflict, message).for_lock(self.name());
-            }
             let line = error.line();
             let column = error.column();
             self.invalid_data("the stored JSON does not parse as")

@@ -197,7 +197,7 @@ fn check(mode: &str, primary: &ProxiedServer, mut url_for_port: impl FnMut(u16) 
         let seen = AtomicUsize::new(0);
         // The gap alternates between odd and even, so that both reads and writes are hit.
         let is_due = move |command: &Request| {
-            command.name() == "EXEC"
+            named("EXEC")(command)
                 && [0, period].contains(&(seen.fetch_add(1, Ordering::Relaxed) % (2 * period + 1)))
         };
         primary.proxy.rule(is_due, action, Times::Always);

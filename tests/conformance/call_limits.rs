@@ -230,7 +230,10 @@ const PRIMARY_CALLS: &[Entry] = &[
         let run = c.begin_job()?;
         c.measure(|| run.complete())
     }),
-    ("get", Row::SingleRequest, Expect::Outage, |c| c.measure(|| c.value().get())),
+    ("get", Row::Lock, Expect::Outage, |c| c.measure(|| c.value().get())),
+    ("immediate wait_while", Row::SingleRequest, Expect::Outage, |c| {
+        c.measure(|| c.value().wait_while_with(Wait::immediate(), |_| false))
+    }),
     ("set", Row::Update, Expect::Outage, |c| c.measure(|| c.value().set(&1))),
     ("remove", Row::Update, Expect::Outage, |c| c.measure(|| c.value().remove())),
     ("update", Row::Update, Expect::Outage, |c| c.measure(|| c.value().update(|n| *n += 1))),

@@ -383,11 +383,70 @@ fn standalone_mutex_of_the_same_name_is_a_key_conflict() -> TestResult {
     let servers = Standalone::start();
     let guard = servers.client().mutex(NAME).lock()?;
     let value = value::<u32>(&servers);
-    for result in [value.get(), increment(&value)] {
+    for result in [
+        value.get().map(drop),
+        increment(&value).map(drop),
+        value.set(&1),
+        value.remove().map(drop),
+    ] {
         let error = assert_err(result, ErrorKind::KeyConflict);
         assert!(error.to_string().contains("mutex"), "{error}");
     }
     Ok(guard.unlock()?)
+}
+
+#[test]
+fn standalone_mutex_that_is_locked_during_an_update_survives() -> TestResult {
+    let servers = Standalone::start();
+    let value = value::<u128>(&servers).with_expiry(HOUR);
+    // This has as many digits as an owner ID.
+    value.set(&10_u128.pow(31))?;
+    let mut guard = None;
+    let result = value.update(|count| {
+        servers.query::<()>("PEXPIRE stock 0");
+        guard = Some(servers.client().mutex(NAME).lock().unwrap());
+        *count += 1;
+    });
+    assert!(!assert_err(result, KeyConflict).is_indeterminate());
+    Ok(guard.unwrap().unlock()?)
+}
+
+#[test]
+fn standalone_get_rides_out_a_freeze() -> TestResult {
+    let servers = Standalone::start();
+    rival(&servers).set(&7)?;
+    let client = servers.builder().io_timeout(ms(300)).build()?;
+    servers.server.pause()?;
+    let reader = thread::spawn(move || client.shared_value::<u32>(NAME).get());
+    eventually("the read is retried", || {
+        servers.proxy.count(named("GET")) >= 3 || reader.is_finished()
+    });
+    servers.server.resume()?;
+    assert_eq!(join_thread(reader)?, 7);
+    Ok(())
+}
+
+#[test]
+fn standalone_get_counts_max_wait_from_its_start() -> TestResult {
+    let servers = Standalone::start();
+    let client = client_with_long_timeouts(servers.builder().max_wait(secs(1)));
+    servers.server.pause()?;
+    let result = within(secs(1 + 1), || client.shared_value::<u32>(NAME).get());
+    assert_err(result, Unavailable);
+    Ok(())
+}
+
+#[test]
+fn standalone_cancelled_client_can_get_but_does_not_retry() -> TestResult {
+    let servers = Standalone::start();
+    let token = CancellationToken::new();
+    let client = client_with_long_timeouts(servers.builder().cancelled_by(&token));
+    let value = client.shared_value::<u32>(NAME);
+    token.cancel();
+    assert_eq!(value.get()?, 0);
+    servers.proxy.partition();
+    assert_err(value.get(), Cancelled);
+    Ok(())
 }
 
 #[test]

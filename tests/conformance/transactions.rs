@@ -202,7 +202,7 @@ mod standalone {
     }
 
     fn is_exec(request: &Request) -> bool {
-        request.name() == "EXEC"
+        named("EXEC")(request)
     }
 
     /// Calls `hook` after the ownership check of an increment, before its commands are executed.
@@ -244,6 +244,110 @@ mod standalone {
             server.proxy.round_trips()
         });
         assert_eq!(round_trips, 2);
+    }
+
+    #[apply(guard_types)]
+    fn read_takes_one_round_trip_and_is_fenced(kind: Kind) {
+        let (server, guard) = start_locked(kind);
+        server.query::<()>(&format!("SET {DATA} 7"));
+        server.proxy.reset_counts();
+        assert_eq!((guard.transact)(pipe().get(DATA)).unwrap(), (7,));
+        assert_eq!(server.proxy.round_trips(), 1);
+        take_over(kind, &server.direct_client());
+        assert_lost((guard.transact)(pipe().get(DATA)), Revoked);
+    }
+
+    #[test]
+    fn stale_holder_changes_nothing_with_a_pipeline_that_resembles_a_read() {
+        for pipeline in [
+            pipe().get(DATA).incr(DATA, 1),
+            pipe().incr(DATA, 1).ignore().get(DATA),
+            pipe().getset(DATA, 1),
+            pipe().cmd("GET\0SET").arg(DATA).arg(1),
+            pipe()
+                .cmd("EVAL")
+                .arg("redis.call('INCR', KEYS[1])")
+                .arg(1)
+                .arg(DATA),
+        ] {
+            let (server, guard) = start_locked(Kind::Mutex);
+            take_over(Kind::Mutex, &server.direct_client());
+            assert_lost((guard.transact)(pipeline), Revoked);
+            assert_eq!(server.proxy.count(|request| request.contains(DATA)), 0);
+        }
+    }
+
+    #[test]
+    fn interrupted_read_is_retried_and_keeps_the_lease() -> TestResult {
+        let (server, guard) = start_locked(Kind::Mutex);
+        let fault = server
+            .proxy
+            .rule(is_exec, DisconnectBeforeReply, Times::N(4));
+        assert_eq!((guard.transact)(pipe().exists(DATA))?, (0,));
+        assert_eq!(fault.hits(), 4);
+        Ok(guard.lease.verify()?)
+    }
+
+    #[test]
+    fn read_that_outlasts_the_io_timeout_succeeds() -> TestResult {
+        let server = ProxiedServer::start();
+        let guard = Kind::Mutex.lock(&server.builder().io_timeout(ms(500)).build()?);
+        server.proxy.always(is_exec, DelayReply(secs(1)));
+        assert_eq!((guard.transact)(pipe().exists(DATA))?, (0,));
+        Ok(())
+    }
+
+    #[test]
+    fn read_of_a_missing_key_is_final_and_suggests_an_option() {
+        let (_server, guard) = start_locked(Kind::Mutex);
+        let error = assert_err((guard.transact)(pipe().get(DATA)), Command);
+        assert!(!error.is_indeterminate() && !error.is_retryable());
+        let message = error.to_string();
+        assert!(
+            message.contains("`Option`") && !message.contains("committed"),
+            "{message}"
+        );
+    }
+
+    #[test]
+    fn watch_is_probed_once_per_client() -> TestResult {
+        let (server, client) = start(TTL);
+        for _ in 0..3 {
+            Kind::Mutex.lock(&client).increment()?;
+        }
+        assert_eq!(server.proxy.count(|r| r.is_probe && r.name() == "EXEC"), 1);
+        Ok(())
+    }
+
+    #[rstest]
+    #[case::first_probe_works(DelayReply(ms(0)))]
+    #[case::first_probe_is_cut(DisconnectBeforeReply)]
+    #[case::first_probe_is_rejected(loading_error())]
+    fn nothing_is_written_behind_a_proxy_that_ignores_watch(#[case] fault: Action) -> TestResult {
+        let (server, client) = start(TTL);
+        server.proxy.always(|r| r.name() == "WATCH", Action::Ignore);
+        let fault = server.proxy.once(|r| r.name() == "EXEC", fault);
+        for kind in [Kind::Mutex, Kind::Multi, Kind::Write, Kind::Job] {
+            let guard = kind.lock(&client);
+            let error = assert_err(guard.increment(), Unsupported);
+            assert!(error.to_string().contains("TCP proxy"), "{error}");
+            assert!(!error.is_indeterminate());
+            assert_eq!((guard.transact)(pipe().exists(DATA))?, (0,));
+        }
+        assert_err(client.shared_value(DATA).set(&1), Unsupported);
+        assert_eq!((fault.hits(), counter(&server)), (1, 0));
+        assert_eq!(client.job("job").run(|_| Result::<_>::Ok(7))?, Some(7));
+
+        // Envoy also claims to be a cluster node.
+        server
+            .proxy
+            .always(named("INFO"), reply_with("+cluster_enabled:1"));
+        let findings = format!("{:?}", client.doctor()?);
+        assert!(
+            findings.contains("ignores WATCH") && !findings.contains("cluster"),
+            "{findings}"
+        );
+        Ok(())
     }
 
     #[rstest]
@@ -377,8 +481,11 @@ mod standalone {
     }
 
     #[apply(guard_types)]
-    fn denied_command_writes_nothing(kind: Kind) {
+    fn denied_command_writes_nothing(kind: Kind, #[values(false, true)] has_probed: bool) {
         let (server, guard) = start_locked(kind);
+        if has_probed {
+            (guard.transact)(pipe().del(DATA)).unwrap();
+        }
         for command in ["multi", "watch", "time", "exec", "exists", "incrby"] {
             server.query::<()>(&format!("ACL SETUSER default -{command}"));
             let result = (guard.transact)(pipe().set(DATA, 7).ignore().incr(DATA, 1));
@@ -406,8 +513,9 @@ mod standalone {
     #[apply(guard_types)]
     fn disconnect_in_the_first_round_trip_is_harmless(kind: Kind) {
         let (server, guard) = start_locked(kind);
-        let multi = |request: &Request| request.name() == "MULTI";
-        let fault = server.proxy.rule(multi, DisconnectBeforeReply, Times::N(3));
+        let fault = server
+            .proxy
+            .rule(named("MULTI"), DisconnectBeforeReply, Times::N(3));
         assert_eq!(guard.increment().unwrap(), 1);
         assert_eq!(fault.hits(), 3);
     }
@@ -418,7 +526,7 @@ mod standalone {
         let builder = server.builder().ttl(TTL).io_timeout(secs(1));
         let guard = Kind::Mutex.lock(&builder.connect_timeout(secs(1)).build().unwrap());
         // The four replies each arrive in time, but together they use up the budget.
-        server.proxy.always(|_| true, DelayRequest(ms(550)));
+        server.proxy.always(|r| !r.is_probe, DelayRequest(ms(550)));
         assert_eq!(guard.increment().unwrap(), 1);
     }
 
@@ -451,7 +559,8 @@ mod standalone {
         let next = thread::spawn(move || {
             let _guard = Kind::Mutex.lock(&client);
             deliver.send(()).unwrap();
-            eventually("EXEC arrives", || command_calls(&mut raw, "exec") == 1);
+            // The first `EXEC` was the probe's.
+            eventually("EXEC arrives", || command_calls(&mut raw, "exec") == 2);
         });
         assert_err(guard.increment(), Indeterminate);
         drop(guard);

@@ -152,7 +152,7 @@ fn reject_next_exec(node: &ProxiedServer, reply: &str) -> RuleHandle {
     let server = node.server.clone();
     // A transaction watches its lock, so touching that key discards it.
     let touch = format!("PEXPIRE {LOCK} 60000");
-    let discard = move |request: &Request| request.name() == "EXEC" && server.query(&touch);
+    let discard = move |request: &Request| named("EXEC")(request) && server.query(&touch);
     node.proxy.once(discard, reply_with(reply))
 }
 

@@ -65,7 +65,7 @@ fn write_that_outlasts_its_lease_is_not_applied_under_the_next_holder(
     let guard = redis.client_with_ttl(secs(3)).mutex(LOCK).lock()?;
     let proxy = Arc::downgrade(&redis.proxy);
     let stall = move |request: &Request| {
-        let is_match = request.name() == stalled;
+        let is_match = named(stalled)(request);
         if is_match {
             proxy.upgrade().unwrap().black_hole(true);
         }

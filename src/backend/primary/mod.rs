@@ -24,9 +24,10 @@ use self::failover::Judge;
 pub(crate) use self::sentinel::Sentinel;
 use super::background::CleanupTarget;
 use super::budget::Budget;
+use super::classify::ignored_watch;
 use super::cleanup::Hazard;
 use super::failure::{Cause, Failure};
-use super::node::{Addressing, Commit, CommitTimeout, Node, resolve_retry};
+use super::node::{Addressing, Commit, Node, RoundTrips, resolve_retry};
 use super::store::{LockStore, PendingReply, TopologyKind};
 use crate::error::{Delivery, Result};
 use crate::protocol::{
@@ -110,13 +111,21 @@ impl Primaries {
     pub(super) fn transact(
         &self,
         transaction: &Transaction,
-        timeout: CommitTimeout<'_>,
+        round_trips: RoundTrips<'_>,
         budget: Budget,
     ) -> Result<Commit, Failure> {
-        let key = &transaction.fences[0].keys.lock;
-        self.on_primary(key, Routing::DEFAULT, budget, |node, _| {
+        let keys = &transaction.fences[0].keys;
+        // Sentinels and clusters announce the servers themselves, but a standalone address may be
+        // that of a proxy.
+        if let Self::Standalone(node) = self
+            && !transaction.is_read()
+            && !node.honors_watch(keys, budget)?
+        {
+            return Err(ignored_watch(&node.address()).into());
+        }
+        self.on_primary(&keys.lock, Routing::DEFAULT, budget, |node, _| {
             let judge = Judge::new(self, node);
-            let reply = node.transact(transaction, timeout, &judge, budget)?;
+            let reply = node.transact(transaction, round_trips, &judge, budget)?;
             match reply.value {
                 Commit::Committed(_) | Commit::Unreplicated(_) => judge.accept_durable(reply),
                 // Nothing was written, so a failover has nothing to lose. `Node::transact` has

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::call::Call;
 use super::last_seen::Obstacle;
 use super::lock::RawLock;
 use crate::backend::Budget;
@@ -20,13 +21,29 @@ impl RawLock {
         wait: &Wait,
         mut attempt: impl FnMut(Budget) -> Result<Option<T>>,
     ) -> Result<T> {
+        self.repeat(wait, |call, budget| {
+            call.check_cancelled()?;
+            attempt(budget)
+        })
+    }
+
+    /// Repeats `attempt` through an outage, for as long as an acquire of this lock would. A
+    /// cancellation ends the retries, but does not prevent the first attempt.
+    pub(crate) fn retry<T>(&self, attempt: impl Fn(Budget) -> Result<T>) -> Result<T> {
+        self.repeat(&Wait::default(), |_, budget| attempt(budget).map(Some))
+    }
+
+    fn repeat<T>(
+        &self,
+        wait: &Wait,
+        mut attempt: impl FnMut(&Call, Budget) -> Result<Option<T>>,
+    ) -> Result<T> {
         let call = self.start(&self.request(Mode::Exclusive)?, wait);
         let keys = self.keys()?;
         let result = self.run(call, |call| {
             let attempt = || {
-                call.check_cancelled()?;
                 let budget = self.client.backend.budget().capped_at(call.cutoff.get());
-                Ok(attempt(budget)?)
+                Ok(attempt(call, budget)?)
             };
             call.poll(&self.client, &keys, Obstacle::Condition, backoff, attempt)
         });

@@ -5,25 +5,12 @@ use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use crate::backend::{Commit, Failure};
+use crate::backend::{Commit, Failure, RoundTrips};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Fence, Transaction};
 use crate::raw::lease::{Lease, LeaseState};
 use crate::timing::{POLL_INTERVAL, RETRY_DELAY};
 use crate::util::signal::Signal;
-
-/// What the commands of a transaction may do.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    /// They change nothing, so they are safe to repeat even if the server has run them.
-    Read,
-    Write,
-}
-
-/// Calls [`transaction_with`] for commands that may write.
-pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
-    transaction_with(Access::Write, leases, pipeline)
-}
 
 /// Commits `pipeline` only if all `leases` are still held. There must be at least one.
 ///
@@ -34,48 +21,63 @@ pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipel
 /// 1. Thread A checks its clone of the lease, which is still held.
 /// 2. Thread B drops the guard, and hands the lock off to thread C.
 /// 3. The server finds the owner ID that A expects, and commits during C's critical section.
-pub(crate) fn transaction_with<T: FromRedisValue>(
-    access: Access,
-    leases: &[&Lease],
+pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
+    conclude(leases[0], commit(leases, None, pipeline))
+}
+
+/// Like [`transaction`], for a write to the `key` of a shared value. Fails if that holds a mutex.
+#[cfg(feature = "serde")]
+pub(crate) fn write_value<T: FromRedisValue>(
+    lease: &Lease,
+    key: &str,
     pipeline: &Pipeline,
 ) -> Result<T> {
-    let result = commit(access, leases, pipeline);
-    let first = leases[0];
+    conclude(lease, commit(&[lease], Some(key), pipeline))
+}
+
+fn conclude<T>(first: &Lease, result: Result<T>) -> Result<T> {
     first.delay_error(result.map_err(|error| error.or_about(first.subject())))
 }
 
-fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
+fn commit<T: FromRedisValue>(
+    leases: &[&Lease],
+    value_key: Option<&str>,
+    pipeline: &Pipeline,
+) -> Result<T> {
     let first = &leases[0].state;
     let fences = leases.iter().map(|lease| Fence {
         keys: lease.state.request.keys.clone(),
         owner: lease.state.owner(),
     });
-    let transaction = Transaction::new(fences.collect(), pipeline)?;
+    let transaction = Transaction::new(fences.collect(), value_key, pipeline)?;
     let backend = first.backend()?;
     let max_outage = first.policy().max_outage();
     let give_up_at = Instant::now() + max_outage;
     let mut backoff = RETRY_DELAY;
-    let mut last_error = None;
+    let mut last_error: Option<Error> = None;
     loop {
         leases.iter().try_for_each(|lease| lease.check_promptly())?;
-        if let Some(error) = last_error
+        if let Some(error) = &last_error
             && Instant::now() >= give_up_at
         {
-            return Err(error);
+            return Err(error.clone());
         }
         // Giving up on the `EXEC` of a write ends the leases, so it is awaited while they last.
-        let mut await_until = Instant::now();
-        if access == Access::Write {
-            let remaining = leases.iter().map(|lease| lease.remaining());
-            await_until += remaining.fold(max_outage, Ord::min);
-        }
+        let remaining = leases.iter().map(|lease| lease.remaining());
+        let await_until = Instant::now() + remaining.fold(max_outage, Ord::min);
         let timeout = || {
             if first.context.is_cancelled() {
                 return Duration::ZERO;
             }
             await_until.saturating_duration_since(Instant::now())
         };
-        let failure = match backend.transact(&transaction, &timeout) {
+        // A read may have timed out because it is slow, so its retries wait as long as a write.
+        let round_trips = if transaction.is_read() && last_error.is_none() {
+            RoundTrips::One
+        } else {
+            RoundTrips::Two(&timeout)
+        };
+        let failure = match backend.transact(&transaction, round_trips) {
             Ok(Commit::Committed(results)) => return transaction.decode(results),
             Ok(Commit::NotHeld(index)) => {
                 return Err(leases[index].state.lose(LossReason::Revoked));
@@ -87,9 +89,9 @@ fn commit<T: FromRedisValue>(access: Access, leases: &[&Lease], pipeline: &Pipel
                 last_error = Some(Error::new(ErrorKind::LeaseTooShort, message));
                 continue;
             }
-            // A read can always be repeated, but a write only if it has certainly not committed.
-            Ok(Commit::Unreplicated(failure)) | Err(failure) if access == Access::Read => failure,
             Ok(Commit::Unreplicated(failure)) => return Err(failure.into_write_error()),
+            // A read can always be repeated, but a write only if it has certainly not committed.
+            Err(failure) if transaction.is_read() => failure,
             Err(failure) if failure.delivery == Delivery::NotApplied => failure,
             Err(failure) => return Err(end_leases(leases, &failure)),
         };

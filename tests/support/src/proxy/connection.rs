@@ -17,6 +17,8 @@ use super::shared::Shared;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_SIZE: usize = 64 << 10;
+/// Takes the place of a request that is not forwarded, which keeps the replies in order.
+const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 #[derive(Debug)]
 pub(super) struct Connection {
@@ -96,6 +98,7 @@ impl Connection {
                 write_buffer: Vec::new(),
                 deferred: Vec::new(),
                 has_dropped_request: false,
+                is_probing: false,
             };
             let replies = ReplyForwarder {
                 shared,
@@ -168,6 +171,8 @@ struct RequestForwarder<'a> {
     deferred: Vec<(Arc<Request>, Vec<u8>)>,
     /// Whether the replies to all further requests are dropped. Earlier ones are still delivered.
     has_dropped_request: bool,
+    /// Whether the client has begun to check that `WATCH` works, and has yet to send its `EXEC`.
+    is_probing: bool,
 }
 
 impl RequestForwarder<'_> {
@@ -187,7 +192,7 @@ impl RequestForwarder<'_> {
         let mut batch = Vec::new();
         let parsed = loop {
             match resp::next_request(input) {
-                Ok(Some(raw)) => batch.extend(Request::parse(raw).map(|r| (Arc::new(r), raw))),
+                Ok(Some(raw)) => batch.extend(self.parse(raw).map(|r| (Arc::new(r), raw))),
                 end => break end.map(drop),
             }
         };
@@ -215,6 +220,18 @@ impl RequestForwarder<'_> {
         self.flush().and(parsed)
     }
 
+    fn parse(&mut self, raw: &[u8]) -> Option<Request> {
+        let mut request = Request::parse(raw)?;
+        if request.name() == "WATCH" {
+            self.is_probing = request.contains(":probe");
+        }
+        request.is_probe = self.is_probing;
+        if request.name() == "EXEC" {
+            self.is_probing = false;
+        }
+        Some(request)
+    }
+
     fn handle(&mut self, request: Arc<Request>, raw: &[u8]) -> io::Result<()> {
         if !self.deferred.is_empty() {
             self.deferred.push((request, raw.to_vec()));
@@ -231,9 +248,13 @@ impl RequestForwarder<'_> {
                 return Ok(());
             }
             Action::Reject => {
-                // A `PING` takes the request's place, which keeps the replies in order.
                 let error = ReplyAction::Replace(b"-LOADING try again\r\n".to_vec());
-                self.enqueue(&request, b"*1\r\n$4\r\nPING\r\n", error, Some(rule));
+                self.enqueue(&request, PING, error, Some(rule));
+                return Ok(());
+            }
+            Action::Ignore => {
+                let ok = ReplyAction::Replace(b"+OK\r\n".to_vec());
+                self.enqueue(&request, PING, ok, Some(rule));
                 return Ok(());
             }
             Action::DisconnectBeforeRequest => {

@@ -14,6 +14,8 @@ pub struct Request {
     name: String,
     /// The command name, followed by its arguments.
     pub args: Vec<Vec<u8>>,
+    /// Whether this is one of the commands with which a client checks that `WATCH` works.
+    pub is_probe: bool,
 }
 
 impl Request {
@@ -23,6 +25,7 @@ impl Request {
         Some(Request {
             name: String::from_utf8_lossy(args.first()?).to_uppercase(),
             args: args.into_iter().map(Vec::from).collect(),
+            is_probe: false,
         })
     }
 
@@ -57,6 +60,8 @@ pub enum Action {
     /// Answers the request with a transient error instead of forwarding it. Unlike a disconnect,
     /// this spares the other requests on its connection.
     Reject,
+    /// Answers the request with `OK` instead of forwarding it.
+    Ignore,
     /// Disconnects the client instead of forwarding the request.
     DisconnectBeforeRequest,
     /// Forwards the request, then disconnects the client instead of forwarding the reply.
@@ -90,9 +95,10 @@ pub trait Matcher: Fn(&Request) -> bool + Send + Sync + 'static {}
 
 impl<F: Fn(&Request) -> bool + Send + Sync + 'static> Matcher for F {}
 
-/// Matches a command by its uppercase name.
+/// Matches a command by its uppercase name. It skips a [probe](Request::is_probe), so that a fault
+/// hits the real transaction.
 pub fn named(name: &'static str) -> impl Fn(&Request) -> bool {
-    move |request| request.name() == name
+    move |request| request.name() == name && !request.is_probe
 }
 
 /// Replaces a reply with `resp`, followed by CRLF.
