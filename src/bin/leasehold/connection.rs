@@ -108,9 +108,9 @@ pub(crate) struct Flags {
 }
 
 /// The values of the [`Flags`].
-pub(crate) struct Connection(pub(crate) ArgMatches);
+pub(crate) struct ConnectionArgs(pub(crate) ArgMatches);
 
-impl Connection {
+impl ConnectionArgs {
     pub(crate) fn is_verbose(&self) -> bool {
         self.0.get_flag("verbose")
     }

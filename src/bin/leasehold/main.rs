@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use args::{Args, help, usage};
 use clap::FromArgMatches;
-use connection::Connection;
+use connection::ConnectionArgs;
 use output::stderr;
 use supervision::{REAPER_NAME, reaper};
 
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         .try_get_matches()
         .and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches)));
     let result = match parsed {
-        Ok((args, matches)) => commands::dispatch(&args.command, &Connection(matches)),
+        Ok((args, matches)) => commands::dispatch(&args.command, &ConnectionArgs(matches)),
         Err(error) => Ok(usage::print(error)),
     };
     stderr::flush();

@@ -51,7 +51,7 @@ impl Call {
         } else {
             deadline.at = timeout.into_iter().chain(wait.obsolete_at).min();
             // Even a timeout that has long passed leaves time for one attempt.
-            deadline.timeout = timeout.map(|at| at.max(now));
+            deadline.timeout_at = timeout.map(|at| at.max(now));
         }
         match wait.outages {
             Outages::Limited => {}
@@ -82,7 +82,7 @@ impl Call {
     /// Whether the application has limited the wait. Such a call waits even for a lock that its own
     /// thread holds, and times out instead of reporting a deadlock.
     pub(super) fn has_timeout(&self) -> bool {
-        self.deadline.timeout.is_some()
+        self.deadline.timeout_at.is_some()
     }
 
     pub(super) fn check_cancelled(&self) -> Result<()> {
@@ -266,10 +266,10 @@ mod tests {
         ] {
             let deadline = start(&client, wait).deadline;
             let expected = Some(deadline.started_at + timeout);
-            assert_eq!((deadline.at, deadline.timeout), (expected, expected));
+            assert_eq!((deadline.at, deadline.timeout_at), (expected, expected));
         }
         let at = Instant::now() + HOUR;
         let deadline = start(&client, Wait::until(at)).deadline;
-        assert_eq!((deadline.at, deadline.timeout), (Some(at), Some(at)));
+        assert_eq!((deadline.at, deadline.timeout_at), (Some(at), Some(at)));
     }
 }

@@ -21,10 +21,10 @@ impl Cutoff {
     /// `budget` is the time for connecting and one round trip.
     pub(super) fn new(deadline: &Deadline, budget: Duration) -> Self {
         let start = Some(deadline.started_at);
-        let (from, allowance) = if deadline.is_immediate || deadline.timeout == start {
+        let (from, allowance) = if deadline.is_immediate || deadline.timeout_at == start {
             (start, budget + ROLLBACK_TIMEOUT)
         } else {
-            (deadline.timeout, MAX_OVERRUN)
+            (deadline.timeout_at, MAX_OVERRUN)
         };
         let at = Cell::new(from.and_then(|from| from.checked_add(allowance)));
         Self { at, allowance }
@@ -63,7 +63,7 @@ mod tests {
             (Some(0), 900, Some(5300)),
         ] {
             let mut deadline = Deadline::without_timeout(start, Duration::ZERO);
-            deadline.timeout = timeout.map(at);
+            deadline.timeout_at = timeout.map(at);
             let cutoff = Cutoff::new(&deadline, Duration::from_secs(4));
             cutoff.extend(at(answer));
             assert_eq!(cutoff.get(), expected.map(at));

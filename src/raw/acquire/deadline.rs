@@ -12,7 +12,7 @@ pub(super) struct Deadline {
     pub(super) at: Option<Instant>,
     /// Like `at`, but only if the application has limited the wait, for this call or with
     /// `max_wait`. `at` also includes the end of a job's occurrence, which may be days away.
-    pub(super) timeout: Option<Instant>,
+    pub(super) timeout_at: Option<Instant>,
     /// How long the servers may be unavailable. `None` is unlimited.
     pub(super) max_outage: Option<Duration>,
     /// Replaces `max_outage` until the servers have replied once, because their address may simply
@@ -27,7 +27,7 @@ impl Deadline {
             started_at,
             is_immediate: false,
             at: None,
-            timeout: None,
+            timeout_at: None,
             max_outage: Some(max_outage),
             max_outage_before_contact: Some(max_outage),
         }

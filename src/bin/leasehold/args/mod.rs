@@ -279,9 +279,9 @@ impl CommonOptions {
             Some(Duration::ZERO) => WaitPolicy::NonBlocking,
             Some(timeout) => Instant::now()
                 .checked_add(timeout)
-                .map_or(WaitPolicy::Forever, WaitPolicy::Until),
+                .map_or(WaitPolicy::Blocking, WaitPolicy::Until),
             None if self.nonblock => WaitPolicy::NonBlocking,
-            None => WaitPolicy::Forever,
+            None => WaitPolicy::Blocking,
         }
     }
 }
@@ -305,7 +305,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 pub(crate) enum WaitPolicy {
     NonBlocking,
     Until(Instant),
-    Forever,
+    Blocking,
 }
 
 impl WaitPolicy {
@@ -313,7 +313,7 @@ impl WaitPolicy {
         match self {
             Self::NonBlocking => false,
             Self::Until(deadline) => Instant::now() < deadline,
-            Self::Forever => true,
+            Self::Blocking => true,
         }
     }
 }
@@ -323,7 +323,7 @@ impl From<WaitPolicy> for Wait {
         match policy {
             WaitPolicy::NonBlocking => Wait::immediate(),
             WaitPolicy::Until(deadline) => Wait::until(deadline),
-            WaitPolicy::Forever => Wait::default(),
+            WaitPolicy::Blocking => Wait::default(),
         }
     }
 }

@@ -5,13 +5,13 @@ use leasehold::__private::remedy_of;
 use leasehold::inspect::{Finding, Severity};
 
 use crate::args::Doctor;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::{Result, advice_for};
 use crate::output::term;
 use crate::output::text::to_json;
 
 /// Exits with 1 if any finding is unsafe.
-pub(super) fn doctor(connection: &Connection, options: &Doctor) -> Result<u8> {
+pub(super) fn doctor(connection: &ConnectionArgs, options: &Doctor) -> Result<u8> {
     let mut findings = connection.client()?.doctor()?;
     for finding in &mut findings {
         if let Some(advice) = remedy_of(finding).map(advice_for) {

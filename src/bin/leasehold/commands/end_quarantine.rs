@@ -1,11 +1,14 @@
 //! `leasehold end-quarantine`: ends the restart quarantine of new servers.
 
 use crate::args::Confirmation;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::output::term;
 
-pub(super) fn end_quarantine(connection: &Connection, options: &Confirmation) -> Result<String> {
+pub(super) fn end_quarantine(
+    connection: &ConnectionArgs,
+    options: &Confirmation,
+) -> Result<String> {
     let client = connection.client()?;
     if !options.yes {
         term::confirm(

@@ -1,10 +1,10 @@
 //! `leasehold forget`: deletes a job's completion and clears its status.
 
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, Result};
 use crate::output::text::escape;
 
-pub(super) fn forget(connection: &Connection, name: &str) -> Result<String> {
+pub(super) fn forget(connection: &ConnectionArgs, name: &str) -> Result<String> {
     if !connection.client()?.job(name).forget()? {
         return Err(Failure::new(1, format!("job {name:?}: nothing to forget")));
     }

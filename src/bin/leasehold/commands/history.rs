@@ -1,12 +1,12 @@
 //! `leasehold history`: the recent attempts of a job.
 
 use crate::args::History;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::output::attempt::{HEADERS, row};
 use crate::output::text::{table, to_json};
 
-pub(super) fn history(connection: &Connection, options: &History) -> Result<String> {
+pub(super) fn history(connection: &ConnectionArgs, options: &History) -> Result<String> {
     let attempts = connection.client()?.job(&options.name).history()?;
     if options.json {
         Ok(to_json(&attempts))

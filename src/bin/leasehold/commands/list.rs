@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use leasehold::inspect::LockInfo;
 
 use crate::args::List;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, Result, USAGE, describe};
 use crate::locks::{deadlock, pair};
 use crate::output::info::{HEADERS, row};
@@ -18,7 +18,7 @@ use crate::output::text::{escape, table, to_json};
 /// Moves the cursor to the top left corner, and erases the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-pub(super) fn list(connection: &Connection, options: &List) -> Result<u8> {
+pub(super) fn list(connection: &ConnectionArgs, options: &List) -> Result<u8> {
     let listed_at = SystemTime::now();
     let locks = pair::list(&connection.client()?, &options.pattern)?;
     if options.json {
@@ -37,7 +37,7 @@ fn report_deadlock(locks: &[LockInfo], listed_at: SystemTime) {
 }
 
 /// Redraws the table until a signal ends the process. Only the first refresh can fail.
-pub(super) fn watch(connection: &Connection, options: &List) -> Result<u8> {
+pub(super) fn watch(connection: &ConnectionArgs, options: &List) -> Result<u8> {
     if !stdout().is_terminal() {
         return Err(Failure::new(USAGE, "--watch needs a terminal"));
     }

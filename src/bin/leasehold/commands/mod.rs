@@ -12,12 +12,12 @@ mod status;
 mod unlock;
 
 use crate::args::Command;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::output::{stderr, term};
 use run::lock::Mode;
 
-pub(crate) fn dispatch(command: &Command, connection: &Connection) -> Result<u8> {
+pub(crate) fn dispatch(command: &Command, connection: &ConnectionArgs) -> Result<u8> {
     if connection.is_verbose() {
         env_logger::Builder::new()
             .parse_filters("leasehold=trace")

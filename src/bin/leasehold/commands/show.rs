@@ -5,7 +5,7 @@ use leasehold::inspect::{JobStatus, LockInfo, LockKind, LockState};
 use serde::Serialize;
 
 use crate::args::Show;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::locks::{inspect_all, pair, split_names};
 use crate::output::info::describe;
@@ -29,14 +29,14 @@ impl Section {
 }
 
 /// Returns 0 if any lock with the name is held, and 1 if all are free. No error exits with either.
-pub(super) fn quiet(connection: &Connection, options: &Show) -> Result<u8> {
+pub(super) fn quiet(connection: &ConnectionArgs, options: &Show) -> Result<u8> {
     let locks = inspect_all(&connection.client()?, &options.name)?;
     let is_held = locks.iter().any(|(_, info)| info.is_locked());
     Ok(if is_held { 0 } else { 1 })
 }
 
 /// Succeeds even if the lock is free.
-pub(super) fn show(connection: &Connection, options: &Show) -> Result<String> {
+pub(super) fn show(connection: &ConnectionArgs, options: &Show) -> Result<String> {
     let client = connection.client()?;
     let mut sections = Vec::new();
     let locks = inspect_all(&client, &options.name)?;

@@ -5,14 +5,14 @@ use leasehold::inspect::JobStatus;
 use leasehold::{Client, Error, ErrorKind, Job};
 
 use crate::args::Status;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::{CRITICAL, Failure, Result, UNKNOWN, problem};
 use crate::output::status::{HEADERS, prometheus, row, summary};
 use crate::output::stderr::report_blocking;
 use crate::output::term;
 use crate::output::text::{escape, table, to_json};
 
-pub(super) fn status(connection: &Connection, options: &Status) -> u8 {
+pub(super) fn status(connection: &ConnectionArgs, options: &Status) -> u8 {
     check(connection, options).unwrap_or_else(|failure| {
         if let Some(message) = failure.message {
             report_unknown(&message, options);
@@ -30,7 +30,7 @@ fn report_unknown(message: &str, options: &Status) {
     }
 }
 
-fn check(connection: &Connection, options: &Status) -> Result<u8> {
+fn check(connection: &ConnectionArgs, options: &Status) -> Result<u8> {
     let Found {
         mut jobs,
         forgotten,

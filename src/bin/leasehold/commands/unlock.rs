@@ -5,7 +5,7 @@ use leasehold::inspect::{LockInfo, LockKind, LockState};
 use leasehold::{Client, ErrorKind};
 
 use crate::args::Unlock;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, Result, USAGE, problem};
 use crate::locks::{Kind, inspect_all, pair};
 use crate::output::info::{kind_name, summary};
@@ -13,7 +13,7 @@ use crate::output::term;
 use crate::output::text::escape;
 
 /// Returns 0 even if the lock was free.
-pub(super) fn unlock(connection: &Connection, options: &Unlock) -> Result<u8> {
+pub(super) fn unlock(connection: &ConnectionArgs, options: &Unlock) -> Result<u8> {
     let client = connection.client()?;
     let name = &options.name;
     let mut held = inspect_all(&client, name)?;

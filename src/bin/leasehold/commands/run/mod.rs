@@ -19,7 +19,7 @@ use leasehold::{Client, Predecessor};
 use signal_hook::consts::SIGPIPE;
 
 use crate::args::{CommonOptions, WaitPolicy};
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, LOST, Result, TIMED_OUT, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
 use crate::output::info::summary;
@@ -32,10 +32,10 @@ use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
 use lock::{Guard, Mode};
 use progress::Progress;
-use release::{Exit, ROLLBACK_TIMEOUT, abandon, release};
+use release::{CLEANUP_TIMEOUT, Exit, abandon, release};
 
 /// Returns the exit status of the command, unless it timed out or the lock was lost.
-pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -> Result<u8> {
+pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mode) -> Result<u8> {
     let start = SystemTime::now();
     if matches!(mode, Mode::Run(lock) if !lock.any) && common.name.contains(',') {
         let hint = "only --any treats it as a list";
@@ -64,7 +64,7 @@ pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -
     let acquired = acquire(connection, &client, common, mode, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire that was interrupted or whose reply was lost.
-        client.flush(ROLLBACK_TIMEOUT);
+        client.flush(CLEANUP_TIMEOUT);
     }
     let guard = match acquired? {
         Admission::Granted(guard) => guard,
@@ -121,7 +121,7 @@ pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -
         }
         Err(failure) => {
             guard.rollback();
-            client.flush(ROLLBACK_TIMEOUT);
+            client.flush(CLEANUP_TIMEOUT);
             Err(failure)
         }
     }
@@ -129,7 +129,7 @@ pub(super) fn run(connection: &Connection, common: &CommonOptions, mode: Mode) -
 
 /// Acquires the lock. Fails if a signal arrives first, so that the command never starts after one.
 fn acquire(
-    connection: &Connection,
+    connection: &ConnectionArgs,
     client: &Client,
     common: &CommonOptions,
     mode: Mode,
@@ -183,7 +183,7 @@ fn warn_about_job(client: &Client, name: &str) {
 /// Reports a busy lock. A cron job that passes `--nonblock` or `-E 0` expects one, so it gets no
 /// message, and therefore no mail, unless it also passes `--verbose`.
 fn conflict(
-    connection: &Connection,
+    connection: &ConnectionArgs,
     client: &Client,
     common: &CommonOptions,
     mode: Mode,

@@ -79,7 +79,7 @@ fn is_blocked_by_enclosing_run(
     }
     let info = match mode.kind().inspect_blocker(client, name) {
         Ok(info) => info,
-        Err(error) if common.wait_policy() == WaitPolicy::Forever => return Err(error.into()),
+        Err(error) if common.wait_policy() == WaitPolicy::Blocking => return Err(error.into()),
         // The timeout bounds an undetected deadlock.
         Err(_) => return Ok(false),
     };

@@ -18,7 +18,7 @@ use crate::supervision::signals::{Received, Signals};
 
 /// How long to wait for a release that is being retried in the background.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
-pub(super) const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request may delay the exit. A healthy server replies sooner.
 const EXIT_GRACE: Duration = Duration::from_millis(250);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,7 +57,7 @@ pub(super) fn abandon(guard: Guard, client: &Client) {
         lease.abandon();
     }
     drop(guard);
-    client.flush(ROLLBACK_TIMEOUT);
+    client.flush(CLEANUP_TIMEOUT);
 }
 
 /// Releases the lock after the command has exited, and returns the CLI's exit code.
@@ -102,7 +102,7 @@ pub(super) fn release(
             report(&format!("{}; {}", problem(&error), unconfirmed(&name)));
         }
         Err(error) => {
-            client.flush(ROLLBACK_TIMEOUT);
+            client.flush(CLEANUP_TIMEOUT);
             report(&problem(&error));
             report(&unreleased(&name, expiry));
         }
@@ -120,7 +120,7 @@ fn finish_release(client: &Client, name: &str, expiry: Instant, signals: &Signal
         // A release returns with a quorum, and may still be on its way to a distant node.
         TopologyKind::Redlock => EXIT_GRACE,
         // After a stall, a release is repeated in case the primary has been replaced.
-        _ => ROLLBACK_TIMEOUT,
+        _ => CLEANUP_TIMEOUT,
     });
 }
 

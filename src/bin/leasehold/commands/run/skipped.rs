@@ -12,7 +12,7 @@ use leasehold::inspect::{Attempt, AttemptOutcome};
 
 use super::lock::job_handle;
 use crate::args::Once;
-use crate::connection::Connection;
+use crate::connection::ConnectionArgs;
 use crate::output::stderr::report;
 use crate::output::text::escape;
 use crate::output::time::{age, exact_timestamp, rounded, timestamp};
@@ -23,7 +23,7 @@ const MAX_SPREAD: Duration = Duration::from_secs(600);
 
 /// Reports, if necessary, that the call that began at `start` found the job completed.
 pub(super) fn explain(
-    connection: &Connection,
+    connection: &ConnectionArgs,
     client: &Client,
     options: &Once,
     skip: Skip,

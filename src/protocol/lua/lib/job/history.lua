@@ -4,7 +4,7 @@
 -- `reason` or `panicked`, and `ended` (Unix microseconds). Forgetting the job appends `forgotten`.
 
 -- The history holds one more, so that this many survive a rollback.
-local MAX_ATTEMPTS = 20
+local HISTORY_LENGTH = 20
 -- One week.
 local MIN_HISTORY_RETENTION_MS = 604800000
 
@@ -59,7 +59,7 @@ local function begin_attempt(history, owner, attempt, ttl_ms)
   -- A retry must not evict a second attempt.
   redis.call('HDEL', history, owner)
   local attempts = redis.call('HGETALL', history)
-  if #attempts / 2 > MAX_ATTEMPTS then
+  if #attempts / 2 > HISTORY_LENGTH then
     local oldest, oldest_token = nil, math.huge
     for i = 1, #attempts, 2 do
       local token = token_of(attempts[i + 1])

@@ -1,5 +1,5 @@
 -- Bounds the run time of a script. The next call picks up any remaining waiters.
-local MAX_HANDOFFS = 100
+local MAX_RESERVATIONS = 100
 
 local function fits(state, owner)
   local used = tonumber(redis.call('ZSCORE', state.keys.leases, 'used')) or 0
@@ -18,7 +18,7 @@ local function hand_off_permits(state)
     return
   end
   local queue = open_queue(state.keys.waiters, state.keys.queue)
-  for _ = 1, MAX_HANDOFFS do
+  for _ = 1, MAX_RESERVATIONS do
     local owner, waiter = queue.first()
     if not owner or not fits(state, owner) then
       return

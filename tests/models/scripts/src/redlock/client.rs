@@ -89,7 +89,7 @@ impl Client {
             0 => deadline.is_immediate = true,
             1 => {
                 deadline.at = Some(world.now() + random.delay());
-                deadline.timeout = deadline.at;
+                deadline.timeout_at = deadline.at;
             }
             _ => {}
         }
@@ -331,7 +331,7 @@ impl<'a> Waiter<'a> {
         let limit = self.world.scenario.ttl / 6;
         let left = |at: Instant| (at + overrun).saturating_duration_since(self.world.now());
         self.deadline
-            .timeout
+            .timeout_at
             .map_or(limit, |at| limit.min(left(at)))
     }
 }
