@@ -4,11 +4,16 @@ use redis::FromRedisValue;
 
 use crate::backend::{Endpoint, Tls};
 use crate::inspect::LockKind;
-use crate::protocol::{AcquireReply, Crash, Keys, Ownership, RunReply, Snapshot};
+use crate::protocol::{
+    AcquireReply, Crash, Keys, Ownership, RunReply, Snapshot, validate_namespace,
+};
 use crate::{Error, Predecessor};
 
 /// Returns the keys of all valid locks with this name, and asserts that they share a cluster slot.
 pub fn keys(namespace: &str, name: &str) -> Vec<String> {
+    if validate_namespace(namespace).is_err() {
+        return Vec::new();
+    }
     let all: Vec<String> = [
         LockKind::Mutex,
         LockKind::RwLock,

@@ -13,6 +13,7 @@ use crate::backend::{
 use crate::client::Client;
 use crate::error::{Error, Remedy, Result};
 use crate::options::{LeaseOptions, LeasePolicy, check_duration, check_text};
+use crate::protocol::validate_namespace;
 use crate::raw::{ClientHandle, Settings, Starter};
 use crate::telemetry::{Event, Observer, Telemetry};
 use crate::wait::CancellationToken;
@@ -338,7 +339,11 @@ impl ClientBuilder {
 
     /// Sets a prefix for all lock names, so that several applications can share a server.
     ///
-    /// Limited to 256 bytes. There is no namespace by default.
+    /// The prefix is literal, and is followed by a colon. In the namespace `app:prod`, the mutex
+    /// `deploy` has the key `app:prod:deploy`, as does `prod:deploy` in the namespace `app`.
+    ///
+    /// A namespace is limited to 256 bytes. It must not contain whitespace, quotes, braces or
+    /// `:lh:`, or end in `:lh`. There is none by default.
     pub fn namespace(mut self, namespace: &str) -> Self {
         self.namespace = namespace.to_owned();
         self
@@ -533,6 +538,7 @@ impl ClientBuilder {
         check_timeout("connect_timeout", self.connect_timeout)?;
         check_timeout("io_timeout", self.io_timeout)?;
         check_text("namespace", &self.namespace, 256)?;
+        validate_namespace(&self.namespace)?;
         check_duration("max_ttl", self.max_ttl.unwrap_or(DEFAULT_MAX_TTL))?;
         let (option, problem) = match &self.servers {
             _ if self

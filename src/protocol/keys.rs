@@ -160,6 +160,12 @@ impl Keys {
         format!("{}{name}", prefix(namespace))
     }
 
+    /// Returns the namespace with its trailing colon, or an empty string.
+    pub(super) fn prefix(&self) -> &str {
+        let full = split_key(&self.record).map_or("", |(full, _)| full);
+        full.strip_suffix(&*self.name).unwrap_or_default()
+    }
+
     /// Returns the keys in the order in which the scripts expect them.
     pub(crate) fn all(&self) -> Vec<&str> {
         let mut keys = vec![&*self.lock, &self.record, &self.waiters, &self.queue];
@@ -207,10 +213,7 @@ impl Keys {
 
     /// Recovers a lock's name and kind from one of its auxiliary keys.
     pub(crate) fn name_of(namespace: &str, key: &str) -> Option<(String, LockKind)> {
-        let (full, suffix) = match key.split_once(":lh:t") {
-            Some(parts) => parts,
-            None => key.strip_prefix('{')?.split_once("}:lh")?,
-        };
+        let (full, suffix) = split_key(key)?;
         let name = full.strip_prefix(&*prefix(namespace))?;
         // The key may be another program's. A client without a namespace also sees the locks of all
         // namespaces, whose prefix can make a name too long.
@@ -227,24 +230,38 @@ impl Keys {
     }
 }
 
+/// Splits an auxiliary key into the qualified name of its lock and the suffix after the marker.
+fn split_key(key: &str) -> Option<(&str, &str)> {
+    key.split_once(":lh:t")
+        .or_else(|| key.strip_prefix('{')?.split_once("}:lh"))
+}
+
 /// Returns the lock key, queue key prefix and record key for any kind other than a mutex.
 fn suffixed(base: &str, suffix: &str) -> (String, String, String) {
     let lock = format!("{base}:{suffix}");
     (lock.clone(), lock.clone(), format!("{lock}:record"))
 }
 
-/// Returns the key prefix for `namespace`, escaped so that it contains no extra separator or hash
-/// tag.
 fn prefix(namespace: &str) -> String {
     if namespace.is_empty() {
         return String::new();
     }
-    let escaped = namespace
-        .replace('%', "%25")
-        .replace(':', "%3A")
-        .replace('{', "%7B")
-        .replace('}', "%7D");
-    format!("{escaped}:")
+    format!("{namespace}:")
+}
+
+/// Rejects a namespace that would change a key's hash tag, or reach the keys of another lock.
+///
+/// Quotes and whitespace are usually left over from a file that one program parses as a shell
+/// would, and another does not. The two would then use different keys.
+pub(crate) fn validate_namespace(namespace: &str) -> Result<()> {
+    let problem = if namespace.contains(|c: char| c.is_whitespace() || "{}\"'`".contains(c)) {
+        "must not contain whitespace, quotes or braces"
+    } else if prefix(namespace).contains(RESERVED_INFIX) {
+        "must not contain ':lh:' or end with ':lh', which leasehold uses for its own keys"
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid(problem).for_option("namespace"))
 }
 
 fn validate_name(name: &str, full: &str) -> Result<()> {

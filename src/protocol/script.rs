@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use redis::ToRedisArgs;
 
+use super::keys::Keys;
 use super::lua::Script;
 
 impl Script {
@@ -61,13 +62,15 @@ impl Invocation {
     }
 
     /// Returns the ACL patterns that allow the keys, such as `~app:*` and `~{app:*`.
-    pub(crate) fn key_patterns(&self) -> Vec<String> {
+    pub(crate) fn key_patterns(&self, keys: &Keys) -> Vec<String> {
+        // A pattern that is shorter than the namespace would also allow its neighbors.
+        let segments = keys.prefix().matches(':').count().max(1);
         let mut patterns = Vec::new();
         // The keys follow `EVALSHA`, the hash and their count.
         for arg in self.evalsha.args_iter().skip(3).take(self.key_count) {
             if let redis::Arg::Simple(key) = arg {
                 let key = String::from_utf8_lossy(key);
-                let prefix = key.split_inclusive(':').next().unwrap_or_default();
+                let prefix: String = key.split_inclusive(':').take(segments).collect();
                 patterns.push(format!("~{}*", prefix.escape_debug()));
             }
         }

@@ -40,3 +40,36 @@ fn monitoring_names_a_slot_migration(cli: Cli) -> TestResult {
     }
     Ok(())
 }
+
+#[rstest]
+#[case::standalone(Standalone::start(), "", "LEASEHOLD_URL")]
+#[case::cluster(Cluster::start(), "+cluster +asking", "LEASEHOLD_CLUSTER")]
+fn namespace_is_a_literal_prefix_that_the_documented_acl_covers(
+    mut cli: Cli,
+    #[case] servers: impl Topology,
+    #[case] permissions: &str,
+    #[case] variable: &'static str,
+) {
+    let mut guide = include_str!("../../src/guide/servers.md").lines();
+    let acl = guide.find(|line| line.starts_with("ACL SETUSER")).unwrap();
+    let acl = acl.replace("billing", "app:prod");
+    servers
+        .node()
+        .query::<()>(&format!("{acl} +scan {permissions}"));
+    cli.set("LEASEHOLD_URL", "");
+    cli.set(
+        variable,
+        servers.proxy().url().replace("://", "://locks:PASSWORD@"),
+    );
+    cli.set("LEASEHOLD_NAMESPACE", "app:prod");
+
+    cli.ok("once report -- true");
+    assert_eq!(cli.json("status '*'")[0]["name"], "report");
+    let _holder = cli.hold("run");
+    assert!(servers.node().exists("app:prod:job"));
+    assert_eq!(cli.json("list")[0]["name"], "job");
+    cli.fails("run --namespace app:test job -- true", 69, "~{app:test:*");
+
+    cli.set("LEASEHOLD_NAMESPACE", "app:prod # all hosts");
+    cli.fails("run job -- true", 64, "LEASEHOLD_NAMESPACE");
+}

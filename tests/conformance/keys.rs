@@ -252,6 +252,8 @@ fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
         let name = random_name(&mut rng);
         let namespace = if rng.bool() {
             random_name(&mut rng)
+                .replace(['{', '}'], "")
+                .replace(":lh:", ":")
         } else {
             String::new()
         };

@@ -11,7 +11,7 @@ fn names(client: &Client, pattern: &str) -> Vec<String> {
 
 #[rstest]
 #[case::plain(Client::builder())]
-#[case::glob_in_namespace(Client::builder().namespace("b[i]l*ling:{x}"))]
+#[case::glob_in_namespace(Client::builder().namespace("b[i]l*ling:x"))]
 fn lists_held_locks_that_match_the_pattern(#[case] builder: ClientBuilder) -> TestResult {
     let server = Server::start()?;
     let client = builder.url(server.url()).label("worker").build()?;

@@ -160,6 +160,40 @@ fn permits_format_is_stable() -> TestResult {
     Ok(())
 }
 
+/// Never change these keys and values, not even in an incompatible release. A version that did not
+/// recognize them would repeat a migration.
+#[test]
+fn completions_of_0_1_are_read_by_every_version() -> TestResult {
+    let server = ProxiedServer::start();
+    let completion = [
+        (
+            "holder",
+            "token=1767225600000000 owner=0123456789abcdef0123456789abcdef host=web-1 pid=7 \
+             thread=main label=migrate ttl=30000",
+        ),
+        ("completed", "1767225601000000"),
+        ("expires", "253402300800000"),
+    ];
+    for (namespace, name, key) in [
+        ("", "migrate", "{migrate}:lh:job:completion"),
+        (
+            "app:prod",
+            "migrate",
+            "{app:prod:migrate}:lh:job:completion",
+        ),
+        (
+            "app",
+            "{db}:migrate",
+            "app:{db}:migrate:lh:t:job:completion",
+        ),
+    ] {
+        redis::Cmd::hset_multiple(key, &completion).exec(&mut server.connection())?;
+        let job = server.builder().namespace(namespace).build()?.job(name);
+        assert!(job.begin(TIMEOUT)?.is_none(), "{key}");
+    }
+    Ok(())
+}
+
 #[test]
 fn job_format_is_stable() -> TestResult {
     let (server, client) = setup();

@@ -136,7 +136,7 @@ pub(super) fn parse_reply<C: Command>(
             })
         }
         Err(mut failure) if is_denied_key(&failure.error) => {
-            let patterns = command.invocation().key_patterns().join(" ");
+            let patterns = command.invocation().key_patterns(command.keys()).join(" ");
             let suffix = format!("; the user needs the key patterns {patterns}");
             failure.error = failure.error.with_suffix(&suffix);
             Err(failure)

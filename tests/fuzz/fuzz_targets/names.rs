@@ -1,6 +1,6 @@
 //! Distinct locks never share a key.
 //!
-//! The one permitted alias is a client without a namespace that spells out a lock's full name.
+//! A namespace is a literal prefix, so two locks are the same if their full names are.
 #![no_main]
 
 use leasehold::fuzzing::keys;
@@ -8,7 +8,11 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|pair: [(&str, &str); 2]| {
     let [a, b] = pair.map(|(namespace, name)| keys(namespace, name));
-    let may_alias = pair[0] == pair[1] || pair[0].0.is_empty() != pair[1].0.is_empty();
+    let [first, second] = pair.map(|(namespace, name)| match namespace {
+        "" => name.to_owned(),
+        _ => format!("{namespace}:{name}"),
+    });
+    let may_alias = first == second;
     let are_disjoint = a.iter().all(|key| !b.contains(key));
     assert!(
         are_disjoint || (may_alias && a == b),
