@@ -20,6 +20,16 @@ pub fn builder_from(lookup: impl Fn(&str) -> Option<OsString>) -> Result<ClientB
     Variables(&lookup).builder()
 }
 
+/// Identifies the servers of `client`, without their credentials.
+pub fn servers(client: &Client) -> &str {
+    &client.inner.backend.description
+}
+
+/// Returns the namespace of `client`, which is empty if it has none.
+pub fn namespace(client: &Client) -> &str {
+    &client.inner.settings.namespace
+}
+
 /// States what failed, without advice. `option` is how to refer to an invalid one.
 pub fn describe(error: &Error, option: Option<&str>) -> String {
     error.describe(option)

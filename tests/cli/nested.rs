@@ -1,4 +1,4 @@
-//! Deadlock detection for a run inside another run's command.
+//! A run inside another run's command.
 
 use crate::prelude::*;
 
@@ -93,4 +93,54 @@ fn enclosing_run_terminates_the_children_of_the_inner_command(
     let mut outer = cli.start("run --kill-after 1h", &format!("{inner} & wait"));
     outer.signal(Signal::TERM).finish().stdout("up\ncleanup\n");
     cli.ok("run -n inner -- true");
+}
+
+#[rstest]
+fn inner_call_does_not_guess_what_an_enclosing_flag_chose(cli: Cli) {
+    let other = Server::start_with(["--requirepass", "secret"]).unwrap();
+    let url = format!("--url redis://:secret@127.0.0.1:{}/", other.port());
+    for (flag, advice) in [("--namespace prod", "--namespace prod"), (&url, "--url")] {
+        for inner in [
+            "run -s",
+            "once",
+            &format!("run {flag} middle -- leasehold run"),
+        ] {
+            let call = format!("once {flag} report -- leasehold {inner} deploy -- echo ran");
+            cli.fails(&call, 64, advice);
+        }
+        let environment = cli.ok(&format!("run {flag} job -- env"));
+        assert!(!environment.contains("secret") && !environment.contains("LEASEHOLD_NAMESPACE"));
+    }
+}
+
+#[rstest]
+fn inner_call_may_agree_or_differ_on_purpose(cli: Cli) {
+    let other = Server::start().unwrap();
+    for (outer, inner) in [
+        ("--namespace prod", "leasehold --namespace prod"),
+        ("--namespace prod", "env LEASEHOLD_NAMESPACE=prod leasehold"),
+        ("--namespace prod", "leasehold --namespace test"),
+        ("--namespace prod", "leasehold --namespace ''"),
+        ("--namespace ''", "leasehold"),
+        ("", "env LEASEHOLD_NAMESPACE=test leasehold"),
+        ("--url ${LEASEHOLD_URL}0", "leasehold"),
+        (
+            &format!("--url {}", other.url()),
+            "leasehold --url $LEASEHOLD_URL",
+        ),
+    ] {
+        cli.ok(&format!("run {outer} outer -- {inner} run inner -- true"));
+    }
+}
+
+#[rstest]
+fn occurrence_is_that_of_the_innermost_job(cli: Cli) {
+    let occurrence = |inner| {
+        let print = "-c 'echo ${LEASEHOLD_OCCURRENCE-unset}'";
+        cli.ok(&format!(
+            "once --force --every 1d outer -- leasehold {inner} {print}"
+        ))
+    };
+    assert_eq!(occurrence("once job"), "unset\n");
+    assert!(occurrence("run --shared deploy").ends_with("T00:00:00Z\n"));
 }

@@ -166,6 +166,18 @@ impl ConnectionArgs {
         self.value("LEASEHOLD_LABEL").is_some() || is_set("LEASEHOLD_LABEL")
     }
 
+    /// Returns the flag that selects the servers, if one was given.
+    pub(crate) fn server_flag(&self) -> Option<String> {
+        SERVERS
+            .into_iter()
+            .find(|name| self.value(name).is_some())
+            .map(flag)
+    }
+
+    pub(crate) fn has_namespace_flag(&self) -> bool {
+        self.value("LEASEHOLD_NAMESPACE").is_some()
+    }
+
     /// Returns the value of the flag that stands for `variable`, if that flag was given.
     fn value(&self, variable: &str) -> Option<OsString> {
         let id = variable.strip_prefix("LEASEHOLD_")?.to_lowercase();

@@ -22,8 +22,8 @@ const MAX_LABEL_LEN: usize = 128;
 pub(crate) struct Command {
     program: OsString,
     arguments: Vec<OsString>,
-    /// Additional environment variables.
-    variables: Vec<(String, String)>,
+    /// Changes to the environment. `None` removes a variable.
+    variables: Vec<(String, Option<String>)>,
 }
 
 impl Command {
@@ -46,7 +46,11 @@ impl Command {
     }
 
     pub(crate) fn export(&mut self, name: &str, value: impl ToString) {
-        self.variables.push((name.into(), value.to_string()));
+        self.variables.push((name.into(), Some(value.to_string())));
+    }
+
+    pub(crate) fn unset(&mut self, name: &str) {
+        self.variables.push((name.into(), None));
     }
 
     /// Returns the program for display. Arguments are omitted because they may contain secrets,
@@ -85,7 +89,13 @@ impl Command {
         let program = &self.program;
         let spawn = |program: OsString, arguments: Vec<OsString>| {
             let mut command = process::Command::new(program);
-            command.args(arguments).envs(self.variables.clone());
+            command.args(arguments);
+            for (name, value) in &self.variables {
+                match value {
+                    Some(value) => command.env(name, value),
+                    None => command.env_remove(name),
+                };
+            }
             if group == Group::Dedicated {
                 command.process_group(0);
             }

@@ -61,6 +61,7 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
     let progress = Arc::new(Progress::default());
     let builder = progress.clone().observe(builder);
     let client = connection.build(builder)?;
+    nested::check_flags(connection, &client)?;
     let acquired = acquire(connection, &client, common, mode, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire that was interrupted or whose reply was lost.
@@ -76,6 +77,8 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
         }
     };
     export_variables(&mut command, &guard);
+    let runs = nested::runs(connection, &client, guard.lease().name());
+    command.export(nested::RUNS, runs);
     let is_job = mode.kind() == Kind::Job;
     let group = reaper.group;
     match supervise(reaper, command, guard.leases(), common, is_job, &signals) {
@@ -231,11 +234,12 @@ fn export_variables(command: &mut Command, guard: &Guard) {
     };
     command.export("LEASEHOLD_PREDECESSOR", predecessor);
     command.export("LEASEHOLD_HELD", true);
-    command.export(nested::RUNS, nested::runs(lease.name()));
-    if let Guard::Job(run) = guard
-        && let Some(occurrence) = run.occurrence()
-    {
-        command.export("LEASEHOLD_OCCURRENCE", exact_timestamp(occurrence));
+    // A `run` inside a job is a step of that job, so it passes the occurrence on.
+    if let Guard::Job(run) = guard {
+        match run.occurrence() {
+            Some(time) => command.export("LEASEHOLD_OCCURRENCE", exact_timestamp(time)),
+            None => command.unset("LEASEHOLD_OCCURRENCE"),
+        }
     }
 }
 

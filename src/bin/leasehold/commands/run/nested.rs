@@ -1,10 +1,12 @@
-//! Deadlock detection for nested invocations.
+//! Checks for nested invocations.
 //!
 //! An enclosing `leasehold` releases its lock only after its command exits, so the command must not
-//! wait for that lock.
+//! wait for that lock. Nor does the command inherit its flags, so the same name could silently
+//! refer to another lock.
 
 use std::{env, process};
 
+use leasehold::__private::{namespace, servers};
 use leasehold::Client;
 use leasehold::inspect::Participant;
 use rustix::system::uname;
@@ -12,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lock::Mode;
 use crate::args::{CommonOptions, WaitPolicy};
+use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, Result, USAGE};
 
 /// The environment variable that lists the enclosing runs, as JSON.
@@ -23,6 +26,17 @@ struct EnclosingRun {
     pid: u32,
     /// Distinguishes containers that share a host name and PID.
     lock: String,
+    /// Set if a flag chose the namespace.
+    namespace: Option<String>,
+    /// Set if a flag chose the servers.
+    servers: Option<ChosenServers>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ChosenServers {
+    flag: String,
+    /// Contains no credentials.
+    addresses: String,
 }
 
 impl EnclosingRun {
@@ -41,14 +55,51 @@ pub(super) fn is_inside(name: &str) -> bool {
 }
 
 /// Returns the value of [`RUNS`], which identifies this run and its enclosing runs to the command.
-pub(super) fn runs(lock: &str) -> String {
+pub(super) fn runs(connection: &ConnectionArgs, client: &Client, lock: &str) -> String {
     let mut runs = enclosing_runs();
     runs.push(EnclosingRun {
         host: uname().nodename().to_string_lossy().into_owned(),
         pid: process::id(),
         lock: lock.to_owned(),
+        namespace: connection
+            .has_namespace_flag()
+            .then(|| namespace(client).to_owned()),
+        servers: connection.server_flag().map(|flag| ChosenServers {
+            flag,
+            addresses: servers(client).to_owned(),
+        }),
     });
     serde_json::to_string(&runs).unwrap_or_default()
+}
+
+/// Fails if an enclosing run chose its namespace or its servers with a flag, and this one would use
+/// others without a flag of its own.
+pub(super) fn check_flags(connection: &ConnectionArgs, client: &Client) -> Result<()> {
+    for run in enclosing_runs().iter().rev() {
+        let mut missing = Vec::new();
+        if let Some(outer) = &run.namespace
+            && outer != namespace(client)
+            && !connection.has_namespace_flag()
+        {
+            let value = if outer.is_empty() { "''" } else { outer };
+            missing.push(format!("--namespace {value}"));
+        }
+        if let Some(ChosenServers { flag, addresses }) = &run.servers
+            && addresses != servers(client)
+            && connection.server_flag().is_none()
+        {
+            missing.push(format!("{flag} (for {addresses})"));
+        }
+        if !missing.is_empty() {
+            let message = format!(
+                "an enclosing leasehold was given {}, which this call does not inherit; pass the \
+                 same here, or another value to use a different lock on purpose",
+                missing.join(" and ")
+            );
+            return Err(Failure::new(USAGE, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the wait could end only after an enclosing run has released its lock.
