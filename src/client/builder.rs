@@ -454,13 +454,16 @@ impl ClientBuilder {
     /// Registers a closure that receives the [`Event`]s of this client's locks.
     ///
     /// Events are delivered in order on a dedicated thread, so a slow or panicking observer cannot
-    /// affect locking. Up to 4,096 events are buffered, and further ones are dropped.
+    /// affect locking. Up to 4,096 events are buffered, and further ones are dropped. That thread
+    /// ends with your program, so call [`Client::flush`] first, especially after an error.
     ///
     /// # Examples
     ///
     /// ```no_run
     /// use leasehold::Client;
     /// use leasehold::telemetry::EventKind;
+    /// use std::time::Duration;
+    /// # fn import(_: &Client) -> leasehold::Result<()> { Ok(()) }
     ///
     /// let client = Client::builder()
     ///     .url("redis://127.0.0.1/")
@@ -470,6 +473,10 @@ impl ClientBuilder {
     ///         }
     ///     })
     ///     .build()?;
+    ///
+    /// let result = import(&client);
+    /// client.flush(Duration::from_secs(5)); // If the lock was lost, wait for the alert.
+    /// result?;
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     pub fn observer(mut self, observer: impl Fn(&Event) + Send + Sync + 'static) -> Self {

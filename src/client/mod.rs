@@ -123,7 +123,8 @@ impl Client {
         self.inner.context.telemetry.metrics()
     }
 
-    /// Blocks until all background releases have finished. Returns `false` if `timeout` elapses
+    /// Blocks until all background releases have finished, and all queued events have reached the
+    /// [observer](ClientBuilder::observer) and the logger. Returns `false` if `timeout` elapses
     /// first.
     ///
     /// A lock is normally released by the time its guard has been dropped. If the release fails
@@ -144,7 +145,8 @@ impl Client {
     /// - it has been retrying for ten minutes. On Redlock or with a restart quarantine, the limit
     ///   is [`max_ttl`](ClientBuilder::max_ttl) instead.
     pub fn flush(&self, timeout: Duration) -> bool {
-        wait_until(timeout, || self.inner.is_flushed())
+        let events = &self.inner.context.telemetry.undelivered;
+        wait_until(timeout, || self.inner.is_flushed() && events.get() == 0)
     }
 
     /// Terminates the process, and lets this client's locks expire a second later.

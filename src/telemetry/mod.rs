@@ -27,6 +27,7 @@ pub use self::metrics::{AcquireFailures, Metrics};
 pub(crate) use self::reporter::{Reporter, isolate};
 use self::throttle::Throttle;
 use crate::error::{ErrorKind, Result};
+use crate::util::counter::Counter;
 
 /// Retries of acquires that are closer together than this belong to the same outage.
 const MIN_OUTAGE_GAP: Duration = Duration::from_secs(10);
@@ -58,20 +59,24 @@ pub(crate) struct Telemetry {
     observer: Option<(Observer, Reporter)>,
     /// Calls the logger and the metrics recorder for threads that must not block.
     pub(crate) reporter: Reporter,
+    /// The events that `Client::flush` has to wait for.
+    pub(crate) undelivered: Counter,
 }
 
 impl Telemetry {
     pub(crate) fn new(observer: Option<Observer>) -> Result<Self> {
         #[cfg(feature = "metrics")]
         isolate(export::register);
-        let observer = observer.map(|observer| (observer, Reporter::new()));
+        let undelivered = Counter::default();
+        let observer = observer.map(|observer| (observer, Reporter::new(&undelivered)));
         if let Some((_, reporter)) = &observer {
             reporter.start()?;
         }
         Ok(Self {
             counters: Arc::default(),
             observer,
-            reporter: Reporter::new(),
+            reporter: Reporter::new(&undelivered),
+            undelivered,
         })
     }
 

@@ -6,22 +6,30 @@ use std::sync::Arc;
 use log::{Level, max_level};
 
 use crate::error::Result;
+use crate::util::counter::Counter;
 use crate::util::worker::Worker;
 
 const MAX_BUFFERED_CALLS: usize = 4096;
 
 /// A thread that makes calls in order. It is spawned on first use, and exits with the last clone.
 #[derive(Clone)]
-pub(crate) struct Reporter(Arc<Worker<Box<dyn FnOnce() + Send>>>);
+pub(crate) struct Reporter {
+    worker: Arc<Worker<Box<dyn FnOnce() + Send>>>,
+    /// Counts each call until it has returned or has been dropped.
+    pending: Counter,
+}
 
 impl Reporter {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(pending: &Counter) -> Self {
         let worker = Worker::new("leasehold-event").with_capacity(MAX_BUFFERED_CALLS);
-        Self(Arc::new(worker))
+        Self {
+            worker: Arc::new(worker),
+            pending: pending.clone(),
+        }
     }
 
     pub(super) fn start(&self) -> Result<()> {
-        self.0.start(|inbox| {
+        self.worker.start(|inbox| {
             while let Ok(call) = inbox.messages.recv() {
                 isolate(call);
             }
@@ -30,7 +38,12 @@ impl Reporter {
 
     /// Returns `false` if `call` was dropped, because the buffer is full or there is no thread.
     pub(super) fn submit(&self, call: impl FnOnce() + Send + 'static) -> bool {
-        self.start().is_ok() && self.0.sender().try_send(Box::new(call)).is_ok()
+        let pending = self.pending.add();
+        let call = move || {
+            call();
+            drop(pending);
+        };
+        self.start().is_ok() && self.worker.sender().try_send(Box::new(call)).is_ok()
     }
 
     pub(crate) fn warn(&self, message: String) {

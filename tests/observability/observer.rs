@@ -77,6 +77,22 @@ fn blocked_observer_loses_events_but_delays_no_lock() -> TestResult {
 }
 
 #[test]
+fn flush_waits_for_the_last_event_until_its_timeout() -> TestResult {
+    let server = Server::start()?;
+    let (unblock, blocked) = unbounded::<()>();
+    let (client, events) = observe(&server.url(), move || _ = blocked.recv());
+    leasehold::testing::lose(client.mutex("job").lock()?.lease());
+    let (elapsed, is_flushed) = timed(|| client.flush(ms(100)));
+    assert!(!is_flushed);
+    assert_in_time(elapsed, ms(100), "flush");
+
+    drop(unblock);
+    assert!(client.flush(TIMEOUT));
+    assert_eq!(events.try_iter().last().unwrap(), "job lost");
+    Ok(())
+}
+
+#[test]
 fn observer_is_called_again_after_a_panic() -> TestResult {
     let server = Server::start()?;
     let (client, events) = observe(&server.url(), || std::panic::resume_unwind(Box::new(())));

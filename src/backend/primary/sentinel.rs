@@ -434,7 +434,7 @@ mod tests {
             min_replicas: 0,
             max_ttl: None,
             scheduler: Scheduler::spawn().unwrap(),
-            reporter: Reporter::new(),
+            reporter: Reporter::new(&Default::default()),
             credentials: None,
             address_mapping: AddressMapping::default(),
         }

@@ -286,6 +286,8 @@ impl LeaseState {
         if self.end_reason.get().is_none() {
             drop(self.unregister());
         }
+        // The holder may see the loss and call `flush` before this thread has queued the event.
+        let _undelivered = self.context.telemetry.undelivered.add();
         if let Err(earlier) = self.set_end_reason(reason) {
             return earlier;
         }
