@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use std::{env, process, thread};
 
@@ -36,10 +36,10 @@ pub(crate) struct ClientInner {
     /// The default label. A PID alone means little on another host, or once the process is gone.
     program: Option<Arc<str>>,
     pub(crate) leases: LeaseRegistry,
-    /// The guards whose release has not begun.
+    /// The guards whose release has not ended.
     pub(super) guards: Counter,
     /// Whether a guard has left its release to the background since the last wait for that.
-    has_retries: AtomicBool,
+    pub(super) has_retries: AtomicBool,
 }
 
 pub(crate) struct Settings {
@@ -117,25 +117,6 @@ impl ClientInner {
     /// Whether no release or rollback is left to the background.
     pub(crate) fn is_flushed(&self) -> bool {
         !self.background.has_pending() && !self.backend.store().has_pending()
-    }
-
-    /// Notes whether a release `is_retried` in the background. The client's last guard gives such
-    /// retries one I/O timeout, whether they are its own or those of an earlier guard.
-    ///
-    /// The program may end after its last guard, and the worker with it. If every guard waited, an
-    /// outage would cost a timeout for each, while the other leases ran out. Waiting when the
-    /// client is dropped would not work either, because a Ctrl-C handler often keeps a clone.
-    pub(super) fn after_release(&self, is_retried: bool) {
-        if self.guards.get() > 0 {
-            self.has_retries.fetch_or(is_retried, Ordering::SeqCst);
-            return;
-        }
-        let has_earlier_retries = self.has_retries.swap(false, Ordering::SeqCst);
-        // After a fork, the worker belongs to the parent.
-        if (is_retried || has_earlier_retries) && !self.context.is_forked() {
-            self.background
-                .await_answers(self.backend.config.timeouts.io);
-        }
     }
 
     /// Returns every lease of this client that is still referenced, even if it has ended.

@@ -100,6 +100,34 @@ fn last_guard_waits_for_the_release_of_an_earlier_one(env: Env) -> TestResult {
     Ok(())
 }
 
+#[rstest]
+#[case::completed_job(complete_a_job)]
+#[case::refused_downgrade(downgrade_a_revoked_lock)]
+fn other_ends_of_the_last_guard_wait_too(
+    #[case] hold_during: fn(&Client, &dyn Fn() -> Result<()>) -> Result<()>,
+) -> TestResult {
+    let env = Env::start::<Standalone>(LockType::Mutex);
+    env.proxy()
+        .rule(runs_on("release", "job"), Action::Reject, Times::N(8));
+    hold_during(&env.client, &|| {
+        env.direct.rw_lock("last").force_unlock()?;
+        env.lock.lock()?.unlock()
+    })?;
+    assert!(env.is_free("job"));
+    Ok(())
+}
+
+fn complete_a_job(client: &Client, work: &dyn Fn() -> Result<()>) -> Result<()> {
+    client.job("last").run(|_| work()).map(drop)
+}
+
+fn downgrade_a_revoked_lock(client: &Client, work: &dyn Fn() -> Result<()>) -> Result<()> {
+    let writer = client.rw_lock("last").write()?;
+    work()?;
+    assert_err(writer.downgrade(), Lost);
+    Ok(())
+}
+
 #[test]
 fn only_the_last_of_six_guards_waits() -> TestResult {
     let server = Server::start()?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::RawGuard;
+use super::departure::Departure;
 use super::verdict::interpret;
 use crate::backend::{FollowUp, Hazard};
 use crate::error::{LossReason, Result};
@@ -19,6 +20,9 @@ impl RawGuard {
             owner: Owner::generate(Mode::Read),
             ..state.acquisition.holder.clone()
         };
+        // This stands in for the reader, so that the writer is not taken for the last guard.
+        let client = self.client.clone();
+        let _departure = Departure::new(&client, client.guards.add());
         // This lasts until the reader has a lease of its own. An exit in between would otherwise
         // find nothing to wait for, and leave the read lock held for its full TTL.
         let unfinished = self.client.context.exit.unfinished.add();
@@ -81,7 +85,6 @@ impl RawGuard {
             verdict.follow_up = FollowUp::Retry;
             let result = release.conclude(verdict).confirmation;
             client.background.submit(roll_back_reader, None);
-            client.after_release(true);
             return result;
         }
         release.conclude(verdict).confirmation

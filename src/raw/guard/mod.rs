@@ -3,9 +3,11 @@
 //! A `release` ends the lease and sends the script, and a `verdict` says what the reply means.
 //! There are three variants: `handoff` passes the lease to another thread, `downgrade` passes it to
 //! a reader, and `confirm` retries on the caller's thread. `reentrant` shares one guard among a
-//! thread's nested calls, and `transaction` writes to Redis while a guard is borrowed.
+//! thread's nested calls, and `transaction` writes to Redis while a guard is borrowed. Every
+//! release ends with a `departure`, in which the client's last guard waits for retries.
 
 mod confirm;
+mod departure;
 mod downgrade;
 mod handoff;
 pub(super) mod reentrant;

@@ -3,6 +3,7 @@
 use std::mem;
 use std::time::{Duration, Instant};
 
+use super::departure::Departure;
 use super::verdict::{Verdict, interpret};
 use super::{RawGuard, handoff};
 use crate::backend::{Budget, Cause, Failure, FollowUp, Hazard};
@@ -26,6 +27,8 @@ pub(in crate::raw) struct PendingRelease<'a> {
     /// `None` once it has been joined.
     pub(super) watchdog: Option<Watchdog>,
     _unfinished: Unfinished,
+    /// Declared last, so that nobody waits for the other fields while this one waits for retries.
+    pub(super) departure: Departure<'a>,
 }
 
 impl RawGuard {
@@ -35,7 +38,7 @@ impl RawGuard {
         // An exit waits for the release, which makes it unnecessary to shorten the lease. The
         // release is counted first, or the exit could find nothing unfinished in between.
         let unfinished = self.client.context.exit.unfinished.add();
-        let (slot, _) = self.held.take().expect("a guard is released once");
+        let (slot, place) = self.held.take().expect("a guard is released once");
         let watchdog = if self.client.context.is_forked() {
             // The watchdog belongs to the parent, and its state may be locked forever.
             mem::forget((slot, self.lease.state.clone()));
@@ -50,6 +53,7 @@ impl RawGuard {
             ended: self.lease.state.finish(reason),
             watchdog,
             _unfinished: unfinished,
+            departure: Departure::new(&self.client, place),
         }
     }
 }
@@ -60,16 +64,10 @@ impl RawGuard {
 /// Every lease has ended by now. One could otherwise expire while an earlier release waits for the
 /// server, and would be recorded as a crash.
 pub(in crate::raw) fn send_all(releases: Vec<PendingRelease<'_>>) -> Result<()> {
-    let guard = releases[0].guard;
     let mut errors = Vec::new();
-    let mut is_retried = false;
     for release in releases {
-        let has_expired = release.has_expired();
-        let verdict = release.send(None);
-        is_retried |= verdict.follow_up == FollowUp::Retry && !has_expired;
-        errors.extend(verdict.result.err());
+        errors.extend(release.send(None).result.err());
     }
-    guard.client.after_release(is_retried);
     let loss = errors.iter().find(|error| error.is_lost());
     loss.or(errors.first()).cloned().map_or(Ok(()), Err)
 }
@@ -77,6 +75,7 @@ pub(in crate::raw) fn send_all(releases: Vec<PendingRelease<'_>>) -> Result<()> 
 impl PendingRelease<'_> {
     /// Frees the lock. Whatever is unfinished at `cutoff` is left to the background.
     pub(in crate::raw) fn send(mut self, cutoff: Option<Instant>) -> Verdict {
+        self.departure.cutoff = cutoff;
         let guard = self.guard;
         let state = &guard.lease.state;
         let loss = self.ended.as_ref().err().cloned();
@@ -158,8 +157,9 @@ impl PendingRelease<'_> {
     }
 
     /// Carries out the follow-up of `verdict`, emits its event, and names the lock in its errors.
-    pub(super) fn conclude(self, mut verdict: Verdict) -> Verdict {
+    pub(super) fn conclude(mut self, mut verdict: Verdict) -> Verdict {
         let RawGuard { client, lease, .. } = self.guard;
+        self.departure.is_retried = verdict.follow_up == FollowUp::Retry && !self.has_expired();
         if verdict.follow_up != FollowUp::Done {
             let unjoined = self.watchdog.map(|watchdog| watchdog.thread);
             client.background.submit(self.command, unjoined);
