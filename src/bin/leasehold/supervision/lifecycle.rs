@@ -13,6 +13,10 @@ use super::descendants::{KILL_INTERVAL, Target};
 use super::protocol::{CHECK_INTERVAL, Event, Order, Policy};
 use super::signals::Received;
 
+/// How long the survivors of a failed job may take to exit by themselves. One of them may be a
+/// logger that has yet to write the error message.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// Pass a signal on to the command.
@@ -37,12 +41,13 @@ pub(super) struct Lifecycle {
 /// How far the command is from being killed. The table shows the next phase after each event, and a
 /// dash means that the variant stays the same.
 ///
-/// | Phase      | Termination signal | Exit with survivors    | Timeout  | Stop order           |
-/// |------------|--------------------|------------------------|----------|----------------------|
-/// | `Running`  | `Signaled`         | `Detached` or `KillAt` | `KillAt` | `KillAt`             |
-/// | `Detached` | `Signaled`         | -                      | -        | `KillAt`             |
-/// | `Signaled` | -                  | `KillAt`               | `KillAt` | `KillAt`             |
-/// | `KillAt`   | -                  | -                      | -        | The earlier `KillAt` |
+/// | Phase | Termination signal | Exit with survivors | Timeout | Stop order |
+/// |---|---|---|---|---|
+/// | `Running` | `Signaled` | `Detached`, `TerminateAt` or `KillAt` | `KillAt` | `KillAt` |
+/// | `Detached` | `Signaled` | - | - | `KillAt` |
+/// | `TerminateAt` | `Signaled` | `KillAt`, at its time | `KillAt` | `KillAt` |
+/// | `Signaled` | - | `KillAt` | `KillAt` | `KillAt` |
+/// | `KillAt` | - | - | - | The earlier `KillAt` |
 ///
 /// The lifecycle finishes when all processes are gone, when the time in `KillAt` arrives, or when
 /// the lease expires. The expiry does not apply in `Detached`, or after a stop order.
@@ -51,6 +56,8 @@ enum Phase {
     Running,
     /// The command has exited, and has left processes behind that need no lock.
     Detached,
+    /// A job has failed, and has left processes behind that have until this time to exit.
+    TerminateAt(Duration),
     /// The command has received a termination signal. Only the timeout and the lease limit it.
     /// The target is the processes that have yet to receive SIGTERM.
     Signaled(Target),
@@ -65,7 +72,7 @@ impl Phase {
     /// `leasehold` loses its own lock, and is also told to stop by the enclosing one.
     fn awaiting_sigterm(self) -> Option<Target> {
         match self {
-            Self::Running | Self::Detached => Some(Target::All),
+            Self::Running | Self::Detached | Self::TerminateAt(_) => Some(Target::All),
             Self::Signaled(target) => Some(target),
             Self::KillAt(_) => None,
         }
@@ -143,7 +150,13 @@ impl Lifecycle {
                     self.phase = Phase::Detached;
                     return Action::Report(Event::Detached { wait_status });
                 }
-                Phase::Running | Phase::Signaled(_) => {
+                Phase::Running if status.signal().is_none() => {
+                    let limit = self.timeout_at.unwrap_or(Duration::MAX);
+                    self.phase = Phase::TerminateAt(limit.min(now + DRAIN_TIME));
+                    return self.poll(now, Some(status), are_gone);
+                }
+                Phase::TerminateAt(at) if now < at => timeout = KILL_INTERVAL.min(at - now),
+                Phase::Running | Phase::TerminateAt(_) | Phase::Signaled(_) => {
                     self.start_grace_period(now);
                     return Action::Terminate(Target::All);
                 }
@@ -280,6 +293,10 @@ mod tests {
     fn survivors_of_a_failed_job_or_a_killed_command_get_a_grace_period() {
         for (is_job, status) in [(true, FAILURE), (true, SIGKILL), (false, SIGKILL)] {
             let mut run = lifecycle(is_job);
+            if status == FAILURE {
+                assert_eq!(run.outlived_at(0, status), Wait(KILL_INTERVAL));
+                assert_eq!(run.outlived_at(999, status), Wait(ms(1)));
+            }
             assert_eq!(run.outlived_at(1000, status), Terminate(Target::All));
             assert_eq!(run.outlived_at(2000, status), Wait(KILL_INTERVAL));
             assert_eq!(run.outlived_at(5999, status), Wait(ms(1)));
@@ -290,8 +307,35 @@ mod tests {
     #[test]
     fn grace_period_ends_at_the_expiry() {
         let mut run = lifecycle(true);
-        assert_eq!(run.outlived_at(29_000, FAILURE), Terminate(Target::All));
-        assert_eq!(run.outlived_at(30_000, FAILURE), Finish(Event::Expired));
+        assert_eq!(run.outlived_at(29_000, SIGKILL), Terminate(Target::All));
+        assert_eq!(run.outlived_at(30_000, SIGKILL), Finish(Event::Expired));
+    }
+
+    #[test]
+    fn draining_ends_at_the_expiry_the_timeout_or_a_stop() {
+        let draining = |timeout| {
+            let mut run = Lifecycle::new(
+                Policy {
+                    timeout,
+                    ..policy(true)
+                },
+                ms(0),
+            );
+            assert_eq!(run.outlived_at(29_500, FAILURE), Wait(KILL_INTERVAL));
+            run
+        };
+        assert_eq!(
+            draining(None).outlived_at(30_000, FAILURE),
+            Finish(Event::Expired)
+        );
+        assert_eq!(
+            draining(Some(ms(29_900))).outlived_at(29_900, FAILURE),
+            Terminate(Target::All)
+        );
+        assert_eq!(
+            draining(None).stop(29_600, 29_900),
+            Some(Terminate(Target::All))
+        );
     }
 
     #[test]
@@ -362,9 +406,9 @@ mod tests {
     #[test]
     fn stop_does_not_postpone_a_kill() {
         let mut run = lifecycle(true);
-        assert_eq!(run.outlived_at(0, FAILURE), Terminate(Target::All));
+        assert_eq!(run.outlived_at(0, SIGKILL), Terminate(Target::All));
         assert_eq!(run.stop(4000, 9000), None);
-        assert_eq!(run.outlived_at(5000, FAILURE), exited(FAILURE));
+        assert_eq!(run.outlived_at(5000, SIGKILL), exited(SIGKILL));
     }
 
     #[test]
