@@ -63,38 +63,54 @@ fn keys_of(client: &ClientHandle, (name, kind, set_id): &Found) -> Result<Arc<Ke
 type Found = (String, LockKind, Option<String>);
 
 pub(crate) fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
+    let nodes = client.backend.nodes()?;
+    // A Redlock lock is on a quorum of the nodes, so any other quorum has a node that knows it.
+    let mut spare_nodes = if client.backend.is_redlock() {
+        (nodes.len() - 1) / 2
+    } else {
+        0
+    };
+    let mut names = BTreeSet::new();
+    for node in nodes {
+        match scan_node(client, &node, pattern) {
+            Ok(found) => names.extend(found),
+            Err(_) if spare_nodes > 0 => spare_nodes -= 1,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(names)
+}
+
+fn scan_node(client: &ClientHandle, node: &Node, pattern: &str) -> Result<BTreeSet<Found>> {
     let backend = &client.backend;
     let namespace = &client.settings.namespace;
     let filter = Keys::glob(namespace, pattern);
     let mut names = BTreeSet::new();
-    for node in backend.nodes()? {
-        node.ping(backend.budget())?;
-        if backend.topology_kind() != TopologyKind::Cluster && is_cluster_node(backend, &node)? {
-            let address = node.address();
-            let message = format!("{address} is a cluster node, and has only one shard's locks");
-            return Err(Error::new(ErrorKind::Unsupported, message).suggesting_cluster());
+    node.ping(backend.budget())?;
+    if backend.topology_kind() != TopologyKind::Cluster && is_cluster_node(backend, node)? {
+        let address = node.address();
+        let message = format!("{address} is a cluster node, and has only one shard's locks");
+        return Err(Error::new(ErrorKind::Unsupported, message).suggesting_cluster());
+    }
+    let mut cursor = "0".to_owned();
+    loop {
+        let keys: Vec<Vec<u8>>;
+        (cursor, keys) = query(
+            backend,
+            node,
+            &["SCAN", &cursor, "MATCH", &filter, "COUNT", SCAN_COUNT],
+        )?;
+        for key in keys.iter().filter_map(|key| str::from_utf8(key).ok()) {
+            if let Some((name, kind)) = Keys::name_of(namespace, key)
+                && glob::matches(pattern, &name)
+            {
+                names.insert((name, kind, Keys::set_id_of(key)));
+            }
         }
-        let mut cursor = "0".to_owned();
-        loop {
-            let keys: Vec<Vec<u8>>;
-            (cursor, keys) = query(
-                backend,
-                &node,
-                &["SCAN", &cursor, "MATCH", &filter, "COUNT", SCAN_COUNT],
-            )?;
-            for key in keys.iter().filter_map(|key| str::from_utf8(key).ok()) {
-                if let Some((name, kind)) = Keys::name_of(namespace, key)
-                    && glob::matches(pattern, &name)
-                {
-                    names.insert((name, kind, Keys::set_id_of(key)));
-                }
-            }
-            if cursor == "0" {
-                break;
-            }
+        if cursor == "0" {
+            return Ok(names);
         }
     }
-    Ok(names)
 }
 
 /// Asks with `HELLO`, which current servers allow without an ACL permission, and otherwise with

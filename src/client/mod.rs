@@ -213,9 +213,12 @@ impl Client {
     /// which requires the `+scan` ACL permission, and then inspects each matching name. It skips
     /// names that are [invalid](crate::ErrorKind::InvalidName) for this client.
     ///
+    /// On Redlock, a quorum of the nodes is enough. If those disagree about a lock, it is listed
+    /// with its likeliest holder.
+    ///
     /// # Errors
     ///
-    /// Returns an error rather than an incomplete list: if a node is unreachable or denies access,
+    /// Returns an error rather than an incomplete list: if a required node cannot be queried,
     /// if the cluster slot of a matching lock is being migrated, or if the server is a cluster node
     /// and the client was not built with [`cluster`](ClientBuilder::cluster).
     pub fn list(&self, pattern: &str) -> Result<Vec<LockInfo>> {

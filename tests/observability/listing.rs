@@ -135,6 +135,21 @@ fn redlock_omits_locks_without_a_quorum() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn redlock_needs_only_a_quorum() -> TestResult {
+    let redlock = RedlockFixture::start(3);
+    let holder = redlock.client();
+    let _everywhere = holder.mutex("everywhere").lock()?;
+    // The two nodes that survive disagree about this one.
+    set_foreign_lock(&mut redlock.nodes[2].connection(), "narrow", secs(600));
+    let _narrow = holder.mutex("narrow").lock()?;
+    redlock.nodes[0].server.kill()?;
+    assert_eq!(names(&redlock.client(), "*"), ["everywhere", "narrow"]);
+    redlock.nodes[1].server.kill()?;
+    assert_err(redlock.client().list("*"), ErrorKind::Unavailable);
+    Ok(())
+}
+
 #[rstest]
 #[case::standalone(Standalone::start())]
 #[case::redlock(Redlock::start())]

@@ -150,10 +150,12 @@ impl Redlock {
     }
 
     /// Returns the state that a quorum agrees on, with the longest of their queues. If all nodes
-    /// reply and there is no such state, the lock is free.
+    /// reply and there is no such state, the lock is free. If the missing nodes would decide,
+    /// `fallback` may choose among the replies.
     fn collect_snapshots(
         &self,
         votes: Votes<Snapshot>,
+        fallback: impl FnOnce(&[Snapshot]) -> Option<Snapshot>,
         budget: Budget,
     ) -> Result<Snapshot, Failure> {
         let mut snapshots = Vec::new();
@@ -171,7 +173,8 @@ impl Redlock {
                 break;
             }
         }
-        let Some(mut snapshot) = self.agreed_snapshot(&snapshots) else {
+        let agreed = self.agreed_snapshot(&snapshots);
+        let Some(mut snapshot) = agreed.or_else(|| fallback(&snapshots)) else {
             return Err(self.no_quorum(failures));
         };
         snapshot.past = reconcile(snapshots.iter().map(|other| &other.past));
@@ -182,10 +185,6 @@ impl Redlock {
     /// Chooses the snapshot for [`inspect`](Self::inspect), or returns `None` if that takes more
     /// replies.
     fn agreed_snapshot(&self, snapshots: &[Snapshot]) -> Option<Snapshot> {
-        fn value(snapshot: &Snapshot) -> Option<&[u8]> {
-            Some(&snapshot.leases.first()?.value)
-        }
-
         let waiters = |snapshot: &&Snapshot| snapshot.waiter_count;
         let has_quorum = |a: &&Snapshot| {
             let agreeing = snapshots.iter().filter(|b| value(a) == value(b));
@@ -206,6 +205,18 @@ impl Redlock {
             leases: Vec::new(),
             ..longest_queue.cloned().unwrap_or_default()
         })
+    }
+
+    /// Returns a snapshot of the occupant with the most votes, provided that a quorum has replied.
+    fn likeliest_holder(&self, snapshots: &[Snapshot]) -> Option<Snapshot> {
+        if snapshots.len() < self.quorum() {
+            return None;
+        }
+        let votes = |a: &Snapshot| snapshots.iter().filter(|b| value(a) == value(b)).count();
+        let occupied = snapshots.iter().filter(|s| value(s).is_some());
+        occupied
+            .max_by_key(|s| (votes(s), s.fencing_token))
+            .cloned()
     }
 
     fn all_nodes(&self) -> Vec<Arc<Node>> {
@@ -371,12 +382,14 @@ impl LockStore for Redlock {
     }
 
     fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure> {
-        self.collect_snapshots(self.broadcast(inspect, budget)?, budget)
+        self.collect_snapshots(self.broadcast(inspect, budget)?, |_| None, budget)
     }
 
     fn begin_inspect(&self, inspect: Inspect, budget: Budget) -> PendingReply<'_, Snapshot> {
         let votes = self.broadcast(&inspect, budget);
-        Box::new(move || self.collect_snapshots(votes?, budget))
+        // One lock on which the remaining nodes disagree must not fail a whole list.
+        let fallback = |snapshots: &[Snapshot]| self.likeliest_holder(snapshots);
+        Box::new(move || self.collect_snapshots(votes?, fallback, budget))
     }
 
     /// Returns whether a quorum finds the lock [idle](Snapshot::is_idle).
@@ -541,6 +554,11 @@ impl CleanupTarget for Redlock {
     fn deferred_hazard(&self, _: &Cleanup) -> Hazard {
         Hazard::None
     }
+}
+
+/// Returns what a node stores in the lock's key.
+fn value(snapshot: &Snapshot) -> Option<&[u8]> {
+    Some(&snapshot.leases.first()?.value)
 }
 
 fn check_supported(keys: &Keys) -> Result<(), Failure> {
