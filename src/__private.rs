@@ -10,6 +10,7 @@ use crate::inspect::{Finding, JobStatus, LockInfo};
 pub use crate::protocol::Skip;
 pub use crate::raw::Admission;
 use crate::raw::{RawGuard, RawLock};
+pub use crate::util::text::escape;
 use crate::{
     Client, ClientBuilder, Error, FencingToken, Job, JobRun, Lease, MutexGuard, Result,
     RwLockWriteGuard, Wait, admin,
@@ -60,6 +61,11 @@ pub fn begin(job: &Job, wait: Wait, is_forced: bool) -> Result<Admission<JobRun,
 /// Fails as `force_unlock` would if a key of `lock` holds other data, but changes nothing.
 pub fn check_keys(client: &Client, lock: &LockInfo) -> Result<()> {
     admin::snapshot(&RawLock::new(&client.inner, lock.name.clone(), lock.kind)).map(drop)
+}
+
+/// Returns the length of `lease`, whether it is fixed or renewed.
+pub fn ttl(lease: &Lease) -> Duration {
+    lease.ttl()
 }
 
 /// Returns why renewals are failing, if they are.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use crate::fencing::FencingToken;
+use crate::util::text::escape;
 
 /// Longer lock names are truncated in messages.
 const MAX_DISPLAYED_CHARS: usize = 100;
@@ -173,9 +174,11 @@ impl Error {
 
     #[cold]
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        // A message may quote a server, and is likely to reach a terminal.
+        let lines: Vec<_> = message.into().split('\n').map(escape).collect();
         Self(Arc::new(Inner {
             kind,
-            message: message.into(),
+            message: lines.join("\n"),
             subject: None,
             hint: kind.default_hint(),
             remedy: None,

@@ -11,6 +11,7 @@ use crate::backend::{Backend, Cause, MIGRATION_HINT, Node, Sentinel, TopologyKin
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::protocol::{self, LockKind, MutexSpec};
 use crate::raw::{ClientHandle, Queueing, RawLock};
+use crate::util::text::escape;
 use crate::wait::Wait;
 
 const PROBE_NAME: &str = "leasehold-doctor";
@@ -547,7 +548,7 @@ impl<'a> NodeChecks<'a> {
     fn finding(&self, severity: Severity, problem: &str, remedy: &str) -> Finding {
         Finding {
             severity,
-            message: format!("{} {problem}", self.node.address()),
+            message: escape(format!("{} {problem}", self.node.address())),
             remedy: remedy.to_owned(),
             recommends: None,
         }

@@ -365,8 +365,9 @@ impl ClientBuilder {
     /// renewing the lease. It determines how long a crashed holder blocks others. A shorter TTL
     /// frees such a lock sooner, and a longer one lets a holder survive longer pauses and outages.
     ///
-    /// Must be between 50 ms and 365 days. Defaults to 30 seconds. A TTL below 7 seconds disables
-    /// the [fast handoff](crate::guide::performance#fast-handoff).
+    /// Must be between 50 ms and 365 days. Defaults to 30 seconds, or to
+    /// [`max_ttl`](Self::max_ttl) if that is shorter. A TTL below 7 seconds disables the
+    /// [fast handoff](crate::guide::performance#fast-handoff).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -500,9 +501,10 @@ impl ClientBuilder {
         let max_ttl = self
             .is_quarantined()
             .then(|| self.max_ttl.unwrap_or(DEFAULT_MAX_TTL));
+        let default_ttl = max_ttl.map_or(DEFAULT_TTL, |max| max.min(DEFAULT_TTL));
         let defaults = LeaseOptions {
             lease: LeasePolicy::Renewed {
-                ttl: self.ttl.unwrap_or(DEFAULT_TTL),
+                ttl: self.ttl.unwrap_or(default_ttl),
                 max_hold: None,
             },
             hold_at_least: None,

@@ -28,7 +28,8 @@ impl Entry {
     pub(super) fn text(&self, name: &str) -> Option<Arc<str>> {
         // This reverses the order of `escape`, or a literal `%20` would come back as a space.
         let text = self.get(name)?.replace("%20", " ").replace("%25", "%");
-        Some(text.into())
+        // We store no control characters, but another program may have.
+        Some(crate::util::text::escape(text).into())
     }
 }
 

@@ -55,14 +55,19 @@ pub(crate) struct Clock {
 
 impl Clock {
     pub(crate) fn now(&self) -> BootTime {
-        BootTime(read() + self.offset.load(Ordering::Relaxed))
+        BootTime(read().saturating_add(self.offset.load(Ordering::Relaxed)))
     }
 
     /// Simulates a system suspend of `duration`.
     #[cfg_attr(not(all(feature = "testing", unix)), allow(dead_code))]
     pub(crate) fn advance(&self, duration: Duration) {
-        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        self.offset.fetch_add(nanos, Ordering::Relaxed);
+        // Two years outlast every lease, and leave the clock room to keep running.
+        const LIMIT: Duration = Duration::from_secs(2 * 365 * 24 * 3600);
+        let nanos = duration.min(LIMIT).as_nanos() as u64;
+        self.offset
+            .update(Ordering::Relaxed, Ordering::Relaxed, |offset| {
+                offset.saturating_add(nanos)
+            });
     }
 }
 

@@ -10,4 +10,5 @@ pub(crate) mod random;
 pub(crate) mod seconds;
 pub(crate) mod signal;
 pub(crate) mod task;
+pub(crate) mod text;
 pub(crate) mod worker;

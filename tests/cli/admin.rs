@@ -325,3 +325,56 @@ fn install_docs_writes_completions_and_man_pages(cli: Cli) {
     }
     assert_contains_all(&read("man/man1/leasehold-once.1"), &[".SH SCHEDULES"]);
 }
+
+#[rstest]
+fn default_ttl_follows_a_lower_maximum(mut cli: Cli) {
+    cli.set("LEASEHOLD_URL", "");
+    cli.set("LEASEHOLD_REDLOCK", cli.server.url());
+    cli.set("LEASEHOLD_MAX_TTL", "5s");
+    for command in [
+        "end-quarantine --yes",
+        "doctor",
+        "list",
+        "unlock --force --yes job",
+        "run --lease 5s job -- true",
+        // With a TTL of 30 seconds, so little time left would stop the command.
+        "run job -- sleep 0.5",
+    ] {
+        cli.ok(command);
+    }
+    cli.fails("run --ttl 30 job -- true", 64, "exceeds the maximum TTL");
+}
+
+#[rstest]
+fn stored_label_and_server_error_are_escaped(cli: Cli) -> TestResult {
+    let _guard = cli.mutex().with_ttl(secs(600)).lock()?;
+    let holder: String = cli.server.query("HGET {job}:lh holder");
+    let holder = format!("label=\x1b[2J{} {holder}", "x".repeat(66_000));
+    redis::Cmd::hset("{job}:lh", "holder", holder).exec(&mut cli.server.connection())?;
+    let escaped = r"\u{1b}[2J";
+    let busy = cli.server.client().mutex("job");
+    let busy = on_other_thread(|| busy.try_lock().unwrap_err());
+    assert!(busy.to_string().contains(escaped));
+    assert!(cli.ok("list").contains(escaped));
+
+    let proxy = Proxy::to(&cli.server);
+    proxy.always(|_| true, reply_with("-ERR \x1b[2J"));
+    cli.fails(&format!("list --url {}", proxy.url()), 69, escaped);
+    let error = Client::open(proxy.url())?.ping().unwrap_err();
+    assert!(!format!("{error:?}").contains('\x1b'));
+    Ok(())
+}
+
+#[rstest]
+fn stored_date_after_the_year_9999_causes_no_panic(cli: Cli) -> TestResult {
+    cli.ok("once --every 1d job -- true");
+    let key = "{job}:lh:job:history";
+    let [owner, entry]: [String; 2] = cli.server.query(&format!("HGETALL {key}"));
+    let far = u64::MAX;
+    let entry = format!("token={far} ended={far} occurrence={far} next={far} {entry}");
+    redis::Cmd::hset(key, owner, entry).exec(&mut cli.server.connection())?;
+    for command in ["show job", "history job", "status job"] {
+        cli.run(command).stdout(contains("9999-12-31")).stderr("");
+    }
+    Ok(())
+}

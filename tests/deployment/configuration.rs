@@ -46,7 +46,7 @@ fn redlock() -> ClientBuilder {
 #[case(Client::builder().redlock(["127.0.0.1"]), "not a Redis URL")]
 #[case(redlock().min_replicas(1), "min_replicas")]
 #[case(redlock().ttl(secs(120)), "maximum TTL")]
-#[case(redlock().max_ttl(secs(1)), "maximum TTL")]
+#[case(redlock().max_ttl(secs(1)).ttl(secs(2)), "maximum TTL")]
 fn invalid_option_is_named(#[case] builder: ClientBuilder, #[case] message: &str) {
     assert_contains(assert_invalid(builder), message);
 }

@@ -236,3 +236,15 @@ fn one_function_checks_any_guard() -> TestResult {
     }
     Ok(())
 }
+
+#[test]
+fn endless_suspend_expires_the_lease_and_leaves_the_client_usable() -> TestResult {
+    let (_server, client) = setup();
+    for name in ["a", "b"] {
+        let guard = client.mutex(name).lock()?;
+        guard.check()?;
+        leasehold::testing::suspend(&client, Duration::MAX);
+        assert_lost(guard.check(), LossReason::Expired);
+    }
+    Ok(())
+}

@@ -344,6 +344,10 @@ impl Lease {
         &self.state.acquisition.holder
     }
 
+    pub(crate) fn ttl(&self) -> Duration {
+        self.state.policy().ttl()
+    }
+
     pub(crate) fn keys(&self) -> &Arc<Keys> {
         &self.state.request.keys
     }

@@ -238,6 +238,8 @@ pub(crate) struct CommonOptions {
     pub(crate) conflict_exit_code: u8,
 
     /// Lease TTL: how long the lock survives a crash of its holder [default: 30s]
+    ///
+    /// If --max-ttl is shorter than 30s, that is the default instead.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) ttl: Option<Duration>,
     /// Use a fixed lease that is never renewed
@@ -268,11 +270,6 @@ pub(crate) struct CommonOptions {
 }
 
 impl CommonOptions {
-    /// Returns the length of the lease, whether it is fixed or renewed.
-    pub(crate) fn lease_duration(&self) -> Duration {
-        self.lease.or(self.ttl).unwrap_or(Duration::from_secs(30))
-    }
-
     /// Returns the policy for a wait that starts now.
     pub(crate) fn wait_policy(&self) -> WaitPolicy {
         match self.wait {

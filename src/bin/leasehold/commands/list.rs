@@ -32,7 +32,7 @@ pub(super) fn list(connection: &ConnectionArgs, options: &List) -> Result<u8> {
 
 fn report_deadlock(locks: &[LockInfo], listed_at: SystemTime) {
     if let Some(message) = deadlock::describe(locks, listed_at) {
-        report_blocking(&escape(message));
+        report_blocking(&message);
     }
 }
 

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use leasehold::crossbeam_channel::{Sender, bounded};
 
+use super::text::escape;
+
 /// Further writes are dropped.
 const MAX_QUEUED: usize = 1024;
 /// How long to wait for the queue. A stream that works takes far less.
@@ -68,5 +70,5 @@ fn line(message: &str) -> String {
         anstream::ColorChoice::Never => anstyle::Style::new(),
         _ => anstyle::AnsiColor::Red.on_default().bold(),
     };
-    format!("{style}leasehold:{style:#} {message}\n")
+    format!("{style}leasehold:{style:#} {}\n", escape(message))
 }

@@ -1,21 +1,7 @@
 //! Output formats: escaped text, tables and JSON.
 
-use std::fmt;
-
+pub(crate) use leasehold::__private::escape;
 use serde::Serialize;
-
-/// Escapes control characters so that untrusted text cannot inject terminal sequences.
-pub(crate) fn escape(value: impl fmt::Display) -> String {
-    let mut escaped = String::new();
-    for c in value.to_string().chars() {
-        if c.is_control() {
-            escaped.extend(c.escape_default());
-        } else {
-            escaped.push(c);
-        }
-    }
-    escaped
-}
 
 /// Aligns `rows` in columns under bold headers.
 pub(crate) fn table<const N: usize>(
@@ -30,8 +16,9 @@ pub(crate) fn table<const N: usize>(
     let widths: Vec<usize> = (0..N).map(width).collect();
     let line = |cells: &[String; N]| {
         let padded = cells.iter().zip(&widths);
+        // A width above 65,535 would make `format!` panic.
         let padded: String = padded
-            .map(|(cell, width)| format!("{cell:<width$}  "))
+            .map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.chars().count() + 2))
             .collect();
         padded.trim_end().to_owned()
     };

@@ -14,14 +14,19 @@ pub(crate) fn rounded(d: Duration) -> String {
 
 /// Formats a time as RFC 3339 in UTC, in whole seconds.
 pub(crate) fn timestamp(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time).to_string()
+    humantime::format_rfc3339_seconds(clamp(time)).to_string()
 }
 
 /// Formats a scheduled time as RFC 3339 in UTC, with a fraction only if it has one.
 pub(crate) fn exact_timestamp(time: SystemTime) -> String {
-    humantime::format_rfc3339_millis(time)
+    humantime::format_rfc3339_millis(clamp(time))
         .to_string()
         .replace(".000Z", "Z")
+}
+
+/// Limits a stored time to the year 9999, which is the last that RFC 3339 can express.
+fn clamp(time: SystemTime) -> SystemTime {
+    time.min(SystemTime::UNIX_EPOCH + Duration::from_secs(253_402_300_799))
 }
 
 pub(super) fn time_and_age(since: SystemTime) -> String {

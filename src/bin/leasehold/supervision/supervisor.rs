@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use humantime::format_duration;
-use leasehold::__private::renewal_error;
+use leasehold::__private::{renewal_error, ttl};
 use leasehold::Lease;
 use leasehold::crossbeam_channel::{RecvTimeoutError, never, select};
 use signal_hook::consts::SIGKILL;
@@ -68,6 +68,7 @@ pub(crate) fn supervise(
     let mut supervisor = Supervisor {
         reaper,
         leases,
+        ttl: ttl(leases[0]).min(ttl(leases[1])),
         common,
         signals,
         deadline: policy.expiry,
@@ -81,6 +82,7 @@ pub(crate) fn supervise(
 struct Supervisor<'a> {
     reaper: Reaper,
     leases: [&'a Lease; 2],
+    ttl: Duration,
     common: &'a CommonOptions,
     signals: &'a Signals,
     /// When the reaper's outcome is due, unless the command may outlive the lease. Until the lease
@@ -152,7 +154,7 @@ impl Supervisor<'_> {
         loop {
             self.extend_deadline();
             // A renewal sends no notification, and must reach the reaper well before the deadline.
-            let mut timeout = CHECK_INTERVAL.min(self.common.lease_duration() / 10);
+            let mut timeout = CHECK_INTERVAL.min(self.ttl / 10);
             if let Some(deadline) = self.deadline {
                 match deadline.checked_sub(boot_time()) {
                     Some(remaining) => timeout = timeout.min(remaining),
@@ -177,7 +179,11 @@ impl Supervisor<'_> {
                     }
                     continue;
                 }
-                timeout = timeout.min(self.lease().remaining().saturating_sub(margin(self.common)));
+                timeout = timeout.min(
+                    self.lease()
+                        .remaining()
+                        .saturating_sub(margin(self.common, self.ttl)),
+                );
             }
             select! {
                 recv(events) -> event => return Ok(event?),
@@ -221,7 +227,9 @@ impl Supervisor<'_> {
     }
 
     fn is_expiring(&self) -> bool {
-        self.lease().check_for(margin(self.common)).is_err()
+        self.lease()
+            .check_for(margin(self.common, self.ttl))
+            .is_err()
     }
 
     /// Returns whether the reaper was ordered to stop the command.
@@ -317,11 +325,10 @@ fn expiry(leases: [&Lease; 2]) -> Duration {
 ///
 /// This is `--kill-after`, clamped between a tenth of the lease (at most 3 s) and a third of it. A
 /// healthy lease has two thirds remaining, so it never triggers termination.
-fn margin(common: &CommonOptions) -> Duration {
+fn margin(common: &CommonOptions, lease: Duration) -> Duration {
     if common.on_lost == OnLost::Ignore {
         return Duration::ZERO;
     }
-    let lease = common.lease_duration();
     let min = (lease / 10).min(Duration::from_secs(3));
     common.kill_after.clamp(min, lease / 3)
 }

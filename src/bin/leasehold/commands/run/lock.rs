@@ -15,6 +15,8 @@ use crate::locks::{Kind, split_names};
 
 /// How long `--any` pauses when every lock that it could get has readers.
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The library's default TTL, unless `--max-ttl` lowers it.
+const MAX_DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// The library's limit on [`LockOptions::max_hold`].
 const MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -291,8 +293,8 @@ fn pair(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<Guard> {
 /// process hangs, so it must not cut the grace period short. It adds one TTL for starting and
 /// killing the command, and 2% because the library deducts 1% for clock drift.
 fn limits(common: &CommonOptions) -> LockOptions {
-    let backstop =
-        |timeout: Duration| (timeout + common.kill_after) * 102 / 100 + common.lease_duration();
+    let ttl = common.ttl.unwrap_or(MAX_DEFAULT_TTL);
+    let backstop = |timeout: Duration| (timeout + common.kill_after) * 102 / 100 + ttl;
     match (common.lease, common.max_hold.map(backstop)) {
         (Some(lease), _) => LockOptions::new().fixed_lease(lease),
         (None, Some(max)) if max <= MAX_HOLD => LockOptions::new().max_hold(max),
