@@ -1,16 +1,16 @@
 //! The workers that this executable contains: leasehold and a bare `BLPOP` token.
 
+use std::cell::RefCell;
+
 use leasehold::{
     Client, MultiMutexGuard, MutexGuard, ReentrantMutexGuard, RwLockReadGuard, RwLockWriteGuard,
     SemaphorePermit,
 };
 use parking_lot::Mutex;
+use redis::{Commands, Connection};
 
 use crate::protocol::{self, Result};
-use crate::target::Target;
-
-/// Ends the URL of a server whose replica must acknowledge each lock.
-pub(crate) const REPLICATED: &str = "?replicated";
+use crate::target::{Target, stock_key};
 
 pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     if id == "blpop" {
@@ -18,15 +18,14 @@ pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     }
     // The results describe the default settings, so no scenario may tune any.
     let client = match urls {
-        [url] if url.ends_with(REPLICATED) => {
-            Client::builder().url(*url).min_replicas(1).build()?
-        }
         [url] => Client::open(url)?,
         _ => Client::builder().redlock(urls.iter().copied()).build()?,
     };
     if id.ends_with("-fair") {
         let lock = |name: &str| Ok(client.fair_mutex(name).lock()?);
         protocol::serve(ports, lock, |guard| Ok(guard.unlock()?))
+    } else if id.ends_with("-unfenced") {
+        serve_unfenced(ports, &client, urls[0])
     } else {
         protocol::serve(
             ports,
@@ -43,6 +42,7 @@ enum Guard {
     Write(RwLockWriteGuard),
     Set(MultiMutexGuard),
     Nested(Vec<ReentrantMutexGuard>),
+    Sale(MutexGuard, String),
 }
 
 impl Guard {
@@ -55,6 +55,7 @@ impl Guard {
             Target::Read(name) => Self::Read(client.rw_lock(name).read()?),
             Target::Write(name) => Self::Write(client.rw_lock(name).write()?),
             Target::Set(names) => Self::Set(client.multi_mutex(names).lock()?),
+            Target::Sale(item) => Self::Sale(client.mutex(&item).lock()?, stock_key(&item)),
             Target::Nested(name) => {
                 let mutex = client.reentrant_mutex(name);
                 Self::Nested(vec![mutex.lock()?, mutex.lock()?, mutex.lock()?])
@@ -69,6 +70,11 @@ impl Guard {
             Self::Read(guard) => guard.unlock()?,
             Self::Write(guard) => guard.unlock()?,
             Self::Set(guard) => guard.unlock()?,
+            Self::Sale(guard, key) => {
+                let (count,): (i64,) = guard.transaction(redis::pipe().get(&key))?;
+                guard.transaction::<()>(redis::pipe().set(&key, count - 1))?;
+                drop(guard);
+            }
             Self::Nested(guards) => {
                 for guard in guards.into_iter().rev() {
                     guard.unlock()?;
@@ -79,12 +85,34 @@ impl Guard {
     }
 }
 
-/// Passes one list element per permit around. An element has no owner and no expiry, so a crash
-/// loses it for good.
+/// Sells stock with a plain `GET` and `SET`, for which each thread has its own connection.
+fn serve_unfenced(ports: &str, client: &Client, url: &str) -> Result<()> {
+    thread_local! {
+        static CONNECTION: RefCell<Option<Connection>> = const { RefCell::new(None) };
+    }
+    let server = redis::Client::open(protocol::with_nodelay(url)?)?;
+    let lock = |target: &str| Guard::acquire(client, target);
+    protocol::serve(ports, lock, |guard| {
+        let Guard::Sale(guard, key) = guard else {
+            return guard.release();
+        };
+        let mut connection = match CONNECTION.take() {
+            Some(connection) => connection,
+            None => server.get_connection()?,
+        };
+        let count: i64 = connection.get(&key)?;
+        let () = connection.set(&key, count - 1)?;
+        CONNECTION.set(Some(connection));
+        drop(guard);
+        Ok(())
+    })
+}
+
+/// Passes a list element around. It has no owner and no expiry, so a crash loses it for good.
 fn serve_token(ports: &str, url: &str) -> Result<()> {
     const CREATE: &str = "
         if redis.call('SETNX', KEYS[2], 1) == 1 then
-            for _ = 1, tonumber(ARGV[1]) do redis.call('RPUSH', KEYS[1], 1) end
+            redis.call('RPUSH', KEYS[1], 1)
         end";
     let connection =
         Mutex::new(redis::Client::open(protocol::with_nodelay(url)?)?.get_connection()?);
@@ -92,9 +120,8 @@ fn serve_token(ports: &str, url: &str) -> Result<()> {
     let created = Mutex::new(String::new());
     let lock = |name: &str| {
         if *created.lock() != name {
-            let tokens = Target::parse(name)?.max_holders();
             let keys = [name.to_owned(), format!("{name}:created")];
-            execute(redis::cmd("EVAL").arg(CREATE).arg(2).arg(&keys).arg(tokens))?;
+            execute(redis::cmd("EVAL").arg(CREATE).arg(2).arg(&keys))?;
             *created.lock() = name.to_owned();
         }
         execute(redis::cmd("BLPOP").arg(name).arg(0))?;

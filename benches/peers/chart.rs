@@ -6,11 +6,11 @@ use plotters::coord::Shift;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-use crate::libraries::{CONFIGS, Config, Role};
+use crate::libraries::{self, CONFIGS, Config, Role};
+use crate::metric::Metric::{self, LongestWait, ServerCpuPerLock, Throughput};
 use crate::protocol::Result;
 use crate::results::Results;
-use crate::scenarios::Metric::{self, LongestWait, ServerCpuPerLock, Throughput};
-use crate::scenarios::Scenario::{self, Batch64, Contended};
+use crate::scenarios::{BATCH_64, CONTENDED, Scenario};
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
@@ -29,9 +29,9 @@ struct Row {
     batch: Option<&'static Config>,
 }
 
-/// The middle thread count. It releases each lock at once, because a hold would hide the
+/// This scenario releases each lock at once, because a hold would hide the
 /// differences between libraries.
-const BATCH: Scenario = Batch64;
+const BATCH: Scenario = BATCH_64;
 
 /// Each of these stands above two panels.
 const GROUPS: [&str; 2] = [
@@ -45,13 +45,13 @@ const PANELS: [Panel; 4] = [
     Panel {
         title: "Longest wait",
         subtitle: "ms, lower is better",
-        scenario: Contended,
+        scenario: CONTENDED,
         metric: LongestWait,
     },
     Panel {
         title: "Locks per second",
         subtitle: "higher is better",
-        scenario: Contended,
+        scenario: CONTENDED,
         metric: Throughput,
     },
     Panel {
@@ -101,7 +101,7 @@ pub(crate) fn render(results: &Results) -> Result<String> {
         for (index, row) in rows.iter().enumerate() {
             let y = row_center(index);
             let style = font(row.contended.role == Role::Leasehold);
-            root.draw_text(&row.label.replace('`', ""), &style, (0, y))?;
+            root.draw_text(row.label, &style, (0, y))?;
             root.draw_text(row.contended.toolchain.language(), &style, (LANGUAGE_X, y))?;
         }
         for (index, panel) in (0..).zip(&PANELS) {
@@ -135,13 +135,13 @@ pub(crate) fn render(results: &Results) -> Result<String> {
 /// another row if it at least halves the longest wait.
 fn select_rows(results: &Results) -> Vec<Row> {
     let longest_wait = |config: &Config| {
-        let median = results.median(config, Contended, LongestWait);
+        let median = results.median(config, CONTENDED, LongestWait);
         median.unwrap_or(f64::INFINITY)
     };
-    let contended = rank_peers(results, Contended);
+    let contended = rank_peers(results, CONTENDED);
     let batch = rank_peers(results, BATCH);
 
-    let mutex = Config::mutex();
+    let mutex = &libraries::LEASEHOLD;
     let mut rows = vec![Row {
         label: mutex.label,
         contended: mutex,
@@ -192,7 +192,7 @@ fn draw_panel(area: &Area, results: &Results, rows: &[Row], panel: &Panel) -> Re
     let mut bars = Vec::new();
     for (index, row) in rows.iter().enumerate() {
         let y = row_center(index);
-        let config = if panel.scenario == BATCH {
+        let config = if panel.scenario.id == BATCH.id {
             row.batch
         } else {
             Some(row.contended)
@@ -201,8 +201,7 @@ fn draw_panel(area: &Area, results: &Results, rows: &[Row], panel: &Panel) -> Re
             area.draw_text("not run", &font(false), (0, y))?;
             continue;
         };
-        let series = results.series(config.id, panel.scenario, panel.metric);
-        if let Some(spread) = series.spread() {
+        if let Some(spread) = results.spread(config, panel.scenario, panel.metric) {
             bars.push((y, config.role == Role::Leasehold, spread));
         } else if results.failures(config, panel.scenario) > 0 {
             area.draw_text("failed", &font(false), (0, y))?;

@@ -13,7 +13,6 @@ pub(crate) struct Meter {
 /// What released locks have left on all servers together.
 #[derive(Default)]
 pub(crate) struct Leftovers {
-    pub(crate) keys: f64,
     pub(crate) bytes: f64,
     /// The longest remaining TTL, in whole seconds.
     pub(crate) retention: f64,
@@ -74,12 +73,10 @@ impl Meter {
             let mut transaction = redis::pipe();
             transaction.atomic();
             transaction.cmd("INFO").arg("memory");
-            transaction.cmd("DEL").arg(&keys);
+            transaction.cmd("DEL").arg(&keys).ignore();
             transaction.cmd("INFO").arg("memory");
-            let (before, deleted, after): (_, u32, _) =
-                transaction.query(&mut client.get_connection()?)?;
+            let (before, after) = transaction.query(&mut client.get_connection()?)?;
             let freed = field(&before, "used_memory")? - field(&after, "used_memory")?;
-            leftovers.keys += f64::from(deleted);
             // A command's first call allocates statistics, which can outweigh a few keys.
             leftovers.bytes += freed.max(0.0);
         }

@@ -1,13 +1,9 @@
-//! The workloads for the primitives other than a plain mutex.
+//! The primitives, and what a worker acquires for each.
 
 use std::iter;
 
 use crate::target::Target;
 
-/// The number of threads that share a client and a semaphore.
-pub(crate) const POOL_THREADS: usize = 64;
-/// The number of permits for those threads.
-pub(crate) const POOL_PERMITS: u32 = 8;
 /// The number of mutexes from which a set picks its two members.
 const ACCOUNTS: usize = 8;
 /// The number of acquisitions after which a worker's random choices repeat.
@@ -15,6 +11,7 @@ const PERIOD: usize = 100;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Primitive {
+    Mutex,
     Semaphore { permits: u32 },
     RwLock { percent_writes: usize },
     MultiMutex,
@@ -25,6 +22,7 @@ impl Primitive {
     /// Returns the targets that one worker cycles through.
     pub(crate) fn targets(self, name: &str) -> Vec<Target> {
         match self {
+            Self::Mutex => vec![Target::Mutex(name.into())],
             Self::Semaphore { permits } => vec![Target::Permit(name.into(), permits)],
             Self::RwLock { percent_writes } => {
                 let mut targets = vec![Target::Read(name.into()); PERIOD];

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use leasehold::testing::Server;
 
+use crate::options::select;
 use crate::protocol::Result;
 use crate::toolchain::Toolchain;
 use crate::worker::Launcher;
@@ -31,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// An empty prefix matches all of them.
 pub(crate) fn check(prefixes: &str) -> Result<()> {
     let mut ids = LIBRARIES.map(|(_, id)| id).to_vec();
-    crate::select(&mut ids, &format!("leasehold,{prefixes}"))?;
+    select(&mut ids, &format!("leasehold,{prefixes}"))?;
     let server = Server::start()?;
     let mut launcher = Launcher::new(TIMEOUT);
     let mut workers = Vec::new();

@@ -49,11 +49,11 @@ pub(crate) struct Traffic {
 
 impl Link {
     /// Connects through `relay`, or directly over loopback if there is none. The relay multiplies
-    /// its delay by the `distance` of each server's index.
+    /// its delay by `distance`.
     pub(crate) fn new(
         relay: Option<&Arc<Relay>>,
         servers: &[Server],
-        distance: impl Fn(usize) -> u32,
+        distance: u32,
     ) -> Result<Self> {
         let Some(relay) = relay else {
             return Ok(Self {
@@ -62,8 +62,7 @@ impl Link {
             });
         };
         let (mut urls, counters) = (Vec::new(), Arc::<Counters>::default());
-        for (index, server) in servers.iter().enumerate() {
-            let distance = distance(index);
+        for server in servers {
             let listener = TcpListener::bind("127.0.0.1:0")?;
             urls.push(format!("redis://{}/", listener.local_addr()?));
             let (relay, counters, port) = (relay.clone(), counters.clone(), server.port());

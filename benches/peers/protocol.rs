@@ -1,7 +1,9 @@
 //! The worker side of the line protocol, shared by the workers that are written in Rust.
 //!
 //! A worker receives the arguments `PORT LIBRARY URL...`, creates one client, connects to the
-//! harness on `PORT`, and serves commands until the connection closes. Several URLs select Redlock.
+//! harness on `PORT`, and serves commands until the connection closes. Several URLs select Redlock,
+//! if the worker supports it.
+//!
 //! All workers except the JavaScript one also accept a comma-separated list of ports, and serve each
 //! on its own thread or goroutine with the same client.
 //!

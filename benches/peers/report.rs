@@ -4,63 +4,26 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::{fs, thread};
 
-use crate::conclusions::{self, FAMILY};
-use crate::libraries::{CONFIGS, Config, Role};
+use crate::libraries::{CONFIGS, Config, LEASEHOLD, UNFENCED};
+use crate::metric::Metric::{self, *};
 use crate::protocol::Result;
-use crate::results::{Results, Spread, quantile};
-use crate::scenarios::Metric::{self, *};
-use crate::scenarios::Scenario::{self, *};
+use crate::results::{Results, quantile};
+use crate::scenarios::*;
 
-#[derive(Clone, Copy)]
-enum Column {
-    Value(Metric),
-    /// The ratio to the bare `BLPOP` token.
-    VsLimit(Metric),
-    /// The ratio to the peer configuration with the best median.
-    VsBestPeer(Metric),
-    /// The ratio to the same configuration on three healthy nodes.
-    VsHealthy(Metric),
-}
+/// The rows of the opening table.
+const HEADLINES: [(Scenario, Metric); 6] = [
+    (CONTENDED, LongestWait),
+    (CONTENDED, Throughput),
+    (STOCK_ONE, Throughput),
+    (STOCK_MANY, Throughput),
+    (NEW_NAMES, Throughput),
+    (BATCH_64, Throughput),
+];
+/// The measurements that can count as a loss, most important first.
+const LOSS_METRICS: [Metric; 5] = [Throughput, LongestWait, Latency, ServerCpuPerLock, Commands];
 
-use Column::*;
-
-/// One table of medians.
-struct Summary {
-    title: &'static str,
-    introduction: &'static str,
-    /// The scenario that selects each peer's configuration.
-    ranked_by: Scenario,
-    columns: &'static [(&'static str, Scenario, Metric)],
-}
-
-const CONTENDED: Summary = Summary {
-    title: "## One contended mutex",
-    introduction: "Eight clients compete for one lock, and hold it for 1 ms. Bare `BLPOP` is not a usable lock, but shows\n\
-        the limit for any handoff that goes through the server. Each peer has its fastest configuration.",
-    ranked_by: Contended,
-    columns: &[
-        ("Locks/s", Contended, Throughput),
-        ("Longest wait (ms)", Contended, LongestWait),
-        ("Server CPU per lock (µs)", Contended, ServerCpuPerLock),
-    ],
-};
-
-const THREAD_POOL: Summary = Summary {
-    title: "## A thread pool",
-    introduction: "Threads that share one client lock a new name each time, with twice the delay. Each library has its\n\
-        default connection pool.",
-    ranked_by: Batch64,
-    columns: &[
-        ("8 threads: locks/s", Batch8, Throughput),
-        ("64 threads: locks/s", Batch64, Throughput),
-        ("256 threads: locks/s", Batch256, Throughput),
-        (
-            "64 threads, 200 ms holds: locks/s",
-            BatchWatchdog,
-            Throughput,
-        ),
-    ],
-};
+/// A label, and the cells that follow it.
+type Row = (String, Vec<Option<String>>);
 
 pub(crate) fn machine(url: &str) -> Result<String> {
     let info: redis::InfoDict = redis::cmd("INFO").query(&mut redis::Client::open(url)?)?;
@@ -85,34 +48,33 @@ pub(crate) fn machine(url: &str) -> Result<String> {
 /// Renders the short report. `details_link` is the location of [`render_details`]'s output.
 pub(crate) fn render(results: &Results, details_link: &str) -> String {
     let mut out = format!(
-        "# Benchmark results\n\n\
-        This run compares leasehold with other lock libraries, its peers, over\n{}.\n\n{}\n\
-        Values are medians of the rounds. The [details]({details_link}) have every scenario and\n\
-        configuration, with ranges, and the [method](method.md) explains them.\n",
-        results.network(),
-        conclusions::render(results),
+        "# Benchmark results\n\n{}\n\
+        A peer is another lock library. Values are medians of the rounds, and a ratio divides\n\
+        leasehold's by the peer's. If the ranges of their rounds overlap, the result is a tie.\n\
+        The [details]({details_link}) have every scenario, and the [method](method.md) explains them.\n",
+        best_peers(results, &HEADLINES)
     );
     if results.records.iter().any(|record| record.error.is_some()) {
         out += "A † means that a round or a warm-up failed. The details list the errors.\n";
     }
-    out += &summary(results, &CONTENDED);
+    out += &section(
+        "## Selling stock",
+        "A sale locks an item, reads its count and writes it back. leasehold fences the read and the\n\
+        write, so that a stale holder cannot change the count. Redisson's sales are unfenced.",
+        stock(results),
+    );
+    let others = [SEMAPHORE, RWLOCK, MULTI_MUTEX, REENTRANT].map(|scenario| (scenario, Throughput));
     out += &section(
         "## The other primitives",
-        "Eight clients compete with 1 ms holds and twice the delay.",
-        family(results),
+        "Redisson is the only peer that has these.",
+        best_peers(results, &others),
     );
-    out += &summary(results, &THREAD_POOL);
     // The README links to this title.
     out += &section(
         "## Where leasehold is slower",
-        "Each scenario appears at most once, for the first of these in which a peer is more than 5% better:\n\
-        throughput, longest wait, latency and server CPU.",
+        "Each scenario appears at most once, for the first of these in which a peer wins: throughput,\n\
+        longest wait, latency and load on the server.",
         losses(results),
-    );
-    out += &section(
-        "## Compared with the baseline",
-        "Each ratio divides this version's result by the baseline's in the same round.",
-        baseline(results),
     );
     out + &section("## Setup", &command(results), setup(results))
 }
@@ -122,18 +84,23 @@ pub(crate) fn render_details(results: &Results) -> String {
     let mut out = String::from(
         "# Benchmark details\n\n\
         Each cell shows the median of the rounds and their range, unless they agree.\n\
-        Ratios are computed within each round, before rounding.\n\
-        The best peer is the configuration with the best median for that measurement.\n\
-        \"× limit\" divides by bare `BLPOP`, and \"× healthy\" by the same library on three healthy nodes.\n",
+        A ratio divides leasehold's median by that row's, in the column to its left.\n\
+        If their ranges overlap, the result is a tie.\n",
     );
-    for scenario in Scenario::ALL {
-        let title = format!("## `{}`", scenario.id());
-        out += &section(&title, description(scenario), details(results, scenario));
+    for &scenario in SCENARIOS {
+        let title = format!("## `{}`", scenario.id);
+        let delay = results.delay * scenario.distance;
+        let introduction = format!(
+            "{}. Added delay: {} ms.",
+            scenario.description,
+            delay.as_secs_f64() * 1e3
+        );
+        out += &section(&title, &introduction, details(results, scenario));
     }
     let mut failures = BTreeSet::new();
     for record in &results.records {
         if let Some(error) = &record.error {
-            let scenario = record.scenario.id();
+            let scenario = &record.scenario;
             failures.insert(format!("- {}, {scenario}: {error}\n", record.config));
         }
     }
@@ -159,193 +126,122 @@ fn setup(results: &Results) -> String {
     out
 }
 
-fn description(scenario: Scenario) -> &'static str {
-    match scenario {
-        Uncontended => "One client acquires and releases a lock.",
-        NewNames => "Eight clients, a new name for every lock, no hold.",
-        Handoff => "From the start of a release until the only waiter holds the lock.",
-        Contended => "Eight clients, 1 ms holds.",
-        LongHold => "Eight clients, 20 ms holds. To save time, each peer runs one configuration.",
-        Threads => {
-            "Eight threads that share one client, 1 ms holds. Only rslock and Redisson are compared."
+/// Returns the metrics that are meaningful for a scenario.
+///
+/// Under contention, a lock that starves some clients has the best median latency. Without
+/// contention, the longest wait is only noise.
+fn metrics(scenario: Scenario) -> Vec<Metric> {
+    let mut metrics = match scenario.workload {
+        Workload::Idle => return vec![Commands, ServerCpu],
+        Workload::Contended(_) | Workload::Stock { items: 1 } => {
+            vec![Throughput, LongestWait, Fairness]
         }
-        Saturated => "Eight clients, no hold.",
-        Idle => "One client holds a lock and seven wait. One round.",
-        Semaphore1 => "Eight clients share one permit, with 1 ms holds and twice the delay.",
-        Semaphore3 => "The same with three permits.",
-        RwLockMixed => "The same with a `RwLock` and 10% writes.",
-        RwLockWriters => "The same with only writes.",
-        MultiMutex => "The same with a random two of eight mutexes. Each pair counts as one lock.",
-        Reentrant => "The same with three nested calls, which count as one lock.",
-        PermitsUncontended => "One client acquires and releases a permit, with twice the delay.",
-        PermitsThreads => "64 threads share one client and eight permits, with 1 ms holds.",
-        PermitsMutex => "Eight more threads of that client share a mutex. Only they are measured.",
-        Batch8 => {
-            "Eight threads that share one client lock new names, with no hold and twice the delay."
-        }
-        Batch64 => "The same with 64 threads.",
-        Batch256 => "The same with 256 threads.",
-        BatchHold => "The same with 64 threads and 10 ms holds.",
-        BatchWatchdog => "The same with 64 threads and 200 ms holds, which start the watchdog.",
-        BatchFar => "The same with 32 threads, no hold and twenty times the delay.",
-        BatchReplicated => "`batch-64` with `min_replicas(1)`. Only leasehold runs this.",
-        RedlockUncontended => "One client acquires and releases a lock on three nodes.",
-        RedlockNewNames => "Eight clients, a new name for every lock, no hold, three nodes.",
-        RedlockContended => "Eight clients, 1 ms holds, three nodes.",
-        RedlockKilled => {
-            "One of the three nodes is killed, a different one in each round. Only two peers run this."
-        }
-        RedlockFrozen => "One of the three nodes is frozen, a different one in each round.",
-        RedlockDistant => {
-            "One of the three nodes has ten times the delay, a different one in each round."
-        }
-        RedlockThreads => {
-            "Sixteen threads that share one client lock distinct names on three nodes."
-        }
-        RedlockFar4 => {
-            "Four threads that share one client lock new names, with twenty times the delay to every node."
-        }
-        RedlockFar16 => "The same with 16 threads.",
-        RedlockFar64 => "`batch-far` with 64 threads and three nodes.",
+        Workload::Uncontended(_) | Workload::Stock { .. } => vec![Throughput, Latency],
+        // The holds determine the throughput.
+        Workload::NewNames if !scenario.hold.is_zero() => vec![Latency],
+        Workload::NewNames => vec![Throughput, Latency],
+    };
+    metrics.extend([ServerCpuPerLock, RequestsPerLock, CommandsPerLock]);
+    match scenario.workers {
+        Workers::Clients(_) => metrics.extend([BytesLeftPerLock, Retention]),
+        Workers::Threads(_) => metrics.push(Connections),
+    }
+    metrics
+}
+
+fn title(scenario: Scenario, metric: Metric) -> &'static str {
+    match (scenario.workload, metric) {
+        (Workload::Stock { .. }, Throughput) => "Sales/s",
+        _ => metric.title(),
     }
 }
 
-fn columns(scenario: Scenario) -> &'static [Column] {
-    match scenario {
-        Uncontended | PermitsUncontended | RedlockUncontended => &[
-            Value(Latency),
-            VsBestPeer(Latency),
-            Value(TailLatency),
-            Value(RequestsPerLock),
-        ],
-        NewNames | RedlockNewNames => &[
-            Value(Throughput),
-            VsBestPeer(Throughput),
-            Value(Latency),
-            Value(ServerCpuPerLock),
-            VsBestPeer(ServerCpuPerLock),
-            Value(BytesLeftPerLock),
-            Value(KeysLeftPerLock),
-            Value(Retention),
-        ],
-        Handoff => &[
-            Value(Latency),
-            VsLimit(Latency),
-            VsBestPeer(Latency),
-            Value(TailLatency),
-        ],
-        Contended | LongHold | Threads | Saturated | RedlockContended => &[
-            Value(Throughput),
-            VsBestPeer(Throughput),
-            Value(LongestWait),
-            VsBestPeer(LongestWait),
-            Value(Fairness),
-            Value(ServerCpuPerLock),
-            Value(RequestsPerLock),
-            Value(CommandsPerLock),
-            Value(HandoffLatency),
-            VsLimit(HandoffLatency),
-        ],
-        Semaphore1 | Semaphore3 | RwLockMixed | RwLockWriters | MultiMutex | Reentrant
-        | PermitsThreads | PermitsMutex => &[
-            Value(Throughput),
-            VsLimit(Throughput),
-            VsBestPeer(Throughput),
-            Value(LongestWait),
-            Value(Fairness),
-            Value(ServerCpuPerLock),
-            Value(RequestsPerLock),
-        ],
-        RedlockKilled | RedlockFrozen | RedlockDistant => &[
-            Value(Throughput),
-            VsHealthy(Throughput),
-            Value(Fairness),
-            Value(LongestWait),
-            Value(HandoffLatency),
-        ],
-        Batch8 | Batch64 | Batch256 | BatchHold | BatchWatchdog | BatchFar | BatchReplicated
-        | RedlockFar4 | RedlockFar16 | RedlockFar64 => &[
-            Value(Throughput),
-            VsBestPeer(Throughput),
-            Value(Latency),
-            Value(Connections),
-            Value(ServerCpuPerLock),
-            Value(RequestsPerLock),
-            Value(CommandsPerLock),
-        ],
-        RedlockThreads => &[
-            Value(Throughput),
-            VsBestPeer(Throughput),
-            Value(Latency),
-            Value(RequestsPerLock),
-            Value(CommandsPerLock),
-        ],
-        Idle => &[Value(Requests), Value(Commands), Value(ServerCpu)],
-    }
-}
-
-fn title(metric: Metric) -> &'static str {
-    match metric {
-        Latency => "Latency p50 (ms)",
-        TailLatency => "Latency p90 (ms)",
-        Throughput => "Locks/s",
-        Fairness => "Fairness",
-        LongestWait => "Longest wait (ms)",
-        HandoffLatency => "Handoff (ms)",
-        RequestsPerLock => "Requests per lock",
-        CommandsPerLock => "Commands per lock",
-        Connections => "Connections",
-        ServerCpuPerLock => "Server CPU per lock (µs)",
-        BytesLeftPerLock => "Bytes left per lock",
-        KeysLeftPerLock => "Keys left per lock",
-        Retention => "Left for (s)",
-        Requests => "Requests/s",
-        Commands => "Commands/s",
-        ServerCpu => "Server CPU (%)",
-    }
-}
-
-fn summary(results: &Results, summary: &Summary) -> String {
-    let configs = CONFIGS
-        .iter()
-        .filter(|config| !is_outdone(results, config, summary.ranked_by));
-    let rows = configs.map(|config| {
-        let columns = summary.columns.iter();
-        let cells = columns.map(|&(_, scenario, metric)| median(results, config, scenario, metric));
-        (config.label.to_owned(), cells.collect())
+fn best_peers(results: &Results, measurements: &[(Scenario, Metric)]) -> String {
+    let rows = measurements.iter().filter_map(|&(scenario, metric)| {
+        let &(peer, _) = results.peers(scenario, metric).first()?;
+        Some((scenario, metric, peer))
     });
-    let titles: Vec<_> = summary.columns.iter().map(|&(title, ..)| title).collect();
-    let body = table("Library", &titles, rows.collect());
-    section(summary.title, summary.introduction, body)
+    comparisons(results, rows)
 }
 
-/// Returns whether the same library has a faster configuration. As in the chart, a slower one still
-/// deserves a row if it at least halves the longest wait.
-fn is_outdone(results: &Results, config: &Config, scenario: Scenario) -> bool {
-    let rate = |config| results.median(config, scenario, Throughput);
-    let wait = |config| results.median(config, scenario, LongestWait).unwrap_or(0.0);
-    CONFIGS
-        .iter()
-        .filter(|other| other.library() == config.library())
-        .any(|other| rate(other) > rate(config) && wait(config) >= wait(other) / 2.0)
-}
-
-fn family(results: &Results) -> String {
-    const COLUMNS: [(&str, &str, Metric); 5] = [
-        ("leasehold: locks/s", "leasehold", Throughput),
-        ("Redisson", "redisson", Throughput),
-        ("Bare `BLPOP`", "blpop", Throughput),
-        ("leasehold: longest wait (ms)", "leasehold", LongestWait),
-        ("Redisson", "redisson", LongestWait),
-    ];
-    let rows = FAMILY.map(|(scenario, label)| {
-        let cells = COLUMNS.map(|(_, id, metric)| {
-            let config = CONFIGS.iter().find(|config| config.id == id)?;
-            median(results, config, scenario, metric)
-        });
-        (label.to_owned(), cells.into())
+fn losses(results: &Results) -> String {
+    let rows = SCENARIOS.iter().filter_map(|&scenario| {
+        LOSS_METRICS
+            .into_iter()
+            .filter(|metric| metrics(scenario).contains(metric))
+            .find_map(|metric| Some((scenario, metric, winner(results, scenario, metric)?)))
     });
-    table("Primitive", &COLUMNS.map(|(title, ..)| title), rows.into())
+    comparisons(results, rows)
+}
+
+/// Returns the best of the peers that beat leasehold.
+fn winner(results: &Results, scenario: Scenario, metric: Metric) -> Option<&'static Config> {
+    let ours = results.spread(&LEASEHOLD, scenario, metric)?;
+    let mut peers = results.peers(scenario, metric).into_iter();
+    let (peer, _) = peers.find(|(_, theirs)| theirs.beats(ours, metric))?;
+    Some(peer)
+}
+
+fn comparisons(
+    results: &Results,
+    rows: impl Iterator<Item = (Scenario, Metric, &'static Config)>,
+) -> String {
+    let rows = rows.map(|(scenario, metric, peer)| {
+        let theirs = median(results, peer, scenario, metric);
+        let cells = vec![
+            Some(title(scenario, metric).into()),
+            median(results, &LEASEHOLD, scenario, metric),
+            theirs.map(|value| format!("{value} ({})", peer.label)),
+            ratio(results, peer, scenario, metric),
+        ];
+        (scenario.description.into(), cells)
+    });
+    let titles = ["Measurement", "leasehold", "Best peer", "Ratio"];
+    table("Scenario", &titles, rows.collect())
+}
+
+fn stock(results: &Results) -> String {
+    let rows = [STOCK_ONE, STOCK_MANY].map(|scenario| {
+        let peer = results.peers(scenario, Throughput).first().copied();
+        let cells = vec![
+            median(results, &LEASEHOLD, scenario, Throughput),
+            median(results, &UNFENCED, scenario, Throughput),
+            ratio(results, &UNFENCED, scenario, Throughput),
+            peer.and_then(|(peer, _)| median(results, peer, scenario, Throughput)),
+        ];
+        (scenario.description.into(), cells)
+    });
+    let titles = ["Fenced", "Unfenced", "Fenced ÷ unfenced", "Redisson"];
+    table("Sales/s", &titles, rows.into())
+}
+
+fn details(results: &Results, scenario: Scenario) -> String {
+    let metrics = metrics(scenario);
+    let rows = CONFIGS.iter().map(|config| {
+        let cell = |&metric| {
+            let spread = results.spread(config, scenario, metric)?;
+            match metric {
+                Connections => Some(format!("{:.0}", spread.median)),
+                _ => Some(spread.to_string()),
+            }
+        };
+        let mut cells: Vec<_> = metrics.iter().map(cell).collect();
+        cells.insert(1, ratio(results, config, scenario, metrics[0]));
+        let label = config.label.to_owned() + failure_mark(results, config, scenario);
+        (label, cells)
+    });
+    let mut titles: Vec<_> = metrics.iter().map(|&m| title(scenario, m)).collect();
+    titles.insert(1, "Ratio");
+    table("Library", &titles, rows.collect())
+}
+
+/// Compares leasehold with another configuration.
+fn ratio(results: &Results, other: &Config, scenario: Scenario, metric: Metric) -> Option<String> {
+    if other.id == LEASEHOLD.id {
+        return None;
+    }
+    let ours = results.spread(&LEASEHOLD, scenario, metric)?;
+    Some(ours.ratio_to(results.spread(other, scenario, metric)?))
 }
 
 fn median(
@@ -355,104 +251,11 @@ fn median(
     metric: Metric,
 ) -> Option<String> {
     let mark = failure_mark(results, config, scenario);
-    match results.series(config.id, scenario, metric).spread() {
+    match results.spread(config, scenario, metric) {
         Some(spread) => Some(spread.round(spread.median) + mark),
         None if mark.is_empty() => None,
         None => Some(format!("failed{mark}")),
     }
-}
-
-/// Formats a count, which is exact and so needs no rounding to significant digits.
-fn whole(count: f64) -> String {
-    format!("{count:.0}")
-}
-
-fn losses(results: &Results) -> String {
-    let mut rows = Vec::new();
-    let mut cpu_only = Vec::new();
-    for scenario in Scenario::ALL {
-        let Some(loss) = conclusions::loss(results, scenario) else {
-            continue;
-        };
-        let name = format!("`{}`", scenario.id());
-        if matches!(loss.metric, ServerCpuPerLock | ServerCpu) {
-            cpu_only.push(name);
-            continue;
-        }
-        let cells = vec![
-            Some(title(loss.metric).into()),
-            median(results, Config::mutex(), scenario, loss.metric),
-            median(results, loss.peer, scenario, loss.metric),
-            Some(loss.peer.label.into()),
-        ];
-        rows.push((name, cells));
-    }
-    let mut out = table(
-        "Scenario",
-        &["Measurement", "leasehold", "Best peer", "Peer"],
-        rows,
-    );
-    if !cpu_only.is_empty() {
-        let names = cpu_only.join(", ");
-        if !out.is_empty() {
-            out.push('\n');
-        }
-        out += &format!("leasehold keeps up, but uses more server CPU, in {names}.\n");
-    }
-    out
-}
-
-fn details(results: &Results, scenario: Scenario) -> String {
-    let columns = columns(scenario);
-    let rows = CONFIGS.iter().map(|config| {
-        let cells = columns.iter().map(|&c| cell(results, config, scenario, c));
-        let label = config.label_in(scenario).to_owned() + failure_mark(results, config, scenario);
-        (label, cells.collect())
-    });
-    let titles = columns.iter().map(|column| match column {
-        Value(metric) => title(*metric),
-        VsLimit(_) => "× limit",
-        VsBestPeer(_) => "× best peer",
-        VsHealthy(_) => "× healthy",
-    });
-    table("Library", &titles.collect::<Vec<_>>(), rows.collect())
-}
-
-fn cell(results: &Results, config: &Config, scenario: Scenario, column: Column) -> Option<String> {
-    let series = |config: &Config, metric| results.series(config.id, scenario, metric);
-    let (metric, reference) = match column {
-        Value(Fairness) => return series(config, Fairness).spread().map(Spread::ratio),
-        Value(Connections) => return Some(series(config, Connections).spread()?.format(whole)),
-        Value(metric) => return Some(series(config, metric).spread()?.to_string()),
-        VsLimit(metric) => {
-            let limit = CONFIGS.iter().find(|c| c.role == Role::Limit)?;
-            (metric, series(limit, metric))
-        }
-        VsBestPeer(metric) => (metric, series(results.best_peer(scenario, metric)?, metric)),
-        VsHealthy(metric) => (metric, results.series(config.id, RedlockContended, metric)),
-    };
-    let ratios = series(config, metric).relative_to(&reference);
-    ratios.spread().map(Spread::ratio)
-}
-
-fn baseline(results: &Results) -> String {
-    const METRICS: [Metric; 4] = [Latency, Throughput, LongestWait, HandoffLatency];
-    let mut rows = Vec::new();
-    for scenario in Scenario::ALL {
-        for config in CONFIGS {
-            let Role::Baseline(current) = config.role else {
-                continue;
-            };
-            let cells = METRICS.map(|metric| {
-                let before = results.series(config.id, scenario, metric);
-                let after = results.series(current, scenario, metric);
-                after.relative_to(&before).spread().map(Spread::ratio)
-            });
-            rows.push((format!("`{}`, {current}", scenario.id()), cells.into()));
-        }
-    }
-    let titles = ["× latency", "× throughput", "× longest wait", "× handoff"];
-    table("Scenario", &titles, rows)
 }
 
 fn failure_mark(results: &Results, config: &Config, scenario: Scenario) -> &'static str {
@@ -472,7 +275,7 @@ fn section(title: &str, introduction: &str, body: String) -> String {
 }
 
 /// Omits the rows and columns that have no values.
-fn table(corner: &str, titles: &[&str], mut rows: Vec<(String, Vec<Option<String>>)>) -> String {
+fn table(corner: &str, titles: &[&str], mut rows: Vec<Row>) -> String {
     rows.retain(|(_, cells)| cells.iter().any(Option::is_some));
     if rows.is_empty() {
         return String::new();

@@ -1,13 +1,13 @@
 //! The raw results of a run, and their statistics.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::libraries::{CONFIGS, Config};
-use crate::scenarios::{Measurement, Metric, Scenario};
+use crate::metric::{Measurement, Metric};
+use crate::scenarios::Scenario;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Results {
@@ -26,15 +26,12 @@ pub(crate) struct Results {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) config: String,
-    pub(crate) scenario: Scenario,
+    pub(crate) scenario: String,
     /// `None` for a warm-up, which is recorded only if it fails.
     pub(crate) round: Option<usize>,
     pub(crate) values: Measurement,
     pub(crate) error: Option<String>,
 }
-
-/// The values of one metric, by round.
-pub(crate) struct Series(BTreeMap<usize, f64>);
 
 impl Results {
     /// Describes the path between the clients and the servers.
@@ -53,26 +50,30 @@ impl Results {
         scenario: Scenario,
         metric: Metric,
     ) -> Option<f64> {
-        Some(self.series(config.id, scenario, metric).spread()?.median)
+        Some(self.spread(config, scenario, metric)?.median)
     }
 
-    /// Returns the peer configuration with the best median.
-    pub(crate) fn best_peer(&self, scenario: Scenario, metric: Metric) -> Option<&'static Config> {
-        let medians = CONFIGS
+    /// Returns the peer configurations that have a result, best median first.
+    pub(crate) fn peers(
+        &self,
+        scenario: Scenario,
+        metric: Metric,
+    ) -> Vec<(&'static Config, Spread)> {
+        let mut peers: Vec<_> = CONFIGS
             .iter()
             .filter(|config| config.is_peer())
-            .filter_map(|c| Some((c, self.median(c, scenario, metric)?)));
-        let (best, _) = if metric.higher_is_better() {
-            medians.max_by(|a, b| a.1.total_cmp(&b.1))?
-        } else {
-            medians.min_by(|a, b| a.1.total_cmp(&b.1))?
-        };
-        Some(best)
+            .filter_map(|config| Some((config, self.spread(config, scenario, metric)?)))
+            .collect();
+        peers.sort_by(|(_, a), (_, b)| a.median.total_cmp(&b.median));
+        if metric.higher_is_better() {
+            peers.reverse();
+        }
+        peers
     }
 
     pub(crate) fn records(&self, id: &str, scenario: Scenario) -> impl Iterator<Item = &Record> {
         let records = self.records.iter();
-        records.filter(move |record| record.config == id && record.scenario == scenario)
+        records.filter(move |record| record.config == id && record.scenario == scenario.id)
     }
 
     pub(crate) fn failures(&self, config: &Config, scenario: Scenario) -> usize {
@@ -80,25 +81,17 @@ impl Results {
         records.filter(|record| record.error.is_some()).count()
     }
 
-    pub(crate) fn series(&self, id: &str, scenario: Scenario, metric: Metric) -> Series {
-        let records = self.records(id, scenario);
-        let values = records.filter_map(|r| Some((r.round?, *r.values.get(&metric)?)));
-        Series(values.collect())
-    }
-}
-
-impl Series {
-    /// Divides by the value of `other` in the same round, which cancels the machine's drift.
-    pub(crate) fn relative_to(&self, other: &Self) -> Self {
-        let ratios = self.0.iter().filter_map(|(&round, value)| {
-            let divisor = other.0.get(&round).filter(|&&divisor| divisor > 0.0)?;
-            Some((round, value / divisor))
-        });
-        Self(ratios.collect())
-    }
-
-    pub(crate) fn spread(&self) -> Option<Spread> {
-        let values: Vec<_> = self.0.values().copied().collect();
+    pub(crate) fn spread(
+        &self,
+        config: &Config,
+        scenario: Scenario,
+        metric: Metric,
+    ) -> Option<Spread> {
+        let values: Vec<_> = self
+            .records(config.id, scenario)
+            .filter(|record| record.round.is_some())
+            .filter_map(|record| record.values.get(&metric).copied())
+            .collect();
         if values.is_empty() {
             return None;
         }
@@ -139,25 +132,40 @@ impl Spread {
         }
     }
 
-    /// Formats a ratio, which always has two decimals.
-    pub(crate) fn ratio(self) -> String {
-        self.format(|value| format!("{value:.2}"))
+    fn overlaps(self, other: Self) -> bool {
+        self.min <= other.max && other.min <= self.max
     }
 
-    /// Formats the median, and the range unless its ends look the same.
-    pub(crate) fn format(self, number: impl Fn(f64) -> String) -> String {
-        let [median, min, max] = [self.median, self.min, self.max].map(number);
-        if min == max {
-            median
+    /// Returns whether every round is better than every round of `other`.
+    pub(crate) fn beats(self, other: Self, metric: Metric) -> bool {
+        if metric.higher_is_better() {
+            self.min > other.max
         } else {
-            format!("{median} ({min}–{max})")
+            self.max < other.min
+        }
+    }
+
+    /// Formats the ratio of the medians. Every ratio in the reports comes from here.
+    pub(crate) fn ratio_to(self, other: Self) -> String {
+        if self.overlaps(other) {
+            "tie".into()
+        } else if other.median == 0.0 {
+            "–".into()
+        } else {
+            format!("{:.1}×", self.median / other.median)
         }
     }
 }
 
+/// Shows the median, and the range unless its ends look the same.
 impl fmt::Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.format(|value| self.round(value)))
+        let [median, min, max] = [self.median, self.min, self.max].map(|value| self.round(value));
+        if min == max {
+            f.write_str(&median)
+        } else {
+            write!(f, "{median} ({min}–{max})")
+        }
     }
 }
 

@@ -16,6 +16,12 @@ pub(crate) enum Target {
     Set(Vec<String>),
     /// A reentrant mutex, locked three times.
     Nested(String),
+    /// An item's mutex. The worker decrements the item's [`stock_key`] as part of the release.
+    Sale(String),
+}
+
+pub(crate) fn stock_key(item: &str) -> String {
+    format!("stock:{item}")
 }
 
 impl Target {
@@ -32,6 +38,7 @@ impl Target {
             "write" => Ok(Self::Write(rest.into())),
             "set" => Ok(Self::Set(rest.split('/').map(String::from).collect())),
             "nested" => Ok(Self::Nested(rest.into())),
+            "sale" => Ok(Self::Sale(rest.into())),
             _ => Err(format!("unknown target: {text}").into()),
         }
     }
@@ -43,7 +50,8 @@ impl Target {
             | Self::Permit(name, _)
             | Self::Read(name)
             | Self::Write(name)
-            | Self::Nested(name) => std::slice::from_ref(name),
+            | Self::Nested(name)
+            | Self::Sale(name) => std::slice::from_ref(name),
         }
     }
 
@@ -52,7 +60,7 @@ impl Target {
         match self {
             Self::Permit(_, permits) => *permits as usize,
             Self::Read(_) => usize::MAX,
-            Self::Mutex(_) | Self::Write(_) | Self::Set(_) | Self::Nested(_) => 1,
+            Self::Mutex(_) | Self::Write(_) | Self::Set(_) | Self::Nested(_) | Self::Sale(_) => 1,
         }
     }
 }
@@ -66,6 +74,7 @@ impl fmt::Display for Target {
             Self::Write(name) => write!(f, "write/{name}"),
             Self::Set(names) => write!(f, "set/{}", names.join("/")),
             Self::Nested(name) => write!(f, "nested/{name}"),
+            Self::Sale(name) => write!(f, "sale/{name}"),
         }
     }
 }

@@ -3,58 +3,67 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::libraries::Config;
+use crate::metric::Metric;
 use crate::results::{Results, quantile};
-use crate::scenarios::{Metric, Scenario, Subject};
+use crate::runner::Runner;
+use crate::scenarios::*;
 use crate::toolchain::Toolchain;
-use crate::worker::Launcher;
 
 /// The number of cycles in each of the two windows that are compared.
 const WINDOW: usize = 10;
 /// The JVM is warm once its throughput rises by less than this from one window to the next.
 const MAX_GAIN: f64 = 0.01;
-/// One cycle, with durations in milliseconds. `Saturated` exercises the wakeup path the most.
-const CYCLE: [(Scenario, u64); 12] = [
-    (Scenario::Uncontended, 200),
-    (Scenario::NewNames, 300),
-    (Scenario::Saturated, 700),
-    (Scenario::Contended, 150),
-    (Scenario::PermitsUncontended, 100),
-    (Scenario::Semaphore3, 300),
-    (Scenario::RwLockMixed, 200),
-    (Scenario::RwLockWriters, 200),
-    (Scenario::MultiMutex, 200),
-    (Scenario::Reentrant, 100),
-    (Scenario::RedlockUncontended, 400),
-    (Scenario::RedlockContended, 300),
+/// One cycle, with durations in milliseconds.
+const CYCLE: [(Scenario, u64); 10] = [
+    (UNCONTENDED, 200),
+    (NEW_NAMES, 300),
+    (without_hold(CONTENDED), 700),
+    (CONTENDED, 150),
+    (STOCK_ONE, 500),
+    (SEMAPHORE_UNCONTENDED, 100),
+    (without_hold(SEMAPHORE), 300),
+    // The last waiter for Redisson's write lock can stall if the holder releases at once.
+    (RWLOCK, 400),
+    (without_hold(MULTI_MUTEX), 200),
+    (without_hold(REENTRANT), 100),
 ];
+
+/// Gives the JIT compiler more calls in the same time.
+const fn without_hold(scenario: Scenario) -> Scenario {
+    Scenario {
+        hold: Duration::ZERO,
+        ..scenario
+    }
+}
 
 /// Exercises the JVM for at least `min_duration`, and then until it has stopped getting faster.
 ///
 /// Returns a description of the outcome for the report.
 pub(crate) fn warm_jvm(
-    launcher: &mut Launcher,
-    subjects: &mut [Subject],
+    runner: &mut Runner,
+    configs: &[&Config],
     min_duration: Duration,
     results: &mut Results,
 ) -> String {
-    let is_java = |subject: &Subject| subject.config.toolchain == Toolchain::Java;
-    if min_duration.is_zero() || !subjects.iter().any(is_java) {
+    let is_java = |config: &&Config| config.toolchain == Toolchain::Java;
+    if min_duration.is_zero() || !configs.iter().any(is_java) {
         return "skipped".into();
     }
     let start = Instant::now();
     let mut throughput = BTreeMap::<_, Vec<f64>>::new();
     loop {
-        for subject in subjects.iter_mut().filter(|subject| is_java(subject)) {
-            for (scenario, millis) in CYCLE {
-                if !subject.config.runs(scenario) {
+        for config in configs.iter().copied().filter(is_java) {
+            for (step, (mut scenario, millis)) in CYCLE.into_iter().enumerate() {
+                if !config.runs(scenario) {
                     continue;
                 }
-                let duration = Duration::from_millis(millis);
-                let record = subject.measure(launcher, scenario, duration, None);
+                scenario.duration = Duration::from_millis(millis);
+                let record = runner.measure(config, scenario, None);
                 if record.error.is_some() {
                     results.records.push(record);
                 } else {
-                    let series = throughput.entry((subject.config.id, scenario));
+                    let series = throughput.entry((config.id, step));
                     series.or_default().push(record.values[&Metric::Throughput]);
                 }
             }

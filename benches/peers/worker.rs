@@ -106,7 +106,7 @@ fn accept(listener: &TcpListener, process: &mut Process, id: &str) -> Result<Tcp
 /// One thread that uses a lock library.
 pub(crate) struct Worker {
     pub(crate) id: &'static str,
-    pub(crate) timeout: Duration,
+    timeout: Duration,
     /// Owned by the first worker of each process, except for the shared JVM.
     process: Option<Process>,
     stream: BufReader<TcpStream>,
@@ -146,10 +146,6 @@ impl Worker {
         line.split_whitespace()
             .map(|word| Ok(word.parse()?))
             .collect()
-    }
-
-    pub(crate) fn receive_timestamp(&mut self) -> Result<u64> {
-        Ok(self.receive()?.pop().ok_or("expected a timestamp")?)
     }
 
     pub(crate) fn call(&mut self, command: &str) -> Result<Vec<u64>> {

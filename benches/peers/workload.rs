@@ -19,6 +19,14 @@ pub(crate) struct Sample {
     pub(crate) released: u64,
 }
 
+impl Sample {
+    /// Returns what the worker acquired, given the `plans` of the run.
+    pub(crate) fn target<'a>(&self, plans: &'a [Vec<Target>]) -> &'a Target {
+        let plan = &plans[self.worker];
+        &plan[self.sequence % plan.len()]
+    }
+}
+
 pub(crate) struct History {
     /// Every acquisition, including those that were still waiting when the run ended.
     pub(crate) samples: Vec<Sample>,
@@ -61,19 +69,15 @@ pub(crate) fn run_plans(
 
 /// Replays the acquisitions, and fails if a lock ever has more holders than one of them allows.
 fn verify(workers: &[Worker], plans: &[Vec<Target>], history: &History) -> Result<()> {
-    let target = |sample: &Sample| {
-        let plan = &plans[sample.worker];
-        &plan[sample.sequence % plan.len()]
-    };
     let mut locks: HashMap<&str, Vec<&Sample>> = HashMap::new();
     for sample in &history.samples {
-        for name in target(sample).names() {
+        for name in sample.target(plans).names() {
             let holders = locks.entry(name).or_default();
             holders.retain(|holder| holder.releasing > sample.acquired);
             holders.push(sample);
             if holders
                 .iter()
-                .any(|holder| holders.len() > target(holder).max_holders())
+                .any(|holder| holders.len() > holder.target(plans).max_holders())
             {
                 let ids: Vec<_> = holders
                     .iter()

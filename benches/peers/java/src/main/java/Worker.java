@@ -3,16 +3,16 @@ import java.io.IOException;
 import java.io.InputStreamReader;
 import java.net.Socket;
 import java.util.Arrays;
-import java.util.List;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Collectors;
 import java.util.stream.LongStream;
 import org.redisson.Redisson;
-import org.redisson.RedissonRedLock;
+import org.redisson.api.RBucket;
 import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
+import org.redisson.client.codec.LongCodec;
 import org.redisson.config.Config;
 
 /**
@@ -28,7 +28,7 @@ public final class Worker {
 
     private final int port;
     private final boolean fair;
-    private final List<RedissonClient> nodes;
+    private final RedissonClient client;
     /** The number of threads that still use the client. The last one shuts it down. */
     private final AtomicInteger running;
     /** The last semaphore whose permits this worker has set. */
@@ -40,10 +40,10 @@ public final class Worker {
         void unlock();
     }
 
-    private Worker(int port, boolean fair, List<RedissonClient> nodes, AtomicInteger running) {
+    private Worker(int port, boolean fair, RedissonClient client, AtomicInteger running) {
         this.port = port;
         this.fair = fair;
-        this.nodes = nodes;
+        this.client = client;
         this.running = running;
     }
 
@@ -58,10 +58,10 @@ public final class Worker {
         boolean fair = args[1].equals("redisson-fair");
         String[] ports = args[0].split(",");
         boolean shared = ports.length > 1;
-        var nodes = Arrays.stream(args).skip(2).map(url -> connect(url, shared)).toList();
+        var client = connect(args[2], shared);
         var running = new AtomicInteger(ports.length);
         for (String port : ports) {
-            new Thread(new Worker(Integer.parseInt(port), fair, nodes, running)::serve).start();
+            new Thread(new Worker(Integer.parseInt(port), fair, client, running)::serve).start();
         }
     }
 
@@ -94,7 +94,7 @@ public final class Worker {
             error.printStackTrace();
         } finally {
             if (running.decrementAndGet() == 0) {
-                nodes.forEach(RedissonClient::shutdown);
+                client.shutdown();
             }
         }
     }
@@ -142,7 +142,6 @@ public final class Worker {
             return lock(mutex(target));
         }
         String name = parts[1];
-        RedissonClient client = nodes.get(0);
         switch (parts[0]) {
             case "permit":
                 return acquirePermit(name, Integer.parseInt(parts[2]));
@@ -153,6 +152,8 @@ public final class Worker {
             case "set":
                 var members = Arrays.stream(parts).skip(1).map(this::mutex);
                 return lock(client.getMultiLock(members.toArray(RLock[]::new)));
+            case "sale":
+                return lockForSale(name);
             case "nested":
                 return lockNested(mutex(name));
             default:
@@ -161,7 +162,7 @@ public final class Worker {
     }
 
     private Guard acquirePermit(String name, int permits) {
-        var semaphore = nodes.get(0).getPermitExpirableSemaphore(name);
+        var semaphore = client.getPermitExpirableSemaphore(name);
         if (!name.equals(initializedSemaphore)) {
             semaphore.trySetPermits(permits);
             initializedSemaphore = name;
@@ -172,6 +173,15 @@ public final class Worker {
         } catch (InterruptedException error) {
             throw new IllegalStateException(error);
         }
+    }
+
+    private Guard lockForSale(String item) {
+        Guard guard = lock(mutex(item));
+        return () -> {
+            RBucket<Long> count = client.getBucket("stock:" + item, LongCodec.INSTANCE);
+            count.set(count.get() - 1);
+            guard.unlock();
+        };
     }
 
     private static Guard lock(RLock lock) {
@@ -190,13 +200,8 @@ public final class Worker {
         };
     }
 
-    @SuppressWarnings("deprecation") // Redisson has deprecated its Redlock implementation.
     private RLock mutex(String name) {
-        if (nodes.size() > 1) {
-            RLock[] locks = nodes.stream().map(node -> node.getLock(name)).toArray(RLock[]::new);
-            return new RedissonRedLock(locks);
-        }
-        return fair ? nodes.get(0).getFairLock(name) : nodes.get(0).getLock(name);
+        return fair ? client.getFairLock(name) : client.getLock(name);
     }
 
     /** Avoids Thread.sleep, which rounds to milliseconds before Java 21. */
