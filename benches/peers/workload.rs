@@ -30,7 +30,7 @@ impl Sample {
 pub(crate) struct History {
     /// Every acquisition, including those that were still waiting when the run ended.
     pub(crate) samples: Vec<Sample>,
-    /// The number of acquisitions per worker before the run ended.
+    /// The number of locks that each worker released before the run ended.
     pub(crate) counts: Vec<u32>,
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn record(
             if !(end - length..now()).contains(&started) {
                 return Err(format!("{} uses a different clock", workers[worker].id).into());
             }
-            *count += u32::from(acquired < end);
+            *count += u32::from(released < end);
             samples.push(Sample {
                 worker,
                 sequence,
