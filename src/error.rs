@@ -110,7 +110,7 @@ impl Error {
     }
 
     /// Returns advice on resolving this error. It never contains user data.
-    pub fn hint(&self) -> Option<&'static str> {
+    pub fn hint(&self) -> Option<&str> {
         self.0.hint
     }
 
@@ -254,7 +254,7 @@ impl Error {
     }
 
     pub(crate) fn with_hint_of(self, other: &Self) -> Self {
-        self.update(|inner| (inner.hint, inner.remedy) = (other.hint(), other.remedy()))
+        self.update(|inner| (inner.hint, inner.remedy) = (other.0.hint, other.remedy()))
     }
 
     /// Extends the message.

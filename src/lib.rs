@@ -11,7 +11,7 @@
 //! let url = "redis://127.0.0.1:6379/";
 //! # let server = leasehold::testing::Server::start()?;
 //! # let url = &server.url();
-//! let client = leasehold::Client::open(url)?;
+//! let client = leasehold::Client::connect(url)?;
 //! let mutex = client.mutex("lock:order:12345");
 //!
 //! let guard = mutex.lock()?;

@@ -19,7 +19,7 @@ use crate::util::counter::wait_until;
 /// A client for Redis-backed distributed locks.
 ///
 /// A client manages the connections to Redis and creates locks by name. Create one per process and
-/// clone it wherever you need it; clones are cheap and share their connections. [`Client::open`]
+/// clone it wherever you need it; clones are cheap and share their connections. [`Client::connect`]
 /// takes a URL, and [`Client::builder`] offers all other options, including Sentinel, Cluster and
 /// Redlock.
 ///
@@ -27,7 +27,7 @@ use crate::util::counter::wait_until;
 ///
 /// ```no_run
 /// # fn main() -> leasehold::Result<()> {
-/// let client = leasehold::Client::open("redis://127.0.0.1:6379/")?;
+/// let client = leasehold::Client::connect("redis://127.0.0.1:6379/")?;
 /// let guard = client.mutex("deploy").lock()?;
 /// println!("deploying");
 /// guard.unlock()?;
@@ -61,10 +61,32 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
+    /// Connects to the standalone server at `url`, with the default configuration.
+    ///
+    /// This is [`open`](Self::open) followed by [`ping`](Self::ping), so it fails right away if
+    /// Redis is not running. Use `open` in a program that must be able to start during an outage.
+    ///
+    /// # Errors
+    ///
+    /// Any error of [`open`](Self::open) or [`ping`](Self::ping).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// let client = leasehold::Client::connect("redis://127.0.0.1:6379/")?;
+    /// let _guard = client.mutex("deploy").lock()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn connect(url: impl AsRef<str>) -> Result<Client> {
+        let client = Client::open(url)?;
+        client.ping()?;
+        Ok(client)
+    }
+
     /// Creates a client for the standalone server at `url`, with the default configuration.
     ///
-    /// The client connects on first use. Call [`ping`](Self::ping) to find out at startup whether
-    /// the server is reachable.
+    /// The client connects on first use, so if the server is unreachable, the first `lock` retries
+    /// for 30 seconds. To find that out at startup, use [`connect`](Self::connect).
     ///
     /// `url` has one of these forms:
     ///

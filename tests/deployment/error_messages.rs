@@ -340,3 +340,11 @@ fn waiter_names_its_namespace() -> TestResult {
     assert_handoff(guard, waiter)?;
     Ok(())
 }
+
+#[test]
+fn connect_fails_at_once_unless_redis_is_running() -> TestResult {
+    let result = roughly_within(Duration::ZERO, || Client::connect(CLOSED[0]));
+    assert_contains(message(result), "refused the connection");
+    let server = Server::start()?;
+    Ok(probe(&Client::connect(server.url())?, "job")?)
+}

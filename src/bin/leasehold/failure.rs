@@ -124,7 +124,7 @@ pub(crate) fn flag(option: &str) -> String {
 }
 
 /// Returns the library's hint, or the CLI's own if that one addresses programmers.
-fn advice(error: &Error) -> Option<&'static str> {
+fn advice(error: &Error) -> Option<&str> {
     match error.kind() {
         ErrorKind::Lost if error.loss_reason() == Some(LossReason::Revoked) => Some(
             "another process may hold the lock; 'leasehold doctor' finds causes such as eviction",
