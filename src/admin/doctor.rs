@@ -24,9 +24,9 @@ const MAX_REPLICA_LAG_SECS: u64 = 10;
 const MIN_VOTERS: usize = 3;
 /// A server that starts with `appendonly yes` ignores its snapshot, so the running server must
 /// write the append-only file first.
-const APPEND_ONLY_REMEDY: &str = "run CONFIG SET appendonly yes, wait until INFO shows no AOF \
-    rewrite in progress or scheduled, and then run CONFIG REWRITE (only editing redis.conf erases \
-    the data at the next restart)";
+const APPEND_ONLY_REMEDY: &str = "run CONFIG SET appendonly yes, and wait until INFO shows no AOF \
+    rewrite in progress or scheduled (skipping this erases the data); then, before the next \
+    restart, add the setting to the server's configuration file or command line";
 
 /// A problem reported by [`Client::doctor`](crate::Client::doctor).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -365,8 +365,8 @@ impl<'a> NodeChecks<'a> {
             self.report(
                 number("maxmemory").map_or(Severity::Advisory, |_| Severity::Unsafe),
                 &format!("has the maxmemory-policy {policy}, so it may evict locks"),
-                "set maxmemory-policy noeviction; if this server is also a cache, use another for \
-                 locks instead, because a full cache would reject writes",
+                "if this server holds no cache, set maxmemory-policy noeviction; otherwise, use \
+                 another server for locks, because a full cache would reject writes",
             );
         }
         let limit = number("maxmemory").or(number("total_system_memory"));
@@ -389,8 +389,9 @@ impl<'a> NodeChecks<'a> {
             if is_cluster(info) || self.backend.sentinel().is_some() {
                 self.report(Severity::Unsafe, problem, APPEND_ONLY_REMEDY);
             } else {
-                let remedy =
-                    format!("{APPEND_ONLY_REMEDY}, or use restart_quarantine in all clients");
+                let remedy = format!(
+                    "{APPEND_ONLY_REMEDY}; alternatively, use restart_quarantine in all clients"
+                );
                 self.suggest(Remedy::RestartQuarantine, problem, &remedy);
             }
         }
@@ -405,8 +406,8 @@ impl<'a> NodeChecks<'a> {
         let problem = "has replicas that may lack the latest locks after a failover";
         if self.backend.is_redlock() {
             if has_replicas {
-                let remedy = "Redlock nodes must have no replicas: remove them, or use another \
-                              server if other data needs them";
+                let remedy = "if no other data needs the replicas, remove them; otherwise, use \
+                              another server, because Redlock nodes must have no replicas";
                 self.report(Severity::Unsafe, problem, remedy);
             }
             return;

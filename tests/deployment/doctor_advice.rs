@@ -2,7 +2,11 @@
 //! server. `observability::doctor` shows what it finds on smaller ones. Following its advice
 //! keeps the data that a server already has.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
 use leasehold::MutexGuard;
+use rstest::rstest;
 use tempfile::TempDir;
 use test_support::prelude::*;
 
@@ -154,29 +158,50 @@ fn serial_approved_redlock_deployment_survives_each_kill() -> TestResult {
     })
 }
 
-#[test]
-fn append_only_remedy_keeps_existing_data() -> TestResult {
-    let directory = TempDir::new().unwrap();
+#[rstest]
+#[case::writable_file(Some(0o644))]
+#[case::read_only_file(Some(0o444))]
+#[case::no_file(None)]
+fn append_only_remedy_keeps_the_data_and_the_setting(#[case] mode: Option<u32>) -> TestResult {
+    let directory = TempDir::new()?;
     let path = directory.path().to_str().unwrap();
     let config = format!("{path}/redis.conf");
-    std::fs::write(&config, "appendonly no\n").unwrap();
-    let server = Server::start_with(["--dir", path, "--include", config.as_str()])?;
+    let mut args = vec!["--dir", path];
+    if let Some(mode) = mode {
+        fs::write(&config, "appendonly no\n")?;
+        fs::set_permissions(&config, fs::Permissions::from_mode(mode))?;
+        args.extend(["--include", &config]);
+    }
+    let server = Server::start_with(&args)?;
     server.query::<()>("SET order paid");
 
     let command = "CONFIG SET appendonly yes";
     let findings = Client::open(server.url())?.doctor()?;
-    let is_recommended = findings.iter().any(|f| f.remedy.contains(command));
+    let is_recommended = findings
+        .iter()
+        .any(|f| f.remedy.contains(command) && f.remedy.contains("file or command line"));
     assert!(is_recommended, "{findings:#?}");
     server.query::<()>(command);
     eventually("the rewrite finishes", || {
         let info: String = server.query("INFO persistence");
         info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
     });
-    // This stands for `CONFIG REWRITE`, which needs a main configuration file.
-    std::fs::write(&config, "appendonly yes\n").unwrap();
+    if mode == Some(0o644) {
+        fs::write(&config, "appendonly yes\n")?;
+    } else {
+        args.extend(["--appendonly", "yes"]);
+    }
+    server.query::<()>("SET parcel sent");
 
-    server.restart()?;
-    let order: Option<String> = server.query("GET order");
-    assert_eq!(order.as_deref(), Some("paid"));
+    server.kill()?;
+    let server = Server::start_with(&args)?;
+    assert_eq!(
+        server.query::<[String; 2]>("MGET order parcel"),
+        ["paid", "sent"]
+    );
+    assert_eq!(
+        server.query::<[String; 2]>("CONFIG GET appendonly")[1],
+        "yes"
+    );
     Ok(())
 }

@@ -167,9 +167,10 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
              basicConstraints=CA:FALSE, or use --insecure instead of --cacert"
         }
         Remedy::RestartQuarantine => {
-            "run CONFIG SET appendonly yes, wait until INFO shows no AOF rewrite in progress or \
-             scheduled, and then run CONFIG REWRITE (only editing redis.conf erases the data at \
-             the next restart), or use --restart-quarantine on all hosts"
+            "run CONFIG SET appendonly yes, and wait until INFO shows no AOF rewrite in progress \
+             or scheduled (skipping this erases the data); then, before the next restart, add the \
+             setting to the server's configuration file or command line; alternatively, use \
+             --restart-quarantine on all hosts"
         }
         Remedy::RootCertificates => {
             "check the server's certificate; to trust a private CA, use --cacert"
