@@ -98,6 +98,42 @@ mod cache {
     entry_point!(hang_in_a_rebuild);
 
     #[test]
+    fn readers_that_waited_for_a_rebuild_read_together() -> TestResult {
+        const WAITERS: usize = 5;
+        let server = Server::start()?;
+        let is_built = AtomicBool::new(false);
+        let checks = AtomicUsize::new(0);
+        let readers = AtomicUsize::new(0);
+        let is_fresh = || {
+            checks.fetch_add(1, Ordering::SeqCst);
+            eventually("all find it stale", || {
+                checks.load(Ordering::SeqCst) > WAITERS
+            });
+            is_built.load(Ordering::SeqCst)
+        };
+        for_each(0..=WAITERS, |_| {
+            let lock = server.client().rw_lock("lock:cache");
+            let mut has_rebuilt = false;
+            let rebuild = |_: &RwLockWriteGuard| -> TestResult {
+                eventually("the others are queued", || {
+                    lock.inspect().unwrap().waiter_count == WAITERS as u64
+                });
+                assert!(!is_built.swap(true, Ordering::SeqCst), "rebuilt twice");
+                has_rebuilt = true;
+                Ok(())
+            };
+            let _reader = read_cache(&lock, is_fresh, rebuild).unwrap();
+            if !has_rebuilt {
+                readers.fetch_add(1, Ordering::SeqCst);
+                eventually("all read at once", || {
+                    readers.load(Ordering::SeqCst) == WAITERS
+                });
+            }
+        });
+        Ok(())
+    }
+
+    #[test]
     fn half_built_cache_is_never_served() -> TestResult {
         let server = Server::start()?;
         let url = &server.url();

@@ -5,15 +5,18 @@ fn read_cache<E: From<Error>>(
     is_fresh: impl Fn() -> bool,
     rebuild: impl FnOnce(&RwLockWriteGuard) -> Result<(), E>,
 ) -> Result<RwLockReadGuard, E> {
-    let reader = lock.read()?;
-    if reader.lease().predecessor().is_clean() && is_fresh() {
-        return Ok(reader);
-    }
-    drop(reader);
+    loop {
+        let reader = lock.read()?;
+        if reader.predecessor().is_clean() && is_fresh() {
+            return Ok(reader);
+        }
+        drop(reader);
 
-    let writer = lock.write()?;
-    if !writer.lease().predecessor().is_clean() || !is_fresh() {
-        rebuild(&writer).inspect_err(|_| writer.lease().abandon())?;
+        let writer = lock.write()?;
+        if !writer.predecessor().is_clean() || !is_fresh() {
+            rebuild(&writer).inspect_err(|_| writer.lease().abandon())?;
+            return Ok(writer.downgrade()?);
+        }
+        // Someone else rebuilt it. Downgrading would block the callers behind us.
     }
-    Ok(writer.downgrade()?)
 }
