@@ -9,8 +9,8 @@ use crate::util::text::escape;
 /// Longer lock names are truncated in messages.
 const MAX_DISPLAYED_CHARS: usize = 100;
 
-const REVOKED_HINT: &str =
-    "stop working: another process may hold the lock; doctor() finds causes such as eviction";
+const REVOKED_HINT: &str = "stop working: another process may hold the lock; it may have been \
+    force-unlocked, and otherwise doctor() finds causes such as eviction";
 
 /// A specialized `Result` type for lock operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -67,6 +67,7 @@ struct Inner {
 #[allow(missing_docs)]
 pub enum Remedy {
     AddressMapping,
+    AnnouncedAddress,
     ClientCertificate,
     Cluster,
     ForgetCompletion,
@@ -78,7 +79,9 @@ pub enum Remedy {
     RootCertificates,
     Sentinel,
     ServerUrl,
+    SystemCertificates,
     TlsOptions,
+    UnknownCommand,
 }
 
 /// The noun and the name with which an error refers to a lock or a job.

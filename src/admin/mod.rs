@@ -121,9 +121,9 @@ fn query<T: FromRedisValue>(backend: &Backend, node: &Node, command: &[&str]) ->
         }),
         Err(failure) if failure.cause == Cause::Disconnected => {
             let message = format!("{address} closed the connection in response to {name}");
-            Err(Error::new(ErrorKind::Unsupported, message)
+            Err(Error::unavailable(message)
                 .on_node(&address)
-                .with_hint("if this is a proxy, connect to the server directly"))
+                .with_hint("try again; if a proxy keeps doing this, connect to Redis directly"))
         }
         Err(failure) => Err(failure.error),
     }

@@ -62,13 +62,17 @@ fn classify_io(source: &RedisError, address: &str) -> Failure {
 
 /// Returns what an error from rustls means, and how to fix it.
 fn explain_tls(error: &str) -> (&'static str, Remedy, &'static str) {
+    let reissue = |problem| {
+        let hint = "reissue it with a subjectAltName and basicConstraints=CA:FALSE, or as a last \
+                    resort, use tls_insecure instead of tls_roots";
+        (problem, Remedy::ReissueCertificate, hint)
+    };
     if error.contains("CaUsedAsEndEntity") {
-        (
-            "the server's certificate is a CA certificate",
-            Remedy::ReissueCertificate,
-            "`openssl req -x509` creates those by default; reissue it with \
-             basicConstraints=CA:FALSE, or use tls_insecure instead of tls_roots",
-        )
+        reissue("the server's certificate is a CA certificate")
+    } else if error.contains("UnsupportedCertVersion") {
+        reissue("the server's certificate has X.509 version 1, which has no extensions")
+    } else if error.contains("not valid for any names") {
+        reissue("the server's certificate has only a common name")
     } else if error.contains("not valid for name") || error.contains("NotValidForName") {
         (
             "the server's certificate is for another host",
@@ -156,8 +160,11 @@ fn classify_reply(source: &RedisError, address: &str) -> Failure {
         let mut words = problem.split(['\'', '`']);
         if words.any(|word| UNKNOWN_TO_SENTINELS.contains(&word)) {
             error = error
-                .with_suffix(", so it may be a sentinel")
-                .suggesting(Remedy::Sentinel, "connect with sentinel()");
+                .with_suffix(", so the command may be disabled, or this may be a sentinel")
+                .suggesting(
+                    Remedy::UnknownCommand,
+                    "check the server's rename-command settings; for a sentinel, use sentinel()",
+                );
         }
         return Failure::not_applied(error);
     }

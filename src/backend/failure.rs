@@ -53,16 +53,13 @@ pub(crate) enum Limit {
 
 impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (timeout, name) = match *self {
-            Self::Connect(timeout) => (timeout, "the connect timeout"),
-            Self::Io(timeout) => (timeout, "the I/O timeout"),
-            Self::Total(timeout) => (timeout, "derived from the I/O and connect timeouts"),
+        let (timeout, step) = match *self {
+            Self::Connect(timeout) => (timeout, " while connecting"),
+            Self::Io(timeout) => (timeout, " without a reply"),
+            Self::Total(timeout) => (timeout, ""),
         };
         let timeout = Duration::from_millis(timeout.as_millis() as u64);
-        write!(
-            f,
-            " after {timeout:?} ({name}, unless the call had less time left)"
-        )
+        write!(f, " after {timeout:?}{step}")
     }
 }
 

@@ -236,13 +236,14 @@ impl Client {
     /// names that are [invalid](crate::ErrorKind::InvalidName) for this client.
     ///
     /// On Redlock, a quorum of the nodes is enough. If those disagree about a lock, it is listed
-    /// with its likeliest holder.
+    /// with its likeliest holder. On Cluster, a lock that moves to another shard during the call
+    /// may be missing.
     ///
     /// # Errors
     ///
-    /// Returns an error rather than an incomplete list: if a required node cannot be queried,
-    /// if the cluster slot of a matching lock is being migrated, or if the server is a cluster node
-    /// and the client was not built with [`cluster`](ClientBuilder::cluster).
+    /// Fails if a required node cannot be queried, if the cluster slot of a matching lock is being
+    /// migrated, or if the server is a cluster node and the client was not built with
+    /// [`cluster`](ClientBuilder::cluster).
     pub fn list(&self, pattern: &str) -> Result<Vec<LockInfo>> {
         admin::list(&self.inner, pattern)
     }

@@ -297,3 +297,45 @@ fn port_of_a_sentinel_is_recognized(mut cli: Cli) {
         assert!(!output.contains("proxy"), "{output}");
     }
 }
+
+#[rstest]
+fn unreachable_announced_address_suggests_a_mapping(cli: Cli) {
+    // Both announce the address of their proxy.
+    let sentinel = Sentinel::start();
+    let cluster = Cluster::start();
+    sentinel.proxy().refuse(true);
+    cluster.proxy().refuse(true);
+    for flag in [
+        sentinel
+            .spec()
+            .replace("sentinel ", &format!("--sentinel {SERVICE_NAME},")),
+        format!("--cluster {}", cluster.node().server.url()),
+    ] {
+        cli.fails(&format!("run -n {flag} job -- true"), 69, "--map-address");
+    }
+    let direct = format!("list --url {}", cluster.proxy().url());
+    assert!(!cli.fails(&direct, 69, "refused").contains("--map-address"));
+}
+
+#[rstest]
+fn missing_ca_bundle_is_not_blamed_on_the_server(mut cli: Cli) {
+    cli.write("empty.pem", "");
+    cli.set(
+        "LEASEHOLD_URL",
+        cli.server.url().replace("redis:", "rediss:"),
+    );
+    for bundle in ["empty.pem", "missing.pem"] {
+        cli.set("SSL_CERT_FILE", bundle);
+        assert_contains_all(&cli.fails("list", 69, "ca-certificates"), &["--cacert"]);
+    }
+}
+
+#[rstest]
+fn renamed_command_is_named_as_a_cause(cli: Cli) {
+    let server = Server::start_with(["--rename-command", "EVALSHA", ""]).unwrap();
+    cli.fails(
+        &format!("show job --url {}", server.url()),
+        64,
+        "rename-command",
+    );
+}

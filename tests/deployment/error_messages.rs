@@ -145,6 +145,7 @@ fn rejected_certificate_is_explained() {
     let ca = CertificateAuthority::generate();
     for (identity, expected) in [
         (ca.self_signed(), "is a CA certificate"),
+        (ca.sign(&[], false), "reissue it with a subjectAltName"),
         (
             CertificateAuthority::generate().sign(&["localhost"], false),
             "not signed by a trusted CA",
@@ -158,8 +159,8 @@ fn rejected_certificate_is_explained() {
 }
 
 #[rstest]
-#[case::request("", "timed out after 300ms (the I/O timeout")]
-#[case::authentication(":s3cret", "timed out after 400ms (the connect timeout")]
+#[case::request("", "timed out after 300ms without a reply")]
+#[case::authentication(":s3cret", "timed out after 400ms while connecting")]
 fn timeout_names_its_limit(
     #[case] credentials: &str,
     #[case] expected: &str,
@@ -190,10 +191,9 @@ fn waits_for_the_pool_and_for_replicas_name_their_limits() -> TestResult {
     let report = || message(repeat_if_stalled(ms(30), || probe(&client, "job")));
     assert_contains(report(), "acknowledged within");
     let _exhausted = pool.get()?;
-    assert_contains(
-        message(client.ping()),
-        "ms (derived from the I/O and connect timeouts",
-    );
+    let error = client.ping().unwrap_err();
+    assert_contains(&error, "/0 after ");
+    assert_contains(error.hint().unwrap(), "pool_size");
     Ok(())
 }
 
@@ -205,7 +205,7 @@ fn slow_credentials_provider_names_its_limit() -> TestResult {
         Ok(leasehold::connection::Credentials::new(SECRET))
     };
     let client = builder.credentials_provider(provider).build()?;
-    assert_contains(message(client.ping()), "after 100ms (the connect timeout");
+    assert_contains(message(client.ping()), "after 100ms while connecting");
     Ok(())
 }
 
@@ -347,4 +347,20 @@ fn connect_fails_at_once_unless_redis_is_running() -> TestResult {
     assert_contains(message(result), "refused the connection");
     let server = Server::start()?;
     Ok(probe(&Client::connect(server.url())?, "job")?)
+}
+
+#[test]
+fn waiter_says_that_the_lease_may_be_renewed() -> TestResult {
+    let server = Server::start()?;
+    let guard = LockType::Mutex.of(&server.client(), "job").lock()?;
+    let (sender, lines) = crossbeam_channel::unbounded();
+    let builder = Client::builder().url(server.url());
+    let observed = builder.observer(move |event| drop(sender.send(event.to_string())));
+    let waiter = enqueue_waiter(LockType::Mutex.of(&client_with_long_timeouts(observed), "job"));
+    assert_contains(
+        lines.recv_timeout(TIMEOUT)?,
+        "unless it is renewed; see `leasehold list`",
+    );
+    assert_handoff(guard, waiter)?;
+    Ok(())
 }

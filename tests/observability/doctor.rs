@@ -66,7 +66,7 @@ fn names_the_command_that_a_proxy_rejects() -> TestResult {
             .always(named(command), Action::DisconnectBeforeRequest);
     }
     assert_eq!(severity(&client, "in response to TIME"), Some(Unsafe));
-    let error = client.list("*").unwrap_err();
+    let error = assert_err(client.list("*"), ErrorKind::Unavailable);
     assert!(error.to_string().contains("in response to SCAN"), "{error}");
     // Locking still works, even under contention.
     set_foreign_lock(&mut redis.connection(), "job", secs(2));

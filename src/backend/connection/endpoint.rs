@@ -22,7 +22,7 @@ use super::tls::Connector;
 use super::tls::Tls;
 use crate::backend::classify::classify;
 use crate::backend::failure::{Cause, Failure, Limit};
-use crate::error::{Delivery, Error, Result};
+use crate::error::{Delivery, Error, Remedy, Result};
 use crate::timing::MIN_TIMEOUT;
 use crate::util::clock::Clock;
 use crate::util::task::Task;
@@ -44,6 +44,8 @@ pub(crate) struct Endpoint {
     address: Mutex<Arc<str>>,
     /// Cleared while the host is a Sentinel service name, which must never be dialed.
     is_discovered: AtomicBool,
+    /// Whether the address comes from a cluster or a sentinel, rather than from the application.
+    is_announced: bool,
     /// Counts the failures that put all connections in doubt. Those opened before the last one are
     /// replaced on their next use.
     invalidations: AtomicU64,
@@ -90,6 +92,7 @@ impl Endpoint {
             tls: None,
             info: Mutex::new(info),
             is_discovered: AtomicBool::new(true),
+            is_announced: false,
             invalidations: AtomicU64::new(0),
             topology_changes: AtomicU64::new(0),
             health: Health::default(),
@@ -107,7 +110,8 @@ impl Endpoint {
     }
 
     /// Treats the host as a service name. Connecting fails until [`Self::move_to`] is called.
-    pub(crate) fn undiscovered(self) -> Endpoint {
+    pub(crate) fn undiscovered(mut self) -> Endpoint {
+        self.is_announced = true;
         *self.address.lock() = format!("the primary of {:?}", self.host()).into();
         self.is_discovered.store(false, Ordering::Release);
         self
@@ -125,6 +129,7 @@ impl Endpoint {
             #[cfg(feature = "tls-no-provider")]
             tls: self.tls.clone(),
             credentials: self.credentials.clone(),
+            is_announced: true,
             ..Endpoint::from_info(info.set_addr(addr))
         }
     }
@@ -207,8 +212,7 @@ impl Endpoint {
     pub(super) fn explain(&self, failure: Failure, limit: Limit) -> Failure {
         let failure = failure.with_limit(limit);
         // Any reply proves that the URL has the right scheme, and a Unix socket has no TLS.
-        let has_replied = !self.health.latency().is_zero();
-        if has_replied || self.host().is_empty() {
+        if self.has_replied() || self.host().is_empty() {
             return failure;
         }
         failure.with_scheme_advice(self.has_tls())
@@ -251,6 +255,21 @@ impl Endpoint {
         }
     }
 
+    /// Explains a `failure` to reach the host. An announced address that has never worked may be
+    /// valid only inside the servers' own network.
+    fn unreachable(&self, mut failure: Failure, limit: Limit) -> Failure {
+        if self.is_announced && !self.has_replied() {
+            let hint = "check that this announced server is running; if you reach it through a \
+                        tunnel or NAT, translate its address with address_mapping";
+            failure.error = failure.error.suggesting(Remedy::AnnouncedAddress, hint);
+        }
+        failure.with_limit(limit)
+    }
+
+    fn has_replied(&self) -> bool {
+        !self.health.latency().is_zero()
+    }
+
     fn not_connected(&self, error: Error) -> Failure {
         Failure::not_applied(error.on_node(&self.address()))
     }
@@ -268,7 +287,7 @@ impl Endpoint {
             let info = self.info.lock();
             (info.clone(), self.resolver())
         };
-        let unreachable = |error: io::Error| self.classify(error.into()).with_limit(limit);
+        let unreachable = |error: io::Error| self.unreachable(self.classify(error.into()), limit);
         let Some(resolver) = resolver else {
             let settings = self.settings(&info, deadline, limit)?;
             let socket = connect_unix(info.addr(), deadline).map_err(unreachable)?;
@@ -278,7 +297,7 @@ impl Endpoint {
         // Resolve first, so that a host that has moved is noticed even if the provider fails.
         let addresses = resolver
             .resolve(deadline)
-            .map_err(|error| self.unresolved(&resolver.host, error).with_limit(limit))?;
+            .map_err(|error| self.unreachable(self.unresolved(&resolver.host, error), limit))?;
         let settings = self.settings(&info, deadline, limit)?;
         let (stream, address) = dial::connect(&addresses, deadline).map_err(unreachable)?;
         let peer = Peer { resolver, address };

@@ -127,7 +127,8 @@ pub(crate) fn flag(option: &str) -> String {
 fn advice(error: &Error) -> Option<&str> {
     match error.kind() {
         ErrorKind::Lost if error.loss_reason() == Some(LossReason::Revoked) => Some(
-            "another process may hold the lock; 'leasehold doctor' finds causes such as eviction",
+            "another process may hold the lock; unless it was force-unlocked, 'leasehold doctor' \
+             finds causes such as eviction",
         ),
         ErrorKind::Lost => Some("another process may hold the lock"),
         ErrorKind::Exhausted => Some("to try again, pass --force"),
@@ -144,6 +145,10 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
         Remedy::AddressMapping => {
             "connect to a host that the certificate names; if a cluster or sentinel announced \
              this address, translate it with --map-address"
+        }
+        Remedy::AnnouncedAddress => {
+            "check that this announced server is running; if you reach it through a tunnel or \
+             NAT, translate its address with --map-address"
         }
         Remedy::ClientCertificate => {
             "pass a certificate that the server trusts with --cert and --key"
@@ -163,8 +168,8 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
             "use --password-file, or put it in the URL, as in redis://:PASSWORD@host"
         }
         Remedy::ReissueCertificate => {
-            "`openssl req -x509` creates those by default; reissue it with \
-             basicConstraints=CA:FALSE, or use --insecure instead of --cacert"
+            "reissue it with a subjectAltName and basicConstraints=CA:FALSE, or as a last resort, \
+             use --insecure instead of --cacert"
         }
         Remedy::RestartQuarantine => {
             "run CONFIG SET appendonly yes, and wait until INFO shows no AOF rewrite in progress \
@@ -186,6 +191,10 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
              LEASEHOLD_NAMESPACE and any others that you use"
         }
         Remedy::ServerUrl => "add --url redis://host:6379/ or set LEASEHOLD_URL",
+        Remedy::SystemCertificates => "install the ca-certificates package, or use --cacert",
+        Remedy::UnknownCommand => {
+            "check the server's rename-command settings; for a sentinel, use --sentinel"
+        }
         Remedy::TlsOptions => {
             "use a plain rediss:// URL, with --cacert, --cert, --key or --insecure if necessary"
         }

@@ -70,7 +70,7 @@ impl Notice {
     ) {
         if self.take_if_due(Instant::now()) {
             let reason = match &*client.settings.namespace {
-                "" => reason(),
+                "" => format!("{}; see `leasehold list`", reason()),
                 name => format!("{}; see `leasehold list --namespace {name:?}`", reason()),
             };
             client.context.telemetry.emit_deferred(Event {

@@ -164,16 +164,18 @@ fn system_roots() -> Result<Arc<RootCertStore>> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
-    if roots.is_empty()
-        && let Some(cause) = found.errors.first()
-    {
-        let message = format!("cannot load the system's root certificates: {cause}");
+    if roots.is_empty() {
+        let message = match found.errors.first() {
+            Some(cause) => format!("cannot load the system's root certificates: {cause}"),
+            None => "this system has no root certificates".to_owned(),
+        };
+        let hint = "install the ca-certificates package, or use tls_roots";
         let error = Error::new(ErrorKind::AccessDenied, message);
-        return Err(error.suggesting(Remedy::RootCertificates, "supply them with tls_roots"));
+        return Err(error.suggesting(Remedy::SystemCertificates, hint));
     }
     let roots = Arc::new(roots);
     // A later attempt may find more, for example once a file descriptor is free.
-    if found.errors.is_empty() && !roots.is_empty() {
+    if found.errors.is_empty() {
         *cached = Some((roots.clone(), Instant::now()));
     }
     Ok(roots)

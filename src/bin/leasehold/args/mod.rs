@@ -100,7 +100,10 @@ pub(crate) enum Command {
     /// names in sort order.
     ///
     /// If threads have waited for each other's mutexes or read-write locks for 5 seconds, the cycle
-    /// is printed on standard error as a probable deadlock.
+    /// is printed on standard error as a probable deadlock. That can be wrong if threads share a
+    /// name or pass guards on.
+    ///
+    /// While a cluster is being resharded, the list may miss a lock.
     List(List),
     /// Show a lock's holders and waiters, and a job's status
     ///
