@@ -140,6 +140,7 @@ impl LockOptions {
     /// assert!(mutex.try_lock().busy_as_none()?.is_none());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(alias("per", "rate_limit"))]
     pub fn hold_at_least(mut self, duration: Duration) -> Self {
         self.hold_at_least = Some(duration);
         self

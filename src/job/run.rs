@@ -60,6 +60,7 @@ impl JobRun {
     }
 
     /// Returns how the previous holder left its critical section.
+    #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
     }

@@ -109,6 +109,7 @@ pub trait FencedGuard: Guard {
     }
 
     /// Returns how the previous holder left its critical section.
+    #[doc(alias = "previous_holder_crashed")]
     fn predecessor(&self) -> &Predecessor {
         self.leases()[0].predecessor()
     }

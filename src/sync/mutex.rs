@@ -320,6 +320,7 @@ impl MutexGuard {
     }
 
     /// Returns how the previous holder left its critical section.
+    #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
     }

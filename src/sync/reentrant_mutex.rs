@@ -217,6 +217,7 @@ impl ReentrantMutexGuard {
     }
 
     /// Returns how the previous holder left its critical section.
+    #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
     }

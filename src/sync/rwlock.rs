@@ -285,6 +285,7 @@ impl RwLockReadGuard {
     }
 
     /// Returns how the previous holder left its critical section.
+    #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
     }
@@ -355,6 +356,7 @@ impl RwLockWriteGuard {
     }
 
     /// Returns how the previous holder left its critical section.
+    #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
     }

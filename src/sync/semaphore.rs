@@ -94,6 +94,7 @@ impl Client {
     /// `permits` is the [limit](Semaphore#changing-the-limit) for requests through this handle.
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
+    #[doc(alias = "rate_limit")]
     pub fn semaphore(&self, name: impl Into<String>, permits: u32) -> Semaphore {
         Semaphore {
             raw: RawLock::new(&self.inner, name.into(), LockKind::Semaphore),
@@ -112,7 +113,10 @@ impl Semaphore {
     }
 
     /// Applies the options that are set in `options`, and keeps the others.
+    ///
+    /// To [limit a rate](Self#rate-limiting), set [`LockOptions::hold_at_least`].
     #[must_use]
+    #[doc(alias("per", "rate_limit"))]
     pub fn with_options(mut self, options: LockOptions) -> Self {
         self.raw.set_options(options);
         self

@@ -116,6 +116,7 @@ impl<G: FencedGuard> Sendable<G> {
     }
 
     /// Returns how the previous holder left its critical section.
+    #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
     }

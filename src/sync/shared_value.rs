@@ -171,6 +171,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// - [`ErrorKind::Unsupported`] on Redlock, or behind a [proxy](crate::guide::servers#proxies)
     ///   that ignores `WATCH`.
     /// - Any error of [`Mutex::lock`], including [`ErrorKind::Deadlock`] for a nested update.
+    #[doc(alias = "lock")]
     pub fn update<R>(&self, f: impl FnOnce(&mut T) -> R) -> Result<R> {
         self.update_with(Wait::default(), f)
     }
@@ -236,7 +237,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         wait: impl Into<Wait>,
         f: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        let guard = self.lock(&wait.into())?;
+        let guard = self.lock_for_write(&wait.into())?;
         let (stored, is_expiring) = self.read_fenced(&guard)?;
         let mut value = self.decode(stored)?;
         let before = self.serialize(&value)?;
@@ -260,7 +261,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     pub fn set(&self, value: &T) -> Result<()> {
         let json = self.serialize(value)?;
         self.check_readable(&json)?;
-        let guard = self.lock(&Wait::default())?;
+        let guard = self.lock_for_write(&Wait::default())?;
         self.write_fenced(&guard, &json, false)
     }
 
@@ -270,7 +271,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// Same as [`set`](Self::set).
     pub fn remove(&self) -> Result<bool> {
-        let guard = self.lock(&Wait::default())?;
+        let guard = self.lock_for_write(&Wait::default())?;
         let (existed,) = write_value(guard.lease(), &self.key, redis::pipe().del(&self.key))?;
         Ok(existed)
     }
@@ -356,7 +357,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     }
 
     /// Callers drop the guard rather than unlock it, because a later loss cannot undo their write.
-    fn lock(&self, wait: &Wait) -> Result<RawGuard> {
+    fn lock_for_write(&self, wait: &Wait) -> Result<RawGuard> {
         if let Some(expiry) = self.expiry {
             check_duration("expiry", expiry).map_err(|error| error.for_lock(self.name()))?;
         }

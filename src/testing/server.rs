@@ -41,6 +41,7 @@ const MAX_PORT_ATTEMPTS: u32 = 10;
 /// # }
 /// ```
 #[derive(Debug)]
+#[doc(alias = "TestServer")]
 pub struct Server {
     /// Dropped first, so that the server has exited before its port and directory are given up.
     process: Mutex<Process>,

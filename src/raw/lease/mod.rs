@@ -115,6 +115,7 @@ impl Lease {
     /// guard.unlock()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         &self.state.predecessor
     }
