@@ -55,7 +55,6 @@ fn settle_next_month(label: &str, guard: MutexGuard, namespace: &str) -> leaseho
     thread::sleep(Duration::from_millis(60));
     // Commits only if the lock is still held, however long this process was paused.
     let () = guard.transaction(redis::pipe().rpush(&ledger, month))?;
-    // Drop the guard: an error from `unlock` would make committed work look failed.
     Ok(true)
 }
 

@@ -25,7 +25,6 @@ fn sell(client: &Client, order: u32) -> Result<bool> {
     let mut write = redis::pipe();
     write.set("stock", stock - 1).sadd("{stock}:orders", order);
     let () = guard.transaction(&write)?;
-    // Drop the guard: an error from `unlock` would make committed work look failed.
     Ok(true)
 }
 

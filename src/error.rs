@@ -139,7 +139,8 @@ impl Error {
     /// Returns `true` if the same call may succeed later without a configuration change.
     ///
     /// An [indeterminate](Self::is_indeterminate) error is never retryable, because a retry could
-    /// apply a write twice.
+    /// apply a write twice. The guide has a [retry loop](crate::guide::errors#retrying-a-write)
+    /// that also recovers from such errors, and from a lost lock.
     pub fn is_retryable(&self) -> bool {
         use ErrorKind::*;
         !self.is_indeterminate()

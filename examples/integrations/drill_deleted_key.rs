@@ -41,7 +41,6 @@ fn drill(db: &Database) -> Result<()> {
     let error = first.check().expect_err("the deletion went undetected");
     assert_eq!(error.loss_reason(), Some(LossReason::Revoked));
     println!("first holder, after {:.0?}: {error}", deleted_at.elapsed());
-    // Drop the guard: an error from `unlock` would make committed work look failed.
     Ok(())
 }
 

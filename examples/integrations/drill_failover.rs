@@ -82,7 +82,6 @@ fn drill(db: &Database) -> Result<()> {
     let _ = first.lease().ended().recv_timeout(2 * TTL);
     let error = first.check().expect_err("the loss went undetected");
     println!("first holder: {error}");
-    // Drop the guard: an error from `unlock` would make committed work look failed.
     Ok(())
 }
 

@@ -72,7 +72,6 @@ fn drill(db: &Database) -> Result<()> {
     drop(child.stdin.take());
     assert!(child.wait()?.success());
     println!("the first holder resumed, and its stale write was rejected and counted");
-    // Drop the guard: an error from `unlock` would make committed work look failed.
     Ok(())
 }
 

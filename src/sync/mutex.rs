@@ -348,6 +348,9 @@ impl MutexGuard {
     /// failover can lose a commit that was not yet replicated. To wait for replicas, set
     /// [`min_replicas`](crate::ClientBuilder::min_replicas).
     ///
+    /// After your last write has committed, drop the guard instead of calling
+    /// [`unlock`](Self::unlock), whose error would make finished work look failed.
+    ///
     /// # Cost
     ///
     /// A write takes two round trips: one to `WATCH` the lock and check its owner, and one to
@@ -405,6 +408,10 @@ impl MutexGuard {
     }
 
     /// Releases the mutex, and fails if it was lost before this call.
+    ///
+    /// If your work ended with a fenced commit, such as a [`transaction`](Self::transaction), drop
+    /// the guard instead. The commit stands even if the lock is lost afterward, so an error here
+    /// would make finished work look failed.
     ///
     /// If Redis does not confirm the release, this still returns `Ok`, because your work was
     /// protected to its end. The client emits
