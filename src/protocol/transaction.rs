@@ -43,6 +43,7 @@ pub(crate) fn watch_probe(keys: &Keys) -> Pipeline {
     let mut requests = redis::pipe();
     requests.cmd("WATCH").arg(&key);
     requests.cmd("SET").arg(&key).arg(1).arg("PX").arg(1);
+    requests.del(&key);
     // A proxy may answer an empty transaction by itself, which would prove nothing.
     requests.cmd("MULTI").cmd("EXISTS").arg(&key).cmd("EXEC");
     requests
