@@ -36,7 +36,7 @@ pub(crate) struct ClientInner {
     /// The default label. A PID alone means little on another host, or once the process is gone.
     program: Option<Arc<str>>,
     pub(crate) leases: LeaseRegistry,
-    /// The guards whose release has not ended.
+    /// The guards whose release has not begun.
     pub(super) guards: Counter,
     /// Whether a guard has left its release to the background since the last wait for that.
     pub(super) has_retries: AtomicBool,

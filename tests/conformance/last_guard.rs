@@ -117,6 +117,22 @@ fn other_ends_of_the_last_guard_wait_too(
     Ok(())
 }
 
+#[apply(standalone_mutex)]
+fn last_guard_waits_although_another_thread_is_in_lock_any(env: Env) -> TestResult {
+    let guard = env.lock.lock()?;
+    let held = env.direct.mutex("gpu").lock()?;
+    let gpus = env.client.multi_mutex(["gpu"]);
+    let waiter = thread::spawn(move || gpus.lock_any().map(drop));
+    eventually("the waiter polls", || env.calls("acquire", "gpu") >= 2);
+
+    env.proxy()
+        .rule(runs_on("release", "job"), Action::Reject, Times::N(8));
+    guard.unlock()?;
+    assert!(env.is_free("job"));
+    held.unlock()?;
+    Ok(join_thread(waiter)?)
+}
+
 fn complete_a_job(client: &Client, work: &dyn Fn() -> Result<()>) -> Result<()> {
     client.job("last").run(|_| work()).map(drop)
 }

@@ -12,7 +12,7 @@ use super::cutoff::hurried;
 use super::lock::RawLock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Mode, MutexSpec};
-use crate::raw::guard::{RawGuard, send_all};
+use crate::raw::guard::{RawGuard, as_group, send_all};
 use crate::raw::lease::Lease;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
 use crate::util::signal::Signal;
@@ -63,7 +63,7 @@ impl RawMultiGuard {
         let mut cutoff = next_cutoff();
         let mut guards = mem::take(&mut self.guards);
         let releases: Vec<_> = guards.iter_mut().map(RawGuard::end_unused).collect();
-        for release in releases {
+        for release in as_group(releases) {
             if release.send(cutoff).confirmation.is_ok() {
                 call.cutoff.extend(Instant::now());
                 cutoff = next_cutoff();

@@ -41,7 +41,7 @@ impl RawGuard {
         let give_up_at = Instant::now() + timeout;
         let command = self.release_command(outcome, Duration::ZERO);
         let mut release = self.end(LossReason::Released, command);
-        release.departure.cutoff = Some(give_up_at);
+        release.departure.cap_at(give_up_at);
         let reply = release
             .join_watchdog(timeout.max(backend.config.timeouts.io))
             .and_then(|()| send_until(&backend, &release.command, give_up_at));

@@ -1,7 +1,7 @@
 //! A release that passes a writer's lease on to a reader.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::RawGuard;
 use super::departure::Departure;
@@ -20,9 +20,9 @@ impl RawGuard {
             owner: Owner::generate(Mode::Read),
             ..state.acquisition.holder.clone()
         };
-        // This stands in for the reader, so that the writer is not taken for the last guard.
+        // This replaces the writer's own departure, which comes too early to know of the reader.
         let client = self.client.clone();
-        let _departure = Departure::new(&client, client.guards.add());
+        let _departure = Departure::new(&client);
         // This lasts until the reader has a lease of its own. An exit in between would otherwise
         // find nothing to wait for, and leave the read lock held for its full TTL.
         let unfinished = self.client.context.exit.unfinished.add();
@@ -64,6 +64,7 @@ impl RawGuard {
         let unjoined = watchdog.and_then(|watchdog| watchdog.join(budget.io_timeout()));
         let mut release = self.end(LossReason::Downgraded, self.unlock_command(None));
         release.watchdog = unjoined;
+        release.departure.cap_at(Instant::now());
         if release.ended.is_err() {
             return release.send(Some(budget.deadline())).result;
         }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use self::release::PendingRelease;
-pub(super) use self::release::send_all;
+pub(super) use self::release::{as_group, send_all};
 use super::client::ClientHandle;
 use super::deadlock;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
@@ -36,7 +36,7 @@ pub(crate) struct RawGuard {
     lease: Lease,
     pub(super) client: ClientHandle,
     /// The watchdog, and the guard's place in its client's count. `None` once the release begins.
-    held: Option<(Arc<WatchdogSlot>, Counted)>,
+    held: Option<(Arc<WatchdogSlot>, Option<Counted>)>,
     /// A panic that began before the acquire did not interrupt the critical section.
     was_panicking: bool,
 }
@@ -76,10 +76,12 @@ impl RawGuard {
         state.emit(EventKind::Acquired { waited, contended });
         // This may report a loss, which must be the lease's last event.
         client.leases.register(&state);
+        // The gate of `lock_any` must not keep the application's last guard from waiting.
+        let place = (!state.request.is_internal).then(|| client.guards.add());
         Self {
             lease: Lease { state },
             client: client.clone(),
-            held: Some((watchdog, client.guards.add())),
+            held: Some((watchdog, place)),
             was_panicking: thread::panicking(),
         }
     }

@@ -38,7 +38,7 @@ impl RawGuard {
         // An exit waits for the release, which makes it unnecessary to shorten the lease. The
         // release is counted first, or the exit could find nothing unfinished in between.
         let unfinished = self.client.context.exit.unfinished.add();
-        let (slot, place) = self.held.take().expect("a guard is released once");
+        let (slot, _) = self.held.take().expect("a guard is released once");
         let watchdog = if self.client.context.is_forked() {
             // The watchdog belongs to the parent, and its state may be locked forever.
             mem::forget((slot, self.lease.state.clone()));
@@ -53,7 +53,7 @@ impl RawGuard {
             ended: self.lease.state.finish(reason),
             watchdog,
             _unfinished: unfinished,
-            departure: Departure::new(&self.client, place),
+            departure: Departure::new(&self.client),
         }
     }
 }
@@ -65,17 +65,25 @@ impl RawGuard {
 /// server, and would be recorded as a crash.
 pub(in crate::raw) fn send_all(releases: Vec<PendingRelease<'_>>) -> Result<()> {
     let mut errors = Vec::new();
-    for release in releases {
+    for release in as_group(releases) {
         errors.extend(release.send(None).result.err());
     }
     let loss = errors.iter().find(|error| error.is_lost());
     loss.or(errors.first()).cloned().map_or(Ok(()), Err)
 }
 
+/// Lets only the last of `releases` wait for retries, so that an outage costs one such wait.
+pub(in crate::raw) fn as_group(mut releases: Vec<PendingRelease<'_>>) -> Vec<PendingRelease<'_>> {
+    for release in releases.iter_mut().rev().skip(1) {
+        release.departure.cap_at(Instant::now());
+    }
+    releases
+}
+
 impl PendingRelease<'_> {
     /// Frees the lock. Whatever is unfinished at `cutoff` is left to the background.
     pub(in crate::raw) fn send(mut self, cutoff: Option<Instant>) -> Verdict {
-        self.departure.cutoff = cutoff;
+        self.departure.cap_at(cutoff);
         let guard = self.guard;
         let state = &guard.lease.state;
         let loss = self.ended.as_ref().err().cloned();
