@@ -45,9 +45,11 @@ pub(super) struct Lifecycle {
 /// |---|---|---|---|---|
 /// | `Running` | `Signaled` | `Detached`, `TerminateAt` or `KillAt` | `KillAt` | `KillAt` |
 /// | `Detached` | `Signaled` | - | - | `KillAt` |
-/// | `TerminateAt` | `Signaled` | `KillAt`, at its time | `KillAt` | `KillAt` |
+/// | `TerminateAt` | `Signaled` | - | `KillAt` | `KillAt` |
 /// | `Signaled` | - | `KillAt` | `KillAt` | `KillAt` |
 /// | `KillAt` | - | - | - | The earlier `KillAt` |
+///
+/// `TerminateAt` also becomes `KillAt` when its time arrives.
 ///
 /// The lifecycle finishes when all processes are gone, when the time in `KillAt` arrives, or when
 /// the lease expires. The expiry does not apply in `Detached`, or after a stop order.
@@ -151,8 +153,7 @@ impl Lifecycle {
                     return Action::Report(Event::Detached { wait_status });
                 }
                 Phase::Running if status.signal().is_none() => {
-                    let limit = self.timeout_at.unwrap_or(Duration::MAX);
-                    self.phase = Phase::TerminateAt(limit.min(now + DRAIN_TIME));
+                    self.phase = Phase::TerminateAt(self.end_of_drain(now));
                     return self.poll(now, Some(status), are_gone);
                 }
                 Phase::TerminateAt(at) if now < at => timeout = KILL_INTERVAL.min(at - now),
@@ -192,6 +193,15 @@ impl Lifecycle {
         status.success() || (status.signal().is_none() && !self.policy.is_job)
     }
 
+    /// Draining takes at most half of the time until a stop order is due. That order would make the
+    /// job's failure look like a lost lock.
+    fn end_of_drain(&self, now: Duration) -> Duration {
+        let expiry = self.policy.expiry.unwrap_or(Duration::MAX);
+        let until_stop = expiry.saturating_sub(now + self.policy.margin);
+        let end = now + DRAIN_TIME.min(until_stop / 2);
+        end.min(self.timeout_at.unwrap_or(Duration::MAX))
+    }
+
     fn start_grace_period(&mut self, now: Duration) {
         self.phase = Phase::KillAt(now.saturating_add(self.policy.kill_after));
     }
@@ -219,6 +229,7 @@ mod tests {
     fn policy(is_job: bool) -> Policy {
         Policy {
             expiry: Some(ms(30_000)),
+            margin: ms(5000),
             timeout: None,
             kill_after: ms(5000),
             is_job,
@@ -312,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn draining_ends_at_the_expiry_the_timeout_or_a_stop() {
+    fn draining_ends_well_before_the_lease_or_at_a_timeout_or_a_stop() {
         let draining = |timeout| {
             let mut run = Lifecycle::new(
                 Policy {
@@ -321,19 +332,19 @@ mod tests {
                 },
                 ms(0),
             );
-            assert_eq!(run.outlived_at(29_500, FAILURE), Wait(KILL_INTERVAL));
+            assert_eq!(run.outlived_at(24_000, FAILURE), Wait(KILL_INTERVAL));
             run
         };
         assert_eq!(
-            draining(None).outlived_at(30_000, FAILURE),
-            Finish(Event::Expired)
-        );
-        assert_eq!(
-            draining(Some(ms(29_900))).outlived_at(29_900, FAILURE),
+            draining(None).outlived_at(24_500, FAILURE),
             Terminate(Target::All)
         );
         assert_eq!(
-            draining(None).stop(29_600, 29_900),
+            draining(Some(ms(24_100))).outlived_at(24_100, FAILURE),
+            Terminate(Target::All)
+        );
+        assert_eq!(
+            draining(None).stop(24_100, 29_900),
             Some(Terminate(Target::All))
         );
     }

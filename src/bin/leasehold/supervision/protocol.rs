@@ -36,6 +36,8 @@ pub(super) struct Request {
 pub(super) struct Policy {
     /// When the lease expires, or `None` if the command may outlive it (`--on-lost ignore`).
     pub(super) expiry: Option<Duration>,
+    /// How long before the expiry `leasehold` gives up on the lease, and orders a stop.
+    pub(super) margin: Duration,
     /// How long the command may run.
     pub(super) timeout: Option<Duration>,
     /// The grace period after a timeout, and that of processes that outlive the command.

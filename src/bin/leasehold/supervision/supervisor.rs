@@ -49,12 +49,14 @@ pub(crate) fn supervise(
     signals: &Signals,
 ) -> Result<Outcome> {
     let reaper = reaper.ensure_running()?;
+    let ttl = ttl(leases[0]).min(ttl(leases[1]));
     let policy = Policy {
         expiry: if common.on_lost == OnLost::Ignore {
             None
         } else {
             Some(expiry(leases))
         },
+        margin: margin(common, ttl),
         timeout: common.max_hold,
         kill_after: common.kill_after,
         is_job,
@@ -68,7 +70,8 @@ pub(crate) fn supervise(
     let mut supervisor = Supervisor {
         reaper,
         leases,
-        ttl: ttl(leases[0]).min(ttl(leases[1])),
+        ttl,
+        margin: policy.margin,
         common,
         signals,
         deadline: policy.expiry,
@@ -83,6 +86,7 @@ struct Supervisor<'a> {
     reaper: Reaper,
     leases: [&'a Lease; 2],
     ttl: Duration,
+    margin: Duration,
     common: &'a CommonOptions,
     signals: &'a Signals,
     /// When the reaper's outcome is due, unless the command may outlive the lease. Until the lease
@@ -179,11 +183,7 @@ impl Supervisor<'_> {
                     }
                     continue;
                 }
-                timeout = timeout.min(
-                    self.lease()
-                        .remaining()
-                        .saturating_sub(margin(self.common, self.ttl)),
-                );
+                timeout = timeout.min(self.lease().remaining().saturating_sub(self.margin));
             }
             select! {
                 recv(events) -> event => return Ok(event?),
@@ -227,9 +227,7 @@ impl Supervisor<'_> {
     }
 
     fn is_expiring(&self) -> bool {
-        self.lease()
-            .check_for(margin(self.common, self.ttl))
-            .is_err()
+        self.lease().check_for(self.margin).is_err()
     }
 
     /// Returns whether the reaper was ordered to stop the command.
