@@ -178,7 +178,8 @@ impl Error {
 
     #[cold]
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        // A message may quote a server, and is likely to reach a terminal.
+        // A message may quote a server, and is likely to reach a terminal. It keeps its line breaks,
+        // because it may also include a test server's log.
         let lines: Vec<_> = message.into().split('\n').map(escape).collect();
         Self(Arc::new(Inner {
             kind,

@@ -456,7 +456,8 @@ impl ClientBuilder {
     ///
     /// Events are delivered in order on a dedicated thread, so a slow or panicking observer cannot
     /// affect locking. Up to 4,096 events are buffered, and further ones are dropped. That thread
-    /// ends with your program, so call [`Client::flush`] first, especially after an error.
+    /// ends with your program, so call [`Client::flush`] first, especially after an error. The
+    /// observer itself must not call `flush`, which would wait for it until the timeout.
     ///
     /// # Examples
     ///

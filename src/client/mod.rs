@@ -195,7 +195,8 @@ impl Client {
     /// with `code`. As PID 1, or on a system other than Unix, it aborts.
     ///
     /// This method covers only the locks of this client and its clones, and in a forked child it
-    /// only exits. It does not stop child processes, which can therefore outlive the lease.
+    /// only exits. It does not stop child processes, which can therefore outlive the lease. Nor
+    /// does it wait for queued events, as [`flush`](Self::flush) does.
     ///
     /// Ctrl-C in a terminal also interrupts those children. If you return an error because one of
     /// them has failed, its guard is dropped as usual, so call

@@ -93,7 +93,7 @@ pub(super) fn check_flags(connection: &ConnectionArgs, client: &Client) -> Resul
         if !missing.is_empty() {
             let message = format!(
                 "an enclosing leasehold was given {}, which this call does not inherit; pass the \
-                 same here, or another value to use a different lock on purpose",
+                 flag here too, with another value if you mean another lock",
                 missing.join(" and ")
             );
             return Err(Failure::new(USAGE, message));
