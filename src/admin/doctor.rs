@@ -25,8 +25,8 @@ const MIN_VOTERS: usize = 3;
 /// A server that starts with `appendonly yes` ignores its snapshot, so the running server must
 /// write the append-only file first.
 const APPEND_ONLY_REMEDY: &str = "run CONFIG SET appendonly yes, and wait until INFO shows no AOF \
-    rewrite in progress or scheduled (skipping this erases the data); then, before the next \
-    restart, add the setting to the server's configuration file or command line";
+    rewrite in progress or scheduled (an earlier restart with the setting erases the data); then, \
+    before the next restart, add the setting to the server's configuration file or command line";
 
 /// A problem reported by [`Client::doctor`](crate::Client::doctor).
 #[derive(Clone, Debug, PartialEq, Eq)]

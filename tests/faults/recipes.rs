@@ -123,6 +123,7 @@ mod cache {
                 Ok(())
             };
             let _reader = read_cache(&lock, is_fresh, rebuild).unwrap();
+            // The others are queued as writers, so they get in once the rebuilder has left.
             if !has_rebuilt {
                 readers.fetch_add(1, Ordering::SeqCst);
                 eventually("all read at once", || {

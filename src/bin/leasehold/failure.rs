@@ -173,9 +173,9 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
         }
         Remedy::RestartQuarantine => {
             "run CONFIG SET appendonly yes, and wait until INFO shows no AOF rewrite in progress \
-             or scheduled (skipping this erases the data); then, before the next restart, add the \
-             setting to the server's configuration file or command line; alternatively, use \
-             --restart-quarantine on all hosts"
+             or scheduled (an earlier restart with the setting erases the data); then, before the \
+             next restart, add the setting to the server's configuration file or command line; \
+             alternatively, use --restart-quarantine on all hosts"
         }
         Remedy::RootCertificates => {
             "check the server's certificate; to trust a private CA, use --cacert"
