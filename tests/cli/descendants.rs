@@ -327,14 +327,6 @@ fn handled_ctrl_c_spares_no_daemons_as_the_man_page_says(#[from(scripts)] cli: C
     assert_contains_all(&page, &["even if the command handles it and exits with 0"]);
 }
 
-/// Suspends the CLI, and waits until it cannot react to anything.
-fn suspend(cli: &Cli, run: &mut Process) {
-    run.signal(Signal::STOP);
-    let threads = format!("ps -L -o stat= -p {}", run.id());
-    let is_stopped = || !cli.sh(&format!("{threads} | grep -v ^T")).wait().success();
-    eventually("the CLI is suspended", is_stopped);
-}
-
 #[track_caller]
 fn wait_until_killed(cli: &Cli) {
     let is_gone = || !pids(cli).iter().any(|pid| is_alive(pid));
@@ -352,7 +344,7 @@ fn suspended_cli_leaves_no_descendants(
 ) {
     let mut run = cli.spawn(&format!("{args} job -- ./escape stubborn"));
     run.stdout.expect("up");
-    suspend(&cli, &mut run);
+    run.suspend();
     wait_until_killed(&cli);
     run.signal(Signal::CONT).stderr.expect(reason);
     let log = stderr(run.finish().code(75));
@@ -386,7 +378,7 @@ fn suspension_does_not_spare_the_steps_of_a_failed_job(
 ) {
     let mut run = cli.spawn(&format!("once {flags} job -- ./escape stubborn"));
     run.stdout.expect("up");
-    suspend(&cli, &mut run);
+    run.suspend();
     run.send("3\n");
     wait_until_killed(&cli);
     run.signal(Signal::CONT).finish().code(code);
@@ -406,7 +398,7 @@ fn suspension_does_not_interrupt_a_termination(
     let mut run = cli.start(&format!("run --ttl 6 {flags}"), &script);
     terminate(&cli, &mut run);
     run.stdout.expect("signaled");
-    suspend(&cli, &mut run);
+    run.suspend();
     wait_until_killed(&cli);
     run.signal(Signal::CONT).finish().code(75);
 }
@@ -424,7 +416,7 @@ fn suspension_spares_work_that_needs_no_lock(
 ) {
     let mut run = cli.spawn(&format!("{args} --ttl 9 job -- ./escape"));
     run.stdout.expect("up");
-    suspend(&cli, &mut run);
+    run.suspend();
     run.send(input_before_expiry);
     let is_held = || cli.is_locked() || cli.client.job("job").inspect().unwrap().is_locked();
     eventually("the lease expires", || !is_held());

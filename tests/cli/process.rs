@@ -61,6 +61,19 @@ impl Process {
         self
     }
 
+    /// Stops the process, and waits until none of its threads can react to anything.
+    ///
+    /// The process's lease is running out meanwhile, so this asks the kernel instead of `ps`, which
+    /// can take seconds on a busy machine.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn suspend(&mut self) {
+        use rustix::process::{WaitId, WaitIdOptions, waitid};
+
+        self.signal(Signal::STOP);
+        let child = WaitId::Pid(Pid::from_child(&self.child));
+        waitid(child, WaitIdOptions::STOPPED).unwrap();
+    }
+
     #[cfg(target_os = "linux")]
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
