@@ -5,7 +5,16 @@ use crate::conformance::fixture::*;
 #[apply(all_combinations)]
 fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestResult {
     env.lock.lock()?.unlock()?;
-    let traffic = || [env.proxy().round_trips(), env.proxy().count(|_| true)];
+    let traffic = || {
+        let requests = env.proxy().commands();
+        let names: Vec<_> = requests
+            .iter()
+            .map(|request| request.script().unwrap_or(request.name()))
+            .collect();
+        // This is shown only if the test fails.
+        println!("the proxy received {names:?}");
+        [env.proxy().round_trips(), requests.len()]
+    };
     let fixed = env.named("job").with_options(fixed_lease(secs(10)));
     let capped = env.named("job").with_options(max_hold(TIMEOUT));
     let cycle = |lock: &AnyLock, method, unlocks: bool| -> Result<_> {
