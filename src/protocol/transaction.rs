@@ -44,8 +44,9 @@ pub(crate) fn watch_probe(keys: &Keys) -> Pipeline {
     requests.cmd("WATCH").arg(&key);
     requests.cmd("SET").arg(&key).arg(1).arg("PX").arg(1);
     requests.del(&key);
-    // A proxy may answer an empty transaction by itself, which would prove nothing.
-    requests.cmd("MULTI").cmd("EXISTS").arg(&key).cmd("EXEC");
+    // A proxy may answer an empty transaction by itself, which would prove nothing. The command is
+    // `GET` because Envoy allows only some commands in a transaction, and `EXISTS` is not one.
+    requests.cmd("MULTI").get(&key).cmd("EXEC");
     requests
 }
 

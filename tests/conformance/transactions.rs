@@ -326,6 +326,11 @@ mod standalone {
     fn nothing_is_written_behind_a_proxy_that_ignores_watch(#[case] fault: Action) -> TestResult {
         let (server, client) = start(TTL);
         server.proxy.always(|r| r.name() == "WATCH", Action::Ignore);
+        // Envoy rejects this command in a transaction, so the probe must not depend on it.
+        let is_unsupported = |r: &Request| r.is_probe && r.name() == "EXISTS";
+        server
+            .proxy
+            .always(is_unsupported, reply_with("-ERR unsupported"));
         let fault = server.proxy.once(|r| r.name() == "EXEC", fault);
         for kind in [Kind::Mutex, Kind::Multi, Kind::Write, Kind::Job] {
             let guard = kind.lock(&client);
