@@ -381,8 +381,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         read.get(&self.key).pttl(&self.key);
         match transaction::<(_, i64)>(&[guard.lease()], &read) {
             Ok((stored, expires_in)) => Ok((stored, expires_in >= 0)),
-            // The server has run the `GET`, and replied with an error.
-            Err(error) if error.kind() == ErrorKind::Command => Err(self.not_a_string()),
+            Err(error) if error.message().contains("WRONGTYPE") => Err(self.not_a_string()),
             Err(error) => Err(error),
         }
     }

@@ -396,6 +396,15 @@ fn standalone_mutex_of_the_same_name_is_a_key_conflict() -> TestResult {
 }
 
 #[test]
+fn standalone_disabled_command_is_not_a_key_conflict() -> TestResult {
+    let server = Server::start_with(["--rename-command", "PTTL", ""])?;
+    let value = server.client().shared_value::<u32>(NAME);
+    let error = assert_err(increment(&value), Command);
+    assert!(error.to_string().contains("PTTL"), "{error}");
+    Ok(())
+}
+
+#[test]
 fn standalone_mutex_that_is_locked_during_an_update_survives() -> TestResult {
     let servers = Standalone::start();
     let value = value::<u128>(&servers).with_expiry(HOUR);
