@@ -250,11 +250,12 @@ fn rotated_password_is_a_permanent_error_only_once_no_connection_works() -> Test
     };
     let writer = thread::spawn(write);
     assert!(commit.wait_hit(TIMEOUT));
-    assert_err(client.mutex("other").try_lock(), ErrorKind::Unavailable);
+    let busy = assert_err(client.mutex("other").try_lock(), ErrorKind::Unavailable);
     commit.remove();
     join_thread(writer)?;
 
     redis.proxy.disconnect_all();
-    assert_err(client.mutex("other").try_lock(), ErrorKind::AccessDenied);
+    let denied = assert_err(client.mutex("other").try_lock(), ErrorKind::AccessDenied);
+    assert_eq!(busy.hint(), denied.hint());
     Ok(())
 }
