@@ -343,7 +343,7 @@ impl ClientBuilder {
     /// `deploy` has the key `app:prod:deploy`, as does `prod:deploy` in the namespace `app`.
     ///
     /// A namespace is limited to 256 bytes. It must not contain whitespace, quotes, braces or
-    /// `:lh:`, or end in `:lh`. There is none by default.
+    /// `:lh:`, or end in `:` or `:lh`. There is none by default.
     pub fn namespace(mut self, namespace: &str) -> Self {
         self.namespace = namespace.to_owned();
         self

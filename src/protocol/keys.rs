@@ -252,10 +252,13 @@ fn prefix(namespace: &str) -> String {
 /// Rejects a namespace that would change a key's hash tag, or reach the keys of another lock.
 ///
 /// Quotes and whitespace are usually left over from a file that one program parses as a shell
-/// would, and another does not. The two would then use different keys.
+/// would, and another does not. The two would then use different keys. So would `app:` and `app`,
+/// although both are meant to give `app:NAME`.
 pub(crate) fn validate_namespace(namespace: &str) -> Result<()> {
     let problem = if namespace.contains(|c: char| c.is_whitespace() || "{}\"'`".contains(c)) {
         "must not contain whitespace, quotes or braces"
+    } else if namespace.ends_with(':') {
+        "must not end with ':', which leasehold adds itself"
     } else if prefix(namespace).contains(RESERVED_INFIX) {
         "must not contain ':lh:' or end with ':lh', which leasehold uses for its own keys"
     } else {

@@ -254,6 +254,8 @@ fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
             random_name(&mut rng)
                 .replace(['{', '}'], "")
                 .replace(":lh:", ":")
+                .trim_end_matches(':')
+                .to_owned()
         } else {
             String::new()
         };

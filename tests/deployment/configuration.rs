@@ -35,6 +35,7 @@ fn redlock() -> ClientBuilder {
 #[case(standalone().namespace("{prod}"), "namespace")]
 #[case(standalone().namespace("\"prod\""), "namespace")]
 #[case(standalone().namespace("'prod'"), "namespace")]
+#[case(standalone().namespace("prod:"), "namespace")]
 #[case(standalone().namespace("a:lh"), "namespace")]
 #[case(standalone().namespace("a:lh:b"), "namespace")]
 #[case(standalone().label(&"l".repeat(129)), "label")]
