@@ -9,8 +9,8 @@ use crate::util::text::escape;
 /// Longer lock names are truncated in messages.
 const MAX_DISPLAYED_CHARS: usize = 100;
 
-const REVOKED_HINT: &str = "stop working: another process may hold the lock; unless it was \
-    force-unlocked, doctor() finds causes such as eviction";
+const REVOKED_HINT: &str = "stop working: another process may hold the lock; if nobody \
+    force-unlocked it, run doctor() to look for causes such as eviction";
 
 /// A specialized `Result` type for lock operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

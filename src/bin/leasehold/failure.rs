@@ -127,8 +127,8 @@ pub(crate) fn flag(option: &str) -> String {
 fn advice(error: &Error) -> Option<&str> {
     match error.kind() {
         ErrorKind::Lost if error.loss_reason() == Some(LossReason::Revoked) => Some(
-            "another process may hold the lock; unless it was force-unlocked, 'leasehold doctor' \
-             finds causes such as eviction",
+            "another process may hold the lock; if nobody force-unlocked it, run 'leasehold \
+             doctor' to look for causes such as eviction",
         ),
         ErrorKind::Lost => Some("another process may hold the lock"),
         ErrorKind::Exhausted => Some("to try again, pass --force"),
