@@ -114,7 +114,7 @@ fn scan_node(client: &ClientHandle, node: &Node, pattern: &str) -> Result<BTreeS
 }
 
 /// Asks with `HELLO`, which current servers allow without an ACL permission, and otherwise with
-/// `INFO`. Returns `false` if the server accepts neither.
+/// `INFO`. Returns `false` if the server replies to both with an error.
 fn is_cluster_node(backend: &Backend, node: &Node) -> Result<bool> {
     // Redis 6.0 requires a protocol version. This is the one that every connection already uses.
     if let Ok(hello) = query::<HashMap<String, Value>>(backend, node, &["HELLO", "2"]) {

@@ -373,7 +373,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Caps the time that any acquire spends waiting. There is no limit by default.
+    /// Caps the time that any acquire, or `SharedValue::get`, spends waiting. There is no limit by
+    /// default.
     pub fn max_wait(mut self, max: Duration) -> Self {
         self.max_wait = Some(max);
         self

@@ -112,6 +112,8 @@ impl Client {
 
     /// Creates a client from the environment variables read by [`ClientBuilder::from_env`].
     ///
+    /// Like [`open`](Self::open), this does not connect. To fail fast, call [`ping`](Self::ping).
+    ///
     /// # Errors
     ///
     /// See [`ClientBuilder::from_env`] and [`ClientBuilder::build`].

@@ -337,7 +337,7 @@ fn default_ttl_follows_a_lower_maximum(mut cli: Cli) {
         "list",
         "unlock --force --yes job",
         "run --lease 5s job -- true",
-        // With a TTL of 30 seconds, so little time left would stop the command.
+        // If the CLI assumed a TTL of 30 seconds, it would stop this command at once.
         "run job -- sleep 0.5",
     ] {
         cli.ok(command);

@@ -17,6 +17,6 @@ fn read_cache<E: From<Error>>(
             rebuild(&writer).inspect_err(|_| writer.lease().abandon())?;
             return Ok(writer.downgrade()?);
         }
-        // Someone else rebuilt it. Downgrading would block the callers behind us.
+        // Another caller rebuilt it. Unlock, so that those behind us can find that out too.
     }
 }
