@@ -59,8 +59,8 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
     }
     out += &section(
         "## Selling stock",
-        "A sale locks an item, reads its count and writes it back, on a 2 ms link. leasehold fences\n\
-        the read and the write, so that a stale holder cannot change the count. Redisson does not.\n\
+        "A sale locks an item, reads its count and writes it back, on a 2 ms link. Unlike Redisson,\n\
+        leasehold fences the read and the write, so that a stale holder cannot change the count.\n\
         With 64 threads, fenced sales are limited by the default pool of eight connections.",
         stock(results),
     );
