@@ -125,7 +125,10 @@ fn lease_lasts_until_the_server_freezes(server: &Server) -> Result {
     eventually("the lease is lost", || Ok(guard.check().is_err()))?;
     server.thaw()?;
     drop(guard);
-    Ok(mutex.try_lock_for(TIMEOUT)?.unlock()?)
+    mutex.try_lock_for(TIMEOUT)?.unlock()?;
+    // The client repeats its cleanups, and the next check would count one as a connection.
+    assert!(client.flush(TIMEOUT));
+    Ok(())
 }
 
 fn tls_is_verified_and_carries_requests(server: &Server, port: &str) -> Result {
