@@ -1,5 +1,8 @@
 //! Host names that have a dead address, or that are slow to resolve.
 
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs};
+
 use rstest::rstest;
 use test_support::prelude::*;
 
@@ -23,6 +26,23 @@ fn dead_then_working(port: u16) -> ([Host; 2], String) {
     hosts[0].kill();
     let address = format!("{}:{port}", name_of(&hosts));
     (hosts, address)
+}
+
+/// The other tests would prove little if a dead host accepted or refused connections.
+#[test]
+fn connection_to_a_dead_host_times_out() {
+    with_fake_dns(|| -> TestResult {
+        let server = Server::start()?;
+        let host = Host::start(server.port());
+        let mut addresses = (name_of([&host]), server.port()).to_socket_addrs()?;
+        let address = addresses.next().unwrap();
+        TcpStream::connect(address)?;
+
+        host.kill();
+        let error = TcpStream::connect_timeout(&address, ms(500)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        Ok(())
+    });
 }
 
 #[rstest]

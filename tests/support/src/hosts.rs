@@ -175,26 +175,20 @@ impl Shared {
 }
 
 /// Makes the kernel discard every packet for `socket`, without a reply.
+///
+/// Linux sends packets with a TTL of 64, so none of them reaches this minimum. Unlike a socket
+/// filter, the option needs no privilege.
 fn drop_packets(socket: &impl AsRawFd) {
-    let mut keep_nothing = libc::sock_filter {
-        code: (libc::BPF_RET | libc::BPF_K) as u16,
-        jt: 0,
-        jf: 0,
-        k: 0,
-    };
-    let program = libc::sock_fprog {
-        len: 1,
-        filter: &raw mut keep_nothing,
-    };
-    // SAFETY: `program` and its one instruction outlive the call, which copies them.
+    let min_ttl: libc::c_int = 255;
+    // SAFETY: `min_ttl` outlives the call, which copies it.
     #[allow(unsafe_code)]
     let result = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
-            libc::SOL_SOCKET,
-            libc::SO_ATTACH_FILTER,
-            (&raw const program).cast(),
-            size_of_val(&program) as libc::socklen_t,
+            libc::IPPROTO_IP,
+            libc::IP_MINTTL,
+            (&raw const min_ttl).cast(),
+            size_of_val(&min_ttl) as libc::socklen_t,
         )
     };
     assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
