@@ -205,9 +205,9 @@ fn list_of_killed_processes_is_escaped_and_bounded(cli: Cli) {
     for _ in 0..12 {
         run.stdout.expect("up");
     }
-    cli.sh(&format!("kill -9 $(pgrep -P $(pgrep -P {}))", run.id()))
-        .finish()
-        .success();
+    let reaper = child_of(run.id());
+    let command = child_of(reaper);
+    cli.sh(&format!("kill -9 {command}")).finish().success();
     let log = stderr(run.finish().code(137));
     assert_eq!(log.matches(r"a\u{1b}\nb (PID ").count(), 10, "{log}");
     assert!(log.ends_with(" and 2 more\n"), "{log}");

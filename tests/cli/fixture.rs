@@ -169,10 +169,3 @@ pub(crate) fn wait_for_queue(length: u64, inspect: impl Fn() -> leasehold::Resul
 pub(crate) fn own_pid() -> String {
     format!("/{}/", std::process::id())
 }
-
-/// Whether the process exists and is not a zombie.
-pub(crate) fn is_alive(pid: &str) -> bool {
-    assert!(pid.parse::<u32>().is_ok(), "{pid:?} is not a PID");
-    let ps = Command::new("ps").args(["-o", "stat=", "-p", pid]).output();
-    !matches!(ps.unwrap().stdout.trim_ascii(), [] | [b'Z', ..])
-}

@@ -5,6 +5,7 @@
 
 mod fixture;
 mod process;
+mod process_table;
 
 mod admin;
 mod alerts;
@@ -39,6 +40,7 @@ mod prelude {
 
     pub(crate) use crate::fixture::*;
     pub(crate) use crate::process::*;
+    pub(crate) use crate::process_table::*;
 }
 
 /// Every `Child` of this binary starts in this test.

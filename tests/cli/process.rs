@@ -62,9 +62,6 @@ impl Process {
     }
 
     /// Stops the process, and waits until none of its threads can react to anything.
-    ///
-    /// The process's lease is running out meanwhile, so this asks the kernel instead of `ps`, which
-    /// can take seconds on a busy machine.
     #[cfg(target_os = "linux")]
     pub(crate) fn suspend(&mut self) {
         use rustix::process::{WaitId, WaitIdOptions, waitid};
@@ -74,7 +71,6 @@ impl Process {
         waitid(child, WaitIdOptions::STOPPED).unwrap();
     }
 
-    #[cfg(target_os = "linux")]
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }

@@ -95,8 +95,7 @@ fn reaper_killed_during_the_wait_is_replaced(cli: Cli) {
     let guard = cli.mutex().lock().unwrap();
     let mut run = cli.spawn(&format!("run job -c '{STUBBORN}'"));
     wait_for_queue(1, || cli.mutex().inspect());
-    let pid = cli.mutex().inspect().unwrap().waiters[0].pid;
-    let reaper = cli.sh(&format!("pgrep -P {pid}")).stdout.expect("\n");
+    let reaper = child_of(run.id());
     assert!(is_alive(&reaper));
     cli.sh(&format!("kill -9 {reaper}")).finish().success();
     eventually("the reaper is dead", || !is_alive(&reaper));
@@ -110,8 +109,7 @@ fn command_does_not_start_after_its_lease_has_expired(cli: Cli) {
     let guard = cli.mutex().lock().unwrap();
     let mut run = cli.spawn("run --lease 5 job -- echo ran");
     wait_for_queue(1, || cli.mutex().inspect());
-    let pid = cli.mutex().inspect().unwrap().waiters[0].pid;
-    let reaper = cli.sh(&format!("pgrep -P {pid}")).stdout.expect("\n");
+    let reaper = child_of(run.id());
     cli.sh(&format!("kill -STOP {reaper}")).finish().success();
     drop(guard);
     let is_locked = || cli.rw_lock().is_locked().unwrap();
