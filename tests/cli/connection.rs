@@ -206,14 +206,13 @@ fn ca_certificate_on_the_server_requires_insecure() {
     cli.fails("list", 64, "LEASEHOLD_INSECURE");
 }
 
+/// The deployment guide recommends this kind of certificate.
 #[test]
-fn self_signed_certificate_from_the_deployment_guide_is_accepted() {
+fn self_signed_end_entity_certificate_is_accepted() {
     let (cli, ca) = with_certificates();
-    let openssl = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out crt -subj /CN=redis \
-                   -addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE";
-    cli.sh(openssl).finish().success();
-    let [certificate, key] = ["crt", "key"].map(|file| fs::read_to_string(cli.path(file)).unwrap());
-    let server = TlsServer::start(&ca, &Identity { certificate, key }, false);
+    let identity = Identity::self_signed_end_entity("localhost");
+    cli.write("crt", &identity.certificate);
+    let server = TlsServer::start(&ca, &identity, false);
     cli.ok(&format!("list --cacert crt --url {}", server.url()));
 }
 

@@ -1,10 +1,10 @@
 //! TLS fixtures. A server built without TLS runs behind a terminating proxy.
 
+mod terminator;
+
 use std::ffi::OsString;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 
 use leasehold::testing::{Port, Server};
 use rcgen::{
@@ -12,33 +12,9 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-const MAX_PORT_ATTEMPTS: u32 = 10;
+pub use terminator::TlsTerminator;
 
-/// A TLS-terminating proxy that prints its port on startup and exits when stdin is closed.
-const TERMINATOR: &str = "
-import asyncio, ssl, sys, threading, os
-cert, key, ca, auth_clients, port = sys.argv[1:]
-context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ca)
-context.load_cert_chain(cert, key)
-if auth_clients == 'yes': context.verify_mode = ssl.CERT_REQUIRED
-async def copy(reader, writer):
-    try:
-        while data := await reader.read(65536):
-            writer.write(data)
-            await writer.drain()
-    except OSError: pass
-    finally: writer.close()
-async def serve(reader, writer):
-    try: upstream_reader, upstream_writer = await asyncio.open_connection('127.0.0.1', int(port))
-    except OSError: return writer.close()
-    await asyncio.gather(copy(reader, upstream_writer), copy(upstream_reader, writer))
-async def main():
-    server = await asyncio.start_server(serve, '127.0.0.1', 0, ssl=context)
-    print(server.sockets[0].getsockname()[1], flush=True)
-    await server.serve_forever()
-threading.Thread(target=lambda: (sys.stdin.read(), os._exit(0)), daemon=True).start()
-asyncio.run(main())
-";
+const MAX_PORT_ATTEMPTS: u32 = 10;
 
 /// A disposable certificate authority.
 pub struct CertificateAuthority {
@@ -50,6 +26,19 @@ pub struct CertificateAuthority {
 pub struct Identity {
     pub certificate: String,
     pub key: String,
+}
+
+impl Identity {
+    /// Generates a self-signed certificate for `name` that has the constraint `CA:FALSE`.
+    pub fn self_signed_end_entity(name: &str) -> Identity {
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        params.is_ca = IsCa::ExplicitNoCa;
+        let key = KeyPair::generate().unwrap();
+        Identity {
+            certificate: params.self_signed(&key).unwrap().pem(),
+            key: key.serialize_pem(),
+        }
+    }
 }
 
 impl CertificateAuthority {
@@ -153,7 +142,8 @@ impl TlsServer {
             },
             Err(error) if is_tls_error(&error) => {
                 let server = Server::start_with(extra_args).unwrap();
-                let terminator = TlsTerminator::spawn(&files, auth_clients, server.port());
+                let client_ca = require_client_cert.then_some(ca);
+                let terminator = TlsTerminator::start_with(identity, client_ca, server.port());
                 TlsServer {
                     server,
                     port: terminator.port,
@@ -167,43 +157,6 @@ impl TlsServer {
 
     pub fn url(&self) -> String {
         format!("rediss://localhost:{}/", self.port)
-    }
-}
-
-/// Accepts TLS connections on `port`, and forwards their plaintext.
-pub struct TlsTerminator {
-    pub port: u16,
-    process: Child,
-}
-
-impl TlsTerminator {
-    /// Forwards to the port `target`, with a certificate for 127.0.0.1.
-    pub fn start(ca: &CertificateAuthority, target: u16) -> Self {
-        let files = ca.write_files(&ca.sign(&["127.0.0.1"], false));
-        Self::spawn(&files, "no", target)
-    }
-
-    fn spawn(files: &[PathBuf; 3], auth_clients: &str, target: u16) -> Self {
-        let mut process = Command::new("python3")
-            .args(["-c", TERMINATOR])
-            .args(files)
-            .args([auth_clients, &target.to_string()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("failed to spawn python3");
-        let mut line = String::new();
-        let stdout = process.stdout.take().unwrap();
-        BufReader::new(stdout).read_line(&mut line).unwrap();
-        let port = line.trim().parse().expect("TLS terminator failed to start");
-        Self { port, process }
-    }
-}
-
-impl Drop for TlsTerminator {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
