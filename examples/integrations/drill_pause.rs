@@ -42,8 +42,9 @@ fn paused_holder(url: &str, db: &Database) -> Result<()> {
 }
 
 fn signal(child: &Child, name: &str) -> Result<()> {
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args([name, &pid]).status()?.success());
+    // Every shell has `kill` built in, but not every system has it as a program.
+    let kill = format!("kill {name} {}", child.id());
+    assert!(Command::new("sh").args(["-c", &kill]).status()?.success());
     Ok(())
 }
 
