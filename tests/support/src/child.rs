@@ -229,7 +229,12 @@ impl ChildBuilder {
                 let _ = sender.send(message.to_owned());
             }
         });
-        let stderr = capture(process.stderr.take(), |_| ());
+        let stderr = capture(process.stderr.take(), |line| {
+            // Otherwise, a test that skips in its child would appear to have passed.
+            if line.starts_with(crate::SKIPPED) {
+                let _ = writeln!(io::stderr(), "{line}");
+            }
+        });
         Child {
             name: self.name,
             stdin: process.stdin.take().unwrap(),

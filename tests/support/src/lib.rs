@@ -76,6 +76,9 @@ pub mod prelude {
 /// The return type of tests that use `?`.
 pub type TestResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
+/// Begins the line that [`skip`] prints.
+const SKIPPED: &str = "SKIPPED";
+
 /// Reports that a test cannot run in this environment: `return skip("requires promtool")`.
 ///
 /// # Panics
@@ -88,7 +91,10 @@ pub fn skip(reason: &str) {
         "cannot skip in CI: {reason}"
     );
     let thread = std::thread::current();
-    let line = format!("SKIPPED {}: {reason}\n", thread.name().unwrap_or("a test"));
+    let line = format!(
+        "{SKIPPED} {}: {reason}\n",
+        thread.name().unwrap_or("a test")
+    );
     // The test harness captures `eprintln!`, and discards the output of a test that passes.
     std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
