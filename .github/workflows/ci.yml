@@ -47,6 +47,8 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.step }}
+      # One test takes as many locks as this setting allows, and Ubuntu raises it too far for that.
+      - run: sudo sysctl vm.max_map_count=65530
       - if: matrix.step != 'serial'
         run: .ci/run ${{ matrix.step }}
       # Some CLI tests need root, to switch users and to create namespaces.
@@ -55,7 +57,25 @@ jobs:
           sudo env "HOME=$HOME" "PATH=$PATH" .ci/run serial
           sudo chown -R "$USER" target ~/.cargo # Lets the cache action prune and save them.
 
-  # The other jobs use the minimum Rust version.
+  # Runs the README's commands as an ordinary user who has only Rust and a C compiler.
+  bare-machine:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container:
+      image: rust:slim
+      options: --init # Reaps orphans, as the first process of a real machine does.
+    defaults:
+      run:
+        shell: runuser -u visitor -- sh -e {0}
+    steps:
+      - uses: actions/checkout@v5
+      - name: Create the user
+        shell: sh
+        run: useradd --create-home visitor && chown -R visitor .
+      - run: cargo run --example quickstart
+      - run: ulimit -Sn 1024 && cargo test --workspace
+
+  # The `step` jobs use the minimum Rust version.
   stable:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
