@@ -217,6 +217,18 @@ fn self_signed_end_entity_certificate_is_accepted() {
 }
 
 #[test]
+#[ignore = "long tier, because it requires openssl"]
+fn certificate_from_the_command_in_the_deployment_guide_is_accepted() {
+    let (cli, ca) = with_certificates();
+    let openssl = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out crt -subj /CN=redis \
+                   -addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE";
+    cli.sh(openssl).finish().success();
+    let [certificate, key] = ["crt", "key"].map(|file| fs::read_to_string(cli.path(file)).unwrap());
+    let server = TlsServer::start(&ca, &Identity { certificate, key }, false);
+    cli.ok(&format!("list --cacert crt --url {}", server.url()));
+}
+
+#[test]
 fn announced_ip_is_verified_against_the_mapped_host() {
     let (mut cli, ca) = with_certificates();
     let args = ["--cluster-enabled", "yes"];

@@ -161,7 +161,8 @@ fn spawn_session(command: &mut Command, terminal: Option<File>) -> Child {
         Ok(terminal.iter().try_for_each(ioctl_tiocsctty)?)
     };
     // SAFETY: `detach` makes only async-signal-safe calls.
-    unsafe { command.pre_exec(detach) }.spawn().unwrap()
+    let child = unsafe { command.pre_exec(detach) }.spawn();
+    child.unwrap_or_else(|error| panic!("failed to run {:?}: {error}", command.get_program()))
 }
 
 /// Unlike `openpty`, sets close-on-exec atomically, so that other tests do not inherit the files.

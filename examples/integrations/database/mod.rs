@@ -37,7 +37,8 @@ impl Database {
             return Ok(connection.query_row(sql, (), |row| row.get(0)).optional()?);
         }
         let args = ["-XAtq", "--command", sql, "--dbname", &self.0];
-        let output = Command::new("psql").args(args).output()?;
+        let output = Command::new("psql").args(args).output();
+        let output = output.map_err(|error| format!("failed to run psql: {error}"))?;
         if !output.status.success() {
             return Err(format!("{sql}: {}", String::from_utf8_lossy(&output.stderr)).into());
         }

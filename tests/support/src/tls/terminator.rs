@@ -81,9 +81,7 @@ fn server_config(
 /// Copies data in both directions until either side disconnects.
 fn forward(mut session: ServerConnection, mut client: TcpStream, target: u16) -> io::Result<()> {
     client.set_nodelay(true)?;
-    while session.is_handshaking() {
-        session.complete_io(&mut client)?;
-    }
+    session.complete_io(&mut client)?; // The handshake.
     let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, target))?;
     server.set_nodelay(true)?;
 
@@ -107,6 +105,8 @@ fn forward(mut session: ServerConnection, mut client: TcpStream, target: u16) ->
         if server_is_ready {
             let length = server.read(&mut buffer)?;
             if length == 0 {
+                session.send_close_notify();
+                session.write_tls(&mut client)?;
                 return Ok(());
             }
             session.writer().write_all(&buffer[..length])?;
