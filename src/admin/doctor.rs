@@ -1,6 +1,7 @@
 //! Detects server settings that can break locks.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use redis::{FromRedisValue, InfoDict};
@@ -15,6 +16,8 @@ use crate::util::text::escape;
 use crate::wait::Wait;
 
 const PROBE_NAME: &str = "leasehold-doctor";
+/// Enough to find a name for a node that has only one of a cluster's 16,384 slots.
+const MAX_PROBE_NAMES: u32 = 1_000_000;
 const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(10);
 const MAX_CLOCK_SKEW_SECS: f64 = 1.0;
 /// A replica acknowledges every second, but stays listed for a minute after its host has died. This
@@ -93,17 +96,27 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         pings[0].clone()?;
     }
 
-    let honors_watch = probe_watch(client, &nodes[0]);
-    if let Ok(false) = honors_watch {
-        // The other checks would describe the proxy, which may even claim to be a cluster node.
-        let error = ignored_watch(&nodes[0].address());
-        let proxy = Finding::from_error(Severity::Unsafe, "unsupported proxy", &error);
-        return Ok([proxy].into_iter().chain(probe(client).err()).collect());
-    }
-
     let mut findings = Vec::new();
     let mut run_ids = HashSet::new();
+    let mut transaction_error = None;
     for (node, ping) in nodes.iter().zip(pings) {
+        if ping.is_ok() && !backend.is_redlock() {
+            match honors_watch(client, node) {
+                Ok(true) => {}
+                Ok(false) => {
+                    let error = ignored_watch(&node.address());
+                    findings.push(Finding::from_error(
+                        Severity::Unsafe,
+                        "unsupported proxy",
+                        &error,
+                    ));
+                    // The other checks would describe the proxy, which may even claim to be a
+                    // cluster node.
+                    continue;
+                }
+                Err(error) => transaction_error = Some(error),
+            }
+        }
         let mut checks = NodeChecks::new(client, node);
         if let Err(error) = ping
             .map_err(Error::from)
@@ -127,7 +140,7 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
     findings.extend(check_majority(backend, nodes.len()));
     if let Err(finding) = probe(client) {
         findings.push(finding);
-    } else if let Err(error) = honors_watch {
+    } else if let Some(error) = transaction_error {
         findings.push(Finding::from_error(
             Severity::Advisory,
             "transactions fail",
@@ -184,13 +197,20 @@ fn check_majority(backend: &Backend, primaries: usize) -> Option<Finding> {
     }
 }
 
-/// Makes the check that precedes a client's first fenced write.
-fn probe_watch(client: &ClientHandle, node: &Node) -> Result<bool> {
-    if client.backend.topology_kind() != TopologyKind::Standalone {
-        return Ok(true);
+/// Makes the check that precedes a client's first fenced write to `node`.
+fn honors_watch(client: &ClientHandle, node: &Arc<Node>) -> Result<bool> {
+    let backend = &client.backend;
+    // A cluster node accepts only the keys of its own slots, so look for a name that it serves.
+    for number in 0..MAX_PROBE_NAMES {
+        let name = format!("{PROBE_NAME}-{number}");
+        let keys = RawLock::new(client, name, LockKind::Mutex).keys()?;
+        let serving = backend.store().cached_nodes(&keys);
+        if serving.iter().any(|other| Arc::ptr_eq(other, node)) {
+            return Ok(node.honors_watch(&keys, backend.budget())?);
+        }
     }
-    let keys = RawLock::new(client, PROBE_NAME.into(), LockKind::Mutex).keys()?;
-    Ok(node.honors_watch(&keys, client.backend.budget())?)
+    let message = format!("{} no longer serves any slot", node.address());
+    Err(Error::unavailable(message).with_hint("run doctor again"))
 }
 
 /// Tests the ACL and the server's Lua by acquiring, renewing and releasing a lock.

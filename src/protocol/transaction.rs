@@ -57,7 +57,7 @@ pub(crate) struct Fence {
 }
 
 pub(crate) struct Transaction<'a> {
-    pub(crate) fences: Vec<Fence>,
+    fences: Vec<Fence>,
     /// The key of a shared value, which a mutex of the same name would use too. It is watched and
     /// checked along with the locks, so that a write never destroys such a mutex.
     value_key: Option<&'a str>,
@@ -78,6 +78,11 @@ impl<'a> Transaction<'a> {
             value_key,
             pipeline,
         })
+    }
+
+    /// Returns the keys of the first lock, which select the node.
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.fences[0].keys
     }
 
     /// Whether the commands are known to change nothing.

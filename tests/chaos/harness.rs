@@ -614,6 +614,7 @@ fn degrade(proxy: &Proxy, spacing: usize) -> [RuleHandle; 5] {
                 "EXEC",
             ];
             targets.iter().any(|target| name.ends_with(target))
+                && !request.is_probe
                 && seen
                     .fetch_add(1, Ordering::Relaxed)
                     .is_multiple_of(period * spacing)

@@ -417,6 +417,8 @@ fn grant_does_not_count_after_a_redirect_to_the_new_primary() -> TestResult {
 /// Acquires `LOCK`, and returns a function that commits a transaction under it on any thread.
 fn prepare_increment(client: &Client) -> Result<impl FnOnce() -> Result<()> + Send + use<>> {
     let guard = client.mutex(LOCK).lock()?.into_sendable();
+    // Gets the probe of `WATCH` out of the way, so that a fault hits the transaction itself.
+    guard.transaction::<()>(pipe().del(DATA))?;
     Ok(move || {
         guard
             .into_inner()
@@ -470,5 +472,53 @@ fn transaction_stops_waiting_for_a_replaced_primary(
     eventually("the transaction returns", || transaction.is_finished());
     let error = join_thread(transaction).unwrap_err();
     assert!(error.is_indeterminate(), "{error:?}");
+    Ok(())
+}
+
+/// With Sentinel, the client keeps one node, and changes its address.
+#[test]
+#[ignore = "long tier"]
+fn new_primary_behind_a_proxy_that_ignores_watch_is_refused() -> TestResult {
+    let failover = Failover::start(Sentinel, 0);
+    failover.new_proxy.ignore_watch();
+    let client = failover.patient_client(1);
+    let increment = prepare_increment(&client)?;
+    failover.replace_primary()?;
+    failover.use_new_primary(|| client.mutex(PROBE).is_locked());
+
+    assert_err(increment(), ErrorKind::Unsupported);
+    assert!(!exists(&mut failover.new_primary().connection(), DATA));
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier"]
+fn first_write_follows_a_planned_cluster_failover() -> TestResult {
+    let failover = Failover::start(Cluster, 0);
+    let guard = failover.patient_client(1).mutex(LOCK).lock()?;
+    let (reached, has_reached) = crossbeam_channel::bounded(1);
+    let (resume, may_resume) = crossbeam_channel::bounded(1);
+    let hold_probe = move |request: &Request| {
+        request.is_probe && reached.send(()).is_ok() && may_resume.recv().is_ok()
+    };
+    failover
+        .old_proxy
+        .once(hold_probe, Action::DelayReply(ms(0)));
+
+    let guard = guard.into_sendable();
+    let writer = thread::spawn(move || guard.transaction::<()>(pipe().incr(DATA, 1)));
+    has_reached.recv_timeout(TIMEOUT)?;
+    eventually("the replica takes over", || {
+        // The other primaries vote only for a replica that they have heard of.
+        let mut replica = failover.new_primary().connection();
+        let _ = try_query::<()>(&mut replica, "CLUSTER FAILOVER");
+        thread::sleep(secs(1));
+        query::<String>(&mut replica, "INFO replication").contains("role:master")
+    });
+    resume.send(())?;
+
+    join_thread(writer)?;
+    let count: u8 = failover.new_primary().query(&format!("GET {DATA}"));
+    assert_eq!(count, 1);
     Ok(())
 }

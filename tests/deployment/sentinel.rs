@@ -400,14 +400,19 @@ fn deadlock_detection_distinguishes_deployments_and_databases() -> TestResult {
 }
 
 /// Follows the guide's procedure. The client learns of the new primary before the last step.
-#[test]
-fn planned_failover_fails_no_transaction() -> TestResult {
+#[rstest]
+fn planned_failover_fails_no_transaction(#[values(false, true)] has_probed: bool) -> TestResult {
     let fixture = SentinelFixture::start();
     let [old, new] = &fixture.servers;
     let client = client_with_long_timeouts(fixture.builder());
     let guard = client.mutex("job").lock()?.into_sendable();
+    // The pause blocks the commit itself only if the client has already probed `WATCH`.
+    if has_probed {
+        guard.transaction::<()>(redis::pipe().del("data"))?;
+    }
     wait_for_sync(old);
     let mut operator = old.connection();
+    query::<()>(&mut operator, "CONFIG RESETSTAT");
     query::<()>(&mut operator, "CLIENT PAUSE 60000 WRITE");
     let writer = thread::spawn(move || {
         let guard = guard.into_inner();

@@ -232,6 +232,32 @@ fn reports_a_failover_that_is_too_slow_for_the_ttl() -> TestResult {
 }
 
 #[test]
+fn reports_a_proxy_that_a_sentinel_announces() {
+    let servers = Sentinel::start();
+    let client = || client_with_long_timeouts(servers.builder());
+    assert_eq!(severity(&client(), "ignores WATCH"), None);
+    servers.proxy().ignore_watch();
+    assert_eq!(severity(&client(), "ignores WATCH"), Some(Unsafe));
+}
+
+#[test]
+fn reports_a_proxy_in_front_of_any_one_shard() {
+    let cluster = ClusterFixture::start(2, 0);
+    for node in &cluster.nodes {
+        let rule = node.proxy.ignore_watch();
+        let client = client_with_long_timeouts(cluster.builder().namespace("app"));
+        let mut found = findings(&client);
+        found.retain(|f| f.message.contains("WATCH") || f.message.contains("transactions"));
+        let [proxy] = &found[..] else {
+            panic!("expected one finding: {found:?}");
+        };
+        assert_eq!(proxy.severity, Unsafe);
+        assert!(proxy.message.contains(&node.proxy.port().to_string()));
+        rule.remove();
+    }
+}
+
+#[test]
 fn reports_a_migrating_slot() {
     let cluster = ClusterFixture::start(2, 0);
     let client = client_with_long_timeouts(cluster.builder());

@@ -114,16 +114,12 @@ impl Primaries {
         round_trips: RoundTrips<'_>,
         budget: Budget,
     ) -> Result<Commit, Failure> {
-        let keys = &transaction.fences[0].keys;
-        // Sentinels and clusters announce the servers themselves, but a standalone address may be
-        // that of a proxy.
-        if let Self::Standalone(node) = self
-            && !transaction.is_read()
-            && !node.honors_watch(keys, budget)?
-        {
-            return Err(ignored_watch(&node.address()).into());
-        }
+        let keys = transaction.keys();
         self.on_primary(&keys.lock, Routing::DEFAULT, budget, |node, _| {
+            // Any address can lead to a proxy, even one that a sentinel or a cluster announces.
+            if !transaction.is_read() && !node.honors_watch(keys, budget)? {
+                return Err(ignored_watch(&node.address()).into());
+            }
             let judge = Judge::new(self, node);
             let reply = node.transact(transaction, round_trips, &judge, budget)?;
             match reply.value {

@@ -84,6 +84,11 @@ impl Proxy {
         self.rule(matches, action, Times::Always)
     }
 
+    /// Accepts `WATCH` without forwarding it, like a proxy that shares its connections.
+    pub fn ignore_watch(&self) -> RuleHandle {
+        self.always(|request| request.name() == "WATCH", Action::Ignore)
+    }
+
     /// Returns the request log, oldest first. Only the most recent 64 MiB are retained.
     pub fn commands(&self) -> Vec<Arc<Request>> {
         self.shared
