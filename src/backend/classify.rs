@@ -11,8 +11,16 @@ pub(crate) const MIGRATION_HINT: &str = "wait until the migration has finished; 
 
 /// Returns the error for a proxy at `address` that accepts `WATCH` without honoring it.
 pub(crate) fn ignored_watch(address: &str) -> Error {
-    let message = format!("{address} ignores WATCH, so writes cannot be fenced");
-    Error::new(ErrorKind::Unsupported, message)
+    unsupported_proxy(address, "ignores WATCH, so writes cannot be fenced")
+}
+
+/// Returns the error for a proxy at `address` whose reply to `EXEC` has too few results.
+pub(super) fn dropped_commands(address: &str) -> Error {
+    unsupported_proxy(address, "drops commands from transactions")
+}
+
+fn unsupported_proxy(address: &str, problem: &str) -> Error {
+    Error::new(ErrorKind::Unsupported, format!("{address} {problem}"))
         .with_hint("connect to Redis directly, or through a TCP proxy")
         .on_node(address)
 }
