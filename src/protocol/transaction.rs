@@ -173,24 +173,32 @@ impl<'a> Transaction<'a> {
             // An atomic pipeline expects its results as the reply to its own `EXEC`.
             results = vec![Value::Array(results)];
         }
-        // The conversion error is dropped because it quotes the data, which may be secret.
-        self.pipeline.query(&mut Replay(results)).map_err(|_| {
-            let problem = failed.unwrap_or_else(|| {
-                let mut problem = format!("the replies are not a `{}`", type_name::<T>());
-                if has_nil {
-                    problem += "; one is nil, as for a missing key, which may need an `Option`";
-                }
-                problem
-            });
-            if self.is_read() {
-                return Error::new(ErrorKind::Command, problem);
+        // The errors of redis-rs are dropped because they quote the data, which may be secret.
+        let replies = self.pipeline.query::<Value>(&mut Replay(results));
+        let is_single = matches!(&replies, Ok(Value::Array(replies)) if replies.len() == 1);
+        if let Ok(replies) = replies
+            && let Ok(output) = T::from_redis_value(replies)
+        {
+            return Ok(output);
+        }
+
+        let problem = failed.unwrap_or_else(|| {
+            let expected = type_name::<T>();
+            let mut problem = format!("the replies are not a `{expected}`");
+            if is_single && !expected.starts_with('(') {
+                problem +=
+                    &format!("; even a single reply comes in a tuple, as in `({expected},)`");
             }
-            Error::new(
-                ErrorKind::Command,
-                format!("the transaction committed, but {problem}"),
-            )
-            .with_delivery(Delivery::MaybeApplied)
-        })
+            if has_nil {
+                problem += "; one is nil, as for a missing key, which may need an `Option`";
+            }
+            problem
+        });
+        if self.is_read() {
+            return Err(Error::new(ErrorKind::Command, problem));
+        }
+        let message = format!("the transaction committed, but {problem}");
+        Err(Error::new(ErrorKind::Command, message).with_delivery(Delivery::MaybeApplied))
     }
 
     fn lock_keys(&self) -> Vec<&str> {

@@ -182,6 +182,41 @@ fn cluster_slot_migration_does_not_duplicate_a_commit(kind: Kind) {
     }
 }
 
+#[rstest]
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::start())]
+fn announced_proxy_that_ignores_watch_is_refused(#[case] servers: impl Topology) {
+    let client = client_with_long_timeouts(servers.builder());
+    servers.proxy().ignore_watch();
+    let error = assert_err(Kind::Mutex.lock(&client).increment(), Unsupported);
+    assert!(!error.is_indeterminate());
+    assert_err(client.shared_value(DATA).set(&1), Unsupported);
+    assert_eq!(counter(servers.node()), 0);
+}
+
+#[test]
+fn cluster_first_write_waits_for_a_migration_on_the_source() {
+    let cluster = ClusterFixture::start(2, 0);
+    let [source, target] = [&cluster.nodes[0], &cluster.nodes[1]];
+    let guard = Kind::Mutex.lock(&client_with_long_timeouts(cluster.builder()));
+    let probes = |node: &ProxiedServer| node.proxy.count(|r| r.is_probe && r.name() == "EXEC");
+    let slot = cluster.slot(LOCK);
+    cluster.begin_migration(slot, 0, 1);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            eventually("it retries", || probes(source) >= 2);
+            let redirected = probes(target);
+            for key in source.query::<Vec<String>>("KEYS *") {
+                cluster.migrate_key(&key, 0, 1);
+            }
+            cluster.finish_migration(slot, 1);
+            assert_eq!(redirected, 0, "the target would only have redirected back");
+        });
+        assert_eq!(guard.increment().unwrap(), 1);
+    });
+    assert_eq!(counter(target), 1);
+}
+
 fn counter(server: &ProxiedServer) -> i64 {
     get(&mut server.connection(), DATA).map_or(0, |value| value.parse().unwrap())
 }
@@ -310,6 +345,40 @@ mod standalone {
     }
 
     #[test]
+    fn single_reply_that_is_read_without_a_tuple_suggests_one() -> TestResult {
+        let (_server, client) = start(TTL);
+        let guard = client.mutex(LOCK).lock()?;
+        let message =
+            |pipeline: &_| assert_err(guard.transaction::<i64>(pipeline), Command).to_string();
+        assert!(message(pipe().exists(DATA)).contains("`(i64,)`"));
+        assert!(message(pipe().atomic().del(DATA).ignore().incr(DATA, 1)).contains("`(i64,)`"));
+        assert!(!message(pipe().get(DATA).get(DATA)).contains("`(i64,)`"));
+        let wrong_type = guard.transaction::<(i64,)>(pipe().key_type(DATA));
+        assert!(!assert_err(wrong_type, Command).message().contains("tuple"));
+        Ok(())
+    }
+
+    /// Envoy drops `EXISTS` from a transaction, and so replies to `EXEC` like this.
+    #[test]
+    fn exec_with_too_few_results_is_an_error() -> TestResult {
+        let (server, client) = start(TTL);
+        let guard = client.rw_lock(LOCK).write()?;
+        server.proxy.always(is_exec, reply_with("*1\r\n$2\r\n20"));
+        for read in [pipe().exists("none").get(DATA), pipe().get(DATA)] {
+            let error = assert_err(guard.transaction::<Vec<i64>>(read), Unsupported);
+            assert!(!error.is_indeterminate());
+        }
+
+        // Its reply to `TIME` is wrong too, which must not pass for a lost lock.
+        server.proxy.once(named("TIME"), reply_with("+unusable"));
+        assert_err(guard.transaction::<()>(pipe().get(DATA)), Unsupported);
+        guard.check()?;
+
+        assert_err(guard.transaction::<()>(pipe().incr(DATA, 1)), Indeterminate);
+        Ok(())
+    }
+
+    #[test]
     fn watch_is_probed_once_per_client() -> TestResult {
         let (server, client) = start(TTL);
         for _ in 0..3 {
@@ -325,7 +394,7 @@ mod standalone {
     #[case::first_probe_is_rejected(loading_error())]
     fn nothing_is_written_behind_a_proxy_that_ignores_watch(#[case] fault: Action) -> TestResult {
         let (server, client) = start(TTL);
-        server.proxy.always(|r| r.name() == "WATCH", Action::Ignore);
+        server.proxy.ignore_watch();
         // Envoy rejects this command in a transaction, so the probe must not depend on it.
         let is_unsupported = |r: &Request| r.is_probe && r.name() == "EXISTS";
         server
