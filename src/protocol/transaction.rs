@@ -35,6 +35,9 @@ const READS: &str = "EXISTS GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN 
     LINDEX LLEN LRANGE MGET PTTL SCARD SISMEMBER SMEMBERS SMISMEMBER STRLEN TTL TYPE XLEN XRANGE \
     XREVRANGE ZCARD ZCOUNT ZMSCORE ZRANGE ZRANGEBYSCORE ZRANK ZREVRANGE ZREVRANK ZSCORE";
 
+/// How much of a shared value is read to tell it from a mutex, whose value is always shorter.
+const VALUE_PREFIX_LEN: isize = 64;
+
 /// Returns a transaction that changes a key that it watches, and so must abort.
 ///
 /// The key is derived from `keys`, so that an ACL that covers the lock covers it too.
@@ -58,8 +61,7 @@ pub(crate) struct Fence {
 
 pub(crate) struct Transaction<'a> {
     fences: Vec<Fence>,
-    /// The key of a shared value, which a mutex of the same name would use too. It is watched and
-    /// checked along with the locks, so that a write never destroys such a mutex.
+    /// The key of a shared value, which a mutex of the same name would use too.
     value_key: Option<&'a str>,
     pipeline: &'a Pipeline,
 }
@@ -100,11 +102,7 @@ impl<'a> Transaction<'a> {
     /// Returns the first round trip.
     pub(crate) fn prepare(&self) -> Pipeline {
         let mut requests = redis::pipe();
-        requests
-            .cmd("WATCH")
-            .arg(self.lock_keys())
-            .arg(self.value_key);
-        requests.cmd("TIME");
+        requests.cmd("WATCH").arg(self.lock_keys()).cmd("TIME");
         for Fence { keys, owner } in &self.fences {
             if keys.kind.is_exclusive() {
                 requests.cmd("GET").arg(&*keys.lock);
@@ -113,18 +111,23 @@ impl<'a> Transaction<'a> {
             }
         }
         if let Some(key) = self.value_key {
-            requests.get(key);
+            requests.getrange(key, 0, VALUE_PREFIX_LEN - 1).pttl(key);
         }
         requests.cmd("MULTI");
         requests
     }
 
     /// Fails if the replies to [`prepare`](Self::prepare) show a mutex in place of the value.
+    ///
+    /// This catches a mistake in naming, and is best effort: it misses a mutex that is acquired
+    /// between the two round trips. Watching the key would close that gap, but any other program
+    /// that writes the value could then abort every attempt. A key without a TTL is not a mutex.
     pub(crate) fn check_value(&self, replies: &[Value]) -> Result<()> {
         if let Some(key) = self.value_key
-            && let [.., Value::BulkString(stored), _multi] = replies
+            && let [.., Value::BulkString(prefix), Value::Int(ttl), _multi] = replies
+            && *ttl >= 0
         {
-            return check_not_a_mutex(key, stored);
+            return check_not_a_mutex(key, prefix);
         }
         Ok(())
     }

@@ -39,8 +39,8 @@ use crate::{ClientBuilder, Mutex};
 /// A write discards any stored fields that `T` does not have. If different versions of your program
 /// share the value, preserve unknown fields in a `#[serde(flatten)]` map.
 ///
-/// Do not give a [`Mutex`] and a value the same name. They would use the same key, which causes
-/// [`ErrorKind::KeyConflict`].
+/// Do not give a [`Mutex`] and a value the same name. They would use the same key, so a write could
+/// destroy the mutex. A call that finds the mutex held fails with [`ErrorKind::KeyConflict`].
 ///
 /// Like any data in Redis, a recent write can be lost in a restart or a failover; see
 /// [`ClientBuilder::min_replicas`]. Redlock is not supported.
@@ -239,6 +239,10 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ) -> Result<R, E> {
         let guard = self.lock_for_write(&wait.into())?;
         let (stored, is_expiring) = self.read_fenced(&guard)?;
+        // A key without a TTL is not a mutex.
+        if is_expiring {
+            self.check_not_a_mutex(stored.as_deref())?;
+        }
         let mut value = self.decode(stored)?;
         let before = self.serialize(&value)?;
 
@@ -366,7 +370,10 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
 
     fn get_within(&self, budget: Budget) -> Result<T> {
         match self.raw.client.backend.get(&self.key, budget) {
-            Ok(stored) => self.decode(stored),
+            Ok(stored) => {
+                self.check_not_a_mutex(stored.as_deref())?;
+                self.decode(stored)
+            }
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
                 Err(self.not_a_string())
             }
@@ -402,11 +409,15 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         write_value(guard.lease(), &self.key, &write)
     }
 
+    fn check_not_a_mutex(&self, stored: Option<&[u8]>) -> Result<()> {
+        check_not_a_mutex(&self.key, stored.unwrap_or_default())
+            .map_err(|error| error.for_lock(self.name()))
+    }
+
     fn decode(&self, stored: Option<Vec<u8>>) -> Result<T> {
         let Some(json) = stored else {
             return Ok(T::default());
         };
-        check_not_a_mutex(&self.key, &json).map_err(|error| error.for_lock(self.name()))?;
         serde_json::from_slice(&json).map_err(|error| {
             let line = error.line();
             let column = error.column();

@@ -421,6 +421,65 @@ fn standalone_mutex_that_is_locked_during_an_update_survives() -> TestResult {
 }
 
 #[test]
+fn standalone_write_does_not_download_the_old_value() -> TestResult {
+    const SIZE: usize = 1 << 20;
+    let servers = Standalone::start();
+    let value = value::<String>(&servers).with_expiry(HOUR);
+    let large = "x".repeat(SIZE);
+    value.set(&large)?;
+    value.set(&large)?;
+    assert!(value.remove()?);
+    let stats: redis::InfoDict = servers.query("INFO stats");
+    let sent: usize = stats.get("total_net_output_bytes").unwrap();
+    assert!(sent < SIZE / 10, "the server sent {sent} bytes");
+    Ok(())
+}
+
+#[test]
+fn standalone_uuid_without_a_ttl_is_data_that_can_be_repaired() -> TestResult {
+    let servers = Standalone::start();
+    let value = value::<u32>(&servers);
+    let corrupt = || servers.query::<()>("SET stock 67e55044-10b1-426f-9247-bb680e5fe0c8");
+    corrupt();
+    value.set(&7)?;
+    assert_eq!(value.get()?, 7);
+    corrupt();
+    assert_err(increment(&value), InvalidData);
+    assert!(value.remove()?);
+    Ok(())
+}
+
+#[test]
+fn standalone_outside_writer_causes_no_retry() -> TestResult {
+    let servers = Standalone::start();
+    let server = servers.server.clone();
+    let interfere = move |r: &Request| named("EXEC")(r) && server.query("SET stock 1");
+    servers.proxy.once(interfere, Action::DelayReply(ms(0)));
+    value(&servers).set(&7)?;
+    assert_eq!(servers.proxy.count(named("EXEC")), 1);
+    assert_eq!(stored(&servers).unwrap(), "7");
+    Ok(())
+}
+
+#[test]
+fn standalone_set_takes_four_round_trips_and_update_five() {
+    let servers = Standalone::start();
+    let client = client_with_long_timeouts(servers.builder().pool_size(1));
+    let value = client.shared_value(NAME);
+    // A connection that has been idle for a second costs a `PING`.
+    let round_trips = repeat_if_stalled(ms(200), || {
+        increment(&value).unwrap();
+        servers.proxy.reset_counts();
+        value.set(&1).unwrap();
+        let for_set = servers.proxy.round_trips();
+        servers.proxy.reset_counts();
+        increment(&value).unwrap();
+        [for_set, servers.proxy.round_trips()]
+    });
+    assert_eq!(round_trips, [4, 5]);
+}
+
+#[test]
 fn standalone_get_rides_out_a_freeze() -> TestResult {
     let servers = Standalone::start();
     rival(&servers).set(&7)?;

@@ -80,6 +80,20 @@ fn documented_permissions_are_sufficient() -> TestResult {
     })
 }
 
+/// This omits the rules for channels, as the guide says to do on Redis 6.0.
+#[test]
+fn shared_value_needs_no_channels() -> TestResult {
+    let server = Server::start()?;
+    let acl = documented_acl().replace("resetchannels", "");
+    server.query::<()>(&acl.replace("&leasehold:*", ""));
+    let client = client(&with_credentials(&server.url(), "locks:s3cret"));
+    let value = client.shared_value::<u32>("value");
+    value.set(&1)?;
+    value.update(|count| *count += 1)?;
+    assert_eq!(value.get()?, 2);
+    Ok(())
+}
+
 #[test]
 fn each_documented_permission_is_necessary() {
     // Without these, waiters fall back to polling.

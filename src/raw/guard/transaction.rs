@@ -85,11 +85,7 @@ fn commit<T: FromRedisValue>(
             // The transaction watches the lock keys, so even a renewal aborts it. If a lock was
             // lost instead, the next attempt finds out.
             Ok(Commit::Aborted) => {
-                let message = if value_key.is_some() {
-                    "renewals or another program's writes kept aborting the transaction"
-                } else {
-                    "renewals kept aborting the transaction"
-                };
+                let message = "renewals kept aborting the transaction";
                 last_error = Some(Error::new(ErrorKind::LeaseTooShort, message));
                 continue;
             }
