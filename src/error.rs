@@ -75,6 +75,7 @@ pub enum Remedy {
     MinReplicas,
     Password,
     ReissueCertificate,
+    RenewCertificate,
     RestartQuarantine,
     RootCertificates,
     Sentinel,

@@ -94,6 +94,12 @@ fn explain_tls(error: &str) -> (&'static str, Remedy, &'static str) {
             Remedy::ClientCertificate,
             "supply one with tls_identity",
         )
+    } else if error.contains("fatal alert: CertificateExpired") {
+        (
+            "the client certificate that this program loaded has expired",
+            Remedy::RenewCertificate,
+            "renew it if necessary, and then restart the program, because a client never reloads it",
+        )
     } else if error.contains("fatal alert") {
         (
             "the server rejected the client",

@@ -41,6 +41,16 @@ fn client_certificate_is_presented() -> TestResult {
 }
 
 #[test]
+fn expired_client_certificate_suggests_a_restart() -> TestResult {
+    let (ca, server) = start(true);
+    let Identity { certificate, key } = ca.sign(&["job"], true);
+    let builder = trusting(&ca, &server.url()).tls_identity(certificate, key);
+    let error = assert_err(builder.build()?.ping(), ErrorKind::AccessDenied);
+    assert_contains(error, "restart");
+    Ok(())
+}
+
+#[test]
 fn untrusted_certificate_fails_fast() {
     let ca = CertificateAuthority::generate();
     let expired = ca.sign(&["localhost"], true);

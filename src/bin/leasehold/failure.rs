@@ -171,6 +171,9 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
             "reissue it with a subjectAltName and basicConstraints=CA:FALSE, or as a last resort, \
              use --insecure instead of --cacert"
         }
+        Remedy::RenewCertificate => {
+            "renew it if necessary, and then restart leasehold, which reads --cert only once"
+        }
         Remedy::RestartQuarantine => {
             "run CONFIG SET appendonly yes, and wait until INFO shows no AOF rewrite in progress \
              or scheduled (an earlier restart with the setting erases the data); then, before the \
