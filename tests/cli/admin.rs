@@ -21,6 +21,17 @@ fn show_describes_every_lock_with_the_name(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+fn show_says_when_it_has_no_record_of_a_name(
+    cli: Cli,
+    #[values("run", "run --shared", "run --permits 2", "once")] args: &str,
+) {
+    cli.ok(&format!("{args} deploy -- true"));
+    assert_contains_all(&cli.ok("show depoly"), &["free", "no record"]);
+    let known = cli.ok("show deploy");
+    assert!(!known.contains("no record"), "{known}");
+}
+
+#[rstest]
 fn quiet_show_exits_with_0_only_while_the_lock_is_held(
     cli: Cli,
     #[values("run", "run --shared", "run --permits 2", "once")] args: &str,

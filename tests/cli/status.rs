@@ -405,3 +405,9 @@ fn job_that_started_in_the_future_is_overdue_until_it_is_unlocked(cli: Cli) {
     cli.ok("forget job");
     leave_running(&cli, cli.client.job("job"));
 }
+
+#[rstest]
+fn name_of_a_lock_suggests_show(cli: Cli) {
+    let _guard = cli.mutex().lock().unwrap();
+    assert_unknown(&cli, "job", "'leasehold show'");
+}

@@ -11,6 +11,9 @@ use crate::locks::{inspect_all, pair, split_names};
 use crate::output::info::describe;
 use crate::output::text::to_json;
 
+const NO_RECORD: &str = "There is no record of this name. Either it has not been used recently, or \
+    the name or the namespace is wrong.\n";
+
 #[derive(Serialize)]
 struct Section {
     #[serde(flatten)]
@@ -25,6 +28,11 @@ impl Section {
             || self.info.waiter_count > 0
             || !self.info.predecessor.is_clean()
             || self.job.is_some()
+    }
+
+    /// A released lock keeps its last fencing token for a while.
+    fn has_record(&self) -> bool {
+        self.is_worth_showing() || self.info.fencing_token.is_some()
     }
 }
 
@@ -53,6 +61,7 @@ pub(super) fn show(connection: &ConnectionArgs, options: &Show) -> Result<String
         Err(e) if matches!(e.kind(), ErrorKind::InvalidName | ErrorKind::InvalidOptions) => {}
         Err(e) => return Err(e.into()),
     }
+    let is_known = sections.iter().any(Section::has_record);
     if sections.iter().any(Section::is_worth_showing) {
         sections.retain(Section::is_worth_showing);
     } else {
@@ -63,6 +72,9 @@ pub(super) fn show(connection: &ConnectionArgs, options: &Show) -> Result<String
         return Ok(to_json(&sections));
     }
     let text = |section: &Section| describe(&section.info, section.job.as_ref());
-    let texts: Vec<_> = sections.iter().map(text).collect();
+    let mut texts: Vec<_> = sections.iter().map(text).collect();
+    if !is_known {
+        texts.push(NO_RECORD.into());
+    }
     Ok(texts.join("\n"))
 }

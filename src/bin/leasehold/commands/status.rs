@@ -51,7 +51,10 @@ fn check(connection: &ConnectionArgs, options: &Status) -> Result<u8> {
             Some(pattern) => format!("no job matches {pattern:?}"),
             None => "no jobs found".into(),
         };
-        let message = format!("{problem}; a job is listed after its first attempt");
+        let mut message = format!("{problem}; a job is listed after its first attempt");
+        if options.pattern.is_some() {
+            message += "; for a lock, use 'leasehold show'";
+        }
         return Err(Failure::new(UNKNOWN, message));
     }
     let summary = summary(&jobs);
