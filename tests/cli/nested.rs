@@ -144,3 +144,54 @@ fn occurrence_is_that_of_the_innermost_job(cli: Cli) {
     assert_eq!(occurrence("once job"), "unset\n");
     assert!(occurrence("run --shared deploy").ends_with("T00:00:00Z\n"));
 }
+
+#[rstest]
+fn no_subcommand_guesses_the_server_of_an_enclosing_run(cli: Cli) {
+    let other = Server::start().unwrap();
+    let outer = format!("run --url {} outer -- leasehold", other.url());
+    cli.ok("once migrate -- true");
+    for inner in [
+        "forget migrate",
+        "history migrate",
+        "show migrate",
+        "show --quiet migrate",
+        "list",
+        "unlock --force --yes migrate",
+        "doctor",
+        "end-quarantine --yes",
+    ] {
+        cli.fails(&format!("{outer} {inner}"), 64, "--url");
+    }
+    let status = cli.run(&format!("{outer} status"));
+    status.code(3).stdout(contains("--url"));
+
+    cli.ok(&format!("{outer} install-docs ."));
+    // This would fail if the completion were already gone.
+    cli.ok(&format!("{outer} forget --url $LEASEHOLD_URL migrate"));
+}
+
+#[rstest]
+fn daemon_ignores_the_flags_of_a_run_that_has_exited(cli: Cli) {
+    let script = "exec 3<&0; (read line <&3; leasehold run job -- echo ran) & echo up";
+    let mut outer = cli.start("run --namespace ops", script);
+    assert!(outer.wait().success());
+    outer.send("\n").finish().stdout("up\nran\n");
+}
+
+#[cfg(target_os = "linux")]
+#[rstest]
+fn daemon_is_not_misled_by_a_reused_pid(mut cli: Cli) {
+    let runs = cli.ok("run --namespace ops job -- printenv LEASEHOLD_RUNS");
+    let mut runs: serde_json::Value = serde_json::from_str(&runs).unwrap();
+    runs[0]["pid"] = std::os::unix::process::parent_id().into();
+    cli.set("LEASEHOLD_RUNS", runs.to_string());
+    cli.ok("run job -- true");
+}
+
+#[rstest]
+#[ignore = "requires root"]
+fn serial_enclosing_run_counts_inside_another_pid_namespace(cli: Cli) {
+    let sandbox = "unshare --pid --fork --mount-proc";
+    let run = format!("run --namespace ops job -- {sandbox} leasehold list");
+    cli.fails(&run, 64, "--namespace ops");
+}

@@ -12,6 +12,7 @@ use clap::parser::ValueSource;
 use leasehold::{__private, Client, ClientBuilder, Error};
 
 use crate::failure::{Failure, Result, USAGE, describe_as, flag, is_set};
+use crate::nested::{self, ChosenByFlags, ChosenServers};
 
 /// The variables that select the servers.
 const SERVERS: [&str; 4] = [
@@ -132,8 +133,11 @@ impl ConnectionArgs {
         __private::builder_from(lookup).map_err(|error| self.explain(error))
     }
 
+    /// Creates the client. Every subcommand gets its client here, so none can skip the check.
     pub(crate) fn build(&self, builder: ClientBuilder) -> Result<Client> {
-        builder.build().map_err(|error| self.explain(error))
+        let client = builder.build().map_err(|error| self.explain(error))?;
+        nested::check_flags(&client, &self.chosen_by_flags(&client))?;
+        Ok(client)
     }
 
     pub(crate) fn client(&self) -> Result<Client> {
@@ -166,16 +170,17 @@ impl ConnectionArgs {
         self.value("LEASEHOLD_LABEL").is_some() || is_set("LEASEHOLD_LABEL")
     }
 
-    /// Returns the flag that selects the servers, if one was given.
-    pub(crate) fn server_flag(&self) -> Option<String> {
-        SERVERS
-            .into_iter()
-            .find(|name| self.value(name).is_some())
-            .map(flag)
-    }
-
-    pub(crate) fn has_namespace_flag(&self) -> bool {
-        self.value("LEASEHOLD_NAMESPACE").is_some()
+    /// Returns the namespace and the servers of `client`, where a flag has chosen them.
+    pub(crate) fn chosen_by_flags(&self, client: &Client) -> ChosenByFlags {
+        let has_namespace = self.value("LEASEHOLD_NAMESPACE").is_some();
+        let server = SERVERS.into_iter().find(|name| self.value(name).is_some());
+        ChosenByFlags {
+            namespace: has_namespace.then(|| __private::namespace(client).to_owned()),
+            servers: server.map(|variable| ChosenServers {
+                flag: flag(variable),
+                addresses: __private::servers(client).to_owned(),
+            }),
+        }
     }
 
     /// Returns the value of the flag that stands for `variable`, if that flag was given.

@@ -8,6 +8,7 @@ mod commands;
 mod connection;
 mod failure;
 mod locks;
+mod nested;
 mod output;
 mod supervision;
 mod thread;

@@ -1,9 +1,9 @@
 //! `leasehold run` and `leasehold once`: run a command while holding a lock.
 
 pub(super) mod lock;
-mod nested;
 mod progress;
 mod release;
+mod self_deadlock;
 mod skipped;
 
 use std::io::{IsTerminal, stderr};
@@ -22,6 +22,7 @@ use crate::args::{CommonOptions, WaitPolicy};
 use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, LOST, Result, TIMED_OUT, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
+use crate::nested;
 use crate::output::info::summary;
 use crate::output::stderr::report;
 use crate::output::time::exact_timestamp;
@@ -61,7 +62,6 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
     let progress = Arc::new(Progress::default());
     let builder = progress.clone().observe(builder);
     let client = connection.build(builder)?;
-    nested::check_flags(connection, &client)?;
     let acquired = acquire(connection, &client, common, mode, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire that was interrupted or whose reply was lost.
@@ -77,7 +77,8 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
         }
     };
     export_variables(&mut command, &guard);
-    let runs = nested::runs(connection, &client, guard.lease().name());
+    let chosen = connection.chosen_by_flags(&client);
+    let runs = nested::runs(guard.lease().name(), chosen);
     command.export(nested::RUNS, runs);
     let is_job = mode.kind() == Kind::Job;
     let group = reaper.group;
@@ -140,7 +141,7 @@ fn acquire(
     progress: Arc<Progress>,
 ) -> Result<Admission<Guard, Skip>> {
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
-    let would_deadlock = nested::wait_would_deadlock(client, common, mode)?;
+    let would_deadlock = self_deadlock::wait_would_deadlock(client, common, mode)?;
     let policy = if would_deadlock {
         WaitPolicy::NonBlocking
     } else {
@@ -167,7 +168,7 @@ fn acquire(
         return Err(Failure::silent(exit_code(signal.number)));
     }
     match acquired {
-        Err(e) if e.is_busy() && would_deadlock => Err(nested::deadlock(&common.name)),
+        Err(e) if e.is_busy() && would_deadlock => Err(self_deadlock::failure(&common.name)),
         Err(e) if e.is_busy() => Err(conflict(connection, client, common, mode)),
         acquired => Ok(acquired?),
     }
