@@ -198,6 +198,31 @@ fn retry_of_a_failed_job_starts_after_its_background_steps(
 }
 
 #[rstest]
+fn failed_step_of_a_job_ends_its_descendants_before_its_own_release(
+    #[from(scripts)] cli: Cli,
+    #[values("", "leasehold run middle --")] middle: &str,
+) {
+    // The job outlives its step, so only the step itself can end the work in time.
+    let step = "leasehold run --kill-after 0.2 --shared deploy -- ./escape stubborn";
+    let mut job = cli.start("once", &format!("{middle} {step} || read line"));
+    let mut deploy = cli.spawn(&format!("run deploy {SURVIVORS}"));
+    wait_for_queue(1, || cli.client.rw_lock("deploy").inspect());
+    job.send("3\n");
+    deploy.finish().success().stdout("");
+    job.send("\n").finish().success();
+}
+
+#[rstest]
+fn run_is_not_a_step_of_a_job_that_has_exited(#[from(scripts)] mut cli: Cli) {
+    let runs = cli.ok("once report -- printenv LEASEHOLD_RUNS");
+    cli.set("LEASEHOLD_RUNS", runs);
+    let mut run = cli.start("run", "./escape");
+    assert_eq!(run.send("3\n").wait().code(), Some(3));
+    assert!(pids(&cli).iter().all(|pid| is_alive(pid)));
+    cli.sh("kill $(cat pids)").finish().success();
+}
+
+#[rstest]
 fn list_of_killed_processes_is_escaped_and_bounded(cli: Cli) {
     cli.write_executable("a\x1b\nb", "#!/bin/sh\necho up; read line");
     let mut run =
@@ -304,6 +329,8 @@ fn command_dies_with_both_supervisors(cli: Cli) {
 #[case::successful_run("run", 0)]
 #[case::failed_run("run", 3)]
 #[case::successful_job("once", 0)]
+#[case::successful_step_of_a_job("once outer -- leasehold run", 0)]
+#[case::failed_run_inside_a_run("run outer -- leasehold run", 3)]
 fn daemons_live_on(#[from(scripts)] cli: Cli, #[case] subcommand: &str, #[case] code: i32) {
     let mut run = cli.spawn(&format!("{subcommand} job -- ./escape"));
     run.stdout.expect("up");

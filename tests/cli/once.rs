@@ -562,12 +562,16 @@ fn run_warns_that_a_job_with_its_name_does_not_exclude_it(cli: Cli) {
 }
 
 #[rstest]
-fn logger_of_a_failed_job_gets_time_to_finish(cli: Cli) {
+fn logger_of_a_failed_job_gets_time_to_finish(
+    cli: Cli,
+    #[values("", "leasehold run --shared deploy --")] step: &str,
+) {
     // The logger starts to write only after the script has exited.
     cli.write(
         "script",
         r#"exec > >(log=$(cat); sleep 0.1; echo "$log"); echo failed; exit 3"#,
     );
-    let run = repeat_if_stalled(ms(200), || cli.run("once job -- bash script"));
+    let job = format!("once job -- {step} bash script");
+    let run = repeat_if_stalled(ms(200), || cli.run(&job));
     run.code(3).stdout("failed\n").stderr("");
 }

@@ -24,6 +24,7 @@ pub(crate) struct EnclosingRun {
     process: Process,
     /// The name of its lock or job.
     pub(crate) lock: String,
+    is_job: bool,
     #[serde(flatten)]
     chosen: ChosenByFlags,
 }
@@ -61,12 +62,18 @@ pub(crate) fn is_inside(name: &str) -> bool {
     enclosing_runs().iter().any(|run| run.lock == name)
 }
 
+/// Returns whether this call is a step of a job.
+pub(crate) fn is_inside_job() -> bool {
+    enclosing_runs().iter().any(|run| run.is_job)
+}
+
 /// Returns the value of [`RUNS`], which identifies this run and its enclosing runs to the command.
-pub(crate) fn runs(lock: &str, chosen: ChosenByFlags) -> String {
+pub(crate) fn runs(lock: &str, is_job: bool, chosen: ChosenByFlags) -> String {
     let mut runs = enclosing_runs();
     runs.push(EnclosingRun {
         process: Process::current(),
         lock: lock.to_owned(),
+        is_job,
         chosen,
     });
     serde_json::to_string(&runs).unwrap_or_default()

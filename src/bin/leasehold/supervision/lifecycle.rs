@@ -190,7 +190,7 @@ impl Lifecycle {
     }
 
     fn may_leave_daemons(&self, status: ExitStatus) -> bool {
-        status.success() || (status.signal().is_none() && !self.policy.is_job)
+        status.success() || (status.signal().is_none() && !self.policy.is_part_of_job)
     }
 
     /// Draining takes at most half of the time until a stop order is due. That order would make the
@@ -222,17 +222,17 @@ mod tests {
     }
 
     /// The lease expires at 30 s, and the grace period is 5 s.
-    fn lifecycle(is_job: bool) -> Lifecycle {
-        Lifecycle::new(policy(is_job), ms(0))
+    fn lifecycle(is_part_of_job: bool) -> Lifecycle {
+        Lifecycle::new(policy(is_part_of_job), ms(0))
     }
 
-    fn policy(is_job: bool) -> Policy {
+    fn policy(is_part_of_job: bool) -> Policy {
         Policy {
             expiry: Some(ms(30_000)),
             margin: ms(5000),
             timeout: None,
             kill_after: ms(5000),
-            is_job,
+            is_part_of_job,
         }
     }
 
@@ -291,8 +291,8 @@ mod tests {
 
     #[test]
     fn daemons_outlive_the_lease() {
-        for (is_job, wait_status) in [(false, SUCCESS), (false, FAILURE), (true, SUCCESS)] {
-            let mut run = lifecycle(is_job);
+        for (is_part_of_job, wait_status) in [(false, SUCCESS), (false, FAILURE), (true, SUCCESS)] {
+            let mut run = lifecycle(is_part_of_job);
             run.signal(SIGUSR1);
             let detached = Report(Event::Detached { wait_status });
             assert_eq!(run.outlived_at(0, wait_status), detached);
@@ -302,8 +302,8 @@ mod tests {
 
     #[test]
     fn survivors_of_a_failed_job_or_a_killed_command_get_a_grace_period() {
-        for (is_job, status) in [(true, FAILURE), (true, SIGKILL), (false, SIGKILL)] {
-            let mut run = lifecycle(is_job);
+        for (is_part_of_job, status) in [(true, FAILURE), (true, SIGKILL), (false, SIGKILL)] {
+            let mut run = lifecycle(is_part_of_job);
             if status == FAILURE {
                 assert_eq!(run.outlived_at(0, status), Wait(KILL_INTERVAL));
                 assert_eq!(run.outlived_at(999, status), Wait(ms(1)));

@@ -43,8 +43,9 @@ pub(super) struct Policy {
     /// The grace period after a timeout, and that of processes that outlive the command.
     pub(super) kill_after: Duration,
     /// A command that exits by itself may leave a daemon behind. A failed job may not, because its
-    /// retry would run beside it.
-    pub(super) is_job: bool,
+    /// retry would run beside it. Nor may a failed `run` inside a job: the job would end its
+    /// survivors, but only after the `run` had released the lock that they rely on.
+    pub(super) is_part_of_job: bool,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]

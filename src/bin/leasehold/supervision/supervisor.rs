@@ -45,7 +45,7 @@ pub(crate) fn supervise(
     command: Command,
     leases: [&Lease; 2],
     common: &CommonOptions,
-    is_job: bool,
+    is_part_of_job: bool,
     signals: &Signals,
 ) -> Result<Outcome> {
     let reaper = reaper.ensure_running()?;
@@ -59,7 +59,7 @@ pub(crate) fn supervise(
         margin: margin(common, ttl),
         timeout: common.max_hold,
         kill_after: common.kill_after,
-        is_job,
+        is_part_of_job,
     };
     let request = Request {
         command,

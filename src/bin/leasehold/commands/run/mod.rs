@@ -77,12 +77,20 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
         }
     };
     export_variables(&mut command, &guard);
-    let chosen = connection.chosen_by_flags(&client);
-    let runs = nested::runs(guard.lease().name(), chosen);
-    command.export(nested::RUNS, runs);
     let is_job = mode.kind() == Kind::Job;
+    let chosen = connection.chosen_by_flags(&client);
+    let runs = nested::runs(guard.lease().name(), is_job, chosen);
+    command.export(nested::RUNS, runs);
+    let is_part_of_job = is_job || nested::is_inside_job();
     let group = reaper.group;
-    match supervise(reaper, command, guard.leases(), common, is_job, &signals) {
+    match supervise(
+        reaper,
+        command,
+        guard.leases(),
+        common,
+        is_part_of_job,
+        &signals,
+    ) {
         Ok(Outcome::Exited(status)) => {
             let mut exit = exit(status);
             // The work of a job that exits with 0 after a termination signal may be unfinished.
