@@ -16,10 +16,10 @@ fn exit_status_is_propagated(cli: Cli, #[case] script: &str, #[case] code: i32) 
 
 #[rstest]
 fn command_receives_the_name_and_an_increasing_fencing_token(cli: Cli) {
-    let run = "run job -c 'echo $LEASEHOLD_NAME $LEASEHOLD_HELD $LEASEHOLD_FENCING_TOKEN'";
+    let run = "run job -c 'echo $LEASEHOLD_NAME $LEASEHOLD_FENCING_TOKEN'";
     let tokens: [u64; 3] = [run; 3].map(|run| {
         let line = cli.ok(run);
-        let token = line.strip_prefix("job true ").expect(&line);
+        let token = line.strip_prefix("job ").expect(&line);
         token.trim().parse().unwrap()
     });
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");

@@ -35,8 +35,8 @@ pub(crate) enum Command {
     /// is a lease that expires if this host crashes, and leasehold renews it for as long as the
     /// command runs. Durations are given in seconds (0.5) or with units (1m 30s).
     ///
-    /// The command's environment includes LEASEHOLD_NAME, LEASEHOLD_FENCING_TOKEN,
-    /// LEASEHOLD_HELD=true and LEASEHOLD_PREDECESSOR.
+    /// The command's environment includes LEASEHOLD_NAME, LEASEHOLD_FENCING_TOKEN and
+    /// LEASEHOLD_PREDECESSOR.
     ///
     /// LEASEHOLD_PREDECESSOR tells the command whether it has a crash to repair. It is normally
     /// clean. It is abandoned if an earlier command was killed, timed out or lost the lock, and

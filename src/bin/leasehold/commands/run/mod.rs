@@ -242,7 +242,6 @@ fn export_variables(command: &mut Command, guard: &Guard) {
         _ => "abandoned",
     };
     command.export("LEASEHOLD_PREDECESSOR", predecessor);
-    command.export("LEASEHOLD_HELD", true);
     // A `run` inside a job is a step of that job, so it passes the occurrence on.
     if let Guard::Job(run) = guard {
         match run.occurrence() {
