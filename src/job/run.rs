@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
 use crate::protocol::{MAX_REASON_LEN, NewCompletion, Outcome, printable};
 use crate::raw::{Lease, Predecessor, RawGuard, transaction};
-use crate::sync::{FencedGuard, Guard, Sealed, Sendable, ThreadBound};
+use crate::sync::{FencedGuard, Guard, Sealed, Sendable, ThreadBound_use_into_sendable};
 #[cfg(doc)]
 use crate::{ErrorKind, Job, MutexGuard};
 
@@ -28,7 +28,7 @@ pub struct JobRun {
     raw: RawGuard,
     /// What [`complete`](Self::complete) stores.
     completion: NewCompletion,
-    marker: PhantomData<ThreadBound>,
+    marker: PhantomData<dyn ThreadBound_use_into_sendable>,
 }
 
 impl JobRun {

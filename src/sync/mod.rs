@@ -13,7 +13,7 @@ mod sendable;
 #[cfg(feature = "serde")]
 mod shared_value;
 
-use std::marker::PhantomData;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 
 pub use fair_mutex::FairMutex;
 pub(crate) use guard::Sealed;
@@ -27,6 +27,16 @@ pub use sendable::Sendable;
 #[cfg(feature = "serde")]
 pub use shared_value::SharedValue;
 
-/// Makes a guard `Sync` but not `Send`, because deadlock detection and reentrancy track which
-/// thread holds each lock.
-pub(crate) struct ThreadBound(PhantomData<std::sync::MutexGuard<'static, ()>>);
+/// A `PhantomData<dyn ThreadBound>` gives a guard every auto trait but `Send`, because deadlock
+/// detection and reentrancy track which thread holds each lock.
+///
+/// This is a trait because the compiler blames the innermost type that is not `Send`. For a struct,
+/// that would be one of its fields.
+pub(crate) trait ThreadBound: Sync + Unpin + UnwindSafe + RefUnwindSafe {}
+
+/// Like [`ThreadBound`], for the guards that have an `into_sendable` method.
+#[expect(
+    non_camel_case_types,
+    reason = "the name is advice in a compiler error"
+)]
+pub(crate) trait ThreadBound_use_into_sendable: ThreadBound {}

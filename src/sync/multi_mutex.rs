@@ -9,7 +9,7 @@ use crossbeam_channel::Receiver;
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{MutexGuard, Sendable, ThreadBound};
+use super::{MutexGuard, Sendable, ThreadBound_use_into_sendable};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -274,7 +274,7 @@ impl MultiMutex {
 #[must_use = "if unused, the locks are released immediately"]
 pub struct MultiMutexGuard {
     raw: RawMultiGuard,
-    marker: PhantomData<ThreadBound>,
+    marker: PhantomData<dyn ThreadBound_use_into_sendable>,
 }
 
 impl MultiMutexGuard {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{Sendable, ThreadBound};
+use super::{Sendable, ThreadBound_use_into_sendable};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
@@ -289,7 +289,7 @@ impl Mutex {
 #[must_use = "if unused, the lock is released immediately"]
 pub struct MutexGuard {
     pub(crate) raw: RawGuard,
-    marker: PhantomData<ThreadBound>,
+    marker: PhantomData<dyn ThreadBound_use_into_sendable>,
 }
 
 impl MutexGuard {

@@ -193,7 +193,7 @@ impl ReentrantMutex {
 #[must_use = "if unused, the lock is released immediately"]
 pub struct ReentrantMutexGuard {
     raw: ReentrantGuard,
-    marker: PhantomData<ThreadBound>,
+    marker: PhantomData<dyn ThreadBound>,
 }
 
 impl ReentrantMutexGuard {

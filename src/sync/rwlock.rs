@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{Sendable, ThreadBound};
+use super::{Sendable, ThreadBound, ThreadBound_use_into_sendable};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
@@ -266,7 +266,7 @@ impl RwLock {
 #[must_use = "if unused, the lock is released immediately"]
 pub struct RwLockReadGuard {
     raw: ReentrantGuard,
-    marker: PhantomData<ThreadBound>,
+    marker: PhantomData<dyn ThreadBound>,
 }
 
 impl RwLockReadGuard {
@@ -332,7 +332,7 @@ impl fmt::Debug for RwLockReadGuard {
 #[must_use = "if unused, the lock is released immediately"]
 pub struct RwLockWriteGuard {
     pub(crate) raw: RawGuard,
-    marker: PhantomData<ThreadBound>,
+    marker: PhantomData<dyn ThreadBound_use_into_sendable>,
 }
 
 impl RwLockWriteGuard {
