@@ -471,7 +471,7 @@ impl ClientBuilder {
     /// let client = Client::builder()
     ///     .url("redis://127.0.0.1/")
     ///     .observer(|event| {
-    ///         if let EventKind::Lost(_) | EventKind::ReleaseFailed(_) = event.kind() {
+    ///         if let EventKind::Lost { .. } | EventKind::ReleaseFailed { .. } = event.kind() {
     ///             eprintln!("alert: {event}");
     ///         }
     ///     })

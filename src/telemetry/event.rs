@@ -33,6 +33,9 @@ impl Event {
 }
 
 /// The kinds of [`Event`].
+///
+/// Every variant may gain fields, so end its pattern with `..`, as in `Lost { error, .. }` or
+/// `Renewed { .. }`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum EventKind {
@@ -75,11 +78,20 @@ pub enum EventKind {
         error: Error,
     },
     /// The watchdog renewed the lease.
+    #[non_exhaustive]
     Renewed,
     /// A renewal failed. The watchdog retries until the lease expires.
-    RenewalFailed(Error),
+    #[non_exhaustive]
+    RenewalFailed {
+        /// Why the lease was not renewed.
+        error: Error,
+    },
     /// The lock was lost while its guard was alive.
-    Lost(Error),
+    #[non_exhaustive]
+    Lost {
+        /// The loss, whose [`loss_reason`](Error::loss_reason) says what caused it.
+        error: Error,
+    },
     /// The lock was released.
     #[non_exhaustive]
     Released {
@@ -87,8 +99,13 @@ pub enum EventKind {
         held: Duration,
     },
     /// The server did not confirm a release, or reported that the lock had been lost.
-    ReleaseFailed(Error),
+    #[non_exhaustive]
+    ReleaseFailed {
+        /// Why the release failed.
+        error: Error,
+    },
     /// The application called [`Lease::report_stale_write`](crate::Lease::report_stale_write).
+    #[non_exhaustive]
     StaleWriteRejected,
 }
 
@@ -104,10 +121,10 @@ impl fmt::Display for Event {
             EventKind::AcquireRetrying { error, .. } => write!(f, "retrying {error}"),
             EventKind::AcquireFailed { error, .. } => write!(f, "failed to acquire {error}"),
             EventKind::Renewed => write!(f, "renewed {lock}"),
-            EventKind::RenewalFailed(error) => write!(f, "{lock} was not renewed: {error}"),
-            EventKind::Lost(error) => error.fmt(f),
+            EventKind::RenewalFailed { error } => write!(f, "{lock} was not renewed: {error}"),
+            EventKind::Lost { error } => error.fmt(f),
             EventKind::Released { held } => write!(f, "released {lock} after {held:?}"),
-            EventKind::ReleaseFailed(error) => write!(f, "failed to release {error}"),
+            EventKind::ReleaseFailed { error } => write!(f, "failed to release {error}"),
             EventKind::StaleWriteRejected => {
                 write!(f, "a write under {lock} was rejected as stale")
             }

@@ -68,15 +68,15 @@ impl Metrics {
             }
             EventKind::AcquireFailed { error, .. } => *self.acquire_failures.counter(error) += 1,
             EventKind::Renewed => self.renewals += 1,
-            EventKind::RenewalFailed(_) => self.renewal_failures += 1,
-            EventKind::Lost(error) => {
+            EventKind::RenewalFailed { .. } => self.renewal_failures += 1,
+            EventKind::Lost { error } => {
                 self.lost += 1;
                 if error.loss_reason() == Some(LossReason::FixedLeaseExpired) {
                     self.overrun_leases += 1;
                 }
             }
-            EventKind::ReleaseFailed(error) if error.is_lost() => self.releases_refused += 1,
-            EventKind::ReleaseFailed(_) => self.release_errors += 1,
+            EventKind::ReleaseFailed { error } if error.is_lost() => self.releases_refused += 1,
+            EventKind::ReleaseFailed { .. } => self.release_errors += 1,
             EventKind::StaleWriteRejected => self.stale_writes_rejected += 1,
             EventKind::Waiting { .. }
             | EventKind::AcquireRetrying { .. }

@@ -17,7 +17,7 @@ fn unconfirmed_release_succeeds_and_continues_in_the_background(
     let failures = Arc::new(AtomicUsize::new(0));
     let counter = failures.clone();
     let builder = env.builder().observer(move |event| {
-        if matches!(event.kind(), EventKind::ReleaseFailed(_)) {
+        if matches!(event.kind(), EventKind::ReleaseFailed { .. }) {
             counter.fetch_add(1, Ordering::SeqCst);
         }
     });

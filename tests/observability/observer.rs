@@ -12,10 +12,12 @@ fn observe(url: &str, hook: impl Fn() + Send + Sync + 'static) -> (Client, Recei
         let kind = match event.kind() {
             EventKind::Acquired { waited, .. } if *waited <= start.elapsed() => "acquired",
             EventKind::Released { held, .. } if *held <= start.elapsed() => "released",
-            EventKind::Renewed => "renewed",
-            EventKind::RenewalFailed(e) if e.to_string().contains("LOADING") => "not renewed",
-            EventKind::Lost(lost) if lost.to_string().contains(event.name()) => "lost",
-            EventKind::ReleaseFailed(error) if error.is_lost() => "not released",
+            EventKind::Renewed { .. } => "renewed",
+            EventKind::RenewalFailed { error, .. } if error.to_string().contains("LOADING") => {
+                "not renewed"
+            }
+            EventKind::Lost { error, .. } if error.to_string().contains(event.name()) => "lost",
+            EventKind::ReleaseFailed { error, .. } if error.is_lost() => "not released",
             other => &format!("{other:?}"),
         };
         let _ = sender.send(format!("{} {kind}", event.name()));

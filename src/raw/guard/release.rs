@@ -182,7 +182,9 @@ impl PendingRelease<'_> {
             let held = lease.state.held_for();
             lease.state.emit(match &verdict.confirmation {
                 Ok(()) => EventKind::Released { held },
-                Err(error) => EventKind::ReleaseFailed(error.clone()),
+                Err(error) => EventKind::ReleaseFailed {
+                    error: error.clone(),
+                },
             });
         }
         verdict

@@ -296,7 +296,8 @@ impl LeaseState {
         if let LossReason::FixedLeaseExpired | LossReason::MaxHoldExceeded = reason {
             drop(self.take_unshortened());
         }
-        let event = self.event(EventKind::Lost(self.lost(reason)));
+        let error = self.lost(reason);
+        let event = self.event(EventKind::Lost { error });
         if let Some(event) = &event {
             self.context.telemetry.record(event);
         }

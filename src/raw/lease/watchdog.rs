@@ -127,7 +127,7 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
             Err(error) if error.is_lost() || stop.is_sent() => return,
             Err(error) => {
                 failures += 1;
-                EventKind::RenewalFailed(error)
+                EventKind::RenewalFailed { error }
             }
         };
         if let Some(event) = lease.event(event) {

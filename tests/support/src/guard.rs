@@ -167,7 +167,7 @@ impl FailedReleases {
     pub fn observe(builder: ClientBuilder) -> (Client, FailedReleases) {
         let (sender, errors) = unbounded();
         let builder = builder.observer(move |event| {
-            if let EventKind::ReleaseFailed(error) = event.kind() {
+            if let EventKind::ReleaseFailed { error, .. } = event.kind() {
                 let _ = sender.send(error.clone());
             }
         });
