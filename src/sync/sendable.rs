@@ -89,15 +89,6 @@ impl<G> Sendable<G> {
         self.leases.iter().try_for_each(Lease::check)
     }
 
-    /// Runs `pipeline` as a Redis transaction that commits only if the lock is still held.
-    ///
-    /// # Errors
-    ///
-    /// See [`MutexGuard::transaction`] for guarantees and errors.
-    pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
-        transaction(&self.leases.iter().collect::<Vec<_>>(), pipeline)
-    }
-
     /// Returns the original guard. Its lock remains excluded from deadlock detection.
     pub fn into_inner(self) -> G {
         (self.rebuild)()
@@ -124,6 +115,15 @@ impl<G: FencedGuard> Sendable<G> {
     /// Returns the lease, which has further methods for monitoring and extending it.
     pub fn lease(&self) -> &Lease {
         &self.leases[0]
+    }
+
+    /// Runs `pipeline` as a Redis transaction that commits only if the lock is still held.
+    ///
+    /// # Errors
+    ///
+    /// See [`MutexGuard::transaction`] for guarantees and errors.
+    pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
+        transaction(&[self.lease()], pipeline)
     }
 }
 
@@ -161,6 +161,15 @@ impl Sendable<MultiMutexGuard> {
         self.leases[0].ended()
     }
 
+    /// Runs `pipeline` as a Redis transaction that commits only if all mutexes are still held.
+    ///
+    /// # Errors
+    ///
+    /// See [`MultiMutexGuard::transaction`] for guarantees and errors.
+    pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
+        transaction(&self.leases.iter().collect::<Vec<_>>(), pipeline)
+    }
+
     /// Releases all mutexes, continuing even if a release fails.
     ///
     /// # Errors
@@ -176,3 +185,13 @@ impl<G> fmt::Debug for Sendable<G> {
         f.debug_tuple("Sendable").field(&self.leases).finish()
     }
 }
+
+/// A guard that cannot fence has no transactions, even if it becomes sendable one day.
+///
+/// ```compile_fail,E0599
+/// fn write(guard: leasehold::Sendable<leasehold::RwLockReadGuard>) -> leasehold::Result<()> {
+///     guard.transaction(&leasehold::redis::pipe())
+/// }
+/// ```
+#[cfg(doctest)]
+struct TransactionRequiresAFence;
