@@ -296,6 +296,17 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///   [cancelled](ClientBuilder::cancelled_by).
     /// - [`ErrorKind::InvalidName`] if the name is invalid.
     /// - [`ErrorKind::Unsupported`] on Redlock.
+    pub fn get(&self) -> Result<T> {
+        self.get_with(Wait::default())
+    }
+
+    /// Like [`get`](Self::get), but limits the retries during an outage with the timeout and
+    /// cancellation token of a [`Wait`]. It always makes at least one attempt.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`get`](Self::get). A timeout results in the outage's own error, such as
+    /// [`ErrorKind::Unavailable`].
     ///
     /// # Examples
     ///
@@ -307,12 +318,13 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// use leasehold::Wait;
     ///
     /// let visits = client.shared_value::<u64>("visits");
-    /// let count = visits.wait_while_with(Wait::immediate(), |_| false)?;
+    /// let count = visits.get_with(Wait::immediate())?;
     /// # assert_eq!(count, 0);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn get(&self) -> Result<T> {
-        self.raw.retry(|budget| self.get_within(budget))
+    pub fn get_with(&self, wait: impl Into<Wait>) -> Result<T> {
+        self.raw
+            .retry(&wait.into(), |budget| self.get_within(budget))
     }
 
     /// Blocks the current thread while `condition` returns `true`, and returns the first snapshot

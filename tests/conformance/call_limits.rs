@@ -231,8 +231,8 @@ const PRIMARY_CALLS: &[Entry] = &[
         c.measure(|| run.complete())
     }),
     ("get", Row::Lock, Expect::Outage, |c| c.measure(|| c.value().get())),
-    ("immediate wait_while", Row::SingleRequest, Expect::Outage, |c| {
-        c.measure(|| c.value().wait_while_with(Wait::immediate(), |_| false))
+    ("immediate get", Row::SingleRequest, Expect::Outage, |c| {
+        c.measure(|| c.value().get_with(Wait::immediate()))
     }),
     ("set", Row::Update, Expect::Outage, |c| c.measure(|| c.value().set(&1))),
     ("remove", Row::Update, Expect::Outage, |c| c.measure(|| c.value().remove())),

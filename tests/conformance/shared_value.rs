@@ -495,6 +495,28 @@ fn standalone_get_rides_out_a_freeze() -> TestResult {
 }
 
 #[test]
+fn standalone_get_with_retries_only_until_its_wait_ends() -> TestResult {
+    let servers = Standalone::start();
+    let value = value::<u32>(&servers);
+    value.set(&7)?;
+    let outage = servers.proxy.always(named("GET"), loading_error());
+    assert_err(value.get_with(Wait::immediate()), Unavailable);
+    assert_eq!(outage.hits(), 1);
+
+    let (elapsed, result) = timed(|| value.get_with(secs(1)));
+    assert_err(result, Unavailable);
+    assert_in_time(elapsed, secs(1), "the read");
+
+    let token = CancellationToken::new();
+    token.cancel();
+    let cancelled = || Wait::default().cancelled_by(&token);
+    assert_err(value.get_with(cancelled()), Cancelled);
+    outage.remove();
+    assert_eq!(value.get_with(cancelled())?, 7);
+    Ok(())
+}
+
+#[test]
 fn standalone_get_counts_max_wait_from_its_start() -> TestResult {
     let servers = Standalone::start();
     let client = client_with_long_timeouts(servers.builder().max_wait(secs(1)));

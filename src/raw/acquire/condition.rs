@@ -29,8 +29,8 @@ impl RawLock {
 
     /// Repeats `attempt` through an outage, for as long as an acquire of this lock would. A
     /// cancellation ends the retries, but does not prevent the first attempt.
-    pub(crate) fn retry<T>(&self, attempt: impl Fn(Budget) -> Result<T>) -> Result<T> {
-        self.repeat(&Wait::default(), |_, budget| attempt(budget).map(Some))
+    pub(crate) fn retry<T>(&self, wait: &Wait, attempt: impl Fn(Budget) -> Result<T>) -> Result<T> {
+        self.repeat(wait, |_, budget| attempt(budget).map(Some))
     }
 
     fn repeat<T>(
