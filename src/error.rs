@@ -362,6 +362,55 @@ impl From<ErrorKind> for Error {
     }
 }
 
+impl From<Error> for io::Error {
+    /// Wraps the error in an I/O error of the closest kind.
+    ///
+    /// | [`ErrorKind`] | [`io::ErrorKind`] |
+    /// |---|---|
+    /// | `WouldBlock`, `TimedOut`, `Deadlock`, `OutOfMemory`, `Unsupported` | The same name |
+    /// | `Unavailable`, `Quorum` | `NotConnected` |
+    /// | `AccessDenied` | `PermissionDenied` |
+    /// | `InvalidName`, `InvalidOptions` | `InvalidInput` |
+    /// | `InvalidData`, `KeyConflict` | `InvalidData` |
+    /// | `TooManyLocks` | `QuotaExceeded` |
+    /// | Any other | `Other` |
+    ///
+    /// To get the original error back, use [`io::Error::downcast`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use std::{fs, io};
+    ///
+    /// fn main() -> io::Result<()> {
+    ///     let client = leasehold::Client::connect("redis://127.0.0.1/")?;
+    ///     client.job("report").run(|_| fs::write("report.txt", "42 orders"))?;
+    ///     Ok(())
+    /// }
+    /// ```
+    fn from(error: Error) -> Self {
+        use ErrorKind::*;
+        let kind = match error.kind() {
+            WouldBlock => io::ErrorKind::WouldBlock,
+            TimedOut => io::ErrorKind::TimedOut,
+            Deadlock => io::ErrorKind::Deadlock,
+            OutOfMemory => io::ErrorKind::OutOfMemory,
+            Unsupported => io::ErrorKind::Unsupported,
+            Unavailable | Quorum => io::ErrorKind::NotConnected,
+            AccessDenied => io::ErrorKind::PermissionDenied,
+            InvalidName | InvalidOptions => io::ErrorKind::InvalidInput,
+            InvalidData | KeyConflict => io::ErrorKind::InvalidData,
+            TooManyLocks => io::ErrorKind::QuotaExceeded,
+            // Functions such as `write_all` retry after `Interrupted`. A cancellation is permanent,
+            // so they would never return.
+            Cancelled => io::ErrorKind::Other,
+            ClockSkew | Command | Exhausted | Indeterminate | LeaseTooShort | Lost | Missed
+            | Replication | Script => io::ErrorKind::Other,
+        };
+        io::Error::new(kind, error)
+    }
+}
+
 /// The failure of one node, as returned by [`Error::nodes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

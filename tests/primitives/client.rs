@@ -103,3 +103,16 @@ fn topology_is_known_without_connecting() -> TestResult {
     }
     Ok(())
 }
+
+#[test]
+fn error_converts_to_an_io_error_and_back() -> TestResult {
+    let server = Server::start()?;
+    let _guard = server.client().mutex("job").lock()?;
+    let error = io::Error::from(server.client().mutex("job").try_lock().unwrap_err());
+    assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+    assert_eq!(error.downcast::<leasehold::Error>()?.name(), Some("job"));
+
+    let cancelled = io::Error::from(leasehold::Error::from(Cancelled));
+    assert_ne!(cancelled.kind(), io::ErrorKind::Interrupted);
+    Ok(())
+}
