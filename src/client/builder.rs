@@ -16,6 +16,7 @@ use crate::options::{LeaseOptions, LeasePolicy, check_duration, check_text};
 use crate::protocol::validate_namespace;
 use crate::raw::{ClientHandle, Settings, Starter};
 use crate::telemetry::{Event, Observer, Telemetry};
+use crate::util::text::to_strings;
 use crate::wait::CancellationToken;
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
@@ -138,19 +139,19 @@ impl ClientBuilder {
     /// `sentinels` lists their addresses, and a majority of them must agree on the primary. The
     /// port defaults to 26379. An address without a scheme uses TLS if another address does, or if
     /// a TLS option is set.
-    pub fn sentinel<S: Into<String>>(
+    pub fn sentinel(
         mut self,
-        service: &str,
-        sentinels: impl IntoIterator<Item = S>,
+        service: impl AsRef<str>,
+        sentinels: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Self {
-        let sentinels = sentinels.into_iter().map(Into::into).collect();
-        self.servers = Some(Servers::Sentinel(service.to_owned(), sentinels));
+        let service = service.as_ref().to_owned();
+        self.servers = Some(Servers::Sentinel(service, to_strings(sentinels)));
         self
     }
 
     /// Uses a Redis Cluster, discovered through the seed nodes at `urls`.
-    pub fn cluster<S: Into<String>>(mut self, urls: impl IntoIterator<Item = S>) -> Self {
-        self.servers = Some(Servers::Cluster(urls.into_iter().map(Into::into).collect()));
+    pub fn cluster(mut self, urls: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        self.servers = Some(Servers::Cluster(to_strings(urls)));
         self
     }
 
@@ -172,8 +173,8 @@ impl ClientBuilder {
     /// When several clients ask for a lock at the same moment, they can split the nodes so that
     /// none has a majority. Even `try_lock` then retries, up to 16 times and with short random
     /// pauses, so that one of them can win.
-    pub fn redlock<S: Into<String>>(mut self, urls: impl IntoIterator<Item = S>) -> Self {
-        self.servers = Some(Servers::Redlock(urls.into_iter().map(Into::into).collect()));
+    pub fn redlock(mut self, urls: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        self.servers = Some(Servers::Redlock(to_strings(urls)));
         self
     }
 
@@ -344,8 +345,8 @@ impl ClientBuilder {
     ///
     /// A namespace is limited to 256 bytes. It must not contain whitespace, quotes, braces or
     /// `:lh:`, or end in `:` or `:lh`. There is none by default.
-    pub fn namespace(mut self, namespace: &str) -> Self {
-        self.namespace = namespace.to_owned();
+    pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
+        self.namespace = namespace.into();
         self
     }
 
@@ -354,8 +355,8 @@ impl ClientBuilder {
     ///
     /// Defaults to the name of the program, and is limited to 128 bytes.
     /// [`LockOptions::label`](crate::LockOptions::label) overrides it per lock.
-    pub fn label(mut self, label: &str) -> Self {
-        self.label = Some(label.to_owned());
+    pub fn label(mut self, label: impl Into<String>) -> Self {
+        self.label = Some(label.into());
         self
     }
 

@@ -261,8 +261,8 @@ impl Job {
     /// ```
     #[cfg(feature = "cron")]
     #[must_use]
-    pub fn with_cron(mut self, expression: &str) -> Self {
-        self.schedule = Some(Schedule::Cron(Crontab::new(expression, None)));
+    pub fn with_cron(mut self, expression: impl AsRef<str>) -> Self {
+        self.schedule = Some(Schedule::Cron(Crontab::new(expression.as_ref(), None)));
         self
     }
 
@@ -271,8 +271,9 @@ impl Job {
     /// This is the CLI's `--timezone`. The expression must not have a `CRON_TZ` prefix.
     #[cfg(feature = "cron")]
     #[must_use]
-    pub fn with_cron_in(mut self, expression: &str, zone: &str) -> Self {
-        self.schedule = Some(Schedule::Cron(Crontab::new(expression, Some(zone))));
+    pub fn with_cron_in(mut self, expression: impl AsRef<str>, zone: impl AsRef<str>) -> Self {
+        let crontab = Crontab::new(expression.as_ref(), Some(zone.as_ref()));
+        self.schedule = Some(Schedule::Cron(crontab));
         self
     }
 

@@ -16,6 +16,7 @@ use crate::error::{Error, Result};
 use crate::options::LockOptions;
 use crate::protocol::{Keys, LockKind};
 use crate::raw::{Lease, RawLock, RawMultiGuard, lock_any, transaction};
+use crate::util::text::to_strings;
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ErrorKind, Mutex};
@@ -68,8 +69,8 @@ impl Client {
     ///
     /// The order of `names` does not matter, and duplicates are ignored.
     #[must_use = "creating a handle does not acquire the lock"]
-    pub fn multi_mutex<N: Into<String>>(&self, names: impl IntoIterator<Item = N>) -> MultiMutex {
-        let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
+    pub fn multi_mutex(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> MultiMutex {
+        let mut names = to_strings(names);
         names.sort_unstable();
         names.dedup();
         let locks = names

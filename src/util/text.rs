@@ -1,4 +1,4 @@
-//! Text that comes from a server.
+//! Helpers for strings.
 
 use std::fmt;
 
@@ -13,4 +13,12 @@ pub fn escape(value: impl fmt::Display) -> String {
         }
     }
     escaped
+}
+
+/// Copies any collection of strings, including a `&[&str]`, whose items lack `Into<String>`.
+pub(crate) fn to_strings(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
+    texts
+        .into_iter()
+        .map(|text| text.as_ref().to_owned())
+        .collect()
 }

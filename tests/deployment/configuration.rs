@@ -29,7 +29,7 @@ fn redlock() -> ClientBuilder {
 #[case(standalone().connect_timeout(secs(61)), "connect_timeout")]
 #[case(standalone().pool_size(0), "pool_size")]
 #[case(standalone().pool_size(1001), "pool_size")]
-#[case(standalone().namespace(&"n".repeat(257)), "namespace")]
+#[case(standalone().namespace("n".repeat(257)), "namespace")]
 #[case(standalone().namespace("a\nb"), "namespace")]
 #[case(standalone().namespace("prod "), "namespace")]
 #[case(standalone().namespace("{prod}"), "namespace")]
@@ -38,7 +38,7 @@ fn redlock() -> ClientBuilder {
 #[case(standalone().namespace("prod:"), "namespace")]
 #[case(standalone().namespace("a:lh"), "namespace")]
 #[case(standalone().namespace("a:lh:b"), "namespace")]
-#[case(standalone().label(&"l".repeat(129)), "label")]
+#[case(standalone().label("l".repeat(129)), "label")]
 #[case(standalone().max_ttl(secs(60)), "max_ttl: applies only to Redlock")]
 #[case(Client::builder().cluster([""; 0]), "no cluster node")]
 #[case(Client::builder().cluster(["redis://h/2"]), "selects a database")]
@@ -55,7 +55,7 @@ fn invalid_option_is_named(#[case] builder: ClientBuilder, #[case] message: &str
 #[rstest]
 #[case(standalone().ttl(ms(50)).io_timeout(ms(1)))]
 #[case(standalone().ttl(YEAR).connect_timeout(secs(60)).pool_size(1000))]
-#[case(standalone().namespace(&"n".repeat(256)).label(&"l".repeat(128)))]
+#[case(standalone().namespace("n".repeat(256)).label("l".repeat(128)))]
 fn limits_are_inclusive(#[case] builder: ClientBuilder) {
     builder.build().unwrap();
 }
@@ -252,7 +252,7 @@ fn custom_pool_is_used() -> TestResult {
     let pool = r2d2::Pool::builder().max_size(2).min_idle(Some(0));
     // The client must apply its own timeouts instead of this one.
     let pool = pool.connection_timeout(secs(3600));
-    let pool = pool.build(ConnectionManager::open(&server.url())?)?;
+    let pool = pool.build(ConnectionManager::open(server.url())?)?;
     let client = Client::builder().pool(pool.clone()).build()?;
     let cycle = |i| client.mutex(format!("job:{}", i % 5)).lock()?.unlock();
     try_each(0..8, |i| Ok((i..i + 20).try_for_each(cycle)?))?;
@@ -268,7 +268,7 @@ fn custom_pool_is_used() -> TestResult {
 #[test]
 fn default_and_custom_pools_reconnect_after_a_restart() -> TestResult {
     let server = Server::start()?;
-    let manager = ConnectionManager::open(&server.url())?;
+    let manager = ConnectionManager::open(server.url())?;
     let builder = Client::builder().pool(r2d2::Pool::builder().max_size(1).build(manager)?);
     let (default, custom) = (server.client(), builder.clone().build()?);
     for _ in 0..2 {

@@ -182,7 +182,7 @@ fn timeout_names_its_limit(
 #[test]
 fn waits_for_the_pool_and_for_replicas_name_their_limits() -> TestResult {
     let server = Server::start()?;
-    let manager = leasehold::connection::ConnectionManager::open(&server.url())?;
+    let manager = leasehold::connection::ConnectionManager::open(server.url())?;
     let pool = r2d2::Pool::builder().max_size(1);
     let pool = pool.build(manager)?;
     let builder = Client::builder().pool(pool.clone()).min_replicas(1);

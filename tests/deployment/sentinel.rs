@@ -377,7 +377,7 @@ fn sentinels_and_primary_have_separate_credentials() -> TestResult {
     let builder = |job: u8, monitor: u8| {
         let monitor = format!("monitor:s3cret{monitor}");
         let urls = sentinels.map(|s| with_credentials(&s.url(), &monitor));
-        Client::builder().sentinel(&format!("redis://job:s3cret{job}@{SERVICE_NAME}"), urls)
+        Client::builder().sentinel(format!("redis://job:s3cret{job}@{SERVICE_NAME}"), urls)
     };
     let client = builder(1, 2).build()?;
     probe(&client, "job")?;

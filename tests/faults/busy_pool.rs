@@ -35,7 +35,7 @@ impl SinglePool {
             .max_size(2)
             .min_idle(Some(0))
             .connection_customizer(Box::new(OnlyOne(attempts.clone())))
-            .build(ConnectionManager::open(&redis.proxy.url())?)?;
+            .build(ConnectionManager::open(redis.proxy.url())?)?;
         let client = client_with_long_timeouts(Client::builder().pool(pool.clone()));
         Ok(Self {
             pool,

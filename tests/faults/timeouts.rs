@@ -195,7 +195,7 @@ fn deadline_covers_authentication() {
 #[test]
 fn deadline_covers_pool_checkout() -> TestResult {
     let redis = ProxiedServer::start();
-    let manager = ConnectionManager::open(&redis.proxy.url())?;
+    let manager = ConnectionManager::open(redis.proxy.url())?;
     let pool = r2d2::Pool::builder().max_size(1).build(manager)?;
     redis.proxy.always(is_acquire, DropRequest);
     let connection = pool.get()?;

@@ -116,3 +116,24 @@ fn error_converts_to_an_io_error_and_back() -> TestResult {
     assert_ne!(cancelled.kind(), io::ErrorKind::Interrupted);
     Ok(())
 }
+
+/// Mostly checked at compile time.
+#[test]
+fn text_may_be_borrowed_or_owned() -> TestResult {
+    let urls: &[&str] = &["redis://127.0.0.1:1/"];
+    let owned = || String::from("app");
+    Client::builder().cluster(urls).build()?;
+    Client::builder().redlock(urls).build()?;
+    let builder = Client::builder().sentinel(owned(), urls);
+    let client = builder.namespace(owned()).label(owned()).build()?;
+
+    let names: &[&str] = &["a", "b"];
+    let _ = client.multi_mutex(names);
+    let _ = client.multi_mutex(vec![owned()]);
+    #[cfg(feature = "cron")]
+    let _ = client
+        .job("job")
+        .with_cron(owned())
+        .with_cron_in(owned(), owned());
+    Ok(())
+}

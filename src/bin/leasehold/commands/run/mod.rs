@@ -57,7 +57,7 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
         builder = builder.ttl(ttl);
     }
     if !connection.has_label() {
-        builder = builder.label(&command.label());
+        builder = builder.label(command.label());
     }
     let progress = Arc::new(Progress::default());
     let builder = progress.clone().observe(builder);
