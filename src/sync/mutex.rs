@@ -383,7 +383,7 @@ impl MutexGuard {
     /// - [`ErrorKind::InvalidOptions`] if the pipeline contains `FLUSHDB`, `FLUSHALL`, or a command
     ///   that changes the state of the connection, such as `SELECT`, `WATCH` or `CLIENT`.
     /// - [`ErrorKind::Unsupported`] on Redlock, or for a write behind a
-    ///   [proxy](crate::guide::servers#proxies) that ignores `WATCH`.
+    ///   [proxy](crate::guide::servers#proxies) that breaks transactions.
     ///
     /// # Examples
     ///

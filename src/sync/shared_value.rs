@@ -169,7 +169,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///   error and reads back as `None`.
     /// - [`ErrorKind::KeyConflict`] if the key holds a mutex, or something other than a string.
     /// - [`ErrorKind::Unsupported`] on Redlock, or behind a [proxy](crate::guide::servers#proxies)
-    ///   that ignores `WATCH`.
+    ///   that breaks transactions.
     /// - Any error of [`Mutex::lock`], including [`ErrorKind::Deadlock`] for a nested update.
     #[doc(alias = "lock")]
     pub fn update<R>(&self, f: impl FnOnce(&mut T) -> R) -> Result<R> {

@@ -197,6 +197,8 @@ const PRIMARY_CALLS: &[Entry] = &[
     }),
     ("transaction", Row::Transaction, Expect::OutageOrLoss, |c| {
         let guard = c.client.mutex(&c.name).with_ttl(RETRY_TTL).lock()?;
+        // After a first write, the fault hits the transaction. In the next row, it hits the probe.
+        guard.transaction::<()>(&c.write())?;
         c.measure(|| guard.transaction::<()>(&c.write()))
     }),
     ("multi transaction", Row::Transaction, Expect::OutageOrLoss, |c| {

@@ -209,6 +209,7 @@ fn cluster_first_write_waits_for_a_migration_on_the_source() {
             for key in source.query::<Vec<String>>("KEYS *") {
                 cluster.migrate_key(&key, 0, 1);
             }
+            target.query::<()>(&format!("CLUSTER SETSLOT {slot} NODE {}", cluster.id(1)));
             cluster.finish_migration(slot, 1);
             assert_eq!(redirected, 0, "the target would only have redirected back");
         });

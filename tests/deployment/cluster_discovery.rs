@@ -91,6 +91,8 @@ fn prepare_calls(builder: &ClientBuilder, tag: &str) -> Result<Vec<(&'static str
     add("transaction", |client, name| {
         let guard = client.mutex(&name).lock()?;
         let data = format!("{name}:data");
+        // Gets the probe of `WATCH` out of the way.
+        guard.transaction::<()>(redis::pipe().del(&data))?;
         Ok(Box::new(move || {
             guard.transaction(redis::pipe().incr(data, 1))
         }))

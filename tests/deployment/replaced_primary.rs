@@ -475,7 +475,8 @@ fn transaction_stops_waiting_for_a_replaced_primary(
     Ok(())
 }
 
-/// With Sentinel, the client keeps one node, and changes its address.
+/// With Sentinel, the client keeps one node, and changes its address. The transaction begins while
+/// that address is still the old one.
 #[test]
 #[ignore = "long tier"]
 fn new_primary_behind_a_proxy_that_ignores_watch_is_refused() -> TestResult {
@@ -483,10 +484,13 @@ fn new_primary_behind_a_proxy_that_ignores_watch_is_refused() -> TestResult {
     failover.new_proxy.ignore_watch();
     let client = failover.patient_client(1);
     let increment = prepare_increment(&client)?;
+    let occupied = failover.occupy_connection(&client);
+    let transaction = thread::spawn(increment);
     failover.replace_primary()?;
     failover.use_new_primary(|| client.mutex(PROBE).is_locked());
 
-    assert_err(increment(), ErrorKind::Unsupported);
+    occupied.remove();
+    assert_err(join_thread(transaction), ErrorKind::Unsupported);
     assert!(!exists(&mut failover.new_primary().connection(), DATA));
     Ok(())
 }
@@ -495,7 +499,16 @@ fn new_primary_behind_a_proxy_that_ignores_watch_is_refused() -> TestResult {
 #[ignore = "long tier"]
 fn first_write_follows_a_planned_cluster_failover() -> TestResult {
     let failover = Failover::start(Cluster, 0);
+    if let Servers::Cluster(cluster) = &failover.servers {
+        // A primary votes only for a node that it knows to be a replica.
+        let list_replicas = format!("CLUSTER REPLICAS {}", cluster.id(0));
+        let knows_it = |node: &ProxiedServer| !node.query::<Vec<String>>(&list_replicas).is_empty();
+        eventually("the replica is known", || {
+            cluster.nodes.iter().all(knows_it)
+        });
+    }
     let guard = failover.patient_client(1).mutex(LOCK).lock()?;
+    failover.wait_for_replication();
     let (reached, has_reached) = crossbeam_channel::bounded(1);
     let (resume, may_resume) = crossbeam_channel::bounded(1);
     let hold_probe = move |request: &Request| {
@@ -508,13 +521,8 @@ fn first_write_follows_a_planned_cluster_failover() -> TestResult {
     let guard = guard.into_sendable();
     let writer = thread::spawn(move || guard.transaction::<()>(pipe().incr(DATA, 1)));
     has_reached.recv_timeout(TIMEOUT)?;
-    eventually("the replica takes over", || {
-        // The other primaries vote only for a replica that they have heard of.
-        let mut replica = failover.new_primary().connection();
-        let _ = try_query::<()>(&mut replica, "CLUSTER FAILOVER");
-        thread::sleep(secs(1));
-        query::<String>(&mut replica, "INFO replication").contains("role:master")
-    });
+    failover.new_primary().query::<()>("CLUSTER FAILOVER");
+    wait_for_promotion(failover.new_primary());
     resume.send(())?;
 
     join_thread(writer)?;

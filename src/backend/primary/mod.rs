@@ -24,7 +24,6 @@ use self::failover::Judge;
 pub(crate) use self::sentinel::Sentinel;
 use super::background::CleanupTarget;
 use super::budget::Budget;
-use super::classify::ignored_watch;
 use super::cleanup::Hazard;
 use super::failure::{Cause, Failure};
 use super::node::{Addressing, Commit, Node, RoundTrips, resolve_retry};
@@ -116,10 +115,6 @@ impl Primaries {
     ) -> Result<Commit, Failure> {
         let keys = transaction.keys();
         self.on_primary(&keys.lock, Routing::DEFAULT, budget, |node, _| {
-            // Any address can lead to a proxy, even one that a sentinel or a cluster announces.
-            if !transaction.is_read() && !node.honors_watch(keys, budget)? {
-                return Err(ignored_watch(&node.address()).into());
-            }
             let judge = Judge::new(self, node);
             let reply = node.transact(transaction, round_trips, &judge, budget)?;
             match reply.value {
