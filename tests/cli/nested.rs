@@ -171,10 +171,16 @@ fn no_subcommand_guesses_the_server_of_an_enclosing_run(cli: Cli) {
 }
 
 #[rstest]
-fn daemon_ignores_the_flags_of_a_run_that_has_exited(cli: Cli) {
+#[case::reaped(true)]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
+#[case::zombie(false)]
+fn daemon_ignores_the_flags_of_a_run_that_has_exited(cli: Cli, #[case] is_reaped: bool) {
     let script = "exec 3<&0; (read line <&3; leasehold run job -- echo ran) & echo up";
     let mut outer = cli.start("run --namespace ops", script);
-    assert!(outer.wait().success());
+    eventually("the run exits", || !is_alive(&outer.id().to_string()));
+    if is_reaped {
+        assert!(outer.wait().success());
+    }
     outer.send("\n").finish().stdout("up\nran\n");
 }
 

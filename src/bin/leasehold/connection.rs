@@ -133,7 +133,7 @@ impl ConnectionArgs {
         __private::builder_from(lookup).map_err(|error| self.explain(error))
     }
 
-    /// Creates the client. Every subcommand gets its client here, so none can skip the check.
+    /// Creates the client, and fails if it misses a flag of an enclosing call.
     pub(crate) fn build(&self, builder: ClientBuilder) -> Result<Client> {
         let client = builder.build().map_err(|error| self.explain(error))?;
         nested::check_flags(&client, &self.chosen_by_flags(&client))?;

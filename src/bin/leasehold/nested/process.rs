@@ -26,7 +26,7 @@ impl Process {
             host: uname().nodename().to_string_lossy().into_owned(),
             pid,
             pid_namespace: fs::read_link("/proc/self/ns/pid").ok(),
-            start_time: start_time(pid),
+            start_time: Stat::read(pid).map(|stat| stat.start_time),
         }
     }
 
@@ -41,9 +41,9 @@ impl Process {
             return false;
         }
         if let Some(recorded) = self.start_time
-            && let Some(actual) = start_time(self.pid)
+            && let Some(stat) = Stat::read(self.pid)
         {
-            return actual != recorded;
+            return stat.is_zombie || stat.start_time != recorded;
         }
         // `/proc` may be missing, or may hide another user's processes, so ask the kernel.
         let pid = self.pid.try_into().ok().and_then(Pid::from_raw);
@@ -51,10 +51,22 @@ impl Process {
     }
 }
 
-/// Returns field 22 of proc_pid_stat(5). Field 2 is the program's name, which may contain any byte.
-fn start_time(pid: u32) -> Option<u64> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    let (_, after_name) = stat.rsplit_once(')')?;
-    after_name.split_whitespace().nth(19)?.parse().ok()
+/// Fields 3 and 22 of proc_pid_stat(5).
+struct Stat {
+    is_zombie: bool,
+    start_time: u64,
+}
+
+impl Stat {
+    fn read(pid: u32) -> Option<Self> {
+        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // Field 2 is the program's name, which may contain any byte.
+        let (_, after_name) = stat.rsplit_once(')')?;
+        let mut fields = after_name.split_whitespace();
+        Some(Self {
+            is_zombie: fields.next()? == "Z",
+            start_time: fields.nth(18)?.parse().ok()?,
+        })
+    }
 }
