@@ -188,7 +188,8 @@ impl<'a> Transaction<'a> {
         let problem = failed.unwrap_or_else(|| {
             let expected = type_name::<T>();
             let mut problem = format!("the replies are not a `{expected}`");
-            if is_single && !expected.starts_with('(') {
+            let is_collection = T::from_redis_value(Value::Array(Vec::new())).is_ok();
+            if is_single && !is_collection && !expected.starts_with('(') {
                 problem +=
                     &format!("; even a single reply comes in a tuple, as in `({expected},)`");
             }

@@ -27,8 +27,8 @@ pub use sendable::Sendable;
 #[cfg(feature = "serde")]
 pub use shared_value::SharedValue;
 
-/// A `PhantomData<dyn ThreadBound>` gives a guard every auto trait but `Send`, because deadlock
-/// detection and reentrancy track which thread holds each lock.
+/// A `PhantomData<dyn ThreadBound>` gives a guard every auto trait but `Send`. A guard must stay on
+/// its thread, because deadlock detection and reentrancy track which thread holds each lock.
 ///
 /// This is a trait because the compiler blames the innermost type that is not `Send`. For a struct,
 /// that would be one of its fields.

@@ -383,7 +383,12 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     fn get_within(&self, budget: Budget) -> Result<T> {
         match self.raw.client.backend.get(&self.key, budget) {
             Ok(stored) => {
-                self.check_not_a_mutex(stored.as_deref())?;
+                // This read has no TTL to tell the two apart, but it fails for either.
+                self.check_not_a_mutex(stored.as_deref()).map_err(|error| {
+                    error
+                        .with_suffix(", or a bare UUID")
+                        .with_hint("rename the mutex, or repair the value with set() or remove()")
+                })?;
                 self.decode(stored)
             }
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {

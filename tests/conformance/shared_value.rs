@@ -445,6 +445,7 @@ fn standalone_uuid_without_a_ttl_is_data_that_can_be_repaired() -> TestResult {
     assert_eq!(value.get()?, 7);
     corrupt();
     assert_err(increment(&value), InvalidData);
+    assert!(value.get().unwrap_err().hint().unwrap().contains("set()"));
     assert!(value.remove()?);
     Ok(())
 }

@@ -356,6 +356,8 @@ mod standalone {
         assert!(!message(pipe().get(DATA).get(DATA)).contains("`(i64,)`"));
         let wrong_type = guard.transaction::<(i64,)>(pipe().key_type(DATA));
         assert!(!assert_err(wrong_type, Command).message().contains("tuple"));
+        let wrong_item = guard.transaction::<Vec<i64>>(pipe().key_type(DATA));
+        assert!(!assert_err(wrong_item, Command).message().contains("tuple"));
         Ok(())
     }
 

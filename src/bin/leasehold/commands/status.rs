@@ -52,7 +52,11 @@ fn check(connection: &ConnectionArgs, options: &Status) -> Result<u8> {
             None => "no jobs found".into(),
         };
         let mut message = format!("{problem}; a job is listed after its first attempt");
-        if options.pattern.is_some() {
+        if options
+            .pattern
+            .as_ref()
+            .is_some_and(|name| !name.contains("://"))
+        {
             message += "; for a lock, use 'leasehold show'";
         }
         return Err(Failure::new(UNKNOWN, message));
