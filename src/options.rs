@@ -168,8 +168,8 @@ impl LockOptions {
     /// assert_eq!(address, Some("10.0.0.7:8080"));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn label(mut self, label: impl Into<String>) -> Self {
-        self.label = Some(label.into().into());
+    pub fn label(mut self, label: impl AsRef<str>) -> Self {
+        self.label = Some(label.as_ref().into());
         self
     }
 

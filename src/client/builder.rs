@@ -345,8 +345,8 @@ impl ClientBuilder {
     ///
     /// A namespace is limited to 256 bytes. It must not contain whitespace, quotes, braces or
     /// `:lh:`, or end in `:` or `:lh`. There is none by default.
-    pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
-        self.namespace = namespace.into();
+    pub fn namespace(mut self, namespace: impl AsRef<str>) -> Self {
+        self.namespace = namespace.as_ref().to_owned();
         self
     }
 
@@ -355,8 +355,8 @@ impl ClientBuilder {
     ///
     /// Defaults to the name of the program, and is limited to 128 bytes.
     /// [`LockOptions::label`](crate::LockOptions::label) overrides it per lock.
-    pub fn label(mut self, label: impl Into<String>) -> Self {
-        self.label = Some(label.into());
+    pub fn label(mut self, label: impl AsRef<str>) -> Self {
+        self.label = Some(label.as_ref().to_owned());
         self
     }
 

@@ -40,7 +40,7 @@ pub(crate) fn explore(scenario: fn(Client, &str)) -> usize {
     // The pool spawns OS threads, so it is built outside the scheduler.
     let pool = r2d2::Pool::builder()
         .min_idle(Some(0))
-        .build(ConnectionManager::open(&server.url()).unwrap())
+        .build(ConnectionManager::open(server.url()).unwrap())
         .unwrap();
     // Dropping a connection locks a mutex, which is only possible inside the scheduler.
     let pool = ManuallyDrop::new(pool);
