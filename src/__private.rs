@@ -32,7 +32,7 @@ pub fn namespace(client: &Client) -> &str {
 }
 
 /// States what failed, without advice. `option` is how to refer to an invalid one.
-pub fn describe(error: &Error, option: Option<&str>) -> String {
+pub fn problem(error: &Error, option: Option<&str>) -> String {
     error.describe(option)
 }
 

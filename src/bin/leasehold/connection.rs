@@ -11,7 +11,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::parser::ValueSource;
 use leasehold::{__private, Client, ClientBuilder, Error};
 
-use crate::failure::{Failure, Result, USAGE, describe_as, flag, is_set};
+use crate::failure::{Failure, Result, USAGE, flag, is_set, problem_and_advice_for};
 use crate::nested::{self, ChosenByFlags, ChosenServers};
 
 /// The variables that select the servers.
@@ -160,7 +160,7 @@ impl ConnectionArgs {
         };
         // The library reads no variable for `--ttl`.
         if variable != "LEASEHOLD_TTL" && self.value(&variable).is_none() && is_set(&variable) {
-            return Failure::new(USAGE, describe_as(&error, Some(variable)));
+            return Failure::new(USAGE, problem_and_advice_for(&error, Some(variable)));
         }
         error.into()
     }

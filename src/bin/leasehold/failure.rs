@@ -59,7 +59,7 @@ impl From<Error> for Failure {
             Exhausted => EXHAUSTED,
             _ => UNAVAILABLE,
         };
-        let mut text = describe(&error);
+        let mut text = problem_and_advice(&error);
         for node in error.nodes() {
             // Nodes that fail for the same reason give the same advice.
             let clauses = node.message.split("; ");
@@ -86,13 +86,13 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
 }
 
 /// Formats an error for the CLI's user, who knows flags and subcommands rather than methods.
-pub(crate) fn describe(error: &Error) -> String {
-    describe_as(error, __private::option(error).map(flag))
+pub(crate) fn problem_and_advice(error: &Error) -> String {
+    problem_and_advice_for(error, __private::option(error).map(flag))
 }
 
-/// Like [`describe`], but calls the invalid option `setting`.
-pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
-    let problem = __private::describe(error, setting.as_deref());
+/// Like [`problem_and_advice`], but calls the invalid option `setting`.
+pub(crate) fn problem_and_advice_for(error: &Error, setting: Option<String>) -> String {
+    let problem = __private::problem(error, setting.as_deref());
     match advice(error) {
         Some(advice) => format!("{problem}; {advice}"),
         None => problem,
@@ -101,7 +101,7 @@ pub(crate) fn describe_as(error: &Error, setting: Option<String>) -> String {
 
 /// States what failed, for a message that continues with something other than advice.
 pub(crate) fn problem(error: &Error) -> String {
-    __private::describe(error, None)
+    __private::problem(error, None)
 }
 
 /// Returns the flag that sets one of the library's options or environment variables.

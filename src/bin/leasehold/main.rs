@@ -34,7 +34,7 @@ fn main() -> ExitCode {
         .try_get_matches()
         .and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches)));
     let result = match parsed {
-        Ok((args, matches)) => commands::dispatch(&args.command, &ConnectionArgs(matches)),
+        Ok((args, matches)) => commands::dispatch(&args.subcommand, &ConnectionArgs(matches)),
         Err(error) => Ok(usage::print(error)),
     };
     stderr::flush();

@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, ValueEnum};
 use leasehold::__private::parse_duration;
 use leasehold::Wait;
 
@@ -24,11 +24,11 @@ pub(crate) struct Args {
     #[command(flatten)]
     _connection: connection::Flags,
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) subcommand: Subcommand,
 }
 
-#[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Subcommand {
     /// Run a command while holding a lock
     ///
     /// Waits for the lock, runs the command, and releases the lock when the command exits. The lock
@@ -147,9 +147,9 @@ pub(crate) enum Command {
 )]
 pub(crate) struct Run {
     #[command(flatten)]
-    pub(crate) common: CommonOptions,
+    pub(crate) run: RunOptions,
     #[command(flatten)]
-    pub(crate) lock: Lock,
+    pub(crate) lock: LockFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -161,7 +161,7 @@ pub(crate) struct Run {
 )]
 pub(crate) struct Once {
     #[command(flatten)]
-    pub(crate) common: CommonOptions,
+    pub(crate) run: RunOptions,
     /// Run once per occurrence of a crontab schedule, such as '0 3 * * *' or @daily
     ///
     /// This does not start a timer. It tells leasehold which scheduled time a call belongs to, so
@@ -208,7 +208,7 @@ pub(crate) struct Once {
 
 /// The command, the name of its lock, and the options that `run` and `once` share.
 #[derive(Debug, clap::Args)]
-pub(crate) struct CommonOptions {
+pub(crate) struct RunOptions {
     /// Name of the lock (run) or job (once); these do not exclude each other
     pub(crate) name: String,
     /// Command to run, with its arguments
@@ -272,7 +272,7 @@ pub(crate) struct CommonOptions {
     pub(crate) kill_after: Duration,
 }
 
-impl CommonOptions {
+impl RunOptions {
     /// Returns the policy for a wait that starts now.
     pub(crate) fn wait_policy(&self) -> WaitPolicy {
         match self.wait {
@@ -330,7 +330,7 @@ impl From<WaitPolicy> for Wait {
 
 /// Options that select the primitive.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Lock {
+pub(crate) struct LockFlags {
     /// Acquire a shared lock
     #[arg(short, long, group = "kind")]
     pub(crate) shared: bool,

@@ -8,7 +8,7 @@ use leasehold::inspect::LockInfo;
 
 use crate::args::List;
 use crate::connection::ConnectionArgs;
-use crate::failure::{Failure, Result, USAGE, describe};
+use crate::failure::{Failure, Result, USAGE, problem_and_advice};
 use crate::locks::{deadlock, pair};
 use crate::output::info::{HEADERS, row};
 use crate::output::stderr::report_blocking;
@@ -31,7 +31,7 @@ pub(super) fn list(connection: &ConnectionArgs, options: &List) -> Result<u8> {
 }
 
 fn report_deadlock(locks: &[LockInfo], listed_at: SystemTime) {
-    if let Some(message) = deadlock::describe(locks, listed_at) {
+    if let Some(message) = deadlock::diagnose(locks, listed_at) {
         report_blocking(&message);
     }
 }
@@ -49,7 +49,7 @@ pub(super) fn watch(connection: &ConnectionArgs, options: &List) -> Result<u8> {
         let _ = stdout().write_all(CLEAR.as_bytes());
         term::print(&match &locks {
             Ok(locks) => table(HEADERS, locks.iter().map(row)),
-            Err(error) => format!("{}; retrying\n", escape(describe(error))),
+            Err(error) => format!("{}; retrying\n", escape(problem_and_advice(error))),
         })?;
         if let Ok(locks) = &locks {
             report_deadlock(locks, listed_at);

@@ -8,7 +8,7 @@ use crate::args::Show;
 use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::locks::{inspect_all, pair, split_names};
-use crate::output::info::describe;
+use crate::output::info::details;
 use crate::output::text::to_json;
 
 const NO_RECORD: &str = "There is no record of this name. Either it has not been used recently, or \
@@ -71,7 +71,7 @@ pub(super) fn show(connection: &ConnectionArgs, options: &Show) -> Result<String
     if options.json {
         return Ok(to_json(&sections));
     }
-    let text = |section: &Section| describe(&section.info, section.job.as_ref());
+    let text = |section: &Section| details(&section.info, section.job.as_ref());
     let mut texts: Vec<_> = sections.iter().map(text).collect();
     if !is_known {
         texts.push(NO_RECORD.into());

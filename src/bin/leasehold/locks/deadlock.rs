@@ -19,7 +19,7 @@ struct Edge<'a> {
 }
 
 /// Describes a probable deadlock among `locks`, if there is one.
-pub(crate) fn describe(locks: &[LockInfo], now: SystemTime) -> Option<String> {
+pub(crate) fn diagnose(locks: &[LockInfo], now: SystemTime) -> Option<String> {
     let cycle = find_cycle(edges(locks, now))?;
     let step = |edge: &Edge| {
         let holds = &locks[edge.holds].name;

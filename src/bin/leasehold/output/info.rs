@@ -115,7 +115,7 @@ pub(crate) fn row(info: &LockInfo) -> [String; 7] {
 }
 
 /// Formats a lock with one line per known property, holder and waiter.
-pub(crate) fn describe(info: &LockInfo, job: Option<&JobStatus>) -> String {
+pub(crate) fn details(info: &LockInfo, job: Option<&JobStatus>) -> String {
     let state = match (info.state, info.expires_in) {
         (LockState::Foreign, None) => "foreign (unrelated data, or a lock that never expires)",
         (state, _) => state_name(state),

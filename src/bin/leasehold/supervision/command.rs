@@ -12,33 +12,33 @@ use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::descendants::Group;
-use crate::args::CommonOptions;
+use crate::args::RunOptions;
 use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, UNAVAILABLE};
 
 /// The library's limit on labels, in bytes.
 const MAX_LABEL_LEN: usize = 128;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Command {
+pub(crate) struct UserCommand {
     program: OsString,
     arguments: Vec<OsString>,
     /// Changes to the environment. `None` removes a variable.
     variables: Vec<(String, Option<String>)>,
 }
 
-impl Command {
-    pub(crate) fn new(common: &CommonOptions) -> Command {
-        let (program, arguments) = match common.command.split_first() {
+impl UserCommand {
+    pub(crate) fn new(options: &RunOptions) -> UserCommand {
+        let (program, arguments) = match options.command.split_first() {
             Some((program, arguments)) => (program.clone(), arguments.to_vec()),
             None => {
                 let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
                 (
                     shell.unwrap_or_else(|| "/bin/sh".into()),
-                    vec!["-c".into(), common.script.clone().unwrap_or_default()],
+                    vec!["-c".into(), options.script.clone().unwrap_or_default()],
                 )
             }
         };
-        Command {
+        UserCommand {
             program,
             arguments,
             variables: Vec::new(),

@@ -155,7 +155,7 @@ impl Descendants {
         let mut killed = None;
         while !self.are_gone() {
             if Instant::now() >= deadline {
-                return Err(self.describe());
+                return Err(self.list_survivors());
             }
             self.signal_all(Signal::KILL);
             // Listing them first would delay the signal. They remain as zombies until reaped.
@@ -205,7 +205,7 @@ impl Descendants {
     }
 
     /// Names the remaining processes for an error message.
-    fn describe(&self) -> String {
+    fn list_survivors(&self) -> String {
         if let Some(names) = names(&self.living()) {
             names
         } else if let Some(command) = self.command {

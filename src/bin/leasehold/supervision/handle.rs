@@ -41,7 +41,7 @@ pub(crate) fn reap_orphans() {
 }
 
 /// A handle to the reaper process. Dropping it kills the command and its descendants.
-pub(crate) struct Reaper {
+pub(crate) struct ReaperHandle {
     child: Child,
     socket: UnixStream,
     /// Disconnects if the reaper dies.
@@ -53,7 +53,7 @@ pub(crate) struct Reaper {
     pub(super) descendants: Option<Descendants>,
 }
 
-impl Reaper {
+impl ReaperHandle {
     /// Returns without waiting for the reaper to initialize.
     pub(crate) fn spawn() -> failure::Result<Self> {
         Self::try_spawn().map_err(|error| {
@@ -180,7 +180,7 @@ impl Reaper {
     }
 }
 
-impl Drop for Reaper {
+impl Drop for ReaperHandle {
     fn drop(&mut self) {
         let _ = self.socket.shutdown(Shutdown::Both);
         let _ = self.child.wait();

@@ -17,7 +17,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use super::command::Command;
+use super::command::UserCommand;
 use super::descendants::Group;
 use super::signals::Received;
 
@@ -26,7 +26,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Request {
-    pub(super) command: Command,
+    pub(super) command: UserCommand,
     pub(super) group: Group,
     pub(super) policy: Policy,
 }

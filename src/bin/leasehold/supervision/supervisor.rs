@@ -12,13 +12,13 @@ use leasehold::crossbeam_channel::{RecvTimeoutError, never, select};
 use signal_hook::consts::SIGKILL;
 
 use super::REAPER_NAME;
-use super::command::Command;
+use super::command::UserCommand;
 use super::descendants::{Descendants, KILL_TIMEOUT};
-use super::handle::Reaper;
+use super::handle::ReaperHandle;
 use super::protocol::{CHECK_INTERVAL, Event, Order, Policy, Request, boot_time};
 use super::signals::Signals;
-use crate::args::{CommonOptions, OnLost};
-use crate::failure::{Failure, LOST, Result, describe, problem};
+use crate::args::{OnLost, RunOptions};
+use crate::failure::{Failure, LOST, Result, problem, problem_and_advice};
 use crate::output::stderr::report;
 use crate::output::time::rounded;
 
@@ -41,24 +41,24 @@ pub(crate) enum Outcome {
 ///
 /// Fails if the command was not spawned. The exit code is [`LOST`] if the lease expired first.
 pub(crate) fn supervise(
-    reaper: Reaper,
-    command: Command,
+    reaper: ReaperHandle,
+    command: UserCommand,
     leases: [&Lease; 2],
-    common: &CommonOptions,
+    options: &RunOptions,
     is_part_of_job: bool,
     signals: &Signals,
 ) -> Result<Outcome> {
     let reaper = reaper.ensure_running()?;
     let ttl = ttl(leases[0]).min(ttl(leases[1]));
     let policy = Policy {
-        expiry: if common.on_lost == OnLost::Ignore {
+        expiry: if options.on_lost == OnLost::Ignore {
             None
         } else {
             Some(expiry(leases))
         },
-        margin: margin(common, ttl),
-        timeout: common.max_hold,
-        kill_after: common.kill_after,
+        margin: margin(options, ttl),
+        timeout: options.max_hold,
+        kill_after: options.kill_after,
         is_part_of_job,
     };
     let request = Request {
@@ -72,7 +72,7 @@ pub(crate) fn supervise(
         leases,
         ttl,
         margin: policy.margin,
-        common,
+        options,
         signals,
         deadline: policy.expiry,
         is_lost: false,
@@ -83,11 +83,11 @@ pub(crate) fn supervise(
 }
 
 struct Supervisor<'a> {
-    reaper: Reaper,
+    reaper: ReaperHandle,
     leases: [&'a Lease; 2],
     ttl: Duration,
     margin: Duration,
-    common: &'a CommonOptions,
+    options: &'a RunOptions,
     signals: &'a Signals,
     /// When the reaper's outcome is due, unless the command may outlive the lease. Until the lease
     /// is lost, this is the expiry that the reaper knows.
@@ -97,7 +97,7 @@ struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
-    fn run(&mut self, command: &Command) -> Result<Outcome> {
+    fn run(&mut self, command: &UserCommand) -> Result<Outcome> {
         let mut timed_out = None;
         loop {
             let event = self.next_event();
@@ -105,7 +105,7 @@ impl Supervisor<'_> {
                 Event::Spawned { pid, is_subreaper } => self.reaper.record_spawn(pid, is_subreaper),
                 Event::Notice(notice) => report(&notice),
                 Event::TimedOut => {
-                    let limit = format_duration(self.common.max_hold.unwrap_or_default());
+                    let limit = format_duration(self.options.max_hold.unwrap_or_default());
                     let name = self.lease().name();
                     let reason = format!("timed out after {limit}");
                     report(&format!("the command for {name:?} {reason} (--max-hold)"));
@@ -232,7 +232,7 @@ impl Supervisor<'_> {
 
     /// Returns whether the reaper was ordered to stop the command.
     fn is_stopping(&self) -> bool {
-        self.is_lost && self.common.on_lost != OnLost::Ignore
+        self.is_lost && self.options.on_lost != OnLost::Ignore
     }
 
     /// Returns the lease that is lost, or else the one that expires first.
@@ -246,14 +246,14 @@ impl Supervisor<'_> {
         // As in `expiry`, reading the clock first keeps a stall from postponing the kill.
         let now = boot_time();
         let remaining = self.lease().remaining();
-        let (mut grace, action) = match self.common.on_lost {
-            OnLost::Term => (self.common.kill_after, "sending SIGTERM to the command"),
+        let (mut grace, action) = match self.options.on_lost {
+            OnLost::Term => (self.options.kill_after, "sending SIGTERM to the command"),
             OnLost::Kill => (Duration::ZERO, "sending SIGKILL to the command"),
             OnLost::Ignore => (Duration::ZERO, "the command continues without the lock"),
         };
         let (message, timeout) = match self.lease().check() {
             Err(loss) => (
-                describe(&loss),
+                problem_and_advice(&loss),
                 grace.saturating_add(KILL_TIMEOUT + CHECK_INTERVAL),
             ),
             // The command must be gone before another client can acquire the lock, even if the
@@ -277,7 +277,7 @@ impl Supervisor<'_> {
             .reaper
             .descendants
             .is_some_and(Descendants::is_command_only);
-        if is_command_only && self.common.on_lost != OnLost::Ignore {
+        if is_command_only && self.options.on_lost != OnLost::Ignore {
             ", but its child processes may keep running"
         } else {
             ""
@@ -286,7 +286,7 @@ impl Supervisor<'_> {
 
     /// Reports a lease that expired before this process could react.
     fn report_expiry(&self) {
-        let reason = match self.common.lease {
+        let reason = match self.options.lease {
             Some(_) => "--lease ran out",
             None => "it was not renewed",
         };
@@ -299,7 +299,7 @@ impl Supervisor<'_> {
     }
 
     fn expiry_message(&self) -> String {
-        let reason = match self.common.lease {
+        let reason = match self.options.lease {
             Some(_) => "--lease is running out",
             None => "it could not be renewed",
         };
@@ -323,10 +323,10 @@ fn expiry(leases: [&Lease; 2]) -> Duration {
 ///
 /// This is `--kill-after`, clamped between a tenth of the lease (at most 3 s) and a third of it. A
 /// healthy lease has two thirds remaining, so it never triggers termination.
-fn margin(common: &CommonOptions, lease: Duration) -> Duration {
-    if common.on_lost == OnLost::Ignore {
+fn margin(options: &RunOptions, lease: Duration) -> Duration {
+    if options.on_lost == OnLost::Ignore {
         return Duration::ZERO;
     }
     let min = (lease / 10).min(Duration::from_secs(3));
-    common.kill_after.clamp(min, lease / 3)
+    options.kill_after.clamp(min, lease / 3)
 }

@@ -10,7 +10,7 @@ use leasehold::{
     Result, RwLock, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit, Wait,
 };
 
-use crate::args::{CommonOptions, Lock, Once, WaitPolicy};
+use crate::args::{LockFlags, Once, RunOptions, WaitPolicy};
 use crate::locks::{Kind, split_names};
 
 /// How long `--any` pauses when every lock that it could get has readers.
@@ -23,16 +23,16 @@ const MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The primitive to acquire, with the options specific to it.
 #[derive(Clone, Copy)]
 pub(crate) enum Mode<'a> {
-    Run(Lock),
+    Run(LockFlags),
     Once(&'a Once),
 }
 
 impl Mode<'_> {
     /// Returns the names of the locks that would satisfy the run. There is at least one.
-    pub(super) fn names(self, common: &CommonOptions) -> Vec<&str> {
+    pub(super) fn names(self, run_options: &RunOptions) -> Vec<&str> {
         match self {
-            Self::Run(lock) if lock.any => split_names(&common.name),
-            _ => vec![&common.name],
+            Self::Run(lock) if lock.any => split_names(&run_options.name),
+            _ => vec![&run_options.name],
         }
     }
 
@@ -122,12 +122,12 @@ impl Guard {
 
 pub(super) fn acquire(
     client: &Client,
-    common: &CommonOptions,
+    run_options: &RunOptions,
     mode: Mode,
     policy: WaitPolicy,
 ) -> Result<Admission<Guard, Skip>> {
     match mode {
-        Mode::Run(lock) => acquire_lock(client, common, lock, policy).map(Admission::Granted),
+        Mode::Run(lock) => acquire_lock(client, run_options, lock, policy).map(Admission::Granted),
         Mode::Once(options) => {
             match begin(&job_handle(client, options), policy.into(), options.force)? {
                 Admission::Granted(run) => Ok(Admission::Granted(Guard::Job(run))),
@@ -139,8 +139,8 @@ pub(super) fn acquire(
 
 pub(super) fn job_handle(client: &Client, options: &Once) -> leasehold::Job {
     let mut once = client
-        .job(&options.common.name)
-        .with_options(limits(&options.common));
+        .job(&options.run.name)
+        .with_options(limits(&options.run));
     if let Some(retention) = options.keep {
         once = once.with_retention(retention);
     }
@@ -157,16 +157,16 @@ pub(super) fn job_handle(client: &Client, options: &Once) -> leasehold::Job {
 
 fn acquire_lock(
     client: &Client,
-    common: &CommonOptions,
-    lock: Lock,
+    run_options: &RunOptions,
+    lock: LockFlags,
     policy: WaitPolicy,
 ) -> Result<Guard> {
     let cooldown = |options: LockOptions| match lock.hold_at_least {
         Some(duration) => options.hold_at_least(duration),
         None => options,
     };
-    let name = &common.name;
-    let options = cooldown(limits(common));
+    let name = &run_options.name;
+    let options = cooldown(limits(run_options));
     if let Some(permits) = lock.permits {
         let semaphore = client.semaphore(name, permits).with_options(options);
         semaphore.acquire_with(policy).map(Guard::Semaphore)
@@ -182,33 +182,33 @@ fn acquire_lock(
             .with_options(cooldown(LockOptions::new()));
         let rw_lock = client.rw_lock(name).with_options(options);
         let rw_lock = (client.topology() != TopologyKind::Redlock).then_some(&rw_lock);
-        acquire_exclusive(common, &mutex, rw_lock, policy)
+        acquire_exclusive(run_options, &mutex, rw_lock, policy)
     }
 }
 
 /// Acquires the mutex, which excludes Rust programs, and then the write lock, which excludes
 /// readers.
 fn acquire_exclusive(
-    common: &CommonOptions,
+    run_options: &RunOptions,
     mutex: &Mutex,
     rw_lock: Option<&RwLock>,
     policy: WaitPolicy,
 ) -> Result<Guard> {
     let lock_mutex = |options| mutex.clone().with_options(options).lock_with(policy);
     let Some(rw_lock) = rw_lock else {
-        return lock_mutex(limits(common)).map(Guard::Mutex);
+        return lock_mutex(limits(run_options)).map(Guard::Mutex);
     };
     let mut options = LockOptions::new();
 
     // Waiting for readers would use up a limited hold time, so such a mutex does not wait for them.
-    if common.lease.is_some() || common.max_hold.is_some() {
-        let guard = lock_mutex(limits(common))?;
+    if run_options.lease.is_some() || run_options.max_hold.is_some() {
+        let guard = lock_mutex(limits(run_options))?;
         match add_write_lock(guard, rw_lock, Wait::immediate()) {
             Err(error) if error.is_retryable() && policy != WaitPolicy::NonBlocking => {}
             result => return result,
         }
         // Start over with a renewed mutex, and let the write lock enforce the limit.
-        if let Some(lease) = common.lease {
+        if let Some(lease) = run_options.lease {
             options = options.ttl(lease);
         }
     }
@@ -292,10 +292,10 @@ fn pair(write: RwLockWriteGuard, mutex: MutexGuard) -> Result<Guard> {
 /// The reaper enforces `--max-hold`. The library's limit only frees the lock if that fails or this
 /// process hangs, so it must not cut the grace period short. It adds one TTL for starting and
 /// killing the command, and 2% because the library deducts 1% for clock drift.
-fn limits(common: &CommonOptions) -> LockOptions {
-    let ttl = common.ttl.unwrap_or(MAX_DEFAULT_TTL);
-    let backstop = |timeout: Duration| (timeout + common.kill_after) * 102 / 100 + ttl;
-    match (common.lease, common.max_hold.map(backstop)) {
+fn limits(run_options: &RunOptions) -> LockOptions {
+    let ttl = run_options.ttl.unwrap_or(MAX_DEFAULT_TTL);
+    let backstop = |timeout: Duration| (timeout + run_options.kill_after) * 102 / 100 + ttl;
+    match (run_options.lease, run_options.max_hold.map(backstop)) {
         (Some(lease), _) => LockOptions::new().fixed_lease(lease),
         (None, Some(max)) if max <= MAX_HOLD => LockOptions::new().max_hold(max),
         (None, _) => LockOptions::new(),

@@ -18,7 +18,7 @@ use leasehold::inspect::LockState;
 use leasehold::{Client, Predecessor};
 use signal_hook::consts::SIGPIPE;
 
-use crate::args::{CommonOptions, WaitPolicy};
+use crate::args::{RunOptions, WaitPolicy};
 use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, LOST, Result, TIMED_OUT, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
@@ -26,9 +26,9 @@ use crate::nested;
 use crate::output::info::summary;
 use crate::output::stderr::report;
 use crate::output::time::exact_timestamp;
-use crate::supervision::command::Command;
+use crate::supervision::command::UserCommand;
 use crate::supervision::descendants::Group;
-use crate::supervision::handle::Reaper;
+use crate::supervision::handle::ReaperHandle;
 use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
 use lock::{Guard, Mode};
@@ -36,11 +36,14 @@ use progress::Progress;
 use release::{CLEANUP_TIMEOUT, Exit, abandon, release};
 
 /// Returns the exit status of the command, unless it timed out or the lock was lost.
-pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mode) -> Result<u8> {
+pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: Mode) -> Result<u8> {
     let start = SystemTime::now();
-    if matches!(mode, Mode::Run(lock) if !lock.any) && common.name.contains(',') {
+    if matches!(mode, Mode::Run(lock) if !lock.any) && run_options.name.contains(',') {
         let hint = "only --any treats it as a list";
-        report(&format!("{:?} names a single lock; {hint}", common.name));
+        report(&format!(
+            "{:?} names a single lock; {hint}",
+            run_options.name
+        ));
     }
     // Install handlers first, so that a signal cannot leak the lock.
     let signals = Signals::listen().map_err(|e| {
@@ -50,10 +53,10 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
         )
     })?;
     // Its startup overlaps with connecting.
-    let reaper = Reaper::spawn()?;
-    let mut command = Command::new(common);
+    let reaper = ReaperHandle::spawn()?;
+    let mut command = UserCommand::new(run_options);
     let mut builder = connection.builder()?.cancelled_by(&signals.cancellation);
-    if let Some(ttl) = common.ttl {
+    if let Some(ttl) = run_options.ttl {
         builder = builder.ttl(ttl);
     }
     if !connection.has_label() {
@@ -62,7 +65,7 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
     let progress = Arc::new(Progress::default());
     let builder = progress.clone().observe(builder);
     let client = connection.build(builder)?;
-    let acquired = acquire(connection, &client, common, mode, &signals, progress);
+    let acquired = acquire(connection, &client, run_options, mode, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire that was interrupted or whose reply was lost.
         client.flush(CLEANUP_TIMEOUT);
@@ -87,7 +90,7 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
         reaper,
         command,
         guard.leases(),
-        common,
+        run_options,
         is_part_of_job,
         &signals,
     ) {
@@ -98,13 +101,13 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
                 && status.success()
                 && let Some(signal) = signals.termination()
             {
-                let name = &common.name;
+                let name = &run_options.name;
                 report(&format!(
                     "job {name:?} was interrupted by signal {signal} and is not completed"
                 ));
                 exit = Exit::new(exit_code(signal), format!("interrupted by signal {signal}"));
             }
-            let code = release(guard, &client, common, &signals, exit);
+            let code = release(guard, &client, run_options, &signals, exit);
             if let Some(signal) = status.signal()
                 && group == Group::Inherited
             {
@@ -114,7 +117,7 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
         }
         Ok(Outcome::TimedOut { reason }) => {
             let exit = Exit::crash(TIMED_OUT, reason);
-            Ok(release(guard, &client, common, &signals, exit))
+            Ok(release(guard, &client, run_options, &signals, exit))
         }
         Ok(Outcome::LockLost) => {
             abandon(guard, &client);
@@ -128,7 +131,7 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
         // A command that is missing from cron's PATH must appear in the history.
         Err(failure) if is_job && failure.code != LOST => {
             let exit = Exit::new(failure.code, failure.message.clone().unwrap_or_default());
-            release(guard, &client, common, &signals, exit);
+            release(guard, &client, run_options, &signals, exit);
             Err(failure)
         }
         Err(failure) => {
@@ -143,23 +146,23 @@ pub(super) fn run(connection: &ConnectionArgs, common: &CommonOptions, mode: Mod
 fn acquire(
     connection: &ConnectionArgs,
     client: &Client,
-    common: &CommonOptions,
+    run_options: &RunOptions,
     mode: Mode,
     signals: &Signals,
     progress: Arc<Progress>,
 ) -> Result<Admission<Guard, Skip>> {
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
-    let would_deadlock = self_deadlock::wait_would_deadlock(client, common, mode)?;
+    let would_deadlock = self_deadlock::wait_would_deadlock(client, run_options, mode)?;
     let policy = if would_deadlock {
         WaitPolicy::NonBlocking
     } else {
-        common.wait_policy()
+        run_options.wait_policy()
     };
     // With `--verbose`, the library logs the wait instead.
     if policy != WaitPolicy::NonBlocking && !connection.is_verbose() {
-        progress.clone().show(client, common, mode);
+        progress.clone().show(client, run_options, mode);
     }
-    let acquired = lock::acquire(client, common, mode, policy);
+    let acquired = lock::acquire(client, run_options, mode, policy);
     progress.finish();
     if let Mode::Run(_) = mode
         && let Ok(Admission::Granted(guard)) = &acquired
@@ -176,8 +179,8 @@ fn acquire(
         return Err(Failure::silent(exit_code(signal.number)));
     }
     match acquired {
-        Err(e) if e.is_busy() && would_deadlock => Err(self_deadlock::failure(&common.name)),
-        Err(e) if e.is_busy() => Err(conflict(connection, client, common, mode)),
+        Err(e) if e.is_busy() && would_deadlock => Err(self_deadlock::failure(&run_options.name)),
+        Err(e) if e.is_busy() => Err(conflict(connection, client, run_options, mode)),
         acquired => Ok(acquired?),
     }
 }
@@ -197,16 +200,16 @@ fn warn_about_job(client: &Client, name: &str) {
 fn conflict(
     connection: &ConnectionArgs,
     client: &Client,
-    common: &CommonOptions,
+    run_options: &RunOptions,
     mode: Mode,
 ) -> Failure {
-    let code = common.conflict_exit_code;
-    let is_expected = common.wait_policy() == WaitPolicy::NonBlocking || code == 0;
+    let code = run_options.conflict_exit_code;
+    let is_expected = run_options.wait_policy() == WaitPolicy::NonBlocking || code == 0;
     let is_interactive = connection.is_verbose() || stderr().is_terminal();
     if is_expected && !is_interactive {
         return Failure::silent(code);
     }
-    let name = &common.name;
+    let name = &run_options.name;
     let hint = "increase --wait or retry later";
     if matches!(mode, Mode::Run(lock) if lock.any) {
         return Failure::new(code, format!("all of the locks {name:?} are busy; {hint}"));
@@ -232,7 +235,7 @@ fn conflict(
     )
 }
 
-fn export_variables(command: &mut Command, guard: &Guard) {
+fn export_variables(command: &mut UserCommand, guard: &Guard) {
     let lease = guard.lease();
     command.export("LEASEHOLD_NAME", lease.name());
     command.export("LEASEHOLD_FENCING_TOKEN", guard.fencing_token());

@@ -13,8 +13,8 @@ use rustix::process::getpgrp;
 use rustix::termios::{tcgetpgrp, tcgetwinsize};
 
 use super::lock::Mode;
-use crate::args::CommonOptions;
-use crate::failure::describe;
+use crate::args::RunOptions;
+use crate::failure::problem_and_advice;
 use crate::locks::Kind;
 use crate::output::info::summary;
 use crate::output::stderr::{self, report};
@@ -54,7 +54,7 @@ impl Progress {
         let outage_warning = Once::new();
         builder.observer(move |event: &Event| {
             if let EventKind::AcquireRetrying { outage, error, .. } = event.kind() {
-                let message = format!("{}; retrying", describe(error));
+                let message = format!("{}; retrying", problem_and_advice(error));
                 if !is_terminal && *outage >= WARNING_DELAY {
                     outage_warning.call_once(|| report(&message));
                 }
@@ -70,10 +70,10 @@ impl Progress {
     }
 
     /// Shows the status line at a terminal, until [`finish`](Self::finish) is called.
-    pub(super) fn show(self: Arc<Self>, client: &Client, common: &CommonOptions, mode: Mode) {
+    pub(super) fn show(self: Arc<Self>, client: &Client, options: &RunOptions, mode: Mode) {
         if stderr().is_terminal() {
             let client = client.clone();
-            let names: Vec<_> = mode.names(common).into_iter().map(str::to_owned).collect();
+            let names: Vec<_> = mode.names(options).into_iter().map(str::to_owned).collect();
             let kind = mode.kind();
             // Progress reporting is best effort.
             let _ = spawn("progress", move || self.refresh(&client, kind, &names));
@@ -108,7 +108,7 @@ impl Progress {
             }
             let holder = match &inspection {
                 Ok(info) => describe_blocker(info, names.len(), outage.is_some()),
-                Err(error) => describe(error),
+                Err(error) => problem_and_advice(error),
             };
             last_answer = inspection.is_ok().then(Instant::now);
             let waited = rounded(Duration::from_secs(start.elapsed().as_secs()));

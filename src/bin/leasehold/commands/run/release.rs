@@ -10,8 +10,8 @@ use leasehold::{Client, ErrorKind};
 
 use super::lock::Guard;
 use super::progress::WARNING_DELAY;
-use crate::args::{CommonOptions, OnLost};
-use crate::failure::{LOST, describe, problem};
+use crate::args::{OnLost, RunOptions};
+use crate::failure::{LOST, problem, problem_and_advice};
 use crate::output::stderr::{self, report};
 use crate::output::time::rounded;
 use crate::supervision::signals::{Received, Signals};
@@ -64,7 +64,7 @@ pub(super) fn abandon(guard: Guard, client: &Client) {
 pub(super) fn release(
     guard: Guard,
     client: &Client,
-    common: &CommonOptions,
+    options: &RunOptions,
     signals: &Signals,
     exit: Exit,
 ) -> u8 {
@@ -92,8 +92,8 @@ pub(super) fn release(
             finish_release(client, &name, expiry, signals);
         }
         Err(error) if error.is_lost() || error.kind() == ErrorKind::Indeterminate => {
-            if common.on_lost != OnLost::Ignore {
-                let message = describe(&error);
+            if options.on_lost != OnLost::Ignore {
+                let message = problem_and_advice(&error);
                 report(&format!("{message}; the command exited with {code}"));
                 return LOST;
             }

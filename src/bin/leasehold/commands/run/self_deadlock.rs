@@ -5,18 +5,18 @@
 use leasehold::Client;
 
 use super::lock::Mode;
-use crate::args::{CommonOptions, WaitPolicy};
+use crate::args::{RunOptions, WaitPolicy};
 use crate::failure::{Failure, Result, USAGE};
 use crate::nested::enclosing_runs;
 
 /// Returns whether the wait could end only after an enclosing run has released its lock.
 pub(super) fn wait_would_deadlock(
     client: &Client,
-    common: &CommonOptions,
+    options: &RunOptions,
     mode: Mode,
 ) -> Result<bool> {
-    for name in mode.names(common) {
-        if !is_blocked_by_enclosing_run(client, common, mode, name)? {
+    for name in mode.names(options) {
+        if !is_blocked_by_enclosing_run(client, options, mode, name)? {
             return Ok(false);
         }
     }
@@ -25,7 +25,7 @@ pub(super) fn wait_would_deadlock(
 
 fn is_blocked_by_enclosing_run(
     client: &Client,
-    common: &CommonOptions,
+    options: &RunOptions,
     mode: Mode,
     name: &str,
 ) -> Result<bool> {
@@ -33,12 +33,12 @@ fn is_blocked_by_enclosing_run(
     // The name distinguishes containers that share a host name and PID. Either name may include the
     // namespace.
     runs.retain(|run| run.lock.ends_with(name) || name.ends_with(&run.lock));
-    if runs.is_empty() || common.wait_policy() == WaitPolicy::NonBlocking {
+    if runs.is_empty() || options.wait_policy() == WaitPolicy::NonBlocking {
         return Ok(false);
     }
     let info = match mode.kind().inspect_blocker(client, name) {
         Ok(info) => info,
-        Err(error) if common.wait_policy() == WaitPolicy::Blocking => return Err(error.into()),
+        Err(error) if options.wait_policy() == WaitPolicy::Blocking => return Err(error.into()),
         // The timeout bounds an undetected deadlock.
         Err(_) => return Ok(false),
     };

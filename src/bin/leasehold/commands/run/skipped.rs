@@ -30,7 +30,7 @@ pub(super) fn explain(
     start: SystemTime,
 ) {
     let job = job_handle(client, options);
-    let name = &options.common.name;
+    let name = &options.run.name;
     if skip == Skip::OtherSchedule {
         report(&format!(
             "skipping {name:?}: it was completed under a different schedule or time zone; \
