@@ -11,8 +11,9 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::parser::ValueSource;
 use leasehold::{__private, Client, ClientBuilder, Error};
 
-use crate::failure::{Failure, Result, USAGE, flag, is_set, problem_and_advice_for};
+use crate::failure::{Failure, Result, USAGE, is_set, problem_and_advice_for};
 use crate::nested::{self, ChosenByFlags, ChosenServers};
+use crate::settings;
 
 /// The variables that select the servers.
 const SERVERS: [&str; 4] = [
@@ -22,7 +23,7 @@ const SERVERS: [&str; 4] = [
     "LEASEHOLD_REDLOCK",
 ];
 
-// A field named `max_ttl` stands for `LEASEHOLD_MAX_TTL`.
+// Each flag that stands for a variable needs a row in `settings`.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Flags {
@@ -146,20 +147,11 @@ impl ConnectionArgs {
 
     /// Names the variable instead of its flag if an invalid value came from the environment.
     fn explain(&self, error: Error) -> Failure {
-        let Some(option) = __private::option(&error) else {
-            return error.into();
-        };
-        let variable = if option == "REDIS_URL" {
-            option.to_owned()
-        } else {
-            // Of several flags, as in "--cert and --key", the first one takes the blame.
-            let name = flag(option).split(' ').take(1).collect::<String>();
-            name.replace("--", "LEASEHOLD_")
-                .replace('-', "_")
-                .to_uppercase()
-        };
-        // The library reads no variable for `--ttl`.
-        if variable != "LEASEHOLD_TTL" && self.value(&variable).is_none() && is_set(&variable) {
+        if let Some(setting) = __private::option(&error).and_then(settings::find)
+            && let Some(variable) = setting.variable
+            && self.value(variable).is_none()
+            && is_set(variable)
+        {
             return Failure::new(USAGE, problem_and_advice_for(&error, Some(variable)));
         }
         error.into()
@@ -177,7 +169,7 @@ impl ConnectionArgs {
         ChosenByFlags {
             namespace: has_namespace.then(|| __private::namespace(client).to_owned()),
             servers: server.map(|variable| ChosenServers {
-                flag: flag(variable),
+                flag: settings::flag(variable).to_owned(),
                 addresses: __private::servers(client).to_owned(),
             }),
         }
@@ -185,9 +177,36 @@ impl ConnectionArgs {
 
     /// Returns the value of the flag that stands for `variable`, if that flag was given.
     fn value(&self, variable: &str) -> Option<OsString> {
-        let id = variable.strip_prefix("LEASEHOLD_")?.to_lowercase();
+        // clap identifies `--max-ttl` by its field, `max_ttl`.
+        let flag = settings::find(variable)?.flag;
+        let id = flag.trim_start_matches('-').replace('-', "_");
         let values: Vec<_> = self.0.try_get_raw(&id).ok()??.collect();
         let is_given = self.0.value_source(&id) == Some(ValueSource::CommandLine);
         is_given.then(|| values.join(OsStr::new(",")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Args;
+
+    use super::*;
+
+    /// Without its row, a flag would be accepted and then ignored.
+    #[test]
+    fn every_flag_stands_for_the_variable_that_its_help_names() {
+        let parser = Flags::augment_args(clap::Command::new("leasehold"));
+        for arg in parser
+            .get_arguments()
+            .filter(|arg| arg.get_id() != "verbose")
+        {
+            let help = arg.get_help().unwrap().to_string();
+            let (_, variables) = help.split_once("[env: ").unwrap();
+            let (variable, _) = variables.split_once([',', ']']).unwrap();
+            assert_eq!(
+                settings::flag(variable),
+                format!("--{}", arg.get_long().unwrap())
+            );
+        }
     }
 }

@@ -3,6 +3,8 @@
 use leasehold::__private::{self, Remedy};
 use leasehold::{Error, ErrorKind, LossReason};
 
+use crate::settings;
+
 /// `status` found a failed or overdue job (CRITICAL in Nagios).
 pub(crate) const CRITICAL: u8 = 2;
 /// `status` found no job, or could not check (UNKNOWN in Nagios).
@@ -87,12 +89,12 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
 
 /// Formats an error for the CLI's user, who knows flags and subcommands rather than methods.
 pub(crate) fn problem_and_advice(error: &Error) -> String {
-    problem_and_advice_for(error, __private::option(error).map(flag))
+    problem_and_advice_for(error, __private::option(error).map(settings::flag))
 }
 
 /// Like [`problem_and_advice`], but calls the invalid option `setting`.
-pub(crate) fn problem_and_advice_for(error: &Error, setting: Option<String>) -> String {
-    let problem = __private::problem(error, setting.as_deref());
+pub(crate) fn problem_and_advice_for(error: &Error, setting: Option<&str>) -> String {
+    let problem = __private::problem(error, setting);
     match advice(error) {
         Some(advice) => format!("{problem}; {advice}"),
         None => problem,
@@ -102,25 +104,6 @@ pub(crate) fn problem_and_advice_for(error: &Error, setting: Option<String>) -> 
 /// States what failed, for a message that continues with something other than advice.
 pub(crate) fn problem(error: &Error) -> String {
     __private::problem(error, None)
-}
-
-/// Returns the flag that sets one of the library's options or environment variables.
-pub(crate) fn flag(option: &str) -> String {
-    let flag = match option {
-        "address_mapping" => "--map-address",
-        "cron" => "--schedule",
-        "occurrence" => "--schedule or --every",
-        "period" => "--every",
-        "retention" => "--keep",
-        "tls_identity" => "--cert and --key",
-        "tls_insecure" => "--insecure",
-        "tls_roots" => "--cacert",
-        _ => {
-            let name = option.strip_prefix("LEASEHOLD_").unwrap_or(option);
-            return format!("--{}", name.to_lowercase().replace('_', "-"));
-        }
-    };
-    flag.into()
 }
 
 /// Returns the library's hint, or the CLI's own if that one addresses programmers.
