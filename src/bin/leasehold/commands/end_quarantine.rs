@@ -5,10 +5,7 @@ use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::output::term;
 
-pub(super) fn end_quarantine(
-    connection: &ConnectionArgs,
-    options: &Confirmation,
-) -> Result<String> {
+pub(super) fn end_quarantine(connection: &ConnectionArgs, options: &Confirmation) -> Result<u8> {
     let client = connection.client()?;
     if !options.yes {
         term::confirm(
@@ -16,5 +13,6 @@ pub(super) fn end_quarantine(
         )?;
     }
     client.end_quarantine()?;
-    Ok("the servers are ready to grant locks\n".into())
+    term::print("the servers are ready to grant locks\n")?;
+    Ok(0)
 }

@@ -4,13 +4,15 @@ use crate::args::History;
 use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::output::attempt::{HEADERS, row};
+use crate::output::term;
 use crate::output::text::{table, to_json};
 
-pub(super) fn history(connection: &ConnectionArgs, options: &History) -> Result<String> {
+pub(super) fn history(connection: &ConnectionArgs, options: &History) -> Result<u8> {
     let attempts = connection.client()?.job(&options.name).history()?;
     if options.json {
-        Ok(to_json(&attempts))
+        term::print(&to_json(&attempts))?;
     } else {
-        Ok(table(HEADERS, attempts.iter().map(row)))
+        term::print(&table(HEADERS, attempts.iter().map(row)))?;
     }
+    Ok(0)
 }

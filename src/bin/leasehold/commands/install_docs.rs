@@ -10,6 +10,7 @@ use clap_mangen::Man;
 
 use crate::args::{Args, examples, help};
 use crate::failure::{Failure, IO_ERROR, Result};
+use crate::output::term;
 
 /// Completion directories, relative to a data directory such as `/usr/local/share`.
 const COMPLETIONS: [(Shell, &str); 3] = [
@@ -24,11 +25,13 @@ const SECTIONS: &str = include_str!("sections.man");
 /// Roff source that describes the schedules and retries of `once`.
 const JOB_SECTIONS: &str = include_str!("jobs.man");
 
-pub(super) fn install_docs(directory: &Path) -> Result<String> {
-    write_all(directory).map_err(|e| {
+pub(super) fn install_docs(directory: &Path) -> Result<u8> {
+    let paths = write_all(directory).map_err(|e| {
         let message = format!("failed to write to {}: {e}", directory.display());
         Failure::new(IO_ERROR, message)
-    })
+    })?;
+    term::print(&paths)?;
+    Ok(0)
 }
 
 /// Writes all files and returns their paths, one per line.

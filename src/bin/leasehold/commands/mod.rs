@@ -1,4 +1,4 @@
-//! The subcommands. Most return their output. Those with an exit code of their own return that.
+//! The subcommands. Each prints its own output, and returns its exit code.
 
 mod doctor;
 mod end_quarantine;
@@ -14,7 +14,7 @@ mod unlock;
 use crate::args::Subcommand;
 use crate::connection::ConnectionArgs;
 use crate::failure::Result;
-use crate::output::{stderr, term};
+use crate::output::stderr;
 use run::lock::Mode;
 
 pub(crate) fn dispatch(subcommand: &Subcommand, connection: &ConnectionArgs) -> Result<u8> {
@@ -24,25 +24,19 @@ pub(crate) fn dispatch(subcommand: &Subcommand, connection: &ConnectionArgs) -> 
             .target(env_logger::Target::Pipe(Box::new(stderr::Writer)))
             .init();
     }
-    let output = match subcommand {
-        Subcommand::Run(options) => {
-            return run::run(connection, &options.run, Mode::Run(options.lock));
-        }
-        Subcommand::Once(options) => {
-            return run::run(connection, &options.run, Mode::Once(options));
-        }
-        Subcommand::Status(options) => return Ok(status::status(connection, options)),
+    match subcommand {
+        Subcommand::Run(options) => run::run(connection, &options.run, Mode::Run(options.lock)),
+        Subcommand::Once(options) => run::run(connection, &options.run, Mode::Once(options)),
+        Subcommand::Status(options) => status::status(connection, options),
         Subcommand::History(options) => history::history(connection, options),
         Subcommand::Forget { name } => forget::forget(connection, name),
-        Subcommand::Show(options) if options.quiet => return show::quiet(connection, options),
+        Subcommand::Show(options) if options.quiet => show::quiet(connection, options),
         Subcommand::Show(options) => show::show(connection, options),
-        Subcommand::List(options) if options.watch => return list::watch(connection, options),
-        Subcommand::List(options) => return list::list(connection, options),
-        Subcommand::Doctor(options) => return doctor::doctor(connection, options),
-        Subcommand::Unlock(options) => return unlock::unlock(connection, options),
+        Subcommand::List(options) if options.watch => list::watch(connection, options),
+        Subcommand::List(options) => list::list(connection, options),
+        Subcommand::Doctor(options) => doctor::doctor(connection, options),
+        Subcommand::Unlock(options) => unlock::unlock(connection, options),
         Subcommand::EndQuarantine(options) => end_quarantine::end_quarantine(connection, options),
         Subcommand::InstallDocs { directory } => install_docs::install_docs(directory),
-    };
-    term::print(&output?)?;
-    Ok(0)
+    }
 }

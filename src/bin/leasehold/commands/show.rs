@@ -9,6 +9,7 @@ use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::locks::{inspect_all, pair, split_names};
 use crate::output::info::details;
+use crate::output::term;
 use crate::output::text::to_json;
 
 const NO_RECORD: &str = "There is no record of this name. Either it has not been used recently, or \
@@ -44,7 +45,7 @@ pub(super) fn quiet(connection: &ConnectionArgs, options: &Show) -> Result<u8> {
 }
 
 /// Succeeds even if the lock is free.
-pub(super) fn show(connection: &ConnectionArgs, options: &Show) -> Result<String> {
+pub(super) fn show(connection: &ConnectionArgs, options: &Show) -> Result<u8> {
     let client = connection.client()?;
     let mut sections = Vec::new();
     let locks = inspect_all(&client, &options.name)?;
@@ -69,12 +70,14 @@ pub(super) fn show(connection: &ConnectionArgs, options: &Show) -> Result<String
         sections.truncate(1);
     }
     if options.json {
-        return Ok(to_json(&sections));
+        term::print(&to_json(&sections))?;
+        return Ok(0);
     }
     let text = |section: &Section| details(&section.info, section.job.as_ref());
     let mut texts: Vec<_> = sections.iter().map(text).collect();
     if !is_known {
         texts.push(NO_RECORD.into());
     }
-    Ok(texts.join("\n"))
+    term::print(&texts.join("\n"))?;
+    Ok(0)
 }

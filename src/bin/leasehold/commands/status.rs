@@ -12,12 +12,13 @@ use crate::output::stderr::report_blocking;
 use crate::output::term;
 use crate::output::text::{escape, table, to_json};
 
-pub(super) fn status(connection: &ConnectionArgs, options: &Status) -> u8 {
-    check(connection, options).unwrap_or_else(|failure| {
+/// Reports every failure itself, as `UNKNOWN`.
+pub(super) fn status(connection: &ConnectionArgs, options: &Status) -> Result<u8> {
+    check(connection, options).map_err(|failure| {
         if let Some(message) = failure.message {
             report_unknown(&message, options);
         }
-        UNKNOWN
+        Failure::silent(UNKNOWN)
     })
 }
 
