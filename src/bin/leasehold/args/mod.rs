@@ -4,6 +4,7 @@
 
 pub(crate) mod examples;
 pub(crate) mod help;
+pub(crate) mod plan;
 pub(crate) mod usage;
 
 use std::ffi::OsString;
@@ -12,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use leasehold::__private::parse_duration;
-use leasehold::Wait;
 
 use crate::connection;
 use crate::locks::Kind;
+use crate::locks::policy::WaitPolicy;
 
 /// Distributed locks for shell scripts and cron jobs, backed by Redis or Valkey
 #[derive(Debug, Parser)]
@@ -147,9 +148,9 @@ pub(crate) enum Subcommand {
 )]
 pub(crate) struct Run {
     #[command(flatten)]
-    pub(crate) run: RunOptions,
+    run: RunOptions,
     #[command(flatten)]
-    pub(crate) lock: LockFlags,
+    lock: LockFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -161,7 +162,7 @@ pub(crate) struct Run {
 )]
 pub(crate) struct Once {
     #[command(flatten)]
-    pub(crate) run: RunOptions,
+    run: RunOptions,
     /// Run once per occurrence of a crontab schedule, such as '0 3 * * *' or @daily
     ///
     /// This does not start a timer. It tells leasehold which scheduled time a call belongs to, so
@@ -210,7 +211,7 @@ pub(crate) struct Once {
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunOptions {
     /// Name of the lock (run) or job (once); these do not exclude each other
-    pub(crate) name: String,
+    name: String,
     /// Command to run, with its arguments
     #[arg(
         last = true,
@@ -301,39 +302,12 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaitPolicy {
-    NonBlocking,
-    Until(Instant),
-    Blocking,
-}
-
-impl WaitPolicy {
-    pub(crate) fn has_time_left(self) -> bool {
-        match self {
-            Self::NonBlocking => false,
-            Self::Until(deadline) => Instant::now() < deadline,
-            Self::Blocking => true,
-        }
-    }
-}
-
-impl From<WaitPolicy> for Wait {
-    fn from(policy: WaitPolicy) -> Self {
-        match policy {
-            WaitPolicy::NonBlocking => Wait::immediate(),
-            WaitPolicy::Until(deadline) => Wait::until(deadline),
-            WaitPolicy::Blocking => Wait::default(),
-        }
-    }
-}
-
 /// Options that select the primitive.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct LockFlags {
+#[derive(Debug, clap::Args)]
+struct LockFlags {
     /// Acquire a shared lock
     #[arg(short, long, group = "kind")]
-    pub(crate) shared: bool,
+    shared: bool,
     /// Acquire an exclusive lock, which also excludes --shared (default)
     #[arg(short = 'x', long, visible_short_alias = 'e', conflicts_with_all = ["shared", "permits"])]
     exclusive: bool,
@@ -346,7 +320,7 @@ pub(crate) struct LockFlags {
     /// numbers, usage can reach the highest, and a waiter with a lower one holds up those behind
     /// it. `show` and `list` report the limit of the latest grant.
     #[arg(long, value_name = "NUMBER", group = "kind", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) permits: Option<u32>,
+    permits: Option<u32>,
     /// Treat NAME as a comma-separated list, and acquire whichever lock is available
     ///
     /// The list takes up to 64 names, in any order. leasehold picks a free one at random, and
@@ -355,7 +329,7 @@ pub(crate) struct LockFlags {
     ///
     /// Without this option, a name that contains a comma is a single lock, and causes a warning.
     #[arg(long, group = "kind")]
-    pub(crate) any: bool,
+    any: bool,
     /// Keep others out for at least this long, even if the command exits sooner
     ///
     /// The time counts from when the lock or permit was acquired. leasehold still exits with the
@@ -366,7 +340,7 @@ pub(crate) struct LockFlags {
     /// If leasehold itself is killed, a permit still lasts this long, but any other lock expires
     /// after its TTL. To run a command once per period, use `leasehold once --every` instead.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "shared")]
-    pub(crate) hold_at_least: Option<Duration>,
+    hold_at_least: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

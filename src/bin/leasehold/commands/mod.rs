@@ -12,10 +12,10 @@ mod status;
 mod unlock;
 
 use crate::args::Subcommand;
+use crate::args::plan::Plan;
 use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::output::stderr;
-use run::lock::Mode;
 
 pub(crate) fn dispatch(subcommand: &Subcommand, connection: &ConnectionArgs) -> Result<u8> {
     if connection.is_verbose() {
@@ -25,8 +25,8 @@ pub(crate) fn dispatch(subcommand: &Subcommand, connection: &ConnectionArgs) -> 
             .init();
     }
     match subcommand {
-        Subcommand::Run(options) => run::run(connection, &options.run, Mode::Run(options.lock)),
-        Subcommand::Once(options) => run::run(connection, &options.run, Mode::Once(options)),
+        Subcommand::Run(options) => run::run(connection, &Plan::for_run(options)),
+        Subcommand::Once(options) => run::run(connection, &Plan::for_once(options)),
         Subcommand::Status(options) => status::status(connection, options),
         Subcommand::History(options) => history::history(connection, options),
         Subcommand::Forget { name } => forget::forget(connection, name),

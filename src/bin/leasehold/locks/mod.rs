@@ -2,6 +2,7 @@
 
 pub(crate) mod deadlock;
 pub(crate) mod pair;
+pub(crate) mod policy;
 
 use clap::ValueEnum;
 use leasehold::Client;

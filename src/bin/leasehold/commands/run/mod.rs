@@ -1,6 +1,6 @@
 //! `leasehold run` and `leasehold once`: run a command while holding a lock.
 
-pub(super) mod lock;
+mod lock;
 mod progress;
 mod release;
 mod self_deadlock;
@@ -18,10 +18,11 @@ use leasehold::inspect::LockState;
 use leasehold::{Client, Predecessor};
 use signal_hook::consts::SIGPIPE;
 
-use crate::args::{RunOptions, WaitPolicy};
+use crate::args::plan::{Mode, Plan};
 use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, LOST, Result, TIMED_OUT, UNAVAILABLE, exit_code};
 use crate::locks::Kind;
+use crate::locks::policy::WaitPolicy;
 use crate::nested;
 use crate::output::info::summary;
 use crate::output::stderr::report;
@@ -31,19 +32,16 @@ use crate::supervision::descendants::Group;
 use crate::supervision::handle::ReaperHandle;
 use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
-use lock::{Guard, Mode};
+use lock::Guard;
 use progress::Progress;
 use release::{CLEANUP_TIMEOUT, Exit, abandon, release};
 
 /// Returns the exit status of the command, unless it timed out or the lock was lost.
-pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: Mode) -> Result<u8> {
+pub(super) fn run(connection: &ConnectionArgs, plan: &Plan) -> Result<u8> {
     let start = SystemTime::now();
-    if matches!(mode, Mode::Run(lock) if !lock.any) && run_options.name.contains(',') {
+    if !matches!(plan.mode, Mode::Any(_) | Mode::Job(_)) && plan.name.contains(',') {
         let hint = "only --any treats it as a list";
-        report(&format!(
-            "{:?} names a single lock; {hint}",
-            run_options.name
-        ));
+        report(&format!("{:?} names a single lock; {hint}", plan.name));
     }
     // Install handlers first, so that a signal cannot leak the lock.
     let signals = Signals::listen().map_err(|e| {
@@ -54,9 +52,9 @@ pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: M
     })?;
     // Its startup overlaps with connecting.
     let reaper = ReaperHandle::spawn()?;
-    let mut command = UserCommand::new(run_options);
+    let mut command = UserCommand::new(plan.options);
     let mut builder = connection.builder()?.cancelled_by(&signals.cancellation);
-    if let Some(ttl) = run_options.ttl {
+    if let Some(ttl) = plan.options.ttl {
         builder = builder.ttl(ttl);
     }
     if !connection.has_label() {
@@ -65,7 +63,7 @@ pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: M
     let progress = Arc::new(Progress::default());
     let builder = progress.clone().observe(builder);
     let client = connection.build(builder)?;
-    let acquired = acquire(connection, &client, run_options, mode, &signals, progress);
+    let acquired = acquire(connection, &client, plan, &signals, progress);
     if acquired.is_err() {
         // Let the library roll back an acquire that was interrupted or whose reply was lost.
         client.flush(CLEANUP_TIMEOUT);
@@ -73,14 +71,14 @@ pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: M
     let guard = match acquired? {
         Admission::Granted(guard) => guard,
         Admission::Done(skip) => {
-            if let Mode::Once(options) = mode {
+            if let Mode::Job(options) = plan.mode {
                 skipped::explain(connection, &client, options, skip, start);
             }
             return Ok(0);
         }
     };
     export_variables(&mut command, &guard);
-    let is_job = mode.kind() == Kind::Job;
+    let is_job = plan.is_job();
     let chosen = connection.chosen_by_flags(&client);
     let runs = nested::runs(guard.lease().name(), is_job, chosen);
     command.export(nested::RUNS, runs);
@@ -90,7 +88,7 @@ pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: M
         reaper,
         command,
         guard.leases(),
-        run_options,
+        plan.options,
         is_part_of_job,
         &signals,
     ) {
@@ -101,13 +99,13 @@ pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: M
                 && status.success()
                 && let Some(signal) = signals.termination()
             {
-                let name = &run_options.name;
+                let name = plan.name;
                 report(&format!(
                     "job {name:?} was interrupted by signal {signal} and is not completed"
                 ));
                 exit = Exit::new(exit_code(signal), format!("interrupted by signal {signal}"));
             }
-            let code = release(guard, &client, run_options, &signals, exit);
+            let code = release(guard, &client, plan.options, &signals, exit);
             if let Some(signal) = status.signal()
                 && group == Group::Inherited
             {
@@ -117,7 +115,7 @@ pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: M
         }
         Ok(Outcome::TimedOut { reason }) => {
             let exit = Exit::crash(TIMED_OUT, reason);
-            Ok(release(guard, &client, run_options, &signals, exit))
+            Ok(release(guard, &client, plan.options, &signals, exit))
         }
         Ok(Outcome::LockLost) => {
             abandon(guard, &client);
@@ -131,7 +129,7 @@ pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: M
         // A command that is missing from cron's PATH must appear in the history.
         Err(failure) if is_job && failure.code != LOST => {
             let exit = Exit::new(failure.code, failure.message.clone().unwrap_or_default());
-            release(guard, &client, run_options, &signals, exit);
+            release(guard, &client, plan.options, &signals, exit);
             Err(failure)
         }
         Err(failure) => {
@@ -146,25 +144,24 @@ pub(super) fn run(connection: &ConnectionArgs, run_options: &RunOptions, mode: M
 fn acquire(
     connection: &ConnectionArgs,
     client: &Client,
-    run_options: &RunOptions,
-    mode: Mode,
+    plan: &Plan,
     signals: &Signals,
     progress: Arc<Progress>,
 ) -> Result<Admission<Guard, Skip>> {
     // A reader can still join an enclosing reader, so make one attempt before reporting a deadlock.
-    let would_deadlock = self_deadlock::wait_would_deadlock(client, run_options, mode)?;
+    let would_deadlock = self_deadlock::wait_would_deadlock(client, plan)?;
     let policy = if would_deadlock {
         WaitPolicy::NonBlocking
     } else {
-        run_options.wait_policy()
+        plan.options.wait_policy()
     };
     // With `--verbose`, the library logs the wait instead.
     if policy != WaitPolicy::NonBlocking && !connection.is_verbose() {
-        progress.clone().show(client, run_options, mode);
+        progress.clone().show(client, plan);
     }
-    let acquired = lock::acquire(client, run_options, mode, policy);
+    let acquired = lock::acquire(client, plan, policy);
     progress.finish();
-    if let Mode::Run(_) = mode
+    if !plan.is_job()
         && let Ok(Admission::Granted(guard)) = &acquired
     {
         warn_about_job(client, guard.lease().name());
@@ -179,8 +176,8 @@ fn acquire(
         return Err(Failure::silent(exit_code(signal.number)));
     }
     match acquired {
-        Err(e) if e.is_busy() && would_deadlock => Err(self_deadlock::failure(&run_options.name)),
-        Err(e) if e.is_busy() => Err(conflict(connection, client, run_options, mode)),
+        Err(e) if e.is_busy() && would_deadlock => Err(self_deadlock::failure(plan.name)),
+        Err(e) if e.is_busy() => Err(conflict(connection, client, plan)),
         acquired => Ok(acquired?),
     }
 }
@@ -197,24 +194,19 @@ fn warn_about_job(client: &Client, name: &str) {
 
 /// Reports a busy lock. A cron job that passes `--nonblock` or `-E 0` expects one, so it gets no
 /// message, and therefore no mail, unless it also passes `--verbose`.
-fn conflict(
-    connection: &ConnectionArgs,
-    client: &Client,
-    run_options: &RunOptions,
-    mode: Mode,
-) -> Failure {
-    let code = run_options.conflict_exit_code;
-    let is_expected = run_options.wait_policy() == WaitPolicy::NonBlocking || code == 0;
+fn conflict(connection: &ConnectionArgs, client: &Client, plan: &Plan) -> Failure {
+    let code = plan.options.conflict_exit_code;
+    let is_expected = plan.options.wait_policy() == WaitPolicy::NonBlocking || code == 0;
     let is_interactive = connection.is_verbose() || stderr().is_terminal();
     if is_expected && !is_interactive {
         return Failure::silent(code);
     }
-    let name = &run_options.name;
+    let name = plan.name;
     let hint = "increase --wait or retry later";
-    if matches!(mode, Mode::Run(lock) if lock.any) {
+    if let Mode::Any(_) = plan.mode {
         return Failure::new(code, format!("all of the locks {name:?} are busy; {hint}"));
     }
-    let kind = mode.kind();
+    let kind = plan.kind();
     let state = match kind.inspect_blocker(client, name) {
         // The value may be a secret, and this line may end up in a CI log or in cron's mail.
         Ok(info) if info.state == LockState::Foreign && !is_interactive => {

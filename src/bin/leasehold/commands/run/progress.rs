@@ -12,8 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustix::process::getpgrp;
 use rustix::termios::{tcgetpgrp, tcgetwinsize};
 
-use super::lock::Mode;
-use crate::args::RunOptions;
+use crate::args::plan::Plan;
 use crate::failure::problem_and_advice;
 use crate::locks::Kind;
 use crate::output::info::summary;
@@ -70,11 +69,11 @@ impl Progress {
     }
 
     /// Shows the status line at a terminal, until [`finish`](Self::finish) is called.
-    pub(super) fn show(self: Arc<Self>, client: &Client, options: &RunOptions, mode: Mode) {
+    pub(super) fn show(self: Arc<Self>, client: &Client, plan: &Plan) {
         if stderr().is_terminal() {
             let client = client.clone();
-            let names: Vec<_> = mode.names(options).into_iter().map(str::to_owned).collect();
-            let kind = mode.kind();
+            let names: Vec<_> = plan.names().iter().map(ToString::to_string).collect();
+            let kind = plan.kind();
             // Progress reporting is best effort.
             let _ = spawn("progress", move || self.refresh(&client, kind, &names));
         }

@@ -4,41 +4,34 @@
 
 use leasehold::Client;
 
-use super::lock::Mode;
-use crate::args::{RunOptions, WaitPolicy};
+use crate::args::plan::{Mode, Plan};
 use crate::failure::{Failure, Result, USAGE};
+use crate::locks::policy::WaitPolicy;
 use crate::nested::enclosing_runs;
 
 /// Returns whether the wait could end only after an enclosing run has released its lock.
-pub(super) fn wait_would_deadlock(
-    client: &Client,
-    options: &RunOptions,
-    mode: Mode,
-) -> Result<bool> {
-    for name in mode.names(options) {
-        if !is_blocked_by_enclosing_run(client, options, mode, name)? {
+pub(super) fn wait_would_deadlock(client: &Client, plan: &Plan) -> Result<bool> {
+    for name in plan.names() {
+        if !is_blocked_by_enclosing_run(client, plan, name)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn is_blocked_by_enclosing_run(
-    client: &Client,
-    options: &RunOptions,
-    mode: Mode,
-    name: &str,
-) -> Result<bool> {
+fn is_blocked_by_enclosing_run(client: &Client, plan: &Plan, name: &str) -> Result<bool> {
     let mut runs = enclosing_runs();
     // The name distinguishes containers that share a host name and PID. Either name may include the
     // namespace.
     runs.retain(|run| run.lock.ends_with(name) || name.ends_with(&run.lock));
-    if runs.is_empty() || options.wait_policy() == WaitPolicy::NonBlocking {
+    if runs.is_empty() || plan.options.wait_policy() == WaitPolicy::NonBlocking {
         return Ok(false);
     }
-    let info = match mode.kind().inspect_blocker(client, name) {
+    let info = match plan.kind().inspect_blocker(client, name) {
         Ok(info) => info,
-        Err(error) if options.wait_policy() == WaitPolicy::Blocking => return Err(error.into()),
+        Err(error) if plan.options.wait_policy() == WaitPolicy::Blocking => {
+            return Err(error.into());
+        }
         // The timeout bounds an undetected deadlock.
         Err(_) => return Ok(false),
     };
@@ -48,9 +41,7 @@ fn is_blocked_by_enclosing_run(
         .filter(|holder| runs.iter().any(|run| run.is(holder)))
         .map(|holder| holder.permits)
         .sum();
-    if let Mode::Run(lock) = mode
-        && let Some(limit) = lock.permits
-    {
+    if let Mode::Permits(limit) = plan.mode {
         return Ok(held >= limit);
     }
     // This includes readers: they wait only behind a writer, which waits for the enclosing run.

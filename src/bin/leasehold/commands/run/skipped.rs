@@ -10,7 +10,6 @@ use leasehold::__private::Skip;
 use leasehold::Client;
 use leasehold::inspect::{Attempt, AttemptOutcome};
 
-use super::lock::job_handle;
 use crate::args::Once;
 use crate::connection::ConnectionArgs;
 use crate::output::stderr::report;
@@ -29,8 +28,8 @@ pub(super) fn explain(
     skip: Skip,
     start: SystemTime,
 ) {
-    let job = job_handle(client, options);
-    let name = &options.run.name;
+    let job = options.job(client);
+    let name = job.name();
     if skip == Skip::OtherSchedule {
         report(&format!(
             "skipping {name:?}: it was completed under a different schedule or time zone; \
