@@ -9,7 +9,7 @@ use leasehold::inspect::LockInfo;
 use crate::args::List;
 use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, Result, USAGE, problem_and_advice};
-use crate::locks::{deadlock, pair};
+use crate::locks::{self, deadlock};
 use crate::output::info::{HEADERS, row};
 use crate::output::stderr::report_blocking;
 use crate::output::term::{self, REFRESH_INTERVAL};
@@ -20,7 +20,7 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 
 pub(super) fn list(connection: &ConnectionArgs, options: &List) -> Result<u8> {
     let listed_at = SystemTime::now();
-    let locks = pair::list(&connection.client()?, &options.pattern)?;
+    let locks = locks::list(&connection.client()?, &options.pattern)?;
     if options.json {
         term::print(&to_json(&locks))?;
     } else {
@@ -43,7 +43,7 @@ pub(super) fn watch(connection: &ConnectionArgs, options: &List) -> Result<u8> {
     }
     let client = connection.client()?;
     let mut listed_at = SystemTime::now();
-    let mut locks = Ok(pair::list(&client, &options.pattern)?);
+    let mut locks = Ok(locks::list(&client, &options.pattern)?);
     loop {
         // Unlike colors, this does not depend on `NO_COLOR`.
         let _ = stdout().write_all(CLEAR.as_bytes());
@@ -56,6 +56,6 @@ pub(super) fn watch(connection: &ConnectionArgs, options: &List) -> Result<u8> {
         }
         thread::sleep(REFRESH_INTERVAL);
         listed_at = SystemTime::now();
-        locks = pair::list(&client, &options.pattern);
+        locks = locks::list(&client, &options.pattern);
     }
 }

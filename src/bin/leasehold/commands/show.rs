@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::args::Show;
 use crate::connection::ConnectionArgs;
 use crate::failure::Result;
-use crate::locks::{inspect_all, pair, split_names};
+use crate::locks::{inspect, inspect_each_kind, split_names};
 use crate::output::info::details;
 use crate::output::term;
 use crate::output::text::to_json;
@@ -39,7 +39,7 @@ impl Section {
 
 /// Returns 0 if any lock with the name is held, and 1 if all are free. No error exits with either.
 pub(super) fn quiet(connection: &ConnectionArgs, options: &Show) -> Result<u8> {
-    let locks = inspect_all(&connection.client()?, &options.name)?;
+    let locks = inspect_each_kind(&connection.client()?, &options.name)?;
     let is_held = locks.iter().any(|(_, info)| info.is_locked());
     Ok(if is_held { 0 } else { 1 })
 }
@@ -48,8 +48,7 @@ pub(super) fn quiet(connection: &ConnectionArgs, options: &Show) -> Result<u8> {
 pub(super) fn show(connection: &ConnectionArgs, options: &Show) -> Result<u8> {
     let client = connection.client()?;
     let mut sections = Vec::new();
-    let locks = inspect_all(&client, &options.name)?;
-    for info in pair::merge(locks.into_iter().map(|(_, info)| info).collect()) {
+    for info in inspect(&client, &options.name)? {
         let job = match info.kind {
             LockKind::Job => client.job(&options.name).status()?,
             _ => None,

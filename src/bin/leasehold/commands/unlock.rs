@@ -1,13 +1,13 @@
 //! `leasehold unlock --force`: revokes a lock from its holders.
 
 use leasehold::__private::check_keys;
-use leasehold::inspect::{LockInfo, LockKind, LockState};
+use leasehold::inspect::{LockInfo, LockState};
 use leasehold::{Client, ErrorKind};
 
 use crate::args::Unlock;
 use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, Result, USAGE, problem};
-use crate::locks::{Kind, inspect_all, pair};
+use crate::locks::{Kind, find_held, revoke};
 use crate::output::info::{kind_name, summary};
 use crate::output::term;
 use crate::output::text::escape;
@@ -16,18 +16,7 @@ use crate::output::text::escape;
 pub(super) fn unlock(connection: &ConnectionArgs, options: &Unlock) -> Result<u8> {
     let client = connection.client()?;
     let name = &options.name;
-    let mut held = inspect_all(&client, name)?;
-    if let [(_, mutex), (_, rw_lock), ..] = &held[..]
-        && options.kind.is_none()
-    {
-        match pair::representative(mutex, rw_lock) {
-            Some(LockKind::Mutex) => held.retain(|(kind, _)| *kind != Kind::RwLock),
-            // The mutex's holder is only waiting for readers.
-            Some(_) => held.retain(|(kind, _)| *kind != Kind::Mutex),
-            None => {}
-        }
-    }
-    held.retain(|(kind, info)| info.is_locked() && options.kind.is_none_or(|only| only == *kind));
+    let mut held = find_held(&client, name, options.kind)?;
     // A foreign key may be data, such as a `SharedValue`, so deleting it must be explicit.
     let is_foreign =
         |(kind, info): &(Kind, LockInfo)| *kind == Kind::Mutex && info.state == LockState::Foreign;
@@ -76,18 +65,6 @@ fn check_revocable(client: &Client, lock: &LockInfo) -> Result<()> {
         }
         result => Ok(result?),
     }
-}
-
-/// Revokes a lock, including the other half of an exclusive run's pair.
-fn revoke(client: &Client, kind: Kind, name: &str) -> Result<bool> {
-    if matches!(kind, Kind::Mutex | Kind::RwLock)
-        && let [(_, mutex), (_, rw_lock), ..] = &inspect_all(client, name)?[..]
-        && pair::representative(mutex, rw_lock) == Some(LockKind::Mutex)
-    {
-        let was_held = Kind::RwLock.force_unlock(client, name)?;
-        return Ok(Kind::Mutex.force_unlock(client, name)? || was_held);
-    }
-    Ok(kind.force_unlock(client, name)?)
 }
 
 /// Prompts for confirmation, and again if the holder changed in the meantime.

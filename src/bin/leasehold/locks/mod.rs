@@ -1,81 +1,14 @@
-//! Finds locks by name, whatever their kind.
+//! Locks as the CLI's user sees them: by name, whatever their kind.
 
 pub(crate) mod deadlock;
-pub(crate) mod pair;
+pub(crate) mod exclusive;
+mod kind;
 pub(crate) mod policy;
 
-use clap::ValueEnum;
-use leasehold::Client;
-use leasehold::connection::TopologyKind;
-use leasehold::inspect::LockInfo;
-
-use crate::failure::Result;
-
-/// A kind of lock. Locks of different kinds are independent even if they share a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Kind {
-    /// Includes fair mutexes and other libraries' locks
-    Mutex,
-    RwLock,
-    Semaphore,
-    /// A running job of `leasehold once`
-    Job,
-    /// The lock of a `SharedValue`, but not its data
-    SharedValue,
-}
-
-impl Kind {
-    fn is_supported(self, client: &Client) -> bool {
-        self == Kind::Mutex || client.topology() != TopologyKind::Redlock
-    }
-
-    pub(crate) fn inspect(self, client: &Client, name: &str) -> leasehold::Result<LockInfo> {
-        match self {
-            Kind::Mutex => client.mutex(name).inspect(),
-            Kind::RwLock => client.rw_lock(name).inspect(),
-            // Inspection reports the server's limit and ignores this one.
-            Kind::Semaphore => client.semaphore(name, 1).inspect(),
-            Kind::Job => client.job(name).inspect(),
-            Kind::SharedValue => client.shared_value::<()>(name).inspect(),
-        }
-    }
-
-    /// Inspects the lock that a run waits for. An exclusive run also waits for readers.
-    pub(crate) fn inspect_blocker(
-        self,
-        client: &Client,
-        name: &str,
-    ) -> leasehold::Result<LockInfo> {
-        if self == Kind::Mutex && Kind::RwLock.is_supported(client) {
-            let info = Kind::RwLock.inspect(client, name)?;
-            if info.holder_count > 0 {
-                return Ok(info);
-            }
-        }
-        self.inspect(client, name)
-    }
-
-    pub(crate) fn force_unlock(self, client: &Client, name: &str) -> leasehold::Result<bool> {
-        match self {
-            Kind::Mutex => client.mutex(name).force_unlock(),
-            Kind::RwLock => client.rw_lock(name).force_unlock(),
-            Kind::Semaphore => client.semaphore(name, 1).force_unlock(),
-            Kind::Job => client.job(name).force_unlock(),
-            Kind::SharedValue => client.shared_value::<()>(name).force_unlock(),
-        }
-    }
-}
-
-/// Inspects every kind of lock with this name, starting with the mutex.
-pub(crate) fn inspect_all(client: &Client, name: &str) -> Result<Vec<(Kind, LockInfo)>> {
-    let mut locks = Vec::new();
-    for &kind in Kind::value_variants() {
-        if kind.is_supported(client) {
-            locks.push((kind, kind.inspect(client, name)?));
-        }
-    }
-    Ok(locks)
-}
+// These work for every kind, and present the two halves of an exclusive lock as one.
+pub(crate) use exclusive::inspect::{inspect, inspect_blocker, list};
+pub(crate) use exclusive::revoke::{find_held, revoke};
+pub(crate) use kind::{Kind, inspect_each_kind};
 
 /// Splits the list of names that `run --any` takes.
 pub(crate) fn split_names(list: &str) -> Vec<&str> {

@@ -37,19 +37,20 @@ pub(crate) enum Outcome {
     Unkillable,
 }
 
-/// Runs `command` until it has exited and its descendants are gone, unless they may live on.
+/// Runs `command` until it has exited and its descendants are gone, unless they may live on. It
+/// depends on one or two `leases`.
 ///
 /// Fails if the command was not spawned. The exit code is [`LOST`] if the lease expired first.
 pub(crate) fn supervise(
     reaper: ReaperHandle,
     command: UserCommand,
-    leases: [&Lease; 2],
+    leases: &[&Lease],
     options: &RunOptions,
     is_part_of_job: bool,
     signals: &Signals,
 ) -> Result<Outcome> {
     let reaper = reaper.ensure_running()?;
-    let ttl = ttl(leases[0]).min(ttl(leases[1]));
+    let ttl = shortest(leases, ttl);
     let policy = Policy {
         expiry: if options.on_lost == OnLost::Ignore {
             None
@@ -84,7 +85,7 @@ pub(crate) fn supervise(
 
 struct Supervisor<'a> {
     reaper: ReaperHandle,
-    leases: [&'a Lease; 2],
+    leases: &'a [&'a Lease],
     ttl: Duration,
     margin: Duration,
     options: &'a RunOptions,
@@ -154,7 +155,11 @@ impl Supervisor<'_> {
     fn next_event(&mut self) -> std::result::Result<Event, RecvTimeoutError> {
         let events = self.reaper.events.clone();
         let nothing = never();
-        let mut lost = self.leases.map(Lease::ended);
+        // `select!` needs a fixed number of channels.
+        let mut lost = [&nothing; 2];
+        for (index, lease) in self.leases.iter().enumerate() {
+            lost[index] = lease.ended();
+        }
         loop {
             self.extend_deadline();
             // A renewal sends no notification, and must reach the reaper well before the deadline.
@@ -237,8 +242,10 @@ impl Supervisor<'_> {
 
     /// Returns the lease that is lost, or else the one that expires first.
     fn lease(&self) -> &Lease {
-        let [first, second] = self.leases;
-        std::cmp::min_by_key(first, second, |lease| (lease.is_held(), lease.remaining()))
+        self.leases
+            .iter()
+            .min_by_key(|lease| (lease.is_held(), lease.remaining()))
+            .expect("there is at least one lease")
     }
 
     fn handle_loss(&mut self) {
@@ -313,10 +320,19 @@ impl Supervisor<'_> {
     }
 }
 
-/// Returns the earlier expiry, as a reading of the boot clock.
-fn expiry(leases: [&Lease; 2]) -> Duration {
+/// Returns the earliest expiry, as a reading of the boot clock.
+fn expiry(leases: &[&Lease]) -> Duration {
     // Read the clock first, so that a stall makes the result early rather than late.
-    boot_time() + leases[0].remaining().min(leases[1].remaining())
+    boot_time() + shortest(leases, Lease::remaining)
+}
+
+fn shortest(leases: &[&Lease], duration: fn(&Lease) -> Duration) -> Duration {
+    leases
+        .iter()
+        .copied()
+        .map(duration)
+        .min()
+        .unwrap_or_default()
 }
 
 /// Returns how long before the lease expires to start terminating the command.

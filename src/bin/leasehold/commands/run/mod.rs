@@ -1,6 +1,6 @@
 //! `leasehold run` and `leasehold once`: run a command while holding a lock.
 
-mod lock;
+mod guard;
 mod progress;
 mod release;
 mod self_deadlock;
@@ -21,8 +21,8 @@ use signal_hook::consts::SIGPIPE;
 use crate::args::plan::{Mode, Plan};
 use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, LOST, Result, TIMED_OUT, UNAVAILABLE, exit_code};
-use crate::locks::Kind;
 use crate::locks::policy::WaitPolicy;
+use crate::locks::{Kind, inspect_blocker};
 use crate::nested;
 use crate::output::info::summary;
 use crate::output::stderr::report;
@@ -32,7 +32,7 @@ use crate::supervision::descendants::Group;
 use crate::supervision::handle::ReaperHandle;
 use crate::supervision::signals::{Signals, reraise_keyboard_signal};
 use crate::supervision::supervisor::{Outcome, supervise};
-use lock::Guard;
+use guard::Guard;
 use progress::Progress;
 use release::{CLEANUP_TIMEOUT, Exit, abandon, release};
 
@@ -87,7 +87,7 @@ pub(super) fn run(connection: &ConnectionArgs, plan: &Plan) -> Result<u8> {
     match supervise(
         reaper,
         command,
-        guard.leases(),
+        &guard.leases(),
         plan.options,
         is_part_of_job,
         &signals,
@@ -159,7 +159,7 @@ fn acquire(
     if policy != WaitPolicy::NonBlocking && !connection.is_verbose() {
         progress.clone().show(client, plan);
     }
-    let acquired = lock::acquire(client, plan, policy);
+    let acquired = Guard::acquire(client, plan, policy);
     progress.finish();
     if !plan.is_job()
         && let Ok(Admission::Granted(guard)) = &acquired
@@ -207,7 +207,7 @@ fn conflict(connection: &ConnectionArgs, client: &Client, plan: &Plan) -> Failur
         return Failure::new(code, format!("all of the locks {name:?} are busy; {hint}"));
     }
     let kind = plan.kind();
-    let state = match kind.inspect_blocker(client, name) {
+    let state = match inspect_blocker(client, kind, name) {
         // The value may be a secret, and this line may end up in a CI log or in cron's mail.
         Ok(info) if info.state == LockState::Foreign && !is_interactive => {
             format!("held by another program, or its name clashes with a key of your data; {hint}")

@@ -14,7 +14,7 @@ use rustix::termios::{tcgetpgrp, tcgetwinsize};
 
 use crate::args::plan::Plan;
 use crate::failure::problem_and_advice;
-use crate::locks::Kind;
+use crate::locks::{Kind, inspect_blocker};
 use crate::output::info::summary;
 use crate::output::stderr::{self, report};
 use crate::output::term::REFRESH_INTERVAL;
@@ -95,7 +95,7 @@ impl Progress {
         thread::sleep(DISPLAY_DELAY);
         let name = names.join(",");
         while *self.line.lock() != Line::Finished {
-            let inspection = kind.inspect_blocker(client, &names[0]);
+            let inspection = inspect_blocker(client, kind, &names[0]);
             let outage = self.outage();
             if inspection.is_ok()
                 && let Some((failed_at, message)) = &outage

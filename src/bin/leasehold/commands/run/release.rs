@@ -8,7 +8,7 @@ use leasehold::connection::TopologyKind;
 use leasehold::crossbeam_channel::{Receiver, after, bounded, select};
 use leasehold::{Client, ErrorKind};
 
-use super::lock::Guard;
+use super::guard::Guard;
 use super::progress::WARNING_DELAY;
 use crate::args::{OnLost, RunOptions};
 use crate::failure::{LOST, problem, problem_and_advice};

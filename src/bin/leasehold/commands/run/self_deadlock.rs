@@ -6,6 +6,7 @@ use leasehold::Client;
 
 use crate::args::plan::{Mode, Plan};
 use crate::failure::{Failure, Result, USAGE};
+use crate::locks::inspect_blocker;
 use crate::locks::policy::WaitPolicy;
 use crate::nested::enclosing_runs;
 
@@ -27,7 +28,7 @@ fn is_blocked_by_enclosing_run(client: &Client, plan: &Plan, name: &str) -> Resu
     if runs.is_empty() || plan.options.wait_policy() == WaitPolicy::NonBlocking {
         return Ok(false);
     }
-    let info = match plan.kind().inspect_blocker(client, name) {
+    let info = match inspect_blocker(client, plan.kind(), name) {
         Ok(info) => info,
         Err(error) if plan.options.wait_policy() == WaitPolicy::Blocking => {
             return Err(error.into());
