@@ -190,7 +190,7 @@ fn only_diagnostics_and_schedules_read_the_wall_clock() -> TestResult {
     let expected = [
         "admin/doctor.rs",
         "bin/leasehold/commands/list.rs",
-        "bin/leasehold/commands/run/mod.rs",
+        "bin/leasehold/commands/run/prepare.rs",
         "bin/leasehold/output/status.rs",
         "job/schedule/mod.rs",
     ];

@@ -9,8 +9,9 @@ use leasehold::crossbeam_channel::{Receiver, after, bounded, select};
 use leasehold::{Client, ErrorKind};
 
 use super::guard::Guard;
+use super::prepare::Runner;
 use super::progress::WARNING_DELAY;
-use crate::args::{OnLost, RunOptions};
+use crate::args::OnLost;
 use crate::failure::{LOST, problem, problem_and_advice};
 use crate::output::stderr::{self, report};
 use crate::output::time::rounded;
@@ -61,13 +62,9 @@ pub(super) fn abandon(guard: Guard, client: &Client) {
 }
 
 /// Releases the lock after the command has exited, and returns the CLI's exit code.
-pub(super) fn release(
-    guard: Guard,
-    client: &Client,
-    options: &RunOptions,
-    signals: &Signals,
-    exit: Exit,
-) -> u8 {
+pub(super) fn release(runner: &Runner, guard: Guard, exit: Exit) -> u8 {
+    let client = &runner.client;
+    let signals = &runner.signals;
     let code = exit.code;
     let reason = exit.reason;
     for lease in guard.leases() {
@@ -92,7 +89,7 @@ pub(super) fn release(
             finish_release(client, &name, expiry, signals);
         }
         Err(error) if error.is_lost() || error.kind() == ErrorKind::Indeterminate => {
-            if options.on_lost != OnLost::Ignore {
+            if runner.plan.options.on_lost != OnLost::Ignore {
                 let message = problem_and_advice(&error);
                 report(&format!("{message}; the command exited with {code}"));
                 return LOST;

@@ -7,11 +7,10 @@ use std::io::{IsTerminal, stderr};
 use std::time::{Duration, SystemTime};
 
 use leasehold::__private::Skip;
-use leasehold::Client;
 use leasehold::inspect::{Attempt, AttemptOutcome};
 
+use super::prepare::Runner;
 use crate::args::Once;
-use crate::connection::ConnectionArgs;
 use crate::output::stderr::report;
 use crate::output::text::escape;
 use crate::output::time::{age, exact_timestamp, rounded, timestamp};
@@ -20,15 +19,9 @@ use crate::output::time::{age, exact_timestamp, rounded, timestamp};
 const MIN_SPREAD: Duration = Duration::from_secs(60);
 const MAX_SPREAD: Duration = Duration::from_secs(600);
 
-/// Reports, if necessary, that the call that began at `start` found the job completed.
-pub(super) fn explain(
-    connection: &ConnectionArgs,
-    client: &Client,
-    options: &Once,
-    skip: Skip,
-    start: SystemTime,
-) {
-    let job = options.job(client);
+/// Reports, if necessary, that the call found the job completed.
+pub(super) fn explain(runner: &Runner, options: &Once, skip: Skip) {
+    let job = options.job(&runner.client);
     let name = job.name();
     if skip == Skip::OtherSchedule {
         report(&format!(
@@ -38,7 +31,7 @@ pub(super) fn explain(
         return;
     }
     let is_terminal = stderr().is_terminal();
-    let is_interactive = is_terminal || connection.is_verbose();
+    let is_interactive = is_terminal || runner.connection.is_verbose();
     let history = job.history().unwrap_or_default();
     let success = history
         .iter()
@@ -66,7 +59,7 @@ pub(super) fn explain(
     } else if should_be_on_time
         && let Some(time) = success.occurrence
         && let Ok(Some(next)) = job.next_occurrence()
-        && is_separate_firing(time, next, completed_at, start)
+        && is_separate_firing(time, next, completed_at, runner.started_at)
     {
         "check that --schedule and its time zone match the scheduler's, or use --every"
     } else if is_interactive {

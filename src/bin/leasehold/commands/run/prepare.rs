@@ -1,0 +1,70 @@
+//! The first step of a run, and what the later steps share.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use leasehold::Client;
+
+use super::progress::Progress;
+use crate::args::plan::{Mode, Plan};
+use crate::connection::ConnectionArgs;
+use crate::failure::{Failure, Result, UNAVAILABLE};
+use crate::output::stderr::report;
+use crate::supervision::command::UserCommand;
+use crate::supervision::descendants::Group;
+use crate::supervision::handle::ReaperHandle;
+use crate::supervision::signals::Signals;
+
+/// One call of `run` or `once`.
+pub(super) struct Runner<'a> {
+    pub(super) connection: &'a ConnectionArgs,
+    pub(super) plan: &'a Plan<'a>,
+    pub(super) started_at: SystemTime,
+    pub(super) client: Client,
+    pub(super) progress: Arc<Progress>,
+    pub(super) signals: Signals,
+    /// The process group in which the command runs.
+    pub(super) group: Group,
+}
+
+impl<'a> Runner<'a> {
+    /// Installs the signal handlers, spawns the reaper and creates the client.
+    pub(super) fn prepare(
+        connection: &'a ConnectionArgs,
+        plan: &'a Plan,
+    ) -> Result<(ReaperHandle, Self)> {
+        let started_at = SystemTime::now();
+        if !matches!(plan.mode, Mode::Any(_) | Mode::Job(_)) && plan.name.contains(',') {
+            let hint = "only --any treats it as a list";
+            report(&format!("{:?} names a single lock; {hint}", plan.name));
+        }
+        // Install handlers first, so that a signal cannot leak the lock.
+        let signals = Signals::listen().map_err(|error| {
+            let message = format!("failed to install signal handlers: {error}");
+            Failure::new(UNAVAILABLE, message)
+        })?;
+        // Its startup overlaps with connecting.
+        let reaper = ReaperHandle::spawn()?;
+
+        let mut builder = connection.builder()?.cancelled_by(&signals.cancellation);
+        if let Some(ttl) = plan.options.ttl {
+            builder = builder.ttl(ttl);
+        }
+        if !connection.has_label() {
+            builder = builder.label(UserCommand::new(plan.options).label());
+        }
+        let progress = Arc::new(Progress::default());
+        let client = connection.build(progress.clone().observe(builder))?;
+
+        let runner = Self {
+            connection,
+            plan,
+            started_at,
+            client,
+            progress,
+            signals,
+            group: reaper.group,
+        };
+        Ok((reaper, runner))
+    }
+}
