@@ -7,11 +7,12 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, Value};
 
 use super::command::{Command, Replication, Route};
+use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Identity, Mode, Owner};
 use super::reply::{AcquireReply, Busy};
-use super::script::{Invocation, millis};
+use super::script::Invocation;
 use crate::error::Result;
 
 /// The key of `lib/quarantine.lua`. It is not a valid lock name.

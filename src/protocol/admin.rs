@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use super::acquire::QUARANTINE_KEY;
 use super::command::{Command, by_kind};
+use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
 use super::reply::{Ownership, Snapshot};
-use super::script::{Invocation, millis};
+use super::script::Invocation;
 use crate::fencing::FencingToken;
 
 #[derive(Clone, Debug)]

@@ -8,12 +8,13 @@ use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, AcquireSpec};
 use super::command::{Command, Replication};
+use super::duration::millis;
 use super::entry::{Entry, printable};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode, Owner};
 use super::reply::{Busy, split_status};
-use super::script::{Invocation, millis};
+use super::script::Invocation;
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::fencing::FencingToken;
 

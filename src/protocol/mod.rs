@@ -6,6 +6,7 @@ mod acquire;
 mod admin;
 mod command;
 mod command_keys;
+mod duration;
 mod entry;
 mod job;
 mod keys;

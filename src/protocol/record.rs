@@ -9,8 +9,8 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, RedisWrite, ToRedisArgs, Value};
 use uuid::Uuid;
 
+use super::duration::millis;
 use super::entry::{Entry, escape};
-use super::script::millis;
 use crate::fencing::FencingToken;
 
 /// A `RwLock` is a semaphore with this many permits. A reader takes one and a writer takes all.

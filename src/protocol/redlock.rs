@@ -6,12 +6,13 @@ use std::time::Duration;
 use super::acquire::{Acquire, AcquireSpec, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
 use super::command::{Command, Route};
+use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Holder, Owner};
 use super::release::Cleanup;
 use super::reply::{AcquireReply, Ownership};
-use super::script::{Invocation, millis};
+use super::script::Invocation;
 use crate::fencing::FencingToken;
 
 /// Asks for a node's vote, or joins its queue.

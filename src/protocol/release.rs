@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::command::{Command, PrimaryCheck, Replication, Route};
+use super::duration::millis;
 use super::entry::escape;
 use super::job::NewCompletion;
 use super::keys::{Keys, LockKind};
 use super::lua::{self, Script};
 use super::record::{Crash, Holder, Owner};
 use super::reply::Ownership;
-use super::script::{Invocation, millis};
+use super::script::Invocation;
 use crate::fencing::FencingToken;
 
 /// A command that frees a lock.

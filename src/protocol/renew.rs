@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command::{Command, PrimaryCheck, Replication, Route, by_kind};
+use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::Owner;
 use super::reply::Ownership;
-use super::script::{Invocation, millis};
+use super::script::Invocation;
 use crate::util::signal::Signal;
 
 /// Makes a lease last at least `ttl` from the arrival of the command. It never shortens a lease,

@@ -1,7 +1,5 @@
 //! The encoding of a script call as an `EVAL` or `EVALSHA` request.
 
-use std::time::Duration;
-
 use redis::ToRedisArgs;
 
 use super::keys::Keys;
@@ -97,18 +95,12 @@ impl Invocation {
     }
 }
 
-/// Rounds up, so that a lease is never shorter on the server than the client believes.
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
     use std::fs;
     use std::path::PathBuf;
 
-    use super::*;
     use crate::protocol::lua;
 
     /// Returns the source of each file in `lua/lib`.
@@ -170,11 +162,5 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn durations_round_up() {
-        assert_eq!(millis(Duration::from_micros(50_001)), 51);
-        assert_eq!(millis(Duration::from_millis(50)), 50);
     }
 }

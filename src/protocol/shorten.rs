@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command::{Command, PrimaryCheck, Route};
+use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::Owner;
 use super::reply::Ownership;
-use super::script::{Invocation, millis};
+use super::script::Invocation;
 
 /// Makes a lease last at most `ttl` from the arrival of the command. A late or repeated copy is
 /// harmless: it never lengthens a lease, and it shortens it less than a prompt one would.
