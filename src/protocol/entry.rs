@@ -49,9 +49,7 @@ pub(super) fn escape(text: &str) -> String {
 /// the result to `max_len` bytes.
 pub(crate) fn printable(text: &str, max_len: usize) -> String {
     let mut text = text.replace(char::is_control, " ");
-    while text.len() > max_len {
-        text.pop();
-    }
+    text.truncate(text.floor_char_boundary(max_len));
     text
 }
 

@@ -78,9 +78,7 @@ impl UserCommand {
         let program = self.display();
         let name = program.rsplit('/').next().unwrap_or_default();
         let mut label: String = name.chars().filter(|c| !c.is_control()).collect();
-        while label.len() > MAX_LABEL_LEN {
-            label.pop();
-        }
+        label.truncate(label.floor_char_boundary(MAX_LABEL_LEN));
         label
     }
 
