@@ -23,19 +23,14 @@ use output::stderr;
 use supervision::{REAPER_NAME, reaper};
 
 fn main() -> ExitCode {
-    if std::env::args_os()
-        .next()
-        .is_some_and(|name| name == REAPER_NAME)
-    {
+    if is_reaper() {
         reaper::main();
         return ExitCode::SUCCESS;
     }
+    // As the first process of a container, this one has to clean up after all others.
     supervision::handle::reap_orphans();
-    let parsed = help::parser()
-        .try_get_matches()
-        .and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches)));
-    let result = match parsed {
-        Ok((args, matches)) => commands::dispatch(&args.subcommand, &ConnectionArgs(matches)),
+    let result = match parse_args() {
+        Ok((args, connection)) => commands::dispatch(&args.subcommand, &connection),
         Err(error) => Ok(usage::print(error)),
     };
     stderr::flush();
@@ -46,4 +41,16 @@ fn main() -> ExitCode {
         failure.code
     });
     code.into()
+}
+
+/// Whether `run` or `once` has started this executable again, as its helper process.
+fn is_reaper() -> bool {
+    let program = std::env::args_os().next();
+    program.is_some_and(|name| name == REAPER_NAME)
+}
+
+fn parse_args() -> Result<(Args, ConnectionArgs), clap::Error> {
+    let matches = help::parser().try_get_matches()?;
+    let args = Args::from_arg_matches(&matches)?;
+    Ok((args, ConnectionArgs(matches)))
 }

@@ -36,7 +36,8 @@ const SETTINGS: &[Setting] = &[
     row(Some("cron"),               "--schedule",            None),
     row(Some("period"),             "--every",               None),
     row(Some("retention"),          "--keep",                None),
-    // Two flags set each of these options. The first takes the blame if it came from a variable.
+    // Two flags set each of these options. These rows must come last, so that a variable finds the
+    // row of its own flag.
     row(Some("tls_identity"),       "--cert and --key",      Some("LEASEHOLD_CERT")),
     row(Some("occurrence"),         "--schedule or --every", None),
 ];

@@ -175,7 +175,7 @@ pub(crate) struct Once {
     /// on the nights when daylight saving skips or repeats it. Starting --schedule with
     /// CRON_TZ=ZONE has the same effect as this option.
     #[arg(long, value_name = "ZONE", requires = "schedule")]
-    pub(crate) timezone: Option<String>,
+    timezone: Option<String>,
     /// Run once per period, aligned to the Unix epoch
     ///
     /// With --every 1h, the command succeeds at most once in each hour of the UTC clock, whenever
@@ -197,7 +197,7 @@ pub(crate) struct Once {
     /// The count starts over at each occurrence. For a job without a schedule, it starts over after
     /// a success. To try again sooner, pass --force.
     #[arg(long, value_name = "NUMBER")]
-    pub(crate) max_attempts: Option<u32>,
+    max_attempts: Option<u32>,
     /// Run even if the job has already succeeded or is out of attempts
     ///
     /// To rerun a job by hand, add this to its usual options. The run waits for the job's lock, and

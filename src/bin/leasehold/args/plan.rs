@@ -1,4 +1,4 @@
-//! Turns the flags of `run` and `once` into decisions, so that nothing else has to combine them.
+//! Turns the flags of `run` and `once` into a decision: what to lock, and for how long.
 
 use std::slice;
 use std::time::Duration;

@@ -17,6 +17,7 @@ use crate::connection::ConnectionArgs;
 use crate::failure::Result;
 use crate::output::stderr;
 
+/// Turns on logging if that was requested, and runs the subcommand.
 pub(crate) fn dispatch(subcommand: &Subcommand, connection: &ConnectionArgs) -> Result<u8> {
     if connection.is_verbose() {
         env_logger::Builder::new()

@@ -49,6 +49,7 @@ pub(crate) fn supervise(
     is_part_of_job: bool,
     signals: &Signals,
 ) -> Result<Outcome> {
+    assert!(matches!(leases.len(), 1 | 2));
     let reaper = reaper.ensure_running()?;
     let ttl = shortest(leases, ttl);
     let policy = Policy {

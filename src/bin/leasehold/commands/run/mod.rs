@@ -20,17 +20,17 @@ use prepare::Runner;
 
 /// Waits for the lock, runs the user's command, and releases the lock.
 ///
-/// Returns the command's exit code, unless it timed out or the lock was lost.
+/// While the command runs, the library renews the lease. If the lock is lost anyway, or if the
+/// command times out, the command is stopped, and the exit code says so. Otherwise, the exit code
+/// is the command's own. A lock that stays busy is an error.
 pub(super) fn run(connection: &ConnectionArgs, plan: &Plan) -> Result<u8> {
     // The reaper is a helper process that starts the command, and kills it if this process dies.
-    // Dropping its handle waits for it to exit, so on an early return, `runner` must be dropped
-    // first. Bindings are dropped from right to left.
     let (reaper, runner) = Runner::prepare(connection, plan)?;
     let Some(guard) = runner.acquire()? else {
-        // The job has already succeeded, so there is nothing to run.
+        // This is `once`, and its command has already succeeded.
         return Ok(0);
     };
-    // Even if the command could not start, the lock has to be released in the right way.
+    // There is no `?` here, because `conclude` also handles a command that failed to start.
     let outcome = runner.supervise(reaper, &guard);
     runner.conclude(guard, outcome)
 }

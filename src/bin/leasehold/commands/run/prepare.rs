@@ -29,6 +29,9 @@ pub(super) struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     /// Installs the signal handlers, spawns the reaper and creates the client.
+    ///
+    /// Dropping the reaper's handle blocks until that process exits. The handle comes first in the
+    /// result, so that a caller that returns early drops the client before it.
     pub(super) fn prepare(
         connection: &'a ConnectionArgs,
         plan: &'a Plan,

@@ -10,7 +10,7 @@ pub(crate) fn list(client: &Client, pattern: &str) -> Result<Vec<LockInfo>> {
     client.list(pattern).map(merge_pairs)
 }
 
-/// Inspects every kind of lock with this name, starting with the mutex.
+/// Like [`inspect_each_kind`], but returns one entry for the two halves of an exclusive lock.
 pub(crate) fn inspect(client: &Client, name: &str) -> Result<Vec<LockInfo>> {
     let locks = inspect_each_kind(client, name)?;
     Ok(merge_pairs(locks.into_iter().map(|(_, info)| info)))

@@ -4,7 +4,7 @@
 //! acquires them in that order, and releases them in the opposite one. Redlock has no read-write
 //! locks, so the mutex is enough there.
 //!
-//! Outside of this module, the pair is a single lock.
+//! Other modules see a single lock, whose guard may have two leases.
 
 mod acquire;
 mod guard;

@@ -6,7 +6,7 @@ use leasehold::{Client, Result};
 use super::inspect::Stage;
 use crate::locks::kind::{Kind, inspect_each_kind};
 
-/// Returns the locks with this name that there is a reason to revoke, or `only` that of one kind.
+/// Returns the held locks with this name, counting a pair once. `only` selects a single kind.
 pub(crate) fn find_held(
     client: &Client,
     name: &str,
