@@ -56,8 +56,19 @@ pub(crate) const UNFENCED: Config = Config {
     scenarios: &[STOCK_ONE, STOCK_MANY],
 };
 
+/// The only configuration that changes one of leasehold's settings. With its default pool,
+/// leasehold sells over far fewer connections than Redisson does.
+pub(crate) const LARGE_POOL: Config = Config {
+    id: "leasehold-pool-32",
+    label: "leasehold, `pool_size(32)`",
+    role: Role::Leasehold,
+    toolchain: Toolchain::Leasehold,
+    scenarios: &[STOCK_MANY],
+};
+
 pub(crate) const CONFIGS: &[Config] = &[
     LEASEHOLD,
+    LARGE_POOL,
     UNFENCED,
     Config {
         id: "leasehold-fair",
@@ -177,7 +188,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         label: "Redisson, fair lock",
         role: Role::Peer,
         toolchain: Toolchain::Java,
-        scenarios: &[CONTENDED, LONG_HOLD],
+        scenarios: &[CONTENDED, LONG_HOLD, STOCK_ONE],
     },
     Config {
         id: "python-redis-lock",

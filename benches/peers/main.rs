@@ -21,7 +21,7 @@ mod warmup;
 mod worker;
 mod workload;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use std::{env, fs};
@@ -78,8 +78,17 @@ fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// Returns where the results called `name` and their reports are saved.
+fn output_dir(name: &str) -> PathBuf {
+    if name == PUBLISHED {
+        toolchain::source_dir()
+    } else {
+        env!("CARGO_TARGET_TMPDIR").into()
+    }
+}
+
 fn raw_path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.json"))
+    output_dir(name).join(format!("{name}.json"))
 }
 
 fn render(name: &str) -> Result<()> {
@@ -87,11 +96,7 @@ fn render(name: &str) -> Result<()> {
     let json = fs::read_to_string(&path)
         .map_err(|error| format!("failed to read {}: {error}", path.display()))?;
     let results = serde_json::from_str(&json)?;
-    let dir = if name == PUBLISHED {
-        toolchain::source_dir()
-    } else {
-        env!("CARGO_TARGET_TMPDIR").into()
-    };
+    let dir = output_dir(name);
     let details = format!("{name}-details.md");
     fs::write(
         dir.join(format!("{name}.md")),

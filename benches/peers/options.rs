@@ -18,12 +18,12 @@ Any other run only prints its report, unless it has --save.
   --delay MS          Add this to every round trip; 0 connects over plain loopback [default: 1]
   --libraries A,B     Select configurations by prefix, such as leasehold,blpop,rslock-1ms
   --scenarios A,B     Select scenarios by prefix, such as stock,redlock
-  --rounds N          Repeat each measurement this many times [default: 3]
+  --rounds N          Repeat each measurement this many times [default: 5]
   --seconds S         Set the length of every round [default: 0.3 to 2, by scenario]
   --warmup SECONDS    Set the least length of the JVM warm-up [default: 180]
   --quick             Run one short round without the JVM warm-up
   --save NAME         Write NAME.json, NAME.md, NAME-details.md and, with a delay, NAME.svg to
-                      target/tmp; the reports and the chart of `results` go to benches/peers
+                      target/tmp; those of `results` go to benches/peers
   --render NAME       Rewrite the other files from NAME.json instead of benchmarking
   --interop [A,B]     Check mutual exclusion with all or some libraries instead of benchmarking
 
@@ -56,7 +56,7 @@ impl Options {
             delay: Duration::from_millis(1),
             libraries: configs.map(|config| config.id).collect(),
             scenarios: SCENARIOS.iter().map(|scenario| scenario.id).collect(),
-            rounds: 3,
+            rounds: 5,
             duration: None,
             warmup: Duration::from_secs(180),
             save: match args {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::{fs, thread};
 
-use crate::libraries::{CONFIGS, Config, LEASEHOLD, UNFENCED};
+use crate::libraries::{CONFIGS, Config, LARGE_POOL, LEASEHOLD, UNFENCED};
 use crate::metric::Metric::{self, *};
 use crate::protocol::Result;
 use crate::results::{Results, quantile};
@@ -50,7 +50,8 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
     let mut out = format!(
         "# Benchmark results\n\n{}\n\
         A peer is another lock library. Values are medians of the rounds, and a ratio divides\n\
-        leasehold's by the peer's. If the ranges of their rounds overlap, the result is a tie.\n\
+        leasehold's by the peer's. The word beside it says whether leasehold did better or worse.\n\
+        If the ranges of their rounds overlap, the result is a tie.\n\
         The [details]({details_link}) have every scenario, and the [method](method.md) explains them.\n",
         best_peers(results, &HEADLINES)
     );
@@ -61,7 +62,8 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
         "## Selling stock",
         "A sale locks an item, reads its count and writes it back, on a 2 ms link. Unlike Redisson,\n\
         leasehold fences the read and the write, so that a stale holder cannot change the count.\n\
-        With 64 threads, fenced sales are limited by the default pool of eight connections.",
+        With 64 threads, fenced sales are limited by the default pool of eight connections, so one\n\
+        row has a larger pool. The parentheses give the range of the rounds.",
         stock(results),
     );
     let others = [SEMAPHORE, RWLOCK, MULTI_MUTEX, REENTRANT].map(|scenario| (scenario, Throughput));
@@ -86,6 +88,7 @@ pub(crate) fn render_details(results: &Results) -> String {
         "# Benchmark details\n\n\
         Each cell shows the median of the rounds and their range, unless they agree.\n\
         A ratio divides leasehold's median by that row's, in the column to its left.\n\
+        The word beside it says whether leasehold, with its defaults, did better or worse.\n\
         If their ranges overlap, the result is a tie.\n",
     );
     for &scenario in SCENARIOS {
@@ -201,19 +204,38 @@ fn comparisons(
     table("Scenario", &titles, rows.collect())
 }
 
+/// Compares each way to sell with leasehold to each of Redisson's locks.
 fn stock(results: &Results) -> String {
-    let rows = [STOCK_ONE, STOCK_MANY].map(|scenario| {
-        let peer = results.peers(scenario, Throughput).first().copied();
-        let cells = vec![
-            median(results, &LEASEHOLD, scenario, Throughput),
-            median(results, &UNFENCED, scenario, Throughput),
-            ratio(results, &UNFENCED, scenario, Throughput),
-            peer.and_then(|(peer, _)| median(results, peer, scenario, Throughput)),
-        ];
-        (scenario.description.into(), cells)
-    });
-    let titles = ["Fenced", "Unfenced", "Fenced ÷ unfenced", "Redisson"];
-    table("Sales/s", &titles, rows.into())
+    let mut rows = Vec::new();
+    for scenario in [STOCK_ONE, STOCK_MANY] {
+        let label = |config: &Config| {
+            let label = config.label.to_owned() + failure_mark(results, config, scenario);
+            match (
+                scenario.workers,
+                results.median(config, scenario, Connections),
+            ) {
+                (Workers::Threads(_), Some(count)) => format!("{label}, {count:.0} connections"),
+                _ => label,
+            }
+        };
+        for config in [&LEASEHOLD, &LARGE_POOL, &UNFENCED] {
+            let Some(ours) = results.spread(config, scenario, Throughput) else {
+                continue;
+            };
+            for (peer, theirs) in results.peers(scenario, Throughput) {
+                let cells = [
+                    label(config),
+                    ours.to_string(),
+                    label(peer),
+                    theirs.to_string(),
+                    ours.ratio_to(theirs, Throughput),
+                ];
+                rows.push((scenario.description.into(), cells.map(Some).into()));
+            }
+        }
+    }
+    let titles = ["Configuration", "Sales/s", "Peer", "Sales/s", "Ratio"];
+    table("Scenario", &titles, rows)
 }
 
 fn details(results: &Results, scenario: Scenario) -> String {
@@ -242,7 +264,7 @@ fn ratio(results: &Results, other: &Config, scenario: Scenario, metric: Metric) 
         return None;
     }
     let ours = results.spread(&LEASEHOLD, scenario, metric)?;
-    Some(ours.ratio_to(results.spread(other, scenario, metric)?))
+    Some(ours.ratio_to(results.spread(other, scenario, metric)?, metric))
 }
 
 fn median(

@@ -132,10 +132,6 @@ impl Spread {
         }
     }
 
-    fn overlaps(self, other: Self) -> bool {
-        self.min <= other.max && other.min <= self.max
-    }
-
     /// Returns whether every round is better than every round of `other`.
     pub(crate) fn beats(self, other: Self, metric: Metric) -> bool {
         if metric.higher_is_better() {
@@ -145,15 +141,20 @@ impl Spread {
         }
     }
 
-    /// Formats the ratio of the medians. Every ratio in the reports comes from here.
-    pub(crate) fn ratio_to(self, other: Self) -> String {
-        if self.overlaps(other) {
-            "tie".into()
-        } else if other.median == 0.0 {
-            "–".into()
+    /// Formats the ratio of the medians, and whether `self` is better or worse than `other`. Every
+    /// ratio in the reports comes from here.
+    pub(crate) fn ratio_to(self, other: Self, metric: Metric) -> String {
+        let verdict = if self.beats(other, metric) {
+            "better"
+        } else if other.beats(self, metric) {
+            "worse"
         } else {
-            format!("{:.1}×", self.median / other.median)
+            "tie"
+        };
+        if other.median == 0.0 {
+            return verdict.into();
         }
+        format!("{:.2}× ({verdict})", self.median / other.median)
     }
 }
 

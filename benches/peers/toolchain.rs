@@ -34,7 +34,7 @@ impl Toolchain {
                 env!("CARGO_PKG_VERSION"),
                 // Saving results does not make the next run's version dirty.
                 r#" $(git describe --always)$(
-                    git diff --quiet HEAD -- :/ ':(top,exclude)*.md' ':(top,exclude)*.svg' ||
+                    git diff --quiet HEAD -- :/ ':(top,exclude)*.md' ':(exclude)results.*' ||
                     echo -dirty)
                 rustc --version"#
             ),
