@@ -173,6 +173,11 @@ impl Error {
     ///
     /// For example, when `force_unlock` times out, the server may have executed it without its
     /// reply arriving. A failed acquire is never indeterminate, because the client rolls it back.
+    ///
+    /// This also returns `true` for an [`ErrorKind::Command`] from a transaction that has
+    /// committed. **Never retry that error,** even in a loop that recognizes finished work. If one
+    /// command has failed, the others have still taken effect, so half of the work would pass for
+    /// all of it.
     pub fn is_indeterminate(&self) -> bool {
         self.0.delivery == Delivery::MaybeApplied || self.kind() == ErrorKind::Indeterminate
     }

@@ -12,12 +12,36 @@ fn recipes_are_tested_as_they_are_printed() {
     assert!(is_printed(patterns, include_str!("recipes/cache.rs")));
 }
 
+#[expect(dead_code, reason = "the recipe's `main` has a fixed address")]
 mod retry_loop {
     use crate::faults::util::*;
 
     include!("recipes/retry_loop.rs");
 
     const TTL: Duration = secs(3);
+
+    #[test]
+    fn transfer_is_applied_once_on_an_empty_database() -> TestResult {
+        let server = Server::start()?;
+        for _ in 0..2 {
+            transfer(&server.client(), 1, 50)?;
+            let balances: [i64; 2] = server.query("MGET {bank}:alice {bank}:bob");
+            assert_eq!(balances, [-50, 50]);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn error_of_a_half_applied_transfer_is_returned() {
+        let redis = ProxiedServer::start();
+        // Between the read and the write, the set of IDs becomes a string.
+        let server = redis.server.clone();
+        let corrupt = move |r: &Request| r.name() == "SADD" && server.query("SET {bank}:done x");
+        redis.proxy.once(corrupt, DelayReply(ms(0)));
+        let error = assert_err(transfer(&redis.client(), 1, 50), ErrorKind::Command);
+        assert!(error.is_indeterminate(), "{error}");
+        assert!(error.message().contains("command 3 failed"), "{error}");
+    }
 
     /// Makes 100 transfers for each line of input. The amount of a transfer is its ID.
     fn make_transfers() -> TestResult {
