@@ -55,8 +55,8 @@ pub(crate) enum Subcommand {
     ///
     /// By default, a success is remembered for a week. For a job that must never run again, pass
     /// --keep forever. For a recurring job, pass --schedule or --every, and the command runs once
-    /// for each occurrence (scheduled time), which it finds in LEASEHOLD_OCCURRENCE. A name has one
-    /// schedule, so give each crontab entry its own name.
+    /// for each occurrence (scheduled time), which it finds in LEASEHOLD_OCCURRENCE. The name alone
+    /// identifies a job, so give each command and each schedule its own name.
     #[command(
         override_usage = "leasehold once [OPTIONS] <NAME> -- <COMMAND>…\n       leasehold once [OPTIONS] <NAME> -c <STRING>"
     )]
