@@ -32,7 +32,7 @@ fn export(path: &Path) -> Result<()> {
         })
         .build()?;
     let handle = client.clone();
-    // With its `termination` feature, `ctrlc` also catches SIGTERM.
+    // With its `termination` feature, `ctrlc` also catches SIGTERM, and SIGHUP even under nohup.
     ctrlc::set_handler(move || handle.exit(130))?;
 
     let guard = client.mutex("export").lock()?;

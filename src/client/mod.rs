@@ -206,7 +206,8 @@ impl Client {
     ///
     /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do
     /// not call it directly from a signal handler. Crates such as `ctrlc` run your handler on a
-    /// thread. Enable its `termination` feature to catch `SIGTERM` too.
+    /// thread. Enable its `termination` feature to catch `SIGTERM` too. That feature also catches
+    /// `SIGHUP`, so it defeats `nohup`.
     ///
     /// # Examples
     ///

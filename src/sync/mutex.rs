@@ -382,7 +382,7 @@ impl MutexGuard {
     ///   module's command, only the first argument.
     /// - [`ErrorKind::InvalidOptions`] if the pipeline contains `FLUSHDB`, `FLUSHALL`, or a command
     ///   that changes the state of the connection, such as `SELECT`, `WATCH` or `CLIENT`.
-    /// - [`ErrorKind::Unsupported`] on Redlock, or for a write behind a
+    /// - [`ErrorKind::Unsupported`] on Redlock, or behind a
     ///   [proxy](crate::guide::servers#proxies) that breaks transactions.
     ///
     /// # Examples

@@ -120,6 +120,8 @@ pub(crate) enum Subcommand {
     /// A live holder keeps running until its next renewal, so it may overlap the next holder. In a
     /// script, pass --yes as well as --force.
     ///
+    /// A semaphore or a shared lock is revoked from all of its holders, including the healthy ones.
+    ///
     /// If the key holds another library's lock or unrelated data, it is deleted only if you pass
     /// --kind mutex, and never if it has no TTL or is not a string.
     Unlock(Unlock),
