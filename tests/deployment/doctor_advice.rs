@@ -184,7 +184,13 @@ fn append_only_remedy_keeps_the_data_and_the_setting(#[case] mode: Option<u32>) 
     server.query::<()>(command);
     eventually("the rewrite finishes", || {
         let info: String = server.query("INFO persistence");
-        info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
+        let expected = [
+            "aof_rewrite_in_progress:0",
+            "aof_rewrite_scheduled:0",
+            "aof_enabled:1",
+            "aof_last_bgrewrite_status:ok",
+        ];
+        expected.iter().all(|field| info.contains(field))
     });
     if mode == Some(0o644) {
         fs::write(&config, "appendonly yes\n")?;

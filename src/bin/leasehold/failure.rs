@@ -158,8 +158,9 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
             "renew it if necessary, and then restart leasehold, which reads --cert only once"
         }
         Remedy::RestartQuarantine => {
-            "run CONFIG SET appendonly yes, and wait until INFO shows no AOF rewrite in progress \
-             or scheduled (an earlier restart with the setting erases the data); then, before the \
+            "run CONFIG SET appendonly yes, and wait until INFO persistence shows \
+             aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok \
+             (an earlier restart with the setting erases the data); then, before the \
              next restart, add the setting to the server's configuration file or command line; \
              alternatively, use --restart-quarantine on all hosts"
         }
