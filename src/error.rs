@@ -98,6 +98,19 @@ pub(crate) enum Delivery {
 
 impl Error {
     /// Returns the category of this error.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::ErrorKind;
+    ///
+    /// let mutex = client.mutex("report");
+    /// let _guard = mutex.lock()?;
+    /// assert_eq!(mutex.lock().unwrap_err().kind(), ErrorKind::Deadlock);
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
     }
@@ -114,6 +127,20 @@ impl Error {
     }
 
     /// Returns advice on resolving this error. It never contains user data.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let error = client.mutex("").lock().unwrap_err();
+    /// eprintln!("error: {}", error.message());
+    /// if let Some(hint) = error.hint() {
+    ///     eprintln!("hint: {hint}");
+    /// }
+    /// # assert!(error.hint().is_some());
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn hint(&self) -> Option<&str> {
         self.0.hint
     }
@@ -142,6 +169,19 @@ impl Error {
     /// An [indeterminate](Self::is_indeterminate) error is never retryable, because a retry could
     /// apply a write twice. The guide has a [retry loop](crate::guide::errors#retrying-a-write)
     /// that also recovers from such errors, and from a lost lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let _guard = client.mutex("report").lock()?;
+    ///
+    /// // A busy lock may become available, but an empty name will never be valid.
+    /// assert!(client.mutex("report").try_lock().unwrap_err().is_retryable());
+    /// assert!(!client.mutex("").try_lock().unwrap_err().is_retryable());
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn is_retryable(&self) -> bool {
         use ErrorKind::*;
         !self.is_indeterminate()
@@ -159,11 +199,36 @@ impl Error {
     }
 
     /// Returns `true` if the kind is [`ErrorKind::WouldBlock`] or [`ErrorKind::TimedOut`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// match client.mutex("report").try_lock() {
+    ///     Ok(_guard) => println!("building the report"),
+    ///     Err(error) if error.is_busy() => println!("another host is building it"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn is_busy(&self) -> bool {
         matches!(self.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
     }
 
     /// Returns `true` if the kind is [`ErrorKind::Lost`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let mutex = client.mutex("report");
+    /// let guard = mutex.lock()?;
+    /// mutex.force_unlock()?; // An operator revokes the lock.
+    /// assert!(guard.unlock().unwrap_err().is_lost());
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn is_lost(&self) -> bool {
         self.kind() == ErrorKind::Lost
     }
@@ -178,6 +243,23 @@ impl Error {
     /// committed. **Never retry that error,** even in a loop that recognizes finished work. If one
     /// command has failed, the others have still taken effect, so half of the work would pass for
     /// all of it.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::redis;
+    ///
+    /// let guard = client.mutex("lock:visits").lock()?;
+    /// if let Err(error) = guard.transaction::<()>(redis::pipe().incr("visits", 1)) {
+    ///     if error.is_indeterminate() {
+    ///         eprintln!("the visit may have been counted, so do not count it again");
+    ///     }
+    ///     return Err(error);
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn is_indeterminate(&self) -> bool {
         self.0.delivery == Delivery::MaybeApplied || self.kind() == ErrorKind::Indeterminate
     }

@@ -40,7 +40,7 @@
 //! - [`Semaphore`] limits concurrency or rate.
 //! - [`MultiMutex`] acquires several mutexes in a consistent order, or any one of them.
 //! - [`Job`] runs a [scheduled job](guide::jobs) on one of several hosts.
-//! - `SharedValue<T>` stores a value and updates it under a lock. It requires the `serde` feature.
+//! - [`SharedValue`] stores a value and updates it under a lock. It requires the `serde` feature.
 //!
 //! Acquiring a lock returns a guard, which releases the lock when it is dropped. [`MutexGuard`]
 //! documents the behavior that all guards share, and the [`Guard`] trait lets one function accept
@@ -76,7 +76,7 @@
 //!   installed or enabled, connecting fails with [`ErrorKind::Unsupported`].
 //! - `tls-insecure`: adds `ClientBuilder::tls_insecure`, which skips certificate verification. It
 //!   enables only `tls-no-provider`, so add `tls` if you need `ring`.
-//! - `serde`: provides `SharedValue`, and implements `Serialize` for [`FencingToken`],
+//! - `serde`: provides [`SharedValue`], and implements `Serialize` for [`FencingToken`],
 //!   [`LockInfo`], [`Metrics`], [`Finding`] and [`Predecessor`].
 //! - `metrics`: exports [`Metrics`] through `metrics` 0.25. Your exporter must use the same
 //!   version, or it will not see them.
@@ -99,6 +99,7 @@
 //! [`LockInfo`]: inspect::LockInfo
 //! [`Finding`]: inspect::Finding
 //! [`Metrics`]: telemetry::Metrics
+#![cfg_attr(not(feature = "serde"), doc = "[`SharedValue`]: #cargo-features")]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -106,14 +107,14 @@
 #[cfg(interleaved)]
 extern crate interleaved as std;
 
-// rustdoc lists the methods of `Client` in the order of their modules, and the locks belong first.
+// rustdoc lists the methods of `Client` in the order of their modules: `connect`, then the locks.
+mod client;
 mod sync;
 
 #[doc(hidden)]
 pub mod __private;
 mod admin;
 mod backend;
-mod client;
 mod error;
 mod fencing;
 #[cfg(fuzzing)]

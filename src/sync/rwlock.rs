@@ -109,6 +109,20 @@ impl RwLock {
     /// [`ErrorKind::Deadlock`] if the current thread holds the write lock, or [`ErrorKind::Lost`]
     /// if it still has a guard for a lost read lock. Other errors are the same as for
     /// [`Mutex::lock`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let prices = client.rw_lock("prices");
+    /// let reader = prices.read()?;
+    ///
+    /// // Another reader does not have to wait for this one.
+    /// std::thread::spawn(move || prices.read()?.unlock()).join().unwrap()?;
+    /// reader.unlock()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn read(&self) -> Result<RwLockReadGuard> {
         self.read_with(Wait::default())
     }
@@ -120,6 +134,20 @@ impl RwLock {
     /// [`ErrorKind::WouldBlock`] if a writer holds the lock, is waiting for it, or has left it in
     /// [cooldown](LockOptions::hold_at_least). Other errors are the same as for
     /// [`read`](Self::read).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::BusyAsNone;
+    ///
+    /// match client.rw_lock("prices").try_read().busy_as_none()? {
+    ///     Some(_reader) => println!("exporting the prices"),
+    ///     None => println!("the prices are being updated"),
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn try_read(&self) -> Result<RwLockReadGuard> {
         self.read_with(Wait::immediate())
     }
@@ -132,6 +160,19 @@ impl RwLock {
     ///
     /// [`ErrorKind::TimedOut`] if the timeout expires. Other errors are the same as for
     /// [`read`](Self::read).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use std::time::Duration;
+    ///
+    /// let reader = client.rw_lock("prices").try_read_for(Duration::from_secs(5))?;
+    /// println!("exporting the prices");
+    /// reader.unlock()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn try_read_for(&self, timeout: Duration) -> Result<RwLockReadGuard> {
         self.read_with(Wait::for_duration(timeout))
     }
@@ -168,6 +209,19 @@ impl RwLock {
     ///
     /// [`ErrorKind::Deadlock`] if the current thread holds the lock in either mode, since a read
     /// lock cannot be upgraded. Other errors are the same as for [`Mutex::lock`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::redis;
+    ///
+    /// let writer = client.rw_lock("prices").write()?;
+    /// // This commits only if the lock is still held.
+    /// let () = writer.transaction(redis::pipe().set("price:tea", 4))?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn write(&self) -> Result<RwLockWriteGuard> {
         self.write_with(Wait::default())
     }
@@ -179,6 +233,20 @@ impl RwLock {
     /// [`ErrorKind::WouldBlock`] if the lock is held, has waiters or is in
     /// [cooldown](LockOptions::hold_at_least). Other errors are the same as for
     /// [`write`](Self::write).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let prices = client.rw_lock("prices");
+    /// let reader = prices.read()?;
+    /// assert!(prices.try_write().unwrap_err().is_busy());
+    ///
+    /// reader.unlock()?;
+    /// let _writer = prices.try_write()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn try_write(&self) -> Result<RwLockWriteGuard> {
         self.write_with(Wait::immediate())
     }
@@ -191,6 +259,20 @@ impl RwLock {
     ///
     /// [`ErrorKind::TimedOut`] if the timeout expires. Other errors are the same as for
     /// [`write`](Self::write).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use std::time::Duration;
+    ///
+    /// // Give the current readers a minute to finish.
+    /// let writer = client.rw_lock("prices").try_write_for(Duration::from_secs(60))?;
+    /// println!("updating the prices");
+    /// writer.unlock()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn try_write_for(&self, timeout: Duration) -> Result<RwLockWriteGuard> {
         self.write_with(Wait::for_duration(timeout))
     }
@@ -388,6 +470,20 @@ impl RwLockWriteGuard {
     ///
     /// [`ErrorKind::Unavailable`] if the server does not confirm the downgrade. Other errors are
     /// the same as for [`unlock`](Self::unlock). After an error, the caller holds neither lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let writer = client.rw_lock("prices").write()?;
+    /// println!("updating the prices");
+    ///
+    /// let reader = writer.downgrade()?;
+    /// println!("exporting the same prices, alongside other readers");
+    /// reader.unlock()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn downgrade(self) -> Result<RwLockReadGuard> {
         let raw = ReentrantGuard::new(self.raw.downgrade()?);
         Ok(RwLockReadGuard {

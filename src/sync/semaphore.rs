@@ -131,6 +131,17 @@ impl Semaphore {
     ///
     /// [`ErrorKind::InvalidOptions`] if the handle was created with zero permits. Other errors are
     /// the same as for [`Mutex::lock`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let permit = client.semaphore("uploads", 3).acquire()?;
+    /// println!("uploading, alongside at most two others");
+    /// permit.release()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn acquire(&self) -> Result<SemaphorePermit> {
         self.acquire_with(Wait::default())
     }
@@ -141,6 +152,18 @@ impl Semaphore {
     ///
     /// [`ErrorKind::WouldBlock`] if no permit is available or other callers are queued ahead. Other
     /// errors are the same as for [`acquire`](Self::acquire).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let uploads = client.semaphore("uploads", 2);
+    /// let _first = uploads.try_acquire()?;
+    /// let _second = uploads.try_acquire()?;
+    /// assert!(uploads.try_acquire().unwrap_err().is_busy());
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn try_acquire(&self) -> Result<SemaphorePermit> {
         self.acquire_with(Wait::immediate())
     }
@@ -153,6 +176,22 @@ impl Semaphore {
     ///
     /// [`ErrorKind::TimedOut`] if the timeout expires. Other errors are the same as for
     /// [`acquire`](Self::acquire).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::BusyAsNone;
+    /// use std::time::Duration;
+    ///
+    /// let uploads = client.semaphore("uploads", 3);
+    /// match uploads.try_acquire_for(Duration::from_secs(5)).busy_as_none()? {
+    ///     Some(_permit) => println!("uploading"),
+    ///     None => println!("too many uploads; try again later"),
+    /// }
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn try_acquire_for(&self, timeout: Duration) -> Result<SemaphorePermit> {
         self.acquire_with(Wait::for_duration(timeout))
     }
@@ -182,6 +221,19 @@ impl Semaphore {
     ///
     /// [`ErrorKind::InvalidOptions`] if `n` is zero or exceeds the limit of this handle. Other
     /// errors are the same as for [`acquire`](Self::acquire).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// // Each permit stands for a gigabyte of scratch space.
+    /// let scratch = client.semaphore("scratch", 100);
+    /// let permit = scratch.acquire_many(30)?;
+    /// assert_eq!(scratch.available_permits()?, 70);
+    /// permit.release()?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
     pub fn acquire_many(&self, n: u32) -> Result<SemaphorePermit> {
         self.acquire_many_with(n, Wait::default())
     }
