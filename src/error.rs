@@ -240,9 +240,9 @@ impl Error {
     /// reply arriving. A failed acquire is never indeterminate, because the client rolls it back.
     ///
     /// This also returns `true` for an [`ErrorKind::Command`] from a transaction that has
-    /// committed. **Never retry that error,** even in a loop that recognizes finished work. If one
-    /// command has failed, the others have still taken effect, so half of the work would pass for
-    /// all of it.
+    /// committed. **Never retry that error.** Redis has no rollback, so if one command failed, the
+    /// others still took effect. A retry could apply them twice, or find the operation's ID and
+    /// wrongly report a success.
     ///
     /// # Examples
     ///

@@ -28,9 +28,9 @@ const MIN_VOTERS: usize = 3;
 /// A server that starts with `appendonly yes` ignores its snapshot, so the running server must
 /// write the append-only file first.
 const APPEND_ONLY_REMEDY: &str = "run CONFIG SET appendonly yes, and wait until INFO persistence \
-    shows aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok (an \
-    earlier restart with the setting erases the data); then, \
-    before the next restart, add the setting to the server's configuration file or command line";
+    shows aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; \
+    only then add the setting to the server's configuration file or command line, because \
+    restarting with it any sooner erases the data";
 
 /// A problem reported by [`Client::doctor`](crate::Client::doctor).
 #[derive(Clone, Debug, PartialEq, Eq)]

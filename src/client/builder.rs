@@ -241,7 +241,7 @@ impl ClientBuilder {
 
     /// Sets the PEM-encoded client certificate chain and private key for mutual TLS.
     ///
-    /// A client keeps this certificate for life, so restart your program after you renew it.
+    /// The client never reloads the certificate, so restart your program after you renew it.
     #[cfg(feature = "tls-no-provider")]
     #[cfg_attr(docsrs, doc(cfg(any(feature = "tls", feature = "tls-no-provider"))))]
     pub fn tls_identity(

@@ -376,7 +376,8 @@ impl MutexGuard {
     ///   [`ErrorKind::LeaseTooShort`] if renewals abort every attempt.
     /// - [`ErrorKind::Cancelled`] if there is an outage, and the client has been
     ///   [cancelled](crate::ClientBuilder::cancelled_by).
-    /// - [`ErrorKind::Command`] if a command failed or the replies do not convert to `T`.
+    /// - [`ErrorKind::Command`] if a command failed or the replies do not convert to `T`. If the
+    ///   error is indeterminate, the other commands have taken effect, so do not retry.
     /// - [`ErrorKind::InvalidOptions`] if the pipeline uses one of the lock's own keys or a key in
     ///   another hash slot. For a script, only the keys that it declares are checked, and for a
     ///   module's command, only the first argument.

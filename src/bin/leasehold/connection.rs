@@ -61,7 +61,7 @@ pub(crate) struct Flags {
     /// Root certificates (PEM) to trust instead of the system's [env: LEASEHOLD_CACERT]
     #[arg(long, global = true, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Client certificate chain (PEM) for mutual TLS [env: LEASEHOLD_CERT]
+    /// Client certificate chain (PEM) for mutual TLS, read only at startup [env: LEASEHOLD_CERT]
     #[arg(long, global = true, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Unencrypted private key (PEM) for --cert [env: LEASEHOLD_KEY]

@@ -159,9 +159,9 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
         }
         Remedy::RestartQuarantine => {
             "run CONFIG SET appendonly yes, and wait until INFO persistence shows \
-             aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok \
-             (an earlier restart with the setting erases the data); then, before the \
-             next restart, add the setting to the server's configuration file or command line; \
+             aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; \
+             only then add the setting to the server's configuration file or command line, \
+             because restarting with it any sooner erases the data; \
              alternatively, use --restart-quarantine on all hosts"
         }
         Remedy::RootCertificates => {

@@ -12,7 +12,7 @@ fn transfer(client: &Client, id: u64, amount: i64) -> Result<()> {
 }
 
 fn may_retry(error: &Error) -> bool {
-    // The transfer may be half done, and a retry would find its ID and report a success.
+    // If one command of the write has failed, a retry would find the ID and report a success.
     if error.kind() == ErrorKind::Command {
         return false;
     }
