@@ -13,7 +13,7 @@ use leasehold::{Client, ErrorKind, Result, redis};
 const LOCK: &str = "lock:{stock}";
 
 /// Sells one item, or returns `false` if it is sold out. Safe to retry with the same `order`, even
-/// after an indeterminate outcome.
+/// after a lost reply. Never retry an `ErrorKind::Command`, because the sale may be half done.
 fn sell(client: &Client, order: u32) -> Result<bool> {
     let guard = client.mutex(LOCK).lock()?;
     let mut read = redis::pipe();
