@@ -254,7 +254,7 @@ fn details(results: &Results, scenario: Scenario) -> String {
         (label, cells)
     });
     let mut titles: Vec<_> = metrics.iter().map(|&m| title(scenario, m)).collect();
-    titles.insert(1, "Ratio");
+    titles.insert(1, "leasehold ÷ this row");
     table("Library", &titles, rows.collect())
 }
 
