@@ -98,7 +98,7 @@ fn explain_tls(error: &str) -> (&'static str, Remedy, &'static str) {
         (
             "the client certificate that this program loaded has expired",
             Remedy::RenewCertificate,
-            "renew it if necessary, and then restart the program, because a client never reloads it",
+            "renew it if necessary, and then restart the program, which never reloads it",
         )
     } else if error.contains("fatal alert") {
         (

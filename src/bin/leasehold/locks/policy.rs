@@ -55,8 +55,8 @@ impl HoldPolicy {
         }
     }
 
-    /// Returns options for a lease that is renewed indefinitely. The length of a fixed lease becomes
-    /// its TTL, so that a crash blocks others for no longer than the user has asked.
+    /// Returns options for a lease that is renewed indefinitely. The length of a fixed lease
+    /// becomes its TTL, so that a crash blocks others for no longer than the user has asked.
     pub(crate) fn options_without_limit(self) -> LockOptions {
         match self.limit {
             Some(HoldLimit::FixedLease(lease)) => self.cooldown().ttl(lease),
