@@ -101,7 +101,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: brew install redis
       - run: cargo test --locked
-      - run: cargo test --locked --features cli --bin leasehold --test cli
+      - run: cargo test --locked --features cli,leasehold-test-support/cli --bin leasehold --test cli
 
   # Runs the program of the `windows` step without Wine. Only its servers run in WSL.
   native-windows:
