@@ -190,6 +190,39 @@ fn distant_clients_have_one_winner() {
 }
 
 #[test]
+fn clients_that_are_each_close_to_another_node_have_one_winner() {
+    let redlock = RedlockFixture::start(3);
+    let route = |site: usize, node: usize| {
+        let proxy = Proxy::to(&redlock.nodes[node].server);
+        proxy.set_latency(ms(if site == node { 2 } else { 150 }));
+        proxy
+    };
+    let sites = [0, 1, 2].map(|site| [0, 1, 2].map(|node| route(site, node)));
+    let builder = |site: usize| Client::builder().redlock(sites[site].iter().map(Proxy::url));
+    assert_one_winner(&[0, 1, 2].map(|site| builder(site).build().unwrap()), 3);
+}
+
+/// The holder has the vote of only one live node, so every attempt looks like a split vote. At this
+/// distance, the caller runs out of time before it runs out of retries.
+#[test]
+fn split_vote_on_distant_nodes_is_reported_as_busy() -> TestResult {
+    let (redlock, client) = start(3);
+    let holder = redlock.client().mutex("job");
+    let _guard = holder.with_options(fixed_lease(secs(60))).lock()?;
+    wait_for_copies(&redlock, 3);
+    redlock.nodes[0].query::<()>("DEL job");
+    redlock.nodes[2].server.kill()?;
+    for node in &redlock.nodes {
+        node.proxy.set_latency(ms(150));
+    }
+
+    let result = on_other_thread(|| probe(&client, "job"));
+    assert_fails(result, ErrorKind::WouldBlock);
+    eventually("the vote is returned", || !redlock.nodes[0].exists("job"));
+    Ok(())
+}
+
+#[test]
 fn mutual_exclusion_holds_while_nodes_fail() {
     let redlock = RedlockFixture::start(3);
     let builder = || redlock.builder().ttl(ms(500)).io_timeout(ms(200));

@@ -122,6 +122,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         // as busy. A queued caller takes the ordinary path.
         if let Some(pause) = self.acquirer.retry_in()
             && !self.call.deadline.has_passed(Instant::now())
+            && self.can_retry_at(Instant::now() + pause)
         {
             self.recv(Instant::now() + pause)?;
             return Ok(());
@@ -154,6 +155,16 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             return Err(call.give_up());
         }
         Ok(())
+    }
+
+    /// Whether an attempt that begins at `start` gets a whole I/O timeout before the cutoff.
+    ///
+    /// With less, it could time out although the nodes are healthy. The caller would then report an
+    /// outage instead of the busy lock that it has already seen.
+    fn can_retry_at(&self, start: Instant) -> bool {
+        let io_timeout = self.client.backend.config.timeouts.io;
+        self.cutoff
+            .is_none_or(|cutoff| start + io_timeout <= cutoff)
     }
 
     /// Accepts a grant, unless its reply took most of the TTL.
@@ -478,6 +489,17 @@ mod tests {
             let cutoff = waiter.call.deadline.started_at + timeout + MAX_OVERRUN;
             assert_eq!(waiter.budget().deadline(), cutoff);
             assert_eq!(waiter.rollback_budget().deadline(), cutoff);
+        })
+    }
+
+    #[test]
+    fn split_vote_is_retried_only_with_a_whole_io_timeout() -> Result<()> {
+        with_waiter(Wait::immediate(), |waiter| {
+            let io_timeout = waiter.client.backend.config.timeouts.io;
+            let latest = waiter.cutoff.unwrap() - io_timeout;
+            assert!(waiter.can_retry_at(waiter.call.deadline.started_at + io_timeout));
+            assert!(waiter.can_retry_at(latest));
+            assert!(!waiter.can_retry_at(latest + Duration::from_millis(1)));
         })
     }
 
