@@ -163,7 +163,8 @@ fn execabort_means_that_nothing_was_applied() -> TestResult {
         .mutex(LOCK)
         .lock()?;
     reject_next_exec(&redis, "-EXECABORT Transaction discarded");
-    assert!(!increment(&guard).unwrap_err().is_indeterminate());
+    let error = increment(&guard).unwrap_err();
+    assert!(!error.is_indeterminate(), "{error:?}");
     increment(&guard)?;
     assert_eq!(count(&redis), 1);
     Ok(())
@@ -181,5 +182,20 @@ fn redirected_exec_is_repeated(#[values("MOVED", "ASK")] redirect: &str) -> Test
     let redirected = reject_next_exec(node, &reply);
     increment(&guard)?;
     assert_eq!((redirected.hits(), count(node)), (1, 1));
+    Ok(())
+}
+
+/// Valkey 9.1 answers `EXEC` in this way, whereas Redis rejects an earlier command.
+#[test]
+fn exec_that_is_refused_during_a_migration_is_repeated() -> TestResult {
+    let cluster = Cluster::start();
+    let node = cluster.node();
+    let guard = client_with_long_timeouts(cluster.builder())
+        .mutex(LOCK)
+        .lock()?;
+    let reply = "-TRYAGAIN Multiple keys request during rehashing of slot";
+    let refused = reject_next_exec(node, reply);
+    increment(&guard)?;
+    assert_eq!((refused.hits(), count(node)), (1, 1));
     Ok(())
 }
