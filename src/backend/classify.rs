@@ -163,12 +163,21 @@ pub(super) fn is_from_replica(error: &RedisError) -> bool {
             .is_some_and(|text| text.starts_with("WAIT cannot"))
 }
 
+/// If `detail` reports an unknown command, returns it without the arguments, which may be secret.
+fn unknown_command(detail: &str) -> Option<&str> {
+    match detail.split_once(", with args") {
+        Some((problem, _)) => Some(problem),
+        // Redis 8.8 omits that part if there are no arguments.
+        None if detail.starts_with("unknown command") => Some(detail),
+        None => None,
+    }
+}
+
 /// Classifies an error reply by its code. Many errors share `ERR` or `NOPERM`, and only their text
 /// tells them apart.
 fn classify_reply(source: &RedisError, address: &str) -> Failure {
     let detail = source.detail().unwrap_or("");
-    // Redis echoes the arguments of an unknown command, which may be secret.
-    if let Some((problem, _)) = detail.split_once(", with args") {
+    if let Some(problem) = unknown_command(detail) {
         let message = format!("{address} replied: {problem}");
         let mut error = Error::new(ErrorKind::Unsupported, message);
         let mut words = problem.split(['\'', '`']);
@@ -300,6 +309,15 @@ mod tests {
         assert_eq!(kind_of("ERR no such key ROOM"), ErrorKind::Script);
         assert_eq!(kind_of("ERR invalid field: AUTHOR"), ErrorKind::Script);
         assert_eq!(kind_of("OOM no room for AUTHOR"), ErrorKind::OutOfMemory);
+    }
+
+    #[test]
+    fn unknown_command_is_recognized_with_and_without_arguments() {
+        let problem = "unknown command 'TIME'";
+        for suffix in ["", ", with args beginning with: 'secret'"] {
+            let detail = format!("{problem}{suffix}");
+            assert_eq!(unknown_command(&detail), Some(problem));
+        }
     }
 
     #[test]
