@@ -309,6 +309,8 @@ fn seed_that_missed_a_failover_does_not_send_a_client_to_the_old_primary() -> Te
     let [old, stale, new] = [0, 1, 2].map(|index| &cluster.nodes[index]);
     old.server.pause()?;
     stale.query::<()>(&format!("CLUSTER FORGET {}", cluster.id(2)));
+    // Otherwise, Valkey 9 introduces itself again to a node that has stopped talking to it.
+    new.query::<()>(&format!("CLUSTER FORGET {}", cluster.id(1)));
     promote(new);
     eventually("the seed notices that it is cut off", || {
         !is_cluster_ready(&mut stale.connection())
