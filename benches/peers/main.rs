@@ -40,7 +40,11 @@ use worker::Launcher;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(7);
 
 fn main() -> ExitCode {
-    // Cargo appends `--bench`.
+    // `cargo test --all-targets` runs this program too, but only `cargo bench` appends `--bench`.
+    if !env::args().any(|arg| arg == "--bench" || arg == "--worker") {
+        eprintln!("no tests here; run the benchmark with `cargo bench -p leasehold-benches`");
+        return ExitCode::SUCCESS;
+    }
     let args: Vec<_> = env::args().filter(|arg| arg != "--bench").collect();
     let args: Vec<_> = args.iter().map(String::as_str).collect();
     let result = match &args[1..] {

@@ -86,6 +86,11 @@ impl Options {
         if options.duration == Some(Duration::ZERO) {
             return Err("--seconds must be positive".into());
         }
+        if cfg!(debug_assertions) && options.save.as_deref() == Some(PUBLISHED) {
+            return Err(
+                "a debug build cannot publish results; pass --save with another name".into(),
+            );
+        }
         Ok(options)
     }
 }
