@@ -108,7 +108,10 @@ use_deb() {
     export PATH=$prefix/usr/bin:$prefix/usr/sbin:$PATH
 }
 
-use_promtool() { have promtool || use_deb prometheus; }
+use_promtool() {
+    have promtool || use_deb prometheus
+    have promtool || use_deb promtool # It has had a package of its own since Debian 13.
+}
 
 # Usage: without_server COMMAND
 # Runs a command as a new user would, with any server on PATH hidden.
