@@ -106,7 +106,7 @@ fn password_in_the_url_is_never_logged(mut cli: Cli) {
 
 fn with_password_file() -> Cli {
     let mut cli = cli();
-    cli.redis("ACL SETUSER job on >secret ~* &* +@all");
+    cli.redis(&portable_acl("ACL SETUSER job on >secret ~* &* +@all"));
     // The CLI must not succeed anonymously.
     cli.redis("ACL SETUSER default -@scripting");
     cli.write("password", "secret\r\n");

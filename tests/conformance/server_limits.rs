@@ -43,6 +43,9 @@ fn out_of_memory_server_renews_and_releases(env: Env) -> TestResult {
 
 #[apply(each_type_and_topology)]
 fn waiters_poll_when_channels_are_denied(env: Env) -> TestResult {
+    if skip_before((6, 2), "ACL rules on channels") {
+        return Ok(());
+    }
     env.query::<()>("ACL SETUSER restricted reset on >secret ~* resetchannels +@all");
     let holder = env.restricted.clone().build()?;
     for client in [&env.restricted.clone().build()?, &env.direct] {

@@ -9,7 +9,7 @@ const GUIDE: &str = include_str!("../../src/guide/servers.md");
 
 fn documented_acl() -> String {
     let line = GUIDE.lines().find(|line| line.starts_with("ACL SETUSER"));
-    line.unwrap().replace("PASSWORD", SECRET)
+    portable_acl(line.unwrap()).replace("PASSWORD", SECRET)
 }
 
 /// Starts a server with the documented user, modified by `rules`. Returns that user's URL too.
@@ -102,7 +102,7 @@ fn each_documented_permission_is_necessary() {
         println!("without {command}");
         let (_server, url) = start(&format!("-{command}"));
         let error = assert_fails(use_everything(&url), ErrorKind::Unsupported);
-        assert!(!error.is_retryable());
+        assert!(!error.is_retryable(), "{error:?}");
         assert_contains(format!("{error:?}"), "ACL permissions");
     }
 }

@@ -17,6 +17,9 @@ const CLIENTS: usize = 6;
 #[case::multi_mutex(|c: &Client| c.multi_mutex(["a", "b"]).lock())]
 #[case::semaphore(|c: &Client| c.semaphore("job", 1).acquire())]
 fn mutual_exclusion_survives_a_failover<G>(#[case] lock: fn(&Client) -> Result<G>) {
+    if skip_before((6, 2), "FAILOVER") {
+        return;
+    }
     let (old, new, address) = primary_with_replica();
     let critical_section = parking_lot::Mutex::new(());
     let (rounds, target) = (AtomicUsize::new(0), AtomicUsize::new(usize::MAX));
@@ -40,6 +43,9 @@ fn mutual_exclusion_survives_a_failover<G>(#[case] lock: fn(&Client) -> Result<G
 
 #[test]
 fn pooled_connections_to_the_old_primary_fail_no_call() -> TestResult {
+    if skip_before((6, 2), "FAILOVER") {
+        return Ok(());
+    }
     let (old, new, address) = primary_with_replica();
     let (client, barrier) = (address.client(), Barrier::new(CLIENTS));
     let lock = |i| {

@@ -108,7 +108,10 @@ fn options_without_an_effect_are_rejected() -> TestResult {
 fn url_and_connection_info_select_the_user_and_database() -> TestResult {
     let server = Server::start()?;
     let mut admin = server.connection();
-    query::<()>(&mut admin, "ACL SETUSER a:b on >p@ss/w:rd?#% ~* &* +@all");
+    query::<()>(
+        &mut admin,
+        &portable_acl("ACL SETUSER a:b on >p@ss/w:rd?#% ~* &* +@all"),
+    );
     query::<()>(&mut admin, "ACL SETUSER default off");
     let url = with_credentials(&server.url(), "a%3Ab:p%40ss%2Fw%3Ard%3F%23%25") + "3";
     renew_and_hand_off(at(&url))?;
@@ -124,7 +127,7 @@ fn url_and_connection_info_select_the_user_and_database() -> TestResult {
 #[test]
 fn query_selects_the_user_and_database() -> TestResult {
     let server = Server::start()?;
-    server.query::<()>("ACL SETUSER job on >s3cret&+ ~* &* +@all");
+    server.query::<()>(&portable_acl("ACL SETUSER job on >s3cret&+ ~* &* +@all"));
     server.query::<()>("ACL SETUSER default -@scripting");
     let socket = format!("unix://{}", server.unix_socket().unwrap().display());
     let mut database = connect(&(server.url() + "2"));

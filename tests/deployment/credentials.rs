@@ -10,7 +10,7 @@ use test_support::prelude::*;
 use crate::deployment::helpers::*;
 
 fn set_password(node: &ProxiedServer, version: usize) {
-    let rules = format!("on resetpass >s3cret{version} ~* &* +@all");
+    let rules = portable_acl(&format!("on resetpass >s3cret{version} ~* &* +@all"));
     node.query::<()>(&format!("ACL SETUSER job {rules}"));
 }
 

@@ -40,7 +40,7 @@ fn redirects_are_mapped() {
 #[test]
 fn mapping_and_provider_apply_to_the_primary_but_not_to_sentinels() -> TestResult {
     let node = ProxiedServer::start();
-    node.query::<()>("ACL SETUSER job on >s3cret ~* &* +@all");
+    node.query::<()>(&portable_acl("ACL SETUSER job on >s3cret ~* &* +@all"));
     let (sentinel, port) = (
         start_sentinel(node.server.port(), 1, 60_000),
         node.proxy.port(),
@@ -87,7 +87,7 @@ fn compile_slow_network() -> TestResult<(tempfile::TempDir, std::path::PathBuf)>
 fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
     let (_directory, library) = compile_slow_network()?;
     let node = ProxiedServer::start();
-    node.query::<()>("ACL SETUSER job on >s3cret ~* &* +@all");
+    node.query::<()>(&portable_acl("ACL SETUSER job on >s3cret ~* &* +@all"));
     delay_replies(&node, ms(200));
     let child = Child::builder(connect_slowly).env("LD_PRELOAD", library);
     let mut child = child.arg(node.proxy.port()).spawn();

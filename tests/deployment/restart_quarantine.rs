@@ -58,7 +58,10 @@ fn node_that_lost_data_does_not_vote(#[case] save: bool, #[case] wipe: fn(&Serve
     // Without the quarantine, nodes 0 and 2 would grant the lock a second time. A new client has no
     // stale connection that would keep node 2 from voting anyway.
     let error = probe(&redlock.client(), "job").unwrap_err();
-    assert!(error.is_busy() || format!("{error:?}").contains("quarantine"));
+    assert!(
+        error.is_busy() || format!("{error:?}").contains("quarantine"),
+        "{error:?}"
+    );
     assert_fails(guard.lease().verify(), ErrorKind::Lost);
     Ok(())
 }
@@ -84,7 +87,9 @@ fn standalone_server_can_opt_in() -> TestResult {
 fn denied_attempt_to_end_the_quarantine_does_not_start_one() -> TestResult {
     let redlock = RedlockFixture::start(1);
     let node = &redlock.nodes[0];
-    node.query::<()>("ACL SETUSER app on >s3cret ~* &* +@all -info");
+    node.query::<()>(&portable_acl(
+        "ACL SETUSER app on >s3cret ~* &* +@all -info",
+    ));
     let url = with_credentials(&node.server.url(), "app:s3cret");
     let restricted = Client::builder().redlock([url]).build()?;
     restricted.end_quarantine().unwrap_err();

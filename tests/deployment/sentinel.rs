@@ -217,6 +217,9 @@ fn planned_failover<R>(fixture: &SentinelFixture, split_brain: impl FnOnce() -> 
 
 #[rstest]
 fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResult {
+    if skip_before((6, 2), "CLIENT PAUSE WRITE") {
+        return Ok(());
+    }
     let fixture = SentinelFixture::start();
     for server in &fixture.servers {
         server.query::<()>(&format!("CONFIG SET min-replicas-to-write {min_replicas}"));
@@ -368,11 +371,14 @@ fn unknown_service_fails_fast() {
 
 #[test]
 fn sentinels_and_primary_have_separate_credentials() -> TestResult {
+    if skip_before((6, 2), "ACLs on sentinels") {
+        return Ok(());
+    }
     let fixture = Monitored::start();
     let (primary, sentinels) = (&fixture.primary, fixture.sentinels.each_ref());
-    primary.query::<()>("ACL SETUSER job on >s3cret1 ~* &* +@all");
+    primary.query::<()>(&portable_acl("ACL SETUSER job on >s3cret1 ~* &* +@all"));
     for sentinel in sentinels {
-        sentinel.query::<()>("ACL SETUSER monitor on >s3cret2 ~* &* +@all");
+        sentinel.query::<()>(&portable_acl("ACL SETUSER monitor on >s3cret2 ~* &* +@all"));
     }
     let builder = |job: u8, monitor: u8| {
         let monitor = format!("monitor:s3cret{monitor}");
@@ -402,6 +408,9 @@ fn deadlock_detection_distinguishes_deployments_and_databases() -> TestResult {
 /// Follows the guide's procedure. The client learns of the new primary before the last step.
 #[rstest]
 fn planned_failover_fails_no_transaction(#[values(false, true)] has_probed: bool) -> TestResult {
+    if skip_before((6, 2), "CLIENT PAUSE WRITE") {
+        return Ok(());
+    }
     let fixture = SentinelFixture::start();
     let [old, new] = &fixture.servers;
     let client = client_with_long_timeouts(fixture.builder());

@@ -76,6 +76,9 @@ fn subscription_follows_a_failover_while_the_old_primary_is_up() -> TestResult {
 
 #[test]
 fn waiter_that_cannot_subscribe_polls_faster() -> TestResult {
+    if skip_before((6, 2), "ACL rules on channels") {
+        return Ok(());
+    }
     let redis = ProxiedServer::start();
     redis.query::<()>("ACL SETUSER app on >pw ~* +@all resetchannels");
     let holder = hold_job(&redis);

@@ -310,9 +310,9 @@ fn reports_missing_acl_permissions_without_the_password() {
         ("pexpire", "no lock can be acquired", Unsafe),
         ("info", "INFO", Advisory),
     ] {
-        redis.query::<()>(&format!(
+        redis.query::<()>(&portable_acl(&format!(
             "ACL SETUSER app reset on >s3cret ~* &* +@all -{denied}"
-        ));
+        )));
         assert_eq!(severity(&client, text), Some(expected));
         let findings = findings(&client);
         assert_eq!(findings.len(), 1, "{findings:?}");
@@ -330,7 +330,9 @@ fn tests_permissions_while_another_doctor_holds_the_lock() {
     let (redis, healthy) = healthy_server();
     set_foreign_lock(&mut redis.connection(), "leasehold-doctor", secs(600));
     assert_eq!(findings(&healthy), []);
-    redis.query::<()>("ACL SETUSER app on >s3cret ~* &* +@all -pexpire");
+    redis.query::<()>(&portable_acl(
+        "ACL SETUSER app on >s3cret ~* &* +@all -pexpire",
+    ));
     let client = client_with_long_timeouts(redis.builder_as("app", "s3cret"));
     assert_eq!(severity(&client, "no lock can be acquired"), Some(Unsafe));
 }

@@ -245,17 +245,7 @@ fn gate_respects_an_acl_a_namespace_and_a_small_max_ttl() -> TestResult {
     let server = ProxiedServer::start();
     let guide = include_str!("../../src/guide/servers.md");
     let acl = guide.lines().find(|line| line.starts_with("ACL SETUSER"));
-    let mut acl = acl.unwrap().to_owned();
-    if server
-        .query::<String>("INFO server")
-        .contains("redis_version:6.0.")
-    {
-        // As the guide instructs.
-        acl = acl
-            .replace(" resetchannels", "")
-            .replace(" &leasehold:*", "");
-    }
-    server.query::<()>(&acl);
+    server.query::<()>(&portable_acl(acl.unwrap()));
     let builder = || server.builder_as("locks", "PASSWORD");
     // Only a caller that finds every member busy goes to the gate.
     let wait_for = |set: MultiMutex| -> TestResult {

@@ -163,7 +163,7 @@ fn limit_holds_and_every_waiter_is_served(#[case] options: LockOptions) {
     redis.proxy.set_latency(ms(2));
     let guide = include_str!("../../../src/guide/servers.md");
     for rule in guide.lines().filter(|line| line.starts_with("ACL SETUSER")) {
-        redis.query::<()>(rule);
+        redis.query::<()>(&portable_acl(rule));
     }
     let builder = redis.builder_as("locks", "PASSWORD").namespace("billing");
     let holder = client_with_long_timeouts(builder.clone());

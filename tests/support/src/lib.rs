@@ -14,6 +14,7 @@ mod matrix;
 mod notifications;
 mod proxy;
 mod redlock;
+mod release;
 mod rounds;
 mod scripts;
 mod sentinel;
@@ -38,6 +39,7 @@ pub use matrix::*;
 pub use notifications::*;
 pub use proxy::*;
 pub use redlock::*;
+pub use release::*;
 pub use rounds::*;
 pub use scripts::*;
 pub use sentinel::*;
@@ -54,6 +56,9 @@ pub use inventory;
 /// The dependencies of tests/cli.
 #[cfg(feature = "cli")]
 pub use {assert_cmd, predicates, rstest, tempfile};
+
+/// Whether tests/cli can be built.
+pub const HAS_CLI_DEPENDENCIES: bool = cfg!(feature = "cli");
 
 /// Everything in this crate, plus the `std`, `leasehold` and `redis` items that most tests need.
 pub mod prelude {
@@ -90,6 +95,10 @@ pub fn skip(reason: &str) {
         std::env::var_os("LEASEHOLD_CI").is_none(),
         "cannot skip in CI: {reason}"
     );
+    report_skip(reason);
+}
+
+fn report_skip(reason: &str) {
     let thread = std::thread::current();
     let line = format!(
         "{SKIPPED} {}: {reason}\n",
