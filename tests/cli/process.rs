@@ -61,6 +61,10 @@ impl Process {
         self
     }
 
+    pub(crate) fn signal_group(&mut self, signal: Signal) {
+        kill_process_group(Pid::from_child(&self.child), signal).unwrap();
+    }
+
     /// Stops the process, and waits until none of its threads can react to anything.
     #[cfg(target_os = "linux")]
     pub(crate) fn suspend(&mut self) {

@@ -51,19 +51,19 @@ fn exclusion_survives_sigkill_to_the_group(mut cli: Cli, #[values(false, true)] 
     if let Some(tls) = &tls {
         let mut guide = include_str!("../../src/guide/servers.md").lines();
         let create_user = guide.find(|line| line.starts_with("ACL SETUSER locks"));
-        tls.server.query::<()>(create_user.unwrap());
+        tls.server.query::<()>(&portable_acl(create_user.unwrap()));
         cli.write("ca.crt", ca.root_pem());
         cli.set("SSL_CERT_FILE", "ca.crt");
         let url = tls.url().replace("//", "//locks:PASSWORD@");
         cli.set("LEASEHOLD_URL", url);
     }
     let run = format!("leasehold run --ttl 3 billing:job -c 'echo $$; {STUBBORN}'");
-    let mut first = cli.sh(&format!("exec timeout -s KILL 99 {run}"));
+    // The second command keeps the shell alive, as the leader of the process group.
+    let mut first = cli.sh(&format!("{run}; exit"));
     let command = first.stdout.expect("up");
     cli.run("run --nonblocking -s billing:job -- true").code(1);
     cli.run("run --nonblocking -x billing:job -- true").code(1);
-    // `timeout` treats this as its deadline and kills its whole process group.
-    first.signal(Signal::ALARM);
+    first.signal_group(Signal::KILL);
     let mut second = cli.spawn("run billing:job -- echo up");
     second.stdout.expect("up");
     assert!(!is_alive(&command));

@@ -1,5 +1,9 @@
 //! `leasehold run`: choosing a lock, waiting for it, and spawning the command.
 
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+
 use crate::prelude::*;
 
 #[rstest]
@@ -143,14 +147,27 @@ fn failed_spawn_preserves_an_abandoned_predecessor(cli: Cli) -> TestResult {
     Ok(())
 }
 
-/// The command fills the pipe of standard error, which nobody reads.
+/// Standard error is a pipe that nobody reads, and it fills up while the command runs.
 #[rstest]
 fn blocked_log_does_not_keep_the_lock(cli: Cli, #[values("run", "once")] mode: &str) {
-    let fill = "timeout 1 cat /dev/zero >&2; touch done";
-    let _run = cli.sh(&format!(
-        "leasehold {mode} --verbose job -c '{fill}' 2>&1 | sleep 600"
-    ));
-    eventually("the command exits", || cli.path("done").exists());
+    cli.sh("mkfifo log").finish().success();
+    let mut options = File::options();
+    options
+        .read(true)
+        .write(true)
+        .custom_flags(libc::O_NONBLOCK);
+    let mut log = options.open(cli.path("log")).unwrap();
+    let mut run = cli.hold(&format!("{mode} --verbose 2>log"));
+    // A larger write could fail while there is still room for a line.
+    let full = loop {
+        if let Err(error) = log.write_all(b".") {
+            break error;
+        }
+    };
+    assert_eq!(full.kind(), io::ErrorKind::WouldBlock, "{full}");
+    assert!(!cli.client.list("job").unwrap().is_empty());
+
+    run.send("\n");
     eventually("the locks are released", || {
         cli.client.list("job").unwrap().is_empty()
     });

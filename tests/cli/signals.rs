@@ -179,6 +179,9 @@ fn worker_that_ignores_sigint_gets_sigterm_before_sigkill(cli: Cli) {
 /// A shell continues its script after SIGINT, unless its child has died from that signal too.
 #[rstest]
 fn sigint_from_timeout_interrupts_a_script(cli: Cli) {
+    if !cli.sh("command -v timeout").wait().success() {
+        return skip("requires timeout");
+    }
     cli.write("script", "sh -c 'echo up; exec sleep 600'; echo continued");
     for wrapper in ["", "leasehold run job --"] {
         let mut run = cli.sh(&format!("exec timeout -s INT 600 {wrapper} bash script"));
