@@ -27,3 +27,12 @@ mod watchdog;
 fn child_process_runs_its_entry_point() -> std::process::ExitCode {
     test_support::run_or_test_child()
 }
+
+/// Cargo silently omits a suite that lacks one of its `required-features`, so this speaks up for it.
+#[cfg(feature = "cli")]
+#[test]
+fn cli_suite_is_included() {
+    if !test_support::HAS_CLI_DEPENDENCIES {
+        test_support::skip("to run tests/cli, use `cargo test --workspace --test cli`");
+    }
+}
