@@ -190,7 +190,8 @@ fn shared_value_is_unlocked_without_deleting_or_showing_its_data(cli: Cli) -> Te
             &["shared-value revoked"],
         );
     });
-    assert!(update.unwrap_err().is_lost());
+    let error = update.unwrap_err();
+    assert!(error.is_lost(), "{error:?}");
     assert_eq!(token.get()?, "s3cret");
     Ok(())
 }

@@ -38,7 +38,7 @@ fn clients_exclude_each_other(env: Env) -> TestResult {
 fn local_conflict_does_not_blame_another_client(env: Env) -> TestResult {
     let _guard = env.kind.of(&env.direct, "job").lock()?;
     let error = assert_err(try_contend(&env.rival), WouldBlock);
-    assert!(error.is_busy());
+    assert!(error.is_busy(), "{error:?}");
     assert!(!error.to_string().contains("another client"), "{error}");
     Ok(())
 }

@@ -74,7 +74,7 @@ fn lock_any_reports_only_a_lasting_lack_of_a_ttl(env: Env) -> TestResult {
 
     env.query::<()>("SET job data");
     let error = assert_err(set.lock_any(), KeyConflict);
-    assert!(!error.hint().unwrap().contains("force-unlock"));
+    assert!(!error.hint().unwrap().contains("force-unlock"), "{error:?}");
     Ok(())
 }
 

@@ -44,7 +44,10 @@ fn foreign_data_is_a_key_conflict(env: Env) -> TestResult {
                     && !matches!(method, AcquireMethod::Try);
                 let error = assert_err(env.lock.acquire(method), KeyConflict);
                 assert_eq!(env.calls("acquire", "job") > 1, is_awaited);
-                assert!(error.to_string().contains(&key) && !error.is_retryable());
+                assert!(
+                    error.to_string().contains(&key) && !error.is_retryable(),
+                    "{error:?}"
+                );
                 // The key may be another library's lock.
                 assert!(!format!("{error} {:?}", error.hint()).contains("remove"));
             }

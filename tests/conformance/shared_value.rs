@@ -285,7 +285,8 @@ fn indeterminate_write_is_reported_and_not_retried(servers: impl Topology) -> Te
             *count += 1;
             servers.proxy().once(named("EXEC"), fault);
         });
-        assert!(!assert_err(result, Indeterminate).is_retryable());
+        let error = assert_err(result, Indeterminate);
+        assert!(!error.is_retryable(), "{error:?}");
         assert_eq!(value.update(|count| *count)?, expected);
     }
     Ok(())
@@ -416,7 +417,8 @@ fn standalone_mutex_that_is_locked_during_an_update_survives() -> TestResult {
         guard = Some(servers.client().mutex(NAME).lock().unwrap());
         *count += 1;
     });
-    assert!(!assert_err(result, KeyConflict).is_indeterminate());
+    let error = assert_err(result, KeyConflict);
+    assert!(!error.is_indeterminate(), "{error:?}");
     Ok(guard.unwrap().unlock()?)
 }
 
@@ -561,7 +563,8 @@ fn replicated_write_without_an_acknowledgment_is_indeterminate() -> TestResult {
         *count += 1;
         lose_acknowledgment();
     });
-    assert!(assert_err(result, Replication).is_indeterminate());
+    let error = assert_err(result, Replication);
+    assert!(error.is_indeterminate(), "{error:?}");
     assert_eq!(value.get()?, 1);
     Ok(())
 }

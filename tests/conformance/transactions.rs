@@ -123,7 +123,8 @@ fn replicated_commit_requires_acknowledgment(kind: Kind) -> TestResult {
     servers.replica.pause()?;
     let result = guard.increment();
     servers.replica.resume()?;
-    assert!(assert_err(result, Replication).is_indeterminate());
+    let error = assert_err(result, Replication);
+    assert!(error.is_indeterminate(), "{error:?}");
     assert_eq!(counter(&servers.node), 2);
     Ok(())
 }
@@ -189,7 +190,7 @@ fn announced_proxy_that_ignores_watch_is_refused(#[case] servers: impl Topology)
     let client = client_with_long_timeouts(servers.builder());
     servers.proxy().ignore_watch();
     let error = assert_err(Kind::Mutex.lock(&client).increment(), Unsupported);
-    assert!(!error.is_indeterminate());
+    assert!(!error.is_indeterminate(), "{error:?}");
     assert_err(client.shared_value(DATA).set(&1), Unsupported);
     assert_eq!(counter(servers.node()), 0);
 }
@@ -337,7 +338,10 @@ mod standalone {
     fn read_of_a_missing_key_is_final_and_suggests_an_option() {
         let (_server, guard) = start_locked(Kind::Mutex);
         let error = assert_err((guard.transact)(pipe().get(DATA)), Command);
-        assert!(!error.is_indeterminate() && !error.is_retryable());
+        assert!(
+            !error.is_indeterminate() && !error.is_retryable(),
+            "{error:?}"
+        );
         let message = error.to_string();
         assert!(
             message.contains("`Option`") && !message.contains("committed"),
@@ -369,7 +373,7 @@ mod standalone {
         server.proxy.always(is_exec, reply_with("*1\r\n$2\r\n20"));
         for read in [pipe().exists("none").get(DATA), pipe().get(DATA)] {
             let error = assert_err(guard.transaction::<Vec<i64>>(read), Unsupported);
-            assert!(!error.is_indeterminate());
+            assert!(!error.is_indeterminate(), "{error:?}");
         }
 
         // Its reply to `TIME` is wrong too, which must not pass for a lost lock.
@@ -408,7 +412,7 @@ mod standalone {
             let guard = kind.lock(&client);
             let error = assert_err(guard.increment(), Unsupported);
             assert!(error.to_string().contains("TCP proxy"), "{error}");
-            assert!(!error.is_indeterminate());
+            assert!(!error.is_indeterminate(), "{error:?}");
             assert_eq!((guard.transact)(pipe().exists(DATA))?, (0,));
         }
         assert_err(client.shared_value(DATA).set(&1), Unsupported);
@@ -566,7 +570,8 @@ mod standalone {
         for command in ["multi", "watch", "time", "exec", "exists", "incrby"] {
             server.query::<()>(&format!("ACL SETUSER default -{command}"));
             let result = (guard.transact)(pipe().set(DATA, 7).ignore().incr(DATA, 1));
-            assert!(!assert_err(result, Unsupported).is_indeterminate());
+            let error = assert_err(result, Unsupported);
+            assert!(!error.is_indeterminate(), "{error:?}");
             assert_eq!(counter(&server), 0, "{command}");
             server.query::<()>(&format!("ACL SETUSER default +{command}"));
         }
@@ -614,7 +619,7 @@ mod standalone {
             let guard = kind.lock(&client);
             server.proxy.once(is_exec, fault);
             let error = assert_err(guard.increment(), Indeterminate);
-            assert!(!error.is_retryable() && !guard.lease.is_held());
+            assert!(!error.is_retryable() && !guard.lease.is_held(), "{error:?}");
             assert_lost(guard.increment(), IndeterminateTransaction);
             assert_eq!(server.proxy.count(is_exec), 1);
             drop(guard);

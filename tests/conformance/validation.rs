@@ -9,7 +9,8 @@ fn invalid_names_and_options_are_rejected_without_io(env: Env) {
     for name in ["", "a}b", "{}x", "x:lh:y", &"x".repeat(1025)] {
         let lock = env.named(name);
         for method in all_methods() {
-            assert!(!assert_err(lock.acquire(method), InvalidName).is_retryable());
+            let error = assert_err(lock.acquire(method), InvalidName);
+            assert!(!error.is_retryable(), "{error:?}");
         }
         assert_err(lock.inspect(), InvalidName);
         assert_err(lock.is_locked(), InvalidName);

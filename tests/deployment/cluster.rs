@@ -198,7 +198,8 @@ fn multi_mutex_spans_shards() -> TestResult {
     let guard = multi.lock()?;
     assert!(cluster.builder().build()?.mutex(&names[1]).force_unlock()?);
     let signal = guard.ended().recv_timeout(TIMEOUT);
-    assert!(signal.unwrap_err().is_disconnected());
+    let error = signal.unwrap_err();
+    assert!(error.is_disconnected(), "{error:?}");
     assert_contains(guard.check().unwrap_err(), &names[1]);
     assert_fails(guard.unlock(), ErrorKind::Lost);
     assert!(locked_shards().is_empty());

@@ -114,7 +114,8 @@ fn timeouts_apply_while_the_backlog_of_a_unix_socket_is_full() -> TestResult {
     join_thread(thread::spawn(move || {
         let give_up = |client: &Client, name: u32| {
             let result = client.mutex(name.to_string()).try_lock_for(ms(20));
-            assert!(result.unwrap_err().is_retryable());
+            let error = result.unwrap_err();
+            assert!(error.is_retryable(), "{error:?}");
         };
         // Each of these leaves a connection in the backlog, which has room for two. A new
         // client has no rollback pending, so it connects on the caller's thread.

@@ -20,7 +20,10 @@ fn assert_rolled_back(servers: &Replicated, lock: &AnyLock, error: &leasehold::E
     assert_eq!(error.kind(), ErrorKind::Replication, "{error}");
     assert_contains(error, &format!("{:?}", lock.name()));
     assert_contains(error, "0 of the 1 required replicas");
-    assert!(error.is_retryable() && error.nodes().len() == 1);
+    assert!(
+        error.is_retryable() && error.nodes().len() == 1,
+        "{error:?}"
+    );
     eventually("it is free", || lock.kind.is_free(servers, lock.name()));
 }
 

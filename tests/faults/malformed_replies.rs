@@ -89,7 +89,9 @@ fn release_is_reported_as_failed() {
         let rule = proxy.always(is_release, reply);
         // A reply that breaks the connection leaves the release unconfirmed, which is no error.
         let result = mutex.lock()?.unlock();
-        assert!(matches!(error_kind(result), None | Some(Script)));
+        if let Err(error) = result {
+            assert_eq!(error.kind(), Script, "{error:?}");
+        }
         rule.remove();
         assert_eq!(client.metrics().release_errors, 1);
         Ok(mutex.try_lock_for(TIMEOUT)?.lease().verify()?)

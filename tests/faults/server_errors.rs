@@ -98,7 +98,10 @@ fn unexpected_password_gets_a_hint() {
     let redis = ProxiedServer::start();
     let mutex = client_with_long_timeouts(redis.builder_as("", PASSWORD)).mutex("job");
     let error = assert_reported(mutex.try_lock(), AccessDenied, redis.proxy.port());
-    assert!(error.hint().unwrap().contains("the server has no password"));
+    assert!(
+        error.hint().unwrap().contains("the server has no password"),
+        "{error:?}"
+    );
 }
 
 #[test]

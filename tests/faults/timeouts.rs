@@ -124,7 +124,10 @@ fn timeout_reports_an_outage_that_began_mid_wait(#[case] fault: Fault) -> TestRe
     let client = redis.builder().io_timeout(ms(300)).build()?;
     let error = time_out_after(fault, &redis, client);
     assert_eq!((error.kind(), error.name()), (Unavailable, Some("job")));
-    assert!(error.to_string().contains(&redis.proxy.port().to_string()));
+    assert!(
+        error.to_string().contains(&redis.proxy.port().to_string()),
+        "{error:?}"
+    );
     Ok(())
 }
 

@@ -88,7 +88,8 @@ fn retries_end_when_those_of_lock_would() -> TestResult {
     let outage = redis.proxy.always(named("WATCH"), loading_error());
     let (elapsed, result) = timed(|| increment(&guard));
     assert_in_time(elapsed, secs(5), "the transaction");
-    assert!(!assert_err(result, Unavailable).is_indeterminate());
+    let error = assert_err(result, Unavailable);
+    assert!(!error.is_indeterminate(), "{error:?}");
     outage.remove();
     Ok(increment(&guard)?)
 }
@@ -105,7 +106,8 @@ fn cancelled_client_stops_retrying_but_can_still_write() -> TestResult {
             outage.wait_hits(2, TIMEOUT);
             token.cancel();
         });
-        assert!(!assert_err(increment(&guard), Cancelled).is_indeterminate());
+        let error = assert_err(increment(&guard), Cancelled);
+        assert!(!error.is_indeterminate(), "{error:?}");
     });
     outage.remove();
     Ok(increment(&guard)?)

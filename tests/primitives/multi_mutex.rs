@@ -155,7 +155,8 @@ fn losing_any_lock_is_signaled() -> TestResult {
         let guard = client.multi_mutex(NAMES).with_ttl(SHORT_TTL).lock()?;
         server.query::<()>(&format!("SET {name} foreign PX 60000"));
         let signal = guard.ended().recv_timeout(TIMEOUT);
-        assert!(signal.unwrap_err().is_disconnected());
+        let error = signal.unwrap_err();
+        assert!(error.is_disconnected(), "{error:?}");
         let message = guard.check().unwrap_err().to_string();
         assert!(message.contains(&format!("{name:?}")), "{message}");
         assert_err(guard.unlock(), Lost);

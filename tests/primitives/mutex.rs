@@ -458,7 +458,9 @@ mod handoff {
                         let _section = section.try_lock().expect("a single holder");
                         thread::sleep(Duration::from_micros(50));
                     }
-                    Err(error) => assert!(matches!(error.kind(), TimedOut | Unavailable)),
+                    Err(error) => {
+                        assert!(matches!(error.kind(), TimedOut | Unavailable), "{error:?}")
+                    }
                 }
             }
         });

@@ -18,7 +18,7 @@ fn counts_failures_panics_and_crashes_but_not_unused_runs() -> TestResult {
             .message()
             .ends_with("(3 failed); last error: disk full")
     );
-    assert!(!error.is_retryable());
+    assert!(!error.is_retryable(), "{error:?}");
     assert_err(job.try_run(|_| Result::Ok(())), Exhausted);
     assert_eq!(outcomes(&job), [Failed, Panicked, Abandoned]);
     // A manual rerun has no limit, and its success satisfies those that do.

@@ -80,7 +80,8 @@ fn fails_a_completion_after_one_ttl_and_leaves_it_to_the_background() -> TestRes
     server.proxy.partition();
     let (elapsed, result) = timed(|| run.complete());
     assert_in_time(elapsed, SHORT_TTL, "the completion");
-    assert!(assert_err(result, Unavailable).is_indeterminate());
+    let error = assert_err(result, Unavailable);
+    assert!(error.is_indeterminate(), "{error:?}");
     server.proxy.refuse(false);
     assert!(client.flush(TIMEOUT) && is_completed(&job));
     Ok(())
