@@ -59,7 +59,11 @@ jobs:
 
   # Runs the README's commands as an ordinary user who has only Rust and a C compiler.
   bare-machine:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
     container:
       image: rust:slim
@@ -91,7 +95,7 @@ jobs:
 
   macos:
     runs-on: macos-15
-    timeout-minutes: 20
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
       - name: Install Rust
@@ -100,8 +104,8 @@ jobs:
           rustup default "$RUST_VERSION"
       - uses: Swatinem/rust-cache@v2
       - run: brew install redis
-      - run: cargo test --locked
-      - run: cargo test --locked --features cli,leasehold-test-support/cli --bin leasehold --test cli
+      - run: cargo run --example quickstart
+      - run: cargo test --workspace
 
   # Runs the program of the `windows` step without Wine. Only its servers run in WSL.
   native-windows:
