@@ -198,6 +198,11 @@ fn append_only_remedy_keeps_the_data_and_the_setting(#[case] mode: Option<u32>) 
         args.extend(["--appendonly", "yes"]);
     }
     server.query::<()>("SET parcel sent");
+    // While the disk is busy with an earlier `fsync`, the server replies before it writes the file.
+    eventually("the write is logged", || {
+        let info: String = server.query("INFO persistence");
+        info.contains("aof_buffer_length:0")
+    });
 
     server.kill()?;
     let server = Server::start_with(&args)?;
