@@ -229,7 +229,8 @@ fn sentinel_loses_no_updates() {
 #[test]
 #[ignore = "long tier"]
 fn cluster_loses_no_updates() {
-    let cluster = ClusterFixture::start(2, 0);
+    let nodes = [(); 2].map(|()| ProxiedServer::with_args(["--cluster-enabled", "yes"]));
+    let cluster = ClusterFixture::form(nodes.into(), 2);
     let primary = &cluster.nodes[0];
     let (direct, proxied) = (primary.server.port(), primary.proxy.port());
     // Clients stay on the port that they start with. Redis 6 would not list the proxy's port.

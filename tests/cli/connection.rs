@@ -230,12 +230,17 @@ fn certificate_from_the_command_in_the_deployment_guide_is_accepted() {
 
 #[test]
 fn announced_ip_is_verified_against_the_mapped_host() {
+    if skip_before((7, 0), "announcing another port at run time") {
+        return;
+    }
     let (mut cli, ca) = with_certificates();
     let args = ["--cluster-enabled", "yes"];
     let node = TlsServer::start_with(&ca, &ca.sign(&["localhost"], false), false, &args);
     let mut admin = connect(&node.server.url());
     // At startup, this would derive the bus port from the TLS port, where a conflict is fatal.
-    query::<()>(&mut admin, "CONFIG SET tls-cluster yes");
+    if node.has_native_tls() {
+        query::<()>(&mut admin, "CONFIG SET tls-cluster yes");
+    }
     assign_slots(&mut admin, node.port, 0..SLOTS);
     eventually("the cluster is ready", || is_cluster_ready(&mut admin));
     let flags = format!("--cluster {} --cacert ca.crt", node.url());

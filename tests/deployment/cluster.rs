@@ -1,7 +1,5 @@
 //! Redis Cluster: routing, the slot map, redirects, and shard failures.
 
-use std::collections::HashMap;
-
 use leasehold::testing::entries;
 use test_support::prelude::*;
 
@@ -17,11 +15,7 @@ pub(crate) fn nodes_with(cluster: &ClusterFixture, key: &str) -> Vec<usize> {
 #[test]
 fn locks_and_notifications_are_routed_by_slot() -> TestResult {
     let cluster = ClusterFixture::start(3, 0);
-    // Redis 6.2 reports its own port unchanged after `cluster-announce-port` is set at run time.
-    let ports = |node: &ProxiedServer| (node.server.port(), node.proxy.port());
-    let proxies: HashMap<_, _> = cluster.nodes.iter().map(ports).collect();
-    let mapping = move |host: &str, port| (host.to_owned(), *proxies.get(&port).unwrap_or(&port));
-    let builder = cluster.builder().address_mapping(mapping);
+    let builder = cluster.builder();
     let (client, other) = (builder.clone().build()?, builder.build()?);
     let has_channel = |n: &ProxiedServer| !n.query::<Vec<String>>("PUBSUB CHANNELS").is_empty();
     for shard in 0..3 {
@@ -95,7 +89,7 @@ fn slot_map_of_a_removed_node_is_ignored() -> TestResult {
 
 #[test]
 fn slot_miss_refreshes_the_slot_map() -> TestResult {
-    let node = ProxiedServer::with_args(["--cluster-enabled", "yes"]);
+    let node = ProxiedServer::cluster_node([]);
     let mut raw = node.connection();
     assign_slots(&mut raw, node.proxy.port(), 0..1);
     let client = Client::builder().cluster([node.proxy.url()]).build()?;

@@ -256,6 +256,9 @@ fn database_of_a_cluster_is_our_limitation() {
 
 #[test]
 fn server_without_enough_replicas_is_not_called_unreachable() {
+    if skip_before((7, 0), "min-replicas-to-write in scripts") {
+        return;
+    }
     let redis = ProxiedServer::with_args(["--min-replicas-to-write", "1"]);
     let client = client_with_long_timeouts(redis.builder());
     let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);

@@ -255,8 +255,12 @@ fn resumed_completion_is_not_stored_twice() -> TestResult {
             .unwrap();
         inject(source, "release_history", Action::DropRequest);
         inject(target, "release_history", Action::DropRequest);
-        inject(target, "job/release", Action::DropRequest);
-        slot.migrate(LockType::Job, || run.complete().unwrap_err());
+        slot.migrate(LockType::Job, || {
+            run.complete().unwrap_err();
+            // Holds back the client's own retry. This cannot come sooner, because on Redis 6, only
+            // the target tells the client that the keys have to be released one by one.
+            inject(target, "job/release", Action::DropRequest);
+        });
         let job = slot.cluster.builder().build()?.job(slot.name);
         let read = format!("HGET {}:completion completed", LockType::Job.key(slot.name));
         let completed_at: u64 = target.query(&read);

@@ -245,20 +245,14 @@ fn reports_a_proxy_in_front_of_any_one_shard() {
     let cluster = ClusterFixture::start(2, 0);
     for node in &cluster.nodes {
         let rule = node.proxy.ignore_watch();
-        // Redis 6 reports its own real port, whatever port the fixture has told it to announce.
-        let direct = node.server.port();
-        let proxied = node.proxy.port();
-        let builder = cluster.builder().address_mapping(move |host, port| {
-            (host.to_owned(), if port == direct { proxied } else { port })
-        });
-        let client = client_with_long_timeouts(builder.namespace("app"));
+        let client = client_with_long_timeouts(cluster.builder().namespace("app"));
         let mut found = findings(&client);
         found.retain(|f| f.message.contains("WATCH") || f.message.contains("transactions"));
         let [proxy] = &found[..] else {
             panic!("expected one finding: {found:?}");
         };
         assert_eq!(proxy.severity, Unsafe);
-        assert!(proxy.message.contains(&proxied.to_string()));
+        assert!(proxy.message.contains(&node.proxy.port().to_string()));
         rule.remove();
     }
 }

@@ -50,7 +50,11 @@ impl ClusterFixture {
             "0",
         ];
         let count = primaries * (1 + replicas);
-        let nodes = (0..count).map(|_| ProxiedServer::with_args(args)).collect();
+        let start_node = |_| match replicas {
+            0 => ProxiedServer::cluster_node(args),
+            _ => ProxiedServer::with_args(args),
+        };
+        let nodes = (0..count).map(start_node).collect();
         ClusterFixture::form(nodes, primaries)
     }
 

@@ -36,12 +36,23 @@ pub struct Proxy {
 impl Proxy {
     /// Starts a proxy to `upstream`, such as `127.0.0.1:6379`, which need not be listening yet.
     pub fn start(upstream: impl Into<String>) -> Proxy {
-        raise_descriptor_limit();
         let upstream = upstream.into();
         let upstream: SocketAddr = upstream
             .parse()
             .unwrap_or_else(|_| panic!("invalid socket address: {upstream}"));
         let (port, listener) = bind_reserved_port();
+        Proxy::start_on(port, listener, upstream)
+    }
+
+    /// Starts a proxy, and behind it a server that has to know the proxy's port when it starts.
+    pub(crate) fn with_server(start_server: impl FnOnce(u16) -> Server) -> (Proxy, Server) {
+        let (port, listener) = bind_reserved_port();
+        let server = start_server(port.number());
+        let upstream = (Ipv4Addr::LOCALHOST, server.port()).into();
+        (Proxy::start_on(port, listener, upstream), server)
+    }
+
+    fn start_on(port: Port, listener: TcpListener, upstream: SocketAddr) -> Proxy {
         let proxy = Proxy {
             port,
             shared: Arc::new(Shared::new(upstream)),
@@ -260,6 +271,7 @@ fn raise_descriptor_limit() {
 
 /// The reservation keeps other tests from taking the port while the proxy refuses connections.
 fn bind_reserved_port() -> (Port, TcpListener) {
+    raise_descriptor_limit();
     loop {
         let port = Port::reserve().expect("failed to reserve a port");
         if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port.number())) {

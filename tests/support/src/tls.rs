@@ -104,7 +104,7 @@ impl CertificateAuthority {
 pub struct TlsServer {
     pub server: Server,
     pub port: u16,
-    _terminator: Option<TlsTerminator>,
+    terminator: Option<TlsTerminator>,
     _reservation: Option<Port>,
 }
 
@@ -137,7 +137,7 @@ impl TlsServer {
             Ok((server, port)) => TlsServer {
                 server,
                 port: port.number(),
-                _terminator: None,
+                terminator: None,
                 _reservation: Some(port),
             },
             Err(error) if is_tls_error(&error) => {
@@ -147,12 +147,17 @@ impl TlsServer {
                 TlsServer {
                     server,
                     port: terminator.port,
-                    _terminator: Some(terminator),
+                    terminator: Some(terminator),
                     _reservation: None,
                 }
             }
             Err(error) => panic!("failed to start the TLS server: {error}"),
         }
+    }
+
+    /// Whether the server was built with TLS. Otherwise, a proxy terminates it.
+    pub fn has_native_tls(&self) -> bool {
+        self.terminator.is_none()
     }
 
     pub fn url(&self) -> String {

@@ -177,7 +177,7 @@ const MAX_WARM_NODES: usize = 12;
 
 impl Cluster {
     fn start_node<const N: usize>(args: [&str; N]) -> ProxiedServer {
-        let node = ProxiedServer::with_args(["--cluster-enabled", "yes"].into_iter().chain(args));
+        let node = ProxiedServer::cluster_node(args);
         assign_slots(&mut node.connection(), node.proxy.port(), 0..SLOTS);
         node
     }
