@@ -44,6 +44,35 @@ fn readme_crontab_entry_succeeds_once_a_day(mut cli: Cli) {
 }
 
 #[rstest]
+fn pipeline_recipe_uploads_only_a_complete_dump(cli: Cli) {
+    let mut guide = include_str!("../../src/guide/deployment.md").lines();
+    let entry = guide
+        .find(|line| line.contains("bash -o pipefail"))
+        .unwrap();
+    let command = entry.strip_prefix("0 3 * * * ").unwrap();
+    // Moves the schedule away from the present, so that all calls belong to one occurrence.
+    let hour = (unix_time() / 3600 + 12) % 24;
+    let command = command.replace("0 3 * * *", &format!("0 {hour} * * *"));
+    let fails_once = "echo head; test -e failed || { touch failed; exit 3; }; echo tail";
+    for (name, script) in [
+        ("dump", fails_once),
+        ("upload", "echo upload $(gzip -d) >> log"),
+        ("notify", "echo notify >> log"),
+    ] {
+        cli.write_executable(name, &format!("#!/bin/sh\n{script}\n"));
+    }
+
+    for expected in [[0, 0, 3], [0, 0, 0]] {
+        let hosts = [(); 3].map(|()| cli.sh(&format!("PATH=$PWD:$PATH; {command}")));
+        let mut codes = hosts.map(|mut host| host.wait().code().unwrap());
+        codes.sort_unstable();
+        assert_eq!(codes, expected);
+        let log = fs::read_to_string(cli.path("log")).unwrap();
+        assert_eq!(log, "upload head tail\nnotify\n");
+    }
+}
+
+#[rstest]
 fn job_is_busy_while_running_and_then_skipped_until_forgotten(cli: Cli) {
     let second = "once -n --keep 1h job -c 'exit 9'";
     let mut first = cli.hold("once --keep 1h");

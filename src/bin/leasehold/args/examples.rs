@@ -50,6 +50,11 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "Rerun last night's job by hand, although it succeeded",
                 "leasehold once --force --schedule '0 3 * * *' report -- report.sh",
             ),
+            (
+                "Run a pipeline as one job, and upload only a complete dump",
+                "leasehold once --schedule @daily --max-hold 1h backup -- \\\n    \
+                 bash -o pipefail -c 'dump | gzip > backup.tmp && upload < backup.tmp'",
+            ),
         ],
         "status" => &[
             (

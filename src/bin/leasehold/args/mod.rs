@@ -57,6 +57,10 @@ pub(crate) enum Subcommand {
     /// --keep forever. For a recurring job, pass --schedule or --every, and the command runs once
     /// for each occurrence (scheduled time), which it finds in LEASEHOLD_OCCURRENCE. The name alone
     /// identifies a job, so give each command and each schedule its own name.
+    ///
+    /// Keep pipes, && and > inside the job, in a script or as in the last example below. Otherwise,
+    /// your shell also runs them on the hosts that skip the command, which can replace a backup with
+    /// an empty file.
     #[command(
         override_usage = "leasehold once [OPTIONS] <NAME> -- <COMMAND>…\n       leasehold once [OPTIONS] <NAME> -c <STRING>"
     )]
@@ -223,6 +227,9 @@ pub(crate) struct RunOptions {
     )]
     pub(crate) command: Vec<OsString>,
     /// Run STRING with $SHELL
+    ///
+    /// A pipeline succeeds if its last command does. To notice the failure of an earlier one, use
+    /// '-- bash -o pipefail -c STRING' instead.
     #[arg(short = 'c', long = "command", value_name = "STRING")]
     pub(crate) script: Option<OsString>,
 
