@@ -161,6 +161,10 @@ impl Job {
     /// [`status`](Self::status) exactly when to expect the call, use
     /// [`every_with_offset`](Self::every_with_offset).
     ///
+    /// If your scheduler adds a random delay, use the earliest start as that offset. A daily job
+    /// that can start on either side of midnight UTC would otherwise run twice on some nights, and
+    /// not at all on others.
+    ///
     /// `period` must be a whole number of milliseconds between 50 ms and 365 days.
     ///
     /// # One schedule per name

@@ -186,6 +186,9 @@ pub(crate) struct Once {
     ///
     /// With --every 1h, the command succeeds at most once in each hour of the UTC clock, whenever
     /// in that hour you call it. This does not start a timer.
+    ///
+    /// The days of --every 1d begin at 00:00 UTC in every time zone. For a nightly job, use
+    /// --schedule instead, even if your scheduler adds a random delay.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["schedule", "timezone"])]
     pub(crate) every: Option<Duration>,
     /// How long to remember a success, such as 30d or forever [default: 7d]

@@ -55,13 +55,13 @@ pub(super) fn explain(runner: &Runner, options: &Once, skip: Skip) {
         options.schedule.is_some() && !is_terminal && !history.iter().any(is_retry);
     let hint = if has_defaults && elapsed > Duration::from_secs(3600) {
         // Without a schedule, a nightly job would silently run only once a week.
-        "pass --schedule or --every if the job recurs, or --keep if it does not"
+        "pass --schedule if the job recurs, or --keep if it does not"
     } else if should_be_on_time
         && let Some(time) = success.occurrence
         && let Ok(Some(next)) = job.next_occurrence()
         && is_separate_firing(time, next, completed_at, runner.started_at)
     {
-        "check that --schedule and its time zone match the scheduler's, or use --every"
+        "check that --schedule and its time zone match the scheduler's, unless it delays jobs"
     } else if is_interactive {
         "pass --force to run it again"
     } else {
