@@ -176,7 +176,8 @@ pub use wait::{CancellationToken, Wait};
 
 pub use {crossbeam_channel, r2d2, redis};
 
-/// Compiles the README's examples as doctests. One needs `env_logger`, which `cli` brings in.
-#[cfg(all(doctest, feature = "cli"))]
+/// Compiles the README's examples as doctests, apart from one that needs other crates.
+/// `.ci/snippets` runs them all.
+#[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
