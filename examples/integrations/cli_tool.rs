@@ -33,6 +33,7 @@ fn export(path: &Path) -> Result<()> {
         .build()?;
     let handle = client.clone();
     // With its `termination` feature, `ctrlc` also catches SIGTERM, and SIGHUP even under nohup.
+    // To outlive its terminal, this program has to be started with `setsid nohup`.
     ctrlc::set_handler(move || handle.exit(130))?;
 
     let guard = client.mutex("export").lock()?;

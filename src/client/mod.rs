@@ -207,7 +207,7 @@ impl Client {
     /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do
     /// not call it directly from a signal handler. Crates such as `ctrlc` run your handler on a
     /// thread. Enable its `termination` feature to catch `SIGTERM` too. That feature also catches
-    /// `SIGHUP`, so it defeats `nohup`.
+    /// `SIGHUP`, so a program that must outlive its terminal needs `setsid nohup`, not just `nohup`.
     ///
     /// # Examples
     ///
@@ -270,6 +270,9 @@ impl Client {
     }
 
     /// Sends a `PING` and returns the round-trip time.
+    ///
+    /// On Redlock, this returns the time in which a quorum replied. It waits for every node, so a
+    /// frozen one delays the call by the I/O timeout, which is two seconds by default.
     ///
     /// # Errors
     ///

@@ -140,12 +140,16 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
         ],
         "install-docs" => &[
             (
-                "Install for the current user",
+                "Install where man looks if ~/.cargo/bin is on PATH",
+                "leasehold install-docs ~/.cargo/share",
+            ),
+            (
+                "Install where bash and fish look for your completions",
                 "leasehold install-docs ~/.local/share",
             ),
             (
                 "Install for all users",
-                "sudo leasehold install-docs /usr/local/share",
+                "sudo \"$(command -v leasehold)\" install-docs /usr/local/share",
             ),
         ],
         _ => &[],

@@ -141,7 +141,7 @@ pub(crate) enum Subcommand {
     EndQuarantine(Confirmation),
     /// Install man pages and completions for bash, zsh and fish
     InstallDocs {
-        /// Data directory, such as ~/.local/share or /usr/local/share
+        /// Data directory, such as ~/.cargo/share or /usr/local/share
         directory: PathBuf,
     },
 }
