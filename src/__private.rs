@@ -60,7 +60,7 @@ pub fn begin(job: &Job, wait: Wait, is_forced: bool) -> Result<Admission<JobRun,
 
 /// Fails as `force_unlock` would if a key of `lock` holds other data, but changes nothing.
 pub fn check_keys(client: &Client, lock: &LockInfo) -> Result<()> {
-    admin::snapshot(&RawLock::new(&client.inner, lock.name.clone(), lock.kind)).map(drop)
+    admin::snapshot(&RawLock::new(&client.inner, &lock.name, lock.kind)).map(drop)
 }
 
 /// Returns the length of `lease`, whether it is fixed or renewed.

@@ -204,7 +204,7 @@ fn honors_watch(client: &ClientHandle, node: &Arc<Node>) -> Result<bool> {
     // A cluster node accepts only the keys of its own slots, so look for a name that it serves.
     for number in 0..MAX_PROBE_NAMES {
         let name = format!("{PROBE_NAME}-{number}");
-        let keys = RawLock::new(client, name, LockKind::Mutex).keys()?;
+        let keys = RawLock::new(client, &name, LockKind::Mutex).keys()?;
         let serving = backend.store().cached_nodes(&keys);
         if serving.iter().any(|other| Arc::ptr_eq(other, node)) {
             return Ok(node.honors_watch(&keys, backend.budget())?);
@@ -220,7 +220,7 @@ fn probe(client: &ClientHandle) -> Result<(), Finding> {
         Finding::from_error(Severity::Unsafe, &format!("no lock can be {step}"), &error)
     };
     let try_lock = |name: String| {
-        let lock = RawLock::new(client, name, LockKind::Mutex);
+        let lock = RawLock::new(client, &name, LockKind::Mutex);
         lock.lock(MutexSpec, Queueing::Server, &Wait::immediate())
     };
     // Each name leaves a record for a while, so a fixed one is preferred. That it is held proves

@@ -33,7 +33,7 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
         if snapshot.as_ref().is_ok_and(Snapshot::is_idle) {
             continue;
         }
-        let lock = RawLock::new(client, name.clone(), *kind);
+        let lock = RawLock::new(client, name, *kind);
         let snapshot = snapshot.map_err(|failure| failure.error.about(lock.subject()));
         let described = match set_id {
             Some(_) => snapshot.map(|gate| describe_set(&lock, &gate)),

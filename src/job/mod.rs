@@ -96,9 +96,9 @@ impl Client {
     ///
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
-    pub fn job(&self, name: impl Into<String>) -> Job {
+    pub fn job(&self, name: impl AsRef<str>) -> Job {
         Job {
-            raw: RawLock::new(&self.inner, name.into(), LockKind::Job),
+            raw: RawLock::new(&self.inner, name.as_ref(), LockKind::Job),
             schedule: None,
             retention: WEEK,
             grace_period: DEFAULT_GRACE_PERIOD,

@@ -56,9 +56,9 @@ impl Client {
     ///
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
-    pub fn fair_mutex(&self, name: impl Into<String>) -> FairMutex {
+    pub fn fair_mutex(&self, name: impl AsRef<str>) -> FairMutex {
         FairMutex {
-            raw: RawLock::new(&self.inner, name.into(), LockKind::Mutex),
+            raw: RawLock::new(&self.inner, name.as_ref(), LockKind::Mutex),
         }
     }
 }

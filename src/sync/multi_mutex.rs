@@ -75,7 +75,7 @@ impl Client {
         names.dedup();
         let locks = names
             .into_iter()
-            .map(|name| RawLock::new(&self.inner, name, LockKind::Mutex))
+            .map(|name| RawLock::new(&self.inner, &name, LockKind::Mutex))
             .collect();
         MultiMutex { locks }
     }

@@ -67,9 +67,9 @@ impl Client {
     ///
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
-    pub fn reentrant_mutex(&self, name: impl Into<String>) -> ReentrantMutex {
+    pub fn reentrant_mutex(&self, name: impl AsRef<str>) -> ReentrantMutex {
         ReentrantMutex {
-            raw: RawLock::new(&self.inner, name.into(), LockKind::Mutex),
+            raw: RawLock::new(&self.inner, name.as_ref(), LockKind::Mutex),
         }
     }
 }

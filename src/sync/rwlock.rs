@@ -76,9 +76,9 @@ impl Client {
     ///
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
-    pub fn rw_lock(&self, name: impl Into<String>) -> RwLock {
+    pub fn rw_lock(&self, name: impl AsRef<str>) -> RwLock {
         RwLock {
-            raw: RawLock::new(&self.inner, name.into(), LockKind::RwLock),
+            raw: RawLock::new(&self.inner, name.as_ref(), LockKind::RwLock),
         }
     }
 }

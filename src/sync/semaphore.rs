@@ -95,9 +95,9 @@ impl Client {
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     #[must_use = "creating a handle does not acquire the lock"]
     #[doc(alias = "rate_limit")]
-    pub fn semaphore(&self, name: impl Into<String>, permits: u32) -> Semaphore {
+    pub fn semaphore(&self, name: impl AsRef<str>, permits: u32) -> Semaphore {
         Semaphore {
-            raw: RawLock::new(&self.inner, name.into(), LockKind::Semaphore),
+            raw: RawLock::new(&self.inner, name.as_ref(), LockKind::Semaphore),
             permits,
         }
     }

@@ -81,10 +81,10 @@ impl Client {
     /// Creates a handle to the [`SharedValue`] called `name`, without contacting Redis.
     ///
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
-    pub fn shared_value<T>(&self, name: impl Into<String>) -> SharedValue<T> {
-        let name = name.into();
+    pub fn shared_value<T>(&self, name: impl AsRef<str>) -> SharedValue<T> {
+        let name = name.as_ref();
         SharedValue {
-            key: Keys::qualified(&self.inner.settings.namespace, &name),
+            key: Keys::qualified(&self.inner.settings.namespace, name),
             raw: RawLock::new(&self.inner, name, LockKind::SharedValue),
             expiry: None,
             marker: PhantomData,

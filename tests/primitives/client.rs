@@ -137,3 +137,20 @@ fn text_may_be_borrowed_or_owned() -> TestResult {
         .with_cron_in(owned(), owned());
     Ok(())
 }
+
+#[test]
+fn constructors_accept_the_items_of_a_slice_of_names() -> TestResult {
+    const NAMES: &[&str] = &["orders", "invoices"];
+    let client = Client::open("redis://127.0.0.1/")?;
+    for name in NAMES {
+        assert_eq!(client.mutex(name).name(), *name);
+        assert_eq!(client.reentrant_mutex(name).name(), *name);
+        assert_eq!(client.fair_mutex(name).name(), *name);
+        assert_eq!(client.rw_lock(name).name(), *name);
+        assert_eq!(client.semaphore(name, 1).name(), *name);
+        assert_eq!(client.job(name).name(), *name);
+        #[cfg(feature = "serde")]
+        assert_eq!(client.shared_value::<u8>(name).name(), *name);
+    }
+    Ok(())
+}

@@ -33,7 +33,7 @@ pub(crate) struct RawLock {
 }
 
 impl RawLock {
-    pub(crate) fn new(client: &ClientHandle, name: String, kind: LockKind) -> Self {
+    pub(crate) fn new(client: &ClientHandle, name: &str, kind: LockKind) -> Self {
         let name: Arc<str> = name.into();
         Self {
             client: client.clone(),

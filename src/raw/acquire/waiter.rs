@@ -463,7 +463,7 @@ mod tests {
     /// Runs `test` on a waiter that has not contacted the server.
     fn with_waiter(wait: Wait, test: impl FnOnce(Waiter<'_, MutexSpec>)) -> Result<()> {
         let client = Client::open("redis://127.0.0.1/")?;
-        let lock = RawLock::new(&client.inner, "a".into(), LockKind::Mutex);
+        let lock = RawLock::new(&client.inner, "a", LockKind::Mutex);
         let request = lock.request(Mode::Exclusive)?;
         let call = lock.start(&request, &wait);
         let turn = Turn::unqueued();
