@@ -288,17 +288,6 @@ impl Semaphore {
         admin::inspect(&self.raw)
     }
 
-    /// Queries whether any permit is in use.
-    ///
-    /// The result can be stale by the time it is returned, so do not use it for synchronization.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`inspect`](Self::inspect).
-    pub fn is_locked(&self) -> Result<bool> {
-        Ok(self.inspect()?.is_locked())
-    }
-
     /// Revokes the permits of all holders. Returns `false` if there was nothing to revoke.
     ///
     /// Holders on other clients do not notice immediately. See [`Mutex::force_unlock`].

@@ -315,7 +315,7 @@ impl AnyLock {
             Handle::Reentrant(handle) => handle.is_locked(),
             Handle::Fair(handle) => handle.is_locked(),
             Handle::Rw(handle) => handle.is_locked(),
-            Handle::Semaphore(handle) => handle.is_locked(),
+            Handle::Semaphore(handle) => Ok(handle.inspect()?.is_locked()),
             Handle::Job(job) => Ok(job.inspect()?.state == LockState::Held),
         }
     }
