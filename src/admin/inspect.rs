@@ -1,5 +1,6 @@
 //! Snapshots of a lock's holders and waiters.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,6 +113,21 @@ pub enum LockState {
     Foreign,
     /// Threads are waiting for any one of a [set of mutexes](LockKind::MutexSet).
     Awaited,
+}
+
+/// Writes the name of the state in lowercase, such as `held`.
+impl fmt::Display for LockState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Free => "free",
+            Self::Held => "held",
+            Self::Reserved => "reserved",
+            Self::Cooldown => "cooldown",
+            Self::Completed => "completed",
+            Self::Foreign => "foreign",
+            Self::Awaited => "awaited",
+        })
+    }
 }
 
 /// The permit counts of a semaphore.

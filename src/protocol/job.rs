@@ -1,6 +1,7 @@
 //! The completion and the history of a `Job`.
 
 use std::cmp::Reverse;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -239,6 +240,19 @@ impl AttemptOutcome {
             Some("failed") => Self::Failed,
             _ => Self::Abandoned,
         }
+    }
+}
+
+/// Writes the name of the outcome in lowercase, such as `succeeded`.
+impl fmt::Display for AttemptOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Running => "running",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Panicked => "panicked",
+            Self::Abandoned => "abandoned",
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The mapping between lock names and Redis keys.
 
+use std::fmt;
 use std::sync::Arc;
 
 use super::record::Owner;
@@ -46,6 +47,20 @@ impl LockKind {
     /// Whether the lock is stored as a string containing the owner ID of its sole holder.
     pub(crate) fn is_exclusive(self) -> bool {
         !matches!(self, LockKind::RwLock | LockKind::Semaphore)
+    }
+}
+
+/// Writes the kind as the CLI spells it, such as `mutex` or `rw-lock`.
+impl fmt::Display for LockKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Mutex => "mutex",
+            Self::RwLock => "rw-lock",
+            Self::Semaphore => "semaphore",
+            Self::Job => "job",
+            Self::SharedValue => "shared-value",
+            Self::MutexSet => "mutex-set",
+        })
     }
 }
 

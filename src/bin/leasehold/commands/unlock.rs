@@ -8,7 +8,7 @@ use crate::args::Unlock;
 use crate::connection::ConnectionArgs;
 use crate::failure::{Failure, Result, USAGE, problem};
 use crate::locks::{Kind, find_held, revoke};
-use crate::output::info::{kind_name, summary};
+use crate::output::info::summary;
 use crate::output::term;
 use crate::output::text::escape;
 
@@ -46,7 +46,7 @@ pub(super) fn unlock(connection: &ConnectionArgs, options: &Unlock) -> Result<u8
             "already released"
         };
         let name = escape(name);
-        let kind = kind_name(info.kind);
+        let kind = info.kind;
         let state = summary(&info);
         term::print(&format!("{name}: {kind} {outcome}; it was {state}\n"))?;
     }
@@ -74,7 +74,7 @@ fn confirm(client: &Client, kind: Kind, mut info: LockInfo) -> Result<LockInfo> 
         let state = summary(&info);
         term::confirm(&format!(
             "The {} {name:?} is {state}. Revoke it?",
-            kind_name(info.kind)
+            info.kind
         ))?;
         let now = kind.inspect(client, name)?;
         if !now.is_locked() || now.fencing_token == info.fencing_token {

@@ -1,6 +1,6 @@
 //! Describes the attempts of a job.
 
-use leasehold::inspect::{Attempt, AttemptOutcome};
+use leasehold::inspect::Attempt;
 
 use super::text::escape;
 use super::time::{exact_timestamp, rounded, timestamp};
@@ -33,16 +33,9 @@ pub(crate) fn summary(attempt: &Attempt) -> String {
 
 /// Describes how an attempt ended, and why.
 pub(super) fn outcome(attempt: &Attempt) -> String {
-    let outcome = match attempt.outcome {
-        AttemptOutcome::Running => "running",
-        AttemptOutcome::Succeeded => "succeeded",
-        AttemptOutcome::Failed => "failed",
-        AttemptOutcome::Panicked => "panicked",
-        AttemptOutcome::Abandoned => "abandoned",
-        _ => "unknown",
-    };
+    let outcome = attempt.outcome;
     match &attempt.reason {
         Some(reason) => format!("{outcome} ({})", escape(reason)),
-        None => outcome.into(),
+        None => outcome.to_string(),
     }
 }

@@ -19,32 +19,6 @@ pub(crate) const HEADERS: [&str; 7] = [
     "FENCING TOKEN",
 ];
 
-/// Returns the spelling that `--kind` accepts, for the kinds that can be revoked.
-pub(crate) fn kind_name(kind: LockKind) -> &'static str {
-    match kind {
-        LockKind::Mutex => "mutex",
-        LockKind::RwLock => "rw-lock",
-        LockKind::Semaphore => "semaphore",
-        LockKind::Job => "job",
-        LockKind::SharedValue => "shared-value",
-        LockKind::MutexSet => "mutex-set",
-        _ => "unknown",
-    }
-}
-
-fn state_name(state: LockState) -> &'static str {
-    match state {
-        LockState::Free => "free",
-        LockState::Held => "held",
-        LockState::Reserved => "reserved",
-        LockState::Cooldown => "cooldown",
-        LockState::Completed => "completed",
-        LockState::Foreign => "foreign",
-        LockState::Awaited => "awaited",
-        _ => "unknown",
-    }
-}
-
 /// Returns a phrase such as `held by backup@db1/4711/main since 2026-12-17T03:00:00Z (5m 3s)`.
 pub(crate) fn summary(info: &LockInfo) -> String {
     if let Some(oldest) = info.holders.first() {
@@ -62,7 +36,7 @@ pub(crate) fn summary(info: &LockInfo) -> String {
         },
         (LockState::Foreign, Some(value)) => format!("another program's key with value {value:?}"),
         (LockState::Foreign, None) => "another program's key".into(),
-        (state, _) => state_name(state).into(),
+        (state, _) => state.to_string(),
     }
 }
 
@@ -70,7 +44,7 @@ pub(crate) fn summary(info: &LockInfo) -> String {
 fn holders(info: &LockInfo) -> String {
     let mut text = match info.holders.first() {
         Some(oldest) => escape(oldest),
-        None => format!("({})", state_name(info.state)),
+        None => format!("({})", info.state),
     };
     if info.holder_count > 1 {
         text += &format!(" and {} more", info.holder_count - 1);
@@ -101,7 +75,7 @@ pub(crate) fn row(info: &LockInfo) -> [String; 7] {
     let duration = |d: Option<Duration>| d.map_or("-".into(), rounded);
     [
         escape(&info.name),
-        kind_name(info.kind).into(),
+        info.kind.to_string(),
         holders(info),
         duration(info.holders.first().map(|holder| age(holder.since))),
         time_left(info).unwrap_or("-".into()),
@@ -117,8 +91,10 @@ pub(crate) fn row(info: &LockInfo) -> [String; 7] {
 /// Formats a lock with one line per known property, holder and waiter.
 pub(crate) fn details(info: &LockInfo, job: Option<&JobStatus>) -> String {
     let state = match (info.state, info.expires_in) {
-        (LockState::Foreign, None) => "foreign (unrelated data, or a lock that never expires)",
-        (state, _) => state_name(state),
+        (LockState::Foreign, None) => {
+            "foreign (unrelated data, or a lock that never expires)".into()
+        }
+        (state, _) => state.to_string(),
     };
     let permits = info
         .permits
@@ -130,8 +106,8 @@ pub(crate) fn details(info: &LockInfo, job: Option<&JobStatus>) -> String {
     let crash = Some(&info.predecessor).filter(|previous| !previous.is_clean());
     let mut rows = vec![
         ("name", Some(info.name.clone())),
-        ("kind", Some(kind_name(info.kind).into())),
-        ("state", Some(job.map_or(state.into(), status::state))),
+        ("kind", Some(info.kind.to_string())),
+        ("state", Some(job.map_or(state, status::state))),
         ("value", info.foreign_value.clone()),
         ("expires in", time_left(info)),
         (
