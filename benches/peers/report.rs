@@ -7,7 +7,7 @@ use std::{fs, thread};
 use crate::libraries::{CONFIGS, Config, LARGE_POOL, LEASEHOLD, UNFENCED};
 use crate::metric::Metric::{self, *};
 use crate::protocol::Result;
-use crate::results::{Results, quantile};
+use crate::results::{Results, Verdict, quantile};
 use crate::scenarios::*;
 
 /// The rows of the opening table.
@@ -21,6 +21,10 @@ const HEADLINES: [(Scenario, Metric); 6] = [
 ];
 /// The measurements that can count as a loss, most important first.
 const LOSS_METRICS: [Metric; 5] = [Throughput, LongestWait, Latency, ServerCpuPerLock, Commands];
+
+const VERDICTS: &str = "\
+leasehold is *better* if it won every round, and *worse* if it lost every round. Otherwise, the
+result is a *tie* if the medians are within 10%, and *inconclusive* if they are further apart.";
 
 /// A label, and the cells that follow it.
 type Row = (String, Vec<Option<String>>);
@@ -50,8 +54,8 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
     let mut out = format!(
         "# Benchmark results\n\n{}\n\
         A peer is another lock library. Values are medians of the rounds, and a ratio divides\n\
-        leasehold's by the peer's. The word beside it says whether leasehold did better or worse.\n\
-        If the ranges of their rounds overlap, the result is a tie.\n\
+        leasehold's by the peer's.\n\
+        {VERDICTS}\n\n\
         The [details]({details_link}) have every scenario, and the [method](method.md) explains them.\n",
         best_peers(results, &HEADLINES)
     );
@@ -75,8 +79,10 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
     // The README links to this title.
     out += &section(
         "## Where leasehold is slower",
-        "Each scenario appears at most once, for the first of these in which a peer wins: throughput,\n\
-        longest wait, latency and load on the server.",
+        "These are the scenarios in which a peer won every round of some measurement. If that\n\
+        happened in several measurements, the row shows the most important one. Throughput comes\n\
+        first, followed by the longest wait, the latency and the load on the server. For example, a\n\
+        row about server CPU means that no peer always had the higher throughput.",
         losses(results),
     );
     out + &section("## Setup", &command(results), setup(results))
@@ -84,12 +90,11 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
 
 /// Renders a table for every scenario, and the failures.
 pub(crate) fn render_details(results: &Results) -> String {
-    let mut out = String::from(
+    let mut out = format!(
         "# Benchmark details\n\n\
         Each cell shows the median of the rounds and their range, unless they agree.\n\
-        A ratio divides leasehold's median by that row's, in the column to its left.\n\
-        The word beside it says whether leasehold, with its defaults, did better or worse.\n\
-        If their ranges overlap, the result is a tie.\n",
+        A ratio divides the median of leasehold, with its defaults, by the one to the ratio's left.\n\
+        {VERDICTS}\n",
     );
     for &scenario in SCENARIOS {
         let title = format!("## `{}`", scenario.id);
@@ -180,10 +185,12 @@ fn losses(results: &Results) -> String {
 
 /// Returns the best of the peers that beat leasehold.
 fn winner(results: &Results, scenario: Scenario, metric: Metric) -> Option<&'static Config> {
-    let ours = results.spread(&LEASEHOLD, scenario, metric)?;
-    let mut peers = results.peers(scenario, metric).into_iter();
-    let (peer, _) = peers.find(|(_, theirs)| theirs.beats(ours, metric))?;
-    Some(peer)
+    for (peer, _) in results.peers(scenario, metric) {
+        if results.compare(&LEASEHOLD, peer, scenario, metric)?.verdict == Verdict::Worse {
+            return Some(peer);
+        }
+    }
+    None
 }
 
 fn comparisons(
@@ -223,12 +230,15 @@ fn stock(results: &Results) -> String {
                 continue;
             };
             for (peer, theirs) in results.peers(scenario, Throughput) {
+                let Some(comparison) = results.compare(config, peer, scenario, Throughput) else {
+                    continue;
+                };
                 let cells = [
                     label(config),
                     ours.to_string(),
                     label(peer),
                     theirs.to_string(),
-                    ours.ratio_to(theirs, Throughput),
+                    comparison.to_string(),
                 ];
                 rows.push((scenario.description.into(), cells.map(Some).into()));
             }
@@ -263,8 +273,8 @@ fn ratio(results: &Results, other: &Config, scenario: Scenario, metric: Metric) 
     if other.id == LEASEHOLD.id {
         return None;
     }
-    let ours = results.spread(&LEASEHOLD, scenario, metric)?;
-    Some(ours.ratio_to(results.spread(other, scenario, metric)?, metric))
+    let comparison = results.compare(&LEASEHOLD, other, scenario, metric)?;
+    Some(comparison.to_string())
 }
 
 fn median(

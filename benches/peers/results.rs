@@ -1,5 +1,6 @@
 //! The raw results of a run, and their statistics.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -8,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::libraries::{CONFIGS, Config};
 use crate::metric::{Measurement, Metric};
 use crate::scenarios::Scenario;
+
+/// Medians that differ by more than this fraction are never called a tie.
+const TIE_MARGIN: f64 = 0.1;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Results {
@@ -81,6 +85,56 @@ impl Results {
         records.filter(|record| record.error.is_some()).count()
     }
 
+    /// Returns the value of each round that has one, by the number of the round.
+    fn rounds(&self, config: &Config, scenario: Scenario, metric: Metric) -> BTreeMap<usize, f64> {
+        self.records(config.id, scenario)
+            .filter_map(|record| Some((record.round?, *record.values.get(&metric)?)))
+            .collect()
+    }
+
+    /// Compares `ours` with `theirs`. Every ratio in the reports comes from here.
+    ///
+    /// The two are compared round by round. The machine's speed changes between rounds, so their
+    /// ranges can overlap although one of them is always ahead.
+    pub(crate) fn compare(
+        &self,
+        ours: &Config,
+        theirs: &Config,
+        scenario: Scenario,
+        metric: Metric,
+    ) -> Option<Comparison> {
+        let our_median = self.median(ours, scenario, metric)?;
+        let their_median = self.median(theirs, scenario, metric)?;
+        let their_rounds = self.rounds(theirs, scenario, metric);
+        let pairs: Vec<_> = self
+            .rounds(ours, scenario, metric)
+            .into_iter()
+            .filter_map(|(round, value)| Some((value, *their_rounds.get(&round)?)))
+            .collect();
+        let beats = |a: f64, b: f64| {
+            if metric.higher_is_better() {
+                a > b
+            } else {
+                a < b
+            }
+        };
+        let verdict = if pairs.is_empty() {
+            Verdict::Inconclusive
+        } else if pairs.iter().all(|&(ours, theirs)| beats(ours, theirs)) {
+            Verdict::Better
+        } else if pairs.iter().all(|&(ours, theirs)| beats(theirs, ours)) {
+            Verdict::Worse
+        } else if (our_median - their_median).abs() > TIE_MARGIN * their_median {
+            Verdict::Inconclusive
+        } else {
+            Verdict::Tie
+        };
+        Some(Comparison {
+            ratio: our_median / their_median,
+            verdict,
+        })
+    }
+
     pub(crate) fn spread(
         &self,
         config: &Config,
@@ -88,9 +142,8 @@ impl Results {
         metric: Metric,
     ) -> Option<Spread> {
         let values: Vec<_> = self
-            .records(config.id, scenario)
-            .filter(|record| record.round.is_some())
-            .filter_map(|record| record.values.get(&metric).copied())
+            .rounds(config, scenario, metric)
+            .into_values()
             .collect();
         if values.is_empty() {
             return None;
@@ -100,6 +153,37 @@ impl Results {
             min: quantile(&values, 0.0),
             max: quantile(&values, 1.0),
         })
+    }
+}
+
+pub(crate) struct Comparison {
+    /// The ratio of the medians. It is not finite if the other median is zero.
+    ratio: f64,
+    pub(crate) verdict: Verdict,
+}
+
+/// `method.md` defines these.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Better,
+    Worse,
+    Tie,
+    Inconclusive,
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verdict = match self.verdict {
+            Verdict::Better => "better",
+            Verdict::Worse => "worse",
+            Verdict::Tie => "tie",
+            Verdict::Inconclusive => "inconclusive",
+        };
+        if self.ratio.is_finite() {
+            write!(f, "{:.2}× ({verdict})", self.ratio)
+        } else {
+            f.write_str(verdict)
+        }
     }
 }
 
@@ -130,31 +214,6 @@ impl Spread {
             0..1000 => format!("{rounded:.*}", (-last_digit).max(0) as usize),
             whole => format!("{},{:03}", whole / 1000, whole % 1000),
         }
-    }
-
-    /// Returns whether every round is better than every round of `other`.
-    pub(crate) fn beats(self, other: Self, metric: Metric) -> bool {
-        if metric.higher_is_better() {
-            self.min > other.max
-        } else {
-            self.max < other.min
-        }
-    }
-
-    /// Formats the ratio of the medians, and whether `self` is better or worse than `other`. Every
-    /// ratio in the reports comes from here.
-    pub(crate) fn ratio_to(self, other: Self, metric: Metric) -> String {
-        let verdict = if self.beats(other, metric) {
-            "better"
-        } else if other.beats(self, metric) {
-            "worse"
-        } else {
-            "tie"
-        };
-        if other.median == 0.0 {
-            return verdict.into();
-        }
-        format!("{:.2}× ({verdict})", self.median / other.median)
     }
 }
 
