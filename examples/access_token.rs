@@ -1,4 +1,5 @@
-//! Shares an access token among clients, and refreshes it only once when the API rejects it.
+//! Shares an access token among clients, and lets only one of them refresh it when it is about to
+//! expire or the API rejects it.
 //!
 //! ```text
 //! cargo run --features serde --example access_token
@@ -9,52 +10,72 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{Client, SharedValue}; // `SharedValue` requires the `serde` feature.
+use leasehold::{Client, SharedValue, Wait}; // `SharedValue` requires the `serde` feature.
 use serde::{Deserialize, Serialize};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-static TOKENS_ISSUED: AtomicU32 = AtomicU32::new(0);
+pub(crate) static TOKENS_ISSUED: AtomicU32 = AtomicU32::new(0);
 
 #[derive(Clone, Deserialize, Serialize)]
 struct Token {
     secret: String,
     refresh_at: SystemTime,
+    expires_at: SystemTime,
 }
 
 /// Stands in for an OAuth endpoint.
 fn fetch_token() -> Result<Token> {
+    let requested_at = SystemTime::now();
     let serial = TOKENS_ISSUED.fetch_add(1, SeqCst) + 1;
     let lifetime = Duration::from_secs(3600);
     Ok(Token {
         secret: format!("token-{serial}"),
-        // Leaves a margin for requests in flight.
-        refresh_at: SystemTime::now() + lifetime * 9 / 10,
+        refresh_at: requested_at + lifetime * 9 / 10,
+        // Leaves a margin for requests in flight, and for the clocks of other hosts.
+        expires_at: requested_at + lifetime - Duration::from_secs(60),
     })
 }
 
 /// Stands in for an API that has revoked the first token. Returns the HTTP status.
 fn call_api(token: &Token) -> u16 {
-    if token.secret == "token-2" { 200 } else { 401 }
+    if token.secret == "token-1" { 401 } else { 200 }
 }
 
 /// Returns an unexpired token other than the `rejected` one.
 fn access_token(shared: &SharedValue<Option<Token>>, rejected: Option<&Token>) -> Result<Token> {
-    let is_usable = |token: &Token| {
-        SystemTime::now() < token.refresh_at && rejected.is_none_or(|r| r.secret != token.secret)
+    let is_valid = |token: &Token| {
+        SystemTime::now() < token.expires_at && rejected.is_none_or(|r| r.secret != token.secret)
     };
-    if let Some(token) = shared.get()?.filter(is_usable) {
-        return Ok(token);
-    }
-    // Check again under the lock, because another client may have refreshed it in the meantime.
+    let is_fresh = |token: &Token| is_valid(token) && SystemTime::now() < token.refresh_at;
+    // Checks again under the lock, because another client may have refreshed it in the meantime.
     // If the refresh fails, nothing is stored, and the next caller tries again.
-    shared.update_if_ok(|stored| match stored {
-        Some(token) if is_usable(token) => Ok(token.clone()),
-        _ => Ok(stored.insert(fetch_token()?).clone()),
-    })
+    let refresh = |stored: &mut Option<Token>| -> Result<Token> {
+        match stored {
+            Some(token) if is_fresh(token) => Ok(token.clone()),
+            _ => Ok(stored.insert(fetch_token()?).clone()),
+        }
+    };
+
+    if let Some(old) = shared.get()?.filter(is_valid) {
+        if is_fresh(&old) {
+            return Ok(old);
+        }
+        // The old token still works, so do not wait for another refresher, which may have crashed.
+        match shared.update_if_ok_with(Wait::immediate(), refresh) {
+            Ok(new) => return Ok(new),
+            Err(error) if error.downcast_ref().is_some_and(leasehold::Error::is_busy) => {}
+            Err(error) => eprintln!("failed to refresh the access token: {error}"),
+        }
+        // A slow failure may have outlasted the old token.
+        if is_valid(&old) {
+            return Ok(old);
+        }
+    }
+    shared.update_if_ok(refresh)
 }
 
-fn request(client: &Client) -> Result<u16> {
+pub(crate) fn request(client: &Client) -> Result<u16> {
     let shared = client.shared_value("api-token");
     let token = access_token(&shared, None)?;
     match call_api(&token) {

@@ -3,6 +3,7 @@
 //! Each test injects a specific fault. Failovers belong in `deployment`, randomized faults in
 //! `chaos`, and the contract that all lock types share in `conformance`.
 
+mod access_token;
 mod blocked_claims;
 mod busy_pool;
 mod cleanup;
