@@ -27,10 +27,9 @@ const MAX_REPLICA_LAG_SECS: u64 = 10;
 const MIN_VOTERS: usize = 3;
 /// A server that starts with `appendonly yes` ignores its snapshot, so the running server must
 /// write the append-only file first.
-const APPEND_ONLY_REMEDY: &str = "run CONFIG SET appendonly yes, and wait until INFO persistence \
-    shows aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; \
-    only then add the setting to the server's configuration file or command line, because \
-    restarting with it any sooner erases the data";
+const APPEND_ONLY_REMEDY: &str = "run CONFIG SET appendonly yes, and run doctor again until it no \
+    longer mentions the append-only file; only then add the setting to the server's configuration \
+    file or command line, because restarting with it any sooner erases the data";
 
 /// A problem reported by [`Client::doctor`](crate::Client::doctor).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -266,6 +265,7 @@ impl<'a> NodeChecks<'a> {
         self.check_version(&info);
         self.check_memory(&info);
         self.check_persistence(&info);
+        self.check_first_rewrite(&info);
         if self.backend.topology_kind() == TopologyKind::Cluster {
             self.check_replication(&info);
             self.check_cluster()?;
@@ -416,6 +416,42 @@ impl<'a> NodeChecks<'a> {
                 self.suggest(Remedy::RestartQuarantine, problem, &remedy);
             }
         }
+    }
+
+    /// `aof_enabled` follows the setting at once, but the file has no base size until a rewrite has
+    /// finished. A server that started empty with the setting has none either, although its file is
+    /// complete, so this also asks whether the setting can have been turned on later.
+    fn check_first_rewrite(&mut self, info: &InfoDict) {
+        let is_rewrite_unfinished = info.get("aof_rewrite_in_progress") == Some(1)
+            || info.get("aof_rewrite_scheduled") == Some(1)
+            || info.get::<String>("aof_last_bgrewrite_status").as_deref() == Some("err");
+        if is_rewrite_unfinished
+            && info.get("aof_base_size") == Some(0)
+            && self.may_be_reconfigured()
+        {
+            self.report(
+                Severity::Unsafe,
+                "has not finished its first append-only file, so a restart may erase its data",
+                "do not restart it yet, and run doctor again; if this persists, look for the cause \
+                 in the server's log",
+            );
+        }
+    }
+
+    /// Whether `CONFIG SET` may have run since the server started.
+    fn may_be_reconfigured(&self) -> bool {
+        let Ok(calls) = query::<InfoDict>(self.backend, self.node, &["INFO", "commandstats"])
+        else {
+            return true;
+        };
+        // A reset erases the evidence, and Redis 6 does not count subcommands separately.
+        [
+            "cmdstat_config|set",
+            "cmdstat_config|resetstat",
+            "cmdstat_config",
+        ]
+        .iter()
+        .any(|command| calls.contains_key(command))
     }
 
     fn check_replication(&mut self, info: &InfoDict) {

@@ -24,6 +24,7 @@ mod loss;
 mod nested;
 mod once;
 mod outages;
+mod persistence;
 mod predecessor;
 mod reaper;
 mod run;

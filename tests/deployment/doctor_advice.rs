@@ -182,15 +182,9 @@ fn append_only_remedy_keeps_the_data_and_the_setting(#[case] mode: Option<u32>) 
         .any(|f| f.remedy.contains(command) && f.remedy.contains("file or command line"));
     assert!(is_recommended, "{findings:#?}");
     server.query::<()>(command);
-    eventually("the rewrite finishes", || {
-        let info: String = server.query("INFO persistence");
-        let expected = [
-            "aof_rewrite_in_progress:0",
-            "aof_rewrite_scheduled:0",
-            "aof_enabled:1",
-            "aof_last_bgrewrite_status:ok",
-        ];
-        expected.iter().all(|field| info.contains(field))
+    eventually("doctor approves", || {
+        let findings = server.client().doctor().unwrap();
+        !findings.iter().any(|f| f.message.contains("append-only"))
     });
     if mode == Some(0o644) {
         fs::write(&config, "appendonly yes\n")?;

@@ -158,10 +158,9 @@ pub(crate) fn advice_for(remedy: Remedy) -> &'static str {
             "renew it if necessary, and then restart leasehold, which reads --cert only once"
         }
         Remedy::RestartQuarantine => {
-            "run CONFIG SET appendonly yes, and wait until INFO persistence shows \
-             aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; \
-             only then add the setting to the server's configuration file or command line, \
-             because restarting with it any sooner erases the data; \
+            "run CONFIG SET appendonly yes, and run doctor again until it no longer mentions the \
+             append-only file; only then add the setting to the server's configuration file or \
+             command line, because restarting with it any sooner erases the data; \
              alternatively, use --restart-quarantine on all hosts"
         }
         Remedy::RootCertificates => {
