@@ -1,6 +1,7 @@
 //! A holder's writes survive any outage that its lock survives.
 
 use leasehold::ErrorKind::{Cancelled, Indeterminate, Lost, Unavailable};
+use leasehold::testing::age_connections;
 use redis::pipe;
 use rstest::rstest;
 use test_support::prelude::*;
@@ -157,5 +158,63 @@ fn late_commit_by_a_replaced_primary_is_not_reported_as_a_success() -> TestResul
         assert_err(increment(&guard), Indeterminate);
     });
     assert!(!replica.query::<bool>(&format!("EXISTS {DATA}")));
+    Ok(())
+}
+
+/// An old connection is replaced before its next use, so no request fails on it.
+#[rstest]
+#[case::busy_client(secs(0))]
+#[case::idle_client(secs(300))]
+fn proxy_that_takes_over_an_address_is_refused(#[case] idle_for: Duration) -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder());
+    increment(&client.mutex(LOCK).lock()?)?;
+
+    redis.proxy.disconnect_all();
+    redis.proxy.ignore_watch();
+    age_connections(&client, idle_for);
+    let guard = client.mutex(LOCK).lock()?;
+    assert_err(increment(&guard), ErrorKind::Unsupported);
+    assert_eq!(redis.query::<u32>(&format!("GET {DATA}")), 1);
+    Ok(())
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn proxy_that_takes_over_a_host_name_is_refused() {
+    with_fake_dns(|| -> TestResult {
+        let redis = ProxiedServer::start();
+        redis.proxy.ignore_watch();
+        let port = redis.server.port();
+        let direct = Host::start(port);
+        let proxied = Host::forwarding(port, redis.proxy.port());
+        point_alias_at(&name_of([&direct]));
+        let builder = Client::builder().url(format!("redis://{ALIAS}:{port}"));
+        let client = client_with_long_timeouts(builder);
+        increment(&client.mutex(LOCK).lock()?)?;
+
+        point_alias_at(&name_of([&proxied]));
+        eventually("the client follows the name", || {
+            age_connections(&client, secs(300));
+            client.ping().unwrap();
+            redis.proxy.count(named("PING")) > 0
+        });
+        let guard = client.mutex(LOCK).lock()?;
+        assert_err(increment(&guard), ErrorKind::Unsupported);
+        Ok(())
+    });
+}
+
+#[test]
+fn healthy_client_probes_once() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder());
+    for _ in 0..3 {
+        increment(&client.mutex(LOCK).lock()?)?;
+        age_connections(&client, secs(300));
+    }
+    assert!(redis.proxy.connections_total() >= 3);
+    let is_probe = |request: &Request| request.is_probe && request.name() == "EXEC";
+    assert_eq!(redis.proxy.count(is_probe), 1);
     Ok(())
 }
