@@ -185,11 +185,14 @@ fn rollback_on_an_idle_connection_sends_no_ping() {
 }
 
 /// The shorter timeout ends while the first request is in flight.
+///
+/// That request and its rollback share 800 ms after the timeout, which a unit test of the waiter
+/// checks. The link leaves a slow machine most of that time.
 #[rstest]
-fn timed_out_waits_keep_their_connections_on_a_slow_link(#[values(30, 750)] timeout: u64) {
+fn timed_out_waits_keep_their_connections_on_a_slow_link(#[values(30, 375)] timeout: u64) {
     let redis = ProxiedServer::start();
     let link = &redis.proxy;
-    link.set_latency(ms(300));
+    link.set_latency(ms(150));
     let _holder = hold_job(&redis);
     let client = client_with_long_timeouts(redis.builder());
     let mutex = client.mutex("job");
