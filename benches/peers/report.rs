@@ -54,7 +54,7 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
     let mut out = format!(
         "# Benchmark results\n\n{}\n\
         A peer is another lock library. Values are medians of the rounds, and a ratio divides\n\
-        leasehold's by the peer's.\n\
+        leasehold's by the peer's, before either is rounded.\n\
         {VERDICTS}\n\n\
         The [details]({details_link}) have every scenario, and the [method](method.md) explains them.\n",
         best_peers(results, &HEADLINES)
