@@ -58,6 +58,7 @@ struct Inner {
     remedy: Option<Remedy>,
     option: Option<&'static str>,
     loss_reason: Option<LossReason>,
+    key_problem: Option<KeyProblem>,
     delivery: Delivery,
     nodes: Vec<NodeError>,
 }
@@ -87,6 +88,16 @@ pub enum Remedy {
 
 /// The noun and the name with which an error refers to a lock or a job.
 pub(crate) type Subject<'a> = (&'static str, &'a str);
+
+/// Why the server rejected a key. Its reply does not name the key, so a caller that knows it can
+/// give a better error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyProblem {
+    /// The user's ACL permissions do not cover the key.
+    Denied,
+    /// The key holds another type than the command needs.
+    WrongType,
+}
 
 /// What the client knows about the effect of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -277,6 +288,7 @@ impl Error {
             remedy: None,
             option: None,
             loss_reason: None,
+            key_problem: None,
             delivery: Delivery::NotApplied,
             nodes: Vec::new(),
         }))
@@ -353,6 +365,14 @@ impl Error {
     /// Extends the message.
     pub(crate) fn with_suffix(self, suffix: &str) -> Self {
         self.update(|inner| inner.message += suffix)
+    }
+
+    pub(crate) fn key_problem(&self) -> Option<KeyProblem> {
+        self.0.key_problem
+    }
+
+    pub(crate) fn with_key_problem(self, problem: impl Into<Option<KeyProblem>>) -> Self {
+        self.update(|inner| inner.key_problem = problem.into())
     }
 
     pub(crate) fn with_delivery(self, delivery: Delivery) -> Self {

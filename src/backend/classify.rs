@@ -4,7 +4,7 @@ use redis::{ErrorKind as RedisKind, RedisError};
 
 use super::error_reply::ErrorReply;
 use super::failure::{Cause, Failure};
-use crate::error::{Error, ErrorKind, Remedy};
+use crate::error::{Error, ErrorKind, KeyProblem, Remedy};
 
 /// What to do about a slot that is being migrated.
 pub(crate) const MIGRATION_HINT: &str = "wait until the migration has finished; if it was \
@@ -174,9 +174,10 @@ fn explain_reply(reply: ErrorReply<'_>, source: &RedisError, address: &str) -> E
         HasNoPassword => error(ErrorKind::AccessDenied)
             .with_hint("the server has no password, so connect without one"),
         AccessDenied => error(ErrorKind::AccessDenied),
+        DeniedKey => error(ErrorKind::AccessDenied).with_key_problem(KeyProblem::Denied),
         ForbiddenCommand => error(ErrorKind::Unsupported)
             .with_hint("allow the command in the user's ACL permissions and the server's settings"),
-        WrongType => error(ErrorKind::KeyConflict),
+        WrongType => error(ErrorKind::KeyConflict).with_key_problem(KeyProblem::WrongType),
         OutOfMemory => error(ErrorKind::OutOfMemory),
         NotReady | TooManyClients => error(ErrorKind::Unavailable),
         TooFewReplicas => error(ErrorKind::Unavailable)

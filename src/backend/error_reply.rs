@@ -39,6 +39,7 @@ pub(super) enum ErrorReply<'a> {
     NeedsPassword,
     HasNoPassword,
     AccessDenied,
+    DeniedKey,
     ForbiddenCommand,
     WrongType,
     OutOfMemory,
@@ -63,6 +64,11 @@ impl<'a> ErrorReply<'a> {
             return Self::UnknownCommand(problem);
         }
         let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| detail.contains(phrase));
+        let denied = if detail.contains(" key") {
+            Self::DeniedKey
+        } else {
+            Self::AccessDenied
+        };
         match code_of(error) {
             "NOSCRIPT" => Self::NoScript,
             "MOVED" => Self::Moved,
@@ -79,15 +85,13 @@ impl<'a> ErrorReply<'a> {
             "NORUNID" => Self::NoRunId,
             _ if is_from_replica(error) => Self::Replica,
             _ if mentions(&FORBIDDEN_COMMAND) => Self::ForbiddenCommand,
-            "WRONGPASS" | "NOPERM" | "DENIED" => Self::AccessDenied,
+            "WRONGPASS" | "NOPERM" | "DENIED" => denied,
             _ if mentions(&["not allowed in cluster mode"]) => Self::ClusterNode,
             _ if mentions(&["non local key"]) => Self::MigratingInScript,
             _ if mentions(&["max number of clients"]) => Self::TooManyClients,
             _ if mentions(&UNAUTHENTICATED) => Self::NeedsPassword,
             _ if mentions(&["without any password configured"]) => Self::HasNoPassword,
-            _ if mentions(&["Authentication required", "permissions", "can't access"]) => {
-                Self::AccessDenied
-            }
+            _ if mentions(&["Authentication required", "permissions", "can't access"]) => denied,
             _ if mentions(&["DB index is out of range", "cluster support disabled"]) => {
                 Self::WrongSettings
             }
@@ -111,7 +115,7 @@ impl<'a> ErrorReply<'a> {
             // Our scripts meet these before they grant a lock.
             WrongType | Quarantined | NoRunId => Delivery::NotApplied,
             // These can stop a script halfway, and it keeps the effects of its earlier commands.
-            AccessDenied | ForbiddenCommand | MigratingInScript | Unrecognized => {
+            AccessDenied | DeniedKey | ForbiddenCommand | MigratingInScript | Unrecognized => {
                 Delivery::MaybeApplied
             }
         }

@@ -22,7 +22,7 @@ use super::command_keys::keys_of;
 use super::keys::Keys;
 use super::record::Owner;
 use super::reply::is_mutex_value;
-use crate::error::{Delivery, Error, ErrorKind, Result};
+use crate::error::{Delivery, Error, ErrorKind, KeyProblem, Result};
 
 /// Commands that would escape the transaction, change the state of a pooled connection, or delete
 /// the lock without naming it.
@@ -171,6 +171,7 @@ impl<'a> Transaction<'a> {
         // Drop the result of the `EXISTS` that `commit` has appended.
         results.truncate(self.pipeline.len());
         let failed = describe_first_error(&results);
+        let key_problem = results.iter().find_map(key_problem);
         let has_nil = results.iter().any(contains_nil);
         if self.pipeline.is_transaction() {
             // An atomic pipeline expects its results as the reply to its own `EXEC`.
@@ -198,11 +199,13 @@ impl<'a> Transaction<'a> {
             }
             problem
         });
-        if self.is_read() {
-            return Err(Error::new(ErrorKind::Command, problem));
-        }
-        let message = format!("the transaction committed, but {problem}");
-        Err(Error::new(ErrorKind::Command, message).with_delivery(Delivery::MaybeApplied))
+        let error = if self.is_read() {
+            Error::new(ErrorKind::Command, problem)
+        } else {
+            let message = format!("the transaction committed, but {problem}");
+            Error::new(ErrorKind::Command, message).with_delivery(Delivery::MaybeApplied)
+        };
+        Err(error.with_key_problem(key_problem))
     }
 
     fn lock_keys(&self) -> Vec<&str> {
@@ -224,6 +227,13 @@ fn contains_nil(value: &Value) -> bool {
     match value {
         Value::Array(values) => values.iter().any(contains_nil),
         _ => *value == Value::Nil,
+    }
+}
+
+fn key_problem(result: &Value) -> Option<KeyProblem> {
+    match result {
+        Value::ServerError(error) if error.code() == "WRONGTYPE" => Some(KeyProblem::WrongType),
+        _ => None,
     }
 }
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::admin::{self, LockInfo};
 use crate::backend::Budget;
 use crate::client::Client;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, KeyProblem, Result};
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{Keys, LockKind, MutexSpec, check_not_a_mutex};
 use crate::raw::{Queueing, RawGuard, RawLock, transaction, write_value};
@@ -405,7 +405,9 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         read.get(&self.key).pttl(&self.key);
         match transaction::<(_, i64)>(&[guard.lease()], &read) {
             Ok((stored, expires_in)) => Ok((stored, expires_in >= 0)),
-            Err(error) if error.message().contains("WRONGTYPE") => Err(self.not_a_string()),
+            Err(error) if error.key_problem() == Some(KeyProblem::WrongType) => {
+                Err(self.not_a_string())
+            }
             Err(error) => Err(error),
         }
     }

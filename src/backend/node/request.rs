@@ -6,7 +6,7 @@ use redis::Value;
 use crate::backend::budget::Budget;
 use crate::backend::connection::{Connection, Endpoint, Reply, Term};
 use crate::backend::failure::{Cause, Failure};
-use crate::error::{Delivery, Error, ErrorKind};
+use crate::error::{Delivery, Error, ErrorKind, KeyProblem};
 use crate::protocol::{Command, Invocation, Route};
 
 /// Gives a request at most one more attempt, on another socket to the same node.
@@ -135,7 +135,7 @@ pub(super) fn parse_reply<C: Command>(
                 Failure::not_applied(Error::new(ErrorKind::KeyConflict, message).on_node(&address))
             })
         }
-        Err(mut failure) if is_denied_key(&failure.error) => {
+        Err(mut failure) if failure.error.key_problem() == Some(KeyProblem::Denied) => {
             let patterns = command.invocation().key_patterns(command.keys()).join(" ");
             let suffix = format!("; the user needs the key patterns {patterns}");
             failure.error = failure.error.with_suffix(&suffix);
@@ -143,10 +143,6 @@ pub(super) fn parse_reply<C: Command>(
         }
         Err(failure) => Err(failure),
     }
-}
-
-fn is_denied_key(error: &Error) -> bool {
-    error.kind() == ErrorKind::AccessDenied && error.message().contains(" key")
 }
 
 /// Interprets the result of a retry, given the delivery of the `earlier` attempts.
