@@ -137,12 +137,9 @@ impl<S: AcquireSpec> Command for Acquire<S> {
         false
     }
 
-    fn needs_replication(&self, reply: &Self::Reply) -> bool {
-        matches!(reply, AcquireReply::Granted(_))
-    }
-
-    fn replication(&self) -> Replication {
+    fn replication(&self) -> Replication<Self::Reply> {
         Replication::Renewal {
+            when: |reply| matches!(reply, AcquireReply::Granted(_)),
             keys: self.keys.clone(),
             owner: self.owner,
             ttl: self.ttl,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::acquire::QUARANTINE_KEY;
-use super::command::{Command, by_kind};
+use super::command::{Command, Replication, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
@@ -24,6 +24,15 @@ impl Command for Inspect {
 
     fn invocation(&self) -> Invocation {
         by_kind(&self.0, &lua::MUTEX_INSPECT, &lua::PERMITS_INSPECT).with_keys(&self.0.all())
+    }
+
+    /// It only reads.
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
     }
 }
 
@@ -51,6 +60,15 @@ impl Command for ForceUnlock {
         )
         .with_keys(&self.keys.all())
         .arg(&self.values)
+    }
+
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
+    /// If a failover undoes this, the old holder merely keeps its lease.
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
     }
 
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {

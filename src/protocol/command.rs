@@ -35,24 +35,16 @@ pub(crate) trait Command: Clone + Send + 'static {
     }
 
     /// Whether the command may be resent although the first copy may still arrive later.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
+    fn is_retry_safe(&self) -> bool;
 
     /// Whether `reply` to a retry could equally be the result of a successful first attempt.
     fn is_ambiguous_after_retry(&self, _reply: &Self::Reply) -> bool {
         false
     }
 
-    /// Whether `reply` counts only once `min_replicas` replicas have acknowledged the write.
-    fn needs_replication(&self, _reply: &Self::Reply) -> bool {
-        false
-    }
-
-    /// Returns how to confirm such a reply.
-    fn replication(&self) -> Replication {
-        Replication::None
-    }
+    /// Returns which replies count only once `min_replicas` replicas have acknowledged the write,
+    /// and how to confirm that.
+    fn replication(&self) -> Replication<Self::Reply>;
 
     /// Whether the caller relies on the command for good, so that a failover must not undo it.
     fn is_durable(&self) -> bool {
@@ -88,17 +80,29 @@ pub(crate) enum Route {
 }
 
 /// How a client with `min_replicas` confirms that a command has reached the replicas.
-pub(crate) enum Replication {
+///
+/// `when` selects the replies that need this.
+pub(crate) enum Replication<R> {
     /// No reply needs that.
     None,
     /// With a `WAIT` on the command's connection.
-    Wait,
+    Wait { when: fn(&R) -> bool },
     /// In the same way, or by renewing the lease that the command has granted.
     Renewal {
+        when: fn(&R) -> bool,
         keys: Arc<Keys>,
         owner: Owner,
         ttl: Duration,
     },
+}
+
+impl<R> Replication<R> {
+    pub(crate) fn is_needed_for(&self, reply: &R) -> bool {
+        match self {
+            Self::None => false,
+            Self::Wait { when } | Self::Renewal { when, .. } => when(reply),
+        }
+    }
 }
 
 /// How sure a client must be that it is talking to the current primary.

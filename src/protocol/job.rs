@@ -341,6 +341,15 @@ impl Command for GetHistory {
         let keys = &self.keys;
         lua::JOB_GET_HISTORY.with_keys(&[&keys.lock, keys.history(), keys.completion()])
     }
+
+    /// It only reads.
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
+    }
 }
 
 /// Forgets a job. It names the runs, so that a late copy cannot affect a later one.
@@ -367,16 +376,18 @@ impl Command for Discard {
             .arg(self.last_attempt.map_or(0, FencingToken::get))
     }
 
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
     fn is_ambiguous_after_retry(&self, discarded: &bool) -> bool {
         !discarded
     }
 
-    fn needs_replication(&self, discarded: &bool) -> bool {
-        *discarded
-    }
-
-    fn replication(&self) -> Replication {
-        Replication::Wait
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::Wait {
+            when: |discarded| *discarded,
+        }
     }
 }
 
@@ -394,7 +405,7 @@ mod tests {
         };
         for discarded in [false, true] {
             assert_eq!(discard.is_ambiguous_after_retry(&discarded), !discarded);
-            assert_eq!(discard.needs_replication(&discarded), discarded);
+            assert_eq!(discard.replication().is_needed_for(&discarded), discarded);
         }
     }
 }

@@ -73,16 +73,19 @@ impl Command for Downgrade {
             .arg(self.reader.encode())
     }
 
-    fn needs_replication(&self, reply: &Ownership) -> bool {
-        *reply == Ownership::Held
+    /// A late copy finds the writer gone, so it cannot add another reader.
+    fn is_retry_safe(&self) -> bool {
+        true
     }
 
     fn primary_check(&self) -> PrimaryCheck {
         PrimaryCheck::Always
     }
 
-    fn replication(&self) -> Replication {
-        Replication::Wait
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::Wait {
+            when: |reply| *reply == Ownership::Held,
+        }
     }
 
     fn owner(&self) -> Option<Owner> {
@@ -102,7 +105,7 @@ mod tests {
             writer: Owner::generate(Mode::Write),
             reader: Holder::parse(""),
         };
-        assert!(downgrade.needs_replication(&Ownership::Held));
-        assert!(!downgrade.needs_replication(&Ownership::NotHeld));
+        assert!(downgrade.replication().is_needed_for(&Ownership::Held));
+        assert!(!downgrade.replication().is_needed_for(&Ownership::NotHeld));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::acquire::{Acquire, AcquireSpec, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
-use super::command::{Command, Route};
+use super::command::{Command, Replication, Route};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
@@ -56,6 +56,10 @@ impl<S: AcquireSpec> Command for RequestVote<S> {
         false
     }
 
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
+    }
+
     fn owner(&self) -> Option<Owner> {
         Some(self.acquire.owner)
     }
@@ -79,6 +83,10 @@ impl<S: AcquireSpec> Command for YieldVote<S> {
     /// A late copy would join the queue again after the waiter has left.
     fn is_retry_safe(&self) -> bool {
         false
+    }
+
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
     }
 
     fn owner(&self) -> Option<Owner> {
@@ -107,6 +115,15 @@ impl Command for RemoveVote {
                 .with_keys(&keys)
                 .arg(rollback.owner.without_attempt()),
         }
+    }
+
+    /// A late copy names an owner ID that never acquires again.
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
     }
 
     fn is_blind(&self) -> bool {
@@ -171,6 +188,10 @@ impl Command for RestoreVote {
         false
     }
 
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
+    }
+
     fn owner(&self) -> Option<Owner> {
         Some(self.holder.owner)
     }
@@ -192,6 +213,15 @@ impl Command for RevokeVote {
             .with_keys(&self.0.keys.all())
             .arg(&self.0.values)
             .arg(self.0.fencing_token.get())
+    }
+
+    /// A late copy names the old vote, so it spares a later holder.
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
     }
 
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
@@ -219,5 +249,14 @@ impl Command for RaiseToken {
             .with_keys(&[&self.keys.lock, &self.keys.record])
             .arg(self.owner)
             .arg(self.fencing_token.get())
+    }
+
+    /// It never lowers a token.
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
     }
 }

@@ -208,6 +208,11 @@ impl Command for Release {
         }
     }
 
+    /// A late copy names an owner ID that never acquires again.
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
     fn route(&self) -> Route {
         Route::Cleanups
     }
@@ -220,10 +225,6 @@ impl Command for Release {
     /// if the lease had expired. Only a cooldown leaves evidence of the first attempt.
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
         *reply == Ownership::NotHeld && self.cooldown().is_zero()
-    }
-
-    fn needs_replication(&self, reply: &Ownership) -> bool {
-        *reply == Ownership::Held && self.is_completion()
     }
 
     fn on_key_conflict(&self) -> Option<Ownership> {
@@ -242,9 +243,11 @@ impl Command for Release {
         }
     }
 
-    fn replication(&self) -> Replication {
+    fn replication(&self) -> Replication<Self::Reply> {
         if self.is_completion() {
-            Replication::Wait
+            Replication::Wait {
+                when: |reply| *reply == Ownership::Held,
+            }
         } else {
             Replication::None
         }
@@ -277,6 +280,16 @@ impl Command for Rollback {
             LockKind::RwLock | LockKind::Semaphore => &lua::PERMITS_ROLLBACK,
         };
         script.with_keys(&self.keys.all()).arg(self.owner)
+    }
+
+    /// A late copy names an owner ID that never acquires again.
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
+    /// If a failover undoes this, the lock merely stays busy until it expires.
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
     }
 
     fn route(&self) -> Route {
@@ -314,14 +327,17 @@ mod tests {
         let holder = Holder::parse("");
         let outcome = Outcome::Crashed(Crash::Expired(holder.clone()));
         let mut release = Release::new(keys(), &holder, outcome, Duration::ZERO);
-        assert!(!release.needs_replication(&Held));
+        assert!(!release.replication().is_needed_for(&Held));
         release.outcome = Outcome::Completed(Arc::new(NewCompletion {
             holder: Holder::parse(""),
             occurrence: None,
             retention: Duration::ZERO,
             is_permanent: false,
         }));
-        assert!(release.needs_replication(&Held) && !release.needs_replication(&NotHeld));
+        assert!(
+            release.replication().is_needed_for(&Held)
+                && !release.replication().is_needed_for(&NotHeld)
+        );
     }
 
     #[test]
@@ -330,7 +346,7 @@ mod tests {
             keys: keys(),
             owner: Holder::parse("").owner,
         };
-        assert!(!rollback.needs_replication(&Held));
+        assert!(!rollback.replication().is_needed_for(&Held));
         assert_eq!(rollback.on_key_conflict(), Some(NotHeld));
     }
 }

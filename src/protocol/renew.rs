@@ -61,12 +61,12 @@ impl Command for Renew {
             .arg(millis(self.ttl))
     }
 
-    fn route(&self) -> Route {
-        Route::Renewals
+    fn is_retry_safe(&self) -> bool {
+        true
     }
 
-    fn needs_replication(&self, reply: &Ownership) -> bool {
-        *reply == Ownership::Held
+    fn route(&self) -> Route {
+        Route::Renewals
     }
 
     fn on_key_conflict(&self) -> Option<Ownership> {
@@ -81,8 +81,10 @@ impl Command for Renew {
         self.withdrawn.clone()
     }
 
-    fn replication(&self) -> Replication {
-        Replication::Wait
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::Wait {
+            when: |reply| *reply == Ownership::Held,
+        }
     }
 }
 
@@ -100,7 +102,10 @@ mod tests {
             Owner::generate(Mode::Exclusive),
             Duration::from_secs(1),
         );
-        assert!(renew.needs_replication(&Held) && !renew.needs_replication(&NotHeld));
+        assert!(
+            renew.replication().is_needed_for(&Held)
+                && !renew.replication().is_needed_for(&NotHeld)
+        );
         assert_eq!(renew.on_key_conflict(), Some(NotHeld));
     }
 }

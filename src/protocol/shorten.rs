@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Command, PrimaryCheck, Route};
+use super::command::{Command, PrimaryCheck, Replication, Route};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
@@ -35,6 +35,15 @@ impl Command for Shorten {
             lua::PERMITS_SHORTEN.with_keys(&[&keys.lock, &keys.record])
         };
         call.arg(self.owner).arg(millis(self.ttl))
+    }
+
+    fn is_retry_safe(&self) -> bool {
+        true
+    }
+
+    /// If a failover undoes this, the lease merely lasts for its whole TTL.
+    fn replication(&self) -> Replication<Self::Reply> {
+        Replication::None
     }
 
     /// The acquire has opened a socket for this route, whereas renewals may not have one yet.

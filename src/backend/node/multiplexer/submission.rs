@@ -87,7 +87,7 @@ impl Submission {
             withdrawn: command.withdrawn(),
             on_reply: Box::new(move |request, endpoint, reply| {
                 match request.conclude(endpoint, &command, reply) {
-                    Ok(reply) if command.needs_replication(&reply.value) => {
+                    Ok(reply) if command.replication().is_needed_for(&reply.value) => {
                         Finished::Unreplicated(Box::new(|waited| report(waited.map(|()| reply))))
                     }
                     Err(failure) if failure.cause == Cause::Malformed => {
