@@ -10,6 +10,7 @@ mod failure;
 mod locks;
 mod nested;
 mod output;
+mod procfs;
 mod settings;
 mod supervision;
 mod thread;

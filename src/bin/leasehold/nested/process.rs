@@ -5,9 +5,11 @@ use std::{fs, process};
 
 use leasehold::inspect::Participant;
 use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
+use rustix::process::{Pid, getpid, test_kill_process};
 use rustix::system::uname;
 use serde::{Deserialize, Serialize};
+
+use crate::procfs::ProcessInfo;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Process {
@@ -21,12 +23,11 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn current() -> Self {
-        let pid = process::id();
         Self {
             host: uname().nodename().to_string_lossy().into_owned(),
-            pid,
+            pid: process::id(),
             pid_namespace: fs::read_link("/proc/self/ns/pid").ok(),
-            start_time: Stat::read(pid).map(|stat| stat.start_time),
+            start_time: ProcessInfo::read(getpid()).map(|info| info.start_time()),
         }
     }
 
@@ -40,33 +41,15 @@ impl Process {
         if self.host != current.host || self.pid_namespace != current.pid_namespace {
             return false;
         }
+        let Some(pid) = self.pid.try_into().ok().and_then(Pid::from_raw) else {
+            return false;
+        };
         if let Some(recorded) = self.start_time
-            && let Some(stat) = Stat::read(self.pid)
+            && let Some(info) = ProcessInfo::read(pid)
         {
-            return stat.is_zombie || stat.start_time != recorded;
+            return info.is_zombie || info.start_time() != recorded;
         }
         // `/proc` may be missing, or may hide another user's processes, so ask the kernel.
-        let pid = self.pid.try_into().ok().and_then(Pid::from_raw);
-        pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH))
-    }
-}
-
-/// Fields 3 and 22 of proc_pid_stat(5).
-struct Stat {
-    is_zombie: bool,
-    start_time: u64,
-}
-
-impl Stat {
-    fn read(pid: u32) -> Option<Self> {
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        // Field 2 is the program's name, which may contain any byte.
-        let (_, after_name) = stat.rsplit_once(')')?;
-        let mut fields = after_name.split_whitespace();
-        Some(Self {
-            is_zombie: fields.next()? == "Z",
-            start_time: fields.nth(18)?.parse().ok()?,
-        })
+        test_kill_process(pid) == Err(Errno::SRCH)
     }
 }

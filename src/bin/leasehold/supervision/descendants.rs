@@ -6,8 +6,8 @@
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use rustix::io::Errno;
 use rustix::process::{
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::REAPER_NAME;
 use crate::output::text::escape;
+use crate::procfs::{Birth, ProcessInfo, process_table};
 
 /// A process that outlasts SIGKILL for this long belongs to another user or is stuck in the kernel.
 pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,9 +28,6 @@ pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) const TERMINATE_TREE: Signal = Signal::URG;
 /// How many processes a message names.
 const MAX_NAMES: usize = 10;
-
-/// Orders processes by age: the start time in clock ticks, and within one tick the PID.
-pub(super) type Birth = (u64, i32);
 
 /// The process group that the command runs in.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -305,76 +303,4 @@ fn children() -> Vec<ProcessInfo> {
     let mut processes = process_table();
     processes.retain(|process| process.parent == Some(getpid()));
     processes
-}
-
-#[derive(Debug, PartialEq, Eq)]
-struct ProcessInfo {
-    pid: Pid,
-    name: String,
-    birth: Birth,
-    parent: Option<Pid>,
-    group: Option<Pid>,
-    is_zombie: bool,
-}
-
-fn process_table() -> Vec<ProcessInfo> {
-    // The `/proc` of another PID namespace would make us signal unrelated processes.
-    let own_pid = getpid().to_string();
-    if !fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == own_pid.as_str()) {
-        return Vec::new();
-    }
-    let files = fs::read_dir("/proc").into_iter().flatten().flatten();
-    files
-        .filter_map(|file| {
-            let pid = parse_pid(file.file_name().to_str()?)?;
-            parse_stat(pid, &fs::read(file.path().join("stat")).ok()?)
-        })
-        .collect()
-}
-
-/// Parses `PID (NAME) STATE PARENT GROUP …`, where the name may contain any byte. The start time
-/// is field 22.
-fn parse_stat(pid: Pid, stat: &[u8]) -> Option<ProcessInfo> {
-    let stat = String::from_utf8_lossy(stat);
-    let (name, after_name) = stat.split_once('(')?.1.rsplit_once(')')?;
-    let mut fields = after_name.split_whitespace();
-    let state = fields.next()?;
-    let parent = fields.next()?;
-    let group = fields.next()?;
-    // This is field 22 in proc_pid_stat(5), and `group` was field 5.
-    let start_time = fields.nth(16)?.parse().ok()?;
-    Some(ProcessInfo {
-        pid,
-        name: name.into(),
-        birth: (start_time, pid.as_raw_nonzero().get()),
-        parent: parse_pid(parent),
-        group: parse_pid(group),
-        is_zombie: state == "Z",
-    })
-}
-
-/// Rejects 0 and -1, which stand for a process in another namespace and for one that has exited.
-fn parse_pid(text: &str) -> Option<Pid> {
-    Pid::from_raw(text.parse().ok().filter(|pid| *pid > 0)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn process_name_cannot_hide_a_process() {
-        let pid = Pid::from_raw(7).unwrap();
-        let expected = ProcessInfo {
-            pid,
-            name: "\u{fffd}) Z 1 1\n".into(),
-            birth: (22, 7),
-            parent: Pid::from_raw(5),
-            group: None,
-            is_zombie: false,
-        };
-        let stat = b"7 (\xff) Z 1 1\n) S 5 -1 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23";
-        let entry = parse_stat(pid, stat);
-        assert_eq!(entry, Some(expected));
-    }
 }
