@@ -4,9 +4,10 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use crate::client::Variables;
-pub use crate::client::parse_duration;
+pub use crate::client::{DEFAULT_TTL, FALLBACK_VARIABLE, SERVER_VARIABLES, parse_duration};
 pub use crate::error::Remedy;
 use crate::inspect::{Finding, JobStatus, LockInfo};
+pub use crate::options::{MAX_DURATION, MAX_LABEL_LEN};
 pub use crate::protocol::Skip;
 pub use crate::raw::Admission;
 use crate::raw::{RawGuard, RawLock};

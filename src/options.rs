@@ -11,8 +11,10 @@ use crate::protocol::LockKind;
 use crate::{ClientBuilder, ErrorKind, Lease, Mutex, MutexGuard, Semaphore};
 
 const MIN_DURATION: Duration = Duration::from_millis(50);
-pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
-pub(crate) const MAX_LABEL_LEN: usize = 128;
+/// The limit on the duration of an option, such as a TTL or `max_hold`.
+pub const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The limit on the length of a label, in bytes.
+pub const MAX_LABEL_LEN: usize = 128;
 
 /// Options for one lock handle, such as its TTL.
 ///

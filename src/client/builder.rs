@@ -19,7 +19,8 @@ use crate::telemetry::{Event, Observer, Telemetry};
 use crate::util::text::to_strings;
 use crate::wait::CancellationToken;
 
-const DEFAULT_TTL: Duration = Duration::from_secs(30);
+/// The TTL of a client that sets none, unless its `max_ttl` is lower.
+pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
 const DEFAULT_MAX_TTL: Duration = Duration::from_secs(60);
 const DEFAULT_LOCAL_HANDOFF: Duration = Duration::from_millis(10);
 const DEFAULT_POOL_SIZE: u32 = 8;

@@ -6,9 +6,9 @@ mod env;
 use std::fmt;
 use std::time::Duration;
 
-pub use self::builder::ClientBuilder;
+pub use self::builder::{ClientBuilder, DEFAULT_TTL};
 pub(crate) use self::env::Variables;
-pub use self::env::parse_duration;
+pub use self::env::{FALLBACK_VARIABLE, SERVER_VARIABLES, parse_duration};
 use crate::admin::{self, Finding, LockInfo};
 use crate::backend::TopologyKind;
 use crate::error::Result;

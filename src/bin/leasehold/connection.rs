@@ -9,19 +9,12 @@ use std::path::PathBuf;
 use clap::ArgMatches;
 use clap::builder::NonEmptyStringValueParser;
 use clap::parser::ValueSource;
-use leasehold::{__private, Client, ClientBuilder, Error};
+use leasehold::__private::{self, FALLBACK_VARIABLE, SERVER_VARIABLES};
+use leasehold::{Client, ClientBuilder, Error};
 
 use crate::failure::{Failure, Result, USAGE, is_set, problem_and_advice_for};
 use crate::nested::{self, ChosenByFlags, ChosenServers};
 use crate::settings;
-
-/// The variables that select the servers.
-const SERVERS: [&str; 4] = [
-    "LEASEHOLD_URL",
-    "LEASEHOLD_SENTINEL",
-    "LEASEHOLD_CLUSTER",
-    "LEASEHOLD_REDLOCK",
-];
 
 // Each flag that stands for a variable needs a row in `settings`.
 #[derive(Debug, clap::Args)]
@@ -119,14 +112,17 @@ impl ConnectionArgs {
 
     /// Returns a builder configured by the flags and, where they are absent, by the environment.
     pub(crate) fn builder(&self) -> Result<ClientBuilder> {
-        let server_count = SERVERS.iter().filter_map(|name| self.value(name)).count();
+        let server_count = SERVER_VARIABLES
+            .iter()
+            .filter_map(|name| self.value(name))
+            .count();
         if server_count > 1 {
             let message = "use only one of --url, --sentinel, --cluster and --redlock";
             return Err(Failure::new(USAGE, message));
         }
         let lookup = |name: &str| {
             // A flag that selects the servers overrides all variables that do.
-            if server_count > 0 && (SERVERS.contains(&name) || name == "REDIS_URL") {
+            if server_count > 0 && (SERVER_VARIABLES.contains(&name) || name == FALLBACK_VARIABLE) {
                 return self.value(name);
             }
             self.value(name).or_else(|| env::var_os(name))
@@ -165,7 +161,9 @@ impl ConnectionArgs {
     /// Returns the namespace and the servers of `client`, where a flag has chosen them.
     pub(crate) fn chosen_by_flags(&self, client: &Client) -> ChosenByFlags {
         let has_namespace = self.value("LEASEHOLD_NAMESPACE").is_some();
-        let server = SERVERS.into_iter().find(|name| self.value(name).is_some());
+        let server = SERVER_VARIABLES
+            .into_iter()
+            .find(|name| self.value(name).is_some());
         ChosenByFlags {
             namespace: has_namespace.then(|| __private::namespace(client).to_owned()),
             servers: server.map(|variable| ChosenServers {

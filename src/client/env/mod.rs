@@ -20,12 +20,14 @@ use crate::client::builder::ClientBuilder;
 use crate::error::{Error, Remedy, Result};
 
 /// Mutually exclusive variables that select the topology.
-const SERVER_VARIABLES: [&str; 4] = [
+pub const SERVER_VARIABLES: [&str; 4] = [
     "LEASEHOLD_URL",
     "LEASEHOLD_SENTINEL",
     "LEASEHOLD_CLUSTER",
     "LEASEHOLD_REDLOCK",
 ];
+/// Selects a standalone server if none of the [`SERVER_VARIABLES`] is set.
+pub const FALLBACK_VARIABLE: &str = "REDIS_URL";
 
 impl ClientBuilder {
     /// Creates a builder from the same environment variables as the CLI.
@@ -110,7 +112,7 @@ impl Variables<'_> {
 
     fn servers(&self) -> Result<ClientBuilder> {
         let mut set = SERVER_VARIABLES.into_iter().filter(|name| self.has(name));
-        let name = set.next().unwrap_or("REDIS_URL");
+        let name = set.next().unwrap_or(FALLBACK_VARIABLE);
         if let Some(other) = set.next() {
             let message = format!("mutually exclusive with {other}");
             return Err(invalid(name, message).with_hint("set only one of them"));

@@ -3,14 +3,12 @@
 use std::slice;
 use std::time::Duration;
 
+use leasehold::__private::DEFAULT_TTL;
 use leasehold::{Client, Job};
 
 use super::{Once, Run, RunOptions};
 use crate::locks::policy::{HoldLimit, HoldPolicy};
 use crate::locks::{Kind, split_names};
-
-/// The library's default TTL, unless `--max-ttl` lowers it.
-const MAX_DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// What to lock, and how to run the command.
 pub(crate) struct Plan<'a> {
@@ -114,6 +112,6 @@ fn hold_limit(options: &RunOptions) -> Option<HoldLimit> {
         return Some(HoldLimit::FixedLease(lease));
     }
     let until_killed = options.max_hold? + options.kill_after;
-    let ttl = options.ttl.unwrap_or(MAX_DEFAULT_TTL);
+    let ttl = options.ttl.unwrap_or(DEFAULT_TTL);
     Some(HoldLimit::MaxHold(until_killed * 102 / 100 + ttl))
 }

@@ -2,10 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use leasehold::__private::MAX_DURATION;
 use leasehold::{LockOptions, Wait};
-
-/// The library's limit on [`LockOptions::max_hold`].
-const MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitPolicy {
@@ -50,7 +48,7 @@ impl HoldPolicy {
     pub(crate) fn options(self) -> LockOptions {
         match self.limit {
             Some(HoldLimit::FixedLease(lease)) => self.cooldown().fixed_lease(lease),
-            Some(HoldLimit::MaxHold(max)) if max <= MAX_HOLD => self.cooldown().max_hold(max),
+            Some(HoldLimit::MaxHold(max)) if max <= MAX_DURATION => self.cooldown().max_hold(max),
             _ => self.cooldown(),
         }
     }

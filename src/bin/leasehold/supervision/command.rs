@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs, iter, process};
 
+use leasehold::__private::MAX_LABEL_LEN;
 use rustix::io::Errno;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
@@ -14,9 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::descendants::Group;
 use crate::args::RunOptions;
 use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, UNAVAILABLE};
-
-/// The library's limit on labels, in bytes.
-const MAX_LABEL_LEN: usize = 128;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct UserCommand {
