@@ -5,6 +5,8 @@ pub(crate) mod counter;
 #[cfg(feature = "tls-no-provider")]
 pub(crate) mod crypto;
 pub(crate) mod oneshot;
+#[cfg(feature = "tls-no-provider")]
+pub(crate) mod pem;
 pub(crate) mod random;
 #[cfg(feature = "serde")]
 pub(crate) mod seconds;

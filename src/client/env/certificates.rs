@@ -1,13 +1,12 @@
 //! Validates certificate files, so that an error can name the one that is wrong.
 
-use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 
 use super::files::Input;
 use crate::error::Result;
 use crate::util::crypto;
+use crate::util::pem::{parse_certificates, parse_private_key, parse_roots};
 
 /// Reads PEM-encoded root certificates.
 pub(super) fn roots(file: &Input) -> Result<Vec<u8>> {
@@ -21,8 +20,8 @@ pub(super) fn identity(cert: &Input, key: &Input) -> Result<(Vec<u8>, Vec<u8>)> 
     let cert_pem = cert.read()?;
     let key_pem = key.read()?;
     let chain = parse_chain(cert, &cert_pem)?;
-    let private_key = PrivateKeyDer::from_pem_slice(&key_pem)
-        .map_err(|_| key.error("not an unencrypted PEM private key"))?;
+    let private_key = parse_private_key(&key_pem)
+        .ok_or_else(|| key.error("not an unencrypted PEM private key"))?;
     let provider = crypto::provider()?;
     CertifiedKey::from_der(chain, private_key, &provider).map_err(|e| match e {
         rustls::Error::InvalidCertificate(_) => cert.error("not a valid X.509 v3 certificate"),
@@ -32,9 +31,9 @@ pub(super) fn identity(cert: &Input, key: &Input) -> Result<(Vec<u8>, Vec<u8>)> 
 }
 
 fn parse_chain(file: &Input, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
-    let is_x509 = |der: &CertificateDer<'_>| RootCertStore::empty().add(der.clone()).is_ok();
-    match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
-        Ok(chain) if !chain.is_empty() && chain.iter().all(is_x509) => Ok(chain),
+    let is_x509 = parse_roots(pem).is_some();
+    match parse_certificates(pem) {
+        Some(chain) if is_x509 => Ok(chain),
         _ => Err(file.error("not a valid PEM certificate")),
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
@@ -13,6 +12,7 @@ use super::Tls;
 use crate::backend::connection::socket::{Stream, Transport};
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::util::crypto;
+use crate::util::pem::{parse_certificates, parse_private_key, parse_roots};
 
 /// The parsed TLS options of an endpoint.
 pub(crate) struct Connector {
@@ -51,7 +51,7 @@ impl Connector {
             let error = || invalid("tls_identity", message);
             connector.identity = Some(ClientCertificate {
                 chain: parse_certificates(chain).ok_or_else(error)?,
-                key: PrivateKeyDer::from_pem_slice(key).map_err(|_| error())?,
+                key: parse_private_key(key).ok_or_else(error)?,
             });
         }
         Ok(connector)
@@ -134,20 +134,6 @@ impl Transport for StreamOwned<ClientConnection, Stream> {
 fn unusable_provider(error: rustls::Error) -> Error {
     let message = format!("the crypto provider of rustls cannot be used: {error}");
     Error::new(ErrorKind::Unsupported, message).with_hint(None)
-}
-
-/// Returns `None` unless `pem` is valid and contains a certificate.
-fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    certificates.ok().filter(|list| !list.is_empty())
-}
-
-fn parse_roots(pem: &[u8]) -> Option<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    for certificate in parse_certificates(pem)? {
-        roots.add(certificate).ok()?;
-    }
-    Some(roots)
 }
 
 /// Returns the system's trust store. It has hundreds of files, so it is cached, but only briefly,
