@@ -135,7 +135,9 @@ impl Mutex {
     /// Attempts to acquire the mutex without waiting for other holders.
     ///
     /// This still blocks for one round trip to Redis. On Redlock it may take several, because the
-    /// call tries again if competing clients each get only a minority of the nodes.
+    /// call tries again if competing clients each get only a minority of the nodes. If the nodes
+    /// are distant, all of those clients can run out of time and report a free mutex as busy. When
+    /// one of them has to win, use [`try_lock_for`](Self::try_lock_for), which joins the queue.
     ///
     /// # Errors
     ///
