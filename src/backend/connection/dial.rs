@@ -35,7 +35,7 @@ pub(super) fn connect(
     let delay = attempt_delay(timeout, addresses.len());
     let mut untried = addresses.iter();
     let mut pending = Vec::new();
-    let mut last_error = io::Error::other("the host has no address");
+    let mut last_error = io::Error::from(io::ErrorKind::AddrNotAvailable);
     // Each iteration follows a failure or a delay, and either one starts the next attempt.
     loop {
         match untried.next().map(|address| PendingSocket::start(*address)) {

@@ -277,8 +277,8 @@ impl Endpoint {
     /// Connects and authenticates within `timeout`.
     pub(super) fn connect(&self, timeout: Duration) -> Result<Socket, Failure> {
         if !self.is_discovered.load(Ordering::Acquire) {
-            let error = io::Error::other("no sentinel has reported its address yet");
-            return Err(self.classify(error.into()));
+            let cause = "no sentinel has reported its address yet";
+            return Err(Failure::disconnected(&self.address(), cause));
         }
         let deadline = Instant::now() + timeout.max(MIN_TIMEOUT);
         let limit = Limit::Connect(timeout);
