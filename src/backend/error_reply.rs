@@ -46,6 +46,7 @@ pub(super) enum ErrorReply<'a> {
     /// The server is loading, busy or otherwise unable to serve requests for now.
     NotReady,
     TooFewReplicas,
+    /// The server closes the connection after this reply.
     TooManyClients,
     Replica,
     /// The server has no such database, or is not part of a cluster.
@@ -113,7 +114,10 @@ impl<'a> ErrorReply<'a> {
             // A script gets no further than its first write.
             OutOfMemory | TooFewReplicas | Replica => Delivery::NotApplied,
             // Our scripts meet these before they grant a lock.
-            WrongType | Quarantined | NoRunId => Delivery::NotApplied,
+            Quarantined | NoRunId => Delivery::NotApplied,
+            // A lock and its record are read before a grant. Unrelated data in one of the lock's
+            // other reserved keys can leave a lease behind, which nobody relies on, and which expires.
+            WrongType => Delivery::NotApplied,
             // These can stop a script halfway, and it keeps the effects of its earlier commands.
             AccessDenied | DeniedKey | ForbiddenCommand | MigratingInScript | Unrecognized => {
                 Delivery::MaybeApplied

@@ -117,7 +117,7 @@ impl Command for RemoveVote {
         }
     }
 
-    /// A late copy names an owner ID that never acquires again.
+    /// An owner ID is not reused after its cleanup, so a late copy cannot affect another holder.
     fn is_retry_safe(&self) -> bool {
         true
     }

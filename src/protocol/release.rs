@@ -208,7 +208,7 @@ impl Command for Release {
         }
     }
 
-    /// A late copy names an owner ID that never acquires again.
+    /// An owner ID is not reused after its cleanup, so a late copy cannot affect another holder.
     fn is_retry_safe(&self) -> bool {
         true
     }
@@ -282,12 +282,12 @@ impl Command for Rollback {
         script.with_keys(&self.keys.all()).arg(self.owner)
     }
 
-    /// A late copy names an owner ID that never acquires again.
+    /// An owner ID is not reused after its cleanup, so a late copy cannot affect another holder.
     fn is_retry_safe(&self) -> bool {
         true
     }
 
-    /// If a failover undoes this, the lock merely stays busy until it expires.
+    /// If a failover undoes this, the lease expires as it would after a crash.
     fn replication(&self) -> Replication<Self::Reply> {
         Replication::None
     }
