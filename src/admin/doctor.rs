@@ -431,7 +431,7 @@ impl<'a> NodeChecks<'a> {
         {
             self.report(
                 Severity::Unsafe,
-                "has not finished its first append-only file, so a restart may erase its data",
+                "may still lack its first append-only file, so a restart could erase its data",
                 "do not restart it yet, and run doctor again; if this persists, look for the cause \
                  in the server's log",
             );

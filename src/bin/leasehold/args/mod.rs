@@ -350,7 +350,7 @@ struct LockFlags {
     /// allows for the time that a command takes to start.
     ///
     /// If leasehold itself is killed, a permit still lasts this long, but any other lock expires
-    /// after its TTL. To run a command once per period, use `leasehold once --every` instead.
+    /// after its TTL. To run a command once per period, use `leasehold once --schedule` instead.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "shared")]
     hold_at_least: Option<Duration>,
 }
