@@ -43,8 +43,11 @@ impl SlowServer {
 /// Killing the server would leave behind the process that saves its data.
 impl Drop for SlowServer {
     fn drop(&mut self) {
-        self.run("CONFIG SET appendonly no");
-        let _ = try_query::<()>(&mut self.server.connection(), "SHUTDOWN NOSAVE");
+        let client = redis::Client::open(self.server.url()).unwrap();
+        if let Ok(mut connection) = client.get_connection() {
+            let _ = try_query::<()>(&mut connection, "CONFIG SET appendonly no");
+            let _ = try_query::<()>(&mut connection, "SHUTDOWN NOSAVE");
+        }
     }
 }
 

@@ -189,6 +189,7 @@ fn distant_clients_have_one_winner() {
     assert_one_winner(&[0, 1].map(|site| builder(site).build().unwrap()), 5);
 }
 
+/// The timeouts limit the time for retries, so they are long enough for any machine.
 #[test]
 fn clients_that_are_each_close_to_another_node_have_one_winner() {
     let redlock = RedlockFixture::start(3);
@@ -199,7 +200,10 @@ fn clients_that_are_each_close_to_another_node_have_one_winner() {
     };
     let sites = [0, 1, 2].map(|site| [0, 1, 2].map(|node| route(site, node)));
     let builder = |site: usize| Client::builder().redlock(sites[site].iter().map(Proxy::url));
-    assert_one_winner(&[0, 1, 2].map(|site| builder(site).build().unwrap()), 3);
+    assert_one_winner(
+        &[0, 1, 2].map(|site| client_with_long_timeouts(builder(site))),
+        3,
+    );
 }
 
 /// The holder has the vote of only one live node, so every attempt looks like a split vote. At this
