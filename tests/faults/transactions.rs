@@ -205,6 +205,29 @@ fn proxy_that_takes_over_a_host_name_is_refused() {
     });
 }
 
+/// r2d2 looks for idle connections every 30 seconds.
+#[test]
+#[ignore = "long tier"]
+fn proxy_is_refused_after_a_custom_pool_has_closed_the_old_connection() -> TestResult {
+    let redis = ProxiedServer::start();
+    let manager = leasehold::connection::ConnectionManager::open(redis.proxy.url())?;
+    let pool = r2d2::Pool::builder()
+        .min_idle(Some(0))
+        .idle_timeout(Some(secs(1)))
+        .build(manager)?;
+    let client = client_with_long_timeouts(Client::builder().pool(pool.clone()));
+    increment(&client.mutex(LOCK).lock()?)?;
+
+    redis.proxy.disconnect_all();
+    redis.proxy.ignore_watch();
+    eventually_within(secs(90), "the pool is empty", || {
+        pool.state().connections == 0
+    });
+    let guard = client.mutex(LOCK).lock()?;
+    assert_err(increment(&guard), ErrorKind::Unsupported);
+    Ok(())
+}
+
 #[test]
 fn healthy_client_probes_once() -> TestResult {
     let redis = ProxiedServer::start();
