@@ -116,7 +116,8 @@ impl<'a> ErrorReply<'a> {
             // Our scripts meet these before they grant a lock.
             Quarantined | NoRunId => Delivery::NotApplied,
             // A lock and its record are read before a grant. Unrelated data in one of the lock's
-            // other reserved keys can leave a lease behind, which nobody relies on, and which expires.
+            // other reserved keys can leave a lease behind, which nobody relies on, and which
+            // expires.
             WrongType => Delivery::NotApplied,
             // These can stop a script halfway, and it keeps the effects of its earlier commands.
             AccessDenied | DeniedKey | ForbiddenCommand | MigratingInScript | Unrecognized => {

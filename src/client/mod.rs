@@ -207,7 +207,8 @@ impl Client {
     /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do
     /// not call it directly from a signal handler. Crates such as `ctrlc` run your handler on a
     /// thread. Enable its `termination` feature to catch `SIGTERM` too. That feature also catches
-    /// `SIGHUP`, so a program that must outlive its terminal needs `setsid nohup`, not just `nohup`.
+    /// `SIGHUP`, so a program that must outlive its terminal needs `setsid nohup`, not just
+    /// `nohup`.
     ///
     /// # Examples
     ///

@@ -28,7 +28,8 @@ fn child_process_runs_its_entry_point() -> std::process::ExitCode {
     test_support::run_or_test_child()
 }
 
-/// Cargo silently omits a suite that lacks one of its `required-features`, so this speaks up for it.
+/// Cargo silently omits a suite that lacks one of its `required-features`, so this speaks up for
+/// it.
 #[cfg(feature = "cli")]
 #[test]
 fn cli_suite_is_included() {

@@ -89,36 +89,36 @@ fn parse(fields: &[&str]) -> Result<Cron, String> {
     const EXPECTED: &str = "expected five fields, such as '0 3 * * *', or @daily";
     // The parser's errors repeat an invalid field, which must not reveal credentials.
     let may_be_secret = fields.iter().any(|field| field.contains([':', '@', '=']));
-    let parsed =
-        match *fields {
-            ["@every", _] => return Err(
-                "for a nightly job, give its time; for a fixed period, use Job::every or --every"
-                    .into(),
-            ),
-            [nickname] if nickname.starts_with('@') => {
-                return CronParser::new()
-                    .parse(nickname)
-                    .map_err(|_| EXPECTED.into());
-            }
-            [_, _, _, _, _] if !may_be_secret => {
-                let translated = array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
-                check_fields(&translated)?;
-                let [minute, hour, day, month, weekday] = &translated;
-                // Cron adjusts a job for daylight saving unless its minute or hour starts with `*`. In
-                // croner, a wildcard in the seconds turns that off, and `*/60` selects only second 0.
-                let (rule, second) = if minute.starts_with('*') || hour.starts_with('*') {
-                    (FixedTimeRule::NoWildcard, "*/60")
-                } else {
-                    (FixedTimeRule::All, "0")
-                };
-                CronParser::builder()
-                    .fixed_time_rule(rule)
-                    .dom_and_dow(needs_both_days([day, weekday])?)
-                    .build()
-                    .parse(&format!("{second} {minute} {hour} {day} {month} {weekday}"))
-            }
-            _ => return Err(EXPECTED.into()),
-        };
+    let parsed = match *fields {
+        ["@every", _] => {
+            let advice = "for a nightly job, give its time; for a fixed period, use Job::every or \
+                          --every";
+            return Err(advice.into());
+        }
+        [nickname] if nickname.starts_with('@') => {
+            return CronParser::new()
+                .parse(nickname)
+                .map_err(|_| EXPECTED.into());
+        }
+        [_, _, _, _, _] if !may_be_secret => {
+            let translated = array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
+            check_fields(&translated)?;
+            let [minute, hour, day, month, weekday] = &translated;
+            // Cron adjusts a job for daylight saving unless its minute or hour starts with `*`. In
+            // croner, a wildcard in the seconds turns that off, and `*/60` selects only second 0.
+            let (rule, second) = if minute.starts_with('*') || hour.starts_with('*') {
+                (FixedTimeRule::NoWildcard, "*/60")
+            } else {
+                (FixedTimeRule::All, "0")
+            };
+            CronParser::builder()
+                .fixed_time_rule(rule)
+                .dom_and_dow(needs_both_days([day, weekday])?)
+                .build()
+                .parse(&format!("{second} {minute} {hour} {day} {month} {weekday}"))
+        }
+        _ => return Err(EXPECTED.into()),
+    };
     parsed.map_err(|e| e.to_string().trim_end_matches('.').into())
 }
 

@@ -14,7 +14,8 @@ static RELEASE: LazyLock<(u32, u32)> = LazyLock::new(|| {
     (numbers.next().unwrap(), numbers.next().unwrap())
 });
 
-/// Reports a skip and returns `true` if the server is older than the `release` that added `feature`.
+/// Reports a skip and returns `true` if the server is older than the `release` that added
+/// `feature`.
 ///
 /// Unlike [`skip`], this is allowed in CI, which runs old releases on purpose.
 #[must_use = "the test must return if it is skipped"]

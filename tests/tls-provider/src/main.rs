@@ -25,7 +25,10 @@ fn main() -> TestResult {
         for builder in [verified, insecure] {
             let error = assert_err(lock(&builder), ErrorKind::Unsupported);
             assert!(error.to_string().contains("no crypto provider"), "{error}");
-            assert!(error.hint().is_some_and(|hint| hint.contains("`tls`")), "{error:?}");
+            assert!(
+                error.hint().is_some_and(|hint| hint.contains("`tls`")),
+                "{error:?}"
+            );
             println!("failed as expected: {error}");
         }
     }

@@ -59,8 +59,8 @@ pub(crate) enum Subcommand {
     /// identifies a job, so give each command and each schedule its own name.
     ///
     /// Keep pipes, && and > inside the job, in a script or as in the last example below. Otherwise,
-    /// your shell also runs them on the hosts that skip the command, which can replace a backup with
-    /// an empty file.
+    /// your shell also runs them on the hosts that skip the command, which can replace a backup
+    /// with an empty file.
     #[command(
         override_usage = "leasehold once [OPTIONS] <NAME> -- <COMMAND>…\n       leasehold once [OPTIONS] <NAME> -c <STRING>"
     )]
