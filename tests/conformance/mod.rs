@@ -31,3 +31,5 @@ mod transactions;
 mod unconfirmed_release;
 mod validation;
 mod waiting;
+#[cfg(target_os = "linux")]
+mod without_threads;

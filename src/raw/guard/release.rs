@@ -32,8 +32,10 @@ pub(in crate::raw) struct PendingRelease<'a> {
 }
 
 impl RawGuard {
-    /// Ends the lease without any I/O, so that nobody in this process trusts it any longer. The
-    /// critical section has ended, so it does not matter if the lease expires after this.
+    /// Ends the lease, so that nobody in this process trusts it any longer. The critical section
+    /// has ended, so it does not matter if the lease expires after this.
+    ///
+    /// This sends nothing, and waits only if the starter is renewing in place of the watchdog.
     pub(super) fn end(&mut self, reason: LossReason, command: Cleanup) -> PendingRelease<'_> {
         // An exit waits for the release, which makes it unnecessary to shorten the lease. The
         // release is counted first, or the exit could find nothing unfinished in between.

@@ -28,7 +28,7 @@ use crate::error::{Error, ErrorKind, LossReason, Result, Subject};
 use crate::fencing::FencingToken;
 use crate::options::{LeasePolicy, check_duration, check_max_ttl};
 use crate::protocol::{Crash, Holder, Inspect, Keys};
-use crate::telemetry::EventKind;
+use crate::telemetry::{EventKind, Telemetry};
 
 /// A handle for checking whether a lock is still held.
 ///
@@ -220,7 +220,7 @@ impl Lease {
 
     /// Renews the lease now, with the same request as its watchdog.
     pub(crate) fn renew(&self) -> Result<()> {
-        watchdog::renew(&self.state, &Arc::default())
+        watchdog::renew(&self.state, &Arc::default(), Telemetry::report)
     }
 
     /// Extends a fixed lease so that it lasts at least `lease` from now. It is never shortened.
@@ -265,7 +265,7 @@ impl Lease {
         let (renew, deadline) = state.renewal(lease);
         let reply = backend.store().renew(&renew, backend.budget());
         let ownership = reply.map_err(Failure::into_write_error)?;
-        self.delay_error(state.accept_renewal(ownership, deadline))?;
+        self.delay_error(state.accept_renewal(ownership, deadline, Telemetry::report))?;
         if state.context.exit.has_begun() {
             // The lease may have been extended by less than the caller asked for.
             return self.check_for(lease);

@@ -40,6 +40,10 @@ use crate::telemetry::{Event, EventKind, Telemetry};
 use crate::util::clock::{AtomicBootTime, BootTime, Clock};
 use crate::util::signal::Signal;
 
+/// How a thread that notices a loss passes it to the logger: [`Telemetry::report`], or
+/// [`Telemetry::report_deferred`] if it must not block.
+pub(super) type Report = fn(&Telemetry, Event);
+
 /// The part of a client that a lease needs. It keeps no connection open.
 pub(crate) struct LeaseContext {
     pub(crate) backend: Weak<Backend>,
@@ -239,13 +243,18 @@ impl LeaseState {
     }
 
     /// Moves the deadline to `deadline` if the server has confirmed a renewal in time.
-    pub(super) fn accept_renewal(&self, reply: Ownership, deadline: BootTime) -> Result<()> {
+    pub(super) fn accept_renewal(
+        &self,
+        reply: Ownership,
+        deadline: BootTime,
+        report_loss: Report,
+    ) -> Result<()> {
         if reply == Ownership::NotHeld {
-            return Err(self.lose(LossReason::Revoked));
+            return Err(self.lose_with(LossReason::Revoked, report_loss));
         }
         // A reply that arrives after the old deadline must not revive the lease, even if no other
         // thread has noticed the expiry yet.
-        self.check()?;
+        self.check_with(report_loss)?;
         // Two threads can extend a lease at once, and handle their replies in either order. The
         // server keeps the later expiry, so the client keeps the later deadline.
         self.deadline.raise(deadline);
@@ -258,7 +267,7 @@ impl LeaseState {
     }
 
     /// Like [`check`](Self::check), but reports a newly detected loss through `report`.
-    pub(super) fn check_with(&self, report: fn(&Telemetry, Event)) -> Result<()> {
+    pub(super) fn check_with(&self, report: Report) -> Result<()> {
         if let Some(reason) = self.end_reason.get() {
             return Err(self.lost(*reason));
         }
@@ -274,7 +283,7 @@ impl LeaseState {
         self.lose_with(reason, Telemetry::report)
     }
 
-    fn lose_with(&self, reason: LossReason, report: fn(&Telemetry, Event)) -> Error {
+    fn lose_with(&self, reason: LossReason, report: Report) -> Error {
         // The registrations are dropped before the loss becomes visible. In the other order:
         //
         // 1. This thread sets `end_reason`.

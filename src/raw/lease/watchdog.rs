@@ -7,9 +7,13 @@
 //!
 //! | State | Meaning | The starter | The release |
 //! |---|---|---|---|
-//! | `Pending` | There is no thread yet | Spawns it, if the lease is held | Has nothing to join |
+//! | `Pending` | There is no thread yet | Spawns it, or else renews the lease | Waits for that renewal |
 //! | `Running` | The thread has been spawned | Is done with the slot | Stops and joins it |
 //! | `Stopped` | The lease is being released or is lost | Spawns nothing | Has nothing to join |
+//!
+//! The acquire has returned by the time a spawn can fail, so the lease must be renewed all the same.
+//! The starter does that itself, and keeps trying to spawn the thread. It renews one lease at a
+//! time, so new acquires fail meanwhile, which bounds the number of leases that depend on it.
 //!
 //! When its lease is lost, the thread stops its own slot, which detaches it. It cannot wait to be
 //! joined, because a forgotten guard is never released, so the thread's stack would leak.
@@ -26,11 +30,12 @@ use parking_lot::Mutex;
 
 use super::restore::Restorer;
 use super::shorten::shorten_if_exiting;
-use super::state::LeaseState;
+use super::state::{LeaseState, Report};
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Renew;
 use crate::telemetry::{EventKind, Telemetry};
+use crate::util::clock::BootTime;
 use crate::util::random;
 use crate::util::signal::Signal;
 use crate::util::worker::Worker;
@@ -110,7 +115,7 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
         let delay = if failures == 0 {
             time_until_due(lease)
         } else {
-            jitter(backoff(lease.policy().ttl(), failures, lease.remaining()))
+            retry_delay(lease, failures)
         };
         sleep(delay.min(MAX_SLEEP), stop, exit, restorer.as_mut());
         if stop.is_sent() {
@@ -119,20 +124,10 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
         if !is_renewal_due(lease) {
             continue;
         }
-        let event = match renew(lease, stop) {
-            Ok(()) => {
-                failures = 0;
-                EventKind::Renewed
-            }
+        match renew_and_emit(lease, stop, Telemetry::report) {
+            Ok(()) => failures = 0,
             Err(error) if error.is_lost() || stop.is_sent() => return,
-            Err(error) => {
-                failures += 1;
-                EventKind::RenewalFailed { error }
-            }
-        };
-        if let Some(event) = lease.event(event) {
-            // A logger that blocked this thread would let the lease expire.
-            lease.context.telemetry.emit_deferred(event);
+            Err(_) => failures += 1,
         }
     }
 }
@@ -177,10 +172,28 @@ fn time_until_due(lease: &LeaseState) -> Duration {
     }
 }
 
+/// Renews `lease` for the watchdog or the starter, and emits the outcome as an event.
+fn renew_and_emit(lease: &LeaseState, stop: &Arc<Signal>, report_loss: Report) -> Result<()> {
+    let result = renew(lease, stop, report_loss);
+    let event = match &result {
+        Ok(()) => EventKind::Renewed,
+        // A loss has an event of its own, and a renewal that was withdrawn has not failed.
+        Err(error) if error.is_lost() || stop.is_sent() => return result,
+        Err(error) => EventKind::RenewalFailed {
+            error: error.clone(),
+        },
+    };
+    if let Some(event) = lease.event(event) {
+        // A logger that blocked this thread would let the lease expire.
+        lease.context.telemetry.emit_deferred(event);
+    }
+    result
+}
+
 /// Sends one renewal, and moves the deadline if the server confirms it in time. Sending `stop`
 /// withdraws a request that is still waiting for a connection.
-pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
-    lease.check()?;
+pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>, report_loss: Report) -> Result<()> {
+    lease.check_with(report_loss)?;
     let backend = lease.backend()?;
     let (renew, deadline) = lease.renewal(lease.policy().ttl());
     let timeout = renewal_timeout(lease.policy(), lease.remaining());
@@ -200,7 +213,7 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
                 failure.record_in(&mut lease.renewal_failure.lock());
             }
         })?;
-    lease.accept_renewal(ownership, deadline)?;
+    lease.accept_renewal(ownership, deadline, report_loss)?;
     *lease.renewal_failure.lock() = None;
     Ok(())
 }
@@ -208,6 +221,11 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>) -> Result<()> {
 /// Returns a timeout that leaves room for several attempts before the lease expires.
 fn renewal_timeout(policy: LeasePolicy, remaining: Duration) -> Duration {
     policy.max_round_trip().min(remaining / 4)
+}
+
+/// Returns how long to wait after `failures` renewals of `lease` have failed in a row.
+fn retry_delay(lease: &LeaseState, failures: u32) -> Duration {
+    jitter(backoff(lease.policy().ttl(), failures, lease.remaining()))
 }
 
 /// Returns the delay after a failed renewal. It doubles from 1/60 to 1/6 of the TTL, and shrinks
@@ -266,9 +284,44 @@ fn max_slots() -> usize {
 }
 
 enum SlotState {
-    Pending(Arc<LeaseState>),
+    Pending(Pending),
     Running(Watchdog),
     Stopped,
+}
+
+/// A lease that has no watchdog yet.
+struct Pending {
+    lease: Arc<LeaseState>,
+    /// Set once a spawn has failed. New acquires fail until every slot has dropped its reference.
+    spawn_error: Option<Arc<Error>>,
+    /// How many of the starter's renewals have failed in a row.
+    failures: u32,
+    /// The earliest time for the next renewal, if the last one failed.
+    retry_at: Option<BootTime>,
+}
+
+impl Pending {
+    fn spawn_delay(&self) -> Duration {
+        spawn_delay(self.lease.remaining(), self.lease.context.exit.has_begun())
+    }
+
+    /// Renews the lease in place of its watchdog.
+    fn renew_if_due(&mut self) {
+        let lease = &self.lease;
+        let clock = &lease.context.clock;
+        let is_backing_off = self.retry_at.is_some_and(|at| clock.now() < at);
+        if is_backing_off || !is_renewal_due(lease) {
+            return;
+        }
+        let stop = lease.stop_watchdog.get_or_init(Arc::default);
+        if renew_and_emit(lease, stop, Telemetry::report_deferred).is_ok() {
+            self.failures = 0;
+            self.retry_at = None;
+        } else {
+            self.failures += 1;
+            self.retry_at = Some(clock.now() + retry_delay(lease, self.failures));
+        }
+    }
 }
 
 impl SlotState {
@@ -285,39 +338,49 @@ impl SlotState {
 }
 
 impl WatchdogSlot {
-    /// Whether it is too early to spawn the watchdog.
-    fn is_early(&self) -> bool {
-        let SlotState::Pending(lease) = &*self.0.lock() else {
-            return false;
-        };
-        lease.held_for() < spawn_delay(lease.remaining(), lease.context.exit.has_begun())
-    }
-
-    /// Spawns the watchdog, unless the lease has ended or its release has begun.
-    fn start(self: &Arc<Self>) -> Result<()> {
-        // The slot stays locked until the thread is stored in it. Otherwise:
+    /// Spawns the watchdog if it is time to, and renews the lease if that fails. While the slot is
+    /// still pending, returns how long it can wait for the next round.
+    fn serve(self: &Arc<Self>, round: &mut Round<'_>) -> Option<Duration> {
+        // The slot stays locked until the thread is stored in it, or the renewal has a result.
+        // Otherwise:
         //
         // 1. The starter finds the slot pending.
         // 2. The guard is dropped, finds no thread to join, and begins its release.
-        // 3. The starter spawns a watchdog that nobody joins.
+        // 3. The starter spawns a watchdog that nobody joins, or renews during the release.
         let mut state = self.0.lock();
+        let SlotState::Pending(pending) = &mut *state else {
+            return None;
+        };
+        let lease = &pending.lease;
+        let delay = pending.spawn_delay();
+        if lease.held_for() < delay {
+            return Some(delay);
+        }
         // If this finds the lease expired, the logger must run elsewhere. Blocking the starter
         // would leave every later lock of the client without a watchdog.
         //
         // During an exit, a lost lease gets its watchdog too. The exit may have found the lease
         // still held, and left it to the watchdog to shorten it.
-        if let SlotState::Pending(lease) = &*state
-            && (lease.check_with(Telemetry::report_deferred).is_ok()
-                || lease.context.exit.has_begun())
-        {
-            *state = SlotState::Running(Watchdog::spawn(lease.clone(), self.clone())?);
-        } else {
+        let is_lost = lease.check_with(Telemetry::report_deferred).is_err();
+        if is_lost && !lease.context.exit.has_begun() {
             state.stop();
+            return None;
         }
-        Ok(())
+        match round.spawn(lease, self) {
+            Ok(watchdog) => {
+                *state = SlotState::Running(watchdog);
+                None
+            }
+            Err(error) => {
+                pending.spawn_error = Some(error);
+                pending.renew_if_due();
+                Some(delay)
+            }
+        }
     }
 
-    /// Tells the watchdog to stop and returns it, or else prevents it from being spawned.
+    /// Tells the watchdog to stop and returns it, or else prevents it from being spawned. If the
+    /// starter is renewing the lease, this waits for it to finish.
     pub(crate) fn stop(&self) -> Option<Watchdog> {
         let watchdog = self.0.lock().stop()?;
         watchdog.stop.send();
@@ -325,12 +388,14 @@ impl WatchdogSlot {
     }
 }
 
-/// The thread that spawns a client's watchdogs. It never renews or calls application code.
+/// The thread that spawns a client's watchdogs, and stands in for those that it cannot spawn. It
+/// never calls the logger or an observer, which could block it.
 pub(crate) struct Starter {
     worker: Worker<Weak<WatchdogSlot>>,
-    /// Set while a watchdog cannot be spawned. A spawn fails only after its acquire has returned,
-    /// so the error is reported to the acquires that follow.
-    spawn_error: Arc<Mutex<Option<Error>>>,
+    /// A spawn fails only after its acquire has returned, so the error is reported to the acquires
+    /// that follow. The slots own it, so it is gone as soon as the last of them has its watchdog or
+    /// is released.
+    spawn_error: Arc<Mutex<Weak<Error>>>,
 }
 
 impl Starter {
@@ -353,8 +418,8 @@ impl Starter {
             let message = format!("this process holds {limit} locks, and each needs a thread");
             return Err(Error::new(ErrorKind::TooManyLocks, message));
         }
-        match &*self.spawn_error.lock() {
-            Some(error) => Err(error.clone()),
+        match self.spawn_error.lock().upgrade() {
+            Some(error) => Err(Error::clone(&error)),
             None => Ok(()),
         }
     }
@@ -362,33 +427,81 @@ impl Starter {
     /// Returns a slot in which the watchdog of `lease` is spawned a moment from now.
     pub(crate) fn watch(&self, lease: Arc<LeaseState>) -> Arc<WatchdogSlot> {
         SLOTS.fetch_add(1, Ordering::Relaxed);
-        let slot = Arc::new(WatchdogSlot(Mutex::new(SlotState::Pending(lease))));
+        let pending = Pending {
+            lease,
+            spawn_error: None,
+            failures: 0,
+            retry_at: None,
+        };
+        let slot = Arc::new(WatchdogSlot(Mutex::new(SlotState::Pending(pending))));
         let _ = self.worker.sender().send(Arc::downgrade(&slot));
         slot
     }
 }
 
-/// The body of the starter's thread. A slot stays in the batch until its watchdog is due. If the
-/// spawn then fails, it is retried until it succeeds or the lease ends.
-fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Option<Error>>) {
+/// One pass of the starter over its pending slots.
+struct Round<'a> {
+    /// Why a spawn has failed in this round.
+    error: Option<Arc<Error>>,
+    /// Where acquires look for that error.
+    published: &'a Mutex<Weak<Error>>,
+}
+
+impl Round<'_> {
+    /// Spawns a watchdog. After one failure, the rest of the round fails without trying.
+    fn spawn(
+        &mut self,
+        lease: &Arc<LeaseState>,
+        slot: &Arc<WatchdogSlot>,
+    ) -> Result<Watchdog, Arc<Error>> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+        let error = match Watchdog::spawn(lease.clone(), slot.clone()) {
+            Ok(watchdog) => return Ok(watchdog),
+            Err(error) => Arc::new(error),
+        };
+        *self.published.lock() = Arc::downgrade(&error);
+        self.error = Some(error.clone());
+        Err(error)
+    }
+}
+
+/// The body of the starter's thread. A slot stays in the batch for as long as it is pending.
+fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Weak<Error>>) {
     while let Ok(first) = slots.recv() {
         let mut batch = vec![first];
         while !batch.is_empty() {
             thread::sleep(STARTER_INTERVAL);
             batch.extend(slots.try_iter());
-            let mut last_error = None;
-            for weak in std::mem::take(&mut batch) {
-                let Some(slot) = weak.upgrade() else { continue };
-                if slot.is_early() {
-                    batch.push(weak);
-                } else if let Err(error) = slot.start() {
-                    last_error = Some(error);
-                    batch.push(weak);
-                }
+            if let Some(pause) = run_round(&mut batch, spawn_error) {
+                // A new slot ends the pause, because its lease may be shorter than the others.
+                batch.extend(slots.recv_timeout(pause));
             }
-            *spawn_error.lock() = last_error;
         }
     }
+}
+
+/// Serves each slot in `batch`, and removes those that are no longer pending. If a spawn has failed,
+/// returns how long to pause before trying again.
+fn run_round(
+    batch: &mut Vec<Weak<WatchdogSlot>>,
+    spawn_error: &Mutex<Weak<Error>>,
+) -> Option<Duration> {
+    let mut round = Round {
+        error: None,
+        published: spawn_error,
+    };
+    let mut pause = MAX_SPAWN_DELAY;
+    for weak in std::mem::take(batch) {
+        if let Some(slot) = weak.upgrade()
+            && let Some(delay) = slot.serve(&mut round)
+        {
+            pause = pause.min(delay);
+            batch.push(weak);
+        }
+    }
+    round.error.is_some().then_some(pause)
 }
 
 #[cfg(test)]
