@@ -258,6 +258,7 @@ impl<'a> NodeChecks<'a> {
         self.check_latency()?;
         self.check_clock()?;
         self.check_vote();
+        self.check_channels();
         let Some(info) = self.query_if_allowed(&["INFO"])? else {
             return Ok(());
         };
@@ -350,6 +351,25 @@ impl<'a> NodeChecks<'a> {
             let problem = format!("cannot vote: {}", failure.error.message());
             self.report(Severity::Advisory, &problem, remedy);
         }
+    }
+
+    /// Since Redis 7, a new user has no channels, even with `~* +@all`.
+    fn check_channels(&mut self) {
+        let Err(failure) = self.node.probe_channel(&self.backend.subscription) else {
+            return;
+        };
+        // Any other failure may come from a proxy without pub/sub, where no permission would help.
+        if !failure.error.message().contains("NOPERM") {
+            return;
+        }
+        let remedy = if failure.cause == Cause::Forbidden {
+            "grant +publish +subscribe, and also &leasehold:* if the user has no channels"
+        } else {
+            "grant &leasehold:* to allow the channels that notify waiters"
+        };
+        let problem =
+            "does not let this user use pub/sub, so waiters poll, and handoffs are slower";
+        self.report(Severity::Advisory, problem, remedy);
     }
 
     /// `run_ids` identifies the servers that have been examined so far.

@@ -261,7 +261,8 @@ impl Client {
     /// empty list means that no problem was found.
     ///
     /// To test the user's permissions, this method also acquires, renews and releases a mutex whose
-    /// name starts with `leasehold-doctor`.
+    /// name starts with `leasehold-doctor`, and sends an empty message on the pub/sub channel that
+    /// notifies this client's waiters.
     ///
     /// # Errors
     ///

@@ -80,6 +80,15 @@ fn documented_permissions_are_sufficient() -> TestResult {
     })
 }
 
+#[test]
+fn doctor_asks_the_documented_user_for_no_more_permissions() -> TestResult {
+    let (_server, url) = start("+info");
+    let findings = client(&url).doctor()?;
+    let asks_for_more = findings.iter().any(|f| f.remedy.contains("grant"));
+    assert!(!asks_for_more, "{findings:?}");
+    Ok(())
+}
+
 /// This omits the rules for channels, as the guide says to do on Redis 6.0.
 #[test]
 fn shared_value_needs_no_channels() -> TestResult {

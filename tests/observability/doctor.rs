@@ -2,6 +2,7 @@
 
 use leasehold::inspect::Finding;
 use leasehold::inspect::Severity::{self, Advisory, Unsafe};
+use rstest::rstest;
 use test_support::prelude::*;
 
 fn healthy_server() -> (ProxiedServer, Client) {
@@ -317,6 +318,73 @@ fn reports_missing_acl_permissions_without_the_password() {
     let error = client.doctor().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::AccessDenied, "{error}");
     assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
+}
+
+/// Returns the findings about the notifications that waiters need.
+fn channel_findings(client: &Client) -> Vec<Finding> {
+    let mut findings = findings(client);
+    findings.retain(|finding| finding.remedy.contains("&leasehold:*"));
+    findings
+}
+
+#[rstest]
+#[case::standalone(Standalone::start())]
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::start())]
+#[case::redlock(Redlock::start())]
+fn reports_a_user_without_channels(#[case] servers: impl Topology) {
+    if skip_before((6, 2), "channel ACLs") {
+        return;
+    }
+    let grant = |rules: &str| {
+        let command = format!("ACL SETUSER app {rules}");
+        servers.node().query::<()>(&command);
+    };
+    // A namespace does not apply to channels.
+    grant("on >s3cret ~* +@all resetchannels &app:*");
+    let client = client_with_long_timeouts(servers.builder_as("app", "s3cret").namespace("app"));
+    let found = channel_findings(&client);
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert_eq!(found[0].severity, Advisory);
+    grant("&leasehold:*");
+    assert_eq!(channel_findings(&client), []);
+}
+
+#[test]
+fn reports_a_user_who_cannot_publish_or_subscribe() {
+    let (redis, _) = healthy_server();
+    for command in ["publish", "subscribe"] {
+        redis.query::<()>(&portable_acl(&format!(
+            "ACL SETUSER {command} on >s3cret ~* &* +@all -{command}"
+        )));
+        let client = client_with_long_timeouts(redis.builder_as(command, "s3cret"));
+        let found = findings(&client);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert_eq!(found[0].severity, Advisory);
+        assert!(found[0].remedy.contains(&format!("+{command}")));
+    }
+}
+
+#[rstest]
+#[case::standalone(Standalone::start())]
+#[case::sentinel(Sentinel::start())]
+#[case::cluster(Cluster::start())]
+#[case::redlock(Redlock::start())]
+fn proxy_without_pub_sub_changes_no_finding(#[case] servers: impl Topology) {
+    let client = client_with_long_timeouts(servers.builder());
+    let expected = findings(&client);
+    for command in ["SUBSCRIBE", "PUBLISH"] {
+        for action in [
+            Action::DisconnectBeforeRequest,
+            reply_with("-ERR unknown command"),
+            reply_with("-ERR command is not allowed"),
+        ] {
+            let rule = servers.proxy().always(named(command), action);
+            assert_eq!(findings(&client), expected);
+            assert!(rule.hits() > 0);
+            rule.remove();
+        }
+    }
 }
 
 #[test]
