@@ -385,11 +385,7 @@ impl<'a> NodeChecks<'a> {
 
     fn check_version(&mut self, info: &InfoDict) {
         let version: String = info.get("redis_version").unwrap_or_default();
-        if version
-            .split('.')
-            .map(|part| part.parse().unwrap_or(0))
-            .lt([6, 0])
-        {
+        if major_version(info) < 6 {
             self.report(
                 Severity::Unsafe,
                 &format!("has version {version}"),
@@ -496,25 +492,41 @@ impl<'a> NodeChecks<'a> {
         } else {
             0
         };
-        self.check_replica_count(count_working_replicas(info), required_by_server);
+        let working = count_working_replicas(info);
+        // Redis 6 does not apply the setting to scripts, so it stops transactions but not locks.
+        let exempts_locks = major_version(info) < 7;
+        if exempts_locks {
+            self.check_replicas_for_locks(working, 0);
+            self.check_replicas_for_transactions(working, required_by_server);
+        } else {
+            self.check_replicas_for_locks(working, required_by_server);
+        }
         if has_replicas && self.backend.config.min_replicas == 0 {
             let remedy = "run at least two replicas, and then use min_replicas(1) (with only one, \
                           all locks expire while either server is down); also fence your writes";
             self.suggest(Remedy::MinReplicas, problem, remedy);
         }
         if has_replicas && required_by_server == 0 && !is_cluster(info) {
+            let effect = if exempts_locks {
+                "(with only one, transactions fail while either server is down), which on Redis 6 \
+                 stops transactions but not locks"
+            } else {
+                "(with only one, no client can write while either server is down)"
+            };
             self.report(
                 Severity::Advisory,
                 "would keep accepting writes after its replica is promoted",
-                "run at least two replicas, and then set min-replicas-to-write 1 on every server \
-                 (with only one, no client can write while either server is down); also pause \
-                 writes before SENTINEL FAILOVER: see \"Planned failover\" in the guide",
+                &format!(
+                    "run at least two replicas, and then set min-replicas-to-write 1 on every \
+                     server {effect}; also pause writes before SENTINEL FAILOVER: see \"Planned \
+                     failover\" in the guide"
+                ),
             );
         }
     }
 
     /// Whichever server dies, the primary has one replica less, because a failover uses one up.
-    fn check_replica_count(&mut self, working: u64, required_by_server: u64) {
+    fn check_replicas_for_locks(&mut self, working: u64, required_by_server: u64) {
         let required = required_by_server.max(self.backend.config.min_replicas.into());
         let setting = if required == required_by_server {
             "min-replicas-to-write"
@@ -522,10 +534,7 @@ impl<'a> NodeChecks<'a> {
             "this client"
         };
         let count = format!("{working} connected, and {setting} requires {required}");
-        let remedy = format!(
-            "add empty servers as replicas until there are {}",
-            required + 1
-        );
+        let remedy = spare_replica_remedy(required);
         let fails_over = self.backend.topology_kind() != TopologyKind::Standalone;
         if working < required {
             let problem =
@@ -540,6 +549,23 @@ impl<'a> NodeChecks<'a> {
             let problem = "has no replica, so its locks expire if it fails";
             let remedy = "add two empty servers as replicas";
             self.report(Severity::Advisory, problem, remedy);
+        }
+    }
+
+    fn check_replicas_for_transactions(&mut self, working: u64, required: u64) {
+        let count = format!("{working} connected, and min-replicas-to-write requires {required}");
+        let remedy = spare_replica_remedy(required);
+        if working < required {
+            let problem = format!(
+                "has too few replicas ({count}), so it rejects transactions, although Redis 6 does \
+                 not apply that setting to locks"
+            );
+            self.report(Severity::Unsafe, &problem, &remedy);
+        } else if working == required && required > 0 {
+            let problem = format!(
+                "has no spare replica ({count}), so transactions fail if it or a replica fails"
+            );
+            self.report(Severity::Advisory, &problem, &remedy);
         }
     }
 
@@ -631,6 +657,20 @@ impl<'a> NodeChecks<'a> {
             recommends: None,
         }
     }
+}
+
+/// Valkey reports the version of Redis that it is based on, which is 7.2.
+fn major_version(info: &InfoDict) -> u32 {
+    let version: String = info.get("redis_version").unwrap_or_default();
+    let major = version.split('.').next().unwrap_or_default();
+    major.parse().unwrap_or(0)
+}
+
+fn spare_replica_remedy(required: u64) -> String {
+    format!(
+        "add empty servers as replicas until there are {}",
+        required + 1
+    )
 }
 
 /// Counts the replicas that have finished their initial sync and are acknowledging writes.

@@ -167,6 +167,35 @@ fn counts_the_replicas_behind_sentinels() -> TestResult {
     Ok(())
 }
 
+/// Redis 6 does not apply the setting to scripts, so this compares the findings with what happens.
+#[test]
+fn describes_what_min_replicas_to_write_stops() -> TestResult {
+    let servers = Replicated::start();
+    let client = client_with_long_timeouts(servers.node.builder());
+    let mentions = |text| format!("{:?}", findings(&client)).contains(text);
+    let require = |count: u32| {
+        let command = format!("CONFIG SET min-replicas-to-write {count}");
+        servers.node.query::<()>(&command);
+    };
+    let advice_exempts_locks = mentions("but not locks");
+    require(1);
+    assert_eq!(severity(&client, "no spare replica"), Some(Advisory));
+    let predicts_expiry = mentions("its locks expire");
+    require(2);
+    assert_eq!(severity(&client, "too few replicas"), Some(Unsafe));
+
+    let result = client.mutex("job").try_lock();
+    let stops_locks = result.is_err();
+    assert_eq!(mentions("grants and renews no lock"), stops_locks);
+    assert_eq!(predicts_expiry, stops_locks);
+    assert_eq!(advice_exempts_locks, !stops_locks);
+    if let Ok(guard) = result {
+        assert!(mentions("rejects transactions"));
+        guard.unlock()?;
+    }
+    Ok(())
+}
+
 #[test]
 fn counts_the_replicas_of_every_shard() -> TestResult {
     let cluster = ClusterFixture::start(2, 1);
