@@ -62,7 +62,7 @@ fn access_token(shared: &SharedValue<Option<Token>>, rejected: Option<&Token>) -
             return Ok(old);
         }
         // The old token still works, so do not wait for another refresher, which may have crashed.
-        match shared.update_if_ok_with(Wait::immediate(), refresh) {
+        match shared.try_update_with(Wait::immediate(), refresh) {
             Ok(new) => return Ok(new),
             Err(error) if error.downcast_ref().is_some_and(leasehold::Error::is_busy) => {}
             Err(error) => eprintln!("failed to refresh the access token: {error}"),
@@ -72,7 +72,7 @@ fn access_token(shared: &SharedValue<Option<Token>>, rejected: Option<&Token>) -
             return Ok(old);
         }
     }
-    shared.update_if_ok(refresh)
+    shared.try_update(refresh)
 }
 
 pub(crate) fn request(client: &Client) -> Result<u16> {

@@ -153,7 +153,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// [transaction](crate::MutexGuard::transaction) does.
     ///
     /// The value is written whatever `f` returns. If `f` can fail, use
-    /// [`update_if_ok`](Self::update_if_ok).
+    /// [`try_update`](Self::try_update).
     ///
     /// # Errors
     ///
@@ -197,10 +197,13 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn update_with<R>(&self, wait: impl Into<Wait>, f: impl FnOnce(&mut T) -> R) -> Result<R> {
-        self.update_if_ok_with(wait, |value| Ok(f(value)))
+        self.try_update_with(wait, |value| Ok(f(value)))
     }
 
-    /// Like [`update`](Self::update), with a closure that can fail. Nothing is written if it does.
+    /// Waits for the lock like [`update`](Self::update), but takes a closure that can fail.
+    ///
+    /// Nothing is written if `f` returns an error. To limit the wait, use
+    /// [`try_update_with`](Self::try_update_with).
     ///
     /// # Errors
     ///
@@ -212,27 +215,27 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// # let server = leasehold::testing::Server::start()?;
     /// # let client = server.client();
     /// let seats = client.shared_value::<u32>("seats:7");
-    /// let booking: Result<(), Box<dyn std::error::Error>> = seats.update_if_ok(|seats| {
+    /// let booking: Result<(), Box<dyn std::error::Error>> = seats.try_update(|seats| {
     ///     *seats = seats.checked_sub(1).ok_or("sold out")?;
     ///     Ok(())
     /// });
     /// assert_eq!(booking.unwrap_err().to_string(), "sold out");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn update_if_ok<R, E: From<Error>>(
+    pub fn try_update<R, E: From<Error>>(
         &self,
         f: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        self.update_if_ok_with(Wait::default(), f)
+        self.try_update_with(Wait::default(), f)
     }
 
-    /// Like [`update_if_ok`](Self::update_if_ok), but waits for the lock with the timeout and
+    /// Like [`try_update`](Self::try_update), but waits for the lock with the timeout and
     /// cancellation token of a [`Wait`].
     ///
     /// # Errors
     ///
     /// The closure's error, or any error of [`update_with`](Self::update_with).
-    pub fn update_if_ok_with<R, E: From<Error>>(
+    pub fn try_update_with<R, E: From<Error>>(
         &self,
         wait: impl Into<Wait>,
         f: impl FnOnce(&mut T) -> Result<R, E>,

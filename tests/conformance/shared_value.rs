@@ -177,7 +177,7 @@ fn value_that_expires_during_an_update_stays_expired(servers: impl Topology) -> 
 fn failing_or_panicking_closure_leaves_the_value_unchanged(servers: impl Topology) -> TestResult {
     let value = value::<u32>(&servers);
     value.set(&1)?;
-    let failed: TestResult = value.update_if_ok(|count| {
+    let failed: TestResult = value.try_update(|count| {
         *count = 2;
         Err("out of stock".into())
     });
@@ -311,7 +311,7 @@ fn update_can_time_out_and_detects_nesting(servers: impl Topology) -> TestResult
         on_other_thread(|| {
             assert_err(value.update_with(Wait::immediate(), |n| *n = 1), WouldBlock);
             assert_err(value.update_with(ms(50), |n| *n = 2), TimedOut);
-            assert_err(value.update_if_ok_with(ms(50), |_| Ok(())), TimedOut);
+            assert_err(value.try_update_with(ms(50), |_| Ok(())), TimedOut);
         });
     })?;
     assert_eq!(value.update_with(TIMEOUT, |n| std::mem::replace(n, 3))?, 0);
