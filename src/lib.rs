@@ -54,7 +54,7 @@
 //!
 //! A lock does not wrap a value, because the resource that it protects is outside the process. It
 //! is also never poisoned. Instead, [`MutexGuard::predecessor`] tells you whether the previous
-//! holder panicked or crashed.
+//! holder panicked, crashed, or returned an error from [`MutexGuard::run`].
 //!
 //! **A lock can be lost while its guard is alive**, for example if your process is paused for
 //! longer than the TTL. Your code is not interrupted, so call [`MutexGuard::check`] between steps

@@ -37,12 +37,8 @@ fn export(path: &Path) -> Result<()> {
     ctrlc::set_handler(move || handle.exit(130))?;
 
     let guard = client.mutex("export").lock()?;
-    if let Err(error) = write_rows(&guard, path) {
-        // A normal release would tell the next holder that there is nothing to repair.
-        guard.lease().abandon();
-        return Err(error);
-    }
-    Ok(guard.unlock()?)
+    // If this fails, the next holder is told to remove the partial file.
+    guard.run(|guard| write_rows(guard, path))
 }
 
 fn write_rows(guard: &MutexGuard, path: &Path) -> Result<()> {

@@ -200,9 +200,8 @@ impl Client {
     /// only exits. It does not stop child processes, which can therefore outlive the lease. Nor
     /// does it wait for queued events, as [`flush`](Self::flush) does.
     ///
-    /// Ctrl-C in a terminal also interrupts those children. If you return an error because one of
-    /// them has failed, its guard is dropped as usual, so call
-    /// [`Lease::abandon`](crate::Lease::abandon) first if the work needs repair.
+    /// Ctrl-C in a terminal also interrupts those children. Your work may then return an error
+    /// before the exit, so do it in [`run`](crate::MutexGuard::run) if it would need repair.
     ///
     /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do
     /// not call it directly from a signal handler. Crates such as `ctrlc` run your handler on a

@@ -262,6 +262,7 @@ impl FromRedisValue for Holder {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
     Panicked(Holder),
+    /// The lease ended without a release, or its holder reported unfinished work.
     Expired(Holder),
 }
 

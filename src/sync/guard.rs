@@ -12,7 +12,7 @@ use super::{
 };
 #[cfg(doc)]
 use crate::JobRun;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
 use crate::raw::{Lease, Predecessor};
 
@@ -91,6 +91,28 @@ pub trait Guard: fmt::Debug + Sealed {
     fn ended(&self) -> &Receiver<Infallible> {
         // The leases of a `MultiMutex` share one channel.
         self.leases()[0].ended()
+    }
+}
+
+/// Implements `run` for every guard. See [`MutexGuard::run`].
+pub(super) fn run<G: Guard, T, E: From<Error>>(
+    guard: G,
+    work: impl FnOnce(&G) -> Result<T, E>,
+    unlock: fn(G) -> Result<()>,
+) -> Result<T, E> {
+    match work(&guard) {
+        Ok(output) => {
+            unlock(guard)?;
+            Ok(output)
+        }
+        Err(error) => {
+            // Unlike `abandon`, this does not end a lease, so its cooldown still starts, and other
+            // reentrant guards stay valid.
+            guard.leases().iter().for_each(Lease::record_crash);
+            // The caller needs the closure's error. A failed release is logged.
+            drop(guard);
+            Err(error)
+        }
     }
 }
 

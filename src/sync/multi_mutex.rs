@@ -9,7 +9,7 @@ use crossbeam_channel::Receiver;
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{MutexGuard, Sendable, ThreadBound_use_into_sendable};
+use super::{MutexGuard, Sendable, ThreadBound_use_into_sendable, guard};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -307,6 +307,17 @@ impl MultiMutexGuard {
     /// See [`Lease::ended`].
     pub fn ended(&self) -> &Receiver<Infallible> {
         self.raw.ended()
+    }
+
+    /// Calls `work` and releases all mutexes, telling their next holders whether `work` failed.
+    ///
+    /// This is like [`MutexGuard::run`], and records a failure on every mutex.
+    ///
+    /// # Errors
+    ///
+    /// The error of `work`, or else any error of [`unlock`](Self::unlock).
+    pub fn run<T, E: From<Error>>(self, work: impl FnOnce(&Self) -> Result<T, E>) -> Result<T, E> {
+        guard::run(self, work, Self::unlock)
     }
 
     /// Releases all mutexes, continuing even if a release fails.

@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{Sendable, ThreadBound_use_into_sendable};
+use super::{Sendable, ThreadBound_use_into_sendable, guard};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, MutexSpec};
 use crate::raw::{Lease, Predecessor, Queueing, RawGuard, RawLock, transaction};
 use crate::wait::Wait;
 #[cfg(doc)]
-use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
+use crate::{ClientBuilder, ErrorKind, FairMutex};
 
 /// A distributed mutual exclusion lock.
 ///
@@ -45,7 +45,8 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 ///   partition. Call [`MutexGuard::check`] between steps and protect writes with the [fencing
 ///   token](MutexGuard::fencing_token). See [Limits](crate::guide::limits).
 /// - There is no poisoning. Instead, [`MutexGuard::predecessor`] tells the next holder whether the
-///   previous one panicked, crashed or lost the lock.
+///   previous one panicked, crashed or lost the lock. To report an error in the same way, do the
+///   work in [`MutexGuard::run`].
 /// - Locking twice on one thread returns an error instead of deadlocking.
 ///
 /// # Examples
@@ -53,15 +54,10 @@ use crate::{ClientBuilder, Error, ErrorKind, FairMutex};
 /// ```
 /// # let server = leasehold::testing::Server::start()?;
 /// # let client = server.client();
-/// # fn repair_order(_: leasehold::FencingToken) -> std::io::Result<()> { Ok(()) }
 /// # fn update_order(_: leasehold::FencingToken) {}
 /// let mutex = client.mutex("lock:order:42");
 /// let guard = mutex.lock()?;
 /// let token = guard.fencing_token();
-/// if !guard.predecessor().is_clean() {
-///     // If the repair fails, `abandon` tells the next holder to try again.
-///     repair_order(token).inspect_err(|_| guard.lease().abandon())?;
-/// }
 /// // The database must reject tokens lower than the highest it has seen.
 /// update_order(token);
 /// drop(guard); // An error from `unlock` would make the fenced update look failed.
@@ -273,6 +269,7 @@ impl Mutex {
 ///
 /// Dropping the guard stops and joins the watchdog thread and then releases the lock, so it can
 /// block on I/O. A lost lock is only logged. Call [`unlock`](Self::unlock) to get an error instead.
+/// An early return also counts as a clean release, unless the work is done in [`run`](Self::run).
 ///
 /// Unlike the guard in `std`, it borrows nothing, so you can store it in a struct. It is not
 /// [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another thread.
@@ -365,8 +362,7 @@ impl MutexGuard {
     ///
     /// # Errors
     ///
-    /// Nothing was written unless [`Error::is_indeterminate`](crate::Error::is_indeterminate)
-    /// returns `true`.
+    /// Nothing was written unless [`Error::is_indeterminate`] returns `true`.
     ///
     /// - [`ErrorKind::Lost`] if the mutex is no longer held.
     /// - [`ErrorKind::Indeterminate`] if the reply to a write was lost, or if the primary was
@@ -408,6 +404,62 @@ impl MutexGuard {
     /// ```
     pub fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T> {
         transaction(&[self.raw.lease()], pipeline)
+    }
+
+    /// Calls `work` and releases the mutex, telling the next holder whether `work` failed.
+    ///
+    /// Use this for work that an error can leave half done. A guard that is dropped by an early
+    /// return cannot tell that anything went wrong, so the next holder sees a clean
+    /// [`predecessor`](Self::predecessor). With `run`, it learns that there is something to repair:
+    ///
+    /// | If `work` | Then `run` | The next holder sees |
+    /// |---|---|---|
+    /// | Returns `Ok` | Calls [`unlock`](Self::unlock), which fails if the lock was lost | [`Clean`](Predecessor::Clean), unless the lock was lost |
+    /// | Returns `Err` | Releases the mutex, and returns that error | [`Abandoned`](Predecessor::Abandoned) |
+    /// | Panics | Releases the mutex, and continues to unwind | [`Panicked`](Predecessor::Panicked) |
+    ///
+    /// Do the repair inside `work` too, so that the next holder tries again if it fails. Every
+    /// error counts as unfinished work, so return an outcome such as "sold out" inside `Ok`.
+    ///
+    /// A failure is not a lost lock. It does not count in
+    /// [`Metrics::lost`](crate::telemetry::Metrics::lost), and a
+    /// [cooldown](LockOptions::hold_at_least) still starts.
+    ///
+    /// # Errors
+    ///
+    /// - The error of `work`, even if the lock was lost as well.
+    /// - Any error of [`unlock`](Self::unlock), if `work` succeeded. Its output is then dropped,
+    ///   but whatever it has committed stands, so make it safe to repeat.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # fn remove_partial_files() -> std::io::Result<()> { Ok(()) }
+    /// # fn import_batch(_: u32) -> std::io::Result<()> { Ok(()) }
+    /// use leasehold::MutexGuard;
+    /// use std::error::Error;
+    ///
+    /// fn import(guard: &MutexGuard) -> Result<(), Box<dyn Error>> {
+    ///     if !guard.predecessor().is_clean() {
+    ///         remove_partial_files()?;
+    ///     }
+    ///     for batch in 0..10 {
+    ///         guard.check()?; // Stop if the lock has been lost.
+    ///         import_batch(batch)?;
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// client.mutex("importer").lock()?.run(import)?;
+    /// # Ok::<(), Box<dyn Error>>(())
+    /// ```
+    ///
+    /// You choose the error type, so a closure usually has to name it, as in
+    /// `run(|guard| -> anyhow::Result<()> { ... })`.
+    pub fn run<T, E: From<Error>>(self, work: impl FnOnce(&Self) -> Result<T, E>) -> Result<T, E> {
+        guard::run(self, work, Self::unlock)
     }
 
     /// Releases the mutex, and fails if it was lost before this call.

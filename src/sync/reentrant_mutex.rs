@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::ThreadBound;
+use super::{ThreadBound, guard};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, MutexSpec};
@@ -241,6 +241,20 @@ impl ReentrantMutexGuard {
         self.raw.depth()
     }
 
+    /// Calls `work` and releases this guard, telling the next holder whether `work` failed.
+    ///
+    /// This is like [`MutexGuard::run`], except that the thread's other guards stay valid, and keep
+    /// the mutex locked. If `work` fails, the next holder sees [`Predecessor::Abandoned`] even if
+    /// your code handles the error, and however those guards are released. A panic is reported only
+    /// if it unwinds through the last guard.
+    ///
+    /// # Errors
+    ///
+    /// The error of `work`, or else any error of [`unlock`](Self::unlock).
+    pub fn run<T, E: From<Error>>(self, work: impl FnOnce(&Self) -> Result<T, E>) -> Result<T, E> {
+        guard::run(self, work, Self::unlock)
+    }
+
     /// Releases this guard, and the mutex if it is the thread's last one.
     ///
     /// # Errors
@@ -253,7 +267,8 @@ impl ReentrantMutexGuard {
 
     /// Releases this guard. If it is the thread's last one, records that no work was done.
     ///
-    /// See [`MutexGuard::release_unused`].
+    /// See [`MutexGuard::release_unused`]. If a nested [`run`](Self::run) has failed, the mutex was
+    /// not unused, so this is the same as [`unlock`](Self::unlock).
     ///
     /// # Errors
     ///

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, Pipeline};
 
-use super::{Sendable, ThreadBound, ThreadBound_use_into_sendable};
+use super::{Sendable, ThreadBound, ThreadBound_use_into_sendable, guard};
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
 use crate::options::LockOptions;
 use crate::protocol::{LockKind, PermitsSpec};
@@ -490,6 +490,19 @@ impl RwLockWriteGuard {
             raw,
             marker: PhantomData,
         })
+    }
+
+    /// Calls `work` and releases the write lock, telling later holders whether `work` failed.
+    ///
+    /// This is like [`MutexGuard::run`]. After a failure, every reader and writer sees
+    /// [`Predecessor::Abandoned`] until a writer finishes cleanly. To
+    /// [downgrade](Self::downgrade) after the work, keep the guard and use [`Lease::abandon`].
+    ///
+    /// # Errors
+    ///
+    /// The error of `work`, or else any error of [`unlock`](Self::unlock).
+    pub fn run<T, E: From<Error>>(self, work: impl FnOnce(&Self) -> Result<T, E>) -> Result<T, E> {
+        guard::run(self, work, Self::unlock)
     }
 
     /// Releases the write lock, and fails if it was lost before this call.

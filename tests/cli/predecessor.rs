@@ -66,7 +66,7 @@ fn show_reports_a_crash_under_every_kind_of_lock(cli: Cli) -> TestResult {
         let lock = &cli.json(&format!("show {kind}"))[0];
         assert_eq!(lock["kind"], kind);
         assert_ne!(lock["predecessor"]["outcome"], "clean", "{lock}");
-        assert_contains_all(&cli.ok(&format!("show {kind}")), &["last crash"]);
+        assert_contains_all(&cli.ok(&format!("show {kind}")), &["unfinished work"]);
     }
     Ok(())
 }
@@ -74,7 +74,7 @@ fn show_reports_a_crash_under_every_kind_of_lock(cli: Cli) -> TestResult {
 /// An exclusive run holds two locks, which are shown as one.
 #[rstest]
 fn show_reports_the_crash_of_an_exclusive_run_once(cli: Cli) {
-    let crashes = || cli.ok("show job").matches("last crash").count();
+    let crashes = || cli.ok("show job").matches("unfinished work").count();
     drop_while_panicking(cli.rw_lock().write().unwrap());
     let mut repair = cli.hold("run");
     assert_eq!(crashes(), 1);

@@ -24,6 +24,7 @@ mod overdue;
 mod predecessor;
 mod resource_usage;
 mod retention;
+mod run;
 mod server_limits;
 mod shared_value;
 mod timeouts;

@@ -83,6 +83,10 @@ impl ReentrantGuard {
     }
 
     pub(crate) fn rollback(self) -> Result<()> {
+        // Another guard has used the lock and failed. A rollback would erase that.
+        if self.lease().state.unrepaired.lock().is_some() {
+            return self.unlock();
+        }
         self.release_if_last(RawGuard::rollback)
     }
 

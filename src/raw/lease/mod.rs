@@ -108,11 +108,13 @@ impl Lease {
     /// # fn remove_partial_files() -> std::io::Result<()> { Ok(()) }
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
     /// let guard = client.mutex("export").lock()?;
-    /// if !guard.predecessor().is_clean() {
-    ///     // If the repair fails, `?` alone would release the lock and erase the crash report.
-    ///     remove_partial_files().inspect_err(|_| guard.lease().abandon())?;
-    /// }
-    /// guard.unlock()?;
+    /// guard.run(|guard| -> Result<(), Box<dyn std::error::Error>> {
+    ///     if !guard.predecessor().is_clean() {
+    ///         remove_partial_files()?; // If this fails, the next holder tries again.
+    ///     }
+    ///     println!("exporting");
+    ///     Ok(())
+    /// })?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[doc(alias = "previous_holder_crashed")]
@@ -303,24 +305,26 @@ impl Lease {
 
     /// Gives up the lock, and tells the next holder that the work was left unfinished.
     ///
-    /// The lease counts as lost from now on, and is no longer renewed. Dropping the guard releases
-    /// the lock as usual, but the next holder sees [`Predecessor::Abandoned`], just as it would
-    /// after a crash.
+    /// To report an error, prefer [`MutexGuard::run`](crate::MutexGuard::run). This method is for
+    /// code that must keep its guard after the work succeeds, such as a writer that downgrades.
+    ///
+    /// The lease is no longer renewed, and [`check`](Self::check) fails from now on. Dropping the
+    /// guard releases the lock as usual, but the next holder sees [`Predecessor::Abandoned`], just
+    /// as it would after a crash.
     ///
     /// This has no effect if the lease has already ended.
     ///
     /// # Examples
     ///
     /// ```no_run
-    /// # fn export() -> std::io::Result<()> { Ok(()) }
+    /// # fn update_prices() -> std::io::Result<()> { Ok(()) }
     /// # let client = leasehold::Client::open("redis://127.0.0.1/")?;
-    /// let guard = client.mutex("export").lock()?;
-    /// if let Err(error) = export() {
-    ///     // Tells the next holder to remove the partial files.
-    ///     guard.lease().abandon();
-    ///     return Err(error.into());
-    /// }
-    /// guard.unlock()?;
+    /// let writer = client.rw_lock("prices").write()?;
+    /// update_prices().inspect_err(|_| writer.lease().abandon())?;
+    ///
+    /// let reader = writer.downgrade()?;
+    /// println!("exporting the same prices, alongside other readers");
+    /// reader.unlock()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn abandon(&self) {

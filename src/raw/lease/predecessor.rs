@@ -8,12 +8,14 @@ use crate::protocol::{Crash, LockKind};
 
 /// How the previous holder of a lock left its critical section.
 ///
-/// A holder that panics or crashes may leave its work half done. The next holder can find out from
-/// [`Lease::predecessor`](crate::Lease::predecessor), and repair the damage before it continues.
+/// A holder that fails, panics or crashes may leave its work half done. The next holder can find
+/// out from [`Lease::predecessor`](crate::Lease::predecessor), and repair the damage before it
+/// continues. An error is reported only if the work ran in [`run`](crate::MutexGuard::run), or if
+/// the holder called [`abandon`](crate::Lease::abandon).
 ///
 /// This is the distributed counterpart of poisoning in `std`, except that the acquire still
-/// succeeds. The server remembers a panic or a crash for a week, or until an exclusive holder
-/// releases the lock cleanly. The report is
+/// succeeds. The server remembers unfinished work for a week, or until an exclusive holder releases
+/// the lock cleanly. The report is
 /// [not always accurate](crate::guide::limits#crash-reports-can-be-wrong).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(
@@ -23,7 +25,7 @@ use crate::protocol::{Crash, LockKind};
 )]
 #[non_exhaustive]
 pub enum Predecessor {
-    /// The previous holder released the lock, or there was none.
+    /// The previous holder released the lock without reporting a failure, or there was none.
     ///
     /// This is also the result if the server has lost its record of the lock, for example in a
     /// restart without persistence.
@@ -36,8 +38,8 @@ pub enum Predecessor {
         /// The thread that panicked.
         holder: Participant,
     },
-    /// The previous holder died, lost its lease, or could not deliver its release in time, so its
-    /// work may be incomplete.
+    /// The previous holder may have left its work incomplete. It reported a failure, died, lost its
+    /// lease, or could not deliver its release in time.
     ///
     /// The report identifies the process but not the thread, because threads can pass a lock to
     /// each other by [local handoff](crate::ClientBuilder::local_handoff) without telling the
@@ -56,7 +58,7 @@ pub enum Predecessor {
 }
 
 impl Predecessor {
-    /// Returns `true` if no panic or crash is on record, so that there is nothing to repair.
+    /// Returns `true` if no unfinished work is on record, so that there is nothing to repair.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         matches!(self, Self::Clean)
@@ -93,7 +95,7 @@ impl fmt::Display for Predecessor {
                 holder,
             } => write!(
                 f,
-                "{holder} died or lost the lock (fencing token {fencing_token} or later)"
+                "{holder} failed, died or lost the lock (fencing token {fencing_token} or later)"
             ),
         }
     }

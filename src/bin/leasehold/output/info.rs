@@ -125,7 +125,7 @@ pub(crate) fn details(info: &LockInfo, job: Option<&JobStatus>) -> String {
             "next occurrence",
             job.and_then(|job| job.next_occurrence).map(timestamp),
         ),
-        ("last crash", crash.map(Predecessor::to_string)),
+        ("unfinished work", crash.map(Predecessor::to_string)),
     ];
     for (role, listed, count) in [
         ("holder", &info.holders, info.holder_count),
