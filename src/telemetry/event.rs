@@ -87,6 +87,9 @@ pub enum EventKind {
         error: Error,
     },
     /// The lock was lost while its guard was alive.
+    ///
+    /// [`Lease::abandon`](crate::Lease::abandon) also causes this event, which is then logged at
+    /// `info` level instead of as a warning.
     #[non_exhaustive]
     Lost {
         /// The loss, whose [`loss_reason`](Error::loss_reason) says what caused it.

@@ -28,7 +28,8 @@ pub struct Metrics {
     pub renewals: u64,
     /// Failed renewal attempts.
     pub renewal_failures: u64,
-    /// Locks lost while their guards were alive.
+    /// Locks lost while their guards were alive, other than by
+    /// [`Lease::abandon`](crate::Lease::abandon).
     pub lost: u64,
     /// Locks found to be lost only on release. These are not included in `lost`.
     pub releases_refused: u64,
@@ -69,6 +70,8 @@ impl Metrics {
             EventKind::AcquireFailed { error, .. } => *self.acquire_failures.counter(error) += 1,
             EventKind::Renewed => self.renewals += 1,
             EventKind::RenewalFailed { .. } => self.renewal_failures += 1,
+            // The holder asked for this, so it must not trigger an alert.
+            EventKind::Lost { error } if error.loss_reason() == Some(LossReason::Abandoned) => {}
             EventKind::Lost { error } => {
                 self.lost += 1;
                 if error.loss_reason() == Some(LossReason::FixedLeaseExpired) {

@@ -26,7 +26,7 @@ pub use self::event::{Event, EventKind};
 pub use self::metrics::{AcquireFailures, Metrics};
 pub(crate) use self::reporter::{Reporter, isolate};
 use self::throttle::Throttle;
-use crate::error::{ErrorKind, Result};
+use crate::error::{ErrorKind, LossReason, Result};
 use crate::util::counter::Counter;
 
 /// Retries of acquires that are closer together than this belong to the same outage.
@@ -162,6 +162,9 @@ fn level(event: &Event) -> Option<Level> {
             if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Cancelled) =>
         {
             Level::Debug
+        }
+        EventKind::Lost { error } if error.loss_reason() == Some(LossReason::Abandoned) => {
+            Level::Info
         }
         _ => Level::Warn,
     };

@@ -100,6 +100,11 @@ fn events_are_logged_once_with_name_and_fencing_token() {
         drop(guard);
         assert_levels(&lease, [Debug, Warn]);
 
+        let guard = client.mutex("given-up").lock()?;
+        guard.lease().abandon();
+        assert_levels(guard.lease(), [Debug, Info]);
+        drop(guard);
+
         redis.proxy.once(is_renewal, loading_error());
         assert_levels(client.mutex("retried").lock()?.lease(), [Debug, Warn]);
         assert_levels(&expired, [Debug, Warn]);

@@ -220,3 +220,26 @@ fn every_metric_is_exported_under_its_documented_name() {
         Ok(())
     });
 }
+
+#[test]
+fn unfinished_work_is_not_counted_as_a_lost_lock() {
+    isolated(|| -> TestResult {
+        let exporter = PrometheusBuilder::new().install_recorder()?;
+        let server = Server::start()?;
+        let client = server.client();
+        let lost = || {
+            assert!(client.flush(TIMEOUT));
+            let exported = samples(&exporter.render())["leasehold_lost_total"];
+            (client.metrics().lost, exported)
+        };
+        let mutex = client.mutex("job");
+        let failed: TestResult = mutex.lock()?.run(|_| Err("no database".into()));
+        assert!(failed.is_err());
+        assert_eq!(lost(), (0, 0.0));
+        mutex.lock()?.lease().abandon();
+        assert_eq!(lost(), (0, 0.0));
+        leasehold::testing::lose(mutex.lock()?.lease());
+        assert_eq!(lost(), (1, 1.0));
+        Ok(())
+    });
+}
