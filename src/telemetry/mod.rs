@@ -163,6 +163,9 @@ fn level(event: &Event) -> Option<Level> {
         {
             Level::Debug
         }
+        EventKind::AcquireFailed { error, .. } if error.kind() == ErrorKind::TimedOut => {
+            Level::Info
+        }
         EventKind::Lost { error } if error.loss_reason() == Some(LossReason::Abandoned) => {
             Level::Info
         }

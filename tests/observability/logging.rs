@@ -134,7 +134,7 @@ fn failed_acquire_is_a_warning_unless_it_is_routine() {
         let failures = log.iter().filter(|e| e.name.as_deref() == Some("job"));
         let failures: Vec<_> = failures.collect();
         let levels: Vec<_> = failures.iter().map(|entry| entry.level).collect();
-        assert_eq!(levels, [Debug, Debug, Warn, Warn]);
+        assert_eq!(levels, [Debug, Debug, Info, Warn]);
         for entry in failures {
             assert!(entry.message.starts_with("failed to acquire lock \"job\""));
             assert_eq!(entry.token, None);
