@@ -200,6 +200,38 @@ fn lease_is_renewed_until_its_watchdog_can_be_spawned(env: Env) {
     child.assert_success(2 * TIMEOUT);
 }
 
+fn free_threads_during_a_renewal() -> TestResult {
+    let client = client_with_long_timeouts(child_env().0);
+    let mutexes = client.multi_mutex(["job", "other"]).with_ttl(HOUR);
+    let guard = without_new_threads(|| {
+        let guard = lock_once_accepted(|| mutexes.lock());
+        suspend(&client, HOUR / 2);
+        recv_line();
+        guard
+    });
+    send_line("threads are free");
+    eventually("a watchdog takes over", || watchdogs() > 0);
+    send_line("spawned");
+    Ok(guard.unlock()?)
+}
+entry_point!(free_threads_during_a_renewal);
+
+/// On a distant server, renewing every lease in turn can take longer than they last.
+#[apply(standalone_mutex)]
+fn freed_thread_is_used_before_the_next_renewal(env: Env) {
+    let first = env.proxy().once(is_renewal, Action::WithholdReply);
+    let mut child = env.spawn(free_threads_during_a_renewal);
+    assert!(first.wait_hit(TIMEOUT));
+    child.send_line("the renewal is in flight");
+    child.wait_for("threads are free", TIMEOUT);
+
+    let others = env.proxy().always(is_renewal, Action::WithholdReply);
+    first.remove();
+    child.wait_for("spawned", TIMEOUT);
+    others.remove();
+    child.assert_success(TIMEOUT);
+}
+
 fn release_during_a_renewal() -> TestResult {
     let client = client_with_long_timeouts(child_env().0);
     without_new_threads(|| {

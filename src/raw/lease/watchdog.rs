@@ -305,21 +305,22 @@ impl Pending {
         spawn_delay(self.lease.remaining(), self.lease.context.exit.has_begun())
     }
 
-    /// Renews the lease in place of its watchdog.
-    fn renew_if_due(&mut self) {
-        let lease = &self.lease;
-        let clock = &lease.context.clock;
+    fn needs_renewal(&self) -> bool {
+        let clock = &self.lease.context.clock;
         let is_backing_off = self.retry_at.is_some_and(|at| clock.now() < at);
-        if is_backing_off || !is_renewal_due(lease) {
-            return;
-        }
+        !is_backing_off && is_renewal_due(&self.lease)
+    }
+
+    /// Renews the lease in place of its watchdog.
+    fn renew(&mut self) {
+        let lease = &self.lease;
         let stop = lease.stop_watchdog.get_or_init(Arc::default);
         if renew_and_emit(lease, stop, Telemetry::report_deferred).is_ok() {
             self.failures = 0;
             self.retry_at = None;
         } else {
             self.failures += 1;
-            self.retry_at = Some(clock.now() + retry_delay(lease, self.failures));
+            self.retry_at = Some(lease.context.clock.now() + retry_delay(lease, self.failures));
         }
     }
 }
@@ -366,17 +367,24 @@ impl WatchdogSlot {
             state.stop();
             return None;
         }
-        match round.spawn(lease, self) {
-            Ok(watchdog) => {
-                *state = SlotState::Running(watchdog);
-                None
-            }
-            Err(error) => {
-                pending.spawn_error = Some(error);
-                pending.renew_if_due();
-                Some(delay)
+        // Right after one spawn has failed, the next would fail too. It is still worth trying in
+        // place of a renewal, because a round of those is slow on a distant server, and threads may
+        // have become free since it began.
+        let needs_renewal = pending.needs_renewal();
+        if round.error.is_none() || needs_renewal {
+            match Watchdog::spawn(lease.clone(), self.clone()) {
+                Ok(watchdog) => {
+                    *state = SlotState::Running(watchdog);
+                    return None;
+                }
+                Err(error) => round.record(error),
             }
         }
+        pending.spawn_error = round.error.clone();
+        if needs_renewal {
+            pending.renew();
+        }
+        Some(delay)
     }
 
     /// Tells the watchdog to stop and returns it, or else prevents it from being spawned. If the
@@ -448,22 +456,10 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Spawns a watchdog. After one failure, the rest of the round fails without trying.
-    fn spawn(
-        &mut self,
-        lease: &Arc<LeaseState>,
-        slot: &Arc<WatchdogSlot>,
-    ) -> Result<Watchdog, Arc<Error>> {
-        if let Some(error) = &self.error {
-            return Err(error.clone());
-        }
-        let error = match Watchdog::spawn(lease.clone(), slot.clone()) {
-            Ok(watchdog) => return Ok(watchdog),
-            Err(error) => Arc::new(error),
-        };
-        *self.published.lock() = Arc::downgrade(&error);
-        self.error = Some(error.clone());
-        Err(error)
+    /// Keeps the round's first error, and makes acquires fail with it.
+    fn record(&mut self, error: Error) {
+        let first = self.error.get_or_insert_with(|| Arc::new(error));
+        *self.published.lock() = Arc::downgrade(first);
     }
 }
 
