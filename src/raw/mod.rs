@@ -33,15 +33,15 @@
 //!
 //! # Lock order
 //!
-//! A thread may take these mutexes only from top to bottom, and holds none of them during I/O or
-//! while it calls application code:
+//! A thread may take these mutexes only from top to bottom, and holds none of them while it calls
+//! the logger or an observer. Only the first is ever held during I/O.
 //!
-//! 1. A `WatchdogSlot`.
+//! 1. A `WatchdogSlot`, which the starter holds while it renews in place of the watchdog.
 //! 2. The `registrations` of a lease.
 //! 3. The local queues, the wait-for graph or the table of reentrant guards, one at a time.
 //! 4. Leaves, under which no other mutex of a lock is taken: `renewal_failure`, `unrepaired`,
-//!    `unshortened`, `spawn_error`, a `Signal`, the `LeaseRegistry`, the metrics and the thread
-//!    count of a `Worker`.
+//!    `unreported_loss`, `unshortened`, `spawn_error`, a `Signal`, the `LeaseRegistry`, the metrics
+//!    and the thread count of a `Worker`.
 
 mod acquire;
 mod client;

@@ -28,7 +28,7 @@ impl Reporter {
         }
     }
 
-    pub(super) fn start(&self) -> Result<()> {
+    pub(crate) fn start(&self) -> Result<()> {
         self.worker.start(|inbox| {
             while let Ok(call) = inbox.messages.recv() {
                 isolate(call);

@@ -3,7 +3,9 @@
 //! The limit on threads applies to a whole process, so each holder is a child.
 
 use std::sync::mpsc;
+use std::thread::ThreadId;
 
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::fixture::*;
@@ -286,47 +288,44 @@ fn failed_renewal_is_retried_after_a_backoff(env: Env) {
     env.spawn(fail_to_renew).assert_success(2 * TIMEOUT);
 }
 
-/// A logger that never returns from a call.
-struct StuckLogger;
+/// The thread that has logged each warning.
+static WARNINGS: Mutex<Vec<ThreadId>> = Mutex::new(Vec::new());
 
-impl log::Log for StuckLogger {
+struct Logger;
+
+impl log::Log for Logger {
     fn enabled(&self, _: &log::Metadata<'_>) -> bool {
         true
     }
 
     fn log(&self, _: &log::Record<'_>) {
-        loop {
-            thread::park();
-        }
+        WARNINGS.lock().push(thread::current().id());
     }
 
     fn flush(&self) {}
 }
 
-fn lose_a_lock_with_a_stuck_logger() -> TestResult {
-    log::set_logger(&StuckLogger).unwrap();
-    let client = child_env().0.ttl(HOUR).build()?;
+fn lose_a_lock() -> TestResult {
+    log::set_logger(&Logger).unwrap();
+    log::set_max_level(log::LevelFilter::Warn);
+    let client = client_with_long_timeouts(child_env().0);
     without_new_threads(|| {
-        let revoked = client.mutex("job").lock()?;
+        let guard = client.mutex("job").with_ttl(HOUR).lock()?;
         send_line("locked");
         recv_line();
-        log::set_max_level(log::LevelFilter::Warn);
         suspend(&client, HOUR / 2);
-        wait_until_ended(revoked.lease());
-        assert_lost(revoked.unlock(), LossReason::Revoked);
-        log::set_max_level(log::LevelFilter::Off);
-
-        let _guard = lock_once_accepted(|| client.mutex("other").lock());
-        suspend(&client, HOUR / 2);
-        eventually("the lease is renewed", || client.metrics().renewals == 1);
+        wait_until_ended(guard.lease());
+        assert_lost(guard.unlock(), LossReason::Revoked);
+        assert_eq!(*WARNINGS.lock(), [thread::current().id()]);
         Ok(())
     })
 }
-entry_point!(lose_a_lock_with_a_stuck_logger);
+entry_point!(lose_a_lock);
 
+/// A logger that blocked the renewing thread would cost the client its other locks too.
 #[apply(standalone_mutex)]
-fn loss_that_a_renewal_finds_does_not_stop_later_renewals(env: Env) {
-    let mut child = env.spawn(lose_a_lock_with_a_stuck_logger);
+fn loss_is_logged_once_by_the_holder(env: Env) {
+    let mut child = env.spawn(lose_a_lock);
     child.wait_for("locked", TIMEOUT);
     env.delete_key();
     child.send_line("revoked");

@@ -35,7 +35,8 @@ impl RawGuard {
     /// Ends the lease, so that nobody in this process trusts it any longer. The critical section
     /// has ended, so it does not matter if the lease expires after this.
     ///
-    /// This sends nothing, and waits only if the starter is renewing in place of the watchdog.
+    /// This sends nothing. If the starter is renewing in place of the watchdog, it first waits for
+    /// that renewal, which only the renewal's own timeouts limit.
     pub(super) fn end(&mut self, reason: LossReason, command: Cleanup) -> PendingRelease<'_> {
         // An exit waits for the release, which makes it unnecessary to shorten the lease. The
         // release is counted first, or the exit could find nothing unfinished in between.
@@ -188,6 +189,10 @@ impl PendingRelease<'_> {
                     error: error.clone(),
                 },
             });
+        } else {
+            // Nor may a logger delay an exit.
+            drop(self._unfinished);
+            lease.state.report_leftover_loss();
         }
         verdict
     }

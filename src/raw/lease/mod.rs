@@ -28,7 +28,7 @@ use crate::error::{Error, ErrorKind, LossReason, Result, Subject};
 use crate::fencing::FencingToken;
 use crate::options::{LeasePolicy, check_duration, check_max_ttl};
 use crate::protocol::{Crash, Holder, Inspect, Keys};
-use crate::telemetry::{EventKind, Telemetry};
+use crate::telemetry::EventKind;
 
 /// A handle for checking whether a lock is still held.
 ///
@@ -222,7 +222,7 @@ impl Lease {
 
     /// Renews the lease now, with the same request as its watchdog.
     pub(crate) fn renew(&self) -> Result<()> {
-        watchdog::renew(&self.state, &Arc::default(), Telemetry::report)
+        watchdog::renew(&self.state, &Arc::default(), LeaseState::report_now)
     }
 
     /// Extends a fixed lease so that it lasts at least `lease` from now. It is never shortened.
@@ -267,7 +267,7 @@ impl Lease {
         let (renew, deadline) = state.renewal(lease);
         let reply = backend.store().renew(&renew, backend.budget());
         let ownership = reply.map_err(Failure::into_write_error)?;
-        self.delay_error(state.accept_renewal(ownership, deadline, Telemetry::report))?;
+        self.delay_error(state.accept_renewal(ownership, deadline, LeaseState::report_now))?;
         if state.context.exit.has_begun() {
             // The lease may have been extended by less than the caller asked for.
             return self.check_for(lease);

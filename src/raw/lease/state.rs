@@ -40,9 +40,9 @@ use crate::telemetry::{Event, EventKind, Telemetry};
 use crate::util::clock::{AtomicBootTime, BootTime, Clock};
 use crate::util::signal::Signal;
 
-/// How a thread that notices a loss passes it to the logger: [`Telemetry::report`], or
-/// [`Telemetry::report_deferred`] if it must not block.
-pub(super) type Report = fn(&Telemetry, Event);
+/// How a thread that notices a loss passes it to the logger: [`LeaseState::report_now`], or
+/// [`LeaseState::report_later`] if it must not block.
+pub(super) type Report = fn(&LeaseState, Event);
 
 /// The part of a client that a lease needs. It keeps no connection open.
 pub(crate) struct LeaseContext {
@@ -87,6 +87,8 @@ pub(crate) struct LeaseState {
     pub(super) reported_token: OnceLock<FencingToken>,
     /// Set once, by the thread that finishes the lease or first notices its loss.
     end_reason: OnceLock<LossReason>,
+    /// A loss that the release has to report, because no thread could be spawned for that.
+    unreported_loss: Mutex<Option<Event>>,
     /// Whether a transaction may or may not have committed. `end_reason` does not always say so,
     /// because the lease can expire while the transaction waits for its reply.
     pub(in crate::raw) has_indeterminate_write: AtomicBool,
@@ -129,6 +131,7 @@ impl LeaseState {
             unrepaired: Mutex::default(),
             reported_token: OnceLock::new(),
             end_reason: OnceLock::new(),
+            unreported_loss: Mutex::default(),
             has_indeterminate_write: AtomicBool::new(false),
             ended,
             registrations: Mutex::default(),
@@ -263,7 +266,7 @@ impl LeaseState {
 
     /// Fails once the lease has ended or passed its deadline, whatever the server replies later.
     pub(crate) fn check(&self) -> Result<()> {
-        self.check_with(Telemetry::report)
+        self.check_with(Self::report_now)
     }
 
     /// Like [`check`](Self::check), but reports a newly detected loss through `report`.
@@ -280,7 +283,7 @@ impl LeaseState {
     /// Marks the lock as lost, and returns the error that says so. If the lease has already ended,
     /// the earlier reason stands.
     pub(crate) fn lose(&self, reason: LossReason) -> Error {
-        self.lose_with(reason, Telemetry::report)
+        self.lose_with(reason, Self::report_now)
     }
 
     fn lose_with(&self, reason: LossReason, report: Report) -> Error {
@@ -317,9 +320,33 @@ impl LeaseState {
             stop.send();
         }
         if let Some(event) = event {
-            report(&self.context.telemetry, event);
+            report(self, event);
         }
         self.lost(reason)
+    }
+
+    /// Calls the logger and the metrics recorder on the current thread.
+    pub(super) fn report_now(&self, loss: Event) {
+        self.context.telemetry.report(loss);
+    }
+
+    /// Leaves that to the reporter's thread, or else to the release. Only the starter calls this,
+    /// while it holds the watchdog's slot, so the release cannot have looked yet.
+    pub(super) fn report_later(&self, loss: Event) {
+        let telemetry = &self.context.telemetry;
+        if telemetry.reporter.start().is_ok() {
+            telemetry.report_deferred(loss);
+        } else {
+            *self.unreported_loss.lock() = Some(loss);
+        }
+    }
+
+    /// Reports a loss that [`report_later`](Self::report_later) has left to the release.
+    pub(in crate::raw) fn report_leftover_loss(&self) {
+        let loss = self.unreported_loss.lock().take();
+        if let Some(loss) = loss {
+            self.report_now(loss);
+        }
     }
 
     /// Ends the lease voluntarily, and returns its position in the local queue. Fails if the lease

@@ -34,7 +34,7 @@ use super::state::{LeaseState, Report};
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Renew;
-use crate::telemetry::{EventKind, Telemetry};
+use crate::telemetry::EventKind;
 use crate::util::clock::BootTime;
 use crate::util::random;
 use crate::util::signal::Signal;
@@ -124,7 +124,7 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
         if !is_renewal_due(lease) {
             continue;
         }
-        match renew_and_emit(lease, stop, Telemetry::report) {
+        match renew_and_emit(lease, stop, LeaseState::report_now) {
             Ok(()) => failures = 0,
             Err(error) if error.is_lost() || stop.is_sent() => return,
             Err(_) => failures += 1,
@@ -315,7 +315,7 @@ impl Pending {
     fn renew(&mut self) {
         let lease = &self.lease;
         let stop = lease.stop_watchdog.get_or_init(Arc::default);
-        if renew_and_emit(lease, stop, Telemetry::report_deferred).is_ok() {
+        if renew_and_emit(lease, stop, LeaseState::report_later).is_ok() {
             self.failures = 0;
             self.retry_at = None;
         } else {
@@ -362,7 +362,7 @@ impl WatchdogSlot {
         //
         // During an exit, a lost lease gets its watchdog too. The exit may have found the lease
         // still held, and left it to the watchdog to shorten it.
-        let is_lost = lease.check_with(Telemetry::report_deferred).is_err();
+        let is_lost = lease.check_with(LeaseState::report_later).is_err();
         if is_lost && !lease.context.exit.has_begun() {
             state.stop();
             return None;
