@@ -542,18 +542,9 @@ impl Job {
         // The wall clock is read first, so that the wait cannot end before the next occurrence.
         let until_next = occurrence.map(|occurrence| occurrence.until_next());
         wait.obsolete_at = until_next.map(|left| Instant::now() + left);
-        let is_next_due = || wait.obsolete_at.is_some_and(|due| due <= Instant::now());
-        let raw = match self.raw.admit(spec, Queueing::Server, &wait) {
-            Ok(Admission::Granted(raw)) => raw,
-            Ok(Admission::Done(skip)) => return Ok(Admission::Done(skip)),
-            Err(error) if error.kind() == ErrorKind::TimedOut && is_next_due() => {
-                let message = format!(
-                    "occurrence missed because the job is still running and the next is due; {}",
-                    error.message()
-                );
-                return Err(Error::new(ErrorKind::Missed, message).about(self.raw.subject()));
-            }
-            Err(error) => return Err(error),
+        let raw = match self.raw.admit(spec, Queueing::Server, &wait)? {
+            Admission::Granted(raw) => raw,
+            Admission::Done(skip) => return Ok(Admission::Done(skip)),
         };
         // A run that does not complete the job has not repaired an earlier crash.
         raw.lease().keep_predecessor();

@@ -117,6 +117,24 @@ fn events_are_logged_once_with_name_and_fencing_token() {
 }
 
 #[test]
+fn missed_occurrence_is_a_warning() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |_, client| {
+        let job = client.job("job");
+        let _stuck = job.begin(Wait::default())?.unwrap().into_sendable();
+        let now = std::time::SystemTime::now();
+        let late = job.for_occurrence(now - secs(3600), now + ms(100));
+        assert_err(late.begin(Wait::default()), ErrorKind::Missed);
+
+        let log = LOG.lock();
+        let missed = log.iter().filter(|e| e.message.contains("missed"));
+        let levels: Vec<_> = missed.map(|entry| entry.level).collect();
+        assert_eq!(levels, [Warn]);
+        Ok(())
+    });
+}
+
+#[test]
 fn failed_acquire_is_a_warning_unless_it_is_routine() {
     let no_hook = |_: &str| ();
     with_logger(no_hook, |redis, client| {

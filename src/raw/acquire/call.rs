@@ -29,6 +29,8 @@ use crate::wait::{Outages, Until, Wait};
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) deadline: Deadline,
+    /// When the next occurrence of a job is due.
+    pub(super) obsolete_at: Option<Instant>,
     pub(super) cutoff: Rc<Cutoff>,
     pub(super) seen: RefCell<LastSeen>,
     /// Any one of these ends the wait with `Cancelled`.
@@ -70,6 +72,7 @@ impl Call {
         let budget = client.backend.config.timeouts.total();
         Self {
             deadline,
+            obsolete_at: wait.obsolete_at,
             cutoff: Rc::new(Cutoff::new(&deadline, budget)),
             seen: RefCell::default(),
             cancellations: signals.cloned().collect(),

@@ -9,7 +9,7 @@ use super::call::Call;
 use super::turn::wait_for_turn;
 use super::waiter::Waiter;
 use crate::backend::Failure;
-use crate::error::{Error, Result, Subject};
+use crate::error::{Error, ErrorKind, Result, Subject};
 use crate::options::LockOptions;
 use crate::protocol::{AcquireSpec, Keys, LockKind, Mode};
 use crate::raw::client::ClientHandle;
@@ -142,6 +142,15 @@ impl RawLock {
             && let Some(conflict) = call.missing_ttls.conflict()
         {
             error = conflict;
+        }
+        // The caller did not ask for this timeout, so it must not be logged as a routine one.
+        let is_obsolete = call.obsolete_at.is_some_and(|at| at <= Instant::now());
+        if error.kind() == ErrorKind::TimedOut && is_obsolete {
+            let message = format!(
+                "occurrence missed because the job is still running and the next is due; {}",
+                error.message()
+            );
+            error = Error::new(ErrorKind::Missed, message);
         }
         let error = error.or_about(self.subject());
         self.client.context.telemetry.emit(Event {
