@@ -1,6 +1,7 @@
 //! The traits that let one function accept any guard.
 
 use std::convert::Infallible;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 use std::{fmt, slice};
 
@@ -100,7 +101,13 @@ pub(super) fn run<G: Guard, T, E: From<Error>>(
     work: impl FnOnce(&G) -> Result<T, E>,
     unlock: fn(G) -> Result<()>,
 ) -> Result<T, E> {
-    match work(&guard) {
+    // Unwinding reports a panic only if it drops the last guard of a reentrant lock. Recording it
+    // here also covers a panic that is caught before then.
+    let result = catch_unwind(AssertUnwindSafe(|| work(&guard))).unwrap_or_else(|panic| {
+        guard.leases().iter().for_each(Lease::record_panic);
+        resume_unwind(panic)
+    });
+    match result {
         Ok(output) => {
             unlock(guard)?;
             Ok(output)

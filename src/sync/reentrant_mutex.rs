@@ -244,9 +244,8 @@ impl ReentrantMutexGuard {
     /// Calls `work` and releases this guard, telling the next holder whether `work` failed.
     ///
     /// This is like [`MutexGuard::run`], except that the thread's other guards stay valid, and keep
-    /// the mutex locked. If `work` fails, the next holder sees [`Predecessor::Abandoned`] even if
-    /// your code handles the error, and however those guards are released. A panic is reported only
-    /// if it unwinds through the last guard.
+    /// the mutex locked. If `work` fails or panics, the next holder learns of that even if your
+    /// code recovers, and however those guards are released.
     ///
     /// # Errors
     ///

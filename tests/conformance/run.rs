@@ -164,6 +164,18 @@ fn outer_guard_survives_a_nested_failure_and_reports_it(
 }
 
 #[test]
+fn nested_panic_is_reported_although_it_is_caught() -> TestResult {
+    let server = Server::start()?;
+    let mutex = server.client().reentrant_mutex("a");
+    let outer = mutex.lock()?;
+    let nested = || -> Outcome { mutex.lock()?.run(|_| resume_unwind(Box::new(()))) };
+    assert!(catch_unwind(AssertUnwindSafe(nested)).is_err());
+    outer.unlock()?;
+    assert!(panicked_token(mutex.try_lock()?.lease()).is_some());
+    Ok(())
+}
+
+#[test]
 fn readers_see_a_failed_writer_until_a_writer_succeeds() -> TestResult {
     let server = Server::start()?;
     let lock = server.client().rw_lock("a");

@@ -377,6 +377,11 @@ impl Lease {
         *self.state.unrepaired.lock() = Some(Crash::Expired(self.holder().clone()));
     }
 
+    /// Like [`record_crash`](Self::record_crash), for a holder that has panicked.
+    pub(crate) fn record_panic(&self) {
+        *self.state.unrepaired.lock() = Some(Crash::Panicked(self.holder().clone()));
+    }
+
     /// Ends the lease as if it had been revoked, and returns its backend.
     #[cfg(all(feature = "testing", unix))]
     pub(crate) fn revoke(&self) -> Result<Arc<crate::backend::Backend>> {
