@@ -200,8 +200,8 @@ impl Client {
     /// only exits. It does not stop child processes, which can therefore outlive the lease. Nor
     /// does it wait for queued events, as [`flush`](Self::flush) does.
     ///
-    /// Ctrl-C in a terminal also interrupts those children. Your work may then return an error
-    /// before the exit, so do it in [`run`](crate::MutexGuard::run) if it would need repair.
+    /// Ctrl-C in a terminal also interrupts those children, so your work may return an error before
+    /// the exit. If that can leave it half done, do the work in [`run`](crate::MutexGuard::run).
     ///
     /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do
     /// not call it directly from a signal handler. Crates such as `ctrlc` run your handler on a

@@ -23,7 +23,7 @@ use crate::raw::{Lease, Predecessor, transaction};
 /// acquires the same lock again, it blocks instead of failing with [`ErrorKind::Deadlock`].
 ///
 /// The common methods of `G` are available directly. Use [`into_inner`](Self::into_inner) for the
-/// others.
+/// others, such as [`run`](MutexGuard::run).
 ///
 /// # Examples
 ///
