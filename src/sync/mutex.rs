@@ -414,12 +414,16 @@ impl MutexGuard {
     ///
     /// | If `work` | Then `run` | The next holder sees |
     /// |---|---|---|
-    /// | Returns `Ok` | Calls [`unlock`](Self::unlock), which fails if the lock was lost | [`Clean`](Predecessor::Clean), unless the lock was lost |
+    /// | Returns `Ok` | Calls [`unlock`](Self::unlock), which fails if the lock was lost | [`Clean`](Predecessor::Clean) |
     /// | Returns `Err` | Releases the mutex, and returns that error | [`Abandoned`](Predecessor::Abandoned) |
     /// | Panics | Releases the mutex, and continues to unwind | [`Panicked`](Predecessor::Panicked) |
     ///
     /// Do the repair inside `work` too, so that the next holder tries again if it fails. Every
     /// error counts as unfinished work, so return an outcome such as "sold out" inside `Ok`.
+    ///
+    /// A clean release erases the report, so a holder that does not repair must finish with
+    /// [`release_unused`](Self::release_unused). After a lost lock, the report
+    /// [can be wrong](crate::guide::limits#crash-reports-can-be-wrong).
     ///
     /// A failure is not a lost lock. It does not count in
     /// [`Metrics::lost`](crate::telemetry::Metrics::lost), and a

@@ -217,6 +217,8 @@ impl ReentrantMutexGuard {
     }
 
     /// Returns how the previous holder left its critical section.
+    ///
+    /// Nested guards share one acquisition, so they all return the same report.
     #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()

@@ -366,7 +366,7 @@ impl RwLockReadGuard {
         self.lease().check()
     }
 
-    /// Returns how the previous holder left its critical section.
+    /// Returns how the last writer left its critical section.
     #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
@@ -437,7 +437,7 @@ impl RwLockWriteGuard {
         self.lease().fencing_token()
     }
 
-    /// Returns how the previous holder left its critical section.
+    /// Returns how the last writer left its critical section.
     #[doc(alias = "previous_holder_crashed")]
     pub fn predecessor(&self) -> &Predecessor {
         self.lease().predecessor()
