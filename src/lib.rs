@@ -101,6 +101,7 @@
 //! [`Metrics`]: telemetry::Metrics
 #![cfg_attr(not(feature = "serde"), doc = "[`SharedValue`]: #cargo-features")]
 #![forbid(unsafe_code)]
+#![warn(clippy::disallowed_methods)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 // tests/models/interleavings compiles this crate against a controlled thread scheduler.

@@ -318,6 +318,7 @@ impl<'a> NodeChecks<'a> {
         Ok(())
     }
 
+    #[allow(clippy::disallowed_methods, reason = "only a diagnostic")]
     fn check_clock(&mut self) -> Result<()> {
         let start = Instant::now();
         let (seconds, micros): (f64, f64) = query(self.backend, self.node, &["TIME"])?;

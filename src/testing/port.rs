@@ -93,6 +93,10 @@ fn next_candidate() -> u16 {
 }
 
 /// Removes an old lock file whose owner has exited.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "files are dated by the wall clock"
+)]
 fn remove_if_stale(lock_file: &Path) {
     let age = fs::metadata(lock_file)
         .and_then(|m| m.modified())

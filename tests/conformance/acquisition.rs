@@ -1,7 +1,5 @@
 //! Mutual exclusion, timeouts, cancellation and fencing tokens.
 
-use std::fs;
-use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use leasehold::BusyAsNone;
@@ -167,33 +165,5 @@ fn fencing_token_is_the_server_time_in_microseconds(env: Env) -> TestResult {
     assert!(before < time && time < env.query("TIME"));
     let since = env.lock.inspect()?.holders[0].since;
     assert_eq!(since, UNIX_EPOCH + Duration::from_micros(token));
-    Ok(())
-}
-
-#[test]
-fn only_diagnostics_and_schedules_read_the_wall_clock() -> TestResult {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src");
-    let (mut pending, mut readers) = (vec![src.clone()], Vec::new());
-    while let Some(path) = pending.pop() {
-        if path.is_dir() {
-            pending.extend(path.read_dir()?.map(|entry| entry.unwrap().path()));
-            continue;
-        }
-        let text = fs::read_to_string(&path)?;
-        let lines = text.lines().filter(|line| !line.trim().starts_with("//"));
-        let code = String::from_iter(lines).replace(char::is_whitespace, "");
-        if code.contains("SystemTime::now") || code.contains("UNIX_EPOCH.elapsed") {
-            readers.push(path.strip_prefix(&src)?.display().to_string());
-        }
-    }
-    readers.sort();
-    let expected = [
-        "admin/doctor.rs",
-        "bin/leasehold/commands/list.rs",
-        "bin/leasehold/commands/run/prepare.rs",
-        "bin/leasehold/output/status.rs",
-        "job/schedule/mod.rs",
-    ];
-    assert_eq!(readers, expected);
     Ok(())
 }

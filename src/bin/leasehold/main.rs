@@ -2,6 +2,7 @@
 //!
 //! Flags and exit codes are documented in `args` and in the `.man` files of `commands`.
 #![deny(unsafe_code)]
+#![warn(clippy::disallowed_methods)]
 
 mod args;
 mod commands;

@@ -1,4 +1,5 @@
 //! Maps the caller's wall clock to an occurrence of a scheduled job.
+#![allow(clippy::disallowed_methods, reason = "schedules follow the wall clock")]
 
 #[cfg(feature = "cron")]
 pub(crate) mod cron;

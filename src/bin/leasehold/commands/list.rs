@@ -18,6 +18,7 @@ use crate::output::text::{escape, table, to_json};
 /// Moves the cursor to the top left corner, and erases the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
+#[allow(clippy::disallowed_methods, reason = "only a diagnostic")]
 pub(super) fn list(connection: &ConnectionArgs, options: &List) -> Result<u8> {
     let listed_at = SystemTime::now();
     let locks = locks::list(&connection.client()?, &options.pattern)?;
@@ -37,6 +38,7 @@ fn report_deadlock(locks: &[LockInfo], listed_at: SystemTime) {
 }
 
 /// Redraws the table until a signal ends the process. Only the first refresh can fail.
+#[allow(clippy::disallowed_methods, reason = "only a diagnostic")]
 pub(super) fn watch(connection: &ConnectionArgs, options: &List) -> Result<u8> {
     if !stdout().is_terminal() {
         return Err(Failure::new(USAGE, "--watch needs a terminal"));

@@ -1,4 +1,5 @@
 //! Formatting and printing.
+#![allow(clippy::disallowed_methods, reason = "only diagnostics")]
 
 pub(crate) mod attempt;
 pub(crate) mod info;

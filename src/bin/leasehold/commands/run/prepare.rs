@@ -36,6 +36,7 @@ impl<'a> Runner<'a> {
         connection: &'a ConnectionArgs,
         plan: &'a Plan,
     ) -> Result<(ReaperHandle, Self)> {
+        #[allow(clippy::disallowed_methods, reason = "only a diagnostic")]
         let started_at = SystemTime::now();
         if !matches!(plan.mode, Mode::Any(_) | Mode::Job(_)) && plan.name.contains(',') {
             let hint = "only --any treats it as a list";
