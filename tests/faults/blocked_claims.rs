@@ -60,6 +60,36 @@ fn release_grants_the_lock_without_another_request<T: Topology>(
     assert_eq!(wakeups, [""; 0]);
 }
 
+fn wait_with_default_settings() -> TestResult {
+    let client = Client::open(child_args()[0].as_str())?;
+    Ok(client.fair_mutex("job").lock()?.unlock()?)
+}
+entry_point!(wait_with_default_settings);
+
+/// The server runs the claim without the waiter, so it grants a lease rather than a reservation.
+#[test]
+#[ignore = "long tier"]
+fn waiter_that_is_paused_during_its_block_stalls_the_queue_for_one_ttl() -> TestResult {
+    const DEFAULT_TTL: Duration = secs(30);
+    let redis = ProxiedServer::start();
+    redis.proxy.set_latency(ms(2));
+    let holder = hold_job(&redis);
+    let program = Child::builder(wait_with_default_settings).arg(redis.proxy.url());
+    let (program, resume) = stop_at_block(&redis.proxy, || program.spawn());
+    program.pause();
+    let start = Instant::now();
+    holder.unlock()?;
+    drop(resume);
+    let mutex = redis.direct_client().fair_mutex("job");
+    eventually("the paused waiter holds the lock", || {
+        !mutex.inspect().unwrap().holders.is_empty()
+    });
+    let next = mutex.try_lock_for(DEFAULT_TTL + TIMEOUT)?;
+    assert!(start.elapsed() >= DEFAULT_TTL);
+    assert!(abandoned_token(next.lease()).is_some());
+    Ok(())
+}
+
 #[rstest]
 #[case::release(LockOptions::new(), false)]
 #[case::cooldown(hold_at_least(LONG_TTL), false)]

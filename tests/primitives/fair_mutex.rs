@@ -109,6 +109,8 @@ fn killed_waiter_stops_being_counted() -> TestResult {
     Ok(())
 }
 
+/// The waiter's TTL is too short for a blocked claim. `faults/blocked_claims.rs` pauses one that
+/// has made such a claim.
 /// See <https://github.com/redisson/redisson/issues/4929>.
 #[test]
 fn paused_waiter_is_skipped_and_requeues() -> TestResult {
