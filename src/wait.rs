@@ -86,7 +86,9 @@ impl Wait {
         Wait::new(Until::Forever, Outages::Unlimited)
     }
 
-    /// Waits for at most `timeout`, measured from the start of the acquire, even during an outage.
+    /// Waits until `timeout` has passed since the start of the acquire, even during an outage.
+    ///
+    /// Like [`try_lock_for`](crate::Mutex::try_lock_for), the acquire can return late.
     pub fn for_duration(timeout: Duration) -> Wait {
         Wait::new(Until::For(timeout), Outages::Unlimited)
     }

@@ -27,8 +27,12 @@ use crate::wait::Wait;
 /// # Fairness
 ///
 /// Each waiting thread has its own entry in the server's queue. Every handoff goes through Redis,
-/// which costs throughput when threads of one process contend. A crashed or paused waiter stalls
-/// the queue for up to four seconds before it is skipped.
+/// which costs throughput when threads of one process contend.
+///
+/// A waiter that dies or is paused is usually skipped within four seconds. However, Redis may grant
+/// the lock to the first waiter just after it has stopped responding. The others then wait for one
+/// TTL, and the next holder sees [`Abandoned`](crate::Predecessor::Abandoned). The guide lists the
+/// [exceptions to FIFO order](crate::guide::limits#fairness).
 ///
 /// # Examples
 ///
@@ -98,7 +102,7 @@ impl FairMutex {
         self.lock_with(Wait::immediate())
     }
 
-    /// Attempts to acquire the mutex, blocking for at most `timeout`.
+    /// Attempts to acquire the mutex, waiting for other holders for at most `timeout`.
     ///
     /// See [`Mutex::try_lock_for`] for how outages and short timeouts are handled.
     ///
@@ -110,7 +114,7 @@ impl FairMutex {
         self.lock_with(Wait::for_duration(timeout))
     }
 
-    /// Attempts to acquire the mutex, blocking until `deadline` at the latest.
+    /// Attempts to acquire the mutex, waiting for other holders until `deadline`.
     ///
     /// # Errors
     ///
@@ -158,7 +162,8 @@ impl FairMutex {
 
     /// Revokes the mutex from its holder. Returns `false` if there was nothing to revoke.
     ///
-    /// Holders on other clients do not notice immediately. See [`Mutex::force_unlock`].
+    /// Holders on other clients do not notice immediately, and an unrelated key with the same name
+    /// can be deleted. See [`Mutex::force_unlock`].
     ///
     /// # Errors
     ///

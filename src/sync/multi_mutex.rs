@@ -136,7 +136,7 @@ impl MultiMutex {
         self.lock_with(Wait::for_duration(timeout))
     }
 
-    /// Attempts to acquire all mutexes, blocking until `deadline` at the latest.
+    /// Attempts to acquire all mutexes, waiting for other holders until `deadline`.
     ///
     /// # Errors
     ///
@@ -185,8 +185,9 @@ impl MultiMutex {
     /// # Errors
     ///
     /// - [`ErrorKind::InvalidOptions`] unless there are 1 to 64 distinct names.
-    /// - [`ErrorKind::Deadlock`] if the current thread already holds all of the mutexes. Deadlocks
-    ///   between threads are not detected.
+    /// - [`ErrorKind::Deadlock`] if the current thread already holds all of the mutexes. With
+    ///   [`max_wait`](crate::ClientBuilder::max_wait), the call waits and times out instead.
+    ///   Deadlocks between threads are not detected.
     /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for as long as [`Mutex::lock`]
     ///   allows. Here, Redis also counts as unreachable if it takes more than 500 ms to reply, or
     ///   if any Cluster shard that the call needs is down.

@@ -108,14 +108,16 @@ impl Mutex {
     /// # Errors
     ///
     /// - [`ErrorKind::Deadlock`] if the current thread already holds the lock, or if threads of
-    ///   this process would wait for each other forever. Deadlocks between processes are not
-    ///   detected. Neither are those between two clients that use different addresses for the same
-    ///   server.
+    ///   this process would wait for each other forever. With [`ClientBuilder::max_wait`], the call
+    ///   waits and times out instead. Deadlocks between processes are not detected. Neither are
+    ///   those between two clients that use different addresses for the same server.
     /// - [`ErrorKind::Unavailable`] if Redis stays unreachable for one TTL, but at least 5 and at
     ///   most 60 seconds. Waiting for a restart quarantine to end does not count toward that time.
     ///   To keep waiting through any outage, pass [`Wait::forever`] to
     ///   [`lock_with`](Self::lock_with).
-    /// - [`ErrorKind::TooManyLocks`] if the process already holds thousands of locks.
+    /// - [`ErrorKind::TooManyLocks`] if the process already holds thousands of locks, or
+    ///   [`ErrorKind::Unavailable`] if it has run out of threads. Each held lock needs a watchdog
+    ///   thread in addition to the one that holds it.
     /// - [`ErrorKind::InvalidName`] or [`ErrorKind::InvalidOptions`] if the handle is
     ///   misconfigured.
     /// - [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if [`ClientBuilder::max_wait`] or
@@ -161,14 +163,15 @@ impl Mutex {
         self.lock_with(Wait::immediate())
     }
 
-    /// Attempts to acquire the mutex, blocking for at most `timeout`.
+    /// Attempts to acquire the mutex, waiting for other holders for at most `timeout`.
     ///
     /// If Redis is unreachable, this retries until the timeout expires. The timeout includes the
     /// time to connect. A timeout of zero makes one attempt, with the time limits of
     /// [`try_lock`](Self::try_lock).
     ///
-    /// The call can return [up to a second late](crate::guide::limits#how-long-a-call-takes),
-    /// because it lets its last request finish and then leaves the queue.
+    /// The call can return late, because it lets its last request finish and then leaves the queue.
+    /// Once the timeout has expired, it waits [up to a
+    /// second](crate::guide::limits#how-long-a-call-takes) for each reply.
     ///
     /// # Errors
     ///
@@ -179,7 +182,7 @@ impl Mutex {
         self.lock_with(Wait::for_duration(timeout))
     }
 
-    /// Attempts to acquire the mutex, blocking until `deadline` at the latest.
+    /// Attempts to acquire the mutex, waiting for other holders until `deadline`.
     ///
     /// # Errors
     ///
@@ -249,11 +252,14 @@ impl Mutex {
     /// Use this only when you know that the holder is dead. A live holder is not interrupted, and
     /// does not notice until its next renewal, up to a third of the TTL later. In the meantime, it
     /// can run at the same time as the next holder. A holder with a [fixed
-    /// lease](LockOptions::fixed_lease) never renews, so it notices only when it calls
-    /// [`Lease::verify`] or [`Lease::extend`], or releases the lock.
+    /// lease](LockOptions::fixed_lease) never renews, so it does not notice until it contacts
+    /// Redis, as [`Lease::verify`] does, or its lease expires.
     ///
     /// If the holder uses this client or a clone of it, there is no such delay. Its guard reports
     /// the loss immediately, and the threads that are waiting for it proceed.
+    ///
+    /// **This deletes any string with a TTL that is stored under the mutex's key**, such as a
+    /// session or a cache entry, because it looks the same as another library's lock.
     ///
     /// This does not wait for [replicas](ClientBuilder::min_replicas), so a failover can undo it.
     ///

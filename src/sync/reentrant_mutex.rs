@@ -112,7 +112,7 @@ impl ReentrantMutex {
         self.lock_with(Wait::immediate())
     }
 
-    /// Attempts to acquire the mutex, blocking for at most `timeout`.
+    /// Attempts to acquire the mutex, waiting for other holders for at most `timeout`.
     ///
     /// See [`Mutex::try_lock_for`] for how outages and short timeouts are handled.
     ///
@@ -124,7 +124,7 @@ impl ReentrantMutex {
         self.lock_with(Wait::for_duration(timeout))
     }
 
-    /// Attempts to acquire the mutex, blocking until `deadline` at the latest.
+    /// Attempts to acquire the mutex, waiting for other holders until `deadline`.
     ///
     /// # Errors
     ///
@@ -177,7 +177,8 @@ impl ReentrantMutex {
 
     /// Revokes the mutex from its holder. Returns `false` if there was nothing to revoke.
     ///
-    /// Holders on other clients do not notice immediately. See [`Mutex::force_unlock`].
+    /// Holders on other clients do not notice immediately, and an unrelated key with the same name
+    /// can be deleted. See [`Mutex::force_unlock`].
     ///
     /// # Errors
     ///

@@ -106,9 +106,11 @@ impl RwLock {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Deadlock`] if the current thread holds the write lock, or [`ErrorKind::Lost`]
-    /// if it still has a guard for a lost read lock. Other errors are the same as for
-    /// [`Mutex::lock`].
+    /// - [`ErrorKind::Deadlock`] if the current thread holds the write lock. With
+    ///   [`max_wait`](crate::ClientBuilder::max_wait), the call waits and times out instead.
+    /// - [`ErrorKind::Lost`] if the current thread still has a guard for a lost read lock.
+    ///
+    /// Other errors are the same as for [`Mutex::lock`].
     ///
     /// # Examples
     ///
@@ -152,7 +154,7 @@ impl RwLock {
         self.read_with(Wait::immediate())
     }
 
-    /// Attempts to acquire shared read access, blocking for at most `timeout`.
+    /// Attempts to acquire shared read access, waiting for other holders for at most `timeout`.
     ///
     /// See [`Mutex::try_lock_for`] for how outages and short timeouts are handled.
     ///
@@ -177,7 +179,7 @@ impl RwLock {
         self.read_with(Wait::for_duration(timeout))
     }
 
-    /// Attempts to acquire shared read access, blocking until `deadline` at the latest.
+    /// Attempts to acquire shared read access, waiting for other holders until `deadline`.
     ///
     /// # Errors
     ///
@@ -208,7 +210,8 @@ impl RwLock {
     /// # Errors
     ///
     /// [`ErrorKind::Deadlock`] if the current thread holds the lock in either mode, since a read
-    /// lock cannot be upgraded. Other errors are the same as for [`Mutex::lock`].
+    /// lock cannot be upgraded. With [`max_wait`](crate::ClientBuilder::max_wait), the call waits
+    /// and times out instead. Other errors are the same as for [`Mutex::lock`].
     ///
     /// # Examples
     ///
@@ -251,7 +254,7 @@ impl RwLock {
         self.write_with(Wait::immediate())
     }
 
-    /// Attempts to acquire exclusive write access, blocking for at most `timeout`.
+    /// Attempts to acquire exclusive write access, waiting for other holders for at most `timeout`.
     ///
     /// See [`Mutex::try_lock_for`] for how outages and short timeouts are handled.
     ///
@@ -277,7 +280,7 @@ impl RwLock {
         self.write_with(Wait::for_duration(timeout))
     }
 
-    /// Attempts to acquire exclusive write access, blocking until `deadline` at the latest.
+    /// Attempts to acquire exclusive write access, waiting for other holders until `deadline`.
     ///
     /// # Errors
     ///

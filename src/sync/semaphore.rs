@@ -168,7 +168,7 @@ impl Semaphore {
         self.acquire_with(Wait::immediate())
     }
 
-    /// Attempts to acquire one permit, blocking for at most `timeout`.
+    /// Attempts to acquire one permit, waiting for other holders for at most `timeout`.
     ///
     /// See [`Mutex::try_lock_for`] for how outages and short timeouts are handled.
     ///
@@ -196,7 +196,7 @@ impl Semaphore {
         self.acquire_with(Wait::for_duration(timeout))
     }
 
-    /// Attempts to acquire one permit, blocking until `deadline` at the latest.
+    /// Attempts to acquire one permit, waiting for other holders until `deadline`.
     ///
     /// # Errors
     ///

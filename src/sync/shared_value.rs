@@ -170,7 +170,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// - [`ErrorKind::KeyConflict`] if the key holds a mutex, or something other than a string.
     /// - [`ErrorKind::Unsupported`] on Redlock, or behind a [proxy](crate::guide::servers#proxies)
     ///   that breaks transactions.
-    /// - Any error of [`Mutex::lock`], including [`ErrorKind::Deadlock`] for a nested update.
+    /// - Any error of [`Mutex::lock`]. A nested update fails with [`ErrorKind::Deadlock`], or times
+    ///   out if the client has a [maximum wait](ClientBuilder::max_wait).
     #[doc(alias = "lock")]
     pub fn update<R>(&self, f: impl FnOnce(&mut T) -> R) -> Result<R> {
         self.update_with(Wait::default(), f)
