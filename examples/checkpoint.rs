@@ -15,6 +15,12 @@ use serde::{Deserialize, Serialize};
 const WORKERS: usize = 3;
 const ROWS: u64 = 100;
 
+// Both values outlive the batch, so their names contain its date. With fixed names, the next batch
+// would find this one's last checkpoint and do nothing. A real program takes the date as an
+// argument, and gets the same one again to resume.
+const CHECKPOINT: &str = "batch:2026-03-01:checkpoint";
+const FINISHED: &str = "batch:2026-03-01:finished";
+
 /// The result and the position are written together, so no row is counted twice.
 #[derive(Default, Deserialize, Serialize)]
 struct Checkpoint {
@@ -25,7 +31,7 @@ struct Checkpoint {
 /// Processes the next row, and returns whether there was one.
 fn step(client: &Client) -> Result<bool> {
     client
-        .shared_value("batch:checkpoint")
+        .shared_value(CHECKPOINT)
         .update(|checkpoint: &mut Checkpoint| {
             if checkpoint.next_row == ROWS {
                 return false;
@@ -39,7 +45,7 @@ fn step(client: &Client) -> Result<bool> {
 fn work(client: &Client, worker: usize) -> Result<()> {
     while step(client)? {}
     // A set rather than a counter, so that a restarted worker does not arrive twice.
-    let latch = client.shared_value::<BTreeSet<usize>>("batch:finished");
+    let latch = client.shared_value::<BTreeSet<usize>>(FINISHED);
     latch.update(|finished| finished.insert(worker))?;
     Ok(())
 }
@@ -47,7 +53,7 @@ fn work(client: &Client, worker: usize) -> Result<()> {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = Server::start()?;
     let client = Client::open(server.url())?;
-    let checkpoint = client.shared_value::<Checkpoint>("batch:checkpoint");
+    let checkpoint = client.shared_value::<Checkpoint>(CHECKPOINT);
 
     // An earlier run stopped partway.
     for _ in 0..40 {
@@ -60,7 +66,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let client = Client::open(server.url())?;
         workers.push(thread::spawn(move || work(&client, worker)));
     }
-    let latch = client.shared_value::<BTreeSet<usize>>("batch:finished");
+    let latch = client.shared_value::<BTreeSet<usize>>(FINISHED);
     // A worker that fails never arrives, so the wait needs a timeout.
     let timeout = Duration::from_secs(60);
     let arrival = latch.wait_while_with(timeout, |finished| finished.len() < WORKERS);

@@ -414,6 +414,10 @@ impl Job {
     ///
     /// Use it to share a batch among threads and processes, with one job for each item.
     ///
+    /// Put the batch's date or ID into each name. Redis [remembers](Self::with_retention) that a
+    /// job has completed, so with fixed names, the next batch would skip every item. A schedule is
+    /// no substitute, because an item that is missing from the next batch would become overdue.
+    ///
     /// # Errors
     ///
     /// Same as [`run`](Self::run). A busy job is not an error.
@@ -424,17 +428,20 @@ impl Job {
     /// # let server = leasehold::testing::Server::start()?;
     /// # let client = server.client();
     /// # fn upload(_: &str) -> Result<(), Box<dyn std::error::Error>> { Ok(()) }
-    /// let jobs = ["upload:a", "upload:b"].map(|name| client.job(name).with_max_attempts(3));
+    /// // Every worker gets the same date, including one that resumes the batch after midnight.
+    /// let date = "2026-03-01";
+    /// let files = ["a.csv", "b.csv"];
+    /// let job = |file: &str| client.job(format!("upload:{date}:{file}")).with_max_attempts(3);
     ///
     /// // Take whatever nobody else has started.
-    /// for job in &jobs {
-    ///     if let Err(error) = job.try_run(|_| upload(job.name())) {
+    /// for file in files {
+    ///     if let Err(error) = job(file).try_run(|_| upload(file)) {
     ///         eprintln!("{error:#}");
     ///     }
     /// }
     /// // Wait for the rest, retry failures, and take over after a crash.
-    /// let finish = |job: &leasehold::Job| job.run(|_| upload(job.name())).err();
-    /// let errors: Vec<_> = jobs.iter().filter_map(finish).collect();
+    /// let finish = |file: &str| job(file).run(|_| upload(file)).err();
+    /// let errors: Vec<_> = files.into_iter().filter_map(finish).collect();
     /// assert!(errors.is_empty());
     /// # Ok::<(), leasehold::Error>(())
     /// ```
