@@ -176,38 +176,14 @@ impl Client {
     /// Terminates the process, and lets this client's locks expire a second later.
     ///
     /// Use this in place of [`std::process::exit`], and to handle Ctrl-C and `SIGTERM`. A process
-    /// that ends without dropping its guards would otherwise keep its locks for up to a full TTL,
-    /// which is 30 seconds by default. A service gets `SIGTERM` in every deploy, so each deploy
-    /// could stall all the processes that share its locks.
+    /// that ends without dropping its guards would otherwise keep its locks until their TTL runs
+    /// out, which is 30 seconds by default. A service gets `SIGTERM` in every deploy, so each
+    /// deploy could stall all the processes that share its locks.
     ///
     /// The locks are not released, because other threads may still be in their critical sections.
-    /// Their leases are shortened to one second instead, so the next holder sees
-    /// [`Predecessor::Abandoned`](crate::Predecessor::Abandoned) and can repair the interrupted work.
-    /// A permit that enforces a rate limit still lasts until the end of its cooldown. Threads that
-    /// are waiting for a lock leave its queue.
-    ///
-    /// The process ends as soon as the server has confirmed all of that, and after half a second at
-    /// the latest. A lease that could not be shortened by then lasts for its TTL. In the meantime,
-    /// other threads can still release their locks and complete their jobs. A call that fails
-    /// because of the exit first sleeps for a second, so that its error does not end `main` with
-    /// another code. If several threads call this method, the first `code` is used.
-    ///
-    /// C exit handlers can delay the exit, but the process must not outlive its leases. If it is
-    /// still running 0.8 seconds after this call, it kills itself with `SIGKILL` instead of exiting
-    /// with `code`. As PID 1, or on a system other than Unix, it aborts.
-    ///
-    /// This method covers only the locks of this client and its clones, and in a forked child it
-    /// only exits. It does not stop child processes, which can therefore outlive the lease. Nor
-    /// does it wait for queued events, as [`flush`](Self::flush) does.
-    ///
-    /// Ctrl-C in a terminal also interrupts those children, so your work may return an error before
-    /// the exit. If that can leave it half done, do the work in [`run`](crate::MutexGuard::run).
-    ///
-    /// You can call it from any thread, and from a panic hook. It is not async-signal-safe, so do
-    /// not call it directly from a signal handler. Crates such as `ctrlc` run your handler on a
-    /// thread. Enable its `termination` feature to catch `SIGTERM` too. That feature also catches
-    /// `SIGHUP`, so a program that must outlive its terminal needs `setsid nohup`, not just
-    /// `nohup`.
+    /// Their leases are shortened instead, so the next holder sees
+    /// [`Predecessor::Abandoned`](crate::Predecessor::Abandoned) and can repair the interrupted
+    /// work. Threads that are waiting for a lock leave its queue.
     ///
     /// # Examples
     ///
@@ -223,6 +199,35 @@ impl Client {
     /// guard.unlock()?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Signals and child processes
+    ///
+    /// You can call this method from any thread, and from a panic hook. It is not
+    /// async-signal-safe, so do not call it directly from a signal handler. Crates such as `ctrlc`
+    /// run your handler on a thread. Enable its `termination` feature to catch `SIGTERM` too. That
+    /// feature also catches `SIGHUP`, so a program that must outlive its terminal needs
+    /// `setsid nohup`, not just `nohup`.
+    ///
+    /// This method does not stop child processes, which can therefore outlive the lease. Ctrl-C in
+    /// a terminal does interrupt them, so your work may return an error before the exit. If that
+    /// can leave it half done, do the work in [`run`](crate::MutexGuard::run).
+    ///
+    /// # How the process ends
+    ///
+    /// The process exits once the server has confirmed the shorter leases, or after half a second.
+    /// A lease that was not shortened by then lasts for its TTL. If the process cannot spawn
+    /// another thread, it exits immediately and shortens nothing. Only the locks of this client and
+    /// its clones are covered, and none in a forked child. A permit that enforces a rate limit
+    /// still lasts until the end of its cooldown.
+    ///
+    /// Until the exit, other threads can still release their locks and complete their jobs. A call
+    /// that fails because of the exit first sleeps for a second, so that its error does not end
+    /// `main` with another code. If several threads call this method, the first `code` is used.
+    /// Unlike [`flush`](Self::flush), this method does not wait for queued events.
+    ///
+    /// C exit handlers can delay the exit, but the process must not outlive its shortened leases.
+    /// If it is still running 0.8 seconds after this call, it kills itself with `SIGKILL` instead
+    /// of exiting with `code`. As PID 1, or on a system other than Unix, it aborts.
     pub fn exit(&self, code: i32) -> ! {
         self.inner.exit(code)
     }
