@@ -586,7 +586,7 @@ pub enum ErrorKind {
     /// One of the lock's keys holds unrelated data, which was left unchanged.
     ///
     /// An acquire also fails in this way if the lock's own key has no TTL. A call that waits treats
-    /// such a key as busy for up to a second, because another library may be about to set one.
+    /// such a key as busy for about a second, because another library may be about to set one.
     /// [`force_unlock`](crate::Mutex::force_unlock) frees a leasehold lock that has lost its TTL.
     KeyConflict,
     /// The data of a `SharedValue` does not parse as its type, or a new value cannot be stored as

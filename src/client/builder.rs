@@ -379,6 +379,9 @@ impl ClientBuilder {
 
     /// Caps the time that any acquire, or `SharedValue::get`, spends waiting. There is no limit by
     /// default.
+    ///
+    /// With a limit, a wait that would deadlock fails with [`TimedOut`](crate::ErrorKind::TimedOut)
+    /// when the time is up, rather than with [`Deadlock`](crate::ErrorKind::Deadlock) at once.
     pub fn max_wait(mut self, max: Duration) -> Self {
         self.max_wait = Some(max);
         self
@@ -402,7 +405,7 @@ impl ClientBuilder {
     /// You rarely need to change this, however many threads share the client. A request uses a
     /// connection for one round trip, and a thread that is waiting for a lock uses none. If all
     /// connections are busy, further requests are multiplexed over one additional connection.
-    /// Redlock always multiplexes its acquires and releases.
+    /// Redlock multiplexes its acquires and releases even if the pool is idle.
     ///
     /// A [transaction](crate::guide::fencing) needs a connection to itself, so this is also the
     /// number of transactions that can run at once. That includes the reads and writes of a
@@ -419,7 +422,7 @@ impl ClientBuilder {
 
     /// Sets how long to wait for the server to reply to a request.
     ///
-    /// Acquires and renewals wait for at most a sixth of the TTL, even if this timeout is longer.
+    /// The requests of an acquire or a renewal time out after a sixth of the TTL if that is sooner.
     /// The timeout applies to each read and write on the socket, so a reply that arrives in many
     /// pieces can take longer in total.
     ///

@@ -311,8 +311,8 @@ impl Job {
     /// Sets how long Redis remembers that the job has completed.
     ///
     /// The retention starts when a run succeeds. Once it has passed, the next call runs the job
-    /// again. Callers that were already waiting for that run always skip the job, however short the
-    /// retention is.
+    /// again. Callers that were already waiting for that run have another minute to see the
+    /// completion, so they skip the job even if the retention is short.
     ///
     /// Pass [`Duration::MAX`] for a job that must run only once, such as a migration. Its
     /// completion then never expires, although its [history](Self::history) does after a year. Any
@@ -623,7 +623,7 @@ impl Job {
     ///         let reason = status.last_failure.and_then(|attempt| attempt.reason);
     ///         eprintln!("the report is {}: {reason:?}", status.state);
     ///     }
-    ///     None => eprintln!("the report has never run"),
+    ///     None => eprintln!("no run of the report is on record"),
     /// }
     /// # Ok::<(), leasehold::Error>(())
     /// ```

@@ -98,8 +98,8 @@ impl JobRun {
     /// its run before the completion arrives. The job then runs again, although this run succeeded.
     ///
     /// With Sentinel or Cluster, a primary that has just stalled may have been
-    /// [replaced](crate::guide::design#a-replaced-primary). This then waits for up to two seconds
-    /// to find out, and sends the completion to the new primary if there is one.
+    /// [replaced](crate::guide::design#a-replaced-primary). This then waits until two seconds
+    /// after the stall, looks up the primary again, and resends the completion if it has changed.
     ///
     /// # Errors
     ///

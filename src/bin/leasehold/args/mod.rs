@@ -121,13 +121,15 @@ pub(crate) enum Subcommand {
     Show(Show),
     /// Revoke a lock from its holders
     ///
-    /// A live holder keeps running until its next renewal, so it may overlap the next holder. In a
+    /// A live holder does not notice until its next renewal, so it may overlap the next holder. A
+    /// command with a fixed --lease has no renewals, so revoking its lock does not stop it. In a
     /// script, pass --yes as well as --force.
     ///
     /// A semaphore or a shared lock is revoked from all of its holders, including the healthy ones.
     ///
-    /// If the key holds another library's lock or unrelated data, it is deleted only if you pass
-    /// --kind mutex, and never if it has no TTL or is not a string.
+    /// A key that is not a leasehold lock is left alone, unless you pass --kind mutex. That deletes
+    /// any string with this name that has a TTL, whether it is another library's lock or unrelated
+    /// data such as a session.
     Unlock(Unlock),
     /// Check the server for unsafe configuration
     ///
@@ -184,8 +186,8 @@ pub(crate) struct Once {
     timezone: Option<String>,
     /// Run once per period, aligned to the Unix epoch
     ///
-    /// With --every 1h, the command succeeds at most once in each hour of the UTC clock, whenever
-    /// in that hour you call it. This does not start a timer.
+    /// With --every 1h, each hour of the UTC clock is one occurrence. Once a call from that hour
+    /// has succeeded, the others skip the command. This does not start a timer.
     ///
     /// The days of --every 1d begin at 00:00 UTC in every time zone. For a nightly job, use
     /// --schedule instead, even if your scheduler adds a random delay.
@@ -239,7 +241,7 @@ pub(crate) struct RunOptions {
     /// Fail immediately if the lock is busy
     #[arg(short, long, visible_aliases = ["nb", "nonblocking"])]
     nonblock: bool,
-    /// Wait at most this long, retrying through outages (0 means --nonblock)
+    /// Give up after this long, retrying through outages (0 means --nonblock)
     ///
     /// By default, leasehold waits for a busy lock indefinitely. However, `run` gives up if Redis
     /// stays unreachable for one TTL (at least 5s and at most 60s). A restart quarantine does not
@@ -399,7 +401,7 @@ pub(crate) struct Status {
     ///
     /// Each job's gauges have a `name` label. leasehold_job_state is 1 for the job's current
     /// `state` label and 0 for the others. The other gauges are
-    /// leasehold_job_last_success_timestamp_seconds (0 if the job never succeeded),
+    /// leasehold_job_last_success_timestamp_seconds (0 if no success is on record),
     /// leasehold_job_last_attempt_timestamp_seconds and, for a scheduled job,
     /// leasehold_job_next_occurrence_timestamp_seconds.
     ///
