@@ -17,7 +17,8 @@ const ROWS: u64 = 100;
 
 // Both values outlive the batch, so their names contain its date. With fixed names, the next batch
 // would find this one's last checkpoint and do nothing. A real program takes the date as an
-// argument, and gets the same one again to resume.
+// argument, and gets the same one again to resume. It also uses `with_expiry`, so that Redis
+// deletes old checkpoints.
 const CHECKPOINT: &str = "batch:2026-03-01:checkpoint";
 const FINISHED: &str = "batch:2026-03-01:finished";
 

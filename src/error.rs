@@ -29,8 +29,8 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Many errors also have a [`hint`](Self::hint) that suggests a fix. `Display` includes it if the
 /// fix is a change to the program or its configuration, as for [`ErrorKind::InvalidOptions`] or
 /// [`ErrorKind::AccessDenied`]. `Debug` always prints the hint, along with the kind and the
-/// failures of individual nodes, so an error returned from `main` is readable. Neither format ever
-/// includes credentials.
+/// failures of individual nodes, so an error returned from `main` is readable. Neither format
+/// includes your password, unless the error of a credentials provider contains it.
 ///
 /// # Examples
 ///
@@ -248,7 +248,8 @@ impl Error {
     /// so.
     ///
     /// For example, when `force_unlock` times out, the server may have executed it without its
-    /// reply arriving. A failed acquire is never indeterminate, because the client rolls it back.
+    /// reply arriving. A failed acquire is never indeterminate, because the client
+    /// [tries to roll it back](crate::guide::limits#cleanup-is-best-effort), and no work has begun.
     ///
     /// This also returns `true` for an [`ErrorKind::Command`] from a transaction that has
     /// committed. **Never retry that error.** Redis has no rollback, so if one command failed, the

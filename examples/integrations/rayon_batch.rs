@@ -24,6 +24,8 @@ const SECOND_NIGHT: &str = "2026-03-02";
 /// Every name contains the batch's date. Redis remembers which jobs have completed, so with fixed
 /// names, the next night's batch would skip all of its work. To resume a batch, pass the same date
 /// again. The braces keep a batch in one Cluster slot, as its transactions require.
+///
+/// A real program also sets an expiry on the batch's data keys, or they accumulate.
 fn name(date: &str, item: &str) -> String {
     format!("{{batch:{date}}}:{item}")
 }

@@ -400,16 +400,17 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the maximum number of connections per node for acquires and releases.
+    /// Sets the size of each node's connection pool.
     ///
-    /// You rarely need to change this, however many threads share the client. A request uses a
-    /// connection for one round trip, and a thread that is waiting for a lock uses none. If all
-    /// connections are busy, further requests are multiplexed over one additional connection.
-    /// Redlock multiplexes its acquires and releases even if the pool is idle.
+    /// You rarely need to change this, however many threads share the client. An acquire or a
+    /// release uses a pooled connection for one round trip, and a waiting thread holds none. If all
+    /// are busy, acquires and releases are multiplexed over one of the client's
+    /// [other connections](crate::Client#connections). Redlock multiplexes them even if the pool is
+    /// idle.
     ///
     /// A [transaction](crate::guide::fencing) needs a connection to itself, so this is also the
-    /// number of transactions that can run at once. That includes the reads and writes of a
-    /// `SharedValue`.
+    /// number of transactions that can run at once on each node. That includes the reads and writes
+    /// of a `SharedValue`.
     ///
     /// Connections are opened when they are first needed. They stay open after a burst, so the pool
     /// does not shrink.

@@ -29,10 +29,10 @@ use crate::wait::Wait;
 /// Each waiting thread has its own entry in the server's queue. Every handoff goes through Redis,
 /// which costs throughput when threads of one process contend.
 ///
-/// A waiter that dies or is paused is usually skipped within four seconds. However, Redis may grant
-/// the lock to the first waiter just after it has stopped responding. The others then wait for one
-/// TTL, and the next holder sees [`Abandoned`](crate::Predecessor::Abandoned). The guide lists the
-/// [exceptions to FIFO order](crate::guide::limits#fairness).
+/// A waiter that dies or is paused is usually skipped within four seconds. However, if the first
+/// waiter freezes just before its turn, Redis may still grant it the lock. The others then wait for
+/// one TTL, and the next holder sees [`Abandoned`](crate::Predecessor::Abandoned). The guide lists
+/// the [exceptions to FIFO order](crate::guide::limits#fairness).
 ///
 /// # Examples
 ///
