@@ -11,9 +11,9 @@
 //! | `Running` | The thread has been spawned | Is done with the slot | Stops and joins it |
 //! | `Stopped` | The lease is being released or is lost | Spawns nothing | Has nothing to join |
 //!
-//! The acquire has returned by the time a spawn can fail, so the lease must be renewed all the same.
-//! The starter does that itself, and keeps trying to spawn the thread. It renews one lease at a
-//! time, so new acquires fail meanwhile, which bounds the number of leases that depend on it.
+//! By the time a spawn can fail, the acquire has returned, so the lease must still be renewed. The
+//! starter does that itself, and keeps trying to spawn the thread. It renews one lease at a time,
+//! so new acquires fail meanwhile, which bounds the number of leases that depend on it.
 //!
 //! When its lease is lost, the thread stops its own slot, which detaches it. It cannot wait to be
 //! joined, because a forgotten guard is never released, so the thread's stack would leak.
@@ -478,8 +478,8 @@ fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Wea
     }
 }
 
-/// Serves each slot in `batch`, and removes those that are no longer pending. If a spawn has failed,
-/// returns how long to pause before trying again.
+/// Serves each slot in `batch`, and removes those that are no longer pending. If a spawn has
+/// failed, returns how long to pause before trying again.
 fn run_round(
     batch: &mut Vec<Weak<WatchdogSlot>>,
     spawn_error: &Mutex<Weak<Error>>,
