@@ -119,7 +119,7 @@ fn cpu_time() -> Duration {
 
 /// Each worker locks one item, with the default settings. Those that are refused skip it.
 fn run_workers() -> TestResult {
-    let client = child_env().0.build()?;
+    let client = builder_from_spec(&child_args()[0]).build()?;
     let start = Barrier::new(WORKERS - EARLY_WORKERS + 1);
     let finish = Barrier::new(WORKERS + 1);
     let (sender, outcomes) = mpsc::channel();
@@ -161,22 +161,72 @@ fn run_workers() -> TestResult {
 }
 entry_point!(run_workers);
 
-#[apply(standalone_mutex)]
-#[ignore = "long tier"]
-fn workers_keep_their_locks_without_spinning(env: Env) {
-    let mut child = env.spawn(run_workers);
+/// Runs the workers on the servers in `spec`, while `rival` tries to take their locks.
+fn assert_workers_keep_their_locks(spec: &str, rival: &Client) {
+    let mut child = Child::builder(run_workers).arg(spec).spawn();
     let line = child.recv_line(TIMEOUT);
     let names: Vec<_> = line.split(' ').collect();
     assert!(names.len() > EARLY_WORKERS);
     eventually_within(3 * TIMEOUT, "the workers have finished", || {
         for name in &names {
-            assert_err(env.direct.mutex(name).try_lock(), WouldBlock);
+            assert_err(rival.mutex(name).try_lock(), WouldBlock);
         }
         child.try_recv_line(secs(2)).is_some()
     });
     child.send_line("release");
     child.assert_success(TIMEOUT);
-    assert!(names.iter().all(|name| env.is_free(name)));
+    for name in names {
+        assert!(!rival.mutex(name).is_locked().unwrap(), "{name}");
+    }
+}
+
+#[test]
+#[ignore = "long tier"]
+fn workers_keep_their_locks_without_spinning() {
+    let redis = ProxiedServer::start();
+    assert_workers_keep_their_locks(&redis.spec(), &redis.direct_client());
+}
+
+#[test]
+#[ignore = "needs a quiet machine"]
+fn serial_workers_keep_their_locks_on_a_distant_server() {
+    let server = Server::start().unwrap();
+    let link = Forwarder::with_lag(&server, ms(100));
+    assert_workers_keep_their_locks(&format!("redis://{}/", link.address()), &server.client());
+}
+
+fn renew_on_redlock_after_the_last_watchdog() -> TestResult {
+    let builder = Client::builder().redlock(child_args()).max_ttl(HOUR);
+    let client = client_with_long_timeouts(builder);
+    let _early = client.mutex("early").with_ttl(HOUR).lock()?;
+    eventually("the early lock has a watchdog", || watchdogs() > 0);
+    without_new_threads(|| {
+        let late = client.mutex("late").with_ttl(HOUR).lock()?;
+        suspend(&client, HOUR / 2);
+        eventually("the late lock is renewed", || {
+            late.lease().remaining() > HOUR / 2
+        });
+        recv_line();
+        Ok(())
+    })
+}
+entry_point!(renew_on_redlock_after_the_last_watchdog);
+
+/// If the renewal went to one node after another, it would wait a minute for the first.
+#[test]
+fn renewal_does_not_wait_for_an_unresponsive_redlock_node() {
+    let redlock = RedlockFixture::start(3);
+    let fault = redlock.nodes[0]
+        .proxy
+        .always(is_renewal, Action::DropRequest);
+    let mut child = Child::builder(renew_on_redlock_after_the_last_watchdog);
+    for node in &redlock.nodes {
+        child = child.arg(node.proxy.url());
+    }
+    let mut child = child.spawn();
+    assert!(fault.wait_hit(TIMEOUT));
+    child.send_line("the renewal has been dropped");
+    child.assert_success(2 * TIMEOUT);
 }
 
 fn renew_and_then_get_a_watchdog() -> TestResult {

@@ -57,6 +57,12 @@ pub(crate) struct Watchdog {
 
 impl Watchdog {
     fn spawn(lease: Arc<LeaseState>, slot: Arc<WatchdogSlot>) -> Result<Self> {
+        // The multiplexers get their threads first, because by the first renewal, watchdogs may
+        // have taken the last ones. All renewals would then be sent one at a time, and to one
+        // Redlock node after another, which is too slow if a server is distant or frozen.
+        if let Ok(backend) = lease.backend() {
+            backend.prepare_for_renewals(&lease.request.keys);
+        }
         let stop = Arc::clone(lease.stop_watchdog.get_or_init(Arc::default));
         let (running, finished) = bounded(0);
         let signal = stop.clone();

@@ -322,7 +322,10 @@ fn requests_spawn_no_threads(#[values(false, true)] hung_node: bool) {
         let client = with_longest_timeouts(builder).build()?;
         client.end_quarantine()?;
         let mutex = client.mutex("job");
-        mutex.lock()?.unlock()?;
+        // Start the renewal multiplexers too, as any lock does that is held during a stall.
+        let guard = mutex.clone().with_options(fixed_lease(secs(60))).lock()?;
+        guard.lease().extend(secs(60))?;
+        guard.unlock()?;
         assert!(client.flush(TIMEOUT));
         let threads = live_threads(std::process::id(), "");
         if hung_node {
