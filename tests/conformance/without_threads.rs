@@ -324,6 +324,7 @@ fn fail_to_renew() -> TestResult {
         // The backoff is about a minute, and this leaves time for several rounds of the starter.
         thread::sleep(ms(500));
         assert_eq!(failures(), 1);
+        assert_eq!(client.metrics().renewals, 0);
 
         suspend(&client, secs(60));
         eventually("the retry succeeds", || client.metrics().renewals == 1);
