@@ -25,7 +25,7 @@ const DEFAULT_MAX_TTL: Duration = Duration::from_secs(60);
 const DEFAULT_LOCAL_HANDOFF: Duration = Duration::from_millis(10);
 const DEFAULT_POOL_SIZE: u32 = 8;
 const DEFAULT_IO_TIMEOUT: Duration = Duration::from_secs(2);
-const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A builder for configuring a [`Client`].
 ///
@@ -436,7 +436,7 @@ impl ClientBuilder {
 
     /// Sets the timeout for establishing a connection, including DNS, TLS and authentication.
     ///
-    /// Must be between 1 ms and 60 seconds. Defaults to 1 second.
+    /// Must be between 1 ms and 60 seconds. Defaults to 2 seconds.
     ///
     /// If a host name has several addresses, the client starts with the one that last worked. It
     /// tries the next one as well after 250 ms, or sooner if the timeout is short.

@@ -5,6 +5,8 @@
 //! `--nocapture` to see the longest duration of each row.
 
 mod distant_server;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod dropped_connections;
 mod late_outage;
 
 use std::collections::BTreeMap;

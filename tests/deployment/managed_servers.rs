@@ -97,7 +97,10 @@ fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
 
 fn connect_slowly() {
     let port = &child_args()[0];
-    let ping = |host| Client::open(format!("redis://job:s3cret@{host}:{port}"))?.ping();
+    let ping = |host| {
+        let builder = Client::builder().url(format!("redis://job:s3cret@{host}:{port}"));
+        builder.connect_timeout(secs(1)).build()?.ping()
+    };
     // A stall can use up the connect timeout. Dialing every address would do so each time.
     let latency = repeat_if_stalled(ms(100), || ping("six.test")).unwrap();
     assert!(latency >= ms(200), "{latency:?}");

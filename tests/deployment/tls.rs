@@ -21,6 +21,22 @@ fn renewals_and_handoffs_work() -> TestResult {
     renew_and_hand_off(trusting(&ca, &server.url()))
 }
 
+/// The handshake and the password take a round trip each, which adds up to more than a second.
+#[test]
+#[ignore = "long tier"]
+fn distant_server_is_reached_with_the_default_timeouts() -> TestResult {
+    let (ca, server) = start(false);
+    server.server.query::<()>("CONFIG SET requirepass s3cret");
+    let link = Forwarder::to_port(server.port, ms(550));
+    let url = format!("rediss://:s3cret@localhost:{}/", link.port());
+    let client = Client::builder()
+        .url(url)
+        .tls_roots(ca.root_pem())
+        .build()?;
+    client.mutex("job").lock()?.unlock()?;
+    Ok(())
+}
+
 #[test]
 fn client_certificate_is_presented() -> TestResult {
     let (ca, server) = start(true);

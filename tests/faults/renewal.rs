@@ -129,3 +129,20 @@ fn watchdog_waits_for_a_connection_but_not_past_the_deadline() -> TestResult {
     redis.proxy.disconnect_all();
     Ok(())
 }
+
+/// Authenticating and selecting the database take a round trip each, which adds up to more than a
+/// second. Without a new connection, the lease would expire.
+#[test]
+#[ignore = "long tier"]
+fn holder_reconnects_over_a_slow_link_with_the_default_timeouts() -> TestResult {
+    let redis = ProxiedServer::start();
+    let port = redis.proxy.port();
+    let client = Client::open(format!("redis://default:any@127.0.0.1:{port}/1"))?;
+    let guard = client.mutex("job").lock()?;
+    redis.proxy.set_latency(ms(600));
+    redis.proxy.disconnect_all();
+    eventually_within(2 * TIMEOUT, "the lease is renewed or lost", || {
+        client.metrics().renewals > 0 || !guard.lease().is_held()
+    });
+    Ok(guard.check()?)
+}

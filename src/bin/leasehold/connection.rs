@@ -72,7 +72,7 @@ pub(crate) struct Flags {
     /// separate rules with commas.
     #[arg(long, global = true, value_name = "FROM=TO", value_parser = NonEmptyStringValueParser::new())]
     map_address: Vec<String>,
-    /// Timeout for establishing a connection [default: 1s] [env: LEASEHOLD_CONNECT_TIMEOUT]
+    /// Timeout for establishing a connection [default: 2s] [env: LEASEHOLD_CONNECT_TIMEOUT]
     #[arg(long, global = true, value_name = "DURATION", value_parser = NonEmptyStringValueParser::new())]
     connect_timeout: Option<String>,
     /// Timeout for one round trip [default: 2s] [env: LEASEHOLD_IO_TIMEOUT]

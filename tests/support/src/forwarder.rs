@@ -21,10 +21,15 @@ impl Forwarder {
 
     /// Delays everything that `server` sends by `lag`.
     pub fn with_lag(server: &Server, lag: Duration) -> Forwarder {
+        Self::to_port(server.port(), lag)
+    }
+
+    /// Like [`with_lag`](Self::with_lag), for any port on loopback.
+    pub fn to_port(target: u16, lag: Duration) -> Forwarder {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let forwarder = Forwarder {
             port: listener.local_addr().unwrap().port(),
-            target: Arc::new(AtomicU16::new(server.port())),
+            target: Arc::new(AtomicU16::new(target)),
             is_closed: Arc::default(),
         };
         let (target, is_closed) = (forwarder.target.clone(), forwarder.is_closed.clone());

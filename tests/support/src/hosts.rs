@@ -118,10 +118,19 @@ impl Host {
         Host { number, shared }
     }
 
+    pub fn ip(&self) -> String {
+        format!("127.0.0.{}", self.number)
+    }
+
+    /// Ignores attempts to connect from now on. Existing connections are unaffected.
+    pub fn drop_new_connections(&self) {
+        drop_packets(&self.shared.listener);
+    }
+
     /// Drops every packet from now on, for new and existing connections alike.
     pub fn kill(&self) {
         self.freeze();
-        drop_packets(&self.shared.listener);
+        self.drop_new_connections();
         for client in self.shared.accepted.lock().iter().filter_map(Weak::upgrade) {
             drop_packets(&*client);
         }
