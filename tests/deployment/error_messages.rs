@@ -124,7 +124,61 @@ fn wrong_scheme_suggests_the_other_one() -> TestResult {
     }
     let client = Client::open(format!("rediss://localhost:{}", tls.server.port()))?;
     let error = assert_fails(probe(&client, "job"), ErrorKind::Unavailable);
-    assert_contains(error, "use redis://");
+    assert_contains(&error, "use redis://");
+    // A handshake over a very slow link fails in the same way.
+    assert_contains(&error, "raise the connect timeout");
+    Ok(())
+}
+
+/// Whoever switched to `redis://` would send the password unencrypted.
+#[rstest]
+#[case::authentication(":s3cret", "AUTH", "raise the connect timeout")]
+#[case::first_request("", "PING", "without a reply")]
+fn timeout_after_the_tls_handshake_does_not_suggest_plaintext(
+    #[case] credentials: &str,
+    #[case] command: &'static str,
+    #[case] expected: &str,
+) {
+    let ca = CertificateAuthority::generate();
+    let error = repeat_if_missed("the handshake finishes in time", || {
+        let redis = ProxiedServer::start();
+        let tls = TlsTerminator::start(&ca, redis.proxy.port());
+        let fault = redis.proxy.always(named(command), Action::DropRequest);
+        let url = format!("rediss://{credentials}@127.0.0.1:{}", tls.port);
+        let builder = Client::builder().url(url).tls_roots(ca.root_pem());
+        let error = assert_fails(builder.build().unwrap().ping(), ErrorKind::Unavailable);
+        (fault.hits() > 0).then_some(error)
+    });
+    let text = format!("{error:?}");
+    assert!(
+        !text.contains("redis://") && !text.contains("check the port"),
+        "{text}"
+    );
+    assert_contains(error, expected);
+}
+
+/// On an uneven link, one attempt gets further than the next.
+#[test]
+fn handshake_that_has_succeeded_before_does_not_suggest_plaintext() -> TestResult {
+    let ca = CertificateAuthority::generate();
+    let redis = ProxiedServer::start();
+    let fault = redis
+        .proxy
+        .always(named("AUTH"), Action::DisconnectBeforeRequest);
+    let tls = TlsTerminator::start(&ca, redis.proxy.port());
+    let link = Forwarder::to_port(tls.port, Duration::ZERO);
+    let builder = Client::builder().url(format!("rediss://:s3cret@{}", link.address()));
+    let client = builder.tls_roots(ca.root_pem()).build()?;
+    repeat_if_missed("the handshake finishes in time", || {
+        assert_fails(client.ping(), ErrorKind::Unavailable);
+        (fault.hits() > 0).then_some(())
+    });
+
+    redis.server.pause()?;
+    link.switch_to(&redis.server);
+    let message = message(client.ping());
+    assert_contains(&message, "timed out");
+    assert!(!message.contains("redis://"), "{message}");
     Ok(())
 }
 

@@ -46,6 +46,8 @@ pub(crate) struct Endpoint {
     is_discovered: AtomicBool,
     /// Whether the address comes from a cluster or a sentinel, rather than from the application.
     is_announced: bool,
+    /// Set by the first successful TLS handshake.
+    is_tls_confirmed: AtomicBool,
     /// Counts the failures that put all connections in doubt. Those opened before the last one are
     /// replaced on their next use.
     invalidations: AtomicU64,
@@ -93,6 +95,7 @@ impl Endpoint {
             info: Mutex::new(info),
             is_discovered: AtomicBool::new(true),
             is_announced: false,
+            is_tls_confirmed: AtomicBool::new(false),
             invalidations: AtomicU64::new(0),
             topology_changes: AtomicU64::new(0),
             health: Health::default(),
@@ -210,12 +213,23 @@ impl Endpoint {
 
     /// Adds the likely cause to the failure of a request or connection attempt that had `limit`.
     pub(super) fn explain(&self, failure: Failure, limit: Limit) -> Failure {
-        let failure = failure.with_limit(limit);
-        // Any reply proves that the URL has the right scheme, and a Unix socket has no TLS.
-        if self.has_replied() || self.host().is_empty() {
+        let mut failure = failure.with_limit(limit);
+        if failure.cause == Cause::TimedOut && matches!(limit, Limit::Connect(_)) {
+            // A hint would be dropped when another error, such as `Lost`, quotes this one.
+            let advice = "; if the network is slow, raise the connect timeout";
+            failure.error = failure.error.with_suffix(advice);
+        }
+        if self.has_right_scheme() {
             return failure;
         }
         failure.with_scheme_advice(self.has_tls())
+    }
+
+    /// Whether the URL is known to have the right scheme. No error may suggest the other one then,
+    /// because whoever tried `redis://` on a TLS port would send the password unencrypted.
+    fn has_right_scheme(&self) -> bool {
+        let is_unix_socket = self.host().is_empty();
+        is_unix_socket || self.has_replied() || self.is_tls_confirmed.load(Ordering::Relaxed)
     }
 
     /// Returns the failure of a request whose caller has stopped waiting for another thread to
@@ -326,10 +340,11 @@ impl Endpoint {
             let session = tls
                 .session(&peer.resolver.host)
                 .map_err(|e| self.not_connected(e))?;
-            return match session.handshake(stream, deadline) {
-                Ok(stream) => Ok(Socket::new(stream, Some(peer))),
-                Err(error) => Err(self.explain(self.classify(error.into()), limit)),
-            };
+            let stream = session
+                .handshake(stream, deadline)
+                .map_err(|error| self.explain(self.classify(error.into()), limit))?;
+            self.is_tls_confirmed.store(true, Ordering::Relaxed);
+            return Ok(Socket::new(stream, Some(peer)));
         }
         Ok(Socket::new(stream, Some(peer)))
     }
