@@ -26,9 +26,9 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// `Display` names the lock and says what failed and why, so it is all that you need to log.
 /// Because it already includes the cause, [`source`](std::error::Error::source) returns `None`.
 ///
-/// Many errors also have a [`hint`](Self::hint) that suggests a fix. `Display` includes it if the
-/// fix is a change to the program or its configuration, as for [`ErrorKind::InvalidOptions`] or
-/// [`ErrorKind::AccessDenied`]. `Debug` always prints the hint, along with the kind and the
+/// Many errors also have a [`hint`](Self::hint) that suggests a fix. `Display` includes it if
+/// someone has to correct the problem, as for [`ErrorKind::InvalidOptions`] or
+/// [`ErrorKind::Exhausted`]. `Debug` always prints the hint, along with the kind and the
 /// failures of individual nodes, so an error returned from `main` is readable. Neither format
 /// includes your password, unless the error of a credentials provider contains it.
 ///
@@ -416,7 +416,7 @@ impl Error {
         self.remedy().is_some()
             || matches!(
                 self.kind(),
-                InvalidOptions | InvalidName | AccessDenied | Unsupported | ClockSkew
+                InvalidOptions | InvalidName | AccessDenied | Unsupported | ClockSkew | Exhausted
             )
     }
 

@@ -19,6 +19,8 @@ fn counts_failures_panics_and_crashes_but_not_unused_runs() -> TestResult {
             .ends_with("(3 failed); last error: disk full")
     );
     assert!(!error.is_retryable(), "{error:?}");
+    // Reporters such as anyhow print only `Display`.
+    assert!(error.to_string().contains("forget the job"), "{error}");
     assert_err(job.try_run(|_| Result::Ok(())), Exhausted);
     assert_eq!(outcomes(&job), [Failed, Panicked, Abandoned]);
     // A manual rerun has no limit, and its success satisfies those that do.
