@@ -57,15 +57,18 @@ fn fair_mutex(client: &Client) -> Result<()> {
 /// Allows concurrent readers or a single writer.
 fn rw_lock(client: &Client) -> Result<()> {
     let prices = client.rw_lock("prices");
-    let reader = prices.read()?;
+    let read = || {
+        let reader = prices.read()?;
+        println!("RwLock: reading");
+        thread::sleep(Duration::from_millis(100)); // The other reader does not wait for this one.
+        reader.unlock()
+    };
     thread::scope(|scope| {
-        scope.spawn(|| {
-            assert!(prices.try_read().is_ok());
-            let error = prices.try_write().unwrap_err();
-            assert_eq!(error.kind(), ErrorKind::WouldBlock);
-        });
-    });
-    reader.unlock()?;
+        let readers = [scope.spawn(read), scope.spawn(read)];
+        readers
+            .into_iter()
+            .try_for_each(|reader| reader.join().unwrap())
+    })?;
     let writer = prices.write()?;
     println!("RwLock: writing with token {}", writer.fencing_token());
     let reader = writer.downgrade()?; // Atomic: no other writer can intervene.

@@ -48,21 +48,13 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// # let client = server.client();
 /// # fn store_prices(_: leasehold::FencingToken) {}
 /// # fn export_prices() {}
-/// use leasehold::ErrorKind;
-///
 /// let prices = client.rw_lock("prices");
 /// let writer = prices.write()?;
 /// store_prices(writer.fencing_token());
 ///
 /// // Admit other readers, but keep writers out until the export is done.
 /// let reader = writer.downgrade()?;
-/// std::thread::scope(|scope| {
-///     scope.spawn(|| {
-///         assert!(prices.try_read().is_ok());
-///         assert_eq!(prices.try_write().unwrap_err().kind(), ErrorKind::WouldBlock);
-///     });
-///     export_prices();
-/// });
+/// export_prices();
 /// reader.unlock()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -104,6 +96,11 @@ impl RwLock {
     /// If the thread already holds a read lock through the same [`Client`], this returns another
     /// guard for that lease without contacting Redis, and ignores this handle's options.
     ///
+    /// Any other thread queues behind a waiting writer, so do not hold a read lock while you wait
+    /// for a worker thread that calls `read`. If a writer arrives in between, it waits for you and
+    /// the worker waits for it, so all three hang without an error. Give the worker your guard's
+    /// [`Lease`] instead.
+    ///
     /// # Errors
     ///
     /// - [`ErrorKind::Deadlock`] if the current thread holds the write lock. With
@@ -117,11 +114,20 @@ impl RwLock {
     /// ```
     /// # let server = leasehold::testing::Server::start()?;
     /// # let client = server.client();
+    /// # fn export_prices(_: &str) {}
     /// let prices = client.rw_lock("prices");
     /// let reader = prices.read()?;
     ///
-    /// // Another reader does not have to wait for this one.
-    /// std::thread::spawn(move || prices.read()?.unlock()).join().unwrap()?;
+    /// // The worker relies on this read lock, and takes none of its own.
+    /// let lease = reader.lease().clone();
+    /// let worker = std::thread::spawn(move || -> leasehold::Result<()> {
+    ///     for region in ["east", "west"] {
+    ///         lease.check()?; // Stop if the lock has been lost.
+    ///         export_prices(region);
+    ///     }
+    ///     Ok(())
+    /// });
+    /// worker.join().expect("the worker panicked")?;
     /// reader.unlock()?;
     /// # Ok::<(), leasehold::Error>(())
     /// ```
