@@ -425,7 +425,9 @@ impl MutexGuard {
     /// | Panics | Releases the mutex, and continues to unwind | [`Panicked`](Predecessor::Panicked) |
     ///
     /// Do the repair inside `work` too, so that the next holder tries again if it fails. Every
-    /// error counts as unfinished work, so return an outcome such as "sold out" inside `Ok`.
+    /// error counts as unfinished work, so return an outcome such as "sold out" inside `Ok`. Redis
+    /// keeps the report of a failure for up to a week, which
+    /// [uses memory](crate::guide::limits#released-locks-use-memory) if you lock many names.
     ///
     /// A clean release erases the report, so a holder that does not repair must finish with
     /// [`release_unused`](Self::release_unused). After a lost lock, the report
