@@ -135,7 +135,8 @@ impl Mutex {
     /// This still blocks for one round trip to Redis. On Redlock it may take several, because the
     /// call tries again if competing clients each get only a minority of the nodes. If the nodes
     /// are distant, all of those clients can run out of time and report a free mutex as busy. When
-    /// one of them has to win, use [`try_lock_for`](Self::try_lock_for), which joins the queue.
+    /// one of them has to win, use [`try_lock_for`](Self::try_lock_for) with a timeout of a few
+    /// seconds, which joins the queue. A timeout of zero has the same problem as `try_lock`.
     ///
     /// # Errors
     ///
@@ -168,6 +169,9 @@ impl Mutex {
     /// If Redis is unreachable, this retries until the timeout expires. The timeout includes the
     /// time to connect. A timeout of zero makes one attempt, with the time limits of
     /// [`try_lock`](Self::try_lock).
+    ///
+    /// A call that times out loses its place in line, so wait once with a long timeout: a loop of
+    /// short waits may never get a busy mutex.
     ///
     /// The call can return late, because it lets its last request finish and then leaves the queue.
     /// Once the timeout has expired, it waits [up to a
