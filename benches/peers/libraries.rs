@@ -56,8 +56,8 @@ pub(crate) const UNFENCED: Config = Config {
     scenarios: &[STOCK_ONE, STOCK_MANY],
 };
 
-/// The only configuration that changes one of leasehold's settings. With its default pool,
-/// leasehold sells over far fewer connections than Redisson does.
+/// The only configuration that changes one of leasehold's settings. A fenced sale occupies a pooled
+/// connection for three round trips, so the default pool limits the rate of many threads.
 pub(crate) const LARGE_POOL: Config = Config {
     id: "leasehold-pool-32",
     label: "leasehold, `pool_size(32)`",

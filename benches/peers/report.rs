@@ -66,8 +66,9 @@ pub(crate) fn render(results: &Results, details_link: &str) -> String {
         "## Selling stock",
         "A sale locks an item, reads its count and writes it back, on a 2 ms link. Unlike Redisson,\n\
         leasehold fences the read and the write, so that a stale holder cannot change the count.\n\
-        With 64 threads, fenced sales are limited by the default pool of eight connections, so one\n\
-        row has a larger pool. The parentheses give the range of the rounds.",
+        A fenced sale occupies one of eight pooled connections for three round trips, which limits\n\
+        the rate of 64 threads, so one row has a larger pool. The parentheses give the range of\n\
+        the rounds.",
         stock(results),
     );
     let others = [SEMAPHORE, RWLOCK, MULTI_MUTEX, REENTRANT].map(|scenario| (scenario, Throughput));
