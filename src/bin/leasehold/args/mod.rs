@@ -122,7 +122,7 @@ pub(crate) enum Subcommand {
     /// Revoke a lock from its holders
     ///
     /// A live holder does not notice until its next renewal, so it may overlap the next holder. A
-    /// command with a fixed --lease has no renewals, so revoking its lock does not stop it. In a
+    /// command with a fixed --lease has no renewals, so it can run until its lease ends. In a
     /// script, pass --yes as well as --force.
     ///
     /// A semaphore or a shared lock is revoked from all of its holders, including the healthy ones.
