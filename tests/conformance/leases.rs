@@ -37,7 +37,7 @@ fn watchdog_renews_until_release(env: Env) -> TestResult {
     }
     guard.verify()?;
     assert!(env.client.metrics().renewals >= 3);
-    guard.unlock()?;
+    assert_confirmed(&env.client, || guard.unlock());
     let renewals = env.calls("renew", "job");
     assert!(env.is_free("job"));
 

@@ -128,7 +128,9 @@ fn redlock_needs_two_more_permissions(#[case] rules: &str, #[case] expected: Opt
         client.end_quarantine()?;
         let guard = client.mutex("job").lock()?;
         guard.lease().verify()?;
-        guard.unlock()
+        guard.unlock()?;
+        assert!(!client.mutex("job").is_locked()?);
+        Ok(())
     });
     assert_eq!(error_kind(result), expected);
 }

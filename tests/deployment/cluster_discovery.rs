@@ -203,7 +203,9 @@ fn request_is_retried_if_its_primary_has_just_been_replaced() -> TestResult {
     eventually("the cluster is up", || {
         is_cluster_ready(&mut new.connection())
     });
-    guard.unlock()?;
+    assert!(new.exists("held"));
+    assert_confirmed(&clients[0], || guard.unlock());
+    assert!(!new.exists("held"));
     Ok(probe(&clients[1], "other")?)
 }
 

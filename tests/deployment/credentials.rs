@@ -31,7 +31,9 @@ fn held_locks_share_one_connection_after_a_password_change() -> TestResult {
     wait_for_renewals(&client, 9 * 4);
     run.transaction::<()>(redis::pipe().set("data", 1))?;
     run.complete()?;
-    Ok(guards.into_iter().try_for_each(|guard| guard.unlock())?)
+    guards.into_iter().try_for_each(|guard| guard.unlock())?;
+    assert!((0..8).all(|i| !node.exists(&format!("job:{i}"))));
+    Ok(())
 }
 
 #[rstest]
@@ -69,7 +71,9 @@ fn invalidated_connection_serves_while_new_ones_are_denied() -> TestResult {
     wait_for_renewals(&client, 1);
     probe(&client, "other")?;
     wait_for_renewals(&client, 1);
-    Ok(guard.unlock()?)
+    guard.unlock()?;
+    assert!(!node.exists("job"));
+    Ok(())
 }
 
 #[test]

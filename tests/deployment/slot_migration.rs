@@ -212,6 +212,7 @@ fn interrupted_release_is_unconfirmed_after_a_redirect() -> TestResult {
         let (source, guard) = (&slot.cluster.nodes[0], client.mutex(slot.name).lock()?);
         inject_once(source, "release_key", Action::DisconnectBeforeReply);
         assert_unconfirmed(&client, || slot.migrate(LockType::Mutex, || guard.unlock()));
+        assert!(nodes_with(slot.cluster, slot.name).is_empty());
         Ok(())
     })
 }
@@ -354,5 +355,6 @@ fn redirected_requests_get_a_connection_to_themselves_when_the_pool_is_exhausted
         for_each(guards, |guard| guard.unlock().unwrap());
     });
     assert!(cluster.nodes[1].proxy.count(named("ASKING")) >= 16);
+    assert!((0..16).all(|i| nodes_with(&cluster, &format!("{{{tag}}}:{i}")).is_empty()));
     Ok(())
 }

@@ -121,10 +121,11 @@ fn only_a_forced_unlock_fails_if_it_is_interrupted<T: Topology>(#[case] _topolog
 fn interrupted_release_of_a_deleted_lock_is_unconfirmed() {
     let redis = ProxiedServer::start();
     let client = redis.client();
-    redis.proxy.once(is_release, DisconnectBeforeReply);
+    let fault = redis.proxy.once(is_release, DisconnectBeforeReply);
     let guard = client.mutex("job").lock().unwrap();
     redis.query::<()>("DEL job");
     assert_unconfirmed(&client, || guard.unlock());
+    assert!(fault.wait_hit(TIMEOUT));
 }
 
 #[test]

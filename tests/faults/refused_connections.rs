@@ -38,6 +38,7 @@ fn lock_is_renewed_on_the_connection_that_acquired_it(
     wait_for_renewals(&client, 3);
     guard.lease().verify()?;
     guard.unlock()?;
+    assert!(!client.mutex("job").is_locked()?);
     // Falling back has not taken the connection from the main pool.
     Ok(client.mutex("other").try_lock()?.unlock()?)
 }
@@ -119,7 +120,11 @@ fn every_operation_falls_back() -> TestResult {
     fixed.lease().extend(2 * LONG_TTL)?;
     writer.downgrade()?.unlock()?;
     fixed.unlock()?;
-    Ok(renewed.unlock()?)
+    renewed.unlock()?;
+    assert!(!client.rw_lock("shared").is_locked()?);
+    assert!(!client.mutex("fixed").is_locked()?);
+    assert!(!client.mutex("renewed").is_locked()?);
+    Ok(())
 }
 
 #[test]

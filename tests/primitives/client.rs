@@ -42,7 +42,9 @@ fn cancellation_does_not_affect_held_locks() -> TestResult {
     let guard = client.mutex("job").lock()?;
     token.cancel();
     guard.lease().verify()?;
-    Ok(guard.unlock()?)
+    guard.unlock()?;
+    assert!(!server.exists("job"));
+    Ok(())
 }
 
 /// Checked at compile time.

@@ -309,7 +309,7 @@ fn cooldown_is_not_shortened_by_a_crash_an_extension_or_a_release() -> TestResul
     assert!(expires_in() + std::time::UNIX_EPOCH.elapsed()? > granted_at + HOUR + ms(100));
     permit.lease().extend(secs(60))?;
     assert!(expires_in() > HOUR - TIMEOUT);
-    permit.release()?;
+    assert_confirmed(&client, || permit.release());
     assert_eq!(semaphore.available_permits()?, 0);
     Ok(())
 }
