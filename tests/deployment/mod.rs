@@ -7,6 +7,7 @@ mod acl;
 mod address_failover;
 mod cluster;
 mod cluster_discovery;
+mod cluster_reports;
 mod configuration;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod connection_failures;
