@@ -265,3 +265,118 @@ impl Discovery {
         Some(member.clone())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::config::AddressMapping;
+    use crate::backend::connection::Tls;
+    use crate::backend::failure::{Cause, Failure};
+    use crate::backend::primary::Cluster;
+    use crate::backend::{Scheduler, Timeouts};
+    use crate::telemetry::Reporter;
+    use crate::timing::SUSPENSION;
+
+    const TIMEOUTS: Timeouts = Timeouts {
+        connect: Duration::from_secs(60),
+        io: Duration::from_secs(60),
+    };
+
+    /// Returns a cluster whose only seed is a closed port.
+    fn cluster() -> Cluster {
+        let config = NodeConfig {
+            timeouts: TIMEOUTS,
+            pool_size: 1,
+            min_replicas: 0,
+            max_ttl: None,
+            scheduler: Scheduler::spawn().unwrap(),
+            reporter: Reporter::new(&Default::default()),
+            credentials: None,
+            address_mapping: AddressMapping::default(),
+        };
+        let seeds = ["redis://127.0.0.1:1".to_owned()];
+        Cluster::new(&seeds, &Tls::default(), &config).unwrap()
+    }
+
+    /// Installs a map in which the node at `ports[n]` serves slot `n`. Returns that of slot 0.
+    fn install(discovery: &Discovery, ports: &[u16]) -> Arc<Member> {
+        let mut report = Report::default();
+        for (slot, &port) in (0..).zip(ports) {
+            let address = ("127.0.0.1".to_owned(), port);
+            report.primaries.insert(address, vec![slot..=slot]);
+        }
+        let seed = &discovery.seeds[0];
+        let map = SlotMap::new(
+            report,
+            seed.clone(),
+            discovery.clock.now(),
+            |(host, port)| discovery.member_at(host, *port, seed, &mut discovery.members()),
+        );
+        let primary = map.primary(0).unwrap().clone();
+        discovery.state.lock().install(map);
+        primary
+    }
+
+    #[test]
+    fn term_of_a_primary_ends_when_it_loses_its_last_slot() {
+        let discovery = cluster().discovery;
+        let node = &install(&discovery, &[2]).node;
+        let term = node.endpoint.term();
+        install(&discovery, &[3, 2]);
+        assert!(discovery.is_primary(node));
+        assert_eq!(node.endpoint.term(), term);
+
+        install(&discovery, &[3, 4]);
+        assert!(!discovery.is_primary(node));
+        assert_ne!(node.endpoint.term(), term);
+    }
+
+    #[test]
+    fn target_of_a_redirect_is_a_primary_until_the_map_catches_up() {
+        // Either the slot goes to a third node, or the target gains another slot and loses it.
+        for maps in [[[4, 5], [4, 5]], [[2, 3], [2, 5]]] {
+            let discovery = cluster().discovery;
+            let source = install(&discovery, &[2, 5]);
+            let target = discovery.redirect_target(0, "127.0.0.1:3", &source);
+            let node = &target.unwrap().node;
+            let term = node.endpoint.term();
+            install(&discovery, &[2, 5]);
+            assert!(discovery.is_primary(node));
+
+            for ports in maps {
+                install(&discovery, &ports);
+            }
+            assert!(!discovery.is_primary(node), "{maps:?}");
+            assert_ne!(node.endpoint.term(), term, "{maps:?}");
+        }
+    }
+
+    #[test]
+    fn seed_is_asked_first_unless_it_has_failed_recently() {
+        let discovery = cluster().discovery;
+        let seed = &discovery.seeds[0];
+        let discovered = install(&discovery, &[2]);
+        let is_first = |now| seed.query_order(now) < discovered.query_order(now);
+        let now = discovery.clock.now();
+        assert!(is_first(now));
+        seed.record_failure(now);
+        assert!(!is_first(now));
+        assert!(is_first(now + SUSPENSION));
+    }
+
+    #[test]
+    fn redirect_makes_a_refresh_due() {
+        let cluster = cluster();
+        let discovery = &cluster.discovery;
+        let primary = install(discovery, &[1]);
+        discovery.state.lock().last_refresh = Some((discovery.clock.now(), Ok(())));
+        let moved = Failure {
+            cause: Cause::Moved("127.0.0.1:2".into()),
+            ..Failure::not_applied(Error::unavailable("moved"))
+        };
+        cluster.learn_from(&moved, &primary);
+        discovery.refresh_if_due(&primary, TIMEOUTS.budget());
+        let state = discovery.state.lock();
+        assert!(matches!(state.last_refresh, Some((_, Err(_)))));
+    }
+}
