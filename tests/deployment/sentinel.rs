@@ -326,6 +326,54 @@ fn discovery_does_not_wait_for_a_minority(#[values(0, 1, 2)] frozen: usize) -> T
     Ok(join_thread(cycle)?)
 }
 
+/// A sentinel that has missed a failover still names the old primary.
+#[test]
+fn sentinel_that_disagrees_is_outvoted() -> TestResult {
+    let [old, new] = [Server::start()?, Server::start()?];
+    let sentinels =
+        [&old, &new, &new].map(|server| start_sentinel(server.port(), 2, NEVER_DOWN_MS));
+    let proxies = sentinels.each_ref().map(Proxy::to);
+    let tiebreaker = proxies[2].always(named("SENTINEL"), Action::WithholdReply);
+    let builder = Client::builder().sentinel(SERVICE_NAME, proxies.iter().map(Proxy::url));
+    let mutex = client_with_long_timeouts(builder).mutex("job");
+    let call = thread::spawn(move || mutex.lock().unwrap().into_sendable());
+
+    // However often the other two answer, each has only one vote.
+    let has_answered_twice = |proxy: &Proxy| proxy.count(named("SENTINEL")) > 2;
+    eventually("the call returns, or keeps asking", || {
+        call.is_finished() || proxies[..2].iter().all(has_answered_twice)
+    });
+    assert!(!call.is_finished(), "locked without a majority");
+    tiebreaker.remove();
+    let _guard = join_thread(call);
+    assert!(new.query::<bool>("EXISTS job"));
+    assert_eq!(old.query::<u32>("DBSIZE"), 0);
+    Ok(())
+}
+
+#[test]
+fn late_answer_does_not_count_toward_the_next_majority() -> TestResult {
+    let fixture = Monitored::start();
+    let client = client_with_long_timeouts(fixture.builder(SERVICE_NAME));
+    let late = fixture.proxies[2].once(named("SENTINEL"), Action::WithholdReply);
+    client.ping()?;
+    assert!(late.wait_hit(TIMEOUT));
+    for proxy in &fixture.proxies[1..] {
+        proxy.always(named("SENTINEL"), loading_error());
+    }
+    thread::sleep(ms(600)); // Outlasts the cached address.
+
+    fixture.proxies[0].reset_counts();
+    let ping = thread::spawn(move || client.ping());
+    eventually(
+        "the first sentinel has answered, and is asked again",
+        || fixture.proxies[0].count(named("SENTINEL")) > 1,
+    );
+    late.remove();
+    assert_fails(join_thread(ping), ErrorKind::Unavailable);
+    Ok(())
+}
+
 #[test]
 fn service_name_is_never_dialed() -> TestResult {
     let decoy = ProxiedServer::start();

@@ -419,6 +419,8 @@ fn with_port(mut url: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::node::Monitor;
+    use crate::backend::primary::{Judge, Primaries};
     use crate::backend::{Scheduler, Timeouts};
     use crate::telemetry::Reporter;
 
@@ -426,6 +428,9 @@ mod tests {
         connect: Duration::from_millis(50),
         io: Duration::from_millis(50),
     };
+
+    /// Separates two events, even on a coarse clock.
+    const TICK: Duration = Duration::from_millis(1);
 
     fn config() -> NodeConfig {
         NodeConfig {
@@ -445,6 +450,26 @@ mod tests {
         let closed = ["127.0.0.1:1".to_owned()];
         let sentinel = Sentinel::new("service", &closed, &Tls::default(), &config()).unwrap();
         *sentinel.confirmed_at.lock() = Some(sentinel.clock.now());
+        sentinel
+    }
+
+    /// Makes a request whose connection always breaks, and returns the number of attempts.
+    fn fail_request(sentinel: &Sentinel, delivery: Delivery) -> usize {
+        let mut attempts = 0;
+        let request = |_: &Node| -> Result<(), Failure> {
+            attempts += 1;
+            Err(Failure::closed("primary").with_delivery(delivery))
+        };
+        let _ = sentinel.on_primary(PrimaryCheck::BestEffort, TIMEOUTS.budget(), None, request);
+        attempts
+    }
+
+    /// Returns a backend on which a release has just found no majority.
+    fn given_up() -> Sentinel {
+        let sentinel = confirmed();
+        sentinel.clock.advance(MAX_DISCOVERY_AGE);
+        let result = sentinel.check_primary(PrimaryCheck::BestEffort, TIMEOUTS.budget());
+        assert!(result.is_ok() && sentinel.has_given_up());
         sentinel
     }
 
@@ -484,12 +509,57 @@ mod tests {
                 .discover(Duration::MAX, TIMEOUTS.budget(), None)
                 .is_ok()
         );
-        *sentinel.failed_at.lock() = Some(sentinel.clock.now());
+        fail_request(&sentinel, Delivery::MaybeApplied);
         assert!(
             sentinel
                 .discover(Duration::MAX, TIMEOUTS.budget(), None)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn half_of_the_sentinels_are_not_a_majority() {
+        let primary = ("primary".to_owned(), 6379);
+        let vote = || Some(Ok(primary.clone()));
+        assert!(!has_majority(&primary, &[vote(), vote(), None, None]));
+        assert!(has_majority(&primary, &[vote(), vote(), vote(), None]));
+    }
+
+    #[test]
+    fn request_gets_a_second_attempt_only_if_it_was_not_applied() {
+        assert_eq!(fail_request(&confirmed(), Delivery::NotApplied), 2);
+        assert_eq!(fail_request(&confirmed(), Delivery::MaybeApplied), 1);
+    }
+
+    #[test]
+    fn releases_ask_again_after_a_suspension() {
+        let sentinel = given_up();
+        sentinel.clock.advance(SUSPENSION);
+        assert!(!sentinel.has_given_up());
+    }
+
+    #[test]
+    fn releases_ask_again_after_a_successful_discovery() {
+        let sentinel = given_up();
+        *sentinel.confirmed_at.lock() = Some(sentinel.clock.now());
+        assert!(!sentinel.has_given_up());
+    }
+
+    #[test]
+    fn releases_ask_again_after_a_failure_of_the_primary() {
+        let sentinel = given_up();
+        fail_request(&sentinel, Delivery::MaybeApplied);
+        assert!(!sentinel.has_given_up());
+    }
+
+    #[test]
+    fn suspect_reply_is_not_judged_by_an_earlier_discovery() {
+        let sentinel = confirmed();
+        sentinel.clock.advance(TICK);
+        let node = sentinel.primary.clone();
+        let primaries = Primaries::Sentinel(sentinel);
+        let result = Judge::new(&primaries, &node).refresh(TIMEOUTS.budget());
+        assert!(result.is_err_and(|failure| failure.delivery == Delivery::MaybeApplied));
     }
 
     #[test]
