@@ -27,5 +27,6 @@ mod replication;
 mod restart_quarantine;
 mod sentinel;
 mod slot_migration;
+mod split_brain;
 mod test_server;
 mod tls;

@@ -109,3 +109,70 @@ impl Monitor for Judge<'_> {
         result.map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))
     }
 }
+
+#[cfg(all(test, feature = "testing", unix))]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::Client;
+    use crate::backend::connection::Tls;
+    use crate::backend::primary::Cluster;
+    use crate::backend::store::LockStore;
+    use crate::error::BoxError;
+    use crate::testing::Server;
+    use crate::timing::MIN_STALL;
+
+    /// Returns a cluster whose seed is `url`, and a node for `url` that is not in its slot map.
+    fn cluster_and_outsider(url: &str) -> crate::Result<(Primaries, Arc<Node>)> {
+        let minute = Duration::from_secs(60);
+        let builder = Client::builder().url(url);
+        let client = builder.io_timeout(minute).connect_timeout(minute).build()?;
+        let backend = &client.inner.backend;
+        let cluster = Cluster::new(&[url.to_owned()], &Tls::default(), &backend.config)?;
+        Ok((Primaries::Cluster(cluster), backend.nodes()?.remove(0)))
+    }
+
+    #[test]
+    fn cluster_reply_needs_both_slots_and_the_current_term() -> Result<(), BoxError> {
+        let args = "--cluster-enabled yes --cluster-announce-ip 127.0.0.1";
+        let server = Server::start_with(args.split(' '))?;
+        let mut connection = redis::Client::open(server.url())?.get_connection()?;
+        let slots: Vec<u16> = (0..16_384).collect();
+        redis::cmd("CLUSTER")
+            .arg("ADDSLOTS")
+            .arg(slots)
+            .exec(&mut connection)?;
+        let (cluster, outsider) = cluster_and_outsider(&server.url())?;
+        let primary = cluster.nodes(outsider.timeouts().budget())?.remove(0);
+        let counts = |node, term| Judge::new(&cluster, node).check(term).is_ok();
+
+        assert!(!counts(&outsider, outsider.endpoint.term()));
+        let term = primary.endpoint.term();
+        assert!(counts(&primary, term));
+        // This is the state of a node that has lost its slots, and has since been promoted again.
+        primary.endpoint.record_topology_change();
+        assert!(!counts(&primary, term));
+        Ok(())
+    }
+
+    #[test]
+    #[ignore = "long tier"]
+    fn reply_stays_suspect_while_its_thread_is_paused() -> Result<(), BoxError> {
+        let server = Server::start()?;
+        let (cluster, node) = cluster_and_outsider(&server.url())?;
+        let judge = Judge::new(&cluster, &node);
+        let mut stall = redis::cmd("BLPOP");
+        stall.arg("empty").arg(3 * MIN_STALL.as_secs());
+        assert!(
+            node.query(&stall.get_packed_command(), node.timeouts().budget())
+                .is_ok()
+        );
+
+        thread::sleep(FAILOVER_DELAY);
+        assert!(judge.suspect_until().is_some());
+        assert!(Judge::new(&cluster, &node).suspect_until().is_none());
+        Ok(())
+    }
+}
