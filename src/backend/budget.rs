@@ -11,6 +11,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::timing::MIN_MEANINGFUL_TIMEOUT;
+
 /// A client's configured timeouts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeouts {
@@ -84,6 +86,21 @@ impl Budget {
         self.capped_at(Instant::now() + self.remaining() / 2)
     }
 
+    /// Shortens the connect timeout by up to half, if connecting would otherwise leave too little
+    /// time to fall back on an open connection.
+    ///
+    /// A whole [budget](Timeouts::budget) has time for both, and keeps its timeout. This is for
+    /// what is left of one after a discovery, and for a short lease or wait.
+    pub(super) fn leaving_time_to_fall_back(mut self) -> Self {
+        let Timeouts { connect, io } = self.timeouts;
+        let reserve = io.min(connect);
+        let available = self.remaining().saturating_sub(reserve);
+        // A shorter attempt would not begin a refusal, so every request would repeat it.
+        let shortest = (connect / 2).max(MIN_MEANINGFUL_TIMEOUT);
+        self.timeouts.connect = available.max(shortest).min(connect);
+        self
+    }
+
     pub(crate) fn deadline(self) -> Instant {
         self.deadline
     }
@@ -124,6 +141,21 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_short_budget_shortens_connecting_for_a_fallback() {
+        let hour = Duration::from_secs(3600);
+        let timeouts = Timeouts {
+            connect: 2 * hour,
+            io: 2 * hour,
+        };
+        let hours_to_connect = |hours: u32| {
+            let budget = timeouts.budget_until(Instant::now() + hours * hour, Duration::MAX);
+            let timeout = budget.leaving_time_to_fall_back().connect_timeout();
+            timeout.div_duration_f64(hour).round() as u32
+        };
+        assert_eq!([9, 4, 3, 2].map(hours_to_connect), [2, 2, 1, 1]);
+    }
 
     #[test]
     fn limits_only_ever_shorten_the_configured_timeouts() {

@@ -438,6 +438,9 @@ impl ClientBuilder {
     ///
     /// Must be between 1 ms and 60 seconds. Defaults to 2 seconds.
     ///
+    /// If a request is short of time and another connection is open, the client may stop connecting
+    /// after half of this timeout, and use that connection instead.
+    ///
     /// If a host name has several addresses, the client starts with the one that last worked. It
     /// tries the next one as well after 250 ms, or sooner if the timeout is short.
     ///

@@ -75,6 +75,22 @@ fn lock_is_renewed_although_the_replacement_of_its_connection_hangs() -> TestRes
 }
 
 #[test]
+#[ignore = "long tier"]
+fn wait_that_is_shorter_than_the_connect_timeout_leaves_time_to_fall_back() -> TestResult {
+    let redis = ProxiedServer::start();
+    let builder = redis.builder_as("default", "any").io_timeout(secs(10));
+    let client = builder.connect_timeout(secs(10)).ttl(LONG_TTL).build()?;
+    client.ping()?;
+
+    let hung = redis.proxy.always(named("AUTH"), DropRequest);
+    leasehold::testing::age_connections(&client, secs(301));
+    let _guard = client.mutex("job").try_lock_for(secs(9))?;
+    assert!(hung.hits() > 0);
+    hung.remove();
+    Ok(())
+}
+
+#[test]
 fn failed_transaction_keeps_the_last_connection() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client();
