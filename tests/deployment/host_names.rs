@@ -103,6 +103,25 @@ fn new_client_gets_past_an_address_that_never_completes_the_handshake() {
     });
 }
 
+/// Unlike a watchdog, `extend` has no retry of its own.
+#[test]
+fn extension_gets_past_an_address_that_never_completes_the_handshake() {
+    with_fake_dns(|| {
+        let redis = ProxiedServer::start();
+        let port = redis.proxy.port();
+        let hosts = [port; 2].map(Host::start);
+        let url = format!("redis://default:any@{}:{port}", name_of(&hosts));
+        let builder = Client::builder().url(url).io_timeout(TIMEOUT);
+        let mutex = builder.connect_timeout(secs(3)).build()?.mutex("job");
+        let guard = mutex.with_options(fixed_lease(secs(60))).lock()?;
+        redis.proxy.disconnect_all();
+        let stall = redis.stall_next_renewal();
+        guard.lease().extend(secs(120))?;
+        assert_eq!(stall.hits(), 1);
+        guard.unlock()
+    });
+}
+
 #[test]
 fn client_does_not_stick_to_an_address_that_rejects_it() {
     with_fake_dns(|| {

@@ -12,6 +12,8 @@ mod configuration;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod connection_failures;
 mod credentials;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod dead_primary;
 mod doctor_advice;
 mod environment;
 mod error_messages;

@@ -144,3 +144,25 @@ fn dead_connection_does_not_cost_a_short_lease_its_lock() -> TestResult {
     redis.proxy.disconnect_all();
     Ok(short.unlock()?)
 }
+
+/// A watchdog cannot look for a new primary while its renewal waits for another dial.
+#[test]
+fn renewals_that_queue_behind_a_dial_time_out_with_it() -> TestResult {
+    let redis = ProxiedServer::start();
+    let builder = redis.builder_as("default", "any").io_timeout(TIMEOUT);
+    let client = builder.connect_timeout(secs(4)).build()?;
+    client.ping()?;
+    let dials = redis.proxy.always(named("AUTH"), DropReply);
+    let _first = lock_due(&redis, &client, "first");
+    assert!(dials.wait_hit(TIMEOUT));
+    let _second = lock_due(&redis, &client, "second");
+    // Keeps the renewals from falling back on the connection that the acquires have used.
+    redis.proxy.once(named("PING"), DisconnectBeforeRequest);
+
+    eventually("both renewals fail", || {
+        client.metrics().renewal_failures >= 2
+    });
+    assert_eq!(dials.hits(), 1);
+    dials.remove();
+    Ok(())
+}

@@ -28,6 +28,7 @@ impl Resend {
     /// | Failed in another way | Fails | Fails |
     ///
     /// Another address helps because a socket that was open when its machine died just times out.
+    /// A watchdog's renewal does without that retry; see `Driver::fail_unwritten`.
     pub(super) fn try_use(
         &mut self,
         endpoint: &Endpoint,

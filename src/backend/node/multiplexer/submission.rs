@@ -124,6 +124,12 @@ impl Submission {
         !is_withdrawn && !self.request.budget.remaining().is_zero()
     }
 
+    /// Whether this is a watchdog's renewal, or `doctor`'s imitation of one. No other request has a
+    /// signal that withdraws it.
+    pub(super) fn is_from_watchdog(&self) -> bool {
+        self.withdrawn.is_some()
+    }
+
     /// Whether `other` is a cleanup that this request would undo by running after it.
     pub(super) fn would_undo(&self, other: &Self) -> bool {
         self.route != Route::Cleanups && other.route == Route::Cleanups && self.owner == other.owner
