@@ -1,5 +1,7 @@
 //! `Client::doctor` reports the settings that can break locks, and nothing else.
 
+use std::collections::HashMap;
+
 use leasehold::inspect::Finding;
 use leasehold::inspect::Severity::{self, Advisory, Unsafe};
 use rstest::rstest;
@@ -231,6 +233,105 @@ fn reports_a_list_of_sentinels_that_is_short_or_has_a_dead_one() -> TestResult {
     servers.sentinels[2].kill()?;
     assert_eq!(severity(&listing(3), "cannot be examined"), Some(Advisory));
     Ok(())
+}
+
+const WRONG_SERVER: &str = "is not the server that the sentinels monitor";
+const DISAGREEMENT: &str = "the sentinels disagree";
+
+/// Returns one field of what `sentinel` knows about its primary.
+fn monitored(sentinel: &Server, field: &str) -> String {
+    let state: HashMap<String, String> = sentinel.query(&format!("SENTINEL MASTER {SERVICE_NAME}"));
+    state[field].clone()
+}
+
+/// Starts a sentinel that never begins a failover, and waits until it has reached `primary`.
+fn sentinel_of(primary: &Server) -> Server {
+    let sentinel = start_sentinel(primary.port(), 2, NEVER_DOWN_MS);
+    eventually("the sentinel knows the run ID", || {
+        !monitored(&sentinel, "runid").is_empty()
+    });
+    sentinel
+}
+
+/// Returns a client of `sentinels` for which every address that they name leads to `server`.
+fn client_reaching(server: &Server, sentinels: &[Server]) -> Client {
+    let port = server.port();
+    let builder = Client::builder()
+        .sentinel(SERVICE_NAME, sentinels.iter().map(Server::url))
+        .address_mapping(move |_, _| ("localhost".to_owned(), port));
+    client_with_long_timeouts(builder)
+}
+
+/// This happens if the sentinels name 127.0.0.1, and the client's host has a server of its own.
+#[test]
+fn reports_once_that_the_sentinels_monitor_another_server() -> TestResult {
+    let primary = Server::start()?;
+    let sentinels = [&primary; 3].map(sentinel_of);
+    let healthy = client_reaching(&primary, &sentinels);
+    assert_eq!(severity(&healthy, WRONG_SERVER), None);
+    assert_eq!(severity(&healthy, DISAGREEMENT), None);
+
+    let local = Server::start()?;
+    let misled = client_reaching(&local, &sentinels);
+    let mut reports = findings(&misled);
+    reports.retain(|finding| finding.message.contains(WRONG_SERVER));
+    assert_eq!(reports.len(), 1, "{reports:?}");
+    sentinels[0].kill()?;
+    assert_eq!(severity(&misled, WRONG_SERVER), Some(Unsafe));
+    Ok(())
+}
+
+#[test]
+fn reports_each_answer_if_one_sentinel_disagrees() -> TestResult {
+    let [old, new] = [Server::start()?, Server::start()?];
+    let primaries = [&old, &new, &new];
+    let sentinels = primaries.map(sentinel_of);
+    let client = client_reaching(&new, &sentinels);
+    assert_eq!(severity(&client, WRONG_SERVER), None);
+    assert_eq!(severity(&client, DISAGREEMENT), Some(Advisory));
+    for (sentinel, primary) in sentinels.iter().zip(primaries) {
+        let answer = format!("{}/0 names 127.0.0.1:{}", sentinel.port(), primary.port());
+        assert_eq!(severity(&client, &answer), Some(Advisory));
+    }
+    Ok(())
+}
+
+#[test]
+fn unknown_run_id_does_not_indicate_another_server() -> TestResult {
+    let server = Server::start()?;
+    let cut_off = [start_sentinel(1, 2, NEVER_DOWN_MS)];
+    let client = client_reaching(&server, &cut_off);
+    assert_eq!(severity(&client, WRONG_SERVER), None);
+
+    let sentinels = [sentinel_of(&server)];
+    server.query::<()>("ACL SETUSER default -info");
+    let client = client_reaching(&server, &sentinels);
+    assert_eq!(severity(&client, WRONG_SERVER), None);
+    Ok(())
+}
+
+/// The leader of a failover describes the old primary until every replica follows the new one.
+#[test]
+#[ignore = "long tier"]
+fn sentinel_that_is_finishing_a_failover_is_not_reported() {
+    let servers = SentinelFixture::start();
+    let spare = servers.add_spare_replica();
+    spare.query::<()>("ACL SETUSER default -slaveof -replicaof");
+    let leader = &servers.sentinels[0];
+    leader.query::<()>(&format!(
+        "SENTINEL SET {SERVICE_NAME} failover-timeout 600000"
+    ));
+    leader.query::<()>(&format!("SENTINEL FAILOVER {SERVICE_NAME}"));
+    let new = &servers.servers[1];
+    for sentinel in servers.sentinels.chunks(1) {
+        wait_for_agreement(sentinel, new);
+    }
+
+    let with_all = client_reaching(new, &servers.sentinels);
+    assert_eq!(severity(&with_all, DISAGREEMENT), None);
+    let with_leader = client_reaching(new, &servers.sentinels[..1]);
+    assert_eq!(severity(&with_leader, WRONG_SERVER), None);
+    assert_ne!(monitored(leader, "port"), new.port().to_string());
 }
 
 #[test]
