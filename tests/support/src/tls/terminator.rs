@@ -12,6 +12,9 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use crate::prelude::*;
 
+#[path = "../../../../src/util/crypto/built_in.rs"]
+mod built_in;
+
 /// Accepts TLS connections on `port` until it is dropped, and forwards their plaintext.
 pub struct TlsTerminator {
     pub port: u16,
@@ -63,17 +66,19 @@ fn server_config(
     identity: &Identity,
     client_ca: Option<&CertificateAuthority>,
 ) -> TestResult<ServerConfig> {
+    let provider = Arc::new(built_in::provider().ok_or("rustls has no crypto provider")?);
     let verifier = match client_ca {
         Some(ca) => {
             let mut roots = RootCertStore::empty();
             roots.add(ca.issuer.der().clone())?;
-            WebPkiClientVerifier::builder(roots.into()).build()?
+            WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build()?
         }
         None => WebPkiClientVerifier::no_client_auth(),
     };
     let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes())?;
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes())?;
-    Ok(ServerConfig::builder()
+    Ok(ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(vec![certificate], key)?)
 }

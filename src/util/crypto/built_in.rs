@@ -1,21 +1,8 @@
-//! Finds the program's crypto provider, without installing one.
-
-use std::sync::Arc;
+//! The crypto provider that rustls was compiled with.
+//!
+//! The tests compile this file too, so it depends only on rustls.
 
 use rustls::crypto::CryptoProvider;
-
-use crate::error::{Error, ErrorKind, Result};
-
-/// Returns the process-wide provider, or else one that rustls was compiled with.
-pub(crate) fn provider() -> Result<Arc<CryptoProvider>> {
-    if let Some(installed) = CryptoProvider::get_default() {
-        return Ok(installed.clone());
-    }
-    built_in().map(Arc::new).ok_or_else(|| {
-        let hint = "enable the Cargo feature `tls`, or call CryptoProvider::install_default first";
-        Error::new(ErrorKind::Unsupported, "rustls has no crypto provider").with_hint(hint)
-    })
-}
 
 /// Returns a provider that is enabled in rustls, preferring `ring`.
 ///
@@ -32,7 +19,7 @@ pub(crate) fn provider() -> Result<Arc<CryptoProvider>> {
     deprecated,
     reason = "depends on the features of rustls, and version 0.23.48 deprecates `ring`"
 )]
-fn built_in() -> Option<CryptoProvider> {
+pub(super) fn provider() -> Option<CryptoProvider> {
     mod placeholder {
         pub(super) fn default_provider() -> Option<super::CryptoProvider> {
             None
