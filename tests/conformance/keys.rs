@@ -116,6 +116,24 @@ fn data_that_resembles_an_owner_id_is_not_revoked(env: Env) {
     });
 }
 
+#[test]
+fn lock_without_a_ttl_or_a_record_is_recognized_by_its_value() -> TestResult {
+    const OWNER: &str = "0123456789abcdef0123456789abcdef";
+    let server = ProxiedServer::start();
+    let client = server.client();
+    let set = |key, value: &str| redis::Cmd::set(key, value).exec(&mut server.connection());
+    for prefix in ["reserved", "cooldown"] {
+        set("job", &format!("{prefix} {OWNER}"))?;
+        assert!(client.mutex("job").force_unlock()?);
+    }
+    // A bare owner ID counts only under a key that no application would use.
+    set("{job}:lh:job", OWNER)?;
+    assert!(client.job("job").force_unlock()?);
+    set("{job}:lh:job", "data")?;
+    assert_err(client.job("job").force_unlock(), KeyConflict);
+    Ok(())
+}
+
 /// Runs one step of a mixed workload. Contention and injected faults make many of them fail.
 fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<()> {
     fn hold<G>(_guard: G) {

@@ -18,6 +18,7 @@ mod job;
 mod lease;
 mod quickstart;
 mod redlock;
+mod scripts;
 mod stored_format;
 #[cfg(target_os = "linux")]
 mod watchdog;

@@ -144,6 +144,16 @@ fn forget_clears_the_status_but_spares_later_runs() -> TestResult {
 }
 
 #[test]
+fn duplicate_forget_spares_a_later_completion() -> TestResult {
+    let (server, job) = setup_job();
+    assert!(call(&job)? && job.forget()?);
+    assert!(call(&job)?);
+    server.replay(&server.last_request("discard"));
+    assert!(is_completed(&job));
+    Ok(())
+}
+
+#[test]
 fn duplicate_completion_does_not_undo_forget() -> TestResult {
     let (server, job) = setup_job();
     let disconnect = server.proxy.once(is_release, Action::DisconnectBeforeReply);
