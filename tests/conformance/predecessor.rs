@@ -242,6 +242,19 @@ fn redlock_mutex_reports_no_crash_when_a_node_missed_the_release() -> TestResult
     Ok(())
 }
 
+/// Such a vote has a higher fencing token than the release, so only its owner ID refutes it.
+#[test]
+fn redlock_mutex_reports_no_crash_when_a_vote_follows_its_release() -> TestResult {
+    let redlock = RedlockFixture::start(1);
+    let node = &redlock.nodes[0];
+    let mutex = client_with_long_timeouts(redlock.builder()).mutex("job");
+    mutex.lock()?.unlock()?;
+    node.replay(&node.last_request("acquire"));
+    assert!(delete(&mut node.connection(), "job"));
+    assert_eq!(*mutex.lock()?.predecessor(), Clean);
+    Ok(())
+}
+
 #[test]
 fn redlock_mutex_reports_a_crash_to_the_next_holder_only() -> TestResult {
     let redlock = RedlockFixture::start(3);

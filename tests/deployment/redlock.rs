@@ -6,6 +6,7 @@ mod independence;
 mod minority_votes;
 mod order;
 mod queue;
+mod quorum;
 mod restore;
 mod slow_nodes;
 mod threads;
