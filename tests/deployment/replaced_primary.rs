@@ -4,7 +4,8 @@
 
 use std::thread::JoinHandle;
 
-use leasehold::Result;
+use leasehold::connection::Credentials;
+use leasehold::{MutexGuard, Result};
 use parking_lot::Mutex;
 use redis::pipe;
 use rstest::rstest;
@@ -529,4 +530,96 @@ fn first_write_follows_a_planned_cluster_failover() -> TestResult {
     let count: u8 = failover.new_primary().query(&format!("GET {DATA}"));
     assert_eq!(count, 1);
     Ok(())
+}
+
+/// The length of a dial that gets no answer.
+const DIAL_TIMEOUT: Duration = secs(4);
+
+/// Returns a client whose dials include an `AUTH`, so that they time out if that gets no reply.
+fn authenticating_client(builder: ClientBuilder) -> Client {
+    let credentials = || Ok(Credentials::new("any").with_username("default"));
+    let builder = builder.credentials_provider(credentials);
+    let builder = builder.io_timeout(TIMEOUT).connect_timeout(DIAL_TIMEOUT);
+    builder.build().unwrap()
+}
+
+/// Acquires two fixed leases. The connection for renewals stays closed until one is extended.
+fn lock_two(client: &Client) -> [MutexGuard; 2] {
+    ["first", "second"].map(|name| {
+        let mutex = client.mutex(format!("{TAG}{name}"));
+        mutex.with_options(fixed_lease(LONG_TTL)).lock().unwrap()
+    })
+}
+
+fn spawn_extend(guard: &MutexGuard) -> JoinHandle<Result<()>> {
+    let lease = guard.lease().clone();
+    thread::spawn(move || lease.extend(LONG_TTL))
+}
+
+#[test]
+#[ignore = "long tier"]
+fn extension_after_a_failover_does_not_fail_with_a_dial_to_the_old_primary() -> TestResult {
+    let failover = Failover::start(Sentinel, 0);
+    let Servers::Sentinel { fixture, .. } = &failover.servers else {
+        unreachable!();
+    };
+    // An election can outlast a dial, so it comes first, and the mapping hides its result.
+    let is_announced = Arc::new(AtomicBool::new(false));
+    let mapping = {
+        let is_announced = is_announced.clone();
+        let old_port = failover.old_proxy.port();
+        move |host: &str, port| {
+            if is_announced.load(Ordering::SeqCst) {
+                (host.to_owned(), port)
+            } else {
+                (host.to_owned(), old_port)
+            }
+        }
+    };
+    let client = authenticating_client(failover.builder().address_mapping(mapping));
+    let [first, second] = lock_two(&client);
+    failover.wait_for_replication();
+    failover.old_primary().pause()?;
+    fixture.wait_for_failover();
+
+    let dial = failover.old_proxy.once(named("AUTH"), Action::DropRequest);
+    let earlier = spawn_extend(&first);
+    assert!(dial.wait_hit(TIMEOUT));
+    is_announced.store(true, Ordering::SeqCst);
+    second.lease().extend(LONG_TTL)?;
+    assert_err(join_thread(earlier), ErrorKind::Unavailable);
+    Ok(())
+}
+
+/// On Cluster, a failover does not change where the next dial goes. The renewals have to fail with
+/// the first one, so that their callers take them to the new primary.
+#[test]
+#[ignore = "long tier"]
+fn renewals_that_queue_behind_a_dial_leave_a_replaced_cluster_node() {
+    let renewals = repeat_if_missed("a failover during the dial", || {
+        let failover = Failover::start(Cluster, 0);
+        let client = authenticating_client(failover.proxied_builder());
+        let [first, second] = lock_two(&client);
+        failover.wait_for_replication();
+
+        let dial = failover.old_proxy.once(named("AUTH"), Action::DropRequest);
+        let began_at = Instant::now();
+        let dialing = spawn_extend(&first);
+        assert!(dial.wait_hit(TIMEOUT));
+        let queued = spawn_extend(&second);
+        // Gives the second renewal time to be submitted.
+        thread::sleep(ms(500));
+        failover
+            .new_primary()
+            .query::<()>("CLUSTER FAILOVER TAKEOVER");
+        failover.use_new_primary(|| client.mutex(PROBE).is_locked());
+        if began_at.elapsed() >= DIAL_TIMEOUT {
+            return None;
+        }
+
+        join_thread(dialing).unwrap();
+        join_thread(queued).unwrap();
+        Some(failover.old_proxy.count(is_renewal))
+    });
+    assert_eq!(renewals, 0, "the old primary was dialed again");
 }
