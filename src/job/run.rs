@@ -18,8 +18,9 @@ use crate::{ErrorKind, Job, MutexGuard};
 
 /// An RAII guard for one run of a [`Job`].
 ///
-/// Dropping it without calling [`complete`](Self::complete) leaves the job to the next caller,
-/// who sees the same [`predecessor`](Lease::predecessor) as this run.
+/// Dropping it without calling [`complete`](Self::complete) counts as a [failure](Self::fail). The
+/// job is left to the next caller, whose [`predecessor`](Self::predecessor) reports the unfinished
+/// work.
 ///
 /// The guard is not [`Send`]. Use [`into_sendable`](Self::into_sendable) to move it to another
 /// thread.
@@ -120,7 +121,9 @@ impl JobRun {
     /// The reason is formatted with `{:#}`, truncated to 200 bytes and stored in Redis, so keep
     /// secrets out of it. Control characters become spaces.
     ///
-    /// The next run sees the same [`predecessor`](Lease::predecessor) as this one.
+    /// The next run's [`predecessor`](Self::predecessor) is [`Abandoned`](Predecessor::Abandoned),
+    /// so that it can repair the work. If this run's own predecessor was not clean, the next run
+    /// sees that earlier failure instead.
     ///
     /// # Errors
     ///
@@ -132,7 +135,8 @@ impl JobRun {
 
     /// Leaves the job to the next caller and removes this attempt from the history.
     ///
-    /// See [`MutexGuard::release_unused`].
+    /// The next run sees the same [`predecessor`](Self::predecessor) as this one. See
+    /// [`MutexGuard::release_unused`].
     ///
     /// # Errors
     ///

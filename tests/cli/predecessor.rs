@@ -1,5 +1,8 @@
 //! What a command learns about the previous holder, and what it leaves for the next.
 
+use leasehold::JobRun;
+use leasehold::inspect::AttemptOutcome::{self, Failed, Succeeded};
+
 use crate::prelude::*;
 
 const PRINT: &str = "job -c 'echo $LEASEHOLD_PREDECESSOR'";
@@ -11,15 +14,79 @@ const PRINT: &str = "job -c 'echo $LEASEHOLD_PREDECESSOR'";
 #[case::broken_pipe("kill -PIPE $$", "clean")]
 #[case::killed("kill -KILL $$", "abandoned")]
 #[case::terminated("kill -TERM $$", "abandoned")]
-fn only_a_signal_is_a_crash(
+fn run_reports_only_a_signal(cli: Cli, #[case] script: &str, #[case] expected: &str) {
+    let _ = cli.run(&format!("run job -c '{script}'"));
+    assert_eq!(cli.ok(&format!("run {PRINT}")).trim(), expected);
+}
+
+/// The history shows that the lock was released, and did not merely expire.
+#[rstest]
+#[case::success("-- true", "clean", Succeeded, None)]
+#[case::failure("-c 'exit 3'", "abandoned", Failed, Some("exit code 3"))]
+#[case::shell_whose_child_was_killed("-c 'exit 137'", "abandoned", Failed, Some("exit code 137"))]
+#[case::broken_pipe("-c 'kill -PIPE $$'", "abandoned", Failed, Some("killed by signal 13"))]
+#[case::killed("-c 'kill -KILL $$'", "abandoned", Failed, Some("killed by signal 9"))]
+#[case::terminated("-c 'kill -TERM $$'", "abandoned", Failed, Some("killed by signal 15"))]
+fn once_reports_everything_but_a_success(
     cli: Cli,
-    #[values("run", "once")] mode: &str,
-    #[case] script: &str,
+    #[case] command: &str,
     #[case] expected: &str,
-) {
-    let _ = cli.run(&format!("{mode} job -c '{script}'"));
-    cli.client.job("job").forget().unwrap();
-    assert_eq!(cli.ok(&format!("{mode} {PRINT}")).trim(), expected);
+    #[case] outcome: AttemptOutcome,
+    #[case] reason: Option<&str>,
+) -> TestResult {
+    let job = cli.client.job("job");
+    let _ = cli.run(&format!("once job {command}"));
+    job.forget()?;
+    assert_eq!(cli.ok(&format!("once {PRINT}")).trim(), expected);
+    let attempt = &job.history()?[1];
+    assert_eq!(attempt.outcome, outcome);
+    assert_eq!(attempt.reason.as_deref(), reason);
+    Ok(())
+}
+
+/// Returns a `once` that is waiting for the job, and then prints its predecessor.
+fn enqueue_standby(cli: &Cli) -> Process {
+    let standby = cli.spawn(&format!("once {PRINT}"));
+    wait_for_queue(1, || cli.client.job("job").inspect());
+    standby
+}
+
+#[rstest]
+fn standby_learns_that_a_command_has_failed(cli: Cli) {
+    let mut first = cli.start("once", "echo up; read line; exit 3");
+    let mut standby = enqueue_standby(&cli);
+    first.send("\n").finish().code(3);
+    standby.finish().success().stdout("abandoned\n");
+}
+
+#[rstest]
+#[case::failed(|run: JobRun| run.fail("disk full").unwrap(), "abandoned\n")]
+#[case::dropped(drop, "abandoned\n")]
+#[case::unused(|run: JobRun| run.release_unused().unwrap(), "clean\n")]
+fn standby_learns_how_a_rust_run_has_ended(
+    cli: Cli,
+    #[case] end: fn(JobRun),
+    #[case] expected: &'static str,
+) -> TestResult {
+    let run = cli.client.job("job").begin(TIMEOUT)?.unwrap();
+    let mut standby = enqueue_standby(&cli);
+    end(run);
+    standby.finish().success().stdout(expected);
+    Ok(())
+}
+
+#[rstest]
+fn failed_or_unused_runs_pass_on_the_first_failure(cli: Cli) -> TestResult {
+    let job = cli.client.job("job");
+    let result: TestResult<Option<()>> = job.run(|_| Err("disk full".into()));
+    assert!(result.is_err());
+    let first = job.inspect()?.predecessor;
+
+    job.begin(TIMEOUT)?.unwrap().release_unused()?;
+    let repair = "once job -c 'echo $LEASEHOLD_PREDECESSOR; exit 1'";
+    cli.run(repair).code(1).stdout("abandoned\n");
+    assert_eq!(job.inspect()?.predecessor, first);
+    Ok(())
 }
 
 #[rstest]
@@ -30,6 +97,22 @@ fn failed_repair_is_tried_again(cli: Cli, #[values("run", "run --any", "once")] 
     assert_eq!(cli.ok(&format!("{mode} {PRINT}")), "abandoned\n");
     cli.client.job("job").forget().unwrap();
     assert_eq!(cli.ok(&format!("{mode} {PRINT}")), "clean\n");
+}
+
+#[rstest]
+fn failed_job_keeps_an_earlier_crash_but_a_killed_one_replaces_it(cli: Cli) -> TestResult {
+    drop_while_panicking(cli.client.job("job").begin(TIMEOUT)?);
+    cli.run("once job -- false").code(1);
+    let killed = "once job -c 'echo $LEASEHOLD_PREDECESSOR; kill -KILL $$'";
+    cli.run(killed).code(137).stdout("panicked\n");
+    assert_eq!(cli.ok(&format!("once {PRINT}")), "abandoned\n");
+    Ok(())
+}
+
+#[rstest]
+fn missing_command_fails_its_job_like_any_other(cli: Cli) {
+    cli.run("once job -- no-such-program").code(127);
+    assert_eq!(cli.ok(&format!("once {PRINT}")), "abandoned\n");
 }
 
 #[rstest]

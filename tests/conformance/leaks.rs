@@ -280,8 +280,10 @@ entry_point!(use_many_names);
 fn retention(key: &str, primitive: Primitive, is_redlock: bool) -> Duration {
     let is_partial = matches!(primitive, Lock(LockType::Read | LockType::Permits));
     let is_crash = key.contains("Revocation") && !is_partial;
+    // Unlocking a job fails its run.
+    let is_failure = primitive == Lock(LockType::Job) && !key.contains("Unused");
     let clean = if is_redlock { secs(3600) } else { secs(60) };
-    if is_crash || key.ends_with(":history") {
+    if is_crash || (is_failure && key.ends_with(":record")) || key.ends_with(":history") {
         // The week may count from the end of the lease.
         secs(7 * 24 * 3600 + 30)
     } else if key.contains("Cooldown") {

@@ -223,8 +223,9 @@ fn indeterminate_acquire_succeeds_or_rolls_back(env: Env) {
         }
         // A delayed request must find the lock free, and still not take it.
         thread::sleep(LONG_DELAY);
-        let next = s.rival(&s.env.direct).try_lock_for(secs(5))?;
-        assert_eq!(*next.predecessor(), Predecessor::Clean);
+        let rival = s.rival(&s.env.direct);
+        let next = rival.try_lock_for(secs(5))?;
+        rival.assert_released_before(&next.lease());
         next.unlock()?;
         eventually("the lock is free", || s.env.is_free(name));
         assert_eq!(s.env.calls("renew", name), 0);
@@ -242,7 +243,8 @@ fn repeated_release_does_not_affect_the_next_holder(env: Env) {
         let rule = s.inject();
         s.tolerate(guard.unlock(), &[Indeterminate]);
         assert!(rule.wait_hit(TIMEOUT));
-        assert_eq!(*s.next_holder(TIMEOUT)?.predecessor(), Predecessor::Clean);
+        let next = s.next_holder(TIMEOUT)?;
+        s.rival(&s.env.direct).assert_released_before(&next);
         assert_eq!(s.client.metrics().releases_refused, 0);
         Ok(())
     });

@@ -18,13 +18,14 @@ fn hold_lock() -> TestResult {
 entry_point!(hold_lock);
 
 #[apply(all_scripts)]
-fn first_use_and_release_are_clean(env: Env) -> TestResult {
+fn first_use_and_release_are_not_crashes(env: Env) -> TestResult {
     assert_eq!(*env.named("new").try_lock()?.predecessor(), Clean);
     let mut child = env.spawn(hold_lock);
     child.send_line("release");
     child.assert_success(TIMEOUT);
     for _ in 0..2 {
-        assert_eq!(*env.lock.try_lock()?.predecessor(), Clean);
+        let next = env.lock.try_lock()?;
+        env.lock.assert_released_before(&next.lease());
     }
     Ok(())
 }

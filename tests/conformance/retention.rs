@@ -25,10 +25,26 @@ fn assert_record_expires_in(env: &Env, expected: Duration) {
     assert!(range.contains(&ttl), "{ttl:?} instead of {expected:?}");
 }
 
+/// Acquires the lock, and releases it without reporting a failure.
+fn release_cleanly(env: &Env) -> TestResult {
+    if env.kind == LockType::Job {
+        let job = env.client.job("job");
+        job.begin(TIMEOUT)?.unwrap().complete()?;
+        assert!(job.forget()?);
+    } else {
+        env.lock.lock()?.unlock()?;
+    }
+    Ok(())
+}
+
+fn roll_back(env: &Env) -> TestResult {
+    Ok(env.lock.lock()?.release_unused()?)
+}
+
 #[apply(all_scripts)]
 fn record_expires_soon_after_a_release_or_a_rollback(env: Env) -> TestResult {
-    for end in [AnyGuard::unlock, AnyGuard::release_unused] {
-        end(env.lock.lock()?)?;
+    for use_lock in [release_cleanly, roll_back] {
+        use_lock(&env)?;
         assert_record_expires_in(&env, clean_retention(&env));
     }
     Ok(())
@@ -36,13 +52,13 @@ fn record_expires_soon_after_a_release_or_a_rollback(env: Env) -> TestResult {
 
 #[apply(all_scripts)]
 fn record_outlives_a_token_that_is_ahead_of_the_clock(env: Env) -> TestResult {
-    for end in [AnyGuard::unlock, AnyGuard::release_unused] {
-        env.lock.lock()?.unlock()?;
+    for use_lock in [release_cleanly, roll_back] {
+        release_cleanly(&env)?;
         // Equivalent to setting the server's clock back by a week.
         let (now, _): (u64, u64) = env.query("TIME");
         let token = (secs(now) + WEEK).as_micros();
         env.query::<()>(&format!("HSET {} fencing {token}", record(&env)));
-        end(env.lock.lock()?)?;
+        use_lock(&env)?;
         assert_record_expires_in(&env, WEEK + clean_retention(&env));
         env.query::<()>(&format!("DEL {}", record(&env)));
     }
@@ -88,6 +104,16 @@ fn crash_is_retained_for_a_week(#[case] env: Env) -> TestResult {
     assert!(env.lock.force_unlock()?);
     drop(guard);
     assert_record_expires_in(&env, WEEK);
+    Ok(())
+}
+
+#[test]
+fn standalone_job_retains_a_failure_for_a_week_or_until_a_completion() -> TestResult {
+    let env = Env::start::<Standalone>(LockType::Job);
+    env.lock.lock()?.unlock()?;
+    assert_record_expires_in(&env, WEEK);
+    release_cleanly(&env)?;
+    assert_record_expires_in(&env, MINUTE);
     Ok(())
 }
 

@@ -79,7 +79,7 @@ fn holders_and_waiters_follow_the_slot() -> TestResult {
             wait_for_renewals(&holder, 2);
             // The lock was released on the new node, and did not merely expire there.
             let next = assert_handoff(guard, waiter)?;
-            assert_eq!(*next.predecessor(), Predecessor::Clean);
+            kind.of(&other, name).assert_released_before(&next);
             Ok(kind.of(&other, name).try_lock()?.unlock()?)
         })
     })

@@ -10,8 +10,9 @@ use crate::protocol::{Crash, LockKind};
 ///
 /// A holder that fails, panics or crashes may leave its work half done. The next holder can find
 /// out from [`Lease::predecessor`](crate::Lease::predecessor), and repair the damage before it
-/// continues. An error is reported only if the work ran in [`run`](crate::MutexGuard::run), or if
-/// the holder called [`abandon`](crate::Lease::abandon).
+/// continues. A lock reports an error only if the work ran in [`run`](crate::MutexGuard::run), or
+/// if the holder called [`abandon`](crate::Lease::abandon). A [`Job`](crate::Job) reports every run
+/// that ends without a completion or [`release_unused`](crate::JobRun::release_unused).
 ///
 /// This is the distributed counterpart of poisoning in `std`, except that the acquire still
 /// succeeds. The server remembers unfinished work for a week, or until an exclusive holder releases

@@ -2,6 +2,7 @@ mod history;
 mod late_completion;
 mod max_attempts;
 mod outage;
+mod predecessor;
 mod retention;
 mod schedule;
 
@@ -76,11 +77,13 @@ fn exactly_one_waiter_takes_over_from_a_killed_runner() -> TestResult {
 #[test]
 fn runs_again_until_completed() -> TestResult {
     let (_server, job) = setup_job();
-    drop(begin(&job));
+    let dropped = begin(&job).fencing_token().get();
     assert!(!is_completed(&job));
     let run = begin(&job);
     let token = run.fencing_token().get();
-    assert_eq!(*run.predecessor(), Predecessor::Clean);
+    assert_eq!(abandoned_token(run.lease()), Some(dropped));
+    // A lease that had merely expired would be `Abandoned` here too.
+    assert_eq!(outcomes(&job), [Running, Failed]);
     lose(run.lease());
     assert_err(run.complete(), Lost);
     // A failed run does not hide the crash before it.

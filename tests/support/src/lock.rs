@@ -1,7 +1,7 @@
 //! A uniform interface to every lock type.
 
 use crossbeam_channel::{Sender, bounded};
-use leasehold::inspect::LockInfo;
+use leasehold::inspect::{AttemptOutcome, LockInfo};
 use leasehold::{Error, FairMutex, Job, Mutex, ReentrantMutex, Result, RwLock, Semaphore};
 
 use crate::prelude::*;
@@ -322,6 +322,28 @@ impl AnyLock {
 
     pub fn inspect(&self) -> Result<LockInfo> {
         dispatch!(&self.handle, handle => handle.inspect())
+    }
+
+    /// Asserts that the holder before `latest`, if any, released this lock rather than lost it.
+    ///
+    /// Unlocking a `Job` fails its run, which the next run cannot tell from an expiry. The history
+    /// can.
+    #[track_caller]
+    pub fn assert_released_before(&self, latest: &Lease) {
+        let Handle::Job(job) = &self.handle else {
+            assert_eq!(*latest.predecessor(), Predecessor::Clean);
+            return;
+        };
+        let history = job.history().unwrap();
+        let earlier = &history[1..];
+        for attempt in earlier {
+            assert_eq!(attempt.outcome, AttemptOutcome::Failed, "{history:?}");
+        }
+        if earlier.is_empty() {
+            assert_eq!(*latest.predecessor(), Predecessor::Clean);
+        } else {
+            assert!(abandoned_token(latest).is_some(), "{history:?}");
+        }
     }
 
     pub fn force_unlock(&self) -> Result<bool> {
