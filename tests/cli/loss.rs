@@ -111,7 +111,7 @@ fn eviction_is_diagnosed(cli: Cli, #[case] args: &str, #[case] input: &str) {
     eventually("the lock is evicted", is_evicted);
     cli.redis("CONFIG SET maxmemory 0");
     let log = stderr(run.send(input).finish().code(75));
-    assert_contains_all(&log, &["evict", "'leasehold doctor'"]);
+    assert_contains_all(&log, &["evict", "restart", "'leasehold doctor'"]);
 }
 
 #[rstest]

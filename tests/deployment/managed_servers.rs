@@ -66,6 +66,7 @@ fn evicted_lock_mentions_eviction_and_doctor() {
     node.query::<()>("CONFIG SET maxmemory 0");
     let error = assert_lost(guard.unlock(), LossReason::Revoked);
     assert_contains(error.hint().unwrap(), "eviction");
+    assert_contains(error.hint().unwrap(), "a restart without persistence");
     assert_contains(error.hint().unwrap(), "doctor()");
 }
 
