@@ -226,6 +226,7 @@ fn completion_is_stored() -> TestResult {
         assert!(job.begin(Wait::immediate())?.is_none());
         assert!(client.flush(TIMEOUT));
         assert_eq!(job.history()?[0].outcome, AttemptOutcome::Succeeded);
+        assert_eq!(job.inspect()?.predecessor, Predecessor::Clean);
         Ok(())
     })
 }

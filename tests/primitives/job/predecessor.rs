@@ -93,6 +93,14 @@ fn first_failure_is_reported_until_a_completion() -> TestResult {
 }
 
 #[test]
+fn failure_of_a_scheduled_run_is_reported() {
+    let (_server, job) = setup_job();
+    let job = job.for_occurrence(now(), now() + secs(3600));
+    let token = Failure::Error.run(&job, || {});
+    assert_eq!(abandoned_token(begin(&job).lease()), Some(token));
+}
+
+#[test]
 fn failure_does_not_hide_an_earlier_panic() {
     let (_server, job) = setup_job();
     panic_during(begin(&job));
