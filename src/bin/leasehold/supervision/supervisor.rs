@@ -143,8 +143,8 @@ impl Supervisor<'_> {
                 Event::Unkillable { survivors } => {
                     let name = self.lease().name();
                     report(&format!(
-                        "failed to kill {survivors}, which may belong to another user; \
-                         lock {name:?} is left to expire"
+                        "failed to kill {survivors}, which may belong to another user or be stuck \
+                         on a mount; lock {name:?} is left to expire"
                     ));
                     return Ok(Outcome::Unkillable);
                 }
