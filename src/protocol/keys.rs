@@ -38,7 +38,7 @@ pub enum LockKind {
 }
 
 impl LockKind {
-    /// Returns how an error refers to the lock of this kind that is called `name`.
+    /// Returns how a message refers to the lock of this kind that is called `name`.
     pub(crate) fn subject(self, name: &str) -> Subject<'_> {
         let noun = if self == Self::Job { "job" } else { "lock" };
         (noun, name)

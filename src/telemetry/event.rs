@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::fencing::FencingToken;
+use crate::protocol::LockKind;
 
 /// Something that happened to a lock. `Display` produces its log message.
 #[derive(Clone, Debug)]
 pub struct Event {
     pub(crate) name: Arc<str>,
+    pub(crate) lock_kind: LockKind,
     pub(crate) fencing_token: Option<FencingToken>,
     pub(crate) kind: EventKind,
 }
@@ -114,7 +116,8 @@ pub enum EventKind {
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lock = format!("lock {:?}", self.name);
+        let (noun, name) = self.lock_kind.subject(&self.name);
+        let mut lock = format!("{noun} {name:?}");
         if let Some(token) = self.fencing_token {
             lock += &format!(" (fencing token {token})");
         }

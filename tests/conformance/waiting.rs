@@ -273,10 +273,11 @@ fn long_wait_is_reported_once_after_two_seconds(env: Env) -> TestResult {
     });
     let message = message?;
     assert_in_time(elapsed, secs(2), &message);
-    assert!(
-        message.starts_with("waiting for lock \"job\": "),
-        "{message}"
-    );
+    let prefix = match env.kind {
+        LockType::Job => "waiting for job \"job\": ",
+        _ => "waiting for lock \"job\": ",
+    };
+    assert!(message.starts_with(prefix), "{message}");
     let pid = format!("/{}/", std::process::id());
     assert_eq!(message.contains(&pid), !env.kind.is_counted(), "{message}");
 

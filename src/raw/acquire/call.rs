@@ -158,6 +158,7 @@ impl Call {
             let outage = outage.since.elapsed();
             client.context.telemetry.emit(Event {
                 name: keys.name.clone(),
+                lock_kind: keys.kind,
                 fencing_token: None,
                 kind: EventKind::AcquireRetrying { outage, error },
             });

@@ -75,6 +75,7 @@ impl Notice {
             };
             client.context.telemetry.emit_deferred(Event {
                 name: keys.name.clone(),
+                lock_kind: keys.kind,
                 fencing_token: None,
                 kind: EventKind::Waiting { reason },
             });

@@ -401,6 +401,7 @@ impl LeaseState {
         }
         Some(Event {
             name: self.request.keys.name.clone(),
+            lock_kind: self.request.keys.kind,
             fencing_token: Some(self.reported_token()),
             kind,
         })
