@@ -8,15 +8,71 @@ use crate::prelude::*;
 const PRINT: &str = "job -c 'echo $LEASEHOLD_PREDECESSOR'";
 
 #[rstest]
-#[case::success("true", "clean")]
-#[case::failure("exit 3", "clean")]
-#[case::shell_whose_child_was_killed("exit 137", "clean")]
-#[case::broken_pipe("kill -PIPE $$", "clean")]
-#[case::killed("kill -KILL $$", "abandoned")]
-#[case::terminated("kill -TERM $$", "abandoned")]
-fn run_reports_only_a_signal(cli: Cli, #[case] script: &str, #[case] expected: &str) {
-    let _ = cli.run(&format!("run job -c '{script}'"));
-    assert_eq!(cli.ok(&format!("run {PRINT}")).trim(), expected);
+#[case::success("true", 0, "clean")]
+#[case::failure("exit 3", 3, "abandoned")]
+#[case::shell_whose_child_was_killed("exit 137", 137, "abandoned")]
+#[case::broken_pipe("kill -PIPE $$", 141, "abandoned")]
+#[case::killed("kill -KILL $$", 137, "abandoned")]
+#[case::terminated("kill -TERM $$", 143, "abandoned")]
+fn run_reports_everything_but_a_success(
+    cli: Cli,
+    #[case] script: &str,
+    #[case] code: i32,
+    #[case] expected: &str,
+    #[values("run", "run --any")] mode: &str,
+) {
+    cli.run(&format!("{mode} job -c '{script}'")).code(code);
+    assert_eq!(cli.ok(&format!("{mode} {PRINT}")).trim(), expected);
+}
+
+/// This asks `show`, because the holder of a permit always sees `clean`.
+#[rstest]
+#[case::reader("--shared job -- false", 1, false)]
+#[case::one_of_two_permits("--permits 2 job -- false", 1, false)]
+#[case::only_permit("--permits 1 job -- false", 1, true)]
+#[case::missing_command("job -- no-such-program", 127, false)]
+fn failure_is_recorded_only_if_the_command_ran_alone(
+    cli: Cli,
+    #[case] args: &str,
+    #[case] code: i32,
+    #[case] is_recorded: bool,
+) {
+    cli.run(&format!("run {args}")).code(code);
+    assert_eq!(cli.ok("show job").contains("unfinished work"), is_recorded);
+}
+
+/// The mutex has no record of the panic, so its Rust users must learn of the failed run instead.
+#[rstest]
+fn failed_run_marks_both_locks_and_keeps_an_earlier_panic(cli: Cli) -> TestResult {
+    drop_while_panicking(cli.rw_lock().write()?);
+    cli.run("run job -- false").code(1);
+    assert!(!cli.mutex().inspect()?.predecessor.is_clean());
+    assert_eq!(cli.ok(&format!("run {PRINT}")), "panicked\n");
+    Ok(())
+}
+
+#[rstest]
+#[case::succeeded("true", "")]
+#[case::failed("exit 3", "repair\n")]
+#[case::killed("kill -KILL $$", "repair\n")]
+#[case::lost_its_output("yes", "repair\n")]
+fn deploy_script_of_the_guide_repairs_an_unfinished_rollout(
+    cli: Cli,
+    #[case] rollout: &str,
+    #[case] expected: &str,
+) {
+    let mut blocks = include_str!("../../src/guide/cli.md").split("```");
+    let block = blocks.find(|block| block.contains("./repair.sh")).unwrap();
+    cli.write_executable("deploy.sh", block.strip_prefix("sh\n").unwrap());
+    cli.write_executable("repair.sh", "#!/bin/sh\necho repair\n");
+    cli.write_executable("rollout.sh", &format!("#!/bin/sh\n{rollout}\n"));
+    let deploy = "run deploy -- ./deploy.sh";
+    let mut first = cli.sh(&format!("leasehold {deploy} | head -n 1"));
+    first.finish().success();
+
+    cli.write_executable("rollout.sh", "#!/bin/sh\n");
+    assert_eq!(cli.ok(deploy), expected);
+    assert_eq!(cli.ok(deploy), "");
 }
 
 /// The history shows that the lock was released, and did not merely expire.

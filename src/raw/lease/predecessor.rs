@@ -12,7 +12,8 @@ use crate::protocol::{Crash, LockKind};
 /// out from [`Lease::predecessor`](crate::Lease::predecessor), and repair the damage before it
 /// continues. A lock reports an error only if the work ran in [`run`](crate::MutexGuard::run), or
 /// if the holder called [`abandon`](crate::Lease::abandon). A [`Job`](crate::Job) reports every run
-/// that ends without a completion or [`release_unused`](crate::JobRun::release_unused).
+/// that ends without a completion or [`release_unused`](crate::JobRun::release_unused). The
+/// [CLI](crate::guide::cli) reports a command that does not exit with 0.
 ///
 /// This is the distributed counterpart of poisoning in `std`, except that the acquire still
 /// succeeds. The server remembers unfinished work for a week, or until an exclusive holder releases

@@ -45,10 +45,12 @@ impl ExclusiveGuard {
         }
     }
 
-    /// Returns a crash if either lock has one.
+    /// Returns a crash if either lock has one. A panic takes precedence, because a run that fails
+    /// to repair it marks the other lock as abandoned.
     pub(crate) fn predecessor(&self) -> &Predecessor {
-        match &self.write {
-            Some(write) if self.mutex.predecessor().is_clean() => write.predecessor(),
+        match self.write.as_ref().map(RwLockWriteGuard::predecessor) {
+            Some(write @ Predecessor::Panicked { .. }) => write,
+            Some(write) if self.mutex.predecessor().is_clean() => write,
             _ => self.mutex.predecessor(),
         }
     }
