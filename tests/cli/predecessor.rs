@@ -165,6 +165,34 @@ fn failed_job_keeps_an_earlier_crash_but_a_killed_one_replaces_it(cli: Cli) -> T
     Ok(())
 }
 
+/// Each attempt takes another lock, so only the job has a failure on record.
+#[rstest]
+fn run_inside_a_job_passes_on_the_failure_of_the_job(
+    cli: Cli,
+    #[values("", "--shared", "--any", "--permits 2")] flags: &str,
+) {
+    let script = "echo $LEASEHOLD_PREDECESSOR; exit 3";
+    for (lock, expected) in [("first", "clean\n"), ("second", "abandoned\n")] {
+        let attempt = format!("once outer -- leasehold run {flags} {lock} -c '{script}'");
+        cli.run(&attempt).code(3).stdout(expected);
+    }
+}
+
+#[rstest]
+fn run_inside_a_job_prefers_the_failure_of_its_own_lock(cli: Cli) {
+    cli.run("once outer -- false").code(1);
+    drop_while_panicking(cli.mutex().lock().unwrap());
+    let nested = format!("once outer -- leasehold run {PRINT}");
+    assert_eq!(cli.ok(&nested), "panicked\n");
+}
+
+#[rstest]
+fn other_nested_calls_inherit_no_failure(cli: Cli, #[values("run", "once")] mode: &str) {
+    cli.run(&format!("{mode} outer -- false")).code(1);
+    let nested = format!("{mode} outer -- leasehold {mode} {PRINT}");
+    assert_eq!(cli.ok(&nested), "clean\n");
+}
+
 #[rstest]
 fn missing_command_fails_its_job_like_any_other(cli: Cli) {
     cli.run("once job -- no-such-program").code(127);
