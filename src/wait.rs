@@ -58,6 +58,8 @@ pub(crate) enum Outages {
 pub(crate) enum Until {
     /// A single attempt.
     Now,
+    /// Attempts until the server grants the lock, or refuses because it is busy or out of memory.
+    Refused,
     Forever,
     For(Duration),
     At(Instant),
@@ -106,6 +108,12 @@ impl Wait {
         Wait::new(Until::Now, Outages::Limited)
     }
 
+    /// Retries during an outage as [`forever`](Self::forever) does, but does not wait for a holder
+    /// or for a full server. It applies only to locks that queue on the server.
+    pub(crate) fn until_refused() -> Wait {
+        Wait::new(Until::Refused, Outages::Unlimited)
+    }
+
     fn new(until: Until, outages: Outages) -> Wait {
         Wait {
             until,
@@ -135,7 +143,7 @@ impl Wait {
     pub(crate) fn deadline(&self, now: Instant, max_wait: Option<Duration>) -> Option<Instant> {
         let own = match self.until {
             Until::Now => Some(now),
-            Until::Forever => None,
+            Until::Refused | Until::Forever => None,
             Until::For(timeout) => now.checked_add(timeout),
             Until::At(deadline) => Some(deadline),
         };

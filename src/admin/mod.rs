@@ -20,6 +20,9 @@ use crate::fencing::FencingToken;
 use crate::protocol::{self, ForceUnlock, GetHistory, Inspect, Occupant, Ownership, StoredHistory};
 use crate::raw::{ClientInner, RawLock};
 
+/// How many requests [`pipeline`] sends before it reads their replies.
+pub(crate) const PIPELINE_DEPTH: usize = 128;
+
 /// Reads a lock's state. Unlike [`inspect()`], this fails if one of its keys holds other data.
 pub(crate) fn snapshot(lock: &RawLock) -> Result<protocol::Snapshot> {
     let backend = &lock.client.backend;
@@ -45,10 +48,9 @@ pub(crate) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
 pub(crate) fn pipeline<'a, T, R>(
     backend: &'a Backend,
     items: &'a [T],
-    begin: impl Fn(&T, Budget) -> PendingReply<'a, R>,
+    begin: impl Fn(&'a T, Budget) -> PendingReply<'a, R>,
 ) -> impl Iterator<Item = Result<R, Failure>> {
-    const BATCH_SIZE: usize = 128;
-    let requests = items.chunks(BATCH_SIZE).flat_map(move |batch| {
+    let requests = items.chunks(PIPELINE_DEPTH).flat_map(move |batch| {
         let budget = backend.budget();
         batch
             .iter()

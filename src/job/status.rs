@@ -159,7 +159,7 @@ fn is_lock_stuck(history: &StoredHistory, last: &HistoryEntry) -> bool {
 }
 
 /// Returns whether a completion from the server's future keeps the job from running.
-fn is_completion_postdated(history: &StoredHistory) -> bool {
+pub(super) fn is_completion_postdated(history: &StoredHistory) -> bool {
     history.current_completion().is_some_and(|completion| {
         let depends_on_date = completion.occurrence.is_some() || completion.expires_in.is_some();
         let occurrence = Duration::from_millis(completion.occurrence.unwrap_or_default());

@@ -53,6 +53,9 @@ pub enum EventKind {
     ///
     /// This happens at most once per call. It is logged at `info` level, but for each name only
     /// once a minute. An observer receives every event.
+    ///
+    /// A [`Batch`](crate::Batch) emits this for one of its busy jobs whenever it has waited for
+    /// other hosts for two seconds without progress.
     #[non_exhaustive]
     Waiting {
         /// Why the lock is busy, including the holder if that is known. The wording may change.

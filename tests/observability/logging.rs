@@ -2,6 +2,7 @@
 
 use std::panic::resume_unwind;
 
+use leasehold::Batch;
 use log::Level::{self, Debug, Info, Warn};
 use parking_lot::Mutex;
 use rstest::rstest;
@@ -199,6 +200,46 @@ fn healthy_batch_logs_nothing_at_info_level() {
         let loud: Vec<_> = log.iter().filter(|entry| entry.level <= Info).collect();
         assert!(loud.is_empty(), "{loud:?}");
         Ok(())
+    });
+}
+
+#[test]
+fn batch_logs_an_outage_once_and_throttles_its_failures() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |redis, _| {
+        let client = client_with_long_timeouts(redis.builder());
+        redis.proxy.rule(is_acquire, Action::Reject, Times::N(12));
+        let result = Batch::new(0..150, |item| client.job(format!("item:{item}")))
+            .with_threads(4)
+            .with_retry_delays([ms(1)])
+            .run(|_, _| Err("the service\nis down"));
+        assert_err(result, ErrorKind::Exhausted);
+
+        let log = LOG.lock();
+        let loud = log.iter().filter(|entry| entry.level <= Info);
+        let (failures, others): (Vec<_>, Vec<_>) =
+            loud.partition(|entry| entry.message.ends_with("retried: the service\\nis down"));
+        assert_eq!(failures.len(), 100, "{others:?}");
+        assert_eq!(others.len(), 1, "{others:?}");
+        assert!(others[0].message.starts_with("retrying job"), "{others:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn batch_logs_a_long_wait_for_another_host() {
+    let no_hook = |_: &str| ();
+    with_logger(no_hook, |redis, client| {
+        let other = client_with_long_timeouts(redis.builder());
+        let run = other.job("a").begin(TIMEOUT)?.unwrap();
+        let batch = thread::spawn(move || {
+            Batch::new(["a", "b"], |name| client.job(name)).run(|_, run| run.check())
+        });
+        eventually("the wait is logged", || {
+            logged("waiting for job \"a\": held by") == 1
+        });
+        run.complete()?;
+        Ok(join_thread(batch)?)
     });
 }
 

@@ -13,6 +13,7 @@ mod reentrant_mutex;
 mod rwlock;
 mod semaphore;
 
+mod batch;
 mod client;
 mod job;
 mod lease;

@@ -55,6 +55,7 @@ impl Call {
             // Even a timeout that has long passed leaves time for one attempt.
             deadline.timeout_at = timeout.map(|at| at.max(now));
         }
+        deadline.ends_at_refusal = matches!(wait.until, Until::Refused);
         match wait.outages {
             Outages::Limited => {}
             Outages::UnlimitedAfterContact { at_least } => {
@@ -131,7 +132,8 @@ impl Call {
 
     /// Records and classifies a failed attempt. Returns an error only if retrying cannot help.
     pub(super) fn on_failure(&self, failure: Failure) -> Result<Setback> {
-        if !failure.is_transient() {
+        let is_full = failure.error.kind() == ErrorKind::OutOfMemory;
+        if !failure.is_transient() || (is_full && self.deadline.ends_at_refusal) {
             return Err(failure.error);
         }
         let setback = match (failure.delivery, &failure.cause) {
@@ -220,7 +222,7 @@ impl Call {
         let waiting = Waiting {
             lock: client.lock_id(&request.keys),
             mode: request.mode,
-            has_deadline: self.deadline.is_immediate || self.deadline.at.is_some(),
+            has_deadline: !self.deadline.waits_for_holder() || self.deadline.at.is_some(),
         };
         deadlock::register_waiter(waiting, now).map_err(|deadlock| self.deadlock_error(deadlock))
     }
@@ -232,7 +234,7 @@ impl Call {
             Deadlock::AlreadyHeld => "already held by the current thread",
             Deadlock::Cycle => "waiting would create a cycle among the threads of this process",
         };
-        if self.deadline.is_immediate {
+        if !self.deadline.waits_for_holder() {
             Error::new(ErrorKind::WouldBlock, message).with_hint("drop its guard first")
         } else {
             Error::new(ErrorKind::Deadlock, message)

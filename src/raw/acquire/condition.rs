@@ -29,6 +29,7 @@ impl RawLock {
 
     /// Repeats `attempt` through an outage, for as long as an acquire of this lock would. A
     /// cancellation ends the retries, but does not prevent the first attempt.
+    #[cfg(feature = "serde")]
     pub(crate) fn retry<T>(&self, wait: &Wait, attempt: impl Fn(Budget) -> Result<T>) -> Result<T> {
         self.repeat(wait, |_, budget| attempt(budget).map(Some))
     }

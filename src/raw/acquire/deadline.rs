@@ -8,6 +8,8 @@ pub(super) struct Deadline {
     pub(super) started_at: Instant,
     /// Whether the caller makes one attempt instead of waiting.
     pub(super) is_immediate: bool,
+    /// Whether a busy lock or a full server ends the wait, although an outage does not.
+    pub(super) ends_at_refusal: bool,
     /// When the wait times out, if ever.
     pub(super) at: Option<Instant>,
     /// Like `at`, but only if the application has limited the wait, for this call or with
@@ -26,11 +28,17 @@ impl Deadline {
         Self {
             started_at,
             is_immediate: false,
+            ends_at_refusal: false,
             at: None,
             timeout_at: None,
             max_outage: Some(max_outage),
             max_outage_before_contact: Some(max_outage),
         }
+    }
+
+    /// Whether the caller joins the queue if it finds the lock busy.
+    pub(super) fn waits_for_holder(&self) -> bool {
+        !self.is_immediate && !self.ends_at_refusal
     }
 
     pub(super) fn has_passed(&self, now: Instant) -> bool {

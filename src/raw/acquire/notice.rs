@@ -1,14 +1,12 @@
 //! Decides when a call says that it is waiting.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::protocol::Keys;
 use crate::raw::client::ClientInner;
 use crate::telemetry::{Event, EventKind};
-
-/// Shorter waits are ordinary contention.
-const DELAY: Duration = Duration::from_secs(2);
+use crate::timing::LONG_WAIT;
 
 /// The `Waiting` event of one call.
 ///
@@ -43,7 +41,7 @@ impl Notice {
     /// Notes that the call has found a lock busy. The delay counts from the first time.
     pub(super) fn on_busy(&self, now: Instant) {
         if let State::Uncontended = self.state.get() {
-            self.state.set(State::Due(now + DELAY));
+            self.state.set(State::Due(now + LONG_WAIT));
         }
     }
 
@@ -69,16 +67,7 @@ impl Notice {
         reason: impl FnOnce() -> String,
     ) {
         if self.take_if_due(Instant::now()) {
-            let reason = match &*client.settings.namespace {
-                "" => format!("{}; see `leasehold list`", reason()),
-                name => format!("{}; see `leasehold list --namespace {name:?}`", reason()),
-            };
-            client.context.telemetry.emit_deferred(Event {
-                name: keys.name.clone(),
-                lock_kind: keys.kind,
-                fencing_token: None,
-                kind: EventKind::Waiting { reason },
-            });
+            emit(client, keys, &reason());
         }
     }
 
@@ -91,8 +80,24 @@ impl Notice {
     }
 }
 
+/// Emits the `Waiting` event, without blocking on the logger.
+pub(super) fn emit(client: &ClientInner, keys: &Keys, reason: &str) {
+    let reason = match &*client.settings.namespace {
+        "" => format!("{reason}; see `leasehold list`"),
+        name => format!("{reason}; see `leasehold list --namespace {name:?}`"),
+    };
+    client.context.telemetry.emit_deferred(Event {
+        name: keys.name.clone(),
+        lock_kind: keys.kind,
+        fencing_token: None,
+        kind: EventKind::Waiting { reason },
+    });
+}
+
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -114,8 +119,8 @@ mod tests {
     #[test]
     fn call_that_times_out_first_emits_nothing() {
         let start = Instant::now();
-        let notice = Notice::new(Some(start + DELAY));
+        let notice = Notice::new(Some(start + LONG_WAIT));
         notice.on_busy(start);
-        assert!(!notice.take_if_due(start + 2 * DELAY));
+        assert!(!notice.take_if_due(start + 2 * LONG_WAIT));
     }
 }

@@ -67,6 +67,9 @@ impl WaitState {
             return Action::GiveUp;
         }
         if setback == Setback::Busy {
+            if self.deadline.ends_at_refusal {
+                return Action::GiveUp;
+            }
             *self = Self::new(self.deadline);
             return Action::Pause(self.cap_at_deadline(POLL_INTERVAL, now));
         }

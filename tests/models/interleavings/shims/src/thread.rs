@@ -1,10 +1,12 @@
-//! Adds `JoinHandle::is_finished` and a polling `sleep` to shuttle's threads.
+//! Adds `JoinHandle::is_finished`, `spawn_scoped` and a polling `sleep` to shuttle's threads.
 
 use ::std::io;
 use ::std::sync::{Arc, Weak};
 use ::std::time::{Duration, Instant};
 
-pub use shuttle::thread::{Result, Thread, ThreadId, current, panicking, yield_now};
+pub use shuttle::thread::{
+    Result, Scope, ScopedJoinHandle, Thread, ThreadId, current, panicking, scope, yield_now,
+};
 
 pub fn sleep(duration: Duration) {
     crate::wait(Instant::now().checked_add(duration), || None::<()>);
@@ -40,6 +42,15 @@ impl Builder {
             f()
         })?;
         Ok(JoinHandle { thread, alive })
+    }
+
+    /// Shuttle cannot name a scoped thread.
+    pub fn spawn_scoped<'scope, T: Send + 'scope>(
+        self,
+        scope: &'scope Scope<'scope, '_>,
+        f: impl FnOnce() -> T + Send + 'scope,
+    ) -> io::Result<ScopedJoinHandle<'scope, T>> {
+        Ok(scope.spawn(f))
     }
 }
 

@@ -1,0 +1,91 @@
+use super::*;
+
+#[test]
+fn at_the_start_still_lets_the_hosts_work_in_parallel() {
+    let server = ProxiedServer::start();
+    server.server.kill().unwrap();
+    let retrying_hosts = Arc::new(Calls::default());
+    let calls = Calls::default();
+    let run_on_host = |number| {
+        let retrying_hosts = retrying_hosts.clone();
+        let builder = server.builder().observer(move |_| {
+            retrying_hosts.record(number);
+        });
+        let batch = batch(&client_with_long_timeouts(builder), 9).with_retry_delays([]);
+        let result = batch.run(|&item, _| {
+            calls.record(item);
+            eventually("all hosts are at work", || calls.in_order().len() >= 3);
+            Result::<()>::Ok(())
+        });
+        result.unwrap();
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| for_each(0..3, run_on_host));
+        eventually("every host retries", || {
+            (0..3).all(|number| retrying_hosts.in_order().contains(&number))
+        });
+        server.server.restart().unwrap();
+    });
+    calls.assert_once_each(0..9);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn ends_a_call_that_has_never_reached_the_server() {
+    let server = ProxiedServer::start();
+    server.proxy.black_hole(true);
+    let client = server.client_with_ttl(SHORT_TTL);
+    let batch = thread::spawn(move || batch(&client, 1000).run(succeed));
+    assert_err(join_thread(batch), Unavailable);
+}
+
+#[test]
+fn uses_no_retries_of_items_that_have_not_begun() -> TestResult {
+    for fault in [Action::Reject, Action::DisconnectBeforeReply] {
+        let server = ProxiedServer::start();
+        let outage = server.proxy.rule(is_acquire, fault, Times::N(4));
+        let batch = batch(&host(&server), 3).with_retry_delays([]);
+        assert_eq!(items_run_by(batch)?, [0, 1, 2]);
+        assert_eq!(outage.hits(), 4);
+    }
+    Ok(())
+}
+
+/// The outage outlasts the TTL, so it fails a completion, and would end an ordinary acquire.
+#[test]
+#[ignore = "long tier"]
+fn in_the_middle_is_waited_out() -> TestResult {
+    let server = ProxiedServer::start();
+    let polled = begin_elsewhere(&server, 0);
+    let client = server.client_with_ttl(secs(5));
+    let proxy = server.proxy.clone();
+    let has_begun = Arc::new(AtomicBool::new(false));
+    let batch = thread::spawn({
+        let has_begun = has_begun.clone();
+        move || {
+            batch(&client, 20).run(|&item, _| {
+                if item == 10 && !has_begun.swap(true, Ordering::SeqCst) {
+                    proxy.partition();
+                }
+                Result::<()>::Ok(())
+            })
+        }
+    });
+    eventually("the outage begins", || has_begun.load(Ordering::SeqCst));
+    thread::sleep(secs(15));
+    assert!(!batch.is_finished());
+    polled.complete()?;
+    server.proxy.refuse(false);
+    Ok(join_thread(batch)?)
+}
+
+#[test]
+fn ends_the_call_after_max_wait() {
+    for requests in [is_read, is_acquire] {
+        let server = ProxiedServer::start();
+        server.proxy.always(requests, Action::DropRequest);
+        let client = client_with_long_timeouts(server.builder().max_wait(ms(200)));
+        let batch = batch(&client, 1);
+        assert_err(roughly_within(ms(200), || batch.run(succeed)), Unavailable);
+    }
+}
