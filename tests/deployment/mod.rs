@@ -5,6 +5,7 @@
 
 mod acl;
 mod address_failover;
+mod batch;
 mod cluster;
 mod cluster_discovery;
 mod cluster_reports;
