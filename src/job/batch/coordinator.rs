@@ -195,10 +195,6 @@ fn classify(job: &Job, history: &StoredHistory) -> Stored {
     // A key without a TTL would be busy forever, so it is left to an attempt, which reports it.
     if history.lock_expires_in.is_none_or(|left| left.is_zero()) {
         let last_attempt = last.map(|attempt| attempt.holder.acquired_at());
-        let outcomes = history.entries.iter().map(|attempt| attempt.outcome);
-        if outcomes.take(2).eq([AttemptOutcome::Abandoned; 2]) {
-            return Stored::Suspect(last_attempt);
-        }
         return Stored::Available(last_attempt);
     }
     match last.filter(|attempt| attempt.outcome == AttemptOutcome::Running) {

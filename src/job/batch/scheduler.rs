@@ -22,8 +22,6 @@ pub(super) enum Stored {
     /// Another caller holds the lock. The text says who.
     Busy(String),
     Available(LastAttempt),
-    /// Available, but its last two runs were abandoned, so it may be crashing their processes.
-    Suspect(LastAttempt),
 }
 
 /// When any host last began an item, since the Unix epoch. Sorting by it puts new items first, and
@@ -65,7 +63,6 @@ pub(super) enum Action {
 /// |---|---|---|
 /// | `unread` | Has not been polled yet | Whatever a poll finds |
 /// | `ready` | Waits for a worker | `submitted`, or whatever a poll finds |
-/// | `suspect` | Waits until the workers have nothing else to do | `submitted`, or `ready` if there are too many |
 /// | `submitted` | Is with the workers | `completed`, `busy`, `delayed` or `given_up` |
 /// | `busy` | Is running elsewhere | Whatever a poll finds |
 /// | `delayed` | Has failed, and has a retry left | `submitted`, after its delay |
@@ -78,7 +75,6 @@ pub(super) struct Scheduler {
 
     unread: Range<usize>,
     ready: BTreeSet<(LastAttempt, usize)>,
-    suspect: BTreeSet<(LastAttempt, usize)>,
     submitted: usize,
     /// With a description of the holder.
     busy: BTreeMap<usize, String>,
@@ -114,7 +110,6 @@ impl Scheduler {
             max_wait,
             unread: 0..len,
             ready: BTreeSet::new(),
-            suspect: BTreeSet::new(),
             submitted: 0,
             busy: BTreeMap::new(),
             delayed: BTreeSet::new(),
@@ -173,11 +168,6 @@ impl Scheduler {
         }
         if self.delayed.first().is_some_and(|&(due, _)| due <= now) {
             return self.delayed.pop_first().map(|(_, index)| index);
-        }
-        // An item that crashes the process also interrupts those on the other threads. If they
-        // always started together again, it would keep them from ever completing.
-        if self.is_idle() {
-            return self.suspect.pop_first().map(|(_, index)| index);
         }
         None
     }
@@ -244,15 +234,7 @@ impl Scheduler {
                 Stored::Available(last_attempt) => {
                     self.ready.insert((last_attempt, index));
                 }
-                Stored::Suspect(last_attempt) => {
-                    self.suspect.insert((last_attempt, index));
-                }
             }
-        }
-        // One crash interrupts at most an item per thread. Many more may have been abandoned for
-        // another reason, such as a short `max_hold`, and must not make the whole batch serial.
-        while self.suspect.len() > self.threads {
-            self.ready.extend(self.suspect.pop_first());
         }
     }
 
@@ -426,26 +408,6 @@ mod tests {
         assert_eq!(scheduler.next(at(2000)), Wait(None));
         scheduler.on_attempt(1, Outcome::Completed, at(3000));
         assert_eq!(scheduler.next(at(3000)), Attempt(0));
-    }
-
-    #[test]
-    fn suspects_go_last_and_one_at_a_time() {
-        let suspect = |seconds| Stored::Suspect(Some(Duration::from_secs(seconds)));
-        let mut scheduler = start([suspect(9), suspect(7), NEW]);
-        for index in [2, 1, 0] {
-            assert_eq!(scheduler.next(at(0)), Attempt(index));
-            assert_eq!(scheduler.next(at(0)), Wait(None));
-            scheduler.on_attempt(index, Outcome::Completed, at(0));
-        }
-        assert_eq!(scheduler.next(at(0)), Finish);
-    }
-
-    #[test]
-    fn many_suspects_do_not_make_the_batch_serial() {
-        let mut scheduler = start(vec![Stored::Suspect(None); 5]);
-        for action in [Attempt(0), Attempt(1), Attempt(2), Wait(None)] {
-            assert_eq!(scheduler.next(at(0)), action);
-        }
     }
 
     #[test]

@@ -86,7 +86,7 @@ fn completes_the_others_before_the_item_that_crashed_the_process() {
 }
 
 #[test]
-fn separates_the_items_that_two_crashes_have_interrupted() -> TestResult {
+fn uses_every_thread_after_two_interruptions() -> TestResult {
     let server = ProxiedServer::start();
     let client = host(&server);
     for item in [0, 1, 2, 0, 1, 2] {
@@ -95,12 +95,11 @@ fn separates_the_items_that_two_crashes_have_interrupted() -> TestResult {
         assert!(server.query::<bool>(&format!("PEXPIRE {{item:{item}}}:lh:job 0")));
     }
     let calls = Calls::default();
-    batch(&client, 4).with_threads(4).run(|&item, _| {
-        for earlier in [3, 0, 1, 2].into_iter().take_while(|&other| other != item) {
-            assert!(is_completed(&server, earlier), "{item} overlaps {earlier}");
-        }
-        calls.succeed(item)
+    batch(&client, 3).with_threads(3).run(|&item, run| {
+        calls.record(item);
+        eventually("all threads are at work", || calls.in_order().len() == 3);
+        run.check()
     })?;
-    calls.assert_once_each(0..4);
+    calls.assert_once_each(0..3);
     Ok(())
 }
