@@ -1,3 +1,5 @@
+use std::fmt;
+
 use super::*;
 
 #[test]
@@ -136,21 +138,24 @@ fn lost_lock_uses_a_retry() {
 }
 
 #[test]
-fn item_that_exceeds_max_hold_is_not_retried() {
-    let server = ProxiedServer::start();
-    let client = host(&server);
-    let options = LockOptions::new().max_hold(secs(1));
-    let calls = Calls::default();
-    let batch = Batch::new([0], |&item| {
-        job(&client, item).with_options(options.clone())
+fn item_that_outlasts_its_time_limit_is_not_retried() {
+    let limits = [
+        (LockOptions::new().max_hold(secs(1)), "maximum hold time"),
+        (LockOptions::new().fixed_lease(secs(1)), "fixed lease"),
+    ];
+    for_each(limits, |(options, reason)| {
+        let server = ProxiedServer::start();
+        let job = job(&host(&server), 0).with_options(options);
+        let calls = Calls::default();
+        let batch = Batch::new([0], |_| job.clone());
+        let result = batch.with_retry_delays([ms(10)]).run(|&item, run| {
+            calls.record(item);
+            eventually("the time is up", || run.check().is_err());
+            run.check()
+        });
+        assert!(error_text(result, Exhausted).contains(reason));
+        assert_eq!(calls.in_order(), [0]);
     });
-    let result = batch.with_retry_delays([ms(10)]).run(|&item, run| {
-        calls.record(item);
-        eventually("the time is up", || run.check().is_err());
-        run.check()
-    });
-    assert!(error_text(result, Exhausted).contains("maximum hold time"));
-    assert_eq!(calls.in_order(), [0]);
 }
 
 #[test]
@@ -168,4 +173,64 @@ fn first_panic_resumes_after_the_other_items() -> TestResult {
     assert_eq!(calls.in_order(), [0, 1, 2, 3, 4, 5, 6, 7, 6]);
     assert_eq!(items_run_by(batch(&client, 8))?, [3, 5]);
     Ok(())
+}
+
+#[test]
+fn item_whose_lease_has_expired_is_retried() -> TestResult {
+    let server = ProxiedServer::start();
+    let client = host(&server);
+    let calls = Calls::default();
+    batch(&client, 1).run(|&item, run| {
+        if calls.record(item) == 1 {
+            suspend(&client, HOUR);
+            let loss = assert_err(run.check(), Lost).loss_reason();
+            assert_eq!(loss, Some(LossReason::Expired));
+        }
+        run.check()
+    })?;
+    assert_eq!(calls.in_order(), [0, 0]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier"]
+fn completion_that_no_replica_confirms_does_not_end_the_call() -> TestResult {
+    let servers = Replicated::start();
+    let client = servers.builder().ttl(secs(5)).build()?;
+    // The replica lags from the work on the first item until the attempt at the second.
+    let is_lagging = Arc::new(AtomicBool::new(false));
+    let is_unconfirmed = {
+        let is_lagging = is_lagging.clone();
+        move |request: &Request| {
+            if is_acquire(request) {
+                is_lagging.store(false, Ordering::SeqCst);
+            }
+            request.name() == "WAIT" && is_lagging.load(Ordering::SeqCst)
+        }
+    };
+    let lag = servers.proxy().always(is_unconfirmed, reply_with(":0"));
+    let calls = Calls::default();
+    batch(&client, 2).run(|&item, _| {
+        is_lagging.store(item == 0, Ordering::SeqCst);
+        calls.succeed(item)
+    })?;
+    assert!(lag.hits() > 0);
+    assert_eq!(calls.in_order(), [0, 1]);
+    Ok(())
+}
+
+#[test]
+fn error_keeps_its_causes() {
+    // Like `anyhow::Error`, this shows its cause only in the alternate format.
+    let error = fmt::from_fn(|f| {
+        f.write_str("cannot upload")?;
+        if f.alternate() {
+            f.write_str(": disk full")?;
+        }
+        Ok(())
+    });
+    let server = ProxiedServer::start();
+    let result = batch(&host(&server), 1).run(|_, _| Err(&error));
+    let expected = ["job \"item:0\": cannot upload: disk full"];
+    assert_eq!(failures(&assert_err(result, Exhausted)), expected);
 }
