@@ -217,11 +217,12 @@ fn batch_logs_an_outage_once_and_throttles_its_failures() {
 
         let log = LOG.lock();
         let loud = log.iter().filter(|entry| entry.level <= Info);
-        let (failures, others): (Vec<_>, Vec<_>) =
-            loud.partition(|entry| entry.message.ends_with("retried: the service\\nis down"));
-        assert_eq!(failures.len(), 100, "{others:?}");
-        assert_eq!(others.len(), 1, "{others:?}");
-        assert!(others[0].message.starts_with("retrying job"), "{others:?}");
+        let loud: Vec<_> = loud.map(|entry| entry.message.as_str()).collect();
+        let count = |text| loud.iter().filter(|line| line.contains(text)).count();
+        assert_eq!(count("will be retried: the service\\nis down"), 100);
+        assert_eq!(count("was given up: the service\\nis down"), 100);
+        assert_eq!(count("retrying job"), 1);
+        assert_eq!(loud.len(), 201, "{loud:?}");
         Ok(())
     });
 }
