@@ -108,10 +108,10 @@ impl Wait {
         Wait::new(Until::Now, Outages::Limited)
     }
 
-    /// Retries during an outage as [`forever`](Self::forever) does, but does not wait for a holder
-    /// or for a full server. It applies only to locks that queue on the server.
-    pub(crate) fn until_refused() -> Wait {
-        Wait::new(Until::Refused, Outages::Unlimited)
+    /// Retries during an outage for as long as `outages` allows, but does not wait for a holder or
+    /// for a full server. It applies only to locks that queue on the server.
+    pub(crate) fn until_refused(outages: Outages) -> Wait {
+        Wait::new(Until::Refused, outages)
     }
 
     fn new(until: Until, outages: Outages) -> Wait {

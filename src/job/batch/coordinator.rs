@@ -75,7 +75,7 @@ impl<'a> Coordinator<'a> {
     fn dispatch(&mut self, workers: &Workers, reports: &Receiver<Report>) -> Result<()> {
         loop {
             match self.scheduler.next(Instant::now()) {
-                Action::Attempt(index) => workers.submit(index),
+                Action::Attempt(index, outages) => workers.submit(index, outages),
                 Action::Poll(indexes) => {
                     let items = self.read(&indexes)?;
                     self.scheduler.on_poll(items, Instant::now());

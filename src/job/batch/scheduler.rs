@@ -11,6 +11,7 @@ use std::{iter, mem};
 
 use crate::admin::PIPELINE_DEPTH;
 use crate::timing::LONG_WAIT;
+use crate::wait::Outages;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,8 +41,8 @@ pub(super) enum Outcome {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Pass this item to the workers.
-    Attempt(usize),
+    /// Pass this item to the workers, along with how long they may wait for the end of an outage.
+    Attempt(usize, Outages),
     /// Read these items, and call `on_poll`.
     Poll(Vec<usize>),
     /// Wait for the workers until this time, if any, and call `on_attempt` with their outcomes.
@@ -85,6 +86,8 @@ pub(super) struct Scheduler {
     completed: usize,
 
     retries_used: HashMap<usize, usize>,
+    /// Whether any action so far has been a `Wait`.
+    has_waited: bool,
     /// How many of the `ready` items the next poll covers.
     lookahead: usize,
     last_poll: Instant,
@@ -116,6 +119,7 @@ impl Scheduler {
             given_up: HashMap::new(),
             completed: 0,
             retries_used: HashMap::new(),
+            has_waited: false,
             lookahead: 1,
             last_poll: now,
             last_outcome: now,
@@ -136,8 +140,9 @@ impl Scheduler {
         // Each worker gets a second item, so that it can continue while the coordinator polls.
         let has_room = self.submitted < self.threads.saturating_mul(2);
         if has_room && let Some(index) = self.take_item_to_attempt(now) {
+            let outages = self.outages_of_next_attempt();
             self.submitted += 1;
-            return Action::Attempt(index);
+            return Action::Attempt(index, outages);
         }
         if self.is_idle()
             && let Some(action) = self.next_when_idle()
@@ -154,6 +159,7 @@ impl Scheduler {
             Some(&(due, _)) if has_room => Some(due),
             _ => None,
         };
+        self.has_waited = true;
         Action::Wait(poll_at.into_iter().chain(retry_at).min())
     }
 
@@ -170,6 +176,20 @@ impl Scheduler {
             return self.delayed.pop_first().map(|(_, index)| index);
         }
         None
+    }
+
+    /// Decides whether the next attempt gives up during an outage.
+    ///
+    /// A server such as a replica answers reads but never grants a lock, so the attempts that start
+    /// at once give up as `Job::run` does. A later one must not, even if it is the call's first.
+    /// It may be a standby's takeover, during the very outage that has stopped the previous holder.
+    fn outages_of_next_attempt(&self) -> Outages {
+        let starts_at_once = !self.has_waited && self.submitted < self.threads;
+        if starts_at_once {
+            Outages::Limited
+        } else {
+            Outages::Unlimited
+        }
     }
 
     /// Returns the pause between polls.
@@ -313,6 +333,15 @@ mod tests {
         scheduler
     }
 
+    /// Returns the item of the next action, which must be an attempt.
+    #[track_caller]
+    fn next_item(scheduler: &mut Scheduler, millis: u64) -> usize {
+        match scheduler.next(at(millis)) {
+            Attempt(index, _) => index,
+            other => panic!("expected an attempt, got {other:?}"),
+        }
+    }
+
     /// Returns the action after a poll that finds item 0 busy.
     fn after_poll(scheduler: &mut Scheduler, millis: u64) -> Action {
         scheduler.on_poll(vec![(0, held())], at(millis));
@@ -324,7 +353,7 @@ mod tests {
         let begun = |seconds| Stored::Available(Some(Duration::from_secs(seconds)));
         let mut scheduler = start([begun(9), NEW, Stored::Completed, begun(7), NEW]);
         for index in [1, 4, 3, 0] {
-            assert_eq!(scheduler.next(at(0)), Attempt(index));
+            assert_eq!(next_item(&mut scheduler, 0), index);
         }
         assert_eq!(scheduler.next(at(0)), Wait(None));
         assert_eq!(scheduler.completed(), 1);
@@ -338,11 +367,28 @@ mod tests {
         let mut items = vec![(0, Stored::Available(Some(Duration::ZERO))), (1, NEW)];
         items.extend((2..last).map(|index| (index, Stored::Completed)));
         scheduler.on_poll(items, at(0));
-        assert_eq!(scheduler.next(at(0)), Attempt(1));
+        assert_eq!(next_item(&mut scheduler, 0), 1);
         assert_eq!(scheduler.next(at(0)), Poll(vec![last]));
         scheduler.on_poll(vec![(last, NEW)], at(0));
-        assert_eq!(scheduler.next(at(0)), Attempt(last));
-        assert_eq!(scheduler.next(at(0)), Attempt(0));
+        assert_eq!(next_item(&mut scheduler, 0), last);
+        assert_eq!(next_item(&mut scheduler, 0), 0);
+    }
+
+    #[test]
+    fn only_the_attempts_that_start_at_once_give_up_during_an_outage() {
+        let mut scheduler = start([NEW; 3]);
+        assert_eq!(scheduler.next(at(0)), Attempt(0, Outages::Limited));
+        assert_eq!(scheduler.next(at(0)), Attempt(1, Outages::Limited));
+        assert_eq!(scheduler.next(at(0)), Attempt(2, Outages::Unlimited));
+    }
+
+    #[test]
+    fn takeover_outlasts_an_outage_even_as_the_first_attempt() {
+        let mut scheduler = start([held()]);
+        assert_eq!(scheduler.next(at(0)), Wait(Some(at(50))));
+        assert_eq!(scheduler.next(at(50)), Poll(vec![0]));
+        scheduler.on_poll(vec![(0, NEW)], at(50));
+        assert_eq!(scheduler.next(at(50)), Attempt(0, Outages::Unlimited));
     }
 
     #[test]
@@ -350,7 +396,7 @@ mod tests {
         let mut scheduler = start(vec![NEW; 120]);
         for (now, retry_at) in [(0, Some(1000)), (1000, Some(11_000)), (11_000, None)] {
             for index in 0..120 {
-                assert_eq!(scheduler.next(at(now)), Attempt(index));
+                assert_eq!(next_item(&mut scheduler, now), index);
                 scheduler.on_attempt(index, failed(&format!("at {now}"), true), at(now));
             }
             if let Some(retry_at) = retry_at {
@@ -364,7 +410,7 @@ mod tests {
     #[test]
     fn failure_that_may_not_be_retried_is_final() {
         let mut scheduler = start([NEW]);
-        assert_eq!(scheduler.next(at(0)), Attempt(0));
+        assert_eq!(next_item(&mut scheduler, 0), 0);
         scheduler.on_attempt(0, failed("panicked", false), at(0));
         assert_eq!(scheduler.next(at(0)), Finish);
     }
@@ -372,12 +418,12 @@ mod tests {
     #[test]
     fn busy_item_is_polled_and_taken_over_without_using_a_retry() {
         let mut scheduler = start([NEW]);
-        assert_eq!(scheduler.next(at(0)), Attempt(0));
+        assert_eq!(next_item(&mut scheduler, 0), 0);
         scheduler.on_attempt(0, Outcome::Busy("held by b".into()), at(0));
         assert_eq!(scheduler.next(at(0)), Wait(Some(at(50))));
         assert_eq!(scheduler.next(at(100)), Poll(vec![0]));
         scheduler.on_poll(vec![(0, NEW)], at(100));
-        assert_eq!(scheduler.next(at(100)), Attempt(0));
+        assert_eq!(next_item(&mut scheduler, 100), 0);
         scheduler.on_attempt(0, failed("down", true), at(100));
         assert_eq!(scheduler.next(at(100)), Wait(Some(at(1100))));
     }
@@ -385,7 +431,7 @@ mod tests {
     #[test]
     fn polls_look_further_ahead_while_they_find_completions() {
         let mut scheduler = start(vec![NEW; 100]);
-        while let Attempt(_) = scheduler.next(at(0)) {}
+        while let Attempt(..) = scheduler.next(at(0)) {}
         for (now, indexes, found) in [
             (500, 4..5, NEW),
             (1000, 4..5, Stored::Completed),
@@ -402,19 +448,19 @@ mod tests {
     #[test]
     fn due_retry_waits_for_a_worker_without_spinning() {
         let mut scheduler = start(vec![NEW; 5]);
-        while let Attempt(_) = scheduler.next(at(0)) {}
+        while let Attempt(..) = scheduler.next(at(0)) {}
         scheduler.on_attempt(0, failed("down", true), at(0));
-        assert_eq!(scheduler.next(at(0)), Attempt(4));
+        assert_eq!(next_item(&mut scheduler, 0), 4);
         assert_eq!(scheduler.next(at(2000)), Wait(None));
         scheduler.on_attempt(1, Outcome::Completed, at(3000));
-        assert_eq!(scheduler.next(at(3000)), Attempt(0));
+        assert_eq!(next_item(&mut scheduler, 3000), 0);
     }
 
     #[test]
     fn attempts_do_not_postpone_a_poll() {
         let mut scheduler = start([held(), NEW, NEW]);
-        assert_eq!(scheduler.next(at(0)), Attempt(1));
-        assert_eq!(scheduler.next(at(0)), Attempt(2));
+        assert_eq!(next_item(&mut scheduler, 0), 1);
+        assert_eq!(next_item(&mut scheduler, 0), 2);
         scheduler.on_attempt(1, Outcome::Completed, at(499));
         assert_eq!(scheduler.next(at(500)), Poll(vec![0]));
     }
@@ -442,13 +488,13 @@ mod tests {
     #[test]
     fn own_work_and_its_delays_do_not_count_as_waiting() {
         let mut scheduler = start([held(), NEW]);
-        assert_eq!(scheduler.next(at(0)), Attempt(1));
+        assert_eq!(next_item(&mut scheduler, 0), 1);
         assert!(matches!(after_poll(&mut scheduler, 9000), Wait(_)));
         scheduler.on_attempt(1, failed("down", true), at(9000));
-        assert_eq!(scheduler.next(at(10_000)), Attempt(1));
+        assert_eq!(next_item(&mut scheduler, 10_000), 1);
         scheduler.on_attempt(1, failed("down", true), at(10_000));
         assert!(matches!(after_poll(&mut scheduler, 19_000), Wait(_)));
-        assert_eq!(scheduler.next(at(20_000)), Attempt(1));
+        assert_eq!(next_item(&mut scheduler, 20_000), 1);
         scheduler.on_attempt(1, Outcome::Completed, at(20_000));
         assert!(matches!(after_poll(&mut scheduler, 21_000), Wait(_)));
     }

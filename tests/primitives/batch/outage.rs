@@ -1,5 +1,8 @@
 use super::*;
 
+/// The shortest TTL that is also how long an acquire retries during an outage.
+const TTL: Duration = secs(5);
+
 #[test]
 fn at_the_start_still_lets_the_hosts_work_in_parallel() {
     let server = ProxiedServer::start();
@@ -88,4 +91,73 @@ fn ends_the_call_after_max_wait() {
         let batch = batch(&client, 1);
         assert_err(roughly_within(ms(200), || batch.run(succeed)), Unavailable);
     }
+}
+
+/// Asserts that a batch fails after about one TTL, and returns its error.
+fn give_up(client: Client) -> Error {
+    let (elapsed, result) = timed(|| {
+        let run = move || batch(&client, 200).with_threads(2).run(succeed);
+        join_thread(thread::spawn(run))
+    });
+    assert!(elapsed >= TTL, "gave up after {elapsed:?}");
+    // The first attempt and the last one may each take two seconds to fail.
+    assert_within(elapsed, 2 * TTL, "giving up");
+    result.unwrap_err()
+}
+
+#[test]
+#[ignore = "long tier"]
+fn ends_a_call_on_a_server_that_never_grants_a_lock() {
+    let (primary, replica, _) = primary_with_replica();
+    wait_for_sync(&primary);
+    let without_replica = ProxiedServer::start();
+    let builders = [
+        Client::builder().url(replica.url()),
+        without_replica.builder().min_replicas(1),
+    ];
+    for_each(builders, |builder| {
+        let client = builder.ttl(TTL).build().unwrap();
+        let expected = client.job("single").run(JobRun::check).unwrap_err();
+        let error = give_up(client);
+        assert_eq!(error.kind(), expected.kind());
+        assert_eq!(error.hint(), expected.hint());
+    });
+}
+
+#[test]
+#[ignore = "long tier"]
+fn of_one_shard_from_the_start_ends_the_call() -> TestResult {
+    let cluster = ClusterFixture::start(2, 0);
+    set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
+    // The first item is on the healthy shard, so one reply must not count as reaching the cluster.
+    let healthy = cluster.primary_of("item:0");
+    cluster.nodes[1 - healthy].proxy.black_hole(true);
+    let builder = Client::builder().cluster([cluster.nodes[healthy].proxy.url()]);
+    assert_eq!(give_up(builder.ttl(TTL).build()?).kind(), Unavailable);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier"]
+fn of_writes_does_not_make_a_standby_quit() -> TestResult {
+    let server = ProxiedServer::start();
+    let _crashed = begin_elsewhere(&server, 0);
+    let client = server.client_with_ttl(TTL);
+    let standby = thread::spawn(move || items_run_by(batch(&client, 1)));
+    eventually("the standby polls", || server.proxy.count(is_read) >= 5);
+    let mut outage = redis::pipe();
+    outage.atomic().del("{item:0}:lh:job");
+    outage
+        .cmd("CONFIG")
+        .arg(&["SET", "min-replicas-to-write", "1"]);
+    outage.exec(&mut server.connection())?;
+    eventually("it tries to take over", || {
+        server.proxy.count(is_acquire) > 0
+    });
+
+    thread::sleep(2 * TTL + secs(1));
+    assert!(!standby.is_finished());
+    server.query::<()>("CONFIG SET min-replicas-to-write 0");
+    assert_eq!(join_thread(standby)?, [0]);
+    Ok(())
 }
