@@ -76,6 +76,10 @@ impl<'a> Coordinator<'a> {
         loop {
             match self.scheduler.next(Instant::now()) {
                 Action::Attempt(index, outages) => workers.submit(index, outages),
+                Action::Read(indexes) => {
+                    let items = self.read(&indexes)?;
+                    self.scheduler.on_read(items, Instant::now());
+                }
                 Action::Poll(indexes) => {
                     let items = self.read(&indexes)?;
                     self.scheduler.on_poll(items, Instant::now());

@@ -1,8 +1,9 @@
 //! The state machine that decides what a batch does next.
 //!
-//! It performs no I/O and never reads the clock: the results of polls and attempts go in, and the
-//! coordinator's next [`Action`] comes out. A *poll* reads what Redis has stored for some items,
-//! and an *attempt* is a worker's try at running one. Items are identified by their index.
+//! It performs no I/O and never reads the clock: the results of reads and attempts go in, and the
+//! coordinator's next [`Action`] comes out. A *read* fetches what Redis has stored for some items,
+//! and a *poll* repeats that to follow the other hosts. An *attempt* is a worker's try at running
+//! an item. Items are identified by their index.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -15,8 +16,10 @@ use crate::wait::Outages;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How many busy items those intervals are meant for. With more, they grow in proportion.
+const BUSY_PER_INTERVAL: usize = 50;
 
-/// What a poll has found for an item.
+/// What a read has found for an item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stored {
     Completed,
@@ -43,7 +46,9 @@ pub(super) enum Outcome {
 pub(super) enum Action {
     /// Pass this item to the workers, along with how long they may wait for the end of an outage.
     Attempt(usize, Outages),
-    /// Read these items, and call `on_poll`.
+    /// Read these items for the first time, and call `on_read`.
+    Read(Vec<usize>),
+    /// Read these items again, and call `on_poll`.
     Poll(Vec<usize>),
     /// Wait for the workers until this time, if any, and call `on_attempt` with their outcomes.
     Wait(Option<Instant>),
@@ -57,12 +62,12 @@ pub(super) enum Action {
 
 /// The states of all items.
 ///
-/// Each item is in exactly one of these states, unless it is being polled. Each state has a field
+/// Each item is in exactly one of these states, unless it is being read. Each state has a field
 /// of the same name.
 ///
 /// | State | The item | Its next state |
 /// |---|---|---|
-/// | `unread` | Has not been polled yet | Whatever a poll finds |
+/// | `unread` | Has not been read yet | Whatever the read finds |
 /// | `ready` | Waits for a worker | `submitted`, or whatever a poll finds |
 /// | `submitted` | Is with the workers | `completed`, `busy`, `delayed` or `given_up` |
 /// | `busy` | Is running elsewhere | Whatever a poll finds |
@@ -91,9 +96,12 @@ pub(super) struct Scheduler {
     /// How many of the `ready` items the next poll covers.
     lookahead: usize,
     last_poll: Instant,
+    /// The size of the fleet, as far as this call knows. `busy` would overstate it, because between
+    /// polls it collects items that have long since completed.
+    busy_at_last_poll: usize,
     /// When an attempt last ended.
     last_outcome: Instant,
-    /// When an attempt last ended, or a poll last found a completion.
+    /// When an attempt last ended, or a read last found a completion.
     last_progress: Instant,
     /// Whether the wait since `last_progress` has been logged.
     is_wait_logged: bool,
@@ -122,6 +130,7 @@ impl Scheduler {
             has_waited: false,
             lookahead: 1,
             last_poll: now,
+            busy_at_last_poll: 0,
             last_outcome: now,
             last_progress: now,
             is_wait_logged: false,
@@ -133,9 +142,7 @@ impl Scheduler {
         // first, so an item that has failed gets its turn only after all the new ones.
         let has_new_item = matches!(self.ready.first(), Some((None, _)));
         if !has_new_item && !self.unread.is_empty() {
-            let unread = self.unread.by_ref().take(PIPELINE_DEPTH);
-            let busy = mem::take(&mut self.busy).into_keys();
-            return Action::Poll(busy.chain(unread).collect());
+            return Action::Read(self.unread.by_ref().take(PIPELINE_DEPTH).collect());
         }
         // Each worker gets a second item, so that it can continue while the coordinator polls.
         let has_room = self.submitted < self.threads.saturating_mul(2);
@@ -196,12 +203,18 @@ impl Scheduler {
     ///
     /// Polls compete with attempts for the server, so they are frequent only when the call has just
     /// run out of work, and the other hosts are probably about to finish too.
+    ///
+    /// Every host polls the running items of all the others, so fixed intervals would make the load
+    /// grow with the square of the fleet. Scaling them limits a long wait to 100 reads a second.
     fn poll_interval(&self) -> Duration {
+        let scale = (self.busy_at_last_poll as f64 / BUSY_PER_INTERVAL as f64).max(1.0);
+        let min = MIN_POLL_INTERVAL.mul_f64(scale);
+        let max = MAX_POLL_INTERVAL.mul_f64(scale);
         if !self.is_idle() {
-            return MAX_POLL_INTERVAL;
+            return max;
         }
         let idle_for = self.last_poll.saturating_duration_since(self.last_outcome);
-        idle_for.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+        idle_for.clamp(min, max)
     }
 
     /// Takes the busy items, and the ready ones that other hosts are likely to have reached.
@@ -234,6 +247,14 @@ impl Scheduler {
         None
     }
 
+    pub(super) fn on_read(&mut self, items: Vec<(usize, Stored)>, now: Instant) {
+        self.set_states(items, now);
+        // The reads at the start have just seen every busy item, so they count as the first poll.
+        if !self.has_waited {
+            self.record_poll(now);
+        }
+    }
+
     pub(super) fn on_poll(&mut self, items: Vec<(usize, Stored)>, now: Instant) {
         // If even the last item was taken, the other hosts may be further ahead still.
         let lookahead = match items.last() {
@@ -241,7 +262,17 @@ impl Scheduler {
             _ => self.lookahead / 2,
         };
         self.lookahead = lookahead.clamp(1, PIPELINE_DEPTH);
+        self.set_states(items, now);
+        self.record_poll(now);
+    }
+
+    fn record_poll(&mut self, now: Instant) {
         self.last_poll = now;
+        self.busy_at_last_poll = self.busy.len();
+    }
+
+    /// Puts each item into the state that a read has found it in.
+    fn set_states(&mut self, items: Vec<(usize, Stored)>, now: Instant) {
         for (index, stored) in items {
             match stored {
                 Stored::Completed => {
@@ -328,8 +359,8 @@ mod tests {
         let delays = [1, 10].map(Duration::from_secs).into();
         let max_wait = Some(Duration::from_secs(5));
         let mut scheduler = Scheduler::new(items.len(), 2, delays, max_wait, at(0));
-        assert_eq!(scheduler.next(at(0)), Poll((0..items.len()).collect()));
-        scheduler.on_poll(items, at(0));
+        assert_eq!(scheduler.next(at(0)), Read((0..items.len()).collect()));
+        scheduler.on_read(items, at(0));
         scheduler
     }
 
@@ -363,13 +394,13 @@ mod tests {
     fn work_begins_before_all_items_are_read_but_failures_still_go_last() {
         let last = PIPELINE_DEPTH;
         let mut scheduler = Scheduler::new(last + 1, 2, Vec::new(), None, at(0));
-        assert_eq!(scheduler.next(at(0)), Poll((0..last).collect()));
+        assert_eq!(scheduler.next(at(0)), Read((0..last).collect()));
         let mut items = vec![(0, Stored::Available(Some(Duration::ZERO))), (1, NEW)];
         items.extend((2..last).map(|index| (index, Stored::Completed)));
-        scheduler.on_poll(items, at(0));
+        scheduler.on_read(items, at(0));
         assert_eq!(next_item(&mut scheduler, 0), 1);
-        assert_eq!(scheduler.next(at(0)), Poll(vec![last]));
-        scheduler.on_poll(vec![(last, NEW)], at(0));
+        assert_eq!(scheduler.next(at(0)), Read(vec![last]));
+        scheduler.on_read(vec![(last, NEW)], at(0));
         assert_eq!(next_item(&mut scheduler, 0), last);
         assert_eq!(next_item(&mut scheduler, 0), 0);
     }
@@ -505,5 +536,76 @@ mod tests {
         for [now, next] in [0, 50, 100, 200, 400, 800, 1300, 1800].array_windows() {
             assert_eq!(after_poll(&mut scheduler, *now), Wait(Some(at(*next))));
         }
+    }
+
+    /// Returns when a call reads its `len` items in the first `millis`, if all of them stay busy.
+    fn read_times(len: usize, millis: u64) -> Vec<Instant> {
+        let mut scheduler = Scheduler::new(len, 2, Vec::new(), None, at(0));
+        let mut now = at(0);
+        let mut times = Vec::new();
+        while now < at(millis) {
+            let mut read = |indexes: Vec<usize>| {
+                times.extend(iter::repeat_n(now, indexes.len()));
+                indexes.into_iter().map(|index| (index, held())).collect()
+            };
+            match scheduler.next(now) {
+                Read(indexes) => scheduler.on_read(read(indexes), now),
+                Poll(indexes) => scheduler.on_poll(read(indexes), now),
+                Wait(Some(until)) => now = until,
+                LogWait { .. } => {}
+                other => panic!("unexpected {other:?}"),
+            }
+        }
+        times
+    }
+
+    #[test]
+    fn long_wait_takes_at_most_100_reads_a_second() {
+        for (len, per_second) in [(10, 20), (50, 100), (80, 100), (800, 100), (1600, 100)] {
+            let times = read_times(len, 120_000);
+            let late = times.iter().filter(|&&time| time >= at(40_000));
+            assert_eq!(late.count(), per_second * 80, "{len} items");
+        }
+    }
+
+    #[test]
+    fn joining_a_large_fleet_reads_each_item_once() {
+        assert_eq!(read_times(1600, 1).len(), 1600);
+    }
+
+    #[test]
+    fn polls_speed_up_as_the_fleet_finishes() {
+        let mut scheduler = start(vec![held(); 100]);
+        assert_eq!(scheduler.next(at(1000)), Poll((0..100).collect()));
+        let mut items = vec![(0, held())];
+        items.extend((1..100).map(|index| (index, Stored::Completed)));
+        scheduler.on_poll(items, at(1000));
+        assert_eq!(scheduler.next(at(1000)), Wait(Some(at(1500))));
+    }
+
+    #[test]
+    fn later_reads_do_not_postpone_a_poll() {
+        let mut scheduler = Scheduler::new(2 * PIPELINE_DEPTH, 1, Vec::new(), None, at(0));
+        let first = 0..PIPELINE_DEPTH;
+        assert_eq!(scheduler.next(at(0)), Read(first.clone().collect()));
+        scheduler.on_read(first.map(|index| (index, NEW)).collect(), at(0));
+        while let Attempt(..) = scheduler.next(at(0)) {}
+        for index in 2..PIPELINE_DEPTH {
+            scheduler.on_attempt(index - 2, Outcome::Completed, at(400));
+            assert_eq!(next_item(&mut scheduler, 400), index);
+        }
+        let second = PIPELINE_DEPTH..2 * PIPELINE_DEPTH;
+        assert_eq!(scheduler.next(at(400)), Read(second.clone().collect()));
+        scheduler.on_read(second.map(|index| (index, held())).collect(), at(400));
+        assert_eq!(scheduler.next(at(400)), Wait(Some(at(500))));
+    }
+
+    #[test]
+    fn refused_attempts_do_not_slow_the_polls() {
+        let mut scheduler = start(vec![NEW; 100]);
+        while let Attempt(index, _) = scheduler.next(at(0)) {
+            scheduler.on_attempt(index, Outcome::Busy("held by b".into()), at(0));
+        }
+        assert_eq!(scheduler.next(at(0)), Wait(Some(at(50))));
     }
 }
