@@ -50,14 +50,10 @@ pub(crate) fn pipeline<'a, T, R>(
     items: &'a [T],
     begin: impl Fn(&'a T, Budget) -> PendingReply<'a, R>,
 ) -> impl Iterator<Item = Result<R, Failure>> {
-    let requests = items.chunks(PIPELINE_DEPTH).flat_map(move |batch| {
-        let budget = backend.budget();
-        batch
-            .iter()
-            .map(|item| begin(item, budget))
-            .collect::<Vec<_>>()
-    });
-    requests.map(|reply| reply())
+    items
+        .chunks(PIPELINE_DEPTH)
+        .flat_map(move |batch| backend.begin_all(batch, backend.budget(), &begin))
+        .map(|reply| reply())
 }
 
 /// Revokes all current leases, and returns whether there were any.

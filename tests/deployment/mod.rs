@@ -6,6 +6,8 @@
 mod acl;
 mod address_failover;
 mod batch;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod batch_failover;
 mod cluster;
 mod cluster_discovery;
 mod cluster_reports;

@@ -52,20 +52,36 @@ impl Primaries {
         self.retry(command, Delivery::NotApplied, budget)
     }
 
-    /// Sends a read-only `command` without waiting for its reply.
+    /// Brings the cached primaries up to date, before a series of calls to [`begin`](Self::begin).
+    ///
+    /// A dead machine sends no redirect, so without this, a caller that only reads would never find
+    /// its successor.
+    pub(super) fn prepare_pipeline(&self, budget: Budget) -> Result<(), Failure> {
+        match self {
+            Self::Standalone(_) => Ok(()),
+            Self::Sentinel(sentinel) => sentinel.check_primary(PrimaryCheck::Recent, budget),
+            Self::Cluster(cluster) => Ok(cluster.check_map(budget)?),
+        }
+    }
+
+    /// Sends a read-only `command` to its cached primary, without waiting for the reply.
     pub(super) fn begin<C: Command>(
         &self,
         command: C,
         budget: Budget,
     ) -> PendingReply<'_, C::Reply> {
-        let Some(node) = self.recent_primary(command.keys(), budget) else {
+        let Some(node) = self.cached_primary(command.keys()) else {
             return Box::new(move || self.execute(&command, budget));
         };
         let result = Arc::new(Oneshot::new());
         let sender = result.clone();
         node.requests
             .submit(command.clone(), budget, move |reply| sender.send(reply));
-        Box::new(move || match result.recv(budget.deadline()) {
+        // On a slow link, the replies to a whole pipeline may never fit into one budget, so each
+        // one's time starts when the caller has the previous one. These times do not add up on a
+        // frozen server, because the multiplexer then fails all of its requests at once.
+        let timeout = budget.remaining();
+        Box::new(move || match result.recv(Instant::now() + timeout) {
             Some(Ok(reply)) => Judge::new(self, &node).accept(reply),
             Some(Err(failure)) if failure.cause == Cause::TimedOut => Err(failure),
             // Retry through `execute`, which follows redirects and failovers. The caller collects

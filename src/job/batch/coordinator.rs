@@ -178,11 +178,11 @@ impl<'a> Coordinator<'a> {
     }
 
     fn read_once(&self, indexes: &[usize], budget: Budget) -> Result<Vec<(usize, Stored)>> {
-        // All requests are sent before the first reply is read, so that they share a round trip.
-        let request = |&index: &usize| (index, self.jobs[index].request_history(budget));
-        let requests: Vec<_> = indexes.iter().map(request).collect();
+        let backend = &self.jobs[0].raw.client.backend;
+        let jobs = indexes.iter().map(|&index| &self.jobs[index]);
+        let replies = backend.begin_all(jobs, budget, Job::request_history);
         let mut items = Vec::new();
-        for (index, reply) in requests {
+        for (&index, reply) in indexes.iter().zip(replies) {
             let job = &self.jobs[index];
             let history = reply().map_err(|failure| failure.error.about(job.raw.subject()))?;
             items.push((index, classify(job, &history)));

@@ -2,6 +2,7 @@
 
 mod early_end;
 mod outage;
+mod reads;
 mod rerun;
 mod retries;
 mod validation;
@@ -189,6 +190,36 @@ fn completions_that_redis_has_lost_are_an_error() -> TestResult {
     );
     assert_eq!(items_run_by(batch(&client, 4))?, [1, 0]);
     Ok(())
+}
+
+#[test]
+fn final_check_reads_beyond_the_first_pipeline() {
+    let server = ProxiedServer::start();
+    let result = batch(&host(&server), 150).run(|&item, run| {
+        if item == 149 {
+            server.query::<()>("DEL {item:148}:lh:job:completion");
+        }
+        run.check()
+    });
+    let error = assert_err(result, Exhausted);
+    let names: Vec<_> = error.failed_jobs().iter().flat_map(Error::name).collect();
+    assert_eq!(names, ["item:148"]);
+}
+
+#[test]
+fn final_check_does_not_count_an_item_that_another_host_is_still_running() {
+    let server = ProxiedServer::start();
+    let takeover = Mutex::new(None);
+    let batch = batch(&host(&server), 2).with_retry_delays([]);
+    let result = batch.run(|&item, _| {
+        if item == 0 {
+            return Err("not mounted");
+        }
+        *takeover.lock() = Some(begin_elsewhere(&server, 0).into_sendable());
+        Ok(())
+    });
+    let error = assert_err(result, Exhausted);
+    assert_eq!(failures(&error), ["job \"item:0\": not mounted"]);
 }
 
 #[test]

@@ -12,6 +12,8 @@
 //! | Has served a request within a second | Go there. Every few seconds, one of them waits briefly for a refresh | The same |
 //! | Has not, or has failed | Wait for a fresh map, and fail without one | Wait briefly, and then use the old map |
 //!
+//! A pipeline of reads spans many primaries and changes nothing, so it always follows the first row.
+//!
 //! `discovery` runs those refreshes. Each is a `survey`, which picks the best `report` that a
 //! `member` of the cluster has to offer.
 
@@ -102,7 +104,8 @@ impl Cluster {
         let is_fresh = |map: &SlotMap| map.is_fresh(slot, now);
         match self.cached_member(slot) {
             Some(primary) if primary.is_responsive(now) => {
-                self.discovery.refresh_if_due(&primary, briefly(budget));
+                self.discovery
+                    .refresh_if_due(Some(&primary), briefly(budget));
             }
             // These requests concern a lock that is already held, so they cannot acquire one on the
             // wrong node. A primary that is cut off stops serving them by itself.
@@ -212,6 +215,17 @@ impl Cluster {
         let is_unresponsive =
             |member: &Arc<Member>| member.node.endpoint.health.is_unresponsive(now);
         map.primary(slot).is_some_and(has_timed_out) && map.primaries.iter().any(is_unresponsive)
+    }
+
+    /// Fetches the first map, and then refreshes it every few seconds, for requests that bypass
+    /// [`on_slot`](Self::on_slot).
+    pub(super) fn check_map(&self, budget: Budget) -> Result<()> {
+        if self.discovery.map().is_some() {
+            self.discovery.refresh_if_due(None, briefly(budget));
+        } else {
+            self.discovery.refresh(budget, |_| true)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn cached_primary(&self, slot: u16) -> Option<Arc<Node>> {

@@ -116,7 +116,7 @@ fn find(client: &Client, options: &Status) -> Result<Found> {
     };
     let jobs: Vec<_> = jobs.into_iter().map(with_grace).collect();
     let mut found = Found::default();
-    for (job, status) in jobs.iter().zip(statuses(client, &jobs)) {
+    for (job, status) in jobs.iter().zip(statuses(client, &jobs)?) {
         match status {
             Ok(Some(status)) => found.jobs.push(status),
             Ok(None) => {
