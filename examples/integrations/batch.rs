@@ -1,7 +1,8 @@
 //! Shares a day's sales files among threads and hosts, and merges their totals into one report.
 //!
 //! Run it on every host, with a shared directory that has files such as `2026-03-01/store-07.txt`.
-//! Each line of a file is one amount.
+//! Each line of a file is one amount. The report on 40 files is `report-40.csv`. If another file
+//! arrives later, run the program again to get `report-41.csv`.
 //!
 //! ```text
 //! export LEASEHOLD_URL=redis://127.0.0.1:6379/
@@ -24,6 +25,9 @@ use leasehold::{Batch, ClientBuilder, JobRun};
 
 fn build_report(root: &Path, date: &str) -> Result<()> {
     let client = ClientBuilder::from_env()?.build()?;
+    let handle = client.clone();
+    ctrlc::set_handler(move || handle.exit(130))?; // The locks then expire within a second.
+
     let dir = root.join(date);
     let files = list_files(&dir).with_context(|| format!("cannot list {}", dir.display()))?;
     // An empty batch succeeds, and its empty report would count as done.
@@ -46,14 +50,20 @@ fn build_report(root: &Path, date: &str) -> Result<()> {
     }
 
     // Every file is done, here or elsewhere. All hosts get this far, and one of them merges.
-    let job = client.job(format!("merge:{date}"));
-    if job.run(|run| merge(&dir, &files, run))?.is_some() {
-        println!("merged {} files into report.csv", files.len());
+    //
+    // The count in the job's name makes a rerun merge again if a file has arrived late. The count
+    // in the report's name keeps a slow host with the shorter list from overwriting that result.
+    let count = files.len();
+    let job = client.job(format!("merge:{date}:{count}"));
+    let report = format!("report-{count}.csv");
+    match job.run(|run| merge(&dir, &files, &report, run))? {
+        Some(()) => println!("merged {count} files into {report}"),
+        None => println!("skipping {}, which has already completed", job.name()),
     }
     Ok(())
 }
 
-/// Every host must find the same files, so start the batch only after they have all arrived.
+/// A file must be complete when it appears here, and then stay, so that a count identifies a list.
 fn list_files(dir: &Path) -> Result<Vec<String>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -76,13 +86,13 @@ fn sum_file(path: &Path, run: &JobRun) -> Result<()> {
     publish(&path.with_extension("total"), &total.to_string(), run)
 }
 
-fn merge(dir: &Path, files: &[String], run: &JobRun) -> Result<()> {
+fn merge(dir: &Path, files: &[String], name: &str, run: &JobRun) -> Result<()> {
     let mut report = String::new();
     for file in files {
         let total = fs::read_to_string(dir.join(file).with_extension("total"))?;
         report += &format!("{file},{total}\n");
     }
-    publish(&dir.join("report.csv"), &report, run)
+    publish(&dir.join(name), &report, run)
 }
 
 /// Replaces a file in one step, which makes the work safe to repeat.
@@ -98,7 +108,7 @@ fn publish(path: &Path, contents: &str, run: &JobRun) -> Result<()> {
     Ok(fs::rename(partial, path)?)
 }
 
-/// Runs the batch with a corrupt file, and again after repairing it.
+/// Runs the batch with a corrupt file, after repairing it, and after adding a late file.
 fn demonstrate() -> Result<()> {
     let server = Server::start()?;
     let root = tempfile::tempdir()?;
@@ -114,17 +124,32 @@ fn demonstrate() -> Result<()> {
 
     println!("Two processes share 40 files. One file is corrupt, so both report it:");
     fs::write(dir.join("store-13.txt"), "120\neighty\n")?;
-    for mut child in [host.spawn()?, host.spawn()?] {
-        ensure!(!child.wait()?.success());
-    }
+    run_two_copies(&mut host, 1)?;
 
     println!("\nAfter a repair, they process only that file, and one of them merges:");
     fs::write(dir.join("store-13.txt"), "120\n80\n")?;
-    for mut child in [host.spawn()?, host.spawn()?] {
-        ensure!(child.wait()?.success());
-    }
-    let report = fs::read_to_string(dir.join("report.csv"))?;
+    run_two_copies(&mut host, 0)?;
+    let report = fs::read_to_string(dir.join("report-40.csv"))?;
     ensure!(report.matches(",200\n").count() == 40);
+
+    println!("\nA file arrives late. They process it, and one of them merges again:");
+    fs::write(dir.join("store-40.txt"), "50\n")?;
+    run_two_copies(&mut host, 0)?;
+    ensure!(fs::read_to_string(dir.join("report-41.csv"))? == report + "store-40.txt,50\n");
+    Ok(())
+}
+
+/// Only the first copy gets the terminal, because two progress bars would overwrite each other. Its
+/// bar counts the work of both.
+fn run_two_copies(host: &mut Command, expected_code: i32) -> Result<()> {
+    let mut first = host.spawn()?;
+    let second = host.output()?;
+    let first_status = first.wait()?;
+    print!("{}", String::from_utf8_lossy(&second.stdout));
+    eprint!("{}", String::from_utf8_lossy(&second.stderr));
+    for status in [first_status, second.status] {
+        ensure!(status.code() == Some(expected_code), "unexpected {status}");
+    }
     Ok(())
 }
 
