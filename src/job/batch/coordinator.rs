@@ -14,7 +14,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::job::Job;
 use crate::job::status::is_completion_postdated;
 use crate::protocol::{AttemptOutcome, StoredHistory};
-use crate::wait::Wait;
+use crate::wait::{CancellationToken, Wait};
 
 const FAILED_HINT: &str = "fix the cause, and run the batch again";
 const VANISHED_HINT: &str = "completions vanish if Redis loses data, or if their retention is \
@@ -54,14 +54,19 @@ impl<'a> Coordinator<'a> {
     pub(super) fn run(mut self, work: &Work<'_>) -> Result<()> {
         let threads = self.threads.min(self.jobs.len());
         let (sender, reports) = unbounded();
-        let result = thread::scope(|scope| {
+        let mut result = thread::scope(|scope| {
             let workers = Workers::spawn(scope, threads, self.jobs, work, &sender)?;
             self.dispatch(&workers, &reports)
         });
         // If an error has ended the batch, the items that were still running may have completed or
-        // panicked since. Any further error is dropped in favor of that first one.
+        // panicked since. The first error stands, unless it is `Cancelled`: a worker that fails
+        // cancels this thread's read, and only its report says why.
         for report in reports.try_iter() {
-            let _ = self.on_report(report);
+            if let Err(error) = self.on_report(report)
+                && matches!(&result, Err(first) if first.kind() == ErrorKind::Cancelled)
+            {
+                result = Err(error);
+            }
         }
         self.show_progress(self.scheduler.completed());
         if let Some(payload) = self.first_panic {
@@ -77,11 +82,11 @@ impl<'a> Coordinator<'a> {
             match self.scheduler.next(Instant::now()) {
                 Action::Attempt(index, outages) => workers.submit(index, outages),
                 Action::Read(indexes) => {
-                    let items = self.read(&indexes)?;
+                    let items = self.read(&indexes, Some(&workers.stop))?;
                     self.scheduler.on_read(items, Instant::now());
                 }
                 Action::Poll(indexes) => {
-                    let items = self.read(&indexes)?;
+                    let items = self.read(&indexes, Some(&workers.stop))?;
                     self.scheduler.on_poll(items, Instant::now());
                 }
                 Action::Wait(until) => {
@@ -137,7 +142,7 @@ impl<'a> Coordinator<'a> {
         let all: Vec<usize> = (0..self.jobs.len()).collect();
         let mut failed = Vec::new();
         let mut hint = FAILED_HINT;
-        for (index, stored) in self.read(&all)? {
+        for (index, stored) in self.read(&all, None)? {
             if stored == Stored::Completed {
                 continue;
             }
@@ -164,13 +169,21 @@ impl<'a> Coordinator<'a> {
         Err(error.with_failed_jobs(failed))
     }
 
-    /// Fetches what Redis has for each of the items, and retries during an outage.
-    fn read(&mut self, indexes: &[usize]) -> Result<Vec<(usize, Stored)>> {
+    /// Fetches what Redis has for each of the items, and retries during an outage until `stop`.
+    fn read(
+        &mut self,
+        indexes: &[usize],
+        stop: Option<&CancellationToken>,
+    ) -> Result<Vec<(usize, Stored)>> {
         let mut items = Vec::with_capacity(indexes.len());
         for chunk in indexes.chunks(PIPELINE_DEPTH) {
+            let wait = Wait {
+                cancellation: stop.cloned(),
+                ..self.read_wait
+            };
             // Unlike `RawLock::retry`, this notices a cancellation between two chunks.
             let read_once = |budget| self.read_once(chunk, budget).map(Some);
-            items.extend(self.jobs[chunk[0]].raw.poll(&self.read_wait, read_once)?);
+            items.extend(self.jobs[chunk[0]].raw.poll(&wait, read_once)?);
             // The server has replied, so its address is right, and it is worth waiting for.
             self.read_wait = Wait::forever();
         }

@@ -161,3 +161,16 @@ fn of_writes_does_not_make_a_standby_quit() -> TestResult {
     assert_eq!(join_thread(standby)?, [0]);
     Ok(())
 }
+
+/// The workers give up while the calling thread is retrying a poll.
+#[test]
+#[ignore = "long tier"]
+fn between_the_first_read_and_the_first_attempts_ends_the_call() {
+    let server = ProxiedServer::start();
+    let client = server.client_with_ttl(TTL);
+    let batch = thread::spawn(move || {
+        let begin_outage = |_| server.proxy.partition();
+        batch(&client, 10).on_progress(begin_outage).run(succeed)
+    });
+    assert_err(join_thread(batch), Unavailable);
+}
