@@ -1,4 +1,5 @@
-//! Measures what `Batch` adds to the work, how it scales, and how fast it skips finished items.
+//! Measures what `Batch` adds to the work, how it scales with items and hosts, how fast it skips
+//! finished items, and what a waiting host costs.
 
 #[allow(dead_code, reason = "shared with the `peers` benchmark")]
 #[path = "peers/link.rs"]
@@ -8,14 +9,17 @@ mod link;
 mod protocol;
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, fs, slice, thread};
 
 use leasehold::testing::Server;
-use leasehold::{Batch, Client, Job, TryRun};
+use leasehold::{Batch, Client, Job, TryRun, Wait};
 use link::{Link, Relay};
 use protocol::Result;
+use redis::{Commands, Direction};
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 const CLIENTS: usize = 3;
 const THREADS: usize = 8;
@@ -24,6 +28,14 @@ const WORK: Duration = Duration::from_millis(100);
 const SMALL_BATCH: usize = 10_000;
 const LARGE_BATCH: usize = 100_000;
 const ROUND_TRIP: Duration = Duration::from_millis(1);
+const FLEET_SIZES: [usize; 3] = [3, 10, 30];
+/// How long each item takes, and how many items there are for each thread.
+const FLEET_WORKLOADS: [(Duration, usize); 3] = [
+    (Duration::from_millis(100), 50),
+    (Duration::from_secs(1), 15),
+    (Duration::from_secs(10), 3),
+];
+const RUNNING_ITEMS: usize = 800;
 
 fn main() -> Result<()> {
     // `cargo test --all-targets` runs this program too, but only `cargo bench` appends `--bench`.
@@ -35,7 +47,11 @@ fn main() -> Result<()> {
     measure_scaling()?;
     let server = Server::start()?;
     measure_rate(&server)?;
-    measure_rerun(&server)
+    let relay = Relay::start()?;
+    relay.set_delay(ROUND_TRIP);
+    measure_rerun(&server, &relay)?;
+    measure_waiting(&relay)?;
+    measure_fleets(&relay)
 }
 
 fn measure_scaling() -> Result<()> {
@@ -92,10 +108,8 @@ fn measure_rate(server: &Server) -> Result<()> {
 }
 
 /// Reruns the batch that [`measure_rate`] has finished on `server`.
-fn measure_rerun(server: &Server) -> Result<()> {
-    let relay = Relay::start()?;
-    relay.set_delay(ROUND_TRIP);
-    let link = Link::new(Some(&relay), slice::from_ref(server), 1)?;
+fn measure_rerun(server: &Server, relay: &Arc<Relay>) -> Result<()> {
+    let link = Link::new(Some(relay), slice::from_ref(server), 1)?;
     let url = &link.urls[0];
 
     let try_run = seconds(|| {
@@ -112,6 +126,96 @@ fn measure_rerun(server: &Server) -> Result<()> {
     println!("  loop of try_run: {try_run:.3} s, Batch: {batch:.3} s");
     println!("  speedup: {:.1} (target: at least 3)", try_run / batch);
     Ok(())
+}
+
+/// Counts the commands of a host whose items are all running elsewhere. Apart from a few that set
+/// up and check its connection, they are all scripts.
+fn measure_waiting(relay: &Arc<Relay>) -> Result<()> {
+    let server = Server::start()?;
+    let fleet = server.client();
+    let mut runs = Vec::new();
+    for item in 0..RUNNING_ITEMS {
+        runs.extend(job(&fleet, item).begin(Wait::default())?);
+    }
+    let link = Link::new(Some(relay), slice::from_ref(&server), 1)?;
+    let url = link.urls[0].clone();
+    let host = thread::spawn(move || run_batch(&url, RUNNING_ITEMS, || panic!("it took over")));
+    let count_commands = |seconds| {
+        thread::sleep(Duration::from_secs(seconds));
+        link.take_traffic().expect("the link has a relay").commands
+    };
+    let early = count_commands(20);
+    let late = count_commands(40);
+    for run in runs {
+        run.complete()?;
+    }
+    host.join().expect("the host panicked")?;
+
+    println!("One host waits a minute for {RUNNING_ITEMS} running items");
+    println!(
+        "  first 20 s: {:.0} scripts a second, then: {:.0}",
+        early / 20.0,
+        late / 40.0
+    );
+    println!(
+        "  scripts a second: {:.0} (target: at most 150)",
+        (early + late) / 60.0
+    );
+    Ok(())
+}
+
+fn measure_fleets(relay: &Arc<Relay>) -> Result<()> {
+    // Each connection takes three descriptors here, and many shells allow only 1,024.
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit)?;
+
+    println!("Fleets against a prefilled list, with {ROUND_TRIP:?} added to each round trip");
+    for clients in FLEET_SIZES {
+        for (duration, items_per_thread) in FLEET_WORKLOADS {
+            let threads = clients * THREADS;
+            let items = threads * items_per_thread;
+            let server = Server::start()?;
+            let link = Link::new(Some(relay), slice::from_ref(&server), 1)?;
+            let url = &link.urls[0];
+            let calls = AtomicUsize::new(0);
+            let work = || {
+                calls.fetch_add(1, Ordering::Relaxed);
+                thread::sleep(duration);
+            };
+
+            let () = connect(url)?.rpush("pending", (0..items).collect::<Vec<_>>())?;
+            let list = seconds(|| in_parallel(threads, || drain_list(url, work)))?;
+            assert_eq!(calls.swap(0, Ordering::Relaxed), items);
+            let batch = seconds(|| in_parallel(clients, || run_batch(url, items, work)))?;
+            assert_eq!(calls.into_inner(), items);
+
+            println!(
+                "  {clients} clients, {items} items of {duration:?}: list {list:.2} s, \
+                 Batch {batch:.2} s, ratio of rates {:.2}",
+                list / batch
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Works as one thread of a minimal job queue, which has no leases or retries.
+fn drain_list(url: &str, work: impl Fn()) -> Result<()> {
+    let mut connection = connect(url)?;
+    loop {
+        let next: Option<usize> =
+            connection.lmove("pending", "running", Direction::Left, Direction::Right)?;
+        let Some(item) = next else {
+            return Ok(());
+        };
+        work();
+        let () = connection.lrem("running", 1, item)?;
+    }
+}
+
+fn connect(url: &str) -> Result<redis::Connection> {
+    Ok(redis::Client::open(url)?.get_connection()?)
 }
 
 fn job(client: &Client, item: usize) -> Job {
