@@ -12,7 +12,7 @@
 //! | Has served a request within a second | Go there. Every few seconds, one of them waits briefly for a refresh | The same |
 //! | Has not, or has failed | Wait for a fresh map, and fail without one | Wait briefly, and then use the old map |
 //!
-//! A pipeline of reads spans many primaries and changes nothing, so it always follows the first row.
+//! A pipeline of reads spans many primaries and changes nothing, so it follows the first row.
 //!
 //! `discovery` runs those refreshes. Each is a `survey`, which picks the best `report` that a
 //! `member` of the cluster has to offer.
