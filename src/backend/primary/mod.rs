@@ -79,7 +79,7 @@ impl Primaries {
             .submit(command.clone(), budget, move |reply| sender.send(reply));
         // On a slow link, the replies to a whole pipeline may never fit into one budget, so each
         // one's time starts when the caller has the previous one. These times do not add up on a
-        // frozen server, because the multiplexer then fails all of its requests at once.
+        // frozen server, because the caller stops at the first timeout.
         let timeout = budget.remaining();
         Box::new(move || match result.recv(Instant::now() + timeout) {
             Some(Ok(reply)) => Judge::new(self, &node).accept(reply),

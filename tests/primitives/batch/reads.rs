@@ -61,10 +61,9 @@ fn freeze_during_each_pipeline(servers: impl Topology) -> TestResult {
     let freeze = servers.proxy().always(is_pipelined, Action::DropRequest);
     assert_err(within(REQUEST_LIMIT, || client.list("*")), Unavailable);
     let jobs = client.jobs("*")?;
-    let statuses = statuses(&client, &jobs)?;
-    for status in within(REQUEST_LIMIT, || statuses.collect::<Vec<_>>()) {
-        assert_err(status, Unavailable);
-    }
+    // Like `leasehold status`, this stops at the first error.
+    let status = || statuses(&client, &jobs)?.collect::<Result<Vec<_>>>();
+    assert_err(within(REQUEST_LIMIT, status), Unavailable);
 
     let earlier_hits = freeze.hits();
     let batch = thread::spawn(move || batch(&client, 20).run(succeed));
