@@ -117,10 +117,15 @@ fn tls_client_installs_no_crypto_provider() {
     });
 }
 
-/// Each step has its own timeout, so the test requires progress but no particular throughput.
+/// Starting and ending a thread locks the address space, so this many get a process of their own.
 #[test]
 #[ignore = "long tier"]
-fn five_thousand_threads_share_one_mutex() -> TestResult {
+fn five_thousand_threads_share_one_mutex() {
+    isolated(contend_with_five_thousand_threads);
+}
+
+/// Each step has its own timeout, so the test requires progress but no particular throughput.
+fn contend_with_five_thousand_threads() -> TestResult {
     const THREADS: usize = 5000;
     static COUNTER: parking_lot::Mutex<usize> = parking_lot::Mutex::new(0);
     let server = Server::start()?;
