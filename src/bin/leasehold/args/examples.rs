@@ -29,6 +29,10 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "leasehold run --wait 10m deploy -- ./deploy.sh",
             ),
             (
+                "Apply any pending schema migrations, from one host at a time",
+                "./manage.py migrate --check || leasehold run schema -- ./manage.py migrate",
+            ),
+            (
                 "Allow three concurrent conversions across all hosts",
                 "leasehold run --permits 3 convert -- ffmpeg -i talk.mov talk.mp4",
             ),
@@ -43,8 +47,8 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "leasehold once --schedule '0 3 * * *' --max-hold 1h report -- report.sh",
             ),
             (
-                "Migrate the database once per release, while the other hosts wait",
-                "leasehold once --keep forever migrate:v42 -- ./migrate.sh",
+                "Run a one-off task on one host, and never again",
+                "leasehold once --keep forever backfill:thumbnails -- ./backfill.sh",
             ),
             (
                 "Rerun last night's job by hand, although it succeeded",
@@ -82,8 +86,8 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "leasehold forget report",
             ),
             (
-                "Allow a migration to run again, even after --keep forever",
-                "leasehold forget migrate:v42",
+                "Allow a one-off task to run again, even after --keep forever",
+                "leasehold forget backfill:thumbnails",
             ),
         ],
         "list" => &[
