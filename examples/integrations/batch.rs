@@ -1,42 +1,87 @@
 //! Shares a day's sales files among threads and hosts, and merges their totals into one report.
 //!
 //! Run it on every host, with a shared directory that has files such as `2026-03-01/store-07.txt`.
-//! Each line of a file is one amount. The report on 40 files is `report-40.csv`. If another file
-//! arrives later, run the program again to get `report-41.csv`.
+//! Each line of a file is one amount. The result is `report.csv`, in the same directory.
 //!
 //! ```text
 //! export LEASEHOLD_URL=redis://127.0.0.1:6379/
 //! cargo run -p leasehold-examples --features batch --bin batch -- /mnt/sales 2026-03-01
 //! ```
 //!
+//! If a file arrives late, run the program again. If you correct, rename or withdraw one, first let
+//! every copy finish, and forget its job: `leasehold forget sum:2026-03-01:store-07.txt`.
+//!
 //! Without arguments, it runs two copies of itself on a temporary server.
 
 use std::fs::{self, File};
-use std::io::Write;
-use std::path::Path;
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use std::{env, thread};
 
 use anyhow::{Context, Result, bail, ensure};
-use indicatif::ProgressBar;
+use indicatif::{MultiProgress, ProgressBar};
+use indicatif_log_bridge::LogWrapper;
 use leasehold::testing::Server; // Only the demonstration needs the `testing` feature.
-use leasehold::{Batch, ClientBuilder, JobRun};
+use leasehold::{Batch, Client, ClientBuilder, JobRun, Lease};
+
+const REPORT: &str = "report.csv";
 
 fn build_report(root: &Path, date: &str) -> Result<()> {
+    // leasehold logs outages and retries as warnings. The wrapper prints them above the bar.
+    let progress = MultiProgress::new();
+    let filter = env_logger::Env::new().default_filter_or("warn");
+    LogWrapper::new(progress.clone(), env_logger::Logger::from_env(filter)).try_init()?;
+
     let client = ClientBuilder::from_env()?.build()?;
     let handle = client.clone();
     ctrlc::set_handler(move || handle.exit(130))?; // The locks then expire within a second.
 
     let dir = root.join(date);
-    let files = list_files(&dir).with_context(|| format!("cannot list {}", dir.display()))?;
-    // An empty batch succeeds, and its empty report would count as done.
-    ensure!(!files.is_empty(), "no sales files in {}", dir.display());
+    for _ in 0..3 {
+        let files = list_files(&dir)?;
+        sum_files(&client, date, &dir, &files, &progress)?;
 
+        // Every file is done, here or elsewhere. All hosts get this far, and merge in turn.
+        let guard = client.mutex(format!("lock:report:{date}")).lock()?;
+        let draft = begin_report(&dir, guard.lease())?;
+        if list_files(&dir)? == files {
+            draft.publish(&merge(&dir, &files)?)?;
+            println!("merged {} files into {REPORT}", files.len());
+            return Ok(());
+        }
+        // The list has changed, so release the mutex and start over.
+    }
+    bail!("the files in {} keep changing", dir.display())
+}
+
+/// Lists only the inputs. A file must be complete by the time its name ends in `.txt`.
+fn list_files(dir: &Path) -> Result<Vec<String>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.ends_with(".txt") {
+            files.push(name);
+        }
+    }
+    // An empty batch succeeds, which would hide that the files are missing.
+    ensure!(!files.is_empty(), "no sales files in {}", dir.display());
+    files.sort();
+    Ok(files)
+}
+
+fn sum_files(
+    client: &Client,
+    date: &str,
+    dir: &Path,
+    files: &[String],
+    progress: &MultiProgress,
+) -> Result<()> {
     // Without the date in the names, tomorrow's batch would skip every file. Names must be equal on
     // every host, so they omit the directory, and the date does not come from the clock.
-    let bar = ProgressBar::new(files.len() as u64);
-    let result = Batch::new(&files, |file| client.job(format!("sum:{date}:{file}")))
+    let bar = progress.add(ProgressBar::new(files.len() as u64));
+    let result = Batch::new(files, |file| client.job(format!("sum:{date}:{file}")))
         .with_threads(4)
         .with_retry_delays([Duration::from_secs(1)])
         .on_progress(|completed| bar.set_position(completed))
@@ -48,32 +93,7 @@ fn build_report(root: &Path, date: &str) -> Result<()> {
         }
         return Err(error.into());
     }
-
-    // Every file is done, here or elsewhere. All hosts get this far, and one of them merges.
-    //
-    // The count in the job's name makes a rerun merge again if a file has arrived late. The count
-    // in the report's name keeps a slow host with the shorter list from overwriting that result.
-    let count = files.len();
-    let job = client.job(format!("merge:{date}:{count}"));
-    let report = format!("report-{count}.csv");
-    match job.run(|run| merge(&dir, &files, &report, run))? {
-        Some(()) => println!("merged {count} files into {report}"),
-        None => println!("skipping {}, which has already completed", job.name()),
-    }
     Ok(())
-}
-
-/// A file must be complete when it appears here, and then stay, so that a count identifies a list.
-fn list_files(dir: &Path) -> Result<Vec<String>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.ends_with(".txt") {
-            files.push(name);
-        }
-    }
-    files.sort();
-    Ok(files)
 }
 
 fn sum_file(path: &Path, run: &JobRun) -> Result<()> {
@@ -83,29 +103,76 @@ fn sum_file(path: &Path, run: &JobRun) -> Result<()> {
         total += amount.with_context(|| format!("bad amount {line:?}"))?;
     }
     thread::sleep(Duration::from_millis(300)); // Stands in for heavier work.
-    publish(&path.with_extension("total"), &total.to_string(), run)
+
+    // A run that has lost its lock computes the same total as the next one, so it needs no fencing.
+    Draft::create(path.with_extension("total"), run.lease())?.publish(&total.to_string())
 }
 
-fn merge(dir: &Path, files: &[String], name: &str, run: &JobRun) -> Result<()> {
+fn merge(dir: &Path, files: &[String]) -> Result<String> {
     let mut report = String::new();
     for file in files {
         let total = fs::read_to_string(dir.join(file).with_extension("total"))?;
         report += &format!("{file},{total}\n");
     }
-    publish(&dir.join(name), &report, run)
+    Ok(report)
 }
 
-/// Replaces a file in one step, which makes the work safe to repeat.
+/// Creates a draft of the report, and fences off earlier holders by deleting theirs.
 ///
-/// A run that has lost its lock can overlap with the next one, so each has its own temporary file.
-/// Both compute the same contents, so it does not matter which is renamed last.
-fn publish(path: &Path, contents: &str, run: &JobRun) -> Result<()> {
-    run.check()?;
-    let partial = path.with_added_extension(format!("{}.partial", run.fencing_token()));
-    let mut file = File::create(&partial)?;
-    file.write_all(contents.as_bytes())?;
-    file.sync_all()?;
-    Ok(fs::rename(partial, path)?)
+/// Checking the lock is not enough to protect the report:
+///
+/// 1. A host checks its lock, stalls before its rename, and loses the lock.
+/// 2. A file arrives, and the next holder publishes a newer report.
+/// 3. The first host resumes, and renames its draft over that report.
+///
+/// With its draft deleted in step 2, that rename fails. Call this before you read what goes into
+/// the report, so that any host that has read older data already has a draft to delete.
+fn begin_report<'a>(dir: &Path, lease: &'a Lease) -> Result<Draft<'a>> {
+    let draft = Draft::create(dir.join(REPORT), lease)?;
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_draft = name.starts_with(REPORT) && name.ends_with(".partial");
+        if is_draft && entry.path() != draft.path {
+            match fs::remove_file(entry.path()) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {} // It was just renamed.
+                result => result?,
+            }
+        }
+    }
+    Ok(draft)
+}
+
+/// A temporary file that replaces its target in one step, which makes the work safe to repeat.
+struct Draft<'a> {
+    file: File,
+    path: PathBuf,
+    target: PathBuf,
+    lease: &'a Lease,
+}
+
+impl<'a> Draft<'a> {
+    fn create(target: PathBuf, lease: &'a Lease) -> Result<Self> {
+        lease.check()?;
+        // A holder that has lost its lock can overlap with the next one, so each has its own file.
+        let path = target.with_added_extension(format!("{}.partial", lease.fencing_token()));
+        let file = File::create(&path)?;
+        Ok(Self {
+            file,
+            path,
+            target,
+            lease,
+        })
+    }
+
+    fn publish(mut self, contents: &str) -> Result<()> {
+        // Opening the path again would bring back a draft that a later holder has deleted.
+        self.file.write_all(contents.as_bytes())?;
+        self.file.sync_all()?;
+        self.lease.check()?;
+        fs::rename(&self.path, &self.target)
+            .with_context(|| format!("cannot publish {}", self.path.display()))
+    }
 }
 
 /// Runs the batch with a corrupt file, after repairing it, and after adding a late file.
@@ -126,16 +193,16 @@ fn demonstrate() -> Result<()> {
     fs::write(dir.join("store-13.txt"), "120\neighty\n")?;
     run_two_copies(&mut host, 1)?;
 
-    println!("\nAfter a repair, they process only that file, and one of them merges:");
+    println!("\nAfter a repair, they process only that file, and merge in turn:");
     fs::write(dir.join("store-13.txt"), "120\n80\n")?;
     run_two_copies(&mut host, 0)?;
-    let report = fs::read_to_string(dir.join("report-40.csv"))?;
+    let report = fs::read_to_string(dir.join(REPORT))?;
     ensure!(report.matches(",200\n").count() == 40);
 
-    println!("\nA file arrives late. They process it, and one of them merges again:");
+    println!("\nA file arrives late. They process it, and merge again:");
     fs::write(dir.join("store-40.txt"), "50\n")?;
     run_two_copies(&mut host, 0)?;
-    ensure!(fs::read_to_string(dir.join("report-41.csv"))? == report + "store-40.txt,50\n");
+    ensure!(fs::read_to_string(dir.join(REPORT))? == report + "store-40.txt,50\n");
     Ok(())
 }
 
