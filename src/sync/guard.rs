@@ -41,7 +41,7 @@ use crate::raw::{Lease, Predecessor};
 ///
 /// export(&client.mutex("lock:orders").lock()?)?;
 /// export(&client.multi_mutex(["lock:orders", "lock:invoices"]).lock()?)?;
-/// client.job("export").run(|run| export(run))?;
+/// client.job("export:2026-03-01").run(|run| export(run))?;
 /// # Ok::<(), leasehold::Error>(())
 /// ```
 pub trait Guard: fmt::Debug + Sealed {
