@@ -127,6 +127,9 @@ fn merge(dir: &Path, files: &[String]) -> Result<String> {
 ///
 /// With its draft deleted in step 2, that rename fails. Call this before you read what goes into
 /// the report, so that any host that has read older data already has a draft to delete.
+///
+/// A host that stalls in this function can delete a later holder's draft instead. That holder then
+/// fails, and leaves the report as it was.
 fn begin_report<'a>(dir: &Path, lease: &'a Lease) -> Result<Draft<'a>> {
     let draft = Draft::create(dir.join(REPORT), lease)?;
     for entry in fs::read_dir(dir)? {
@@ -135,7 +138,8 @@ fn begin_report<'a>(dir: &Path, lease: &'a Lease) -> Result<Draft<'a>> {
         let is_draft = name.starts_with(REPORT) && name.ends_with(".partial");
         if is_draft && entry.path() != draft.path {
             match fs::remove_file(entry.path()) {
-                Err(error) if error.kind() == ErrorKind::NotFound => {} // It was just renamed.
+                // Another host has just renamed or deleted it.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
                 result => result?,
             }
         }
