@@ -8,8 +8,8 @@
 //! cargo run -p leasehold-examples --features batch --bin batch -- /mnt/sales 2026-03-01
 //! ```
 //!
-//! If a file arrives late, run the program again. If you correct, rename or withdraw one, first let
-//! every copy finish, and forget its job: `leasehold forget sum:2026-03-01:store-07.txt`.
+//! If a file arrives late, run the program again. If you correct, replace, rename or withdraw one,
+//! first let every copy finish, and forget its job: `leasehold forget sum:2026-03-01:store-07.txt`.
 //!
 //! Without arguments, it runs two copies of itself on a temporary server.
 
@@ -111,7 +111,8 @@ fn sum_file(path: &Path, run: &JobRun) -> Result<()> {
 fn merge(dir: &Path, files: &[String]) -> Result<String> {
     let mut report = String::new();
     for file in files {
-        let total = fs::read_to_string(dir.join(file).with_extension("total"))?;
+        let total = fs::read_to_string(dir.join(file).with_extension("total"))
+            .with_context(|| format!("cannot read the total of {file}"))?;
         report += &format!("{file},{total}\n");
     }
     Ok(report)
