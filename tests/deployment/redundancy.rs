@@ -79,6 +79,8 @@ fn assert_hidden(builders: Builders, names: Names, fail: impl FnOnce()) -> lease
     });
     let turns = [(); 2].map(|()| AtomicUsize::new(0));
     let guard = clients[2].mutex(held).lock()?;
+    // On Redlock, `lock` returns once it has a quorum, so wait for the remaining vote.
+    assert!(clients[2].flush(TIMEOUT));
 
     let contend = |index: usize| loop {
         let guard = match clients[index].mutex(contended).lock() {

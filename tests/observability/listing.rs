@@ -140,6 +140,9 @@ fn redlock_needs_only_a_quorum() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let holder = redlock.client();
     let _everywhere = holder.mutex("everywhere").lock()?;
+    eventually("every node has voted", || {
+        redlock.count_with_key(0..3, "everywhere") == 3
+    });
     // The two nodes that survive disagree about this one.
     set_foreign_lock(&mut redlock.nodes[2].connection(), "narrow", secs(600));
     let _narrow = holder.mutex("narrow").lock()?;
