@@ -76,9 +76,7 @@ fn compile_slow_network() -> TestResult<(tempfile::TempDir, std::path::PathBuf)>
     let directory = tempfile::tempdir()?;
     let library = directory.path().join("slow_network.so");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/deployment/slow_network.c");
-    let mut cc = std::process::Command::new("cc");
-    cc.args(["-shared", "-fPIC", source, "-ldl", "-o"]);
-    assert!(cc.arg(&library).status()?.success());
+    compile_preload(source, &library);
     Ok((directory, library))
 }
 

@@ -122,9 +122,7 @@ fn exit_is_detected_if_setsockopt_fails_as_on_macos() -> TestResult {
     let directory = TempDir::new()?;
     let library = directory.path().join("macos_sockets.so");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/deployment/macos_sockets.c");
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", source, "-ldl", "-o"]);
-    assert!(cc.arg(&library).status()?.success());
+    compile_preload(source, &library);
     let child = Child::builder(outlive_servers).env("LD_PRELOAD", library);
     child.spawn().assert_success(secs(60));
     Ok(())

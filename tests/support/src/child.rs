@@ -11,6 +11,7 @@ use std::env;
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::process::{ChildStdin, Command, ExitCode, ExitStatus, Stdio, Termination};
 use std::sync::{Arc, OnceLock};
 
@@ -139,6 +140,14 @@ pub fn in_fork(f: impl FnOnce()) {
     });
     let (_, status) = exited.unwrap();
     assert_eq!(status.exit_status(), Some(0), "{status:?}");
+}
+
+/// Compiles the C file `source` into a `library` for a child's `LD_PRELOAD`.
+#[track_caller]
+pub fn compile_preload(source: &str, library: &Path) {
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", source, "-ldl", "-o"]);
+    assert!(cc.arg(library).status().unwrap().success());
 }
 
 /// Makes this child exit when its parent dies. [`child_args`] and [`recv_line`] imply it.

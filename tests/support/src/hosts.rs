@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
-use std::process::{Command, Termination};
+use std::process::Termination;
 use std::sync::Weak;
 use std::sync::atomic::AtomicU8;
 
@@ -37,9 +37,7 @@ impl FakeDns {
     pub fn compile() -> FakeDns {
         let dns = FakeDns(TempDir::new().unwrap());
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/fake_dns.c");
-        let mut cc = Command::new("cc");
-        cc.args(["-shared", "-fPIC", source, "-ldl", "-o"]);
-        assert!(cc.arg(dns.library()).status().unwrap().success());
+        compile_preload(source, &dns.library());
         dns
     }
 
