@@ -9,6 +9,8 @@ mod blocked_claims;
 mod busy_pool;
 mod cleanup;
 mod connections;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod detach;
 mod exactly_once;
 mod host_process;
 mod lease_validity;
