@@ -317,7 +317,10 @@ fn spawn_connection(shared: &Arc<Shared>, client: TcpStream) {
         }
     });
     shared.update(|state| {
-        state.threads.retain(|thread| !thread.is_finished());
+        // Detaching a thread as it ends can crash the process. See src/util/spawn.rs.
+        for finished in state.threads.extract_if(.., |thread| thread.is_finished()) {
+            let _ = finished.join();
+        }
         state.threads.push(thread);
     });
 }

@@ -106,8 +106,10 @@ impl Connection {
                 buffered: Vec::new(),
             };
             thread::scope(|scope| {
-                scope.spawn(|| replies.run(upstream));
+                let reply_thread = scope.spawn(|| replies.run(upstream));
                 requests.run();
+                // The scope would wait for the thread too, but only after detaching it.
+                reply_thread.join().unwrap();
             });
         }
         self.close(shared);
