@@ -93,9 +93,7 @@ fn main() -> Result<()> {
     for worker in workers.values_mut() {
         assert!(worker.wait()?.success());
     }
-    let read = redis::Cmd::lrange(format!("{}:months", setup.namespace), 0, -1);
-    let settled: Vec<u32> = read.query(&mut redis::Client::open(&*setup.url)?)?;
-    assert_eq!(settled, (1..=12).collect::<Vec<_>>());
+    assert_eq!(setup.settled_months()?, (1..=12).collect::<Vec<_>>());
     println!("\nAll twelve months were settled exactly once.");
     Ok(())
 }
