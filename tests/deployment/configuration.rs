@@ -192,6 +192,7 @@ fn harmless_parameters_of_other_clients_are_ignored(#[case] url: &str) -> TestRe
 #[case("rediss://h?ssl_cert_reqs=none", "TLS")]
 #[case("redis://h/#insecure", "fragment")]
 #[case("redis://h#2", "fragment")]
+#[case("rediss://h#2", "fragment")]
 #[case("unix://:s3cret@localhost/socket", "credentials")]
 fn url_setting_that_cannot_be_honored_is_rejected(#[case] url: &str, #[case] message: &str) {
     let builder = Client::builder;
