@@ -143,7 +143,9 @@ fn needs_both_days(fields: [&str; 2]) -> Result<bool, String> {
     let allows_every_day = fields.iter().any(|field| matches!(*field, "*" | "*/1"));
     if !allows_every_day && fields.iter().any(|field| field.contains('*')) {
         let problem = "cron and Kubernetes disagree about these two day fields";
-        return Err(format!("{problem}; make one of them a plain *"));
+        let advice = "use * for both, here and in your scheduler, and let the job succeed without \
+                      doing anything on unwanted days";
+        return Err(format!("{problem}; {advice}"));
     }
     Ok(allows_every_day)
 }
