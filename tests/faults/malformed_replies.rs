@@ -41,11 +41,14 @@ fn for_each_reply(test: fn(&Proxy, &Client, Action) -> TestResult) {
         let deeply_nested = "*1\r\n".repeat(100_000) + ":1\r\n";
         let replies = [REPLIES, &[deeply_nested.as_bytes()]].concat();
         let redis = ProxiedServer::start();
+        // The client of a finished case still repeats its rollbacks. If its proxy were dropped, a
+        // test in another process could get that port, and would receive them.
+        let proxies: Vec<_> = replies.iter().map(|_| Proxy::to(&redis.server)).collect();
         for_each(0..replies.len(), |i| {
-            let proxy = Proxy::to(&redis.server);
+            let proxy = &proxies[i];
             let builder = Client::builder().url(proxy.url()).ttl(LONG_TTL);
             let client = builder.namespace(i.to_string().as_str()).build().unwrap();
-            test(&proxy, &client, ReplaceReply(replies[i].to_vec())).unwrap();
+            test(proxy, &client, ReplaceReply(replies[i].to_vec())).unwrap();
         });
         assert!(!PANICKED.load(Ordering::SeqCst));
     });
