@@ -8,6 +8,7 @@ mod batch;
 mod blocked_claims;
 mod busy_pool;
 mod cleanup;
+mod closed_streams;
 mod connections;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod detach;
