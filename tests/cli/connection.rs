@@ -191,6 +191,16 @@ fn client_certificate_comes_from_flags_or_variables() {
 }
 
 #[test]
+fn password_hint_does_not_suggest_plaintext() {
+    let (cli, ca) = with_certificates();
+    let tls = TlsServer::start(&ca, &ca.sign(&["localhost"], false), false);
+    tls.server.query::<()>("CONFIG SET requirepass secret");
+    let list = format!("list --cacert ca.crt --url {}", tls.url());
+    let error = cli.fails(&list, 69, ":PASSWORD@");
+    assert!(!error.contains("redis://"), "{error}");
+}
+
+#[test]
 fn ca_certificate_on_the_server_requires_insecure() {
     let (mut cli, ca) = with_certificates();
     let server = TlsServer::start(&ca, &ca.self_signed(), false);

@@ -193,7 +193,7 @@ fn missing_or_malformed_url_is_explained(mut cli: Cli) {
         "secret",
     ] {
         cli.set("LEASEHOLD_URL", url);
-        cli.fails("run -n job -- true", 64, "redis://");
+        cli.fails("run -n job -- true", 64, "redis[s]://");
     }
 }
 
