@@ -89,10 +89,13 @@ fn main() -> Result<()> {
             has_killed = true;
         }
     }
-    assert!(has_killed);
-    for worker in workers.values_mut() {
-        assert!(worker.wait()?.success());
+    for (label, mut worker) in workers {
+        let status = worker.wait()?;
+        if !status.success() {
+            return Err(format!("{label} failed ({status})").into());
+        }
     }
+    assert!(has_killed);
     assert_eq!(setup.settled_months()?, (1..=12).collect::<Vec<_>>());
     println!("\nAll twelve months were settled exactly once.");
     Ok(())
