@@ -13,8 +13,12 @@ use leasehold::{CancellationToken, Client, ErrorKind, Result, Wait};
 fn process_order(client: &Client, shutdown: &CancellationToken) -> Result<()> {
     let wait = Wait::default().cancelled_by(shutdown);
     let guard = client.mutex("lock:order:12345").lock_with(wait)?;
-    println!("processing the order");
+    ship_order();
     guard.unlock()
+}
+
+fn ship_order() {
+    println!("shipping the order");
 }
 
 fn main() -> Result<()> {
