@@ -102,8 +102,11 @@ fn head_keeps_its_position_if_it_outruns_the_release() -> TestResult {
     thread::scope(|scope| {
         scope.spawn(|| {
             assert!(yields.wait_hits(2, TIMEOUT));
-            wait_for_queue(&redlock.nodes, 2);
-            assert_eq!(queue(&redlock.nodes[0]), tickets);
+            // The head keeps winning node 0's vote, which takes it out of that queue until it
+            // yields again. A second look at the queue could therefore miss it.
+            eventually("every node has the original tickets", || {
+                redlock.nodes.iter().all(|node| queue(node) == tickets)
+            });
             withheld.iter().for_each(RuleHandle::remove);
         });
         // This waits until a quorum has the release.
