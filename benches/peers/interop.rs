@@ -11,9 +11,10 @@ use crate::toolchain::Toolchain;
 use crate::worker::Launcher;
 use crate::workload;
 
-const LIBRARIES: [(Toolchain, &str); 8] = [
+const LIBRARIES: [(Toolchain, &str); 9] = [
     (Toolchain::Leasehold, "leasehold"),
     (Toolchain::Rust, "rslock-default"),
+    (Toolchain::Rust, "rlock-default"),
     (Toolchain::Rust, "redlock"),
     (Toolchain::Python, "redis-py"),
     (Toolchain::Node, "redis-semaphore"),

@@ -61,6 +61,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     SEMAPHORE_UNCONTENDED,
     RWLOCK,
     MULTI_MUTEX,
+    MULTI_MUTEX_UNCONTENDED,
     REENTRANT,
     BATCH_64,
     BATCH_256,
@@ -164,6 +165,13 @@ pub(crate) const MULTI_MUTEX: Scenario = Scenario {
     description: "Eight clients each lock two of eight mutexes",
     workload: Workload::Contended(Primitive::MultiMutex),
     ..SEMAPHORE
+};
+
+pub(crate) const MULTI_MUTEX_UNCONTENDED: Scenario = Scenario {
+    id: "multi-mutex-uncontended",
+    description: "One client locks two free mutexes",
+    workload: Workload::Uncontended(Primitive::MultiMutex),
+    ..SEMAPHORE_UNCONTENDED
 };
 
 pub(crate) const REENTRANT: Scenario = Scenario {

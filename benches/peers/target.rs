@@ -4,7 +4,8 @@ use std::fmt;
 
 use crate::protocol::Result;
 
-/// Every worker supports `Mutex`. Those for leasehold and Redisson support all variants.
+/// Every worker supports `Mutex`, and rlock's also supports `Read`, `Write` and `Set`. Those for
+/// leasehold and Redisson support all variants.
 #[derive(Clone)]
 pub(crate) enum Target {
     Mutex(String),

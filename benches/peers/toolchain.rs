@@ -44,7 +44,7 @@ impl Toolchain {
             Self::Rust => {
                 r#"cd rust
                 cargo build --quiet --release --locked --target-dir "$OUT"
-                cargo tree --depth 1 --prefix none | grep -E '^(rslock|tokio) '"#
+                cargo tree --depth 1 --prefix none | grep -E '^(rlock|rslock|tokio) '"#
             }
             Self::Go => {
                 r#"cd go

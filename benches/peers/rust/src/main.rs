@@ -1,8 +1,12 @@
-//! The worker for rslock and for the `redlock` crate, which only the interoperability check uses.
-//! It is a separate package to keep tokio out of the workspace.
+//! The worker for rslock, rlock and the `redlock` crate. Only the interoperability check uses the
+//! last of these. It is a separate package to keep tokio out of the workspace.
 
 #[path = "../../protocol.rs"]
 mod protocol;
+mod rlock_worker;
+#[expect(dead_code, reason = "this worker only parses targets")]
+#[path = "../../target.rs"]
+mod target;
 
 use std::time::Duration;
 use std::{future, thread};
@@ -18,6 +22,9 @@ fn main() -> protocol::Result<()> {
     };
     if library == "redlock" {
         return serve_redlock(ports, urls);
+    }
+    if library.starts_with("rlock-") {
+        return rlock_worker::serve(ports, library, &urls[0]);
     }
     // This flavor drives the connection on the calling thread, which avoids cross-thread wakeups.
     let runtime = tokio::runtime::Builder::new_current_thread()
