@@ -119,7 +119,7 @@ impl Harness {
         tick: Duration,
     ) -> Self {
         let dir = TempDir::with_prefix("chaos-").unwrap();
-        let deployment = Deployment::start(topology, dir.path());
+        let deployment = Deployment::start(topology);
         let proxies = || deployment.proxies.values();
         let spacing = if workloads.contains(&Workload::Crowd) {
             CROWD_FAULT_SPACING

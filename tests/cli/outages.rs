@@ -1,8 +1,7 @@
 //! `leasehold once` during a server outage: the job is neither cancelled nor repeated.
 
-use std::fs;
-
 use leasehold::inspect::AttemptOutcome::{Abandoned, Succeeded};
+use test_support::tempfile::TempDir;
 
 use crate::once::zone_at_hour;
 use crate::prelude::*;
@@ -11,13 +10,12 @@ use crate::prelude::*;
 const SHORT_TTL: &str = "--ttl 5";
 
 /// Starts a server that keeps its data across a restart, and points the CLI at it.
-fn start_durable_server(cli: &mut Cli) -> Server {
-    let directory = cli.path("data");
-    fs::create_dir(&directory).unwrap();
-    let directory = directory.to_str().unwrap();
-    let server = Server::start_with(["--dir", directory, "--appendonly", "yes"]).unwrap();
+fn start_durable_server(cli: &mut Cli) -> (TempDir, Server) {
+    let directory = data_directory();
+    let path = directory.path().to_str().unwrap();
+    let server = Server::start_with(["--dir", path, "--appendonly", "yes"]).unwrap();
     cli.set("LEASEHOLD_URL", server.url());
-    server
+    (directory, server)
 }
 
 /// Starts the README's crontab entry on two hosts, and causes an `outage` during the first run.
@@ -45,7 +43,7 @@ fn assert_standby_finishes(cli: &mut Cli, client: &Client, flags: &str, outage: 
 
 fn assert_survives_an_outage(flags: &str, duration: Duration) {
     let mut cli = cli();
-    let server = start_durable_server(&mut cli);
+    let (_directory, server) = start_durable_server(&mut cli);
     assert_standby_finishes(&mut cli, &server.client(), flags, || {
         server.kill().unwrap();
         thread::sleep(duration);
@@ -127,7 +125,7 @@ fn job_that_starts_during_an_outage_runs_after_it(mut cli: Cli) {
 
 #[rstest]
 fn restart_as_the_job_ends_does_not_repeat_it(mut cli: Cli) {
-    let server = start_durable_server(&mut cli);
+    let (_directory, server) = start_durable_server(&mut cli);
     let mut run = cli.hold("once");
     server.kill().unwrap();
     run.send("\n").stderr.expect("retrying");
@@ -138,7 +136,7 @@ fn restart_as_the_job_ends_does_not_repeat_it(mut cli: Cli) {
 
 #[rstest]
 fn user_signal_does_not_abandon_a_completion(mut cli: Cli) {
-    let server = start_durable_server(&mut cli);
+    let (_directory, server) = start_durable_server(&mut cli);
     let mut run = cli.hold("once --ttl 10m");
     server.kill().unwrap();
     run.send("\n").stderr.expect("retrying");
@@ -153,7 +151,7 @@ fn user_signal_does_not_abandon_a_completion(mut cli: Cli) {
 /// A program that exits right after `Job::run` has no background retries to fall back on.
 #[rstest]
 fn restart_as_a_run_ends_does_not_repeat_the_job(mut cli: Cli) -> TestResult {
-    let server = start_durable_server(&mut cli);
+    let (_directory, server) = start_durable_server(&mut cli);
     let ran = thread::scope(|scope| {
         server.client().job("job").run(|_| {
             server.kill()?;

@@ -185,6 +185,30 @@ fn server_dies_with_its_owner(#[case] exec: &str, #[case] paused: bool) {
     eventually("its files are gone", || !Path::new(&directory).exists());
 }
 
+/// Returns where the server of a child that runs [`own_server`] creates its directory.
+fn parent_directory(owner: ChildBuilder) -> PathBuf {
+    let owner = owner.spawn();
+    assert_started(&owner);
+    let _port = owner.recv_line(TIMEOUT);
+    let directory = PathBuf::from(owner.recv_line(TIMEOUT));
+    directory.parent().unwrap().to_owned()
+}
+
+#[test]
+fn files_are_in_memory_if_possible() {
+    let parent = parent_directory(Child::builder(own_server).env_remove("TMPDIR"));
+    let is_possible = TempDir::new_in("/dev/shm").is_ok();
+    assert_eq!(parent == Path::new("/dev/shm"), is_possible, "{parent:?}");
+}
+
+#[test]
+fn files_are_in_tmpdir_if_it_is_set() -> TestResult {
+    let tmpdir = TempDir::new_in("/tmp")?; // Our own `TMPDIR` may be too long for a socket.
+    let owner = Child::builder(own_server).env("TMPDIR", tmpdir.path());
+    assert_eq!(parent_directory(owner), tmpdir.path());
+    Ok(())
+}
+
 /// Logs its arguments, blocks while `hold` exists, then installs `payload` as the server.
 const FAKE_CONDA: &str = r#"
 bin=${0%/*}

@@ -2,7 +2,6 @@
 //! identity across restarts.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use leasehold::testing::Port;
 use test_support::prelude::*;
@@ -17,10 +16,9 @@ const ARGS: &str = "--cluster-enabled yes --cluster-node-timeout 1500
     --cluster-allow-replica-migration no --cluster-require-full-coverage no";
 
 impl Deployment {
-    pub(super) fn start_cluster(&mut self, dir: &Path) {
+    pub(super) fn start_cluster(&mut self) {
         for n in 0..2 * SHARDS {
-            let dir = dir.join(format!("node-{n}"));
-            let start = |more: &str| Node::start(dir.clone(), &[ARGS, REPLICATED, more].join(" "));
+            let start = |more: &str| Node::start(&[ARGS, REPLICATED, more].join(" "));
             // A reserved bus port stays free while its node is down, but requires Redis 7.
             let reserved = Port::reserve().unwrap();
             let (bus, node) = match start(&format!("--cluster-port {}", reserved.number())) {

@@ -11,7 +11,6 @@ mod node;
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use leasehold::testing::Port;
@@ -105,7 +104,7 @@ pub(crate) struct Deployment {
 }
 
 impl Deployment {
-    pub(crate) fn start(topology: Topology, dir: &Path) -> Self {
+    pub(crate) fn start(topology: Topology) -> Self {
         let mut this = Self {
             topology,
             proxies: HashMap::new(),
@@ -118,19 +117,19 @@ impl Deployment {
             bus_ports: Vec::new(),
             shards: LOCKS.map(|(name, _)| (name, 0)).into(),
         };
-        let node = |n, args| retry("start", || Node::start(dir.join(format!("node-{n}")), args));
+        let node = |args| retry("start", || Node::start(args));
         match topology {
-            Topology::Standalone => this.primaries.push(node(0, DURABLE)),
-            Topology::Cluster => this.start_cluster(dir),
+            Topology::Standalone => this.primaries.push(node(DURABLE)),
+            Topology::Cluster => this.start_cluster(),
             Topology::Redlock(count) => {
-                this.primaries.extend((0..count).map(|n| node(n, DURABLE)));
+                this.primaries.extend((0..count).map(|_| node(DURABLE)));
                 this.end_quarantine();
             }
             Topology::LaggingReplica => {
-                let node = |n| node(n, REPLICATED).with_replication_lag(REPLICATION_LAG);
-                this.start_replicated(node(0), node(1));
+                let node = || node(REPLICATED).with_replication_lag(REPLICATION_LAG);
+                this.start_replicated(node(), node());
             }
-            _ => this.start_replicated(node(0, REPLICATED), node(1, REPLICATED)),
+            _ => this.start_replicated(node(REPLICATED), node(REPLICATED)),
         }
         for node in this.primaries.iter().chain(&this.replicas) {
             let port = this.port_of(node);

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use redis::{FromRedisValue, InfoDict, RedisResult};
+use tempfile::TempDir;
 use test_support::prelude::*;
 
 use crate::chaos::worker::COUNTER;
@@ -44,15 +45,18 @@ pub(crate) fn admin<T: FromRedisValue>(server: &Server, command: &str) -> T {
 
 pub(crate) struct Node {
     pub(crate) server: Server,
-    dir: PathBuf,
+    /// Dropped after the server, which writes to it.
+    dir: TempDir,
     /// The link through which replicas connect, if they are meant to lag.
     slow_link: Option<Forwarder>,
 }
 
 impl Node {
-    pub(super) fn start(dir: PathBuf, args: &str) -> TestResult<Self> {
-        let (data, config) = (dir.join("data"), dir.join("config"));
-        fs::create_dir_all(&data)?;
+    pub(super) fn start(args: &str) -> TestResult<Self> {
+        let dir = data_directory();
+        let data = dir.path().join("data");
+        let config = dir.path().join("config");
+        fs::create_dir(&data)?;
         fs::write(&config, "")?;
         let paths = ["--dir".into(), data, "--include".into(), config];
         let args = args.split_whitespace().map(PathBuf::from).chain(paths);
@@ -84,15 +88,15 @@ impl Node {
     }
 
     pub(crate) fn erase_data(&self) {
-        retry("erase", || fs::remove_dir_all(self.dir.join("data")));
-        fs::create_dir(self.dir.join("data")).unwrap();
+        retry("erase", || fs::remove_dir_all(self.dir.path().join("data")));
+        fs::create_dir(self.dir.path().join("data")).unwrap();
     }
 
     /// Restarts the server with an additional configuration directive.
     pub(crate) fn restart(&self, directive: &str) {
         // A full resynchronization leaves a snapshot behind.
-        let _ = fs::remove_file(self.dir.join("data/dump.rdb"));
-        fs::write(self.dir.join("config"), directive).unwrap();
+        let _ = fs::remove_file(self.dir.path().join("data/dump.rdb"));
+        fs::write(self.dir.path().join("config"), directive).unwrap();
         retry("restart", || self.server.restart());
     }
 
