@@ -8,7 +8,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use rstest::rstest;
-use rustix::process::{Pid, getpgid};
+use rustix::process::{Pid, WaitOptions, getpgid, waitpid};
 use tempfile::TempDir;
 use test_support::prelude::*;
 
@@ -40,9 +40,11 @@ fn concurrent_servers_are_isolated_and_not_persistent() -> TestResult {
         assert_eq!(config(&server, "save"), "");
         assert_eq!(config(&server, "appendonly"), "no");
         assert!(server.unix_socket().unwrap().as_os_str().len() < 100);
-        // Ctrl-C and Ctrl-Z go to the foreground process group.
-        let pid = Pid::from_raw(server.pid().cast_signed());
-        assert_ne!(getpgid(pid)?, getpgid(None)?);
+        // Ctrl-C and Ctrl-Z go to our process group, so the server must be in another one, which a
+        // child of ours leads. We cannot compare IDs, because ours may be 0 in a PID namespace, and
+        // rustix's `getpgid` assumes a nonzero result.
+        let leader = getpgid(Pid::from_raw(server.pid().cast_signed()))?;
+        waitpid(Some(leader), WaitOptions::NOHANG).expect("the group's leader is not our child");
         Ok(())
     })
 }

@@ -1,7 +1,10 @@
 //! Terminal output and prompts. Color is disabled without a terminal or if `NO_COLOR` is set.
 
 use std::io::{BufRead, ErrorKind, IsTerminal, Write, stderr, stdin};
+use std::os::fd::AsFd;
 use std::time::Duration;
+
+use rustix::termios::tcgetpgrp;
 
 use crate::failure::{Failure, IO_ERROR, Result, USAGE};
 
@@ -33,4 +36,16 @@ pub(crate) fn confirm(question: &str) -> Result<()> {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(Failure::new(1, "aborted")),
     }
+}
+
+/// Returns whether this process is known to be in the terminal's foreground process group.
+///
+/// Returns `false` if our group is from outside the PID namespace, because all such groups have
+/// the ID 0.
+#[expect(unsafe_code, reason = "rustix's `getpgrp` assumes a nonzero result")]
+pub(crate) fn is_in_foreground(terminal: impl AsFd) -> bool {
+    // SAFETY: The call has no preconditions.
+    let own_group = unsafe { libc::getpgrp() };
+    // Unlike its `getpgrp`, rustix's `tcgetpgrp` turns a 0 into an error.
+    tcgetpgrp(terminal).is_ok_and(|group| group.as_raw_nonzero().get() == own_group)
 }

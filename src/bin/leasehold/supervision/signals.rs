@@ -8,14 +8,14 @@ use std::{io, mem, ptr};
 
 use leasehold::CancellationToken;
 use leasehold::crossbeam_channel::{Receiver, unbounded};
-use rustix::process::getpgrp;
-use rustix::termios::tcgetpgrp;
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::emulate_default_handler;
 use signal_hook::low_level::siginfo::Origin;
+
+use crate::output::term::is_in_foreground;
 
 /// Signals that the command gets to handle. Any other fatal signal triggers the reaper.
 const FORWARDED: [i32; 7] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGALRM, SIGUSR1, SIGUSR2];
@@ -104,7 +104,7 @@ fn is_from_terminal(origin: &Origin) -> bool {
     if cfg!(target_os = "macos") {
         // There, the terminal's signals have a sender too. The only evidence is that a terminal
         // signals just its foreground process group.
-        File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
+        File::open("/dev/tty").is_ok_and(is_in_foreground)
     } else {
         origin.process.is_none()
     }
