@@ -1,7 +1,6 @@
 //! `leasehold once` during a server outage: the job is neither cancelled nor repeated.
 
 use leasehold::inspect::AttemptOutcome::{Abandoned, Succeeded};
-use test_support::tempfile::TempDir;
 
 use crate::once::zone_at_hour;
 use crate::prelude::*;
@@ -10,8 +9,8 @@ use crate::prelude::*;
 const SHORT_TTL: &str = "--ttl 5";
 
 /// Starts a server that keeps its data across a restart, and points the CLI at it.
-fn start_durable_server(cli: &mut Cli) -> (TempDir, Server) {
-    let directory = data_directory();
+fn start_durable_server(cli: &mut Cli) -> (DataDirectory, Server) {
+    let directory = DataDirectory::create();
     let path = directory.path().to_str().unwrap();
     let server = Server::start_with(["--dir", path, "--appendonly", "yes"]).unwrap();
     cli.set("LEASEHOLD_URL", server.url());

@@ -211,6 +211,23 @@ fn files_are_in_tmpdir_if_it_is_set() -> TestResult {
     Ok(())
 }
 
+fn own_data_directory() {
+    let directory = DataDirectory::create();
+    send_line(directory.path().to_str().unwrap());
+    recv_line();
+}
+entry_point!(own_data_directory);
+
+#[test]
+fn data_directory_is_removed_if_its_owner_is_killed() -> TestResult {
+    let mut owner = Child::builder(own_data_directory).spawn();
+    let directory = PathBuf::from(owner.recv_line(TIMEOUT));
+    fs::write(directory.join("dump.rdb"), "data")?;
+    owner.kill();
+    eventually("the directory is gone", || !directory.exists());
+    Ok(())
+}
+
 /// Logs its arguments, blocks while `hold` exists, then installs `payload` as the server.
 const FAKE_CONDA: &str = r#"
 bin=${0%/*}

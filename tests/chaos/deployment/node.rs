@@ -1,11 +1,10 @@
 //! A server whose administration tolerates restarts, role changes and a loaded machine.
 
 use std::fmt::Debug;
-use std::fs;
 use std::path::PathBuf;
+use std::{env, fs};
 
 use redis::{FromRedisValue, InfoDict, RedisResult};
-use tempfile::TempDir;
 use test_support::prelude::*;
 
 use crate::chaos::worker::COUNTER;
@@ -46,14 +45,19 @@ pub(crate) fn admin<T: FromRedisValue>(server: &Server, command: &str) -> T {
 pub(crate) struct Node {
     pub(crate) server: Server,
     /// Dropped after the server, which writes to it.
-    dir: TempDir,
+    dir: DataDirectory,
     /// The link through which replicas connect, if they are meant to lag.
     slow_link: Option<Forwarder>,
 }
 
 impl Node {
     pub(super) fn start(args: &str) -> TestResult<Self> {
-        let dir = data_directory();
+        // The data grows throughout a run, so a long one would fill a container's `/dev/shm`.
+        let dir = if env::var_os("LEASEHOLD_CHAOS_DURATION").is_some() {
+            DataDirectory::on_disk()
+        } else {
+            DataDirectory::create()
+        };
         let data = dir.path().join("data");
         let config = dir.path().join("config");
         fs::create_dir(&data)?;
