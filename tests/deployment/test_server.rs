@@ -187,27 +187,36 @@ fn server_dies_with_its_owner(#[case] exec: &str, #[case] paused: bool) {
     eventually("its files are gone", || !Path::new(&directory).exists());
 }
 
-/// Returns where the server of a child that runs [`own_server`] creates its directory.
-fn parent_directory(owner: ChildBuilder) -> PathBuf {
-    let owner = owner.spawn();
-    assert_started(&owner);
-    let _port = owner.recv_line(TIMEOUT);
-    let directory = PathBuf::from(owner.recv_line(TIMEOUT));
-    directory.parent().unwrap().to_owned()
+/// Returns where a process with this `TMPDIR` creates a server's directory.
+///
+/// Ports are reserved in `TMPDIR` too, so that server could take the port of another test. A script
+/// therefore takes its place, and only logs its directory, which the error then includes.
+fn parent_directory(tmpdir: Option<&Path>) -> PathBuf {
+    let sandbox = Sandbox::new();
+    sandbox.add_script("redis-server", r#"echo "@$(pwd -P)@""#);
+    let owner = sandbox.child().env_remove(SERVER_BIN);
+    let owner = match tmpdir {
+        Some(path) => owner.env("TMPDIR", path),
+        None => owner.env_remove("TMPDIR"),
+    };
+    let error = owner.spawn().recv_line(TIMEOUT);
+    let directory = error.split('@').nth(1).expect(&error);
+    Path::new(directory).parent().unwrap().to_owned()
 }
 
 #[test]
 fn files_are_in_memory_if_possible() {
-    let parent = parent_directory(Child::builder(own_server).env_remove("TMPDIR"));
+    let parent = parent_directory(None);
+    let is_in_memory = fs::canonicalize("/dev/shm").is_ok_and(|path| path == parent);
     let is_possible = TempDir::new_in("/dev/shm").is_ok();
-    assert_eq!(parent == Path::new("/dev/shm"), is_possible, "{parent:?}");
+    assert_eq!(is_in_memory, is_possible, "{parent:?}");
 }
 
 #[test]
 fn files_are_in_tmpdir_if_it_is_set() -> TestResult {
     let tmpdir = TempDir::new_in("/tmp")?; // Our own `TMPDIR` may be too long for a socket.
-    let owner = Child::builder(own_server).env("TMPDIR", tmpdir.path());
-    assert_eq!(parent_directory(owner), tmpdir.path());
+    let path = tmpdir.path().canonicalize()?;
+    assert_eq!(parent_directory(Some(&path)), path);
     Ok(())
 }
 
