@@ -1,0 +1,191 @@
+//! Checks that locks survive the failure of one server.
+
+use std::time::Duration;
+
+use redis::InfoDict;
+
+use super::finding::{Finding, Severity};
+use super::node::NodeChecks;
+use super::server::major_version;
+use crate::admin::is_cluster;
+use crate::backend::{Backend, TopologyKind};
+use crate::error::Remedy;
+
+/// A replica acknowledges every second, but stays listed for a minute after its host has died. This
+/// is the default of `min-replicas-max-lag`.
+const MAX_REPLICA_LAG_SECS: u64 = 10;
+/// The smallest group that still has a majority without one of its members.
+pub(super) const MIN_VOTERS: usize = 3;
+
+/// Checks that the `primaries` have a majority without one of them, where that is needed.
+pub(super) fn check_majority(backend: &Backend, primaries: usize) -> Option<Finding> {
+    if primaries >= MIN_VOTERS {
+        return None;
+    }
+    match backend.topology_kind() {
+        TopologyKind::Standalone | TopologyKind::Sentinel => None,
+        TopologyKind::Cluster => Some(Finding::advisory(
+            "with fewer than three primaries, a cluster cannot elect a replacement for one",
+            "run three shards, unless a managed service performs the failovers",
+        )),
+        TopologyKind::Redlock => Some(Finding::advisory(
+            "with fewer than three Redlock nodes, no lock is granted or renewed while one is down",
+            "run three or five nodes on separate machines",
+        )),
+    }
+}
+
+impl NodeChecks<'_> {
+    pub(super) fn check_replication(&mut self, info: &InfoDict) {
+        if info.get::<String>("role").as_deref() == Some("slave") {
+            let remedy = "connect to the primary, or use sentinel()";
+            self.suggest(Remedy::Sentinel, "is a replica", remedy);
+        }
+        let has_replicas = info.get("connected_slaves").unwrap_or(0) > 0;
+        let problem = "has replicas that may lack the latest locks after a failover";
+        if self.backend.is_redlock() {
+            if has_replicas {
+                let remedy = "if no other data needs the replicas, remove them; otherwise, use \
+                              another server, because Redlock nodes must have no replicas";
+                self.report(Severity::Unsafe, problem, remedy);
+            }
+            return;
+        }
+
+        // INFO includes this field only while `min-replicas-to-write` is in effect.
+        let required_by_server = if info.contains_key(&"min_slaves_good_slaves") {
+            self.setting("min-replicas-to-write").unwrap_or(1)
+        } else {
+            0
+        };
+        let working = count_working_replicas(info);
+        // Redis 6 does not apply the setting to scripts, so it stops transactions but not locks.
+        let exempts_locks = major_version(info) < 7;
+        if exempts_locks {
+            self.check_replicas_for_locks(working, 0);
+            self.check_replicas_for_transactions(working, required_by_server);
+        } else {
+            self.check_replicas_for_locks(working, required_by_server);
+        }
+        if has_replicas && self.backend.config.min_replicas == 0 {
+            let remedy = "run at least two replicas, and then use min_replicas(1) (with only one, \
+                          all locks expire while either server is down); also fence your writes";
+            self.suggest(Remedy::MinReplicas, problem, remedy);
+        }
+        if has_replicas && required_by_server == 0 && !is_cluster(info) {
+            let effect = if exempts_locks {
+                "(with only one, transactions fail while either server is down), which on Redis 6 \
+                 stops transactions but not locks"
+            } else {
+                "(with only one, no client can write while either server is down)"
+            };
+            self.report(
+                Severity::Advisory,
+                "would keep accepting writes after its replica is promoted",
+                &format!(
+                    "run at least two replicas, and then set min-replicas-to-write 1 on every \
+                     server {effect}; also pause writes before SENTINEL FAILOVER: see \"Planned \
+                     failover\" in the guide"
+                ),
+            );
+        }
+    }
+
+    /// Whichever server dies, the primary has one replica less, because a failover uses one up.
+    fn check_replicas_for_locks(&mut self, working: u64, required_by_server: u64) {
+        let required = required_by_server.max(self.backend.config.min_replicas.into());
+        let setting = if required == required_by_server {
+            "min-replicas-to-write"
+        } else {
+            "this client"
+        };
+        let count = format!("{working} connected, and {setting} requires {required}");
+        let remedy = spare_replica_remedy(required);
+        let fails_over = self.backend.topology_kind() != TopologyKind::Standalone;
+        if working < required {
+            let problem =
+                format!("has too few replicas ({count}), so it grants and renews no lock");
+            self.report(Severity::Unsafe, &problem, &remedy);
+        } else if working == required && required > 0 {
+            let problem = format!(
+                "has no spare replica ({count}), so its locks expire if it or a replica fails"
+            );
+            self.report(Severity::Advisory, &problem, &remedy);
+        } else if working == 0 && fails_over {
+            let problem = "has no replica, so its locks expire if it fails";
+            let remedy = "add two empty servers as replicas";
+            self.report(Severity::Advisory, problem, remedy);
+        }
+    }
+
+    fn check_replicas_for_transactions(&mut self, working: u64, required: u64) {
+        let count = format!("{working} connected, and min-replicas-to-write requires {required}");
+        let remedy = spare_replica_remedy(required);
+        if working < required {
+            let problem = format!(
+                "has too few replicas ({count}), so it rejects transactions, although Redis 6 does \
+                 not apply that setting to locks"
+            );
+            self.report(Severity::Unsafe, &problem, &remedy);
+        } else if working == required && required > 0 {
+            let problem = format!(
+                "has no spare replica ({count}), so transactions fail if it or a replica fails"
+            );
+            self.report(Severity::Advisory, &problem, &remedy);
+        }
+    }
+
+    /// When a primary fails, a lease may have only two thirds of its TTL left. That has to cover
+    /// the spreading of the news and the election as well, which can take half as long again.
+    pub(super) fn check_failure_detection(&mut self, setting: &str, millis: u64) {
+        let detection = Duration::from_millis(millis);
+        let ttl = self.ttl;
+        if detection > ttl / 3 {
+            self.report(
+                Severity::Advisory,
+                &format!(
+                    "waits {detection:?} before a failover, so a lock with a TTL of {ttl:?} may \
+                     expire first"
+                ),
+                &format!(
+                    "set {setting} to 5000 on every node, and use a TTL of 30s or more; a lock \
+                     with a TTL of 10s or less may not survive a failover"
+                ),
+            );
+        }
+    }
+}
+
+fn spare_replica_remedy(required: u64) -> String {
+    format!(
+        "add empty servers as replicas until there are {}",
+        required + 1
+    )
+}
+
+/// Counts the replicas that have finished their initial sync and are acknowledging writes.
+fn count_working_replicas(info: &InfoDict) -> u64 {
+    let is_working = |replica: &String| {
+        let mut fields = replica.split(',');
+        let lag = fields.find_map(|field| field.strip_prefix("lag=")?.parse::<u64>().ok());
+        replica.contains("state=online") && lag.unwrap_or(0) <= MAX_REPLICA_LAG_SECS
+    };
+    let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
+    replicas.filter(is_working).count() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_that_is_syncing_or_lagging_does_not_count() {
+        let info = InfoDict::new(
+            "connected_slaves:3\r\n\
+             slave0:ip=::1,port=1,state=wait_bgsave,offset=0,lag=0\r\n\
+             slave1:ip=::1,port=2,state=online,offset=9,lag=11\r\n\
+             slave2:ip=::1,port=3,state=online,offset=9,lag=10\r\n",
+        );
+        assert_eq!(count_working_replicas(&info), 1);
+    }
+}
