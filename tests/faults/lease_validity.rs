@@ -104,6 +104,21 @@ fn delayed_extend_does_not_undercut_a_later_one() -> TestResult {
     Ok(())
 }
 
+#[rstest]
+fn duplicated_acquire_does_not_undercut_an_extension(
+    #[values(LockType::Mutex, LockType::Write)] kind: LockType,
+) -> TestResult {
+    let redis = ProxiedServer::start();
+    let lock = kind.of(&client_with_long_timeouts(redis.builder()), "job");
+    let guard = lock.clone().with_options(fixed_lease(secs(60))).lock()?;
+    guard.extend(LONG_TTL)?;
+    let is_acquire = |request: &Arc<Request>| kind.matches_script("acquire", "job", request);
+    redis.replay(&redis.proxy.commands().into_iter().find(is_acquire).unwrap());
+    let expires_in = lock.inspect()?.expires_in.unwrap();
+    assert!(expires_in > LONG_TTL / 2, "{expires_in:?}");
+    Ok(guard.unlock()?)
+}
+
 #[test]
 fn concurrent_extends_agree_with_the_server() -> TestResult {
     let redis = ProxiedServer::start();

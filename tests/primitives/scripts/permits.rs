@@ -20,6 +20,28 @@ fn shortening_never_lengthens_a_lease() {
 }
 
 #[test]
+fn repeated_acquire_keeps_the_later_expiry() {
+    let lock = Lock::new("permits");
+    lock.acquire(READER, MINUTE_MS);
+    let original = expiry(&lock, READER);
+    lock.acquire(READER, HOUR_MS);
+    let extended = expiry(&lock, READER);
+    assert!(extended > original);
+    lock.acquire(READER, MINUTE_MS);
+    assert_eq!(expiry(&lock, READER), extended);
+}
+
+#[test]
+fn claim_replaces_the_expiry_of_its_reservation() {
+    let lock = Lock::new("permits");
+    let reserved_until = FUTURE_US / 1000;
+    let reserve = format!("ZADD lock {reserved_until} {READER} 1 used");
+    lock.server.query::<()>(&reserve);
+    lock.acquire(READER, MINUTE_MS);
+    assert!(expiry(&lock, READER).unwrap() < reserved_until as f64);
+}
+
+#[test]
 fn late_renewal_does_not_prolong_a_cooldown() {
     let lock = Lock::new("permits");
     lock.acquire(READER, HOUR_MS);

@@ -19,6 +19,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         5 => byte().prop_map(|n| Step::Request(n, Fate::Deliver)),
         1 => byte().prop_map(|n| Step::Request(n, Fate::Duplicate)),
         1 => byte().prop_map(|n| Step::Request(n, Fate::Drop)),
+        2 => byte().prop_map(Step::Replay),
         5 => byte().prop_map(|n| Step::Reply(n, Fate::Deliver)),
         1 => byte().prop_map(|n| Step::Reply(n, Fate::Drop)),
         3 => byte().prop_map(|n| Step::Notification(n, Fate::Deliver)),
@@ -177,6 +178,19 @@ fn injected_bugs_are_detected() {
         (Mutex, "~= owner then", "== 'x' then", "exclusion"),
         // Fencing tokens leave no room for local handoffs.
         (Mutex, "TOKEN_GAP = 32", "TOKEN_GAP = 1", "fencing"),
+        // A copy of an acquire shortens a lease that has been extended.
+        (
+            Mutex,
+            "math.max(tonumber(ttl_ms), redis.call('PTTL', lock))",
+            "tonumber(ttl_ms)",
+            "exclusion",
+        ),
+        (
+            Semaphore,
+            "now_ms + ttl_ms > expiry_ms",
+            "true",
+            "exclusion",
+        ),
         // The limit is off by one.
         (
             Semaphore,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Kind, Request, SHORT_TTL, Simulation};
+use super::{EXTENDED_TTL, Kind, Request, SHORT_TTL, Simulation};
 use crate::deadline::Deadline;
 use crate::redis::{Reply, Result};
 use crate::wait_state::{Action, Setback, WaitState};
@@ -83,12 +83,17 @@ impl Simulation<'_> {
                 self.schedule_rollback(id);
             }
             State::Waiting { .. } => self.poll(id),
-            State::Holding { .. } if choice.is_multiple_of(3) => {
-                let (owner, ttl) = (client.owner.clone(), self.ttl.to_string());
-                self.clients[id].pending = Some(self.send(id, "renew", &[&owner, &ttl]));
-            }
-            State::Holding { .. } => self.release_if_held(id, choice % 4 == 1),
+            State::Holding { .. } => match choice % 3 {
+                0 => self.renew(id, self.ttl),
+                1 => self.renew(id, self.ttl.max(EXTENDED_TTL)),
+                _ => self.release_if_held(id, choice % 4 == 1),
+            },
         }
+    }
+
+    fn renew(&mut self, id: usize, ttl: i64) {
+        let owner = self.clients[id].owner.clone();
+        self.clients[id].pending = Some(self.send(id, "renew", &[&owner, &ttl.to_string()]));
     }
 
     fn assign_owner(&mut self, id: usize) {
@@ -166,8 +171,10 @@ impl Simulation<'_> {
         if self.clients[id].pending.take_if(is_answered).is_none() {
             return Ok(());
         }
-        let drift_margin = self.ttl / 100 + 2;
-        let expiry = request.sent_at + self.ttl - drift_margin;
+        // Only an acquire or a renewal can be pending, and both have the TTL in this place.
+        let ttl: i64 = request.args[1].parse().unwrap();
+        let drift_margin = ttl / 100 + 2;
+        let expiry = request.sent_at + ttl - drift_margin;
         match (request.script, reply) {
             ("acquire", Ok(Reply::List(fields))) => match (fields[0].status(), &fields[1]) {
                 (Some("granted"), &Reply::Int(token)) if now < expiry => {
@@ -179,7 +186,7 @@ impl Simulation<'_> {
             ("acquire", _) => self.on_failed_attempt(id, Setback::Rejected),
             ("renew", Ok(reply)) if reply.status() == Some("held") => {
                 if let State::Holding { deadline, .. } = &mut self.clients[id].state {
-                    *deadline = expiry;
+                    *deadline = expiry.max(*deadline);
                 }
             }
             ("renew", Ok(_)) => self.on_loss(id),
@@ -248,7 +255,10 @@ impl Simulation<'_> {
             match rollback.repeat_at {
                 Some(at) if self.now() < at => continue,
                 // The model assumes that no request is delayed past its final rollback.
-                Some(_) => self.requests.retain(|request| request.args[0] != owner),
+                Some(_) => {
+                    self.requests.retain(|request| request.args[0] != owner);
+                    self.executed.retain(|request| request.args[0] != owner);
+                }
                 None => {}
             }
             let request = self.send(rollback.client, "rollback", &[&owner]);

@@ -16,6 +16,8 @@ const CLIENTS: usize = 4;
 pub(crate) const SHORT_TTL: i64 = 1000;
 /// Long enough that expiry does not hide a leaked lock.
 pub(crate) const LONG_TTL: i64 = 60_000;
+/// Short enough that a crashed holder's extended lease expires during the liveness check.
+const EXTENDED_TTL: i64 = 5000;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
@@ -33,6 +35,8 @@ pub(crate) enum Step {
     Client(u8, u8),
     AdvanceMillis(i64),
     Request(u8, Fate),
+    /// Delivers a late copy of a request that the server has already executed.
+    Replay(u8),
     Reply(u8, Fate),
     Notification(u8, Fate),
     OutOfMemory(bool),
@@ -79,6 +83,8 @@ pub(crate) struct Simulation<'a> {
     start: Instant,
     clients: [Client; CLIENTS],
     requests: Vec<Request>,
+    /// The executed requests of which a copy may still arrive.
+    executed: Vec<Request>,
     replies: Vec<(Request, Result<Reply>)>,
     rollbacks: Vec<Rollback>,
     next_id: u32,
@@ -100,6 +106,7 @@ impl<'a> Simulation<'a> {
             start: Instant::now(),
             clients: Default::default(),
             requests: Vec::new(),
+            executed: Vec::new(),
             replies: Vec::new(),
             rollbacks: Vec::new(),
             next_id: 0,
@@ -137,6 +144,12 @@ impl<'a> Simulation<'a> {
             Step::AdvanceMillis(millis) => self.server.redis().elapsed_ms += millis,
             Step::Request(index, fate) => {
                 if let Some(request) = fate.apply(&mut self.requests, index) {
+                    self.execute(request)?;
+                }
+            }
+            Step::Replay(_) if self.is_reliable => {}
+            Step::Replay(index) => {
+                if let Some(request) = Fate::Deliver.apply(&mut self.executed, index) {
                     self.execute(request)?;
                 }
             }
@@ -190,6 +203,7 @@ impl<'a> Simulation<'a> {
             Kind::Mutex => format!("mutex/{}", request.script),
             Kind::Semaphore => format!("permits/{}", request.script),
         };
+        self.executed.push(request.clone());
         let before = self.leases();
         let reply = self.server.eval(&script, &request.args);
         self.log(format!("server executes #{}: {reply:?}", request.id));
