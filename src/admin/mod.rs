@@ -107,17 +107,11 @@ pub(crate) fn end_quarantine(client: &ClientInner) -> Result<()> {
 /// Sends a read-only command to a node that has just answered a `PING`. Some proxies close the
 /// connection on commands that they do not support.
 fn query<T: FromRedisValue>(backend: &Backend, node: &Node, command: &[&str]) -> Result<T> {
-    let name = command[0];
-    let address = node.address();
-    let request = redis::cmd(name).arg(&command[1..]).get_packed_command();
-    match node.query(&request, backend.budget()) {
-        Ok(reply) => redis::from_redis_value(reply).map_err(|_| {
-            Error::new(
-                ErrorKind::Script,
-                format!("{address} sent an unexpected reply to {name}"),
-            )
-        }),
+    match send_query(backend, node, command) {
+        Ok(reply) => Ok(reply),
         Err(failure) if failure.cause == Cause::Disconnected => {
+            let address = node.address();
+            let name = command[0];
             let message = format!("{address} closed the connection in response to {name}");
             Err(Error::unavailable(message)
                 .on_node(&address)
@@ -125,6 +119,21 @@ fn query<T: FromRedisValue>(backend: &Backend, node: &Node, command: &[&str]) ->
         }
         Err(failure) => Err(failure.error),
     }
+}
+
+/// Sends a read-only command to a node that may be unreachable.
+fn send_query<T: FromRedisValue>(
+    backend: &Backend,
+    node: &Node,
+    command: &[&str],
+) -> Result<T, Failure> {
+    let name = command[0];
+    let request = redis::cmd(name).arg(&command[1..]).get_packed_command();
+    let reply = node.query(&request, backend.budget())?;
+    redis::from_redis_value(reply).map_err(|_| {
+        let message = format!("{} sent an unexpected reply to {name}", node.address());
+        Error::new(ErrorKind::Script, message).into()
+    })
 }
 
 fn is_cluster(info: &InfoDict) -> bool {

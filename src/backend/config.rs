@@ -46,8 +46,10 @@ impl AddressMapping {
         let Some(map) = &self.0 else {
             return Ok((host.to_owned(), port));
         };
-        catch_unwind(AssertUnwindSafe(|| map(host, port)))
-            .map_err(|_| Error::unavailable(format!("the mapping of {host}:{port} panicked")))
+        catch_unwind(AssertUnwindSafe(|| map(host, port))).map_err(|_| {
+            Error::unavailable(format!("the mapping of {host}:{port} panicked"))
+                .with_hint("make address_mapping handle every address that the servers announce")
+        })
     }
 }
 

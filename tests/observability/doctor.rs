@@ -14,7 +14,7 @@ fn healthy_server() -> (ProxiedServer, Client) {
 }
 
 /// Omits the latency finding, which depends on the machine's load.
-fn findings(client: &Client) -> Vec<Finding> {
+pub(super) fn findings(client: &Client) -> Vec<Finding> {
     let mut findings = client.doctor().unwrap();
     assert!(findings.iter().all(|finding| !finding.remedy.is_empty()));
     findings.retain(|finding| !finding.message.contains("is slow"));

@@ -3,6 +3,7 @@
 //! The `inspect` fields and metrics that all lock types share are tested in `conformance`.
 
 mod doctor;
+mod doctor_replicas;
 mod inspection;
 mod listing;
 mod logging;

@@ -1,6 +1,7 @@
 //! What `doctor` reports.
 
 use crate::error::{Error, Remedy};
+use crate::util::text::escape;
 
 /// A problem reported by [`Client::doctor`](crate::Client::doctor).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ impl Finding {
     pub(super) fn from_error(severity: Severity, problem: &str, error: &Error) -> Self {
         Self {
             severity,
-            message: format!("{problem}: {}", error.message()),
+            message: escape(format!("{problem}: {}", error.message())),
             remedy: error
                 .hint()
                 .unwrap_or("check the client's configuration")

@@ -1,20 +1,23 @@
 //! Detects server settings that can break locks.
 
+mod census;
 mod cluster;
 mod finding;
 mod node;
 mod persistence;
 mod probe;
 mod redundancy;
+mod replicas;
 mod sentinel;
 mod server;
 
-use std::collections::HashSet;
-
+use self::census::Census;
+use self::cluster::cluster_replicas;
 pub use self::finding::{Finding, Severity};
 use self::node::NodeChecks;
 use self::probe::{honors_watch, probe};
-use self::redundancy::check_majority;
+use self::redundancy::{check_majority, working_replicas};
+use self::replicas::{check_replicas, replication_id};
 use self::sentinel::check_sentinels;
 use super::is_cluster;
 use crate::backend::{TopologyKind, ignored_watch};
@@ -34,7 +37,7 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
     }
 
     let mut findings = Vec::new();
-    let mut run_ids = HashSet::new();
+    let mut census = Census::default();
     let mut transaction_error = None;
     for (node, ping) in nodes.iter().zip(pings) {
         if ping.is_ok() && !backend.is_redlock() {
@@ -57,7 +60,7 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         let mut checks = NodeChecks::new(client, node);
         if let Err(error) = ping
             .map_err(Error::from)
-            .and_then(|_| checks.run(&mut run_ids))
+            .and_then(|_| checks.run(&mut census))
         {
             let problem = format!("cannot be examined: {}", error.describe(None));
             if let Some(remedy) = error.remedy()
@@ -72,9 +75,10 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         findings.append(&mut checks.findings);
     }
     if let Some(sentinel) = backend.sentinel() {
-        // The primary was the only node to examine.
-        let run_id = run_ids.iter().next().map(String::as_str);
-        findings.extend(check_sentinels(client, sentinel, run_id));
+        findings.extend(check_sentinels(client, sentinel, &census));
+    } else if let Some(cluster) = backend.cluster() {
+        let replicas = cluster_replicas(cluster, &census.cluster_nodes);
+        findings.extend(check_replicas(client, replicas, &census));
     }
     findings.extend(check_majority(backend, nodes.len()));
     if let Err(finding) = probe(client) {
@@ -91,7 +95,8 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
 }
 
 impl NodeChecks<'_> {
-    fn run(&mut self, run_ids: &mut HashSet<String>) -> Result<()> {
+    /// Checks a node that stores locks, and adds it to the `census`.
+    fn run(&mut self, census: &mut Census) -> Result<()> {
         self.check_latency()?;
         self.check_clock()?;
         self.check_vote();
@@ -99,14 +104,13 @@ impl NodeChecks<'_> {
         let Some(info) = self.query_if_allowed(&["INFO"])? else {
             return Ok(());
         };
-        self.check_identity(&info, run_ids);
-        self.check_version(&info);
-        self.check_memory(&info);
-        self.check_persistence(&info);
-        self.check_first_rewrite(&info);
+        self.check_identity(&info, &mut census.run_ids);
+        self.check_settings(&info);
+        census.replication_ids.insert(replication_id(&info));
+        census.working_replicas.extend(working_replicas(&info));
         if self.backend.topology_kind() == TopologyKind::Cluster {
             self.check_replication(&info);
-            self.check_cluster()?;
+            self.check_cluster(census)?;
         } else if is_cluster(&info) {
             let problem = "is a cluster node, and has only one shard's locks";
             self.suggest(Remedy::Cluster, problem, "connect with cluster()");

@@ -15,6 +15,8 @@ use crate::util::text::escape;
 pub(super) struct NodeChecks<'a> {
     pub(super) backend: &'a Backend,
     pub(super) node: &'a Node,
+    /// What the findings call the node.
+    name: String,
     /// The client's default TTL.
     pub(super) ttl: Duration,
     pub(super) findings: Vec<Finding>,
@@ -25,8 +27,16 @@ impl<'a> NodeChecks<'a> {
         Self {
             backend: &client.backend,
             node,
+            name: node.address().to_string(),
             ttl: client.settings.defaults.lease.ttl(),
             findings: Vec::new(),
+        }
+    }
+
+    pub(super) fn for_replica(client: &'a ClientHandle, node: &'a Node) -> Self {
+        Self {
+            name: format!("the replica {}", node.address()),
+            ..Self::new(client, node)
         }
     }
 
@@ -72,7 +82,7 @@ impl<'a> NodeChecks<'a> {
     fn finding(&self, severity: Severity, problem: &str, remedy: &str) -> Finding {
         Finding {
             severity,
-            message: escape(format!("{} {problem}", self.node.address())),
+            message: escape(format!("{} {problem}", self.name)),
             remedy: remedy.to_owned(),
             recommends: None,
         }

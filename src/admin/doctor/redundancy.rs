@@ -58,7 +58,7 @@ impl NodeChecks<'_> {
         } else {
             0
         };
-        let working = count_working_replicas(info);
+        let working = working_replicas(info).len() as u64;
         // Redis 6 does not apply the setting to scripts, so it stops transactions but not locks.
         let exempts_locks = major_version(info) < 7;
         if exempts_locks {
@@ -163,15 +163,23 @@ fn spare_replica_remedy(required: u64) -> String {
     )
 }
 
-/// Counts the replicas that have finished their initial sync and are acknowledging writes.
-fn count_working_replicas(info: &InfoDict) -> u64 {
-    let is_working = |replica: &String| {
-        let mut fields = replica.split(',');
-        let lag = fields.find_map(|field| field.strip_prefix("lag=")?.parse::<u64>().ok());
-        replica.contains("state=online") && lag.unwrap_or(0) <= MAX_REPLICA_LAG_SECS
+/// Returns the `host:port` of each replica that has finished its initial sync and is acknowledging
+/// writes.
+pub(super) fn working_replicas(info: &InfoDict) -> Vec<String> {
+    let address_if_working = |replica: String| {
+        let field = |name| {
+            replica
+                .split(',')
+                .find_map(|field| field.strip_prefix(name))
+        };
+        let lag = field("lag=").and_then(|lag| lag.parse().ok()).unwrap_or(0);
+        if field("state=")? != "online" || lag > MAX_REPLICA_LAG_SECS {
+            return None;
+        }
+        Some(format!("{}:{}", field("ip=")?, field("port=")?))
     };
     let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
-    replicas.filter(is_working).count() as u64
+    replicas.filter_map(address_if_working).collect()
 }
 
 #[cfg(test)]
@@ -186,6 +194,6 @@ mod tests {
              slave1:ip=::1,port=2,state=online,offset=9,lag=11\r\n\
              slave2:ip=::1,port=3,state=online,offset=9,lag=10\r\n",
         );
-        assert_eq!(count_working_replicas(&info), 1);
+        assert_eq!(working_replicas(&info), ["::1:3"]);
     }
 }

@@ -97,7 +97,15 @@ impl NodeChecks<'_> {
         }
     }
 
-    pub(super) fn check_version(&mut self, info: &InfoDict) {
+    /// Makes the checks of `INFO` that apply to primaries and replicas alike.
+    pub(super) fn check_settings(&mut self, info: &InfoDict) {
+        self.check_version(info);
+        self.check_memory(info);
+        self.check_persistence(info);
+        self.check_first_rewrite(info);
+    }
+
+    fn check_version(&mut self, info: &InfoDict) {
         let version: String = info.get("redis_version").unwrap_or_default();
         if major_version(info) < 6 {
             self.report(
@@ -108,7 +116,7 @@ impl NodeChecks<'_> {
         }
     }
 
-    pub(super) fn check_memory(&mut self, info: &InfoDict) {
+    fn check_memory(&mut self, info: &InfoDict) {
         let number = |field| info.get::<u64>(field).filter(|number| *number > 0);
         if let Some(policy) = info.get::<String>("maxmemory_policy")
             && policy != "noeviction"

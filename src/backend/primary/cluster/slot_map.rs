@@ -48,7 +48,7 @@ impl SlotMap {
         }
         ranges.sort_by_key(|(slots, _)| *slots.start());
         let primaries = distinct(primaries);
-        let replicas = sample(report.replicas.iter()).filter_map(member_at);
+        let replicas = sample(report.replicas.keys()).filter_map(member_at);
         let contacts = sample(primaries.iter()).cloned().chain(replicas).collect();
         Self {
             ranges,
