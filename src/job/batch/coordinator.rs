@@ -77,7 +77,7 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Follows the scheduler until every item has completed or has been given up.
-    fn dispatch(&mut self, workers: &Workers, reports: &Receiver<Report>) -> Result<()> {
+    fn dispatch(&mut self, workers: &Workers<'_>, reports: &Receiver<Report>) -> Result<()> {
         loop {
             match self.scheduler.next(Instant::now()) {
                 Action::Attempt(index, outages) => workers.submit(index, outages),

@@ -1,11 +1,5 @@
 use super::*;
 
-fn cancellable_host(server: &ProxiedServer) -> (Client, CancellationToken) {
-    let token = CancellationToken::new();
-    let client = client_with_long_timeouts(server.builder().cancelled_by(&token));
-    (client, token)
-}
-
 #[test]
 fn cancellation_interrupts_a_delay_that_holds_up_no_other_item() {
     let server = ProxiedServer::start();

@@ -5,6 +5,7 @@ mod outage;
 mod reads;
 mod rerun;
 mod retries;
+mod thread_locals;
 mod validation;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -26,6 +27,12 @@ fn batch<'a>(client: &Client, len: usize) -> Batch<'a, usize> {
 /// Returns a client whose requests do not time out on a busy machine.
 fn host(server: &impl Topology) -> Client {
     client_with_long_timeouts(server.builder())
+}
+
+fn cancellable_host(server: &ProxiedServer) -> (Client, CancellationToken) {
+    let token = CancellationToken::new();
+    let client = client_with_long_timeouts(server.builder().cancelled_by(&token));
+    (client, token)
 }
 
 /// Begins a run of `item` on another host.
