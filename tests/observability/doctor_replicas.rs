@@ -52,6 +52,17 @@ impl Deployment {
         deployment
     }
 
+    /// Like [`start`](Self::start), with enough servers to declare a replica down.
+    fn with_quorum(kind: Kind) -> Deployment {
+        let deployment = match kind {
+            Kind::Sentinel => Deployment::with_sentinels(1),
+            // On Redis 6, a primary needs the word of another one to declare a node down.
+            Kind::Cluster => Deployment::with_shards(2),
+        };
+        wait_for_approval(&deployment.client());
+        deployment
+    }
+
     fn with_sentinels(count: usize) -> Deployment {
         let mut nodes = vec![ProxiedServer::with_args(SERVER_ARGS)];
         let port = nodes[0].server.port();
@@ -152,40 +163,111 @@ impl Deployment {
         }
     }
 
-    fn set_detection_time(&self, millis: u64) {
+    /// Keeps `replica` from being promoted, and waits until the sentinel or every primary knows.
+    fn make_backup(&self, replica: &Server) {
         match self.kind {
-            Kind::Sentinel => self.sentinels[0].query::<()>(&format!(
-                "SENTINEL SET {SERVICE_NAME} down-after-milliseconds {millis}"
-            )),
-            Kind::Cluster => set_node_timeout(self.primaries(), millis),
+            Kind::Sentinel => {
+                replica.query::<()>("CONFIG SET replica-priority 0");
+                eventually("the sentinel knows the priority", || {
+                    self.sentinel_field(replica, "slave-priority") == "0"
+                });
+            }
+            Kind::Cluster => {
+                replica.query::<()>("CONFIG SET cluster-replica-no-failover yes");
+                eventually("the primaries know the flag", || {
+                    self.has_cluster_flag(replica, "nofailover")
+                });
+            }
         }
     }
 
-    /// Whether the sentinel or every primary considers the replica down.
-    fn is_replica_down(&self) -> bool {
-        let port = self.replica().port().to_string();
+    /// Breaks the link between `replica` and the only primary.
+    fn stop_replication(&self, replica: &Server) {
+        replica.query::<()>("CONFIG SET masterauth wrong");
+        replica.query::<()>("CONFIG SET masteruser nobody");
+        replica.query::<()>("CLIENT KILL TYPE master");
+        eventually("the primary has one replica", || {
+            let info: String = self.primary().query("INFO replication");
+            info.contains("connected_slaves:1")
+        });
+    }
+
+    /// Makes the replica fail the health checks of the sentinel or the cluster, although it keeps
+    /// replicating.
+    fn fail_health_checks(&self) {
+        let mut replica = self.replica().connection();
         match self.kind {
             Kind::Sentinel => {
-                let replicas: Vec<HashMap<String, String>> =
-                    self.sentinels[0].query(&format!("SENTINEL REPLICAS {SERVICE_NAME}"));
-                replicas
-                    .iter()
-                    .any(|replica| replica["port"] == port && replica["flags"].contains("s_down"))
+                query::<()>(&mut replica, "CONFIG SET requirepass unknown");
+                query::<()>(&mut replica, "CLIENT KILL TYPE normal");
             }
-            Kind::Cluster => self.primaries().iter().all(|primary| {
-                let nodes: String = primary.query("CLUSTER NODES");
-                nodes
-                    .lines()
-                    .any(|line| line.contains(&format!(":{port}@")) && line.contains(",fail "))
-            }),
+            Kind::Cluster => {
+                let announce = format!("CONFIG SET cluster-announce-bus-port {CLOSED_PORT}");
+                query::<()>(&mut replica, &announce);
+                // A node learns the port only from the replica's pings, and would otherwise gossip
+                // the old one. But pings are also a sign of life, so they must then become rare.
+                let (node, others) = self.nodes.split_last().unwrap();
+                set_node_timeout([node], 1000);
+                let address = format!(":{}@{CLOSED_PORT}", node.server.port());
+                eventually("every node knows the port", || {
+                    others.iter().all(|other| {
+                        let nodes: String = other.query("CLUSTER NODES");
+                        nodes.split([' ', ',']).any(|word| word.ends_with(&address))
+                    })
+                });
+                set_node_timeout([node], NEVER_DOWN_MS);
+            }
         }
+    }
+
+    /// From now on, a stall can make a healthy replica seem down for a moment.
+    fn shorten_detection_time(&self) {
+        match self.kind {
+            Kind::Sentinel => self.sentinels[0].query::<()>(&format!(
+                "SENTINEL SET {SERVICE_NAME} down-after-milliseconds 1000"
+            )),
+            Kind::Cluster => set_node_timeout(self.primaries(), 1000),
+        }
+    }
+
+    /// Shortens the detection time, and waits until the replica is considered down.
+    fn detect_failed_replica(&self) {
+        self.shorten_detection_time();
+        let replica = self.replica();
+        eventually("the replica is down", || match self.kind {
+            Kind::Sentinel => self.sentinel_field(replica, "flags").contains("s_down"),
+            Kind::Cluster => self.has_cluster_flag(replica, "fail"),
+        });
+    }
+
+    /// Returns a field of the sentinel's entry for `replica`, or an empty string if it has none.
+    fn sentinel_field(&self, replica: &Server, name: &str) -> String {
+        let entries: Vec<HashMap<String, String>> =
+            self.sentinels[0].query(&format!("SENTINEL REPLICAS {SERVICE_NAME}"));
+        let port = replica.port().to_string();
+        let entry = entries.iter().find(|entry| entry["port"] == port);
+        entry.map_or_else(String::new, |entry| entry[name].clone())
+    }
+
+    /// Whether every primary lists `replica` with `flag`.
+    fn has_cluster_flag(&self, replica: &Server, flag: &str) -> bool {
+        let address = format!(":{}@", replica.port());
+        self.primaries().iter().all(|primary| {
+            let nodes: String = primary.query("CLUSTER NODES");
+            let line = nodes.lines().find(|line| line.contains(&address)).unwrap();
+            line.split([' ', ',']).any(|word| word == flag)
+        })
     }
 }
 
 /// Omits the findings about the primary, such as the advice to use `min_replicas`.
 fn replica_findings(client: &Client) -> Vec<Finding> {
     let mut findings = findings(client);
-    findings.retain(|f| f.message.starts_with("the replica ") || f.message.contains("examined"));
+    findings.retain(|f| {
+        f.message.starts_with("the replica ")
+            || f.message.starts_with("every replica ")
+            || f.message.contains("examined")
+    });
     findings
 }
 
@@ -206,6 +288,23 @@ fn assert_reports(client: &Client, severity: Severity, text: &str) -> Finding {
     assert!(finding.message.contains(text), "{finding:?}");
     assert_eq!(finding.severity, severity, "{finding:?}");
     finding.clone()
+}
+
+/// Waits until the only finding about replicas is that the one at `port` is considered down.
+#[track_caller]
+fn wait_for_down_note(client: &Client, port: u16) -> Finding {
+    let text = format!("the replica 127.0.0.1:{port} is considered down");
+    let mut findings = Vec::new();
+    eventually(&format!("doctor says only that {text}"), || {
+        findings = replica_findings(client);
+        matches!(&findings[..], [note] if note.message.contains(&text))
+    });
+    findings.remove(0)
+}
+
+fn no_failover_note(client: &Client) -> Option<Finding> {
+    let mut findings = findings(client).into_iter();
+    findings.find(|f| f.message.contains("replica-priority 0"))
 }
 
 fn enable_eviction(server: &Server) {
@@ -380,14 +479,7 @@ fn notes_a_working_replica_that_is_not_announced(
     assert_reports(&client, Advisory, "some replicas were not examined");
 
     // An announced replica that has lost its link to the primary does not make up for it.
-    let sibling = deployment.other_replica();
-    sibling.query::<()>("CONFIG SET masterauth wrong");
-    sibling.query::<()>("CONFIG SET masteruser nobody");
-    sibling.query::<()>("CLIENT KILL TYPE master");
-    eventually("the primary has one replica", || {
-        let info: String = deployment.primary().query("INFO replication");
-        info.contains("connected_slaves:1")
-    });
+    deployment.stop_replication(deployment.other_replica());
     assert_reports(&client, Advisory, "some replicas were not examined");
 }
 
@@ -449,26 +541,74 @@ fn ignores_a_replica_that_is_never_promoted(#[values(Kind::Sentinel, Kind::Clust
     assert_reports(&client, Unsafe, "may evict locks");
 }
 
-/// The primary counts a frozen replica as working for ten more seconds.
+#[rstest]
+#[case::sentinel(Kind::Sentinel, "credentials")]
+#[ignore = "long tier"]
+#[case::cluster(Kind::Cluster, "bus port")]
+fn notes_a_working_replica_that_is_considered_down(#[case] kind: Kind, #[case] cause: &str) {
+    let deployment = Deployment::with_quorum(kind);
+    deployment.fail_health_checks();
+    deployment.detect_failed_replica();
+
+    let note = wait_for_down_note(&deployment.client(), deployment.replica().port());
+    assert_eq!(note.severity, Advisory);
+    for text in ["just failed", "backup", cause] {
+        assert!(note.remedy.contains(text), "{note:?}");
+    }
+}
+
+#[test]
+fn notes_a_replica_that_announces_an_unreachable_port() {
+    let deployment = Deployment::with_quorum(Kind::Sentinel);
+    let primary = deployment.primary().port().to_string();
+    let port = CLOSED_PORT.to_string();
+    let mut args = SERVER_ARGS.to_vec();
+    args.extend(["--replicaof", "127.0.0.1", &primary]);
+    args.extend(["--replica-announce-port", &port]);
+    let _replica = ProxiedServer::with_args(args);
+    deployment.shorten_detection_time();
+
+    let note = wait_for_down_note(&deployment.client(), CLOSED_PORT);
+    for text in ["address", "restart"] {
+        assert!(note.remedy.contains(text), "{note:?}");
+    }
+}
+
 #[rstest]
 #[case::sentinel(Kind::Sentinel)]
 #[ignore = "long tier"]
 #[case::cluster(Kind::Cluster)]
-fn ignores_a_replica_that_is_known_to_be_down(
+fn ignores_a_working_backup_that_is_considered_down(#[case] kind: Kind) {
+    let deployment = Deployment::with_quorum(kind);
+    deployment.make_backup(deployment.replica());
+    deployment.fail_health_checks();
+    deployment.detect_failed_replica();
+
+    // Behind a firewall, each attempt to connect to it would take a timeout.
+    let bystander = ProxiedServer::start();
+    let port = bystander.proxy.port();
+    wait_for_approval(&deployment.client_mapping_replica(move || port));
+    assert_eq!(bystander.proxy.commands().len(), 0);
+}
+
+#[rstest]
+#[case::killed_sentinel(Kind::Sentinel, Server::kill)]
+#[ignore = "long tier"]
+#[case::frozen_sentinel(Kind::Sentinel, Server::pause)]
+#[ignore = "long tier"]
+#[case::killed_cluster(Kind::Cluster, Server::kill)]
+#[ignore = "long tier"]
+#[case::frozen_cluster(Kind::Cluster, Server::pause)]
+fn ignores_a_replica_that_is_down_and_no_longer_working(
     #[case] kind: Kind,
-    #[values(Server::kill, Server::pause)] stop: fn(&Server) -> leasehold::Result<()>,
+    #[case] stop: fn(&Server) -> leasehold::Result<()>,
 ) -> TestResult {
-    let deployment = match kind {
-        Kind::Sentinel => Deployment::with_sentinels(1),
-        // On Redis 6, a primary needs the word of another one to declare a node down.
-        Kind::Cluster => Deployment::with_shards(2),
-    };
+    let deployment = Deployment::with_quorum(kind);
     let client = deployment.client();
-    wait_for_approval(&client);
     stop(deployment.replica())?;
-    deployment.set_detection_time(1000);
-    eventually("the replica is down", || deployment.is_replica_down());
-    assert_eq!(replica_findings(&client), []);
+    deployment.detect_failed_replica();
+    // A frozen replica gets a note for up to ten seconds, while its primary lists it as working.
+    wait_for_approval(&client);
 
     enable_eviction(deployment.other_replica());
     eventually("the other replica is reported", || {
@@ -476,6 +616,71 @@ fn ignores_a_replica_that_is_known_to_be_down(
         findings.iter().any(|f| f.severity == Unsafe)
     });
     Ok(())
+}
+
+#[test]
+fn notes_that_every_replica_has_priority_zero() {
+    let deployment = Deployment::start(Kind::Sentinel);
+    let client = deployment.client();
+    deployment.make_backup(deployment.other_replica());
+    assert_eq!(no_failover_note(&client), None);
+
+    deployment.make_backup(deployment.replica());
+    assert_eq!(no_failover_note(&client).unwrap().severity, Advisory);
+
+    // It makes no difference if the client or the sentinel cannot reach one of them.
+    let unreachable = deployment.client_mapping_replica(|| CLOSED_PORT);
+    assert!(no_failover_note(&unreachable).is_some());
+    deployment.fail_health_checks();
+    deployment.detect_failed_replica();
+    assert!(no_failover_note(&client).is_some());
+}
+
+#[test]
+fn does_not_blame_priorities_while_a_normal_replica_is_down() -> TestResult {
+    let deployment = Deployment::start(Kind::Sentinel);
+    deployment.make_backup(deployment.other_replica());
+    deployment.replica().kill()?;
+    deployment.detect_failed_replica();
+    assert_eq!(no_failover_note(&deployment.client()), None);
+    Ok(())
+}
+
+#[test]
+fn does_not_blame_priorities_while_a_working_replica_is_not_announced() {
+    if skip_before((6, 2), "replica-announced") {
+        return;
+    }
+    let deployment = Deployment::start(Kind::Sentinel);
+    let client = deployment.client();
+    let hidden = deployment.replica();
+    let backup = deployment.other_replica();
+    deployment.make_backup(backup);
+    hidden.query::<()>("CONFIG SET replica-announced no");
+    eventually("the sentinel omits the replica", || {
+        deployment.sentinel_field(hidden, "port").is_empty()
+    });
+    assert_eq!(no_failover_note(&client), None);
+
+    // Now one replica is announced and one is working, but they are not the same.
+    deployment.stop_replication(backup);
+    assert_eq!(no_failover_note(&client), None);
+}
+
+#[test]
+fn does_not_blame_priorities_if_there_is_no_replica() {
+    let primary = ProxiedServer::with_args(SERVER_ARGS);
+    let sentinel = start_sentinel(primary.server.port(), 2, NEVER_DOWN_MS);
+    let builder = Client::builder().sentinel(SERVICE_NAME, [sentinel.url()]);
+    assert_eq!(no_failover_note(&client_with_long_timeouts(builder)), None);
+}
+
+#[test]
+fn does_not_blame_priorities_on_a_cluster() {
+    let deployment = Deployment::start(Kind::Cluster);
+    deployment.make_backup(deployment.replica());
+    deployment.make_backup(deployment.other_replica());
+    assert_eq!(no_failover_note(&deployment.client()), None);
 }
 
 #[test]
