@@ -1,7 +1,10 @@
 //! `SharedValue` on every topology that supports it.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
 
 use leasehold::ErrorKind::*;
 use leasehold::{Result, SharedValue};
@@ -221,6 +224,32 @@ fn value_that_could_not_be_read_back_is_rejected(servers: impl Topology) -> Test
     assert_err(grid.set(&BTreeMap::from([((0, 0), 0)])), InvalidData);
     assert_eq!(price.get()?, 1.5);
     Ok(())
+}
+
+#[test]
+fn standalone_hint_covers_a_path_that_is_not_utf8() {
+    let path = PathBuf::from(OsStr::from_bytes(b"caf\xe9"));
+    let error = assert_err(value(&Standalone::start()).set(&path), InvalidData);
+    assert!(error.hint().unwrap().contains("UTF-8"), "{error:?}");
+}
+
+#[test]
+fn standalone_hint_covers_a_skipped_field_without_a_default() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Account {
+        password: String,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        roles: Vec<String>,
+    }
+
+    let account = Account {
+        password: "s3cret".into(),
+        roles: Vec::new(),
+    };
+    let error = assert_err(value(&Standalone::start()).set(&account), InvalidData);
+    let hint = error.hint().unwrap();
+    assert!(hint.contains("#[serde(default)]"), "{error:?}");
+    assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
 }
 
 /// By default, serde_json parses some floats inexactly, so unrelated updates would change them.
