@@ -1,7 +1,7 @@
-//! FIFO queues for the threads of one client that contend for the same mutex.
+//! Queues for the threads of one client that contend for the same mutex.
 //!
 //! Of the threads in a queue, only the head talks to the server. It may hand the lock off to the
-//! next thread without a round trip.
+//! oldest of the others without a round trip.
 //!
 //! A thread's state in a queue is given by the value that it owns:
 //!
@@ -14,6 +14,27 @@
 //! A queue has exactly one head. A thread becomes the head as soon as its promotion is sent, even
 //! if it has not woken up yet. Every promotion is sent under the mutex that removes the thread from
 //! `waiters`, so a thread with a `Position` is always either in that list or promoted.
+//!
+//! # Choosing the next head
+//!
+//! | The head leaves | The next head is |
+//! |---|---|
+//! | After holding the lock, with or without a handoff | The oldest thread |
+//! | During an outage, or before any reply | The oldest thread |
+//! | After a refusal, as when it times out or is cancelled | The newest thread |
+//! | After a refusal, if it was itself chosen as the newest | The oldest thread |
+//!
+//! A head that gives up takes the client's place in the server's queue with it. If the oldest
+//! thread always went next, a busy client might never recover from one slow holder:
+//!
+//! 1. Calls pile up during the long hold, until the head times out.
+//! 2. The oldest thread joins the back of the server's queue, with almost no time left.
+//! 3. It times out before it reaches the front, and by then the next thread is just as old.
+//!
+//! The newest thread usually has the most time left, so it can reach the front, and then pass the
+//! lock to the older ones. Overloaded servers use the same idea, which is known as *adaptive LIFO*.
+//! The newest is never chosen twice in a row, because a stream of calls with short timeouts could
+//! then starve an older call that is willing to wait.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -34,11 +55,14 @@ pub(crate) struct LocalQueues(Mutex<HashMap<Arc<str>, Queue>>);
 
 #[derive(Default)]
 struct Queue {
+    /// The threads behind the head, oldest first.
     waiters: VecDeque<LocalWaiter>,
     /// `None` until the head's first request has ended. The lock may well be free then.
     status: Option<Status>,
     /// When a head last left the queue with the status `Held` or `Refused`.
     contended_at: Option<Instant>,
+    /// Whether `pop_successor` chose the newest thread last time.
+    chose_newest: bool,
 }
 
 /// What the head knows about the lock. The other threads send no requests, so they rely on this.
@@ -55,6 +79,19 @@ pub(super) enum Status {
 impl Queue {
     fn is_contended(&self) -> bool {
         matches!(self.status, Some(Status::Held | Status::Refused(..)))
+    }
+
+    /// Removes the thread that succeeds a head that leaves without a handoff. The module's
+    /// documentation explains the choice.
+    fn pop_successor(&mut self) -> Option<LocalWaiter> {
+        let was_refused = matches!(self.status, Some(Status::Refused(..)));
+        if was_refused && !self.chose_newest {
+            self.chose_newest = true;
+            self.waiters.pop_back()
+        } else {
+            self.chose_newest = false;
+            self.waiters.pop_front()
+        }
     }
 }
 
@@ -232,7 +269,7 @@ impl Position {
         // The thread may have been promoted after it stopped waiting:
         //
         // 1. Its wait times out or is cancelled.
-        // 2. The head finds it at the front of the queue, and promotes it.
+        // 2. The head chooses it as its successor, and promotes it.
         // 3. It gets here, and has no entry left to remove.
         //
         // It is the head now, and the threads behind it would wait forever if it just returned. No
@@ -271,8 +308,8 @@ impl Turn {
 }
 
 impl QueueHead {
-    /// Passes this position and the lock to the next thread, if that asked for the same `options`.
-    /// Returns whether it did.
+    /// Passes this position and the lock to the oldest thread, if that asked for the same
+    /// `options`. Returns whether it did.
     ///
     /// `successor` builds that thread's acquisition. It runs while the queues are locked.
     pub(super) fn try_hand_off(
@@ -301,7 +338,7 @@ impl Drop for QueueHead {
         let Some(queues) = &self.queues else { return };
         let mut queues = queues.0.lock();
         if let Some(queue) = queues.get_mut(&self.key)
-            && let Some(next) = queue.waiters.pop_front()
+            && let Some(next) = queue.pop_successor()
         {
             if queue.is_contended() {
                 queue.status = None;
@@ -321,23 +358,36 @@ mod tests {
     use super::*;
     use crate::options::LeasePolicy;
 
-    #[test]
-    fn promotion_that_races_with_a_cancellation_is_passed_on() {
+    /// Returns the head of a new queue, and the threads behind it, oldest first.
+    fn fill<const N: usize>(queues: &Arc<LocalQueues>) -> (Turn, [Position; N]) {
         let options = LeaseOptions {
             lease: LeasePolicy::Fixed(Duration::from_secs(1)),
             hold_at_least: None,
             label: None,
         };
-        let queues = Arc::<LocalQueues>::default();
         let key = "a".into();
         let head = queues.try_enter(&key).unwrap();
-        let [cancelled, last] =
-            [(); 2].map(|()| queues.join(&key, options.clone(), Identity::default()));
+        let join = |()| queues.join(&key, options.clone(), Identity::default());
+        (head, [(); N].map(join))
+    }
+
+    #[test]
+    fn oldest_thread_succeeds_a_head_that_has_had_no_reply() {
+        let (head, [oldest, newest]) = fill(&Arc::default());
+        drop(head);
+        assert!(!oldest.promoted.is_empty());
+        assert!(newest.promoted.is_empty());
+    }
+
+    #[test]
+    fn promotion_that_races_with_a_cancellation_is_passed_on() {
+        let queues = Arc::default();
+        let (head, [cancelled, last]) = fill(&queues);
         drop(head);
         assert!(last.promoted.is_empty());
         assert!(cancelled.leave().is_none());
         assert!(!last.promoted.is_empty());
         assert!(last.leave().is_none());
-        assert!(queues.try_enter(&key).is_some());
+        assert!(queues.try_enter(&"a".into()).is_some());
     }
 }

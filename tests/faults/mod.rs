@@ -4,6 +4,7 @@
 //! `chaos`, and the contract that all lock types share in `conformance`.
 
 mod access_token;
+mod backlog;
 mod batch;
 mod blocked_claims;
 mod busy_pool;

@@ -17,6 +17,7 @@ mod batch;
 mod client;
 mod job;
 mod lease;
+mod local_queue;
 mod quickstart;
 mod redlock;
 mod scripts;

@@ -13,8 +13,8 @@ use crate::raw::local_queue::QueueHead;
 use crate::raw::request::Acquisition;
 use crate::timing::MAX_HANDOFFS;
 
-/// Returns whether the thread behind `head` has taken `lease` over. The server must have granted
-/// the lock less than `window` ago, so that other clients get their turn.
+/// Returns whether the oldest thread behind `head` has taken `lease` over. The server must have
+/// granted the lock less than `window` ago, so that other clients get their turn.
 pub(super) fn try_hand_off(
     head: &mut QueueHead,
     lease: &LeaseState,
