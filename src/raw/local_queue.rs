@@ -76,6 +76,19 @@ pub(super) enum Status {
     Failing(Outage),
 }
 
+impl Status {
+    /// Whether a local thread holds the lock, or the server has told the head that it is busy.
+    pub(super) fn is_busy(&self) -> bool {
+        match self {
+            Self::Held => true,
+            // A key without a TTL is probably not a lock at all. An old refusal means that the
+            // head's next poll is still unanswered, so an outage may have begun.
+            Self::Refused(busy, at) => !busy.lacks_ttl() && at.elapsed() < POLL_INTERVAL,
+            Self::Failing(_) => false,
+        }
+    }
+}
+
 impl Queue {
     fn is_contended(&self) -> bool {
         matches!(self.status, Some(Status::Held | Status::Refused(..)))
@@ -195,17 +208,6 @@ impl LocalQueues {
             joined_at: Instant::now(),
             promote,
             promoted,
-        }
-    }
-
-    /// Whether a local thread holds the lock, or the server has told the head that it is busy.
-    pub(super) fn is_busy(&self, key: &str) -> bool {
-        match self.status(key) {
-            Some(Status::Held) => true,
-            // A key without a TTL is probably not a lock at all. An old refusal means that the
-            // head's next poll is still unanswered, so an outage may have begun.
-            Some(Status::Refused(busy, at)) => !busy.lacks_ttl() && at.elapsed() < POLL_INTERVAL,
-            Some(Status::Failing(_)) | None => false,
         }
     }
 

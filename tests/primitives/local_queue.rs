@@ -174,3 +174,41 @@ mod next_head {
         assert_eq!(backlog.serve(), "cde");
     }
 }
+
+mod call_that_ends_behind_the_head {
+    use super::*;
+
+    /// Returns the errors of a call that does not wait, and of one that times out.
+    ///
+    /// If the head's refusal is stale, a call asks the server itself. A stall could then make the
+    /// timed call report an outage.
+    fn errors(client: &Client) -> [String; 2] {
+        let mutex = client.mutex("job");
+        let timed = repeat_if_stalled(ms(200), || mutex.try_lock_for(ms(100)));
+        [
+            error_text(mutex.try_lock(), WouldBlock),
+            error_text(timed, TimedOut),
+        ]
+    }
+
+    #[test]
+    fn names_the_holder_that_the_head_waits_for() {
+        let backlog = Backlog::behind_a("", Duration::ZERO);
+        // The poll shows that the head has seen the first refusal.
+        assert!(backlog.server.watch(is_acquire).wait_hit(TIMEOUT));
+        for error in errors(&backlog.client) {
+            assert!(error.contains("held by rival@"), "{error}");
+        }
+        assert_eq!(backlog.serve(), "a");
+    }
+
+    #[test]
+    fn blames_another_thread_if_the_head_holds_the_mutex() -> TestResult {
+        let (_server, client) = setup();
+        let _guard = client.mutex("job").lock()?;
+        for error in on_other_thread(|| errors(&client)) {
+            assert!(error.contains("another thread of this process"), "{error}");
+        }
+        Ok(())
+    }
+}

@@ -48,16 +48,24 @@ pub(super) fn wait_for_turn(
 /// busy. A thread ahead of it proves nothing, because that may be waiting for an unresponsive
 /// server, with a timeout of its own.
 fn overtake(client: &ClientInner, request: &AcquireRequest, call: &Call) -> Result<Turn> {
-    if client.local_queues.is_busy(&request.keys.lock) {
-        call.on_busy(local_obstacle(client, request));
+    let status = client.local_queues.status(&request.keys.lock);
+    if status.as_ref().is_some_and(Status::is_busy) {
+        call.on_busy(local_obstacle(client, request, status));
         return Err(call.give_up().error);
     }
     Ok(Turn::unqueued())
 }
 
-fn local_obstacle(client: &ClientInner, request: &AcquireRequest) -> Obstacle {
+/// Returns what keeps a thread behind the head from the lock, given the head's `status`.
+fn local_obstacle(
+    client: &ClientInner,
+    request: &AcquireRequest,
+    status: Option<Status>,
+) -> Obstacle {
     if client.is_held_by_current_thread(&request.keys) {
         Obstacle::CurrentThread
+    } else if let Some(Status::Refused(busy, _)) = status {
+        Obstacle::Refusal(busy, request.mode)
     } else {
         Obstacle::OtherThread
     }
@@ -74,9 +82,9 @@ fn wait_for_promotion(
 ) -> Result<Option<Promotion>> {
     // Of the threads that wait for one lock, only one gets its event logged. That need not be the
     // head, so each of them names the holder that the server has reported to the head.
-    let reason = || match client.local_queues.status(&request.keys.lock) {
-        Some(Status::Refused(busy, _)) => Obstacle::Refusal(busy, request.mode).describe(),
-        _ => local_obstacle(client, request).describe(),
+    let reason = || {
+        let status = client.local_queues.status(&request.keys.lock);
+        local_obstacle(client, request, status).describe()
     };
     loop {
         let now = Instant::now();
