@@ -56,6 +56,35 @@ fn record_that_a_release_or_a_raised_token_creates_expires() {
     assert!(lock.ttl("record") > WEEK);
 }
 
+/// Returns a node on which the holder with `TOKEN` has failed, and `owner` has the next vote.
+fn after_a_failure(owner: &str) -> Lock {
+    let lock = Lock::new("redlock");
+    lock.acquire("failed", HOUR_MS);
+    lock.run("release", &["failed", PANIC, NONE, TOKEN]);
+    lock.acquire(owner, HOUR_MS);
+    lock
+}
+
+#[test]
+fn late_release_keeps_the_crash_of_a_later_holder_for_a_week() {
+    for (crash, cooldown_ms) in [(NONE, NONE), (NONE, MINUTE_MS), ("cause=expired", NONE)] {
+        let lock = after_a_failure("earlier");
+        let args = ["earlier", crash, cooldown_ms, "6"];
+        assert_eq!(lock.run("release", &args), "held");
+        assert_eq!(lock.record("crashed").as_deref(), Some(PANIC), "{args:?}");
+        assert!(lock.ttl("record") > WEEK - HOUR, "{args:?}");
+    }
+}
+
+#[test]
+fn release_replaces_the_crash_of_an_earlier_holder() {
+    for (crash, stored) in [(NONE, None), ("cause=expired", Some("cause=expired"))] {
+        let lock = after_a_failure("later");
+        assert_eq!(lock.run("release", &["later", crash, NONE, "8"]), "held");
+        assert_eq!(lock.record("crashed").as_deref(), stored);
+    }
+}
+
 #[test]
 fn late_restoration_does_not_shorten_a_vote() {
     let lock = Lock::new("redlock");

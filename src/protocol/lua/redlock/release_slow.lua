@@ -16,17 +16,31 @@ if not has_vote then
   leave_queue(queue, owner)
 end
 
+-- A holder needs only a quorum, so its requests can reach a distant node after its successor's:
+--
+-- 1. A acquires and releases the lock on the other nodes.
+-- 2. B acquires it with this node's vote, and fails. Its release stores `crashed` and `revoked`.
+-- 3. A's request for a vote arrives and is granted, and then its release arrives.
+--
+-- A has not repaired B's work, so it must leave B's crash in place. The next holder's quorum may
+-- have no other node in common with B's.
+local unrepaired = crash
+local stored_crash = redis.call('HGET', record, 'crashed')
+if stored_crash and token_in(redis.call('HGET', record, 'revoked')) > tonumber(token) then
+  unrepaired = stored_crash
+end
+
 -- If the vote has expired, record the ending anyway unless somebody has had a vote since.
 local was_last_holder = has_vote or had_last_vote(record, owner)
 if was_last_holder then
-  record_ending(record, crash)
+  record_ending(record, unrepaired)
 end
 -- Either entry makes restore.lua refuse this holder. A node that lacks the vote needs it most,
 -- because it is the one that the holder asks. `released` also refutes the crash that a node will
 -- report if it misses this release, so only a clean release may write it.
 record_latest(record, crash and 'revoked' or 'released', owner, token)
 if was_last_holder then
-  retain_record(record, crash, cooldown_ms, REDLOCK_RETENTION_MS)
+  retain_record(record, unrepaired, cooldown_ms, REDLOCK_RETENTION_MS)
 elseif redis.call('PTTL', record) < tonumber(REDLOCK_RETENTION_MS) then
   -- The entry may have created the record. A longer expiry belongs to another holder or its crash.
   redis.call('PEXPIRE', record, REDLOCK_RETENTION_MS)

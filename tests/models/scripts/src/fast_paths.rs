@@ -48,6 +48,8 @@ fn redlock_calls() -> BoxedStrategy<Step> {
     const RELEASES: &[&str] = &[
         "ID,none,none,TOKEN",
         "ID,none,none,TOKEN",
+        // A late release, whose token is older than all others.
+        "ID,none,none,1700000000000000",
         "ID,none,100,TOKEN",
         "ID,cause=panicked,none,TOKEN",
     ];
@@ -124,6 +126,7 @@ fn fast_path_that_handles_too_much_is_detected() {
     for condition in [
         "not past[2] and ",
         " and not past[3]",
+        "not past[3] and ",
         " and redis.call('EXISTS', queue_key) == 0",
         " and not has_queue",
         " and not ticket_us",

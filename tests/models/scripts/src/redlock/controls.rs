@@ -17,6 +17,7 @@ use std::panic::Location;
 
 use super::Rule;
 use super::checks::Property::{self, *};
+use super::scenario::Kind;
 use super::world::World;
 use crate::server::Server;
 
@@ -25,12 +26,18 @@ const RECORD_RELEASE: &str =
     "record_latest(record, crash and 'revoked' or 'released', owner, token)";
 
 #[track_caller]
-fn assert_violates(property: Property, first: u64, server: &Server, rule: Option<Rule>) {
+fn assert_violates(
+    property: Property,
+    kind: Kind,
+    first: u64,
+    server: &Server,
+    rule: Option<Rule>,
+) {
     let fails = |seed: &u64| {
-        let result = World::new(server, *seed, rule).run();
+        let result = World::new(server, kind, *seed, rule).run();
         // The seed must pass with the rule, or its failure shows nothing.
         result.is_err_and(|(violated, _)| violated == property)
-            && World::new(&Server::new(), *seed, None).run().is_ok()
+            && World::new(&Server::new(), kind, *seed, None).run().is_ok()
     };
     let Some(seed) = (first..first + MAX_SEEDS).find(fails) else {
         panic!("no seed violates {property:?}");
@@ -40,12 +47,13 @@ fn assert_violates(property: Property, first: u64, server: &Server, rule: Option
 
 #[track_caller]
 fn without_rule(property: Property, first: u64, rule: Rule) {
-    assert_violates(property, first, &Server::new(), Some(rule));
+    assert_violates(property, Kind::Faults, first, &Server::new(), Some(rule));
 }
 
 #[track_caller]
 fn with_mutation(property: Property, first: u64, old: &str, new: &str) {
-    assert_violates(property, first, &Server::with_mutation(old, new), None);
+    let server = Server::with_mutation(old, new);
+    assert_violates(property, Kind::Faults, first, &server, None);
 }
 
 #[test]
@@ -216,4 +224,11 @@ fn restore_must_recognize_its_own_revocation_by_the_owner_id() {
 #[test]
 fn restore_must_not_hide_a_later_holder() {
     with_mutation(Finality, 46, " or token_in(entry) >= tonumber(token)", "");
+}
+
+#[test]
+fn late_release_must_keep_the_crash_of_a_later_holder() {
+    let old = "unrepaired = stored_crash";
+    let server = Server::with_mutation(old, "");
+    assert_violates(Reports, Kind::DistantNodes, 0, &server, None);
 }

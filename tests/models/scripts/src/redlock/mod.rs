@@ -2,7 +2,7 @@
 //!
 //! It runs the real scripts, `Decider` and `WaitState`. The code between those performs I/O, so
 //! `client`, `collector`, `voter` and `multiplexer` mirror it, and must change when it does. A seed
-//! determines the whole run: `scenario` lists what it varies, and `checks` lists the properties.
+//! determines one run of each kind: `scenario` lists what it varies, and `checks` the properties.
 //!
 //! `LEASEHOLD_SEEDS=10000` runs more seeds, starting at `LEASEHOLD_FIRST_SEED` or at 0.
 //! `LEASEHOLD_SEED=7` runs one and prints its events.
@@ -23,6 +23,8 @@ mod world;
 
 use std::{env, thread};
 
+use self::checks::Violation;
+use self::scenario::Kind;
 use self::world::World;
 use crate::server::Server;
 
@@ -53,20 +55,27 @@ fn variable(name: &str) -> Option<u64> {
     Some(env::var(name).ok()?.parse().expect(name))
 }
 
+/// Runs each kind of scenario, until one of them violates a property.
+fn run_seed(server: &Server, seed: u64, is_traced: bool) -> Result<(), Violation> {
+    for kind in [Kind::Faults, Kind::DistantNodes] {
+        let mut world = World::new(server, kind, seed, None);
+        world.is_traced = is_traced;
+        world.run()?;
+    }
+    Ok(())
+}
+
 #[test]
 fn every_seed_is_safe_live_fair_and_cheap() {
     if let Some(seed) = variable("LEASEHOLD_SEED") {
-        let server = Server::new();
-        let mut world = World::new(&server, seed, None);
-        world.is_traced = true;
-        return world.run().unwrap();
+        return run_seed(&Server::new(), seed, true).unwrap();
     }
     let start = variable("LEASEHOLD_FIRST_SEED").unwrap_or(0);
     let end = start + variable("LEASEHOLD_SEEDS").unwrap_or(DEFAULT_SEEDS);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let search = |offset: u64| {
         let server = Server::new();
-        let run = |seed| Some((seed, World::new(&server, seed, None).run().err()?));
+        let run = |seed| Some((seed, run_seed(&server, seed, false).err()?));
         Vec::from_iter((start + offset..end).step_by(threads).filter_map(run))
     };
     let failures = thread::scope(|scope| {

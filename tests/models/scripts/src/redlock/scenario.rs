@@ -56,13 +56,38 @@ pub(super) enum Health {
 }
 
 /// The chance of each fault, in percent of the messages.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct Faults {
     pub(super) loss: usize,
     pub(super) delay: usize,
     pub(super) duplicate: usize,
     /// The connection breaks at once, but the request still arrives later.
     pub(super) reset: usize,
+}
+
+/// What each client does.
+#[derive(Debug)]
+pub(super) struct Workload {
+    /// The most calls that it makes during the storm, and again during the calm.
+    pub(super) calls: usize,
+    /// Each call picks one of these as the limit of the pause before it, in milliseconds.
+    pub(super) max_pauses: &'static [u32],
+    /// Each holder picks one of these as the limit of its hold, in milliseconds.
+    pub(super) max_holds: &'static [u32],
+    /// The chance, in percent, that a holder in the storm picks a long limit instead.
+    pub(super) long_holds: usize,
+    /// The chance, in percent, that a holder in the storm panics.
+    pub(super) panics: usize,
+}
+
+/// Each seed determines one scenario of each kind.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Kind {
+    /// Any combination of faults, under contention.
+    Faults,
+    /// The nodes and the network are healthy, but each client is far from one node, which sees its
+    /// requests after those of later holders. Holds are brief, and many of them end in a panic.
+    DistantNodes,
 }
 
 /// A run has a *storm*, with faults, and a *calm*, in which a majority of the nodes is healthy.
@@ -78,6 +103,7 @@ pub(super) struct Scenario {
     /// Each node's health after the storm.
     pub(super) health: Vec<Health>,
     pub(super) allows_blocking: bool,
+    pub(super) workload: Workload,
     pub(super) storm: Duration,
     pub(super) faults: Faults,
     pub(super) restarts: usize,
@@ -87,8 +113,15 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
+    pub(super) fn new(kind: Kind, random: &Random) -> Self {
+        match kind {
+            Kind::Faults => Self::with_faults(random),
+            Kind::DistantNodes => Self::with_distant_nodes(random),
+        }
+    }
+
     /// Each kind of fault is absent from many runs, so that it does not mask the others.
-    pub(super) fn new(random: &Random) -> Self {
+    fn with_faults(random: &Random) -> Self {
         let (nodes, clients) = (random.pick(&[3, 3, 5]), random.pick(&[2, 3, 3, 4]));
         let max_skew = random.pick(&[Duration::ZERO, 30 * MS, MAX_SKEW]);
         let latencies = random.pick(&[[1, 1, 1], [1, 1, 10], [1, 4, 25]]);
@@ -106,6 +139,13 @@ impl Scenario {
             links: Vec::from_iter((0..clients).map(|_| Vec::from_iter((0..nodes).map(link)))),
             health,
             allows_blocking: random.percent(70),
+            workload: Workload {
+                calls: 4,
+                max_pauses: &[0, 2, 30],
+                max_holds: &[2, 2, 2, 2, 2, 20, 20, 100, 100, 2500],
+                long_holds: 30,
+                panics: 20,
+            },
             storm: random.pick(&[100, 500, 3000]) * MS,
             faults: Faults {
                 loss: chance(),
@@ -117,6 +157,44 @@ impl Scenario {
             crashes: random.pick(&[0, 0, 1]),
             interventions: random.pick(&[0, 0, 1, 4]),
         }
+    }
+
+    fn with_distant_nodes(random: &Random) -> Self {
+        const SITES: usize = 3;
+        let distance = random.pick(&[25, 40]) * MS;
+        let mut links = vec![vec![MS; SITES]; SITES];
+        for (client, latencies) in links.iter_mut().enumerate() {
+            latencies[client] = distance;
+        }
+        let max_skew = random.pick(&[Duration::ZERO, 30 * MS, MAX_SKEW]);
+        let skew = |_| random.duration(Duration::ZERO..max_skew);
+        Self {
+            nodes: SITES,
+            clients: SITES,
+            ttl: random.pick(&[1500, 9000]) * MS,
+            skews: (0..SITES).map(skew).collect(),
+            links,
+            health: vec![Health::Up; SITES],
+            allows_blocking: random.percent(70),
+            workload: Workload {
+                calls: 12,
+                max_pauses: &[30, 100, 200],
+                max_holds: &[2, 2, 2, 2, 20],
+                long_holds: 0,
+                panics: 50,
+            },
+            storm: 3000 * MS,
+            faults: Faults::default(),
+            restarts: 0,
+            crashes: 0,
+            interventions: 0,
+        }
+    }
+
+    /// Whether the report of a failure must reach the next holder. A lost, repeated or delayed
+    /// request can erase it, and so can a restart or an operator.
+    pub(super) fn preserves_reports(&self) -> bool {
+        self.faults == Faults::default() && self.restarts == 0 && self.interventions == 0
     }
 
     pub(super) fn quorum(&self) -> usize {

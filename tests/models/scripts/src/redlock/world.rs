@@ -13,7 +13,7 @@ use super::checks::{Checks, Property, Violation};
 use super::client::Client;
 use super::node::Node;
 use super::operator;
-use super::scenario::{Health, MS, Random, Scenario};
+use super::scenario::{Health, Kind, MS, Random, Scenario};
 use crate::server::Server;
 
 /// How long the workload of the calm may take.
@@ -38,9 +38,14 @@ pub(super) struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    pub(super) fn new(server: &'a Server, seed: u64, broken_rule: Option<Rule>) -> Self {
+    pub(super) fn new(
+        server: &'a Server,
+        kind: Kind,
+        seed: u64,
+        broken_rule: Option<Rule>,
+    ) -> Self {
         let (random, start) = (Random(Cell::new(seed)), Instant::now());
-        let scenario = Scenario::new(&random);
+        let scenario = Scenario::new(kind, &random);
         Self {
             server,
             random,
