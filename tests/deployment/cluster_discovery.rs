@@ -9,7 +9,8 @@ use crate::deployment::helpers::*;
 /// A TTL that needs no renewal during a test, so that the holder stays idle.
 const LONG_TTL: Duration = secs(600);
 
-/// Returns the ports of the primary and the replicas of slot 0, according to `node`.
+/// Returns the ports of the primary and the replicas of slot 0, according to `node`. During a
+/// failover, there may be none.
 fn first_shard(node: &ProxiedServer) -> Vec<u16> {
     let mut ranges: Vec<Vec<redis::Value>> = node.query("CLUSTER SLOTS");
     ranges.retain(|range| range[0] == redis::Value::Int(0));
@@ -161,7 +162,8 @@ fn first_call_of_every_kind_succeeds_after_a_failover(
         // This client keeps refreshing its map, which names the old primary until the last moment.
         drop(probe(&busy, &elsewhere));
         survivors.iter().all(|node| {
-            first_shard(node)[0] == new.server.port() && is_cluster_ready(&mut node.connection())
+            first_shard(node).first() == Some(&new.server.port())
+                && is_cluster_ready(&mut node.connection())
         })
     });
     set_node_timeout(survivors, NEVER_DOWN_MS);

@@ -254,8 +254,8 @@ impl Deployment {
         let address = format!(":{}@", replica.port());
         self.primaries().iter().all(|primary| {
             let nodes: String = primary.query("CLUSTER NODES");
-            let line = nodes.lines().find(|line| line.contains(&address)).unwrap();
-            line.split([' ', ',']).any(|word| word == flag)
+            let line = nodes.lines().find(|line| line.contains(&address));
+            line.is_some_and(|line| line.split([' ', ',']).any(|word| word == flag))
         })
     }
 }
