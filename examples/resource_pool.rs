@@ -1,5 +1,5 @@
-//! Shares three devices among five workers. Each worker locks whichever device is available, and
-//! the others wait in FIFO order.
+//! Shares three devices among five workers. Each worker locks whichever device is available, or
+//! waits until one is.
 //!
 //! ```text
 //! cargo run --example resource_pool

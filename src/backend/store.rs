@@ -13,8 +13,8 @@ use super::failure::Failure;
 use super::node::{Node, Notifications};
 use crate::error::Result;
 use crate::protocol::{
-    Acquire, AcquireReply, AcquireSpec, ForceUnlock, Inspect, Keys, Ownership, Renew, Shorten,
-    Snapshot,
+    Acquire, AcquireReply, AcquireSpec, ForceUnlock, GateState, Inspect, Keys, Ownership, Renew,
+    Shorten, Snapshot,
 };
 
 /// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
@@ -55,8 +55,8 @@ pub(crate) trait LockStore: CleanupTarget {
     /// Like [`inspect`](Self::inspect), but does not wait for the reply.
     fn begin_inspect(&self, inspect: Inspect, budget: Budget) -> PendingReply<'_, Snapshot>;
 
-    /// Returns `true` only if the lock has neither a lease nor a waiter.
-    fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure>;
+    /// Inspects the gate of `lock_any`, and classifies it by the round trip of that request.
+    fn gate_state(&self, inspect: &Inspect, budget: Budget) -> Result<GateState, Failure>;
 
     /// Measures the time of one round trip.
     fn ping(&self, budget: Budget) -> Result<Duration, Failure>;

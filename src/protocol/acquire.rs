@@ -185,7 +185,7 @@ impl AcquireSpec for MutexSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timing::{MAX_BLOCK, MAX_HANDOFFS, MAX_IDLE, RESERVATION};
+    use crate::timing::{MAX_BLOCK, MAX_HANDOFFS, MAX_IDLE, REDLOCK_TOKEN_STEP, RESERVATION};
 
     #[test]
     fn scripts_agree_with_the_timing_constants() {
@@ -202,5 +202,7 @@ mod tests {
                 "{definition}"
             );
         }
+        let step = format!("TOKEN_STEP_US = {}\n", REDLOCK_TOKEN_STEP.as_micros());
+        assert!(lua::REDLOCK_ACQUIRE.source.contains(&step), "{step}");
     }
 }

@@ -7,6 +7,7 @@ use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 use super::entry::Entry;
 use super::record::{Crash, Holder, Identity, Owner};
 use crate::fencing::FencingToken;
+use crate::timing::RESERVATION;
 
 fn word(value: &Value) -> Option<&[u8]> {
     match value {
@@ -202,6 +203,8 @@ pub(crate) struct LeaseEntry {
     pub(crate) occupant: Occupant,
     /// Whether the occupant is a holder that should have renewed the lease by now.
     pub(crate) is_overdue: bool,
+    /// A lower bound on the time since the lock was granted or reserved, if that is known.
+    pub(super) age: Option<Duration>,
 }
 
 impl LeaseEntry {
@@ -239,17 +242,22 @@ impl FromRedisValue for LeaseEntry {
         let (value, left, holder, now): (Vec<u8>, Option<u64>, _, _) = from_redis_value(value)?;
         let occupant = Occupant::new(&value, holder);
         let expires_in = left.map(Duration::from_millis);
+        let now = Duration::from_micros(now);
         let is_overdue = match (&occupant, expires_in) {
-            (Occupant::Holder(holder), Some(left)) => {
-                holder.is_overdue(left, Duration::from_micros(now))
-            }
+            (Occupant::Holder(holder), Some(left)) => holder.is_overdue(left, now),
             _ => false,
+        };
+        let age = match (&occupant, expires_in) {
+            (Occupant::Holder(holder), Some(left)) => Some(holder.age(left, now)),
+            (Occupant::Reserved, Some(left)) => Some(RESERVATION.saturating_sub(left)),
+            _ => None,
         };
         Ok(Self {
             value,
             expires_in,
             occupant,
             is_overdue,
+            age,
         })
     }
 }

@@ -43,7 +43,7 @@ const MAX_LOCKS: usize = 64;
 /// # Fairness
 ///
 /// Each mutex has a FIFO queue, so later callers do not overtake a waiting one. There are
-/// [exceptions](crate::guide::limits#fairness).
+/// [exceptions](crate::guide::limits#fairness), and [`lock_any`](Self::lock_any) has its own rules.
 ///
 /// # Examples
 ///
@@ -171,8 +171,13 @@ impl MultiMutex {
     /// # Fairness
     ///
     /// If every mutex is busy, or other callers are already waiting for the same set of names, the
-    /// caller joins a FIFO queue for that set. A waiter that crashes delays the others by up to
-    /// four seconds.
+    /// caller normally joins a queue for that set. Its waiters are served in order, and one that
+    /// crashes delays the others by up to four seconds.
+    ///
+    /// A new caller can overtake the queue if the queue has advanced within the last few round
+    /// trips. The caller then tries a few of the mutexes first, and takes one if it is free. This
+    /// keeps the queue from limiting the throughput of a busy set. If the queue stalls for longer,
+    /// new callers join it, so overtaking cannot starve a waiter.
     ///
     /// Only the first caller in the queue polls the mutexes. The pause between its polls starts at
     /// 1 ms and grows in proportion to the time that it has waited. The longest pause is 100 ms, or
@@ -228,8 +233,8 @@ impl MultiMutex {
     /// Attempts to acquire any one of the mutexes with the timeout and cancellation token of a
     /// [`Wait`].
     ///
-    /// A call that has begun to try the mutexes tries all of them, even if its timeout passes in
-    /// the meantime. That takes one round trip for each mutex.
+    /// A call that has begun a pass over the mutexes finishes it, even if its timeout expires in
+    /// the meantime. That takes up to one round trip for each mutex.
     ///
     /// # Errors
     ///

@@ -1,5 +1,7 @@
 //! One slow holder leaves a busy client with a backlog of calls that are about to give up.
 
+mod lock_any;
+
 use std::collections::VecDeque;
 use std::thread::JoinHandle;
 

@@ -502,3 +502,43 @@ fn waiters_are_served_in_order() {
         assert!(order.is_sorted(), "{layout:?}: {order:?}");
     });
 }
+
+/// Frees a GPU once the gate has been reserved for a killed waiter for two of its three seconds.
+/// Returns the result of a new call, or `None` if that call has missed the reservation.
+fn call_behind_a_killed_waiter(servers: &Servers) -> Option<Result<()>> {
+    let is_reserved = |node: &ProxiedServer| {
+        let value = gate(node).and_then(|gate| get(&mut node.connection(), &gate));
+        value.is_some_and(|value| value.starts_with("reserved "))
+    };
+    let mut workers = servers.spawn_workers(3);
+    let client = servers.client();
+    let mut guards = occupy(&client).unwrap();
+    servers.line_up(&mut workers);
+    // The first worker takes a GPU, and passes the gate to the second.
+    workers[1].kill();
+    drop(guards.pop());
+    workers.remove(1);
+    next_grant(&workers);
+
+    thread::sleep(secs(2));
+    drop(guards.pop());
+    // With a timeout of zero, the call returns where it would otherwise queue.
+    let (duration, result) = timed(|| gpus(&client).lock_any_with(Duration::ZERO).map(drop));
+    // To a caller whose look takes 250 ms, the reservation is only eight round trips old.
+    if duration >= ms(250) || !servers.nodes.iter().all(is_reserved) {
+        return None;
+    }
+    // The last worker gets the GPU once the reservation has expired.
+    next_grant(&workers);
+    Some(result)
+}
+
+#[test]
+#[ignore = "long tier"]
+fn killed_waiter_lets_nobody_overtake_the_queue() {
+    for_each([Layout::Standalone, Layout::Redlock], |layout| {
+        let round = || call_behind_a_killed_waiter(&Servers::start(layout));
+        let result = repeat_if_missed("a call during the reservation", round);
+        assert_err(result, TimedOut);
+    });
+}

@@ -6,6 +6,7 @@
 mod helpers;
 
 mod fair_mutex;
+mod gate;
 mod lock_any;
 mod multi_mutex;
 mod mutex;

@@ -30,8 +30,8 @@ use super::node::{Addressing, Commit, Node, RoundTrips, resolve_retry};
 use super::store::{LockStore, PendingReply, TopologyKind};
 use crate::error::{Delivery, Result};
 use crate::protocol::{
-    Cleanup, Command, ForceUnlock, Inspect, Keys, Ownership, PrimaryCheck, Release, Renew, Shorten,
-    Snapshot, Transaction,
+    Cleanup, Command, ForceUnlock, GateState, Inspect, Keys, Ownership, PrimaryCheck, Release,
+    Renew, Shorten, Snapshot, Transaction,
 };
 use crate::util::oneshot::Oneshot;
 use crate::util::signal::Signal;
@@ -298,8 +298,10 @@ impl LockStore for Primaries {
         self.begin(inspect, budget)
     }
 
-    fn is_idle(&self, inspect: &Inspect, budget: Budget) -> Result<bool, Failure> {
-        Ok(self.execute(inspect, budget)?.is_idle())
+    fn gate_state(&self, inspect: &Inspect, budget: Budget) -> Result<GateState, Failure> {
+        let sent_at = Instant::now();
+        let gate = self.execute(inspect, budget)?;
+        Ok(GateState::new(&gate, sent_at.elapsed()))
     }
 
     fn ping(&self, budget: Budget) -> Result<Duration, Failure> {

@@ -95,7 +95,7 @@ fn release_that_reaches_a_quorum_is_confirmed_unless_it_is_ambiguous(
 }
 
 #[test]
-fn lock_any_skips_the_gate_only_if_a_quorum_finds_it_idle() -> TestResult {
+fn lock_any_needs_a_quorum_to_skip_the_gate() -> TestResult {
     let (redlock, client) = start_with_long_timeouts(3);
     let set = client.multi_mutex(["a", "b"]);
     let node = &redlock.nodes[0];
