@@ -48,6 +48,8 @@ fn script_without_a_shebang_runs_in_the_shell(mut cli: Cli, #[values("task", "-x
 #[case::exclusive("-x", &["", "-s"], 1)]
 #[case::reader_and_writer("-s", &["", "-x"], 1)]
 #[case::readers("-s", &["-s"], 0)]
+#[case::last_flag_is_shared("-s", &["-x -s", "-s -s", "-sxs"], 0)]
+#[case::last_flag_is_exclusive("-s", &["-s -x", "-x -e", "-s -x --any", "-sx --hold-at-least 1"], 1)]
 #[case::one_permit("--permits 1", &["--permits 1"], 1)]
 #[case::two_permits("--permits 2", &["--permits 2"], 0)]
 fn flags_select_the_lock(cli: Cli, #[case] held: &str, #[case] others: &[&str], #[case] code: i32) {
@@ -68,6 +70,10 @@ fn flock_flags_exit_silently_if_a_rust_mutex_is_held(cli: Cli) {
         ("--nb --close", 1, 0),
         ("-xno", 1, 0),
         ("-e -w0", 1, 0),
+        ("-n -w 1h", 1, 0),
+        ("-w 1h -n", 1, 0),
+        ("-n -n -o -o -E 7 -E 9", 9, 0),
+        ("-w 1h -w 0", 1, 0),
         ("--exclusive --timeout .8 -E0", 0, 800),
         ("--wait 800ms --conflict-exit-code 0", 0, 800),
     ] {
