@@ -40,6 +40,8 @@ pub(crate) struct Occurrence {
 #[derive(Clone, Debug)]
 pub(crate) struct RunSpec {
     pub(crate) occurrence: Option<Occurrence>,
+    /// Identifies a cron schedule, whatever its time zone.
+    pub(crate) crontab: Option<Arc<str>>,
     /// The schedule does not say when in its period the job starts.
     pub(crate) starts_any_time: bool,
     pub(crate) history_retention: Duration,
@@ -59,7 +61,7 @@ pub(crate) struct RunSpec {
 pub enum Skip {
     /// An earlier run has completed the job.
     Completed,
-    /// That run had a different schedule, so it may have done different work.
+    /// That run had a different schedule or time zone, so it may have done different work.
     OtherSchedule,
 }
 
@@ -117,7 +119,8 @@ impl AcquireSpec for RunSpec {
             .optional_arg(run.max_attempts)
             .flag(run.starts_any_time)
             .flag(run.is_permanent)
-            .flag(run.is_forced);
+            .flag(run.is_forced)
+            .optional_arg(run.crontab.as_deref());
         for owner in &run.abandoned {
             call = call.arg(owner);
         }
@@ -181,6 +184,8 @@ impl AcquireSpec for RunSpec {
 pub(crate) struct NewCompletion {
     pub(crate) holder: Holder,
     pub(crate) occurrence: Option<Occurrence>,
+    /// Identifies a cron schedule, whatever its time zone.
+    pub(crate) crontab: Option<Arc<str>>,
     /// Applies only to the history if the completion `is_permanent`.
     pub(crate) retention: Duration,
     pub(crate) is_permanent: bool,

@@ -152,6 +152,7 @@ impl Release {
             .arg(millis(completion.retention))
             .flag(completion.is_permanent)
             .optional_arg(completion.occurrence.map(|occurrence| occurrence.next))
+            .optional_arg(completion.crontab.as_deref())
     }
 
     /// Returns the steps that precede [`lock_key_only`](Self::lock_key_only), in order.
@@ -331,6 +332,7 @@ mod tests {
         release.outcome = Outcome::Completed(Arc::new(NewCompletion {
             holder: Holder::parse(""),
             occurrence: None,
+            crontab: None,
             retention: Duration::ZERO,
             is_permanent: false,
         }));

@@ -31,6 +31,7 @@ mod run;
 mod signals;
 mod status;
 mod terminal;
+mod time_zones;
 mod timeout;
 
 mod prelude {

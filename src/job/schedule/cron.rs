@@ -1,14 +1,14 @@
 //! Finds the occurrences of a cron expression, by the rules of Vixie cron and cronie.
 //!
-//! Kubernetes also accepts `?` and `5/15`, which are translated. An expression whose day fields
-//! mean something else there is rejected.
+//! Kubernetes also accepts `?` and `5/15`, and cronie the weekdays `6-0`, which are translated. An
+//! expression whose day fields mean something else in Kubernetes is rejected.
 
-use std::{array, env};
+use std::{array, env, iter};
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
-use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
+use jiff::{SignedDuration, Timestamp};
 
 use crate::error::{Error, Result};
 use crate::protocol::Occurrence;
@@ -47,11 +47,84 @@ impl Crontab {
             _ => (zone, &fields[..]),
         };
         let cron = Box::new(parse(fields).map_err(|message| invalid(&message))?);
-        let zone = match zone {
-            Some(name) => named_zone(name).ok_or_else(unknown_zone)?,
-            None => local_zone().ok_or_else(|| invalid("unknown time zone in $TZ"))?,
-        };
-        Ok(Self { cron, zone })
+        if let Some(name) = zone {
+            let zone = named_zone(name.trim()).ok_or_else(unknown_zone)?;
+            return Ok(Self { cron, zone });
+        }
+        let zone = local_zone().map_err(|message| invalid(&message))?;
+        let crontab = Self { cron, zone };
+        if let Some(name) = env::var_os("CRON_TZ") {
+            crontab.check_cron_tz(name.to_string_lossy().trim(), Timestamp::now())?;
+        }
+        Ok(crontab)
+    }
+
+    /// Fails if it matters whether the scheduler obeys `$CRON_TZ`, as cronie does, or uses local
+    /// time, as Debian's cron does. Both pass the variable on, so there is no way to tell.
+    fn check_cron_tz(&self, name: &str, now: Timestamp) -> Result<()> {
+        let zone = named_zone(name).or_else(|| TimeZone::posix(name).ok());
+        if name.is_empty() || zone.is_some_and(|zone| self.is_same_in(zone, now)) {
+            return Ok(());
+        }
+        let offset = self.zone.to_offset_info(now);
+        let local = self.zone.iana_name().unwrap_or(offset.abbreviation());
+        let message = format!(
+            "required, because $CRON_TZ is {name:?} and local time is {local:?}; name the first \
+             zone if your cron obeys that variable, as cronie does, and otherwise the second"
+        );
+        Err(Error::invalid(message).for_option("timezone"))
+    }
+
+    /// Returns whether the occurrences of the coming year would be the same in `zone`, as they are
+    /// for `*/5 * * * *`, or in a zone that only has another name.
+    ///
+    /// Looking a year ahead reports a difference in daylight saving right away, rather than on some
+    /// night in spring. Steps of 25 hours visit every hour of the week.
+    fn is_same_in(&self, zone: TimeZone, now: Timestamp) -> bool {
+        const STEP: SignedDuration = SignedDuration::from_hours(25);
+        const STEPS_PER_YEAR: usize = 352;
+        let cron = self.cron.clone();
+        let other = Self { cron, zone };
+        let times = iter::successors(Some(now), |time| time.checked_add(STEP).ok());
+        for time in times.take(STEPS_PER_YEAR) {
+            if self.zone.to_offset(time) == other.zone.to_offset(time) {
+                continue;
+            }
+            let millis = time.as_millisecond().unsigned_abs();
+            match self.latest(millis) {
+                // The schedule never fires, which is reported on use.
+                None => return true,
+                latest if latest != other.latest(millis) => return false,
+                Some(_) => {}
+            }
+        }
+        true
+    }
+
+    /// Returns a text that identifies the schedule, whatever its time zone and its spelling.
+    ///
+    /// Completions store it, so versions that disagree about it see two different schedules.
+    pub(super) fn id(&self) -> String {
+        let pattern = &self.cron.pattern;
+        // `L`, `W` and `#` select days that depend on the month, and are not among the values.
+        if pattern.days.has_modifiers() || pattern.days_of_week.has_modifiers() {
+            return pattern.as_str().to_ascii_uppercase();
+        }
+        let fields = [
+            &pattern.minutes,
+            &pattern.hours,
+            &pattern.days,
+            &pattern.months,
+            &pattern.days_of_week,
+        ];
+        let masks = fields.map(|field| {
+            let mask: u64 = field.values().iter().map(|value| 1 << value).sum();
+            format!("{mask:x}")
+        });
+        let needs_both_days =
+            pattern.matches_dom_and_dow() || pattern.is_dom_wildcard() || pattern.is_dow_wildcard();
+        let days = if needs_both_days { "both" } else { "either" };
+        format!("{} {days}", masks.join(" "))
     }
 
     /// Returns the latest occurrence at or before `now`, which is in Unix milliseconds.
@@ -74,15 +147,17 @@ fn named_zone(name: &str) -> Option<TimeZone> {
         .ok()
 }
 
-fn local_zone() -> Option<TimeZone> {
+fn local_zone() -> Result<TimeZone, String> {
     if let Ok(zone) = TimeZone::try_system() {
-        return Some(zone);
+        return Ok(zone);
     }
-    match env::var_os("TZ") {
-        Some(name) => named_zone(name.to_string_lossy().trim_start_matches(':')),
-        // Minimal containers configure no time zone, which means UTC to libc and cron.
-        None => Some(TimeZone::UTC),
-    }
+    // Minimal containers configure no time zone, which means UTC to libc and cron.
+    let Some(name) = env::var_os("TZ") else {
+        return Ok(TimeZone::UTC);
+    };
+    // The quoted name reveals a stray space, a carriage return or a byte order mark.
+    named_zone(name.to_string_lossy().trim_start_matches(':'))
+        .ok_or_else(|| format!("unknown time zone {name:?} in $TZ"))
 }
 
 fn parse(fields: &[&str]) -> Result<Cron, String> {
@@ -100,8 +175,14 @@ fn parse(fields: &[&str]) -> Result<Cron, String> {
                 .parse(nickname)
                 .map_err(|_| EXPECTED.into());
         }
+        [_, _, _, _, _] if fields.iter().any(|field| field.contains('~')) => {
+            let problem = "hosts cannot agree on a random time (~)";
+            let advice = "give the earliest time of the range here, and keep ~ in the crontab";
+            return Err(format!("{problem}; {advice}"));
+        }
         [_, _, _, _, _] if !may_be_secret => {
-            let translated = array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
+            let mut translated = array::from_fn(|i| translate_field(fields[i], MAXIMA[i]));
+            translated[4] = translate_weekdays(&translated[4]);
             check_fields(&translated)?;
             let [minute, hour, day, month, weekday] = &translated;
             // Cron adjusts a job for daylight saving unless its minute or hour starts with `*`. In
@@ -160,8 +241,20 @@ fn translate_field(field: &str, max: u8) -> String {
     items.join(",")
 }
 
+/// Rewrites `6-0` as `6-7`. As in cronie, that does not apply to a range with a step.
+fn translate_weekdays(field: &str) -> String {
+    let is_zero = |day: &str| day.parse() == Ok(0_u8) || day.eq_ignore_ascii_case("sun");
+    let translate = |item: &str| match item.split_once('-') {
+        Some((start, end)) if is_zero(end) && !is_zero(start) => format!("{start}-7"),
+        _ => item.to_owned(),
+    };
+    let items: Vec<_> = field.split(',').map(translate).collect();
+    items.join(",")
+}
+
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
     use std::time::{Duration, SystemTime};
 
     use super::*;
@@ -305,6 +398,79 @@ mod tests {
         ] {
             let error = Crontab::new(&format!("0 0 {days}"), Some(BERLIN)).unwrap_err();
             assert!(error.message().contains("Kubernetes"), "{days}: {error}");
+        }
+    }
+
+    fn id(expression: &str) -> String {
+        Crontab::new(expression, Some(BERLIN)).unwrap().id()
+    }
+
+    #[test]
+    fn range_of_weekdays_can_end_with_zero() {
+        let weekend = "01-03T03:00+01 01-04T03:00+01 01-10T03:00+01";
+        assert_fires(&[("0 3 * * 6-0", weekend)]);
+        for (range, days) in [
+            ("sat-0", "0,6"),
+            ("2,5-00", "0,2,5,6"),
+            ("1-0", "*"),
+            ("7-0", "0"),
+            ("0-0", "0"),
+            ("SUN-0", "0"),
+        ] {
+            let [range, days] = [range, days].map(|field| format!("0 3 * * {field}"));
+            assert_eq!(id(&range), id(&days), "{range}");
+        }
+        // cronie accepts these, and never runs the job.
+        for expression in ["0 3 * * 5-0/2", "0 3 * * 6-1", "0 22-0 * * *"] {
+            assert!(Crontab::new(expression, Some(BERLIN)).is_err());
+        }
+    }
+
+    #[test]
+    fn id_depends_on_the_meaning_of_an_expression() {
+        assert_eq!(id("0 3 * * *"), "1 8 fffffffe 1ffe 7f both");
+        let schedules: &[&[&str]] = &[
+            &["@daily", "0 0 * * *", " 00  0 ? * ?\r\n", "0 0 1-31 * *"],
+            &["@hourly", "0 * * * *", "0 */1 * * *"],
+            &["@weekly", "0 0 * * 0", "0 0 * * 7", "0 0 */1 * sun"],
+            &["0/20 3 * * *", "*/20 3 * * *", "40,20,0 3 * * *"],
+            &["0 0 1-31 * 0"],
+            &["0 0 1 * *"],
+            &["0 0 1 1 *"],
+            &["0 0 L * *", "0 0 l * *"],
+            &["0 0 15W * *"],
+            &["0 0 * * 5#1"],
+            &["0 0 * * 5#2"],
+        ];
+        let mut seen = HashSet::new();
+        for spellings in schedules {
+            assert!(seen.insert(id(spellings[0])), "{spellings:?}");
+            for spelling in *spellings {
+                assert_eq!(id(spelling), id(spellings[0]), "{spelling}");
+            }
+        }
+    }
+
+    #[test]
+    fn cron_tz_is_ambiguous_only_if_it_changes_the_occurrences() {
+        let winter = "2026-01-15T12:30Z".parse().unwrap();
+        for (expression, local, cron_tz, is_accepted) in [
+            ("0 9-17 * * *", "UTC", "Asia/Tokyo", false),
+            ("0 9-17 * * *", BERLIN, "Europe/London", false),
+            ("0 3 * * *", "UTC", "Europe/London", false),
+            ("0 * * * *", "UTC", "Asia/Kolkata", false),
+            ("* * * * 1", "UTC", "Etc/GMT-1", false),
+            ("0 3 * * *", "UTC", "Mars/Base", false),
+            ("0 3 * * *", "UTC", "", true),
+            ("0 3 * * *", "UTC", "Etc/UTC", true),
+            ("0 3 * * *", BERLIN, "Europe/Paris", true),
+            ("0 3 * * *", "Asia/Tokyo", "JST-9", true),
+            ("*/5 * * * *", "UTC", "Asia/Kolkata", true),
+            ("@hourly", "UTC", BERLIN, true),
+        ] {
+            let crontab = Crontab::new(expression, Some(local)).unwrap();
+            let result = crontab.check_cron_tz(cron_tz, winter);
+            assert_eq!(result.is_ok(), is_accepted, "{expression} in {cron_tz}");
         }
     }
 

@@ -4,6 +4,7 @@
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crate::error::{Error, Result};
@@ -47,6 +48,15 @@ impl Schedule {
     /// Returns `true` for a bare period, which does not say when in the period the calls start.
     pub(crate) fn starts_any_time(&self) -> bool {
         matches!(self, Self::Periodic { offset: None, .. })
+    }
+
+    /// Returns what identifies a cron schedule, whatever its time zone.
+    pub(crate) fn crontab_id(&self) -> Option<Arc<str>> {
+        match self {
+            #[cfg(feature = "cron")]
+            Self::Cron(Ok(crontab)) => Some(crontab.id().into()),
+            _ => None,
+        }
     }
 
     pub(crate) fn next(&self) -> Result<SystemTime> {

@@ -3,7 +3,7 @@
 -- Replies as mutex/acquire.lua does, with the server's time (Unix microseconds) after a 'busy'
 -- reply, or with one of:
 --   {'completed'}
---   {'other_schedule'}, which is 'completed' by a caller with a different schedule
+--   {'other_schedule'}, which is 'completed' by a caller with a different schedule or time zone
 --   {'future', ms until the time of the completion}
 --   {'premature', ms until the occurrence}
 --   {'missed', ms since the next occurrence}
@@ -25,7 +25,8 @@ local max_attempts = tonumber(optional(ARGV[10]))
 local starts_any_time = optional(ARGV[11]) ~= nil
 local is_permanent = optional(ARGV[12]) ~= nil
 local is_forced = optional(ARGV[13]) ~= nil
-local FIRST_ABANDONED = 14 -- from here on, the owner IDs that the caller has given up
+local crontab = optional(ARGV[14])
+local FIRST_ABANDONED = 15 -- from here on, the owner IDs that the caller has given up
 
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
@@ -36,7 +37,8 @@ local function satisfies_caller(completion)
     return false
   end
   if occurrence_ms then
-    return completion.occurrence_ms ~= nil and completion.occurrence_ms >= occurrence_ms
+    return (completion.occurrence_ms ~= nil and completion.occurrence_ms >= occurrence_ms)
+      or is_in_other_zone(completion, crontab, occurrence_ms)
   end
   -- A run that completed while the caller was waiting for it counts even after its retention has
   -- ended. With a short retention, the waiters would otherwise run the job one after another.
@@ -44,8 +46,8 @@ local function satisfies_caller(completion)
   return completion.left_ms > 0 or was_waiting
 end
 
--- Two occurrences of one schedule either have the same period, or periods that do not overlap. The
--- `completion` satisfies the caller, so its period starts no earlier.
+-- Two occurrences of one schedule in one time zone either have the same period, or periods that do
+-- not overlap. The `completion` satisfies the caller, so its period ends after the caller's starts.
 local function has_other_schedule(completion)
   if not occurrence_ms or completion.occurrence_ms >= next_occurrence_ms then
     return false

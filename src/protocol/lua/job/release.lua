@@ -12,6 +12,7 @@ local completion = { -- empty unless the run succeeded
   retention_ms = tonumber(ARGV[7]),
   is_permanent = optional(ARGV[8]) ~= nil,
   next_occurrence_ms = tonumber(ARGV[9]),
+  crontab = optional(ARGV[10]),
 }
 
 local has_succeeded = completion.holder ~= nil

@@ -7,6 +7,7 @@ local completion = {
   retention_ms = tonumber(ARGV[7]),
   is_permanent = optional(ARGV[8]) ~= nil,
   next_occurrence_ms = tonumber(ARGV[9]),
+  crontab = optional(ARGV[10]),
 }
 
 local now_us = clock_us()

@@ -3,6 +3,7 @@
 -- holder      the entry of the run
 -- occurrence  the latest completed occurrence (Unix ms), if there was a schedule
 -- next        the occurrence after that one (Unix ms)
+-- schedule    `occurrence`, `next` and the cron schedule that they came from, without its time zone
 -- completed   Unix microseconds
 -- expires     Unix ms. The key lives longer, for queued waiters and for the occurrence.
 --
@@ -15,7 +16,8 @@ local NEVER_MS = 253402300800000
 
 -- Returns the completion, or nil if there is none.
 local function read_completion(key, now_ms)
-  local fields = redis.call('HMGET', key, 'holder', 'occurrence', 'completed', 'expires', 'next')
+  local fields =
+    redis.call('HMGET', key, 'holder', 'occurrence', 'completed', 'expires', 'next', 'schedule')
   if not fields[1] then
     return nil
   end
@@ -24,10 +26,28 @@ local function read_completion(key, now_ms)
     token = tonumber(field(fields[1], 'token')) or 0,
     occurrence_ms = tonumber(fields[2]),
     next_occurrence_ms = tonumber(fields[5]),
+    schedule = fields[6],
     completed_us = tonumber(fields[3]) or 0,
     left_ms = math.max((tonumber(fields[4]) or 0) - now_ms, 0),
     is_permanent = tonumber(fields[4]) == NEVER_MS,
   }
+end
+
+-- Returns the value of `schedule`. It repeats the period, because a client replaces only the period
+-- if it has no cron schedule or does not know this field. The stale field then matches no caller.
+local function encode_schedule(completion, crontab)
+  return format_integer(completion.occurrence_ms) .. ' '
+    .. format_integer(completion.next_occurrence_ms) .. ' ' .. crontab
+end
+
+-- Returns whether `occurrence_ms` comes from the completion's own cron schedule, and yet falls
+-- inside its period. Only another time zone explains that, and the work of that period is done.
+local function is_in_other_zone(completion, crontab, occurrence_ms)
+  if not (crontab and completion.schedule) then
+    return false
+  end
+  return completion.schedule == encode_schedule(completion, crontab)
+    and completion.occurrence_ms < occurrence_ms and occurrence_ms < completion.next_occurrence_ms
 end
 
 local function make_permanent(key)
@@ -37,7 +57,7 @@ end
 
 -- Replaces the `old` completion, which may be nil, unless that is for a later occurrence.
 -- `new` has the `holder`, `retention_ms`, `is_permanent` and, with a schedule, `occurrence_ms` and
--- `next_occurrence_ms`.
+-- `next_occurrence_ms`. A cron schedule also has a `crontab`.
 local function store_completion(key, old, new, now_us)
   local ttl_ms = new.retention_ms + COMPLETION_GRACE_MS
   if old and old.occurrence_ms then
@@ -48,9 +68,14 @@ local function store_completion(key, old, new, now_us)
   end
   redis.call('HSET', key, 'holder', new.holder, 'completed', format_integer(now_us),
     'expires', format_integer(math.floor(now_us / 1000) + new.retention_ms))
-  if new.occurrence_ms then
+  -- A forced run from another time zone keeps the period. Its own would cover the next occurrence
+  -- of the hosts that normally run the job, and they would skip it.
+  if new.occurrence_ms and not (old and is_in_other_zone(old, new.crontab, new.occurrence_ms)) then
     redis.call('HSET', key, 'occurrence', format_integer(new.occurrence_ms),
       'next', format_integer(new.next_occurrence_ms))
+    if new.crontab then
+      redis.call('HSET', key, 'schedule', encode_schedule(new, new.crontab))
+    end
   end
   if new.is_permanent or (old and old.is_permanent) then
     make_permanent(key)
