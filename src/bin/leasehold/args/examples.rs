@@ -48,7 +48,7 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
             ),
             (
                 "Run a one-off task on one host, and never again",
-                "leasehold once --keep forever backfill:thumbnails -- ./backfill.sh",
+                "leasehold once backfill:thumbnails -- ./backfill.sh",
             ),
             (
                 "Rerun last night's job by hand, although it succeeded",
@@ -86,7 +86,7 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "leasehold forget report",
             ),
             (
-                "Allow a one-off task to run again, even after --keep forever",
+                "Allow a one-off task to run again",
                 "leasehold forget backfill:thumbnails",
             ),
         ],

@@ -84,11 +84,17 @@ impl<'a> Plan<'a> {
 }
 
 impl Once {
+    pub(crate) fn has_schedule(&self) -> bool {
+        self.schedule.is_some() || self.every.is_some()
+    }
+
     /// Returns the job, with its schedule, its retention and its limit on attempts.
     pub(crate) fn job(&self, client: &Client) -> Job {
         let mut job = client.job(&self.run.name);
         if let Some(retention) = self.keep {
             job = job.with_retention(retention);
+        } else if !self.has_schedule() {
+            job = job.with_retention(Duration::MAX);
         }
         if let Some(max_attempts) = self.max_attempts {
             job = job.with_max_attempts(max_attempts);

@@ -46,8 +46,16 @@ pub(super) fn explain(runner: &Runner, options: &Once, skip: Skip) {
     let completed_at = success.runner.since + success.duration.unwrap_or_default();
     let elapsed = age(completed_at);
 
-    let has_defaults =
-        options.schedule.is_none() && options.every.is_none() && options.keep.is_none();
+    let has_defaults = !options.has_schedule() && options.keep.is_none();
+    // A call that was already waiting skips the job whatever its `--keep`, so count to its start.
+    let age_at_start = runner
+        .started_at
+        .duration_since(completed_at)
+        .unwrap_or_default();
+    let has_outlived_keep = !options.has_schedule()
+        && options
+            .keep
+            .is_some_and(|keep| age_at_start.saturating_sub(keep) > MIN_SPREAD);
     // Only `--schedule` says when the scheduler fires. That does not cover a person at a terminal,
     // or a scheduler that retries after a failure.
     let is_retry =
@@ -55,8 +63,11 @@ pub(super) fn explain(runner: &Runner, options: &Once, skip: Skip) {
     let should_be_on_time =
         options.schedule.is_some() && !is_terminal && !history.iter().any(is_retry);
     let hint = if has_defaults && elapsed > Duration::from_secs(3600) {
-        // Without a schedule, a nightly job would silently run only once a week.
-        "pass --schedule if the job recurs, or --keep if it does not"
+        // Without a schedule, a nightly job would silently run only once.
+        "pass --schedule if the job recurs, or --keep forever if it does not"
+    } else if has_outlived_keep {
+        // One call without `--keep` is enough to make a success permanent.
+        "it is remembered for longer than this --keep; to change that, run 'leasehold forget'"
     } else if should_be_on_time
         && let Some(time) = success.occurrence
         && let Ok(Some(next)) = job.next_occurrence()
