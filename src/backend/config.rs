@@ -19,6 +19,8 @@ pub(crate) struct NodeConfig {
     pub(crate) pool_size: u32,
     /// Number of replicas that must acknowledge a lease.
     pub(crate) min_replicas: u32,
+    /// Whether to acquire locks even on a server that may evict them.
+    pub(crate) allow_eviction: bool,
     /// The longest lease, if restarted nodes are quarantined.
     pub(crate) max_ttl: Option<Duration>,
     pub(crate) scheduler: Scheduler,

@@ -18,6 +18,9 @@ use crate::error::Result;
 /// The key of `lib/quarantine.lua`. It is not a valid lock name.
 pub(super) const QUARANTINE_KEY: &str = "leasehold:lh:boot";
 
+/// Begins the names of the locks with which `doctor` tries out a server. They protect nothing.
+pub(crate) const PROBE_NAME: &str = "leasehold-doctor";
+
 /// The part of an acquire that depends on the kind of lock: its script and its own replies.
 pub(crate) trait AcquireSpec: Clone + Send + 'static {
     /// A reply that ends the wait without granting the lock.

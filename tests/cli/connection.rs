@@ -37,6 +37,22 @@ fn min_replicas_is_enforced(mut cli: Cli) {
 }
 
 #[rstest]
+fn server_that_may_evict_needs_the_flag_or_the_variable(mut cli: Cli) {
+    cli.redis("CONFIG SET maxmemory 100mb");
+    cli.redis("CONFIG SET maxmemory-policy volatile-lru");
+    for command in ["run job -- true", "once task -- true"] {
+        let error = cli.fails(command, 64, "volatile-lru");
+        assert_contains_all(&error, &["noeviction", "--allow-eviction"]);
+    }
+    cli.ok("list");
+    let report = cli.run("doctor").code(1);
+    report.stdout(predicates::str::contains("--allow-eviction"));
+    cli.ok("run --allow-eviction job -- true");
+    cli.set("LEASEHOLD_ALLOW_EVICTION", "true");
+    cli.ok("once task -- true");
+}
+
+#[rstest]
 fn restart_quarantine_comes_from_variables(mut cli: Cli) {
     cli.set("LEASEHOLD_RESTART_QUARANTINE", "true");
     cli.set("LEASEHOLD_MAX_TTL", "90");

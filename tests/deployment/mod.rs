@@ -20,6 +20,7 @@ mod dead_primary;
 mod doctor_advice;
 mod environment;
 mod error_messages;
+mod eviction;
 mod helpers;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod host_names;

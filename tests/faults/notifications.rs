@@ -46,10 +46,12 @@ fn idle_subscription_is_kept_while_it_answers_pings() -> TestResult {
 fn unresponsive_subscription_is_replaced() -> TestResult {
     let redis = ProxiedServer::start();
     let holder = hold_job(&redis);
-    redis.proxy.always(named("PING"), DropRequest);
     let subscribe = redis.watch(named("SUBSCRIBE"));
     let waiter = spawn_waiter(&redis.client());
+    assert!(subscribe.wait_hit(TIMEOUT));
+    let silence = redis.proxy.always(named("PING"), DropRequest);
     assert!(subscribe.wait_hits(2, TIMEOUT));
+    silence.remove();
     let list = || redis.query::<String>("CLIENT LIST TYPE pubsub");
     eventually("the old one is closed", || list().lines().count() == 1);
     holder.unlock()?;

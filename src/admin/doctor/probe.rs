@@ -5,12 +5,11 @@ use std::sync::Arc;
 use super::finding::{Finding, Severity};
 use crate::backend::Node;
 use crate::error::{Error, Result};
-use crate::protocol::{LockKind, MutexSpec};
+use crate::protocol::{LockKind, MutexSpec, PROBE_NAME};
 use crate::raw::{ClientHandle, Queueing, RawLock};
 use crate::util::random;
 use crate::wait::Wait;
 
-const PROBE_NAME: &str = "leasehold-doctor";
 /// Enough to find a name for a node that has only one of a cluster's 16,384 slots.
 const MAX_PROBE_NAMES: u32 = 1_000_000;
 

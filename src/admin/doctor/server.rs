@@ -9,7 +9,7 @@ use super::finding::Severity;
 use super::node::NodeChecks;
 use crate::admin::query;
 use crate::backend::Cause;
-use crate::error::Result;
+use crate::error::{EVICTION_HINT, Remedy, Result};
 use crate::protocol;
 
 const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(10);
@@ -116,18 +116,28 @@ impl NodeChecks<'_> {
         }
     }
 
+    fn check_eviction(&mut self, info: &InfoDict, has_limit: bool) {
+        let policy = info.get::<String>("maxmemory_policy");
+        let Some(policy) = policy.filter(|policy| policy != "noeviction") else {
+            return;
+        };
+        let problem = format!("has the maxmemory-policy {policy}, so it may evict locks");
+        let remedy = "if this server holds no cache, set maxmemory-policy noeviction; otherwise, \
+                      use another server for locks, because a full cache would reject writes";
+        if !has_limit {
+            let problem = format!("{problem} once it gets a memory limit");
+            self.report(Severity::Advisory, &problem, remedy);
+        } else if self.backend.config.allow_eviction {
+            self.report(Severity::Unsafe, &problem, remedy);
+        } else {
+            let problem = format!("{problem}, and leasehold acquires none there");
+            self.suggest(Remedy::Eviction, &problem, EVICTION_HINT);
+        }
+    }
+
     fn check_memory(&mut self, info: &InfoDict) {
         let number = |field| info.get::<u64>(field).filter(|number| *number > 0);
-        if let Some(policy) = info.get::<String>("maxmemory_policy")
-            && policy != "noeviction"
-        {
-            self.report(
-                number("maxmemory").map_or(Severity::Advisory, |_| Severity::Unsafe),
-                &format!("has the maxmemory-policy {policy}, so it may evict locks"),
-                "if this server holds no cache, set maxmemory-policy noeviction; otherwise, use \
-                 another server for locks, because a full cache would reject writes",
-            );
-        }
+        self.check_eviction(info, number("maxmemory").is_some());
         let limit = number("maxmemory").or(number("total_system_memory"));
         if number("used_memory")
             .zip(limit)

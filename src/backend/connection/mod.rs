@@ -23,6 +23,6 @@ pub(crate) use credentials::CredentialsProvider;
 pub(crate) use endpoint::Endpoint;
 pub(super) use endpoint::{Term, join_addresses, parse_voters};
 pub use managed::{ConnectionManager, ManagedConnection};
-pub(super) use open::{Connection, Lineage, Reply};
+pub(super) use open::{Connection, Lineage, MAX_AGE, Reply};
 pub(crate) use tls::Tls;
 pub(super) use url::invalid_url;

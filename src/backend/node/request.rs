@@ -3,6 +3,7 @@
 
 use redis::Value;
 
+use super::eviction;
 use crate::backend::budget::Budget;
 use crate::backend::connection::{Connection, Endpoint, Reply, Term};
 use crate::backend::failure::{Cause, Failure};
@@ -56,6 +57,7 @@ pub(super) struct Request {
     pub(super) budget: Budget,
     /// Whether to check an idle socket with a `PING` first.
     pub(super) needs_ping: bool,
+    pub(super) needs_eviction_check: bool,
     invocation: Invocation,
     /// Whether to send the script itself rather than its hash.
     includes_source: bool,
@@ -71,6 +73,7 @@ impl Request {
             // A blind command must be written even if no reply arrives, and a renewal can simply
             // be repeated.
             needs_ping: !command.is_blind() && command.route() != Route::Renewals,
+            needs_eviction_check: eviction::applies_to(command),
             invocation: command.invocation(),
             includes_source: command.is_blind(),
             resend: Resend {

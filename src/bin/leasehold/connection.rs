@@ -86,6 +86,10 @@ pub(crate) struct Flags {
     /// server fails [env: LEASEHOLD_MIN_REPLICAS]
     #[arg(long, global = true, value_name = "NUMBER", value_parser = NonEmptyStringValueParser::new())]
     min_replicas: Option<String>,
+    /// Use a server even if it may evict keys, which can give a lock two holders or repeat a job
+    /// [env: LEASEHOLD_ALLOW_EVICTION]
+    #[arg(long, global = true)]
+    allow_eviction: bool,
     /// Refuse locks for --max-ttl plus one minute after a server restart (set on every client)
     /// [env: LEASEHOLD_RESTART_QUARANTINE]
     #[arg(long, global = true)]

@@ -24,6 +24,7 @@ const SETTINGS: &[Setting] = &[
     row(Some("io_timeout"),         "--io-timeout",          Some("LEASEHOLD_IO_TIMEOUT")),
     row(Some("label"),              "--label",               Some("LEASEHOLD_LABEL")),
     row(Some("min_replicas"),       "--min-replicas",        Some("LEASEHOLD_MIN_REPLICAS")),
+    row(None,                       "--allow-eviction",      Some("LEASEHOLD_ALLOW_EVICTION")),
     row(Some("restart_quarantine"), "--restart-quarantine",  Some("LEASEHOLD_RESTART_QUARANTINE")),
     row(Some("max_ttl"),            "--max-ttl",             Some("LEASEHOLD_MAX_TTL")),
     row(Some("namespace"),          "--namespace",           Some("LEASEHOLD_NAMESPACE")),

@@ -47,6 +47,7 @@ impl ClientBuilder {
     /// | `LEASEHOLD_NAMESPACE` | [`namespace`](Self::namespace) | Text |
     /// | `LEASEHOLD_LABEL` | [`label`](Self::label) | Text |
     /// | `LEASEHOLD_MIN_REPLICAS` | [`min_replicas`](Self::min_replicas) | A number |
+    /// | `LEASEHOLD_ALLOW_EVICTION` | [`allow_eviction`](Self::allow_eviction) | `true` or `false` |
     /// | `LEASEHOLD_RESTART_QUARANTINE` | [`restart_quarantine`](Self::restart_quarantine) | `true` or `false` |
     /// | `LEASEHOLD_MAX_TTL` | [`max_ttl`](Self::max_ttl) | Seconds (`0.5`) or units (`1m 30s`) |
     /// | `LEASEHOLD_CONNECT_TIMEOUT` | [`connect_timeout`](Self::connect_timeout) | Seconds or units |
@@ -88,6 +89,9 @@ impl Variables<'_> {
         }
         if let Some(replicas) = self.parse("LEASEHOLD_MIN_REPLICAS", str::parse)? {
             builder = builder.min_replicas(replicas);
+        }
+        if let Some(allowed) = self.parse("LEASEHOLD_ALLOW_EVICTION", parse_bool)? {
+            builder = builder.allow_eviction(allowed);
         }
         if let Some(enabled) = self.parse("LEASEHOLD_RESTART_QUARANTINE", parse_bool)? {
             builder = builder.restart_quarantine(enabled);
