@@ -2,6 +2,7 @@
 //! whatever their process group.
 
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
 
 use rustix::process::{Pid, getsid};
 
@@ -26,8 +27,9 @@ read line
 exit $line
 "#;
 
-/// A command that prints the PIDs of the work that is still running.
-const SURVIVORS: &str = "-c 'for pid in $(cat pids); do ! kill -0 $pid 2>&- || echo $pid; done'";
+/// A command that prints the PIDs of the work that is still running, and its predecessor on stderr.
+const SURVIVORS: &str = "-c 'for pid in $(cat pids); do ! kill -0 $pid 2>&- || echo $pid; done
+    echo $LEASEHOLD_PREDECESSOR >&2'";
 
 #[rstest::fixture]
 fn scripts() -> Cli {
@@ -216,7 +218,7 @@ fn failed_step_of_a_job_ends_its_descendants_before_its_own_release(
 fn run_is_not_a_step_of_a_job_that_has_exited(#[from(scripts)] mut cli: Cli) {
     let runs = cli.ok("once report -- printenv LEASEHOLD_RUNS");
     cli.set("LEASEHOLD_RUNS", runs);
-    let mut run = cli.start("run", "./escape");
+    let mut run = cli.start("run --close", "./escape");
     assert_eq!(run.send("3\n").wait().code(), Some(3));
     assert!(pids(&cli).iter().all(|pid| is_alive(pid)));
     cli.sh("kill $(cat pids)").finish().success();
@@ -329,10 +331,10 @@ fn command_dies_with_both_supervisors(cli: Cli) {
 #[case::successful_run("run", 0)]
 #[case::failed_run("run", 3)]
 #[case::successful_job("once", 0)]
-#[case::successful_step_of_a_job("once outer -- leasehold run", 0)]
-#[case::failed_run_inside_a_run("run outer -- leasehold run", 3)]
+#[case::successful_step_of_a_job("once --close outer -- leasehold run", 0)]
+#[case::failed_run_inside_a_run("run --close outer -- leasehold run", 3)]
 fn daemons_live_on(#[from(scripts)] cli: Cli, #[case] subcommand: &str, #[case] code: i32) {
-    let mut run = cli.spawn(&format!("{subcommand} job -- ./escape"));
+    let mut run = cli.spawn(&format!("{subcommand} --close job -- ./escape"));
     run.stdout.expect("up");
     assert_eq!(run.send(&format!("{code}\n")).wait().code(), Some(code));
     assert!(pids(&cli).iter().all(|pid| is_alive(pid)));
@@ -431,9 +433,9 @@ fn suspension_does_not_interrupt_a_termination(
 }
 
 #[rstest]
-#[case::daemon("run", "3\n", "", 75)]
-#[case::daemon_of_a_job("once", "0\n", "", 0)]
-#[case::on_lost_ignore("run --on-lost ignore", "", "3\n", 3)]
+#[case::daemon("run --close", "3\n", "", 75)]
+#[case::daemon_of_a_job("once --close", "0\n", "", 0)]
+#[case::on_lost_ignore("run --close --on-lost ignore", "", "3\n", 3)]
 fn suspension_spares_work_that_needs_no_lock(
     #[from(scripts)] cli: Cli,
     #[case] args: &str,
@@ -451,6 +453,107 @@ fn suspension_spares_work_that_needs_no_lock(
     assert_eq!(run.wait().code(), Some(code));
     assert!(pids(&cli).iter().all(|pid| is_alive(pid)));
     cli.sh("kill $(cat pids)").finish().success();
+}
+
+/// Starts a run whose command leaves stubborn work behind, and waits until leasehold says so.
+fn await_background(cli: &Cli, spawn: fn(&Cli, &str) -> Process, args: &str) -> Process {
+    let run = format!("leasehold {args} --kill-after 0.2 job -c 'echo 0 | ./escape stubborn'");
+    let mut run = spawn(cli, &format!("exec {run} 2>&1"));
+    run.stdout.expect("pass --close");
+    run
+}
+
+#[rstest]
+#[case("run", Signal::TERM)]
+#[case("run", Signal::INT)]
+#[case("run", Signal::USR1)]
+#[case("once", Signal::TERM)]
+#[case("once", Signal::HUP)]
+fn signal_ends_background_work_before_the_release(
+    #[from(scripts)] cli: Cli,
+    #[case] subcommand: &str,
+    #[case] signal: Signal,
+) {
+    let mut run = await_background(&cli, Cli::sh, subcommand);
+    let mut successor = enqueue_successor(&cli, subcommand);
+    run.signal(signal);
+    successor
+        .finish()
+        .success()
+        .stdout("")
+        .stderr("abandoned\n");
+    run.finish().code(128 + signal.as_raw());
+}
+
+#[rstest]
+fn ctrl_c_ends_background_work_before_the_release(
+    #[from(scripts)] cli: Cli,
+    #[values("run", "once")] subcommand: &str,
+) {
+    let mut run = await_background(&cli, Cli::terminal, subcommand);
+    let mut successor = enqueue_successor(&cli, subcommand);
+    run.send("\x03");
+    successor
+        .finish()
+        .success()
+        .stdout("")
+        .stderr("abandoned\n");
+    assert_eq!(run.wait().signal(), Some(Signal::INT.as_raw()));
+}
+
+/// The work dies at once, so the pipe closes as it does after a success.
+#[rstest]
+fn ctrl_c_that_reaches_the_background_work_is_no_success(cli: Cli) {
+    let mut run = cli.terminal("exec leasehold run job -- bash -c 'true > >(exec sleep 60)'");
+    run.stdout.expect("pass --close");
+    assert_eq!(run.send("\x03").wait().signal(), Some(Signal::INT.as_raw()));
+    assert!(!cli.mutex().lock().unwrap().predecessor().is_clean());
+}
+
+#[rstest]
+fn hold_limit_ends_background_work(
+    #[from(scripts)] cli: Cli,
+    #[values("run", "once")] subcommand: &str,
+) {
+    let mut run = await_background(&cli, Cli::sh, &format!("{subcommand} --max-hold 6"));
+    cli.run(&format!("{subcommand} job {SURVIVORS}"))
+        .success()
+        .stdout("")
+        .stderr("abandoned\n");
+    run.finish().code(124);
+}
+
+#[rstest]
+fn loss_ends_background_work(#[from(scripts)] cli: Cli) {
+    let mut run = await_background(&cli, Cli::sh, "run --ttl 6");
+    assert!(cli.mutex().force_unlock().unwrap());
+    run.finish().code(75);
+    assert!(!pids(&cli).iter().any(|pid| is_alive(pid)));
+}
+
+#[rstest]
+fn background_work_does_not_outlive_a_killed_or_suspended_cli(
+    #[from(scripts)] cli: Cli,
+    #[values(Signal::KILL, Signal::STOP)] signal: Signal,
+) {
+    let ttl = if signal == Signal::KILL { "1h" } else { "6" };
+    let mut run = await_background(&cli, Cli::sh, &format!("run --ttl {ttl}"));
+    run.signal(signal);
+    wait_until_killed(&cli);
+}
+
+#[rstest]
+fn background_work_does_not_outlive_a_killed_reaper(#[from(scripts)] cli: Cli) {
+    let mut run = await_background(&cli, Cli::sh, "run");
+    let mut successor = enqueue_successor(&cli, "run");
+    let reaper = child_of(run.id());
+    cli.sh(&format!("kill -9 {reaper}")).finish().success();
+    successor
+        .finish()
+        .success()
+        .stdout("")
+        .stderr("abandoned\n");
+    run.finish().code(137);
 }
 
 /// A container's entry point often starts a sidecar before it runs `exec`.

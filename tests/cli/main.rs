@@ -10,6 +10,7 @@ mod process_table;
 mod admin;
 mod alerts;
 mod any;
+mod background;
 mod batch;
 mod chaos;
 mod cluster;

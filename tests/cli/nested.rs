@@ -75,7 +75,7 @@ fn inner_run_waits_for_the_permit_of_an_unrelated_holder(cli: Cli) {
 #[rstest]
 fn process_that_outlives_its_run_waits_for_the_cooldown(cli: Cli) {
     let script = "exec 3<&0; (read line <&3; leasehold run job -- echo ran) & echo up";
-    let mut outer = cli.start("run --hold-at-least 2", script);
+    let mut outer = cli.start("run --close --hold-at-least 2", script);
     assert!(outer.wait().success());
     outer.send("\n").finish().stdout("up\nran\n");
 }
@@ -176,7 +176,7 @@ fn no_subcommand_guesses_the_server_of_an_enclosing_run(cli: Cli) {
 #[case::zombie(false)]
 fn daemon_ignores_the_flags_of_a_run_that_has_exited(cli: Cli, #[case] is_reaped: bool) {
     let script = "exec 3<&0; (read line <&3; leasehold run job -- echo ran) & echo up";
-    let mut outer = cli.start("run --namespace ops", script);
+    let mut outer = cli.start("run --close --namespace ops", script);
     eventually("the run exits", || !is_alive(&outer.id().to_string()));
     if is_reaped {
         assert!(outer.wait().success());

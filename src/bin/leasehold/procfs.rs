@@ -1,6 +1,8 @@
 //! Reads processes from `/proc`. Outside Linux, this finds none.
 
 use std::fs;
+use std::io::ErrorKind;
+use std::os::fd::{AsRawFd, BorrowedFd};
 
 use rustix::process::{Pid, getpid};
 
@@ -41,6 +43,21 @@ pub(crate) fn process_table() -> Vec<ProcessInfo> {
             ProcessInfo::read(pid)
         })
         .collect()
+}
+
+/// Returns whether a process has the same pipe open as `pipe`, or `None` if it hides its files, as
+/// `ssh-agent` does.
+pub(crate) fn shares_pipe(pid: Pid, pipe: BorrowedFd) -> Option<bool> {
+    // Both ends of a pipe have the same name, such as `pipe:[4711]`.
+    let name = fs::read_link(format!("/proc/self/fd/{}", pipe.as_raw_fd())).ok()?;
+    for file in fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten() {
+        match fs::read_link(file.path()) {
+            Ok(other) if other == name => return Some(true),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return None,
+            _ => {}
+        }
+    }
+    Some(false)
 }
 
 /// Parses `PID (NAME) STATE PARENT GROUP …`, where the name may contain any byte. The start time

@@ -33,6 +33,10 @@ pub(crate) fn of(command: &clap::Command) -> &'static [Example] {
                 "./manage.py migrate --check || leasehold run schema -- ./manage.py migrate",
             ),
             (
+                "Start a daemon, which must not keep the lock",
+                "leasehold run --close deploy -- ./restart-server.sh",
+            ),
+            (
                 "Allow three concurrent conversions across all hosts",
                 "leasehold run --permits 3 convert -- ffmpeg -i talk.mov talk.mp4",
             ),

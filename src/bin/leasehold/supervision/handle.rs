@@ -148,6 +148,14 @@ impl ReaperHandle {
         });
     }
 
+    /// Forgets the IDs that may be reused now that the reaper has reaped the command.
+    pub(super) fn forget_command(&mut self) {
+        if let Some(descendants) = &mut self.descendants {
+            descendants.command = None;
+            descendants.forget_empty_group();
+        }
+    }
+
     /// Kills a reaper that has failed, and all its descendants. Returns the result of
     /// [`Descendants::kill`].
     pub(super) fn kill_all(&mut self) -> Result<Option<String>, String> {

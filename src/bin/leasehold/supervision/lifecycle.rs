@@ -16,6 +16,19 @@ use super::signals::Received;
 /// How long the survivors of a failed job may take to exit by themselves. One of them may be a
 /// logger that has yet to write the error message.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
+/// How long background work may keep the lock in silence. It may be a forgotten daemon.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
+
+/// The state of the command and its descendants.
+#[derive(Clone, Copy)]
+pub(super) struct Processes {
+    /// Set once the command has exited.
+    pub(super) status: Option<ExitStatus>,
+    /// Whether all that can be signaled have exited.
+    pub(super) are_gone: bool,
+    /// Whether any still has the command's pipe. Outside Linux, that one may be out of reach.
+    pub(super) have_pipe: bool,
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -26,7 +39,9 @@ pub(super) enum Action {
     /// Report the timeout, and send SIGTERM.
     TimeOut(Target),
     Report(Event),
-    /// Sleep until an order arrives or a child exits, but no longer than this.
+    /// Report which processes keep the lock.
+    NameBackground,
+    /// Sleep until an order arrives, a child exits or the pipe closes, but no longer than this.
     Wait(Duration),
     /// Kill all remaining processes, report this outcome, and exit.
     Finish(Event),
@@ -43,19 +58,26 @@ pub(super) struct Lifecycle {
 ///
 /// | Phase | Termination signal | Exit with survivors | Timeout | Stop order |
 /// |---|---|---|---|---|
-/// | `Running` | `Signaled` | `Detached`, `TerminateAt` or `KillAt` | `KillAt` | `KillAt` |
+/// | `Running` | `Signaled` | `Background`, `Detached`, `TerminateAt` or `KillAt` | `KillAt` | `KillAt` |
+/// | `Background` | `Signaled` | - | `KillAt` | `KillAt` |
 /// | `Detached` | `Signaled` | - | - | `KillAt` |
 /// | `TerminateAt` | `Signaled` | - | `KillAt` | `KillAt` |
 /// | `Signaled` | - | `KillAt` | `KillAt` | `KillAt` |
 /// | `KillAt` | - | - | - | The earlier `KillAt` |
 ///
-/// `TerminateAt` also becomes `KillAt` when its time arrives.
+/// `Background` also becomes `Detached` when the pipe closes, and `TerminateAt` becomes `KillAt`
+/// when its time arrives.
 ///
 /// The lifecycle finishes when all processes are gone, when the time in `KillAt` arrives, or when
 /// the lease expires. The expiry does not apply in `Detached`, or after a stop order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Running,
+    /// The command has exited, and has left processes behind that have its pipe. They are named at
+    /// `notice_at`, unless they have been already.
+    Background {
+        notice_at: Option<Duration>,
+    },
     /// The command has exited, and has left processes behind that need no lock.
     Detached,
     /// A job has failed, and has left processes behind that have until this time to exit.
@@ -74,7 +96,9 @@ impl Phase {
     /// `leasehold` loses its own lock, and is also told to stop by the enclosing one.
     fn awaiting_sigterm(self) -> Option<Target> {
         match self {
-            Self::Running | Self::Detached | Self::TerminateAt(_) => Some(Target::All),
+            Self::Running | Self::Background { .. } | Self::Detached | Self::TerminateAt(_) => {
+                Some(Target::All)
+            }
             Self::Signaled(target) => Some(target),
             Self::KillAt(_) => None,
         }
@@ -134,30 +158,45 @@ impl Lifecycle {
 
     /// Returns the next action. All orders that were sent before `now` must have been obeyed, so
     /// that a reaper that was stalled does not overlook a renewal.
-    ///
-    /// `status` is set once the command has exited, and `are_gone` once its descendants have too.
-    pub(super) fn poll(
-        &mut self,
-        now: Duration,
-        status: Option<ExitStatus>,
-        are_gone: bool,
-    ) -> Action {
+    pub(super) fn poll(&mut self, now: Duration, processes: Processes) -> Action {
+        let Processes {
+            status,
+            are_gone,
+            have_pipe,
+        } = processes;
         // A command that is still running when the lifecycle finishes is about to be killed.
         let wait_status = status.map_or(SIGKILL, ExitStatus::into_raw);
         let mut timeout = CHECK_INTERVAL;
         if let Some(status) = status {
             match self.phase {
+                Phase::Running if have_pipe && self.may_leave_processes(status) => {
+                    let notice_at = Some(now + NOTICE_DELAY);
+                    self.phase = Phase::Background { notice_at };
+                    return Action::Report(Event::Background);
+                }
+                // The lease and the timeout apply below, as they do to a running command.
+                Phase::Background { notice_at } if have_pipe => match notice_at {
+                    Some(at) if at <= now => {
+                        self.phase = Phase::Background { notice_at: None };
+                        return Action::NameBackground;
+                    }
+                    Some(at) => timeout = timeout.min(at - now),
+                    None => {}
+                },
                 _ if are_gone => return Action::Finish(Event::Exited { wait_status }),
-                Phase::Running if self.may_leave_daemons(status) => {
+                Phase::Running | Phase::Background { .. } if self.may_leave_processes(status) => {
                     self.phase = Phase::Detached;
                     return Action::Report(Event::Detached { wait_status });
                 }
                 Phase::Running if status.signal().is_none() => {
                     self.phase = Phase::TerminateAt(self.end_of_drain(now));
-                    return self.poll(now, Some(status), are_gone);
+                    return self.poll(now, processes);
                 }
                 Phase::TerminateAt(at) if now < at => timeout = KILL_INTERVAL.min(at - now),
-                Phase::Running | Phase::TerminateAt(_) | Phase::Signaled(_) => {
+                Phase::Running
+                | Phase::Background { .. }
+                | Phase::TerminateAt(_)
+                | Phase::Signaled(_) => {
                     self.start_grace_period(now);
                     return Action::Terminate(Target::All);
                 }
@@ -189,7 +228,7 @@ impl Lifecycle {
         Action::Wait(timeout)
     }
 
-    fn may_leave_daemons(&self, status: ExitStatus) -> bool {
+    fn may_leave_processes(&self, status: ExitStatus) -> bool {
         status.success() || (status.signal().is_none() && !self.policy.is_part_of_job)
     }
 
@@ -247,13 +286,33 @@ mod tests {
         Finish(Event::Exited { wait_status })
     }
 
+    fn background(wait_status: i32) -> Processes {
+        Processes {
+            status: Some(ExitStatus::from_raw(wait_status)),
+            are_gone: false,
+            have_pipe: true,
+        }
+    }
+
     impl Lifecycle {
         fn running_at(&mut self, millis: u64) -> Action {
-            self.poll(ms(millis), None, false)
+            let processes = Processes {
+                status: None,
+                ..background(SUCCESS)
+            };
+            self.poll(ms(millis), processes)
         }
 
         fn outlived_at(&mut self, millis: u64, wait_status: i32) -> Action {
-            self.poll(ms(millis), Some(ExitStatus::from_raw(wait_status)), false)
+            let processes = Processes {
+                have_pipe: false,
+                ..background(wait_status)
+            };
+            self.poll(ms(millis), processes)
+        }
+
+        fn background_at(&mut self, millis: u64, wait_status: i32) -> Action {
+            self.poll(ms(millis), background(wait_status))
         }
 
         fn stop(&mut self, now: u64, kill_at: u64) -> Option<Action> {
@@ -284,9 +343,79 @@ mod tests {
 
     #[test]
     fn exit_without_survivors_is_reported_even_after_the_expiry() {
-        let status = Some(ExitStatus::from_raw(FAILURE));
-        let action = lifecycle(true).poll(ms(31_000), status, true);
-        assert_eq!(action, exited(FAILURE));
+        for (is_part_of_job, wait_status) in [(true, FAILURE), (false, SUCCESS)] {
+            let processes = Processes {
+                are_gone: true,
+                have_pipe: false,
+                ..background(wait_status)
+            };
+            let action = lifecycle(is_part_of_job).poll(ms(31_000), processes);
+            assert_eq!(action, exited(wait_status));
+        }
+    }
+
+    #[test]
+    fn background_work_is_named_once_and_awaited_until_the_pipe_closes() {
+        for (is_part_of_job, wait_status) in [(false, SUCCESS), (false, FAILURE), (true, SUCCESS)] {
+            let mut run = lifecycle(is_part_of_job);
+            assert_eq!(
+                run.background_at(1000, wait_status),
+                Report(Event::Background)
+            );
+            assert_eq!(run.background_at(2999, wait_status), Wait(ms(1)));
+            assert_eq!(run.background_at(3000, wait_status), Action::NameBackground);
+            assert_eq!(run.background_at(9000, wait_status), Wait(CHECK_INTERVAL));
+            let detached = Report(Event::Detached { wait_status });
+            assert_eq!(run.outlived_at(9000, wait_status), detached);
+        }
+    }
+
+    #[test]
+    fn background_work_that_is_out_of_reach_is_awaited_too() {
+        let mut run = lifecycle(false);
+        let mut processes = Processes {
+            are_gone: true,
+            ..background(SUCCESS)
+        };
+        assert_eq!(run.poll(ms(0), processes), Report(Event::Background));
+        assert_eq!(run.poll(ms(0), processes), Wait(CHECK_INTERVAL));
+        processes.have_pipe = false;
+        assert_eq!(run.poll(ms(0), processes), exited(SUCCESS));
+    }
+
+    #[test]
+    fn background_work_ends_as_a_command_does() {
+        let waiting = |mut run: Lifecycle| {
+            run.background_at(1000, SUCCESS);
+            assert_eq!(run.background_at(3000, SUCCESS), Action::NameBackground);
+            run
+        };
+        let mut run = waiting(lifecycle(false));
+        assert_eq!(run.background_at(30_000, SUCCESS), Finish(Event::Expired));
+
+        let mut run = waiting(with_timeout());
+        assert_eq!(run.background_at(11_000, SUCCESS), TimeOut(Target::All));
+        assert_eq!(run.background_at(16_000, SUCCESS), exited(SUCCESS));
+
+        let mut run = waiting(lifecycle(false));
+        assert_eq!(run.stop(4000, 5000), Some(Terminate(Target::All)));
+        assert_eq!(run.background_at(5000, SUCCESS), exited(SUCCESS));
+
+        let mut run = waiting(lifecycle(false));
+        run.signal(SIGTERM);
+        assert_eq!(run.background_at(4000, SUCCESS), Terminate(Target::All));
+        assert_eq!(run.background_at(9000, SUCCESS), exited(SUCCESS));
+    }
+
+    #[test]
+    fn pipe_does_not_spare_the_survivors_of_a_failed_job_or_a_killed_command() {
+        let mut job = lifecycle(true);
+        assert_eq!(job.background_at(0, FAILURE), Wait(KILL_INTERVAL));
+        assert_eq!(job.background_at(1000, FAILURE), Terminate(Target::All));
+        assert_eq!(
+            lifecycle(false).background_at(0, SIGKILL),
+            Terminate(Target::All)
+        );
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Request {
     pub(super) command: UserCommand,
     pub(super) group: Group,
+    /// Whether the command inherits the pipe that keeps the lock for its background work.
+    pub(super) has_pipe: bool,
     pub(super) policy: Policy,
 }
 
@@ -42,7 +44,7 @@ pub(super) struct Policy {
     pub(super) timeout: Option<Duration>,
     /// The grace period after a timeout, and that of processes that outlive the command.
     pub(super) kill_after: Duration,
-    /// A command that exits by itself may leave a daemon behind. A failed job may not, because its
+    /// A command that exits by itself may leave processes behind. A failed job may not, because its
     /// retry would run beside it. Nor may a failed `run` inside a job: the job would end its
     /// survivors, but only after the `run` had released the lock that they rely on.
     pub(super) is_part_of_job: bool,
@@ -70,6 +72,10 @@ pub(super) enum Event {
     /// 2. The reaper blocks while it prints the notice of a SIGTERM.
     /// 3. The lease expires, and the reaper never sends SIGKILL.
     Notice(String),
+    /// The command has exited, but background work still has its pipe, and so keeps the lock.
+    Background,
+    /// That work is taking long enough to tell the user. Not every system can name its processes.
+    LongBackground { processes: Option<String> },
     /// The command has exited, and its descendants may live on. This is the outcome, unless it
     /// crosses an order that ends them.
     Detached { wait_status: i32 },

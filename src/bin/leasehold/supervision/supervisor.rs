@@ -9,14 +9,14 @@ use humantime::format_duration;
 use leasehold::__private::{renewal_error, ttl};
 use leasehold::Lease;
 use leasehold::crossbeam_channel::{RecvTimeoutError, never, select};
-use signal_hook::consts::SIGKILL;
+use signal_hook::consts::{SIGKILL, SIGTERM};
 
 use super::REAPER_NAME;
 use super::command::UserCommand;
 use super::descendants::{Descendants, KILL_TIMEOUT};
 use super::handle::ReaperHandle;
 use super::protocol::{CHECK_INTERVAL, Event, Order, Policy, Request, boot_time};
-use super::signals::Signals;
+use super::signals::{Received, Signals};
 use crate::args::{OnLost, RunOptions};
 use crate::failure::{Failure, LOST, Result, problem, problem_and_advice};
 use crate::output::stderr::report;
@@ -31,14 +31,16 @@ pub(crate) enum Outcome {
     TimedOut {
         reason: String,
     },
+    /// The command had exited, and this signal ended its background work.
+    Interrupted(i32),
     /// The lock was lost or about to expire while the command was running.
     LockLost,
     /// A process survived SIGKILL, so the lock must not be released.
     Unkillable,
 }
 
-/// Runs `command` until it has exited and its descendants are gone, unless they may live on. It
-/// depends on one or two `leases`.
+/// Runs `command` until it and its background work have exited, and its other descendants are gone
+/// or may live on. It depends on one or two `leases`.
 ///
 /// Fails if the command was not spawned. The exit code is [`LOST`] if the lease expired first.
 pub(crate) fn supervise(
@@ -66,6 +68,7 @@ pub(crate) fn supervise(
     let request = Request {
         command,
         group: reaper.group,
+        has_pipe: !options.close,
         policy,
     };
     reaper.start(&request);
@@ -78,6 +81,8 @@ pub(crate) fn supervise(
         signals,
         deadline: policy.expiry,
         is_lost: false,
+        is_part_of_job,
+        stage: Stage::Command,
     };
     let outcome = supervisor.run(&request.command);
     supervisor.reaper.detach();
@@ -96,6 +101,18 @@ struct Supervisor<'a> {
     deadline: Option<Duration>,
     /// Whether the lease has been lost or is about to expire.
     is_lost: bool,
+    is_part_of_job: bool,
+    stage: Stage,
+}
+
+/// What the lock is being held for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Command,
+    /// The command has exited before any termination signal, and has left background work.
+    Background,
+    /// This signal is ending that work, so the command's status no longer describes the result.
+    Interrupted(i32),
 }
 
 impl Supervisor<'_> {
@@ -113,6 +130,11 @@ impl Supervisor<'_> {
                     report(&format!("the command for {name:?} {reason} (--max-hold)"));
                     timed_out = Some(Outcome::TimedOut { reason });
                 }
+                // A command can handle Ctrl-C and exit before the reaper has learned of the signal.
+                // Its status then stands, as it does if the order arrives first.
+                Event::Background if self.signals.termination().is_some() => {}
+                Event::Background => self.stage = Stage::Background,
+                Event::LongBackground { processes } => self.report_background(processes),
                 // This event can cross an order:
                 //
                 // 1. The command exits and leaves processes behind, which the reaper reports.
@@ -120,14 +142,15 @@ impl Supervisor<'_> {
                 //
                 // Returning now would kill the reaper, and those processes would live on. Instead,
                 // wait for the outcome that follows once the reaper has obeyed the order.
-                Event::Detached { .. } if self.is_stopping() => {}
+                Event::Detached { .. } if self.is_stopping() || self.interruption().is_some() => {}
                 Event::Detached { .. } if self.signals.termination().is_some() => {}
                 Event::Exited { .. } | Event::Expired if self.is_stopping() => {
                     return Ok(Outcome::LockLost);
                 }
                 Event::Exited { wait_status } | Event::Detached { wait_status } => {
                     let status = ExitStatus::from_raw(wait_status);
-                    return Ok(timed_out.unwrap_or(Outcome::Exited(status)));
+                    let interrupted = self.interruption().map(Outcome::Interrupted);
+                    return Ok(timed_out.or(interrupted).unwrap_or(Outcome::Exited(status)));
                 }
                 Event::Expired if self.reaper.descendants.is_none() => {
                     let message = "the lease expired before the command could start";
@@ -163,6 +186,9 @@ impl Supervisor<'_> {
         }
         loop {
             self.extend_deadline();
+            if self.stage != Stage::Command {
+                self.reaper.forget_command();
+            }
             // A renewal sends no notification, and must reach the reaper well before the deadline.
             let mut timeout = CHECK_INTERVAL.min(self.ttl / 10);
             if let Some(deadline) = self.deadline {
@@ -197,11 +223,47 @@ impl Supervisor<'_> {
                 recv(lost[0]) -> _ => lost[0] = &nothing,
                 recv(lost[1]) -> _ => lost[1] = &nothing,
                 recv(self.signals.received) -> signal => if let Ok(signal) = signal {
-                    self.reaper.order(Order::Signal(signal));
+                    self.forward(signal);
                 },
                 default(timeout) => {}
             }
         }
+    }
+
+    /// Passes a signal on. Once the command has exited, nobody can handle it, so it ends the work.
+    fn forward(&mut self, mut signal: Received) {
+        if self.stage == Stage::Background {
+            self.stage = Stage::Interrupted(signal.number);
+            signal = Received {
+                number: SIGTERM,
+                is_from_keyboard: false,
+            };
+        }
+        self.reaper.order(Order::Signal(signal));
+    }
+
+    /// Returns the signal that has cut the background work short, if any.
+    fn interruption(&self) -> Option<i32> {
+        match self.stage {
+            Stage::Command => None,
+            // Ctrl-C reaches the work directly, and can end it before this thread has forwarded it.
+            Stage::Background => self.signals.termination(),
+            Stage::Interrupted(signal) => Some(signal),
+        }
+    }
+
+    fn report_background(&self, processes: Option<String>) {
+        let name = self.lease().name();
+        let processes = processes.map_or(String::new(), |names| format!(": {names}"));
+        let job = if self.is_part_of_job {
+            "; the job is not complete until they exit"
+        } else {
+            ""
+        };
+        report(&format!(
+            "the command for {name:?} has exited; waiting for its background processes\
+             {processes}{job}; to leave a daemon running without the lock, pass --close"
+        ));
     }
 
     /// Kills everything, and returns the outcome in place of the reaper.
