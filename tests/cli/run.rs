@@ -178,3 +178,13 @@ fn blocked_log_does_not_keep_the_lock(cli: Cli, #[values("run", "once")] mode: &
         cli.client.list("job").unwrap().is_empty()
     });
 }
+
+#[rstest]
+fn stray_character_in_the_shell_variable_is_shown(
+    cli: Cli,
+    #[values("/bin/sh\r\n", "\u{feff}/bin/sh", " /bin/sh", "/bin/sh ", "\n/bin/sh")] shell: &str,
+) {
+    let mut run = cli.sh(&format!("SHELL='{shell}' leasehold run job -c true"));
+    let error = stderr(run.finish().code(127));
+    assert_contains_all(&error, &[&format!("{shell:?}"), "$SHELL"]);
+}

@@ -19,6 +19,8 @@ use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, UNAVAILABLE};
 #[derive(Serialize, Deserialize)]
 pub(crate) struct UserCommand {
     program: OsString,
+    /// Whether the program is the shell for `-c`, which the user has not typed.
+    is_shell: bool,
     arguments: Vec<OsString>,
     /// Changes to the environment. `None` removes a variable.
     variables: Vec<(String, Option<String>)>,
@@ -38,6 +40,7 @@ impl UserCommand {
         };
         UserCommand {
             program,
+            is_shell: options.command.is_empty(),
             arguments,
             variables: Vec::new(),
         }
@@ -117,6 +120,12 @@ impl UserCommand {
     /// Explains an error from [`spawn`](Self::spawn).
     pub(super) fn explain(&self, error: &io::Error) -> Failure {
         let path = Path::new(&self.program);
+        if self.is_shell && error.kind() == ErrorKind::NotFound {
+            // The quoted name reveals a stray space, a carriage return or a byte order mark.
+            let shell = self.program.to_string_lossy();
+            let message = format!("the shell {shell:?} was not found; check $SHELL");
+            return Failure::new(NOT_FOUND, message);
+        }
         let program = self.display();
         let (code, message) = match error.kind() {
             ErrorKind::NotFound if program.contains('/') && path.exists() => (
