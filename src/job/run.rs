@@ -13,6 +13,7 @@ use crate::fencing::FencingToken;
 use crate::protocol::{MAX_REASON_LEN, NewCompletion, Outcome, printable};
 use crate::raw::{Lease, Predecessor, RawGuard, transaction};
 use crate::sync::{FencedGuard, Guard, Sealed, Sendable, ThreadBound_use_into_sendable};
+use crate::util::redact::redact_urls;
 #[cfg(doc)]
 use crate::{ErrorKind, Job, MutexGuard};
 
@@ -118,8 +119,9 @@ impl JobRun {
 
     /// Leaves the job to the next caller and records `reason` in the history.
     ///
-    /// The reason is formatted with `{:#}`, truncated to 200 bytes and stored in Redis, so keep
-    /// secrets out of it. Control characters become spaces.
+    /// The reason is formatted with `{:#}`, truncated to 200 bytes and stored in Redis. URLs in it
+    /// lose their credentials, query and fragment, but keep other secrets out of it. Control
+    /// characters become spaces.
     ///
     /// The next run's [`predecessor`](Self::predecessor) is [`Abandoned`](Predecessor::Abandoned),
     /// so that it can repair the work. If this run's own predecessor was not clean, the next run
@@ -129,7 +131,7 @@ impl JobRun {
     ///
     /// Same as [`MutexGuard::unlock`].
     pub fn fail(self, reason: impl fmt::Display) -> Result<()> {
-        let reason = printable(&format!("{reason:#}"), MAX_REASON_LEN);
+        let reason = printable(&redact_urls(&format!("{reason:#}")), MAX_REASON_LEN);
         self.raw.unlock_with(Some(reason))
     }
 

@@ -21,6 +21,23 @@ fn reason_is_the_start_of_the_alternate_format_on_one_line() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn url_in_a_reason_is_stored_without_its_secrets() -> TestResult {
+    let (server, job) = setup_job();
+    begin(&job).fail(Chain("https://bot:s3cret@example.com/v1?key=s3cret"))?;
+    // Truncating first would cut off the `@` that marks the password as one.
+    let password = "s3cret".repeat(50);
+    begin(&job).fail(format!("redis://:{password}@cache is down"))?;
+    assert_eq!(
+        reasons(&job),
+        ["redis://cache is down", "failed: https://example.com/v1"]
+    );
+    let stored: Vec<String> = server.query(&format!("HVALS {KEY}"));
+    assert_eq!(stored.len(), 2);
+    assert!(!stored.concat().contains("s3cret"), "{stored:?}");
+    Ok(())
+}
+
 /// Like `anyhow::Error`, shows its cause only in the alternate format.
 struct Chain(&'static str);
 
