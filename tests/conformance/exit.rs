@@ -1,5 +1,7 @@
 //! `Client::exit` ends the process promptly, and its leases a second later.
 
+mod children;
+
 use std::{mem, panic, process};
 
 use leasehold::TryRun;
@@ -23,13 +25,18 @@ fn start_program() -> TestResult<(Client, LockType, String)> {
 fn start_program_with(on_ctrl_c: fn(&Client)) -> TestResult<(Client, LockType, String)> {
     let (builder, kind) = child_env();
     let client = builder.ttl(TTL).build()?;
+    exit_on_ctrl_c(&client, on_ctrl_c)?;
+    Ok((client, kind, name_for(process::id())))
+}
+
+fn exit_on_ctrl_c(client: &Client, on_ctrl_c: fn(&Client)) -> TestResult {
     let mut signals = Signals::new([SIGINT])?;
     let handle = client.clone();
     thread::spawn(move || {
         signals.forever().next();
         on_ctrl_c(&handle);
     });
-    Ok((client, kind, name_for(process::id())))
+    Ok(())
 }
 
 fn name_for(pid: u32) -> String {

@@ -92,7 +92,7 @@ impl RawGuard {
     /// its critical section just before the process ends, and the next holder would be told of
     /// abandoned work that need never have started.
     pub(super) fn unless_exiting(mut self) -> Result<Self> {
-        if !self.client.context.exit.has_begun() {
+        if !self.client.context.exit.is_requested() {
             return Ok(self);
         }
         self.end_unused().send(None);

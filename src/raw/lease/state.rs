@@ -58,7 +58,7 @@ pub(crate) struct LeaseContext {
 impl LeaseContext {
     /// Returns the signals that end every wait of the client.
     pub(crate) fn cancellations(&self) -> impl Iterator<Item = &Arc<Signal>> {
-        self.cancellation.iter().chain([&self.exit.begun])
+        self.cancellation.iter().chain([&self.exit.requested])
     }
 
     pub(crate) fn is_cancelled(&self) -> bool {
