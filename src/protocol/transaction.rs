@@ -27,8 +27,8 @@ use crate::error::{Delivery, Error, ErrorKind, KeyProblem, Result};
 /// Commands that would escape the transaction, change the state of a pooled connection, or delete
 /// the lock without naming it.
 const FORBIDDEN: &str = "ASKING AUTH CLIENT DISCARD EXEC FLUSHALL FLUSHDB HELLO MONITOR MULTI \
-    PSUBSCRIBE PSYNC PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF RESET SCRIPT SELECT SSUBSCRIBE \
-    SUBSCRIBE SUNSUBSCRIBE SWAPDB SYNC UNSUBSCRIBE UNWATCH WATCH";
+    PSUBSCRIBE PSYNC PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF RESET SCRIPT SELECT SFLUSH \
+    SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE SWAPDB SYNC TRIMSLOTS UNSUBSCRIBE UNWATCH WATCH";
 
 /// Common commands that never write, whatever their arguments. Any other counts as a write.
 const READS: &str = "EXISTS GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN HMGET HVALS \
@@ -264,12 +264,17 @@ fn check_command(command: &Cmd, fences: &[Fence]) -> Result<()> {
     };
     // Redis compares some command names only up to the first NUL.
     let name = name.split(|byte| *byte == 0).next().unwrap_or(name);
+    let is = |command: &[u8], subcommand: &[u8]| {
+        let first = args.first().copied().unwrap_or_default();
+        name.eq_ignore_ascii_case(command) && first.eq_ignore_ascii_case(subcommand)
+    };
     // `Pipeline::load_script` adds this command, which is harmless.
-    if let Some(subcommand) = args.first()
-        && name.eq_ignore_ascii_case(b"SCRIPT")
-        && subcommand.eq_ignore_ascii_case(b"LOAD")
-    {
+    if is(b"SCRIPT", b"LOAD") {
         return Ok(());
+    }
+    if is(b"CLUSTER", b"FLUSHSLOT") {
+        let message = "CLUSTER FLUSHSLOT is not allowed in a transaction";
+        return Err(Error::invalid(message));
     }
     if let Some(forbidden) = FORBIDDEN
         .split(' ')

@@ -704,14 +704,18 @@ mod standalone {
                 pipe().set(key, 1),
                 pipe().get(key),
                 pipe().del(&[DATA, key]),
+                pipe().cmd("MSETEX").arg(&["1", key, "5", "PX", "100"]),
+                pipe().cmd("SORT").arg(&[DATA, "STORE", DATA, "STORE", key]),
             ] {
                 let error = assert_err((guard.transact)(pipeline), InvalidOptions);
                 assert!(error.to_string().contains(key), "{error}");
             }
         }
-        for command in ["FLUSHDB", "FLUSHALL"] {
+        for command in ["FLUSHDB", "FLUSHALL", "SFLUSH", "TRIMSLOTS"] {
             assert_err((guard.transact)(pipe().cmd(command)), InvalidOptions);
         }
+        let result = (guard.transact)(pipe().cmd("CLUSTER").arg("flushslot").arg(0));
+        assert_err(result, InvalidOptions);
         assert_eq!(server.proxy.round_trips(), 0);
         assert_eq!(
             (guard.transact)(pipe().rpush(DATA, kind.key())).unwrap(),
