@@ -102,7 +102,7 @@ pub(crate) struct Flags {
     #[arg(long, global = true, value_name = "NAME")]
     namespace: Option<String>,
     /// Log lock events to standard error
-    #[arg(long, global = true)]
+    #[arg(long, global = true, overrides_with = "verbose")]
     verbose: bool,
 }
 
