@@ -114,7 +114,7 @@ fn invalid_option_is_reported_by_its_flag(cli: Cli) {
     for args in [
         "run --connect-timeout 0",
         "run --io-timeout 1h",
-        "run --label '\t'",
+        "run --label 'a\tb'",
         "run --map-address a=b",
         "run --max-ttl 1m",
         "run --hold-at-least 0",

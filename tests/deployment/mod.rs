@@ -31,6 +31,7 @@ mod redundancy;
 mod replaced_primary;
 mod replication;
 mod restart_quarantine;
+mod saved_input;
 mod sentinel;
 mod slot_migration;
 mod split_brain;

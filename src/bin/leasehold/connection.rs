@@ -48,7 +48,7 @@ pub(crate) struct Flags {
     /// File containing the password or token, read for each new connection
     /// [env: LEASEHOLD_PASSWORD_FILE]
     ///
-    /// This overrides the URL's password, except for sentinels. Trailing newlines are ignored.
+    /// This overrides the URL's password, except for sentinels. Blank lines around it are ignored.
     #[arg(long, global = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Root certificates (PEM) to trust instead of the system's [env: LEASEHOLD_CACERT]

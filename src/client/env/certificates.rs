@@ -20,8 +20,7 @@ pub(super) fn identity(cert: &Input, key: &Input) -> Result<(Vec<u8>, Vec<u8>)> 
     let cert_pem = cert.read()?;
     let key_pem = key.read()?;
     let chain = parse_chain(cert, &cert_pem)?;
-    let private_key = parse_private_key(&key_pem)
-        .ok_or_else(|| key.error("not an unencrypted PEM private key"))?;
+    let private_key = parse_private_key(&key_pem).map_err(|problem| key.error(problem))?;
     let provider = crypto::provider()?;
     CertifiedKey::from_der(chain, private_key, &provider).map_err(|e| match e {
         rustls::Error::InvalidCertificate(_) => cert.error("not a valid X.509 v3 certificate"),
@@ -31,9 +30,6 @@ pub(super) fn identity(cert: &Input, key: &Input) -> Result<(Vec<u8>, Vec<u8>)> 
 }
 
 fn parse_chain(file: &Input, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
-    let is_x509 = parse_roots(pem).is_some();
-    match parse_certificates(pem) {
-        Some(chain) if is_x509 => Ok(chain),
-        _ => Err(file.error("not a valid PEM certificate")),
-    }
+    let chain = parse_roots(pem).and_then(|_| parse_certificates(pem));
+    chain.map_err(|problem| file.error(problem))
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use super::invalid;
 use crate::error::{Error, Result};
+use crate::util::text::without_byte_order_mark;
 
 const MAX_FILE_LEN: usize = 4 << 20;
 
@@ -17,7 +18,7 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Reads a password, without its trailing newline.
+    /// Reads a password, without the blank lines around it. Its own spaces may be part of it.
     pub(super) fn password(&self) -> Result<String> {
         // A pipe would be empty, or block, the second time.
         if !self.path.metadata().map_err(|e| self.error(e))?.is_file() {
@@ -25,8 +26,10 @@ impl Input {
                 self.error("must be a regular file, because it is read for each connection")
             );
         }
-        let text = String::from_utf8(self.read()?).map_err(|_| self.error("not valid UTF-8"))?;
-        match text.trim_end_matches(['\r', '\n']) {
+        let contents = self.read()?;
+        let contents = without_byte_order_mark(&contents).map_err(|e| self.error(e))?;
+        let text = str::from_utf8(contents).map_err(|_| self.error("not valid UTF-8"))?;
+        match trim_blank_lines(text) {
             "" => Err(self.error("the file is empty")),
             password => Ok(password.to_owned()),
         }
@@ -52,6 +55,18 @@ impl Input {
         }
         invalid(name, format!("{path:?}: {problem}"))
     }
+}
+
+fn trim_blank_lines(text: &str) -> &str {
+    const LINE_ENDINGS: [char; 2] = ['\r', '\n'];
+    let (before, rest) = text.split_at(text.len() - text.trim_start().len());
+    if rest.is_empty() {
+        return rest;
+    }
+    let start = before.rfind(LINE_ENDINGS).map_or(0, |at| at + 1);
+    let last = text.trim_end().len();
+    let end = text[last..].find(LINE_ENDINGS);
+    &text[start..end.map_or(text.len(), |at| last + at)]
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use self::files::Input;
 use crate::backend::Credentials;
 use crate::client::builder::ClientBuilder;
 use crate::error::{Error, Remedy, Result};
+use crate::util::text::trim;
 
 /// Mutually exclusive variables that select the topology.
 pub const SERVER_VARIABLES: [&str; 4] = [
@@ -39,8 +40,9 @@ impl ClientBuilder {
     /// - `LEASEHOLD_CLUSTER`: comma-separated URLs of seed nodes.
     /// - `LEASEHOLD_REDLOCK`: comma-separated URLs of Redlock nodes.
     ///
-    /// The remaining variables are optional. An empty variable counts as unset. To override a
-    /// variable, call the corresponding method on the returned builder.
+    /// The remaining variables are optional. An empty variable counts as unset, and whitespace
+    /// around a value is ignored, except in a namespace or a user name. To override a variable,
+    /// call the corresponding method on the returned builder.
     ///
     /// | Variable | Sets | Value |
     /// |---|---|---|
@@ -81,7 +83,7 @@ pub(crate) struct Variables<'a>(pub(crate) &'a dyn Fn(&str) -> Option<OsString>)
 impl Variables<'_> {
     pub(crate) fn builder(&self) -> Result<ClientBuilder> {
         let mut builder = self.servers()?;
-        if let Some(namespace) = self.text("LEASEHOLD_NAMESPACE")? {
+        if let Some(namespace) = self.verbatim("LEASEHOLD_NAMESPACE")? {
             builder = builder.namespace(&namespace);
         }
         if let Some(label) = self.text("LEASEHOLD_LABEL")? {
@@ -127,7 +129,7 @@ impl Variables<'_> {
             return Err(Error::invalid(message).suggesting(Remedy::ServerUrl, hint));
         };
         let builder = ClientBuilder::default();
-        let mut parts = value.trim().split_terminator(',').map(str::trim);
+        let mut parts = value.split_terminator(',').map(str::trim);
         Ok(match name {
             "LEASEHOLD_SENTINEL" => builder.sentinel(parts.next().unwrap_or_default(), parts),
             "LEASEHOLD_CLUSTER" => builder.cluster(parts),
@@ -172,7 +174,7 @@ impl Variables<'_> {
     }
 
     fn with_credentials(&self, builder: ClientBuilder) -> Result<ClientBuilder> {
-        let user = self.text("LEASEHOLD_USER")?;
+        let user = self.verbatim("LEASEHOLD_USER")?;
         let Some(file) = self.file("LEASEHOLD_PASSWORD_FILE") else {
             if user.is_some() {
                 return Err(invalid("LEASEHOLD_PASSWORD_FILE", "required with a user"));
@@ -192,9 +194,13 @@ impl Variables<'_> {
         }))
     }
 
-    /// Treats an empty value as unset.
+    /// Trims the value, and treats an empty one as unset.
     fn get(&self, name: &str) -> Option<OsString> {
-        self.0(name).filter(|value| !value.is_empty())
+        let mut value = self.0(name)?;
+        if let Some(text) = value.to_str() {
+            value = trim(text).into();
+        }
+        (!value.is_empty()).then_some(value)
     }
 
     fn has(&self, name: &str) -> bool {
@@ -207,8 +213,12 @@ impl Variables<'_> {
     }
 
     fn text(&self, name: &'static str) -> Result<Option<String>> {
-        let text = self.get(name).map(OsString::into_string).transpose();
-        text.map_err(|_| invalid(name, "not valid UTF-8"))
+        to_text(name, self.get(name))
+    }
+
+    /// Returns a value that identifies something, and so is never altered.
+    fn verbatim(&self, name: &'static str) -> Result<Option<String>> {
+        to_text(name, self.0(name).filter(|value| !value.is_empty()))
     }
 
     fn parse<T, E: Display>(
@@ -219,6 +229,11 @@ impl Variables<'_> {
         let value = self.text(name)?.as_deref().map(parse).transpose();
         value.map_err(|problem| invalid(name, problem.to_string()))
     }
+}
+
+fn to_text(name: &'static str, value: Option<OsString>) -> Result<Option<String>> {
+    let text = value.map(OsString::into_string).transpose();
+    text.map_err(|_| invalid(name, "not valid UTF-8"))
 }
 
 fn parse_bool(text: &str) -> Result<bool, &'static str> {

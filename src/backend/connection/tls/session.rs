@@ -43,15 +43,14 @@ impl Connector {
             insecure: tls.insecure,
         };
         if let Some(pem) = &tls.roots {
-            let error = || invalid("tls_roots", "the CA certificates are not valid PEM");
-            connector.roots = Some(Arc::new(parse_roots(pem).ok_or_else(error)?));
+            let roots = parse_roots(pem).map_err(|problem| invalid("tls_roots", problem))?;
+            connector.roots = Some(Arc::new(roots));
         }
         if let Some((chain, key)) = &tls.identity {
-            let message = "the client certificate or its key is not valid PEM";
-            let error = || invalid("tls_identity", message);
+            let error = |problem| invalid("tls_identity", problem);
             connector.identity = Some(ClientCertificate {
-                chain: parse_certificates(chain).ok_or_else(error)?,
-                key: parse_private_key(key).ok_or_else(error)?,
+                chain: parse_certificates(chain).map_err(error)?,
+                key: parse_private_key(key).map_err(error)?,
             });
         }
         Ok(connector)
