@@ -8,7 +8,7 @@
 //! Cycles that span processes are not detected. A wait with a deadline ends by itself, so it is
 //! never part of a cycle.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, LazyLock};
 use std::thread::{self, ThreadId};
 
@@ -95,7 +95,7 @@ pub(crate) fn register_waiter(waiting: Waiting, now: BootTime) -> Result<Edge, D
     // The search starts from this entry, and may also end at it: a waiting writer blocks the
     // readers behind it, although it holds nothing.
     graph.waits.insert(thread, waiting);
-    if graph.is_in_cycle(thread, now) {
+    if graph.transitive_blockers(thread, now).contains(&thread) {
         graph.waits.remove(&thread);
         return Err(Deadlock::Cycle);
     }
@@ -132,14 +132,8 @@ impl WaitForGraph {
         holders.filter(move |holder| now < holder.deadline.get())
     }
 
-    /// Returns the threads that `thread` cannot continue without.
-    fn blockers(&self, thread: ThreadId, now: BootTime) -> Vec<ThreadId> {
-        let Some(waiting) = self.waits.get(&thread) else {
-            return Vec::new();
-        };
-        if waiting.has_deadline {
-            return Vec::new();
-        }
+    /// Returns the threads that a waiter cannot continue without.
+    fn blockers(&self, waiting: &Waiting, now: BootTime) -> Vec<ThreadId> {
         let holders = self.holders(&waiting.lock, now);
         if waiting.mode != Mode::Read {
             return holders.map(|holder| holder.thread).collect();
@@ -155,20 +149,24 @@ impl WaitForGraph {
         blockers
     }
 
-    /// Whether `thread` is among its own blockers, directly or through other threads.
-    fn is_in_cycle(&self, thread: ThreadId, now: BootTime) -> bool {
-        let mut seen = Vec::new();
-        let mut next = self.blockers(thread, now);
-        while let Some(other) = next.pop() {
-            if other == thread {
-                return true;
-            }
-            if !seen.contains(&other) {
-                seen.push(other);
-                next.extend(self.blockers(other, now));
+    /// Returns the blockers of `thread`, their blockers, and so on. A thread may appear repeatedly.
+    fn transitive_blockers(&self, thread: ThreadId, now: BootTime) -> Vec<ThreadId> {
+        // Threads that wait for the same lock in the same mode have the same blockers. Following
+        // each of them would visit every holder again, while all other locks wait for the graph.
+        let mut followed = HashSet::new();
+        let mut found = Vec::new();
+        let mut next = vec![thread];
+        while let Some(thread) = next.pop() {
+            if let Some(waiting) = self.waits.get(&thread)
+                && !waiting.has_deadline
+                && followed.insert((&waiting.lock, waiting.mode == Mode::Read))
+            {
+                let blockers = self.blockers(waiting, now);
+                found.extend(&blockers);
+                next.extend(blockers);
             }
         }
-        false
+        found
     }
 }
 
@@ -193,7 +191,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::protocol::Mode::Exclusive;
+    use crate::protocol::Mode::{Exclusive, Read, Write};
 
     fn lock(key: &str) -> LockId {
         LockId {
@@ -249,5 +247,38 @@ mod tests {
         }
         entries.remove(0);
         wait_for(link(3)).unwrap();
+    }
+
+    #[test]
+    fn search_visits_each_holder_once_however_many_threads_wait() {
+        let new_thread = || thread::spawn(|| thread::current().id()).join().unwrap();
+        let waiting = |key, mode| Waiting {
+            lock: lock(key),
+            mode,
+            has_deadline: false,
+        };
+        let holding = |thread, mode| Holding {
+            thread,
+            mode,
+            deadline: deadline(1),
+        };
+        let mut graph = WaitForGraph::default();
+        let readers: Vec<_> = (0..100).map(|_| holding(new_thread(), Read)).collect();
+        let last_reader = readers[99].thread;
+        graph.holders.insert(lock("a"), readers);
+        for _ in 0..20 {
+            graph.waits.insert(new_thread(), waiting("a", Write));
+        }
+        let newcomer = new_thread();
+        graph.waits.insert(newcomer, waiting("a", Read));
+        let blockers = graph.transitive_blockers(newcomer, NOW);
+        assert_eq!(blockers.len(), 120);
+        assert!(!blockers.contains(&newcomer));
+
+        // A cycle through the waiting writers and one of the readers is still found.
+        let held = vec![holding(newcomer, Exclusive)];
+        graph.holders.insert(lock("b"), held);
+        graph.waits.insert(last_reader, waiting("b", Exclusive));
+        assert!(graph.transitive_blockers(newcomer, NOW).contains(&newcomer));
     }
 }
