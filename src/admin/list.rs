@@ -18,7 +18,9 @@ const SCAN_COUNT: &str = "5000";
 pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>> {
     client.check_not_forked()?;
     let backend = &*client.backend;
-    let mut found: Vec<_> = scan(client, pattern)?.into_iter().collect();
+    // A finished batch leaves keys for each of its jobs, and inspecting one takes a script.
+    let found = scan_keys(client, pattern, Keys::may_be_in_use)?;
+    let mut found: Vec<_> = found.into_iter().collect();
     if backend.is_redlock() {
         found.retain(|(_, kind, _)| matches!(kind, LockKind::Mutex | LockKind::MutexSet));
     }
@@ -62,7 +64,16 @@ fn keys_of(client: &ClientHandle, (name, kind, set_id): &Found) -> Result<Arc<Ke
 /// A name, a kind, and the ID that tells the sets with the same first mutex apart.
 type Found = (String, LockKind, Option<String>);
 
+/// Finds the locks that have any key, whether or not they are in use.
 pub(crate) fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Found>> {
+    scan_keys(client, pattern, |_| true)
+}
+
+fn scan_keys(
+    client: &ClientHandle,
+    pattern: &str,
+    is_relevant: fn(&str) -> bool,
+) -> Result<BTreeSet<Found>> {
     let nodes = client.backend.nodes()?;
     // A Redlock lock is on a quorum of the nodes, so any other quorum has a node that knows it.
     let mut spare_nodes = if client.backend.is_redlock() {
@@ -72,7 +83,7 @@ pub(crate) fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Foun
     };
     let mut names = BTreeSet::new();
     for node in nodes {
-        match scan_node(client, &node, pattern) {
+        match scan_node(client, &node, pattern, is_relevant) {
             Ok(found) => names.extend(found),
             Err(_) if spare_nodes > 0 => spare_nodes -= 1,
             Err(error) => return Err(error),
@@ -81,7 +92,12 @@ pub(crate) fn scan(client: &ClientHandle, pattern: &str) -> Result<BTreeSet<Foun
     Ok(names)
 }
 
-fn scan_node(client: &ClientHandle, node: &Node, pattern: &str) -> Result<BTreeSet<Found>> {
+fn scan_node(
+    client: &ClientHandle,
+    node: &Node,
+    pattern: &str,
+    is_relevant: fn(&str) -> bool,
+) -> Result<BTreeSet<Found>> {
     let backend = &client.backend;
     let namespace = &client.settings.namespace;
     let filter = Keys::glob(namespace, pattern);
@@ -101,7 +117,8 @@ fn scan_node(client: &ClientHandle, node: &Node, pattern: &str) -> Result<BTreeS
             &["SCAN", &cursor, "MATCH", &filter, "COUNT", SCAN_COUNT],
         )?;
         for key in keys.iter().filter_map(|key| str::from_utf8(key).ok()) {
-            if let Some((name, kind)) = Keys::name_of(namespace, key)
+            if is_relevant(key)
+                && let Some((name, kind)) = Keys::name_of(namespace, key)
                 && glob::matches(pattern, &name)
             {
                 names.insert((name, kind, Keys::set_id_of(key)));

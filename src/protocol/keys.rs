@@ -226,6 +226,15 @@ impl Keys {
         format!("*{full}*:lh*")
     }
 
+    /// Whether the existence of this auxiliary key suggests that its lock has a holder or a waiter.
+    ///
+    /// Records, completions and histories outlive a lock's use. A mutex's record has none of these
+    /// suffixes, and does count, because the key that stores its lease is not an auxiliary one.
+    pub(crate) fn may_be_in_use(key: &str) -> bool {
+        let suffixes = [":record", ":completion", ":history"];
+        !suffixes.iter().any(|suffix| key.ends_with(suffix))
+    }
+
     /// Recovers a lock's name and kind from one of its auxiliary keys.
     pub(crate) fn name_of(namespace: &str, key: &str) -> Option<(String, LockKind)> {
         let (full, suffix) = split_key(key)?;

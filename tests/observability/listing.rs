@@ -95,6 +95,27 @@ fn scans_a_large_keyspace_once_and_in_batches() -> TestResult {
 }
 
 #[test]
+fn inspects_no_finished_job_and_no_idle_lock_of_another_kind_than_a_mutex() -> TestResult {
+    let server = ProxiedServer::start();
+    let client = server.client();
+    for name in ["a", "{b}"] {
+        client.job(name).run(|run| run.check())?;
+        client.rw_lock(name).write()?.unlock()?;
+        client.semaphore(name, 2).acquire()?.release()?;
+    }
+    client.job("failed").begin(TIMEOUT)?.unwrap().fail(1)?;
+    assert!(names(&client, "*").is_empty());
+    assert_eq!(server.proxy.count(is_admin), 0);
+
+    // These names end like the keys that are skipped.
+    let _run = client.job("a:history").begin(TIMEOUT)?;
+    let _guard = client.mutex("{b}:record").lock()?;
+    assert_eq!(names(&client, "*"), ["a:history", "{b}:record"]);
+    assert_eq!(client.jobs("*")?.len(), 4);
+    Ok(())
+}
+
+#[test]
 fn covers_every_cluster_shard_or_fails() -> TestResult {
     let cluster = ClusterFixture::start(3, 0);
     let client = cluster.builder().build()?;
