@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::mem::ManuallyDrop;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
@@ -11,6 +12,7 @@ use leasehold::{Result, SharedValue};
 use rstest::rstest;
 use rstest_reuse::{apply, template};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use test_support::prelude::*;
 
 const NAME: &str = "stock";
@@ -253,6 +255,95 @@ fn standalone_hint_covers_a_skipped_field_without_a_default() {
 }
 
 /// By default, serde_json parses some floats inexactly, so unrelated updates would change them.
+/// Returns arrays and objects in turn, nested `depth` levels deep.
+fn nested(depth: usize) -> Value {
+    (0..depth).fold(Value::Null, |inner, level| {
+        if level % 2 == 0 {
+            Value::Array(vec![inner])
+        } else {
+            Value::Object([("a".into(), inner)].into_iter().collect())
+        }
+    })
+}
+
+#[test]
+fn standalone_deepest_value_that_can_be_parsed_is_accepted() -> TestResult {
+    let server = Standalone::start();
+    let tree = value::<Value>(&server);
+    tree.set(&nested(127))?;
+    assert_eq!(tree.get()?, nested(127));
+    // Siblings do not add up.
+    let wide = Value::Array(vec![nested(126); 10]);
+    tree.update(|tree| *tree = wide.clone())?;
+    assert_eq!(tree.get()?, wide);
+    Ok(())
+}
+
+#[rstest]
+fn standalone_value_that_is_too_deep_is_rejected(#[values(128, 512, 100_000)] depth: usize) {
+    let server = Standalone::start();
+    let tree = value::<Value>(&server);
+    let deep = ManuallyDrop::new(nested(depth));
+    let rejected_set = tree.set(&deep);
+    assert!(server.proxy.commands().is_empty());
+    for result in [rejected_set, tree.update(|tree| *tree = nested(depth))] {
+        let message = assert_err(result, InvalidData).to_string();
+        assert!(message.contains("more than 127 levels"), "{message}");
+    }
+    assert_eq!(stored(&server), None);
+    assert!(is_free(&tree));
+}
+
+#[test]
+fn standalone_rejected_value_is_dropped_if_that_is_safe() {
+    #[derive(Default, Deserialize, Serialize)]
+    struct Tracked {
+        tree: Value,
+        #[serde(skip)]
+        _token: Arc<()>,
+    }
+
+    let server = Standalone::start();
+    let token = Arc::new(());
+    let tracked = Tracked {
+        tree: nested(511),
+        _token: token.clone(),
+    };
+    let result = value(&server).update(|value| *value = tracked);
+    assert_err(result, InvalidData);
+    assert_eq!(Arc::strong_count(&token), 1);
+}
+
+/// The process has no room for the JSON, so the check must not build it.
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "long tier"]
+fn standalone_value_that_is_too_large_is_rejected_under_a_memory_limit() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+
+    isolated(|| -> TestResult {
+        let server = Standalone::start();
+        let text = value::<String>(&server);
+        text.set(&"small".into())?;
+        // The quotes make this one byte too long.
+        let large = "x".repeat((512 << 20) - 1);
+
+        let status = std::fs::read_to_string("/proc/self/status")?;
+        let mut words = status.split_once("VmSize:").unwrap().1.split_whitespace();
+        let used_kb: u64 = words.next().unwrap().parse()?;
+        let mut limit = getrlimit(Resource::As);
+        limit.current = Some((used_kb << 10) + (400 << 20));
+        setrlimit(Resource::As, limit)?;
+
+        let sent = server.proxy.commands().len();
+        let message = assert_err(text.set(&large), InvalidData).to_string();
+        assert!(message.contains("larger than 512 MiB"), "{message}");
+        assert_eq!(server.proxy.commands().len(), sent);
+        assert_eq!(text.get()?, "small");
+        Ok(())
+    });
+}
+
 #[test]
 fn standalone_floats_are_read_back_exactly() -> TestResult {
     let servers = Standalone::start();
