@@ -11,7 +11,7 @@ use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Identity, Mode, Owner};
-use super::reply::{AcquireReply, Busy};
+use super::reply::{AcquireReply, Busy, Sighting};
 use super::script::Invocation;
 use crate::error::Result;
 
@@ -56,6 +56,8 @@ pub(crate) struct Acquire<S> {
     pub(crate) quarantine: Option<Duration>,
     /// Whether this is a routine repetition, which is always multiplexed.
     pub(crate) is_poll: bool,
+    /// What the last refusal has said about the holder. Each spec appends it to its arguments.
+    pub(crate) sighting: Option<Sighting>,
     pub(crate) spec: S,
 }
 
@@ -177,7 +179,9 @@ impl AcquireSpec for MutexSpec {
     }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
-        acquire.invoke(&lua::MUTEX_ACQUIRE)
+        acquire
+            .invoke(&lua::MUTEX_ACQUIRE)
+            .optional_arg(acquire.sighting.as_ref())
     }
 
     fn conclude(&self, reply: NoReply) -> Result<Infallible> {

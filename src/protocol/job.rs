@@ -120,7 +120,8 @@ impl AcquireSpec for RunSpec {
             .flag(run.starts_any_time)
             .flag(run.is_permanent)
             .flag(run.is_forced)
-            .optional_arg(run.crontab.as_deref());
+            .optional_arg(run.crontab.as_deref())
+            .optional_arg(acquire.sighting.as_ref());
         for owner in &run.abandoned {
             call = call.arg(owner);
         }

@@ -42,7 +42,9 @@ impl AcquireSpec for PermitsSpec {
     }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
-        acquire.invoke_with_wake_key(&lua::PERMITS_ACQUIRE, WakeKey::Own)
+        acquire
+            .invoke_with_wake_key(&lua::PERMITS_ACQUIRE, WakeKey::Own)
+            .optional_arg(acquire.sighting.as_ref())
     }
 
     fn conclude(&self, reply: NoReply) -> Result<Infallible> {

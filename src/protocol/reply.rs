@@ -1,8 +1,9 @@
 //! Typed replies of the scripts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
+use redis::{FromRedisValue, ParsingError, RedisWrite, ToRedisArgs, Value, from_redis_value};
 
 use super::entry::Entry;
 use super::record::{Crash, Holder, Identity, Owner};
@@ -75,6 +76,25 @@ pub(crate) struct Busy {
     /// When the caller was queued, in Unix microseconds on the server's clock. Only the scripts of
     /// jobs and Redlock report it. Redlock orders its queue by this time.
     pub(crate) queued_at: Option<u64>,
+    /// What the caller sends with its next attempt, if the lock has a holder to protect.
+    pub(crate) sighting: Option<Sighting>,
+}
+
+/// What a refusal has said about the holder, which only the scripts read. A waiter sends it back,
+/// so that they can tell if the server has forgotten the lock. See `lua/lib/sighting.lua`.
+#[derive(Clone, Debug)]
+pub(crate) struct Sighting(Arc<Vec<u8>>);
+
+impl FromRedisValue for Sighting {
+    fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
+        Ok(Self(Vec::<u8>::from_redis_value(value)?.into()))
+    }
+}
+
+impl ToRedisArgs for Sighting {
+    fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
+        out.write_arg(&self.0);
+    }
 }
 
 impl Busy {
@@ -153,6 +173,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     from_redis_value(next())?,
                 )),
                 queued_at: from_redis_value(next())?,
+                sighting: from_redis_value(next())?,
             })),
             _ => from_redis_value(value).map(Self::Done),
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Command, PrimaryCheck, Replication, Route};
+use super::command::{Command, PrimaryCheck, Replication, Route, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
@@ -29,12 +29,10 @@ impl Command for Shorten {
 
     fn invocation(&self) -> Invocation {
         let keys = &self.keys;
-        let call = if keys.kind.is_exclusive() {
-            lua::MUTEX_SHORTEN.with_keys(&[&keys.lock])
-        } else {
-            lua::PERMITS_SHORTEN.with_keys(&[&keys.lock, &keys.record])
-        };
-        call.arg(self.owner).arg(millis(self.ttl))
+        by_kind(keys, &lua::MUTEX_SHORTEN, &lua::PERMITS_SHORTEN)
+            .with_keys(&[&keys.lock, &keys.record])
+            .arg(self.owner)
+            .arg(millis(self.ttl))
     }
 
     fn is_retry_safe(&self) -> bool {

@@ -46,7 +46,7 @@ use parking_lot::Mutex;
 use super::request::Acquisition;
 use crate::backend::Failure;
 use crate::options::LeaseOptions;
-use crate::protocol::{Busy, Identity};
+use crate::protocol::{Busy, Identity, Sighting};
 use crate::timing::POLL_INTERVAL;
 
 /// The queues of one client, by lock key. A queue exists while it has a head.
@@ -63,6 +63,9 @@ struct Queue {
     contended_at: Option<Instant>,
     /// Whether `pop_successor` chose the newest thread last time.
     chose_newest: bool,
+    /// What the last refusal has said about the holder. It passes to the next head, which has
+    /// waited for that holder too, but has sent no request.
+    sighting: Option<Sighting>,
 }
 
 /// What the head knows about the lock. The other threads send no requests, so they rely on this.
@@ -304,8 +307,20 @@ impl Turn {
             && let Some(queues) = &head.queues
             && let Some(queue) = queues.0.lock().get_mut(&head.key)
         {
+            match &status {
+                Status::Held => queue.sighting = None,
+                Status::Refused(busy, _) => queue.sighting = busy.sighting.clone(),
+                Status::Failing(_) => {}
+            }
             queue.status = Some(status);
         }
+    }
+
+    /// Returns what an earlier head has seen of the holder.
+    pub(super) fn sighting(&self) -> Option<Sighting> {
+        let head = self.head.as_ref()?;
+        let queues = head.queues.as_ref()?.0.lock();
+        queues.get(&head.key)?.sighting.clone()
     }
 }
 

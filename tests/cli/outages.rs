@@ -239,3 +239,45 @@ fn list_of_sentinels_may_contain_spaces(mut cli: Cli) {
     let list = cli.env["LEASEHOLD_SENTINEL"].replace(',', ", ");
     cli.ok(&format!("run --sentinel '{list}' job -- true"));
 }
+
+/// Waits until a waiter has sent two more attempts, and has therefore had the reply to one.
+fn wait_for_two_attempts(proxy: &Proxy, kind: LockType) {
+    let attempts = || proxy.count(|request| kind.matches_script("acquire", "job", request));
+    let before = attempts();
+    eventually("the waiter polls", || attempts() >= before + 2);
+}
+
+/// The holder's command leaves a file behind for as long as it runs.
+#[rstest]
+#[case::run("run", "run", LockType::Fair, "abandoned")]
+#[case::once("once", "once", LockType::Job, "abandoned")]
+#[ignore = "long tier"]
+#[case::reader("run", "run --shared", LockType::Read, "abandoned")]
+#[ignore = "long tier"]
+#[case::writer("run --shared", "run", LockType::Write, "clean")]
+#[ignore = "long tier"]
+#[case::any("run", "run --any", LockType::Fair, "abandoned")]
+#[ignore = "long tier"]
+#[case::any_behind_a_reader("run --shared", "run --any", LockType::Write, "clean")]
+#[ignore = "long tier"]
+#[case::permit("run --permits 1", "run --permits 1", LockType::Permit, "clean")]
+fn waiter_does_not_overlap_with_a_holder_that_the_server_has_forgotten(
+    mut cli: Cli,
+    #[case] holder: &str,
+    #[case] waiter: &str,
+    #[case] kind: LockType,
+    #[case] predecessor: &str,
+) -> TestResult {
+    let script = format!("trap 'sleep 1; rm busy; exit 1' TERM; : > busy; {IDLE}");
+    let mut holder = cli.start(&format!("{holder} --ttl 9"), &script);
+    let proxy = Proxy::to(&cli.server);
+    cli.set("LEASEHOLD_URL", proxy.url());
+    let check = "test ! -e busy && echo $LEASEHOLD_PREDECESSOR";
+    let mut waiter = cli.spawn(&format!("{waiter} job -c '{check}'"));
+    wait_for_two_attempts(&proxy, kind);
+
+    cli.server.restart()?;
+    waiter.finish().success().stdout(format!("{predecessor}\n"));
+    holder.finish().code(75);
+    Ok(())
+}

@@ -49,9 +49,10 @@ fn queue_survives_a_foreign_lock() -> TestResult {
     assert!(server.watch(is_acquire).wait_hits(8, TIMEOUT));
     assert_eq!(waiters(&server), 4);
     assert_eq!(server.query::<String>("GET job"), "foreign");
+    // Until then, the waiters would protect the holder whose lease was overwritten.
+    assert_err(guard.unlock(), Lost);
     server.query::<()>("DEL job");
     assert!(queue.map(join_thread).is_sorted());
-    assert_err(guard.unlock(), Lost);
     Ok(())
 }
 
@@ -151,19 +152,24 @@ fn cancelled_waiter_passes_on_its_reservation() -> TestResult {
 /// See <https://github.com/redisson/redisson/issues/3829>.
 #[test]
 fn waiters_make_progress_while_keys_are_deleted() -> TestResult {
-    const METADATA: &str = "{job}:lh {job}:lh:queue {job}:lh:waiters";
+    const QUEUE: &str = "{job}:lh:queue {job}:lh:waiters";
     let (server, client) = setup();
     let guard = lock(&client)?;
     let queue = [(); 4].map(|()| enqueue(&server, &client, take_turn));
     let mut connection = server.connection();
-    assert_eq!(server.query::<u32>(&format!("DEL job {METADATA}")), 4);
+    let token = guard.fencing_token();
+    assert_eq!(
+        server.query::<u32>(&format!("DEL job {{job}}:lh {QUEUE}")),
+        4
+    );
+    eventually("a waiter blocks the lock", || server.exists("job"));
+    assert_err(guard.unlock(), Lost);
     eventually("every waiter is served", || {
-        query::<()>(&mut connection, &format!("DEL {METADATA}"));
+        query::<()>(&mut connection, &format!("DEL {QUEUE}"));
         queue.iter().all(|waiter| waiter.is_finished())
     });
     for waiter in queue {
-        assert!(join_thread(waiter) > guard.fencing_token());
+        assert!(join_thread(waiter) > token);
     }
-    assert_err(guard.unlock(), Lost);
     Ok(())
 }

@@ -92,7 +92,7 @@ fn mutex_format_is_stable() -> TestResult {
         &[
             "string a[] ID",
             "hash {a}:lh[fencing] MICROS",
-            &format!("hash {{a}}:lh[holder] owner=ID {identity}"),
+            &format!("hash {{a}}:lh[holder] owner=ID {identity} term=3600000"),
             "zset {a}:lh:queue[ID] MICROS",
             &format!("hash {{a}}:lh:waiters[ID] polled=MILLIS channel=leasehold:ID {identity}"),
         ],
@@ -149,12 +149,12 @@ fn permits_format_is_stable() -> TestResult {
             "hash {a}:lh:sem:record[fencing] MICROS",
             "hash {a}:lh:sem:record[limit] 3",
             "hash {a}:lh:sem:record[holder:2/3:ID] token=MICROS owner=2/3:ID host=* pid=* \
-             thread=* label=app ttl=3600000",
+             thread=* label=app ttl=3600000 term=3600000",
             "hash {a}:lh:rw:record[fencing] MICROS",
             "hash {a}:lh:rw:record[limit] 1000000",
             "hash {a}:lh:rw:record[whole] 1000000/1000000:ID",
             "hash {a}:lh:rw:record[crashed] cause=expired token=MICROS owner=1000000/1000000:ID \
-             host=* pid=* thread=* label=app ttl=30000",
+             host=* pid=* thread=* label=app ttl=30000 term=30000",
         ],
     );
     Ok(())

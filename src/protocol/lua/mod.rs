@@ -26,6 +26,7 @@
 //! | `OWNER` | Held | The owner releases it or rolls back |
 //! | `reserved OWNER` | Handed off to a waiter | That waiter claims it or rolls back |
 //! | `cooldown OWNER` | Released, but not yet available | The key expires |
+//! | `cooldown 000…` | Blocked, because the server has forgotten the holder | That holder releases it or rolls back |
 //!
 //! Each of these values also ends if it expires or is force-unlocked. No script runs when a key
 //! expires, so the next acquire does what is left to do: it records the crash of a holder, and
@@ -86,7 +87,7 @@ macro_rules! scripts {
 scripts! {
     MUTEX_ACQUIRE = "mutex/acquire" uses [] then "mutex/acquire_slow" uses [
         common, quarantine, queue/operations, queue/enqueue, queue/invite, mutex/values,
-        mutex/record, mutex/handoff, mutex/grant, mutex/acquire
+        mutex/record, mutex/handoff, mutex/grant, sighting, mutex/forgotten, mutex/acquire
     ];
     MUTEX_RENEW = "mutex/renew" uses [common];
     MUTEX_SHORTEN = "mutex/shorten" uses [];
@@ -133,7 +134,7 @@ scripts! {
 
     PERMITS_ACQUIRE = "permits/acquire" uses [
         common, quarantine, queue/operations, queue/enqueue, queue/invite, permits/leases,
-        permits/handoff
+        permits/handoff, sighting, permits/forgotten
     ];
     PERMITS_RENEW = "permits/renew" uses [common, permits/leases];
     PERMITS_SHORTEN = "permits/shorten" uses [common, permits/leases];
@@ -153,8 +154,8 @@ scripts! {
 
     JOB_ACQUIRE = "job/acquire" uses [
         common, quarantine, queue/operations, queue/enqueue, queue/invite, mutex/values,
-        mutex/record, mutex/handoff, mutex/grant, mutex/acquire, mutex/ending, mutex/rollback,
-        job/completion, job/history
+        mutex/record, mutex/handoff, mutex/grant, sighting, mutex/forgotten, mutex/acquire,
+        mutex/ending, mutex/rollback, job/completion, job/history
     ];
     JOB_RELEASE = "job/release" uses [
         common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release,

@@ -12,6 +12,7 @@ use super::deadline::Deadline;
 use super::last_seen::{LastSeen, Obstacle};
 use super::missing_ttl::MissingTtls;
 use super::notice::Notice;
+use super::sightings::Sightings;
 use super::wait_state::{Action, Setback, WaitState};
 use crate::backend::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind, Result};
@@ -37,6 +38,7 @@ pub(super) struct Call {
     pub(super) cancellations: Vec<Arc<Signal>>,
     pub(super) notice: Notice,
     pub(super) missing_ttls: Rc<MissingTtls>,
+    pub(super) sightings: Arc<Sightings>,
     /// Makes an exit wait until the call has left its queue.
     _unfinished: Unfinished,
 }
@@ -79,6 +81,7 @@ impl Call {
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),
             missing_ttls: Rc::default(),
+            sightings: Arc::default(),
             _unfinished: exit.unfinished.add(),
         }
     }

@@ -77,6 +77,7 @@ mod tests {
                 expires_in,
                 is_head: true,
                 queued_at: None,
+                sighting: None,
             };
             missing.check(&keys, &busy, start + Duration::from_millis(millis))
         };

@@ -1,7 +1,7 @@
 -- Begins a run of a job, unless a completion satisfies the caller.
 --
--- Replies as mutex/acquire.lua does, with the server's time (Unix microseconds) after a 'busy'
--- reply, or with one of:
+-- Replies as mutex/acquire.lua does, with the server's time (Unix microseconds) as the sixth field
+-- of a 'busy' reply, or with one of:
 --   {'completed'}
 --   {'other_schedule'}, which is 'completed' by a caller with a different schedule or time zone
 --   {'future', ms until the time of the completion}
@@ -26,7 +26,8 @@ local starts_any_time = optional(ARGV[11]) ~= nil
 local is_permanent = optional(ARGV[12]) ~= nil
 local is_forced = optional(ARGV[13]) ~= nil
 local crontab = optional(ARGV[14])
-local FIRST_ABANDONED = 15 -- from here on, the owner IDs that the caller has given up
+local seen = decode_sighting(ARGV[15])
+local FIRST_ABANDONED = 16 -- from here on, the owner IDs that the caller has given up
 
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
@@ -113,9 +114,10 @@ if refusal then
   return refusal
 end
 
+local value = block_if_forgotten(lock, record, redis.call('GET', lock), seen)
+
 -- While another caller runs the job, its attempt may still succeed, so the limit applies only once
 -- the lock is available.
-local value = redis.call('GET', lock)
 if max_attempts and not is_forced and (not value or value == RESERVED_PREFIX .. owner) then
   local count, latest = count_failures(history, occurrence_ms)
   if count >= max_attempts then
@@ -125,9 +127,9 @@ if max_attempts and not is_forced and (not value or value == RESERVED_PREFIX .. 
 end
 
 local reply =
-  acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact)
+  acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact, seen)
 if reply[1] == 'busy' then
-  reply[#reply + 1] = now_us
+  reply[6] = now_us
 elseif reply[1] == 'granted' then
   local token = reply[2]
   local attempt = 'token=' .. format_integer(token) .. ' owner=' .. owner .. ' ' .. identity

@@ -2,16 +2,19 @@
 --
 -- Replies with one of:
 --   {'granted', fencing token, last crash or nil}
---   {'busy', ms left or -1 without a TTL, place in the queue, the lock's value, holder or nil}
+--   {'busy', ms left or -1 without a TTL, place in the queue, the lock's value, holder or nil, nil,
+--    sighting or nil}
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local quarantine_marker = KEYS[6] -- only with a quarantine
 local owner = ARGV[1]
 local ttl_ms = ARGV[2]
 local identity = ARGV[3]
+local sighting = ARGV[6] -- omitted until the caller has seen a holder
 
 -- Always call GET: a user whose ACL denies it could neither renew nor release the lock.
 local value = redis.call('GET', lock)
-local is_uncontended = not value and not quarantine_marker and redis.call('EXISTS', queue_key) == 0
+local is_uncontended = not value and not sighting and not quarantine_marker
+  and redis.call('EXISTS', queue_key) == 0
 if is_uncontended then
   local past = redis.call('HMGET', record, 'fencing', 'holder', 'crashed')
   local time = redis.call('TIME')
@@ -22,8 +25,9 @@ if is_uncontended then
     -- Joining the digits is much cheaper than formatting the number. TIME returns the microseconds
     -- without leading zeros, so they are padded to six digits.
     local digits = time[1] .. string.sub('00000' .. time[2], -6)
+    local holder = 'owner=' .. owner .. ' ' .. identity .. ' term=' .. ttl_ms
     redis.call('SET', lock, owner, 'PX', ttl_ms)
-    redis.call('HSET', record, 'fencing', digits, 'holder', 'owner=' .. owner .. ' ' .. identity)
+    redis.call('HSET', record, 'fencing', digits, 'holder', holder)
     redis.call('PEXPIRE', record, string.format('%.0f', ttl_ms + CRASH_RETENTION_MS))
     return {'granted', token}
   end

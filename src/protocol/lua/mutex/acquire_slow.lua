@@ -2,9 +2,12 @@
 -- one script, so this one uses the keys and arguments that acquire.lua names, and its `value`.
 local contact = optional(ARGV[4])
 local quarantine_ms = optional(ARGV[5])
+local seen = decode_sighting(sighting)
 
 local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine_ms, clock_us())
 if refusal then
   return refusal
 end
-return acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact)
+value = block_if_forgotten(lock, record, value, seen)
+return acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact,
+  seen)

@@ -6,10 +6,14 @@ local reader_entry = ARGV[3]
 
 local state = load_state(keys)
 -- On a retry, the reader already exists.
-if not redis.call('ZSCORE', keys.leases, reader) then
-  local expiry_ms = tonumber(redis.call('ZSCORE', keys.leases, writer))
+if not live_expiry_ms(state, reader) then
+  local expiry_ms = live_expiry_ms(state, writer)
   if not expiry_ms then
     return 'not_held'
+  end
+  local term = field(redis.call('HGET', keys.record, 'holder:' .. writer), 'term')
+  if term then
+    reader_entry = reader_entry .. ' term=' .. term
   end
   remove_lease(state, writer)
   redis.call('HDEL', keys.record, 'crashed', 'holder:' .. writer)

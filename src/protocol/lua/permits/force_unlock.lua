@@ -4,6 +4,7 @@ local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEY
 local owners = ARGV
 
 local state = load_state(keys)
+revoke_expired(state)
 local reply = 'not_held'
 for _, owner in ipairs(owners) do
   if redis.call('ZSCORE', keys.leases, owner) then

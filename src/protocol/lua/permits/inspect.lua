@@ -9,7 +9,7 @@ local waiter_count, listed = list_waiters(keys.waiters, keys.queue)
 local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed', 'limit')
 local token, crash, limit = fields[1], fields[2], fields[3]
 
--- Report the crashes that the next `load_state` will record.
+-- Report the crashes that the next `revoke_expired` will record.
 local leases = {}
 local expiries = redis.call('ZRANGEBYSCORE', keys.leases, MIN_EXPIRY_SCORE, '+inf', 'WITHSCORES')
 for i = 1, #expiries, 2 do

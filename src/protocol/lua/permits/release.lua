@@ -5,20 +5,18 @@ local owner = ARGV[1]
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
 
--- If the lease has already expired, `load_state` records a crash for a holder that is still in the
--- record. A clean release removes the holder first, to prevent that. One that reports a crash must
--- let it happen, because the code below stores `crash` only for a lease that was still held.
-local state
-if crash then
-  state = load_state(keys)
-  redis.call('HDEL', keys.record, 'holder:' .. owner)
-else
-  redis.call('HDEL', keys.record, 'holder:' .. owner)
-  state = load_state(keys)
+local state = load_state(keys)
+local was_held = live_expiry_ms(state, owner) ~= nil
+-- A lease that has expired is recorded as such, unless its holder has finished cleanly after all.
+local has_expired = not was_held and redis.call('ZSCORE', keys.leases, owner)
+if crash and not was_held then
+  revoke(state, owner)
 end
+redis.call('HDEL', keys.record, 'holder:' .. owner)
+-- A forgotten holder ends its block, but has lost its permits all the same.
+local was_protected = was_held or end_block(state, owner)
 
-local was_held = redis.call('ZSCORE', keys.leases, owner)
-if was_held and takes_whole_limit(owner) then
+if was_protected and takes_whole_limit(owner) then
   if crash then
     redis.call('HSET', keys.record, 'crashed', crash)
   else
@@ -26,10 +24,14 @@ if was_held and takes_whole_limit(owner) then
   end
 end
 
-if cooldown_ms > 0 and was_held then
-  redis.call('ZADD', keys.leases, state.now_ms + cooldown_ms, owner)
+if cooldown_ms > 0 and was_protected then
+  if was_held then
+    redis.call('ZADD', keys.leases, state.now_ms + cooldown_ms, owner)
+  else
+    add_lease(state, owner, state.now_ms + cooldown_ms)
+  end
   open_queue(keys.waiters, keys.queue).notify_head()
-else
+elseif was_protected or has_expired then
   remove_lease(state, owner)
   hand_off_permits(state)
 end

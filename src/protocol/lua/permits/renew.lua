@@ -4,7 +4,7 @@ local owner = ARGV[1]
 local ttl_ms = tonumber(ARGV[2])
 
 local state = load_state(keys)
-local expiry_ms = tonumber(redis.call('ZSCORE', keys.leases, owner))
+local expiry_ms = live_expiry_ms(state, owner)
 -- A lease without a holder has been released and is in cooldown. A renewal that the release has
 -- overtaken must not prolong that.
 if not expiry_ms or not redis.call('HGET', keys.record, 'holder:' .. owner) then

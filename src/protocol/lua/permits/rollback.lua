@@ -3,14 +3,19 @@
 local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEYS[4]}
 local owner = ARGV[1]
 
--- Remove the holder before `load_state` can record its expired lease as a crash.
+-- Even a lease that has expired is no crash, because its owner never used it.
 redis.call('HDEL', keys.record, 'holder:' .. owner)
 local state = load_state(keys)
 open_queue(keys.waiters, keys.queue).remove(owner)
-local was_held = remove_lease(state, owner)
-hand_off_permits(state)
+local was_held = live_expiry_ms(state, owner) ~= nil
+local has_freed = remove_lease(state, owner) or end_block(state, owner)
+-- Without any lease, the record may still have holders, which only an acquire can deal with.
+local has_leases = redis.call('EXISTS', keys.leases) == 1
+if has_freed or has_leases then
+  hand_off_permits(state)
+end
 -- A waiter that gives up must not touch the leases, because the holder's transaction watches them.
-if was_held or redis.call('EXISTS', keys.leases) == 0 then
+if has_freed or not has_leases then
   retain(state)
 end
 return was_held and 'held' or 'not_held'

@@ -4,13 +4,16 @@ local owner = ARGV[1]
 local ttl_ms = tonumber(ARGV[2])
 
 local state = load_state(keys)
-local expiry_ms = tonumber(redis.call('ZSCORE', keys.leases, owner))
+local expiry_ms = live_expiry_ms(state, owner)
+local holder = redis.call('HGET', keys.record, 'holder:' .. owner)
 -- A lease without a holder has been released and is in cooldown, which must not end early.
-if not expiry_ms or not redis.call('HGET', keys.record, 'holder:' .. owner) then
+if not expiry_ms or not holder then
   return 'not_held'
 end
 -- Redis allows the first `retain` when out of memory, and then the writes that follow.
 retain(state)
 redis.call('ZADD', keys.leases, math.min(state.now_ms + ttl_ms, expiry_ms), owner)
+-- Without its `term`, a waiter does not conclude that the server has forgotten the lease.
+redis.call('HSET', keys.record, 'holder:' .. owner, (string.gsub(holder, ' term=%d+', '')))
 retain(state)
 return 'held'

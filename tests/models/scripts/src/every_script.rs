@@ -45,7 +45,7 @@ const MUTEX_CALLS: &[Call] = &[
     ),
     ("mutex/renew", "lock,record", "a,500", HELD),
     ("mutex/renew", "lock", "a,100", HELD),
-    ("mutex/shorten", "lock", "a,100", HELD),
+    ("mutex/shorten", "lock,record", "a,100", HELD),
     ("mutex/inspect", LOCK, "", SNAPSHOT),
     ("mutex/release", LOCK, "a", HELD),
     ("mutex/acquire", LOCK, "b,5000,me,channel=c", GRANTED),

@@ -13,7 +13,8 @@ const CONDITION: &str = "local is_uncontended = ";
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A script and its comma-separated arguments. `TOKEN` stands for the current time.
+    /// A script and its comma-separated arguments. `TOKEN` and `NOW` stand for the current time, in
+    /// microseconds and milliseconds.
     Call(&'static str, String),
     /// The server's clock can also step back.
     AdvanceMillis(i64),
@@ -30,6 +31,7 @@ fn call(script: &'static str, arguments: &'static [&str]) -> impl Strategy<Value
 fn mutex_calls() -> BoxedStrategy<Step> {
     prop_oneof![
         4 => call("mutex/acquire", &["ID,500,me", "ID,5000,me,channel=c blocks=shared"]),
+        1 => call("mutex/acquire", &["ID,500,me,none,none,TOKEN NOW 500 60000 - owner=c"]),
         4 => call("mutex/release", &["ID", "ID", "ID", "ID,none,100", "ID,cause=panicked"]),
         1 => call("mutex/renew", &["ID,5000"]),
         1 => call("mutex/rollback", &["ID"]),
@@ -87,6 +89,7 @@ fn observe(server: &Server, steps: &[Step]) -> Vec<String> {
             Step::Call(script, arguments) => {
                 let token = (server.redis().now() * 1000).to_string();
                 let arguments = arguments.replace("TOKEN", &token);
+                let arguments = arguments.replace("NOW", &server.redis().now().to_string());
                 let arguments = Vec::from_iter(arguments.split(',').map(String::from));
                 let keys = &KEYS[..if script.starts_with("mutex") { 5 } else { 6 }];
                 // The text of an error includes a line number.
@@ -128,6 +131,7 @@ fn fast_path_that_handles_too_much_is_detected() {
         " and not past[3]",
         "not past[3] and ",
         " and redis.call('EXISTS', queue_key) == 0",
+        " and not sighting",
         " and not has_queue",
         " and not ticket_us",
         "is_plain and ",

@@ -13,6 +13,7 @@ mod deadline;
 mod decider;
 mod every_script;
 mod fast_paths;
+mod forgotten;
 #[allow(dead_code)]
 #[path = "../../../../src/protocol/lua/mod.rs"]
 mod lua;

@@ -7,7 +7,7 @@ use proptest::test_runner::TestRunner;
 
 use crate::server::Server;
 use crate::simulation::Kind::{self, Mutex, Semaphore};
-use crate::simulation::{Fate, LONG_TTL, SHORT_TTL, Simulation, Step};
+use crate::simulation::{Fate, LONG_TTL, Loss, SHORT_TTL, Simulation, Step};
 
 /// Faults are rare, so that clients make enough progress to reach interesting states.
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -27,6 +27,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => byte().prop_map(|n| Step::Notification(n, Fate::Drop)),
         1 => any::<bool>().prop_map(Step::OutOfMemory),
         2 => Just(Step::SendRollbacks),
+        1 => Just(Step::SaveSnapshot),
+        1 => select(&[Loss::Everything, Loss::SinceSnapshot, Loss::Lease]).prop_map(Step::LoseData),
     ];
     prop::collection::vec(step, 1..100)
 }
@@ -174,8 +176,13 @@ fn injected_bugs_are_detected() {
             "'PX', '60000'",
             "liveness",
         ),
-        // Any client can release or renew the lock.
-        (Mutex, "~= owner then", "== 'x' then", "exclusion"),
+        // Any client can release the lock.
+        (
+            Mutex,
+            "value ~= owner and not ends_block",
+            "not value",
+            "exclusion",
+        ),
         // Fencing tokens leave no room for local handoffs.
         (Mutex, "TOKEN_GAP = 32", "TOKEN_GAP = 1", "fencing"),
         // A copy of an acquire shortens a lease that has been extended.
@@ -191,6 +198,15 @@ fn injected_bugs_are_detected() {
             "true",
             "exclusion",
         ),
+        // A waiter does not notice that the record is missing or outdated.
+        (Mutex, "< tonumber(seen.token)", "< 0", "exclusion"),
+        (Semaphore, "< tonumber(seen.token)", "< 0", "exclusion"),
+        // A waiter does not notice that a lease has ended early.
+        (Mutex, "'term') ~= nil", "'term') == ''", "exclusion"),
+        (Semaphore, "'term') ~= nil", "'term') == ''", "exclusion"),
+        // An ordinary expiry counts as an early end.
+        (Mutex, "left_ms - age_ms", "left_ms - 0", "false block"),
+        (Semaphore, "left_ms - age_ms", "left_ms - 0", "false block"),
         // The limit is off by one.
         (
             Semaphore,
@@ -216,6 +232,9 @@ fn injected_bugs_are_detected() {
             let result = Simulation::new(&server, kind, ttl).run(&steps);
             result.is_err_and(|error| error.starts_with(violation))
         });
-        assert!(is_detected, "no {violation} violation without {old:?}");
+        assert!(
+            is_detected,
+            "no {violation} violation of a {kind:?} without {old:?}"
+        );
     }
 }

@@ -76,6 +76,11 @@ impl Redis {
         keys
     }
 
+    /// Restarts with the keys of `snapshot`. The clock keeps running.
+    pub(crate) fn restore(&mut self, snapshot: &Redis) {
+        self.keys = snapshot.keys.clone();
+    }
+
     pub(crate) fn key_without_ttl(&self) -> Option<&str> {
         let (key, _) = self.keys.iter().find(|(_, (_, expiry))| expiry.is_none())?;
         Some(key)
@@ -194,12 +199,13 @@ impl Redis {
                 }
                 list(&sorted)
             }
-            ("ZRANGE", ["0", "-1", ..]) => list(&sorted),
-            ("ZRANGE", ["0", last, ..]) => {
-                sorted.truncate(parse::<usize>(last)? + 1);
-                list(&sorted)
+            ("ZRANGE", [first, last, ..]) => {
+                let len = sorted.len() as i64;
+                let rank = |text| parse::<i64>(text).map(|n| if n < 0 { n + len } else { n });
+                let start = rank(first)?.clamp(0, len);
+                let end = (rank(last)? + 1).clamp(start, len);
+                list(&sorted[start as usize..end as usize])
             }
-            ("ZRANGE", ["-1", "-1", ..]) => list(sorted.last().copied().as_slice()),
             _ => panic!("unsupported command: {name} {args:?}"),
         };
         if set.is_empty() {

@@ -1,7 +1,8 @@
 -- Acquires an exclusive lock, or joins its queue if there is a `contact`. `value` is the lock's
--- current value. Returns the reply of mutex/acquire.lua.
+-- current value, as `block_if_forgotten` has left it for the sighting `seen`. Returns the reply of
+-- mutex/acquire.lua.
 local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity,
-    contact)
+    contact, seen)
   local last_token, holder, crash = read_record(record)
   if not value then
     if holder then
@@ -15,12 +16,17 @@ local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl
   end
 
   if value and value ~= owner and value ~= RESERVED_PREFIX .. owner then
+    -- Read the clock first, so that a sighting never overstates the expiry.
+    clock_us()
     local left_ms = redis.call('PTTL', lock)
-    return {'busy', left_ms, enqueue(waiters, queue_key, owner, identity, contact), value, holder}
+    local place = enqueue(waiters, queue_key, owner, identity, contact)
+    local sighting = sight(record, value, left_ms, last_token, holder, seen, ttl_ms)
+    return {'busy', left_ms, place, value, holder, false, sighting}
   end
 
   -- The lock is free, reserved for the caller, or already granted to it by an earlier call.
-  local token = grant(lock, record, value, owner, ttl_ms, identity, last_token, clock_us())
+  local entry = identity .. ' term=' .. ttl_ms
+  local token = grant(lock, record, value, owner, ttl_ms, entry, last_token, clock_us())
   if value then
     if contact and string.find(contact, ' blocks=', 1, true) then
       -- The handoff pushed a wakeup, which remains if the caller was not blocked at the time. It

@@ -6,19 +6,23 @@ local function release(lock, record, waiters, queue_key, wake, value, owner, cra
     return 'held'
   end
   -- If the lease has expired, record the ending anyway unless somebody has acquired the lock since.
-  if value == owner or is_last_holder(record, owner) then
+  local was_last = value == owner or is_last_holder(record, owner)
+  if was_last then
     record_ending(record, crash)
     retain_record(record, crash, cooldown_ms, CLEAN_RETENTION_MS)
   end
-  if value ~= owner then
+  -- A forgotten holder ends its block, but has lost its lock all the same.
+  local ends_block = was_last and value == BLOCK
+  if value ~= owner and not ends_block then
     return 'not_held'
   end
 
   if cooldown_ms > 0 then
-    redis.call('SET', lock, COOLDOWN_PREFIX .. owner, 'PX', format_integer(cooldown_ms))
+    local cooldown = ends_block and BLOCK or COOLDOWN_PREFIX .. owner
+    redis.call('SET', lock, cooldown, 'PX', format_integer(cooldown_ms))
     open_queue(waiters, queue_key, wake).notify_head()
   elseif not hand_off(lock, waiters, queue_key, wake) then
     redis.call('DEL', lock)
   end
-  return 'held'
+  return ends_block and 'not_held' or 'held'
 end

@@ -4,19 +4,20 @@ local function roll_back(lock, record, waiters, queue_key, wake, owner)
   local queue = open_queue(waiters, queue_key, wake)
   local was_queued = redis.call('ZSCORE', queue_key, owner)
   queue.remove(owner)
-  if is_last_holder(record, owner) then
+  local was_last = is_last_holder(record, owner)
+  if was_last then
     forget_holder(record, CLEAN_RETENTION_MS)
   end
 
   local value = redis.call('GET', lock)
-  if value == owner or value == RESERVED_PREFIX .. owner then
+  if value == owner or value == RESERVED_PREFIX .. owner or (was_last and value == BLOCK) then
     redis.call('DEL', wake)
     if not hand_off(lock, waiters, queue_key, wake) then
       redis.call('DEL', lock)
     end
     return 'held'
   end
-  local is_reserved = value and string.sub(value, 1, #RESERVED_PREFIX) == RESERVED_PREFIX
+  local is_reserved = value and has_prefix(value, RESERVED_PREFIX)
   if was_queued and value and not is_reserved and not is_last_holder(record, value) then
     -- Nothing announces the end of a cooldown or a foreign lock, so the new head must poll for it.
     queue.notify_head()

@@ -24,7 +24,9 @@ local function hand_off_permits(state)
       return
     end
     queue.remove(owner)
-    add_lease(state, owner, state.now_ms + queue.RESERVATION_MS)
+    local expiry_ms = math.floor(state.now_ms) + queue.RESERVATION_MS
+    add_lease(state, owner, expiry_ms)
+    redis.call('HSET', state.keys.record, 'reserved', owner .. ' ' .. format_integer(expiry_ms))
     retain(state)
     queue.notify(owner, waiter)
   end

@@ -6,7 +6,9 @@
 --              use. A lease without a holder in the record is a reservation or a cooldown.
 -- keys.record  hash: `fencing` (the latest token), `limit` (that of the latest grant, only for
 --              inspection), `whole` (the latest owner that was granted its whole limit), the entry
---              `crashed`, and an entry `holder:OWNER` for each holder
+--              `crashed`, and an entry `holder:OWNER` for each holder. For lib/permits/forgotten.lua,
+--              `reserved` has the owner ID and the expiry of the latest reservation, and the entry
+--              `blocked` names the `lease` of the latest block and the `owner` that may end it.
 --
 -- The functions take the `state` that `load_state` returns.
 
@@ -68,9 +70,13 @@ local function revoke(state, owner)
   end
 end
 
--- Revokes expired leases, and returns the `keys` and the time `now_ms`.
-local function load_state(keys)
-  local state = {keys = keys, now_ms = clock_us() / 1000}
+-- Revokes the leases that have expired.
+--
+-- Only an acquire does this, once it has checked its caller's sighting. Otherwise, any renewal or
+-- rollback could remove a forgotten holder from the record, and with it the evidence. Until then,
+-- expired leases still count as used, which at worst leaves a handoff to the next poll.
+local function revoke_expired(state)
+  local keys = state.keys
   if redis.call('EXISTS', keys.leases) == 1 then
     local expired = redis.call('ZRANGEBYSCORE', keys.leases, MIN_EXPIRY_SCORE, state.now_ms)
     for _, owner in ipairs(expired) do
@@ -86,5 +92,32 @@ local function load_state(keys)
       end
     end
   end
-  return state
+end
+
+-- Returns when the lease of `owner` expires, or nil unless it has one that is still valid.
+local function live_expiry_ms(state, owner)
+  local expiry_ms = tonumber(redis.call('ZSCORE', state.keys.leases, owner))
+  return expiry_ms and expiry_ms > state.now_ms and expiry_ms or nil
+end
+
+-- Whether the block that the record's entry `blocked` describes is in force.
+local function is_blocked(state, blocked)
+  return blocked and live_expiry_ms(state, field(blocked, 'lease') or '') ~= nil
+end
+
+-- Removes the block that protects `owner` alone. Returns whether there was one in force.
+local function end_block(state, owner)
+  local blocked = redis.call('HGET', state.keys.record, 'blocked')
+  if field(blocked, 'owner') ~= owner then
+    return false
+  end
+  local was_blocked = is_blocked(state, blocked)
+  redis.call('HDEL', state.keys.record, 'blocked')
+  remove_lease(state, field(blocked, 'lease'))
+  return was_blocked
+end
+
+-- Returns the `keys` and the time `now_ms`.
+local function load_state(keys)
+  return {keys = keys, now_ms = clock_us() / 1000}
 end

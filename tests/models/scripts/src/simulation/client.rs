@@ -39,6 +39,8 @@ pub(super) struct Client {
     pending: Option<u32>,
     /// Whether a notification has arrived since the last poll was sent.
     is_notified: bool,
+    /// What the last refusal has said about the holder.
+    sighting: Option<String>,
 }
 
 /// Cleans up an abandoned owner ID. Retried until acknowledged, then repeated a second later.
@@ -61,6 +63,7 @@ impl Simulation<'_> {
                 let wait =
                     WaitState::new(Deadline::without_timeout(instant, Duration::from_secs(60)));
                 client.state = State::Waiting { wait, poll_at: now };
+                client.sighting = None;
                 client.limit = 1 + i64::from(choice / 2) % self.max_limit;
                 client.permits = [1, client.limit][usize::from(choice % 2)];
                 self.assign_owner(id);
@@ -102,7 +105,7 @@ impl Simulation<'_> {
         client.owner = format!("{}/{}:owner{}", client.permits, client.limit, self.next_id);
     }
 
-    fn poll(&mut self, id: usize) {
+    pub(super) fn poll(&mut self, id: usize) {
         let owner = self.clients[id].owner.clone();
         let ttl = self.ttl.to_string();
         // A blocked claim is an acquire that arrives late, so only the wake key is left to model.
@@ -111,7 +114,11 @@ impl Simulation<'_> {
             Kind::Semaphore => "own",
         };
         let contact = format!("channel={id} blocks={blocks}");
-        let args = [&*owner, &ttl, "pid=1", &contact];
+        let sighting = self.clients[id].sighting.clone();
+        let mut args = vec![&*owner, &ttl, "pid=1", &contact];
+        if let Some(sighting) = &sighting {
+            args.extend(["none", sighting]);
+        }
         let request = self.send(id, "acquire", &args);
         self.clients[id].pending = Some(request);
         self.clients[id].is_notified = false;
@@ -181,7 +188,10 @@ impl Simulation<'_> {
                     self.on_grant(id, token, fields.get(2), expiry)?;
                 }
                 (Some("granted"), _) => self.on_failed_attempt(id, Setback::Indeterminate),
-                _ => self.on_failed_attempt(id, Setback::Busy),
+                _ => {
+                    self.clients[id].sighting = fields[6].status().map(String::from);
+                    self.on_failed_attempt(id, Setback::Busy);
+                }
             },
             ("acquire", _) => self.on_failed_attempt(id, Setback::Rejected),
             ("renew", Ok(reply)) if reply.status() == Some("held") => {

@@ -3,12 +3,14 @@
 //! All times are in milliseconds.
 
 mod client;
+mod data_loss;
 
 use std::collections::BTreeMap;
 use std::mem;
 use std::time::{Duration, Instant};
 
 use self::client::{Client, Rollback, State};
+pub(crate) use self::data_loss::Loss;
 use crate::redis::{Redis, Reply, Result, Value};
 use crate::server::Server;
 
@@ -41,6 +43,8 @@ pub(crate) enum Step {
     Notification(u8, Fate),
     OutOfMemory(bool),
     SendRollbacks,
+    SaveSnapshot,
+    LoseData(Loss),
 }
 
 /// What the network does with a message.
@@ -91,6 +95,8 @@ pub(crate) struct Simulation<'a> {
     highest_token: i64,
     /// The owner ID of the previous holder, unless it released the lock cleanly.
     crashed: Option<String>,
+    snapshot: Redis,
+    has_lost_data: bool,
     trace: String,
 }
 
@@ -112,6 +118,8 @@ impl<'a> Simulation<'a> {
             next_id: 0,
             highest_token: 0,
             crashed: None,
+            snapshot: Redis::default(),
+            has_lost_data: false,
             trace: String::new(),
         }
     }
@@ -167,6 +175,8 @@ impl<'a> Simulation<'a> {
             Step::OutOfMemory(_) if self.is_reliable => {}
             Step::OutOfMemory(is_full) => self.server.redis().is_out_of_memory = is_full,
             Step::SendRollbacks => self.send_rollbacks(),
+            Step::SaveSnapshot => self.snapshot = self.server.redis().clone(),
+            Step::LoseData(loss) => self.lose_data(loss)?,
         }
         while self.is_reliable && !self.requests.is_empty() {
             self.round_trip()?;
@@ -212,6 +222,7 @@ impl<'a> Simulation<'a> {
             reply => self.replies.push((request, reply)),
         }
         self.check_keys()?;
+        self.check_block()?;
         self.check_admissions(&before)
     }
 
@@ -230,7 +241,8 @@ impl<'a> Simulation<'a> {
         let after = self.leases();
         let kept = after.keys().filter(|&id| before.get(id) == after.get(id));
         let used: i64 = kept.map(|owner| count_and_limit(owner).0).sum();
-        for owner in after.keys().filter(|&id| !before.contains_key(id)) {
+        let is_new = |id: &&String| !before.contains_key(*id) && !data_loss::is_block(id);
+        for owner in after.keys().filter(is_new) {
             let (count, limit) = count_and_limit(owner);
             if used + count > limit {
                 return Err(format!("exclusion: {owner} admitted with {used} in use"));

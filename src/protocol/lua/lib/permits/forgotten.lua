@@ -1,0 +1,105 @@
+-- Protects the holders of a counted lock that the server has forgotten. See lib/sighting.lua.
+--
+-- A sighting describes one holder, because its cost must not depend on their number. Its `share` is
+-- the number of permits that the block takes, followed by '!' if no other holder can exist. Only
+-- then may that holder's release end the block.
+
+-- Whether the sighting `seen` shows that the server has forgotten the lock. This must precede
+-- `revoke_expired`, which removes the evidence.
+local function has_forgotten(state, seen)
+  if not seen then
+    return false
+  end
+  local owner = field(seen.holder, 'owner') or ''
+  local fields = redis.call('HMGET', state.keys.record, 'fencing', 'holder:' .. owner)
+  local token, holder = fields[1], fields[2]
+  if is_behind(token, seen) then
+    return true
+  end
+  local expiry_ms = holder and tonumber(redis.call('ZSCORE', state.keys.leases, owner)) or 0
+  return ends_early(holder, expiry_ms - state.now_ms, seen)
+end
+
+-- Keeps everybody out for as long as the holders of the sighting `seen` may trust their leases.
+local function block(state, seen)
+  local leases, record = state.keys.leases, state.keys.record
+  local owner = field(seen.holder, 'owner')
+  local permits, is_alone = string.match(seen.share, '^(%d+)(!?)$')
+  is_alone = is_alone == '!'
+  local expiry_ms = state.now_ms + block_duration_ms(seen)
+  local fields = redis.call('HMGET', record, 'fencing', 'blocked', 'holder:' .. owner)
+  local token, blocked, holder = fields[1], fields[2], fields[3]
+
+  if is_behind(token, seen) then
+    redis.call('HSET', record, 'fencing', seen.token)
+    if not holder and takes_whole_limit(owner) then
+      redis.call('HSET', record, 'crashed', 'cause=expired ' .. seen.holder)
+    end
+  end
+  local own_expiry_ms = holder and tonumber(redis.call('ZSCORE', leases, owner))
+  if own_expiry_ms then
+    -- A snapshot has brought back an earlier expiry, which would be noticed again with each poll.
+    redis.call('ZADD', leases, math.max(expiry_ms, own_expiry_ms), owner)
+    retain(state)
+    if is_alone then
+      return
+    end
+  elseif is_alone then
+    -- If only the record was lost, the lease can no longer be renewed. The block replaces it.
+    remove_lease(state, owner)
+  end
+
+  -- Another waiter may have blocked the lock already, with an earlier sighting.
+  local earlier = field(blocked, 'lease')
+  if earlier then
+    expiry_ms = math.max(expiry_ms, tonumber(redis.call('ZSCORE', leases, earlier)) or 0)
+    remove_lease(state, earlier)
+  end
+  local lease = permits .. '/' .. permits .. ':' .. string.rep('0', 32)
+  add_lease(state, lease, expiry_ms)
+  local entry = 'lease=' .. lease
+  if is_alone then
+    entry = entry .. ' owner=' .. owner
+  end
+  redis.call('HSET', record, 'blocked', entry)
+  retain(state)
+end
+
+-- Returns the sighting for a caller that has been refused, or false. `seen` is its previous one.
+local function sight(state, caller, place, seen, ttl_ms)
+  -- A holder renews its lease, so it is among the last to expire, unless many cooldowns are longer
+  -- than its TTL. Such a lock is a rate limit, whose cooldowns a server can forget anyway.
+  local MAX_SEARCHED = 8
+  local leases, record = state.keys.leases, state.keys.record
+  local last = redis.call('ZRANGE', leases, '-' .. MAX_SEARCHED, '-1', 'WITHSCORES')
+  local fields = redis.call('HMGET', record, 'fencing', 'limit', 'blocked', 'reserved')
+  local token, limit, blocked, reserved = fields[1], fields[2], fields[3], fields[4]
+  if not token then
+    return false
+  end
+  if is_blocked(state, blocked) then
+    return seen and seen.text or false
+  end
+
+  local reserved_owner, reserved_ms = string.match(reserved or '', '^(%S+) (%d+)$')
+  for i = #last - 1, 1, -2 do
+    local owner, expiry_ms = last[i], tonumber(last[i + 1])
+    local holder = redis.call('HGET', record, 'holder:' .. owner)
+    if not holder and owner == reserved_owner and expiry_ms == tonumber(reserved_ms) then
+      -- That waiter will hold its permits before the caller polls again. Its TTL is unknown, and
+      -- most likely the caller's.
+      holder = 'token=' .. token .. ' owner=' .. owner .. ' term=' .. format_integer(ttl_ms)
+      expiry_ms = state.now_ms
+    end
+    if holder then
+      -- Nobody can join the only holder before the head of the queue does.
+      local is_only_lease = #last == 4 -- the other member is `used`
+      local is_alone = takes_whole_limit(owner) or (is_only_lease and place == 'head')
+      local permits = math.max(tonumber(limit) or 0, permit_limit(owner), permit_limit(caller))
+      local share = format_integer(permits) .. (is_alone and '!' or '')
+      local left_ms = math.max(math.floor(expiry_ms - state.now_ms), 0)
+      return encode_sighting(token, left_ms, CLEAN_RETENTION_MS, share, holder)
+    end
+  end
+  return false
+end
