@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 
 use super::unavailable;
 use crate::Result;
+use crate::util::text::trim_variable;
 
 const SERVER_BIN_VAR: &str = "LEASEHOLD_SERVER_BIN";
 const SERVER_NAMES: [&str; 2] = ["redis-server", "valkey-server"];
@@ -27,7 +28,7 @@ pub(super) fn server_program() -> Result<PathBuf> {
 }
 
 fn locate() -> Result<PathBuf, String> {
-    if let Some(configured) = env::var_os(SERVER_BIN_VAR).filter(|value| !value.is_empty()) {
+    if let Some(configured) = env::var_os(SERVER_BIN_VAR).and_then(trim_variable) {
         let program = resolve(&configured);
         probe(&program).map_err(|error| {
             let program = program.display();

@@ -1,5 +1,6 @@
 //! Helpers for strings.
 
+use std::ffi::OsString;
 use std::fmt;
 
 /// Some editors on Windows put this invisible character at the start of a file.
@@ -18,6 +19,14 @@ pub(crate) fn without_byte_order_mark(contents: &[u8]) -> Result<&[u8], &'static
 /// endings and spaces.
 pub(crate) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || BYTE_ORDER_MARK.contains(c))
+}
+
+/// Trims the `value` of an environment variable. Returns `None` if nothing is left.
+pub(crate) fn trim_variable(mut value: OsString) -> Option<OsString> {
+    if let Some(text) = value.to_str() {
+        value = trim(text).into();
+    }
+    (!value.is_empty()).then_some(value)
 }
 
 /// Names `c` for an error message, if it is a character that a reader would not see.

@@ -319,10 +319,12 @@ fn crate_installs_nothing_and_explains_how_to_get_a_server() {
 #[case("/nowhere/redis-server", "No such file")]
 #[case("/dev/null", "Permission denied")]
 fn invalid_server_bin_is_reported(#[case] program: &str, #[case] cause: &str) {
-    let child = Child::builder(own_server).env(SERVER_BIN, program).spawn();
-    let error = child.recv_line(TIMEOUT);
-    for expected in [SERVER_BIN, program, cause] {
-        assert_contains(&error, expected);
+    for value in [program, &format!("\u{feff} {program}\r\n")] {
+        let child = Child::builder(own_server).env(SERVER_BIN, value).spawn();
+        let error = child.recv_line(TIMEOUT);
+        for expected in [SERVER_BIN, program, cause] {
+            assert_contains(&error, expected);
+        }
     }
 }
 

@@ -120,12 +120,14 @@ fn certificates_in_connection_info_are_rejected_rather_than_ignored() -> TestRes
     Ok(())
 }
 
-#[test]
-fn system_roots_are_trusted_unless_they_are_replaced() -> TestResult {
+#[rstest::rstest]
+#[case::plain("")]
+#[case::byte_order_mark("\u{feff}")]
+fn system_roots_are_trusted_unless_they_are_replaced(#[case] prefix: &str) -> TestResult {
     let (ca, server) = start(false);
     let directory = tempfile::tempdir()?;
     let roots = directory.path().join("roots.pem");
-    std::fs::write(&roots, ca.root_pem())?;
+    std::fs::write(&roots, format!("{prefix}{}", ca.root_pem()))?;
     let child = Child::builder(connect_with_system_roots).env("SSL_CERT_FILE", roots);
     let mut child = child.env_remove("SSL_CERT_DIR").arg(server.url()).spawn();
     child.assert_success(TIMEOUT);

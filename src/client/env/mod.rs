@@ -18,7 +18,7 @@ use self::files::Input;
 use crate::backend::Credentials;
 use crate::client::builder::ClientBuilder;
 use crate::error::{Error, Remedy, Result};
-use crate::util::text::trim;
+use crate::util::text::trim_variable;
 
 /// Mutually exclusive variables that select the topology.
 pub const SERVER_VARIABLES: [&str; 4] = [
@@ -196,11 +196,7 @@ impl Variables<'_> {
 
     /// Trims the value, and treats an empty one as unset.
     fn get(&self, name: &str) -> Option<OsString> {
-        let mut value = self.0(name)?;
-        if let Some(text) = value.to_str() {
-            value = trim(text).into();
-        }
-        (!value.is_empty()).then_some(value)
+        self.0(name).and_then(trim_variable)
     }
 
     fn has(&self, name: &str) -> bool {

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -149,6 +150,10 @@ fn system_roots() -> Result<Arc<RootCertStore>> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
+    // That function reads this file too, but skips a certificate behind a byte order mark.
+    if let Some(Ok(pem)) = env::var_os("SSL_CERT_FILE").map(fs::read) {
+        roots.add_parsable_certificates(parse_certificates(&pem).unwrap_or_default());
+    }
     if roots.is_empty() {
         let message = match found.errors.first() {
             Some(cause) => format!("cannot load the system's root certificates: {cause}"),
