@@ -69,8 +69,8 @@ impl LockOptions {
     /// every third of the TTL. A shorter TTL speeds up crash recovery, while a longer one tolerates
     /// longer pauses and outages.
     ///
-    /// Must be between 50 ms and 365 days. Defaults to [`ClientBuilder::ttl`], which is 30 seconds
-    /// unless configured. Replaces an earlier [`fixed_lease`](Self::fixed_lease).
+    /// Must be between 50 ms and 365 days. Defaults to [`ClientBuilder::ttl`]. Replaces an
+    /// earlier [`fixed_lease`](Self::fixed_lease).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.length = Some(Length::Renewed(ttl));
         self

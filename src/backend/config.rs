@@ -21,6 +21,8 @@ pub(crate) struct NodeConfig {
     pub(crate) min_replicas: u32,
     /// Whether to acquire locks even on a server that may evict them.
     pub(crate) allow_eviction: bool,
+    /// Whether writes also wait for every replica that is in sync.
+    pub(crate) awaits_all_replicas: bool,
     /// The longest lease, if restarted nodes are quarantined.
     pub(crate) max_ttl: Option<Duration>,
     pub(crate) scheduler: Scheduler,

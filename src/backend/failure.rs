@@ -37,6 +37,8 @@ pub(crate) enum Cause {
     Migrating,
     /// The node has restarted, and grants nothing until a known time.
     Quarantined,
+    /// The caller has stopped waiting for the verdict on a replica that has not acknowledged.
+    Unreplicated,
     /// No quorum has confirmed a release, and a Redlock node no longer had the holder's vote.
     LostVote,
     Other,
@@ -98,6 +100,15 @@ impl Failure {
     /// Returns the failure of a request whose connection the client has closed for another reason.
     pub(super) fn closed(address: &str) -> Self {
         Self::disconnected(address, "it was closed")
+    }
+
+    /// Returns the failure of a request whose server is no longer the primary.
+    pub(super) fn replaced(address: &str) -> Self {
+        let error = Error::unavailable("the primary was replaced during the request");
+        Self {
+            cause: Cause::Disconnected,
+            ..Self::maybe_applied(error.on_node(address))
+        }
     }
 
     /// The message does not quote the reply, which may hold a secret.

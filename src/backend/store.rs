@@ -10,7 +10,7 @@ use super::background::CleanupTarget;
 use super::budget::Budget;
 use super::cleanup::Hazard;
 use super::failure::Failure;
-use super::node::{Node, Notifications};
+use super::node::{Node, Notifications, Shortfall};
 use crate::error::Result;
 use crate::protocol::{
     Acquire, AcquireReply, AcquireSpec, ForceUnlock, GateState, Inspect, Keys, Ownership, Renew,
@@ -55,7 +55,7 @@ pub(crate) trait LockStore: CleanupTarget {
     /// Like [`inspect`](Self::inspect), but does not wait for the reply.
     fn begin_inspect(&self, inspect: Inspect, budget: Budget) -> PendingReply<'_, Snapshot>;
 
-    /// Inspects the gate of `lock_any`, and classifies it by the round trip of that request.
+    /// Inspects the gate of `lock_any`, and classifies it by the time that a grant takes.
     fn gate_state(&self, inspect: &Inspect, budget: Budget) -> Result<GateState, Failure>;
 
     /// Measures the time of one round trip.
@@ -93,6 +93,11 @@ pub(crate) trait Acquirer<S: AcquireSpec> {
         notifications: Option<&Notifications>,
         budget: Budget,
     ) -> Result<AcquireReply<S::Reply>, Failure>;
+
+    /// Returns the verdict that the last attempt's grant has to await, if replicas lack it.
+    fn take_shortfall(&mut self) -> Option<Shortfall> {
+        None
+    }
 
     /// Makes the next attempt a blocked claim. Returns `false` if no connection is available.
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool;

@@ -42,8 +42,8 @@ pub(crate) trait Command: Clone + Send + 'static {
         false
     }
 
-    /// Returns which replies count only once `min_replicas` replicas have acknowledged the write,
-    /// and how to confirm that.
+    /// Returns which replies count only once replicas have acknowledged the write, and how to
+    /// confirm that.
     fn replication(&self) -> Replication<Self::Reply>;
 
     /// Whether the caller relies on the command for good, so that a failover must not undo it.
@@ -79,13 +79,16 @@ pub(crate) enum Route {
     Polls,
 }
 
-/// How a client with `min_replicas` confirms that a command has reached the replicas.
+/// How a client confirms that a command has reached the replicas.
 ///
 /// `when` selects the replies that need this.
 pub(crate) enum Replication<R> {
     /// No reply needs that.
     None,
-    /// With a `WAIT` on the command's connection.
+    /// With a `WAIT` for only the replicas that `min_replicas` requires. This is for a command that
+    /// a failover can undo without admitting a second holder.
+    Minimum { when: fn(&R) -> bool },
+    /// With a `WAIT` on the command's connection, which also covers every replica that is in sync.
     Wait { when: fn(&R) -> bool },
     /// In the same way, or by renewing the lease that the command has granted.
     Renewal {
@@ -100,8 +103,15 @@ impl<R> Replication<R> {
     pub(crate) fn is_needed_for(&self, reply: &R) -> bool {
         match self {
             Self::None => false,
-            Self::Wait { when } | Self::Renewal { when, .. } => when(reply),
+            Self::Minimum { when } | Self::Wait { when } | Self::Renewal { when, .. } => {
+                when(reply)
+            }
         }
+    }
+
+    /// Whether a reply that needs replicas needs all of those that are in sync.
+    pub(crate) fn needs_all(&self) -> bool {
+        matches!(self, Self::Wait { .. } | Self::Renewal { .. })
     }
 }
 

@@ -181,6 +181,12 @@ impl Keys {
         full.strip_suffix(&*self.name).unwrap_or_default()
     }
 
+    /// Returns a key for writes that only test the server. It is derived from the lock's, so it is
+    /// on the same node, and an ACL that covers the lock covers it too.
+    pub(crate) fn probe(&self) -> String {
+        format!("{}:probe", self.record)
+    }
+
     /// Returns the keys in the order in which the scripts expect them.
     pub(crate) fn all(&self) -> Vec<&str> {
         let mut keys = vec![&*self.lock, &self.record, &self.waiters, &self.queue];

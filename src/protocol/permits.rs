@@ -84,8 +84,9 @@ impl Command for Downgrade {
         PrimaryCheck::Always
     }
 
+    /// If a failover undoes this, the writer's lease keeps others out for as long as the reader's.
     fn replication(&self) -> Replication<Self::Reply> {
-        Replication::Wait {
+        Replication::Minimum {
             when: |reply| *reply == Ownership::Held,
         }
     }

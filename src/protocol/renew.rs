@@ -19,6 +19,7 @@ pub(crate) struct Renew {
     pub(crate) keys: Arc<Keys>,
     pub(crate) owner: Owner,
     pub(crate) ttl: Duration,
+    /// Set for a routine renewal, such as a watchdog's.
     pub(crate) withdrawn: Option<Arc<Signal>>,
     /// Set while a cluster migrates the slot, when it accepts only one key at a time.
     pub(crate) is_lock_key_only: bool,
@@ -81,9 +82,13 @@ impl Command for Renew {
         self.withdrawn.clone()
     }
 
+    /// If a failover undoes a watchdog's renewal, the lease still lasts until the next one.
     fn replication(&self) -> Replication<Self::Reply> {
-        Replication::Wait {
-            when: |reply| *reply == Ownership::Held,
+        let when = |reply: &Ownership| *reply == Ownership::Held;
+        if self.withdrawn.is_some() {
+            Replication::Minimum { when }
+        } else {
+            Replication::Wait { when }
         }
     }
 }

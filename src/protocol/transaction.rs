@@ -39,10 +39,8 @@ const READS: &str = "EXISTS GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN 
 const VALUE_PREFIX_LEN: isize = 64;
 
 /// Returns a transaction that changes a key that it watches, and so must abort.
-///
-/// The key is derived from `keys`, so that an ACL that covers the lock covers it too.
 pub(crate) fn watch_probe(keys: &Keys) -> Pipeline {
-    let key = format!("{}:probe", keys.record);
+    let key = keys.probe();
     let mut requests = redis::pipe();
     requests.cmd("WATCH").arg(&key);
     requests.cmd("SET").arg(&key).arg(1).arg("PX").arg(1);

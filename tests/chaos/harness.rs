@@ -390,7 +390,7 @@ impl Harness {
             ReplaceFrozenPrimary => {
                 // Only the counter reveals every lost commit.
                 let shard = deployment.shard_of("transaction");
-                losses.extend(deployment.replace_frozen_primary(shard, duration / 5));
+                losses.push(deployment.replace_frozen_primary(shard, duration / 5));
             }
             RestartEmpty => {
                 losses.push(deployment.lose(shard, Damage::Everything, || node.kill()));

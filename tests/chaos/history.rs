@@ -95,11 +95,6 @@ impl Operation {
         }
     }
 
-    /// Whether an increment was acknowledged after `time`. The release follows it immediately.
-    pub(crate) fn committed_after(&self, time: Time) -> bool {
-        matches!(self.increment, Some((_, Commit::Acknowledged))) && self.releasing > Some(time)
-    }
-
     /// Whether the operation counts as progress for its workload.
     pub(crate) fn succeeded(&self) -> bool {
         match &*self.lock {
@@ -129,11 +124,6 @@ pub(crate) enum Damage {
     Leases,
     /// Writes may be lost unless they were acknowledged before this time.
     WritesSince(Time),
-    /// Only writes that were acknowledged between these times may be lost.
-    WritesBetween(Time, Time),
-    /// A replaced primary may still grant and renew locks, even for a job that has completed. No
-    /// write may be lost, because clients must reject that server's commits and completions.
-    ReplacedPrimary,
     Everything,
 }
 

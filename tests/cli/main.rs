@@ -31,6 +31,7 @@ mod reaper;
 mod run;
 mod signals;
 mod status;
+mod stock_failover;
 mod terminal;
 mod time_zones;
 mod timeout;

@@ -134,6 +134,7 @@ pub(crate) struct Env {
     /// Authenticates as `restricted:secret`, an ACL user that the test must create.
     pub restricted: ClientBuilder,
     pub is_redlock: bool,
+    pub default_ttl: Duration,
     pub outage: ErrorKind,
     pub commands_per_acquire: usize,
     spec: String,
@@ -154,6 +155,7 @@ impl Env {
             direct,
             restricted: servers.builder_as("restricted", "secret"),
             is_redlock: T::IS_REDLOCK,
+            default_ttl: T::DEFAULT_TTL,
             outage: T::OUTAGE_ERROR,
             commands_per_acquire: T::COMMANDS,
             spec: servers.spec(),

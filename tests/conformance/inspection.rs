@@ -32,7 +32,7 @@ fn inspect_reports_the_holder_and_waiters(env: Env) -> TestResult {
         assert_eq!((&*info.name, info.kind), ("job", env.kind.lock_kind()));
         assert_eq!((info.holders.len(), info.holder_count), (1, 1));
         assert_eq!((info.fencing_token, info.waiter_count), (token, 0));
-        assert!((secs(15)..=secs(30)).contains(&info.expires_in.unwrap()));
+        assert!((env.default_ttl / 2..=env.default_ttl).contains(&info.expires_in.unwrap()));
         assert_eq!(info.permits.map(|p| (p.available, p.limit)), permits);
         let holder = &info.holders[0];
         assert_eq!(holder.label.as_deref(), Some("settle"));

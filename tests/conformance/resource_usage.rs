@@ -36,13 +36,13 @@ fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestRes
         Ok([acquire, traffic()])
     };
     let expected = [[env.commands_per_acquire; 2], [1; 2]];
-    let refreshes = env
-        .proxy()
-        .always(named("CLUSTER"), Action::DelayReply(ms(0)));
+    let is_refresh =
+        |request: &Request| request.name() == "CLUSTER" || request.contains("replication");
+    let refreshes = env.proxy().always(is_refresh, Action::DelayReply(ms(0)));
     for lock in [&env.lock, &fixed, &capped] {
         for (i, method) in all_methods().enumerate() {
-            // A connection that has been idle for a second costs a `PING`, and a cluster's slot map
-            // is refreshed every few seconds.
+            // A connection that has been idle for a second costs a `PING`. A cluster's slot map and
+            // the number of replicas are refreshed now and then.
             let traffic = repeat_if_missed("neither a `PING` nor a refresh is due", || {
                 let refreshed = refreshes.hits();
                 let traffic = unless_stalled(ms(100), || {
@@ -204,7 +204,7 @@ fn local_entries_are_removed_when_a_wait_or_lease_ends(env: Env) -> TestResult {
     assert_err(revoked.lease().verify(), Lost);
     assert_empty("revocation");
     let expired = mutex.lock()?;
-    suspend(&env.client, secs(31));
+    suspend(&env.client, env.default_ttl + secs(1));
     assert!(!expired.lease().is_held());
     assert_empty("expiry");
     drop((revoked, expired));

@@ -29,6 +29,7 @@ mod redis_py;
 mod redlock;
 mod redundancy;
 mod replaced_primary;
+mod replicas;
 mod replication;
 mod restart_quarantine;
 mod saved_input;

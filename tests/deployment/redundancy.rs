@@ -175,7 +175,6 @@ fn sentinel_hides_a_sentinel(#[case] fault: Fault, #[case] index: usize) -> Test
     Ok(())
 }
 
-/// Without `min_replicas`, no request goes to the replica or waits for it, so it cannot be slow.
 #[rstest]
 #[ignore = "long tier"]
 fn sentinel_hides_the_replica(

@@ -587,8 +587,8 @@ fn extension_after_a_failover_does_not_fail_with_a_dial_to_the_old_primary() -> 
     assert!(dial.wait_hit(TIMEOUT));
     is_announced.store(true, Ordering::SeqCst);
     second.lease().extend(LONG_TTL)?;
-    assert_err(join_thread(earlier), ErrorKind::Unavailable);
-    Ok(())
+    // The earlier one is abandoned, and repeated on the new primary.
+    Ok(join_thread(earlier)?)
 }
 
 /// On Cluster, a failover does not change where the next dial goes. The renewals have to fail with

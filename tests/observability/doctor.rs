@@ -115,8 +115,8 @@ fn reports_replicas_unless_min_replicas_is_set() {
 
 #[test]
 fn recommends_min_replicas_to_write_until_it_is_set() {
-    let servers = SentinelFixture::start();
-    let client = client_with_long_timeouts(servers.builder());
+    let servers = Replicated::start();
+    let client = client_with_long_timeouts(servers.node.builder());
     let setting = "min-replicas-to-write 1";
     let is_recommended = || findings(&client).iter().any(|f| f.remedy.contains(setting));
     assert!(is_recommended());
@@ -127,9 +127,25 @@ fn recommends_min_replicas_to_write_until_it_is_set() {
 }
 
 #[test]
-fn advice_to_wait_for_a_replica_asks_for_a_spare_one() {
+fn accepts_the_replica_of_a_client_that_waits_for_it() {
     let servers = SentinelFixture::start();
-    let findings = findings(&client_with_long_timeouts(servers.builder()));
+    let client = client_with_long_timeouts(servers.builder());
+    let findings = findings(&client);
+    assert!(!format!("{findings:?}").contains("min_replicas(1)"));
+    assert_eq!(severity(&client, "has replicas"), None);
+    assert_eq!(severity(&client, "keep accepting writes"), None);
+    // A quarantine would stop all acquires after each failover.
+    let persistence = findings.iter().find(|f| f.remedy.contains("appendonly"));
+    assert!(!persistence.unwrap().remedy.contains("quarantine"));
+
+    let careless = client_with_long_timeouts(servers.builder().min_replicas(0));
+    assert_eq!(severity(&careless, "has replicas"), Some(Unsafe));
+}
+
+#[test]
+fn advice_to_wait_for_a_replica_asks_for_a_spare_one() {
+    let servers = Replicated::start();
+    let findings = findings(&client_with_long_timeouts(servers.node.builder()));
     let remedy = |text| {
         &findings
             .iter()
@@ -141,8 +157,6 @@ fn advice_to_wait_for_a_replica_asks_for_a_spare_one() {
         let remedy = remedy(setting);
         assert!(remedy.contains("at least two replicas"), "{remedy}");
     }
-    // A quarantine would stop all acquires after each failover.
-    assert!(!remedy("appendonly").contains("quarantine"));
 }
 
 #[test]
@@ -169,7 +183,8 @@ fn counts_the_replicas_behind_sentinels() -> TestResult {
     Ok(())
 }
 
-/// Redis 6 does not apply the setting to scripts, so this compares the findings with what happens.
+/// Early releases of Redis 6 do not apply the setting to scripts, so this compares the findings with
+/// what happens.
 #[test]
 fn describes_what_min_replicas_to_write_stops() -> TestResult {
     let servers = Replicated::start();
@@ -353,8 +368,8 @@ fn reports_a_failover_that_is_too_slow_for_the_ttl() -> TestResult {
     let primary = Server::start()?;
     let sentinel = start_sentinel(primary.port(), 1, 30_000);
     let sentinel_builder = Client::builder().sentinel(SERVICE_NAME, [sentinel.url()]);
-    for builder in [cluster.builder(), sentinel_builder] {
-        for (ttl, expected) in [(89, Some(Advisory)), (90, None)] {
+    for (builder, enough) in [(cluster.builder(), 72), (sentinel_builder, 50)] {
+        for (ttl, expected) in [(enough - 1, Some(Advisory)), (enough, None)] {
             let client = builder.clone().io_timeout(TIMEOUT).ttl(secs(ttl)).build()?;
             assert_eq!(severity(&client, "before a failover"), expected);
         }

@@ -523,7 +523,7 @@ fn notes_a_cluster_replica_without_an_endpoint() {
         nodes.matches(",localhost").count() == 2
     });
     primary.query::<()>("CONFIG SET cluster-preferred-endpoint-type hostname");
-    assert_reports(&deployment.client(), Advisory, "no endpoint");
+    assert_reports(&deployment.client(), Advisory, "no host name");
 }
 
 #[rstest]

@@ -135,6 +135,44 @@ fn caller_tries_no_member_if_the_gate_is_stuck() {
     assert_eq!(tries_on_one_server(waiter_without_a_lease), 0);
 }
 
+fn one_second_old(connection: &mut Connection, gate: &str) {
+    let now = server_time(connection);
+    store_grant(connection, gate, now - secs(1), 2 * HOUR);
+}
+
+#[test]
+fn connecting_does_not_make_a_stuck_gate_seem_to_move() {
+    let server = ProxiedServer::start();
+    let ten_seconds_old: Arrange = |connection, gate| {
+        let now = server_time(connection);
+        store_grant(connection, gate, now - secs(10), 2 * HOUR);
+    };
+    on_look(&server, ten_seconds_old, ms(0));
+    server
+        .proxy
+        .once(named("AUTH"), Action::DelayReply(ms(1500)));
+    assert_eq!(
+        count_tries(server.builder_as("default", "any"), &[server]),
+        0
+    );
+}
+
+#[test]
+fn waiting_for_a_replica_does_not_make_a_moving_gate_seem_stuck() {
+    let sentinel = Sentinel::with_args(["--repl-diskless-sync-delay", "0"]);
+    let node = sentinel.node();
+    let port = node.server.port().to_string();
+    let _replica = Server::start_with(["--replicaof", "127.0.0.1", &port]).unwrap();
+    wait_for_sync(&node.server);
+    on_look(node, one_second_old, ms(0));
+    let is_for_replica = |request: &Request| request.name() == "WAIT" && request.args[1] == b"1";
+    node.proxy.once(is_for_replica, Action::DelayReply(ms(200)));
+    assert_eq!(
+        count_tries(sentinel.builder(), std::slice::from_ref(node)),
+        8
+    );
+}
+
 /// The first node replies at once, the second after `delay`, and the third fails.
 fn tries_on_redlock(near: Arrange, far: Arrange, delay: Duration) -> usize {
     let redlock = RedlockFixture::start(3);
@@ -153,9 +191,5 @@ fn redlock_goes_by_the_best_state_that_a_quorum_has_seen() {
 
 #[test]
 fn redlock_judges_a_near_node_by_the_round_trip_of_the_quorum() {
-    let one_second_old: Arrange = |connection, gate| {
-        let now = server_time(connection);
-        store_grant(connection, gate, now - secs(1), 2 * HOUR);
-    };
     assert_eq!(tries_on_redlock(one_second_old, idle, ms(200)), 8);
 }

@@ -1,5 +1,6 @@
 //! Detects server settings that can break locks.
 
+mod acknowledgment;
 mod census;
 mod cluster;
 mod finding;
@@ -15,7 +16,7 @@ use self::census::Census;
 use self::cluster::cluster_replicas;
 pub use self::finding::{Finding, Severity};
 use self::node::NodeChecks;
-use self::probe::{honors_watch, probe};
+use self::probe::{honors_watch, keys_on, probe};
 use self::redundancy::{check_majority, working_replicas};
 use self::replicas::{check_replicas, replication_id};
 use self::sentinel::check_sentinels;
@@ -61,6 +62,7 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         if let Err(error) = ping
             .map_err(Error::from)
             .and_then(|_| checks.run(&mut census))
+            .and_then(|()| checks.check_acknowledgment(&*keys_on(client, node)?))
         {
             let problem = format!("cannot be examined: {}", error.describe(None));
             if let Some(remedy) = error.remedy()

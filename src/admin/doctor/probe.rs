@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::finding::{Finding, Severity};
 use crate::backend::Node;
 use crate::error::{Error, Result};
-use crate::protocol::{LockKind, MutexSpec, PROBE_NAME};
+use crate::protocol::{Keys, LockKind, MutexSpec, PROBE_NAME};
 use crate::raw::{ClientHandle, Queueing, RawLock};
 use crate::util::random;
 use crate::wait::Wait;
@@ -15,14 +15,18 @@ const MAX_PROBE_NAMES: u32 = 1_000_000;
 
 /// Makes the check that precedes a client's first fenced write to `node`.
 pub(super) fn honors_watch(client: &ClientHandle, node: &Arc<Node>) -> Result<bool> {
-    let backend = &client.backend;
-    // A cluster node accepts only the keys of its own slots, so look for a name that it serves.
+    let keys = keys_on(client, node)?;
+    Ok(node.honors_watch(&keys, client.backend.budget())?)
+}
+
+/// Returns the keys of a lock that `node` serves. A cluster node accepts only those of its own slots.
+pub(super) fn keys_on(client: &ClientHandle, node: &Arc<Node>) -> Result<Arc<Keys>> {
     for number in 0..MAX_PROBE_NAMES {
         let name = format!("{PROBE_NAME}-{number}");
         let keys = RawLock::new(client, &name, LockKind::Mutex).keys()?;
-        let serving = backend.store().cached_nodes(&keys);
+        let serving = client.backend.store().cached_nodes(&keys);
         if serving.iter().any(|other| Arc::ptr_eq(other, node)) {
-            return Ok(node.honors_watch(&keys, backend.budget())?);
+            return Ok(keys);
         }
     }
     let message = format!("{} no longer serves any slot", node.address());

@@ -6,7 +6,7 @@ use redis::InfoDict;
 
 use super::finding::{Finding, Severity};
 use super::node::NodeChecks;
-use super::server::major_version;
+use super::server::version;
 use crate::admin::is_cluster;
 use crate::backend::{Backend, TopologyKind};
 use crate::error::Remedy;
@@ -14,6 +14,8 @@ use crate::error::Remedy;
 /// A replica acknowledges every second, but stays listed for a minute after its host has died. This
 /// is the default of `min-replicas-max-lag`.
 const MAX_REPLICA_LAG_SECS: u64 = 10;
+/// The time from the agreement that a primary has failed until a lease is renewed on its successor.
+const ELECTION_AND_RENEWAL: Duration = Duration::from_secs(3);
 /// The smallest group that still has a majority without one of its members.
 pub(super) const MIN_VOTERS: usize = 3;
 
@@ -59,23 +61,31 @@ impl NodeChecks<'_> {
             0
         };
         let working = working_replicas(info).len() as u64;
-        // Redis 6 does not apply the setting to scripts, so it stops transactions but not locks.
-        let exempts_locks = major_version(info) < 7;
+        let exempts_locks = exempts_scripts(version(info));
         if exempts_locks {
             self.check_replicas_for_locks(working, 0);
             self.check_replicas_for_transactions(working, required_by_server);
         } else {
             self.check_replicas_for_locks(working, required_by_server);
         }
-        if has_replicas && self.backend.config.min_replicas == 0 {
+        // Such a client notices by itself that a replica has been promoted.
+        if !has_replicas || self.backend.config.awaits_all_replicas {
+            return;
+        }
+        if self.backend.fails_over() {
+            let remedy = "remove min_replicas(0), so that the client waits for them";
+            self.suggest(Remedy::AwaitReplicas, problem, remedy);
+            return;
+        }
+        if self.backend.config.min_replicas == 0 {
             let remedy = "run at least two replicas, and then use min_replicas(1) (with only one, \
                           all locks expire while either server is down); also fence your writes";
             self.suggest(Remedy::MinReplicas, problem, remedy);
         }
-        if has_replicas && required_by_server == 0 && !is_cluster(info) {
+        if required_by_server == 0 && !is_cluster(info) {
             let effect = if exempts_locks {
-                "(with only one, transactions fail while either server is down), which on Redis 6 \
-                 stops transactions but not locks"
+                "(with only one, transactions fail while either server is down), which in this \
+                 version stops transactions but not locks"
             } else {
                 "(with only one, no client can write while either server is down)"
             };
@@ -84,8 +94,7 @@ impl NodeChecks<'_> {
                 "would keep accepting writes after its replica is promoted",
                 &format!(
                     "run at least two replicas, and then set min-replicas-to-write 1 on every \
-                     server {effect}; also pause writes before SENTINEL FAILOVER: see \"Planned \
-                     failover\" in the guide"
+                     server {effect}"
                 ),
             );
         }
@@ -101,7 +110,6 @@ impl NodeChecks<'_> {
         };
         let count = format!("{working} connected, and {setting} requires {required}");
         let remedy = spare_replica_remedy(required);
-        let fails_over = self.backend.topology_kind() != TopologyKind::Standalone;
         if working < required {
             let problem =
                 format!("has too few replicas ({count}), so it grants and renews no lock");
@@ -111,9 +119,9 @@ impl NodeChecks<'_> {
                 "has no spare replica ({count}), so its locks expire if it or a replica fails"
             );
             self.report(Severity::Advisory, &problem, &remedy);
-        } else if working == 0 && fails_over {
+        } else if working == 0 && self.backend.fails_over() {
             let problem = "has no replica, so its locks expire if it fails";
-            let remedy = "add two empty servers as replicas";
+            let remedy = "add an empty server as a replica";
             self.report(Severity::Advisory, problem, remedy);
         }
     }
@@ -123,8 +131,8 @@ impl NodeChecks<'_> {
         let remedy = spare_replica_remedy(required);
         if working < required {
             let problem = format!(
-                "has too few replicas ({count}), so it rejects transactions, although Redis 6 does \
-                 not apply that setting to locks"
+                "has too few replicas ({count}), so it rejects transactions, although this version \
+                 does not apply that setting to locks"
             );
             self.report(Severity::Unsafe, &problem, &remedy);
         } else if working == required && required > 0 {
@@ -135,25 +143,39 @@ impl NodeChecks<'_> {
         }
     }
 
-    /// When a primary fails, a lease may have only two thirds of its TTL left. That has to cover
-    /// the spreading of the news and the election as well, which can take half as long again.
     pub(super) fn check_failure_detection(&mut self, setting: &str, millis: u64) {
         let detection = Duration::from_millis(millis);
+        let needed = ttl_to_outlast(self.backend.topology_kind(), detection);
         let ttl = self.ttl;
-        if detection > ttl / 3 {
+        if ttl < needed {
+            let needed = needed.as_secs_f64().ceil();
             self.report(
                 Severity::Advisory,
                 &format!(
                     "waits {detection:?} before a failover, so a lock with a TTL of {ttl:?} may \
                      expire first"
                 ),
-                &format!(
-                    "set {setting} to 5000 on every node, and use a TTL of 30s or more; a lock \
-                     with a TTL of 10s or less may not survive a failover"
-                ),
+                &format!("use a TTL of {needed}s or more, or lower {setting} on every node"),
             );
         }
     }
+}
+
+/// Returns the shortest TTL that outlasts a failover, if a failure takes `detection` to be noticed.
+///
+/// When a primary fails, a lease may have only two thirds of its TTL left.
+fn ttl_to_outlast(topology: TopologyKind, detection: Duration) -> Duration {
+    // A cluster's nodes take up to half as long again to tell each other.
+    let agreement = match topology {
+        TopologyKind::Cluster => detection * 3 / 2,
+        _ => detection,
+    };
+    (agreement + ELECTION_AND_RENEWAL) * 3 / 2
+}
+
+/// Whether `min-replicas-to-write` ignores scripts, so that it stops transactions but not locks.
+fn exempts_scripts(version: [u32; 3]) -> bool {
+    version < [6, 0, 17] || ([6, 1, 0]..[6, 2, 7]).contains(&version)
 }
 
 fn spare_replica_remedy(required: u64) -> String {
@@ -185,6 +207,22 @@ pub(super) fn working_replicas(info: &InfoDict) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn scripts_are_exempt_only_before_the_fix_in_each_series() {
+        let versions = [[6, 0, 16], [6, 0, 17], [6, 2, 6], [6, 2, 7], [7, 0, 0]];
+        assert_eq!(
+            versions.map(exempts_scripts),
+            [true, false, true, false, false]
+        );
+    }
+
+    #[test]
+    fn default_ttl_outlasts_a_failover_with_default_settings() {
+        let ttl = |topology, secs| ttl_to_outlast(topology, Duration::from_secs(secs)).as_secs();
+        assert_eq!(ttl(TopologyKind::Sentinel, 30), 49);
+        assert_eq!(ttl(TopologyKind::Cluster, 15), 38);
+    }
 
     #[test]
     fn replica_that_is_syncing_or_lagging_does_not_count() {

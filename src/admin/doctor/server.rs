@@ -106,8 +106,8 @@ impl NodeChecks<'_> {
     }
 
     fn check_version(&mut self, info: &InfoDict) {
-        let version: String = info.get("redis_version").unwrap_or_default();
-        if major_version(info) < 6 {
+        if version(info) < [6, 0, 0] {
+            let version: String = info.get("redis_version").unwrap_or_default();
             self.report(
                 Severity::Unsafe,
                 &format!("has version {version}"),
@@ -153,8 +153,8 @@ impl NodeChecks<'_> {
 }
 
 /// Valkey reports the version of Redis that it is based on, which is 7.2.
-pub(super) fn major_version(info: &InfoDict) -> u32 {
+pub(super) fn version(info: &InfoDict) -> [u32; 3] {
     let version: String = info.get("redis_version").unwrap_or_default();
-    let major = version.split('.').next().unwrap_or_default();
-    major.parse().unwrap_or(0)
+    let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
+    [(); 3].map(|()| numbers.next().unwrap_or(0))
 }

@@ -10,6 +10,7 @@
 
 use redis::InfoDict;
 
+use super::optional::query_if_allowed;
 use super::pool::{Pool, Pooled};
 use crate::backend::budget::Budget;
 use crate::backend::connection::{Connection, MAX_AGE};
@@ -51,10 +52,10 @@ pub(super) fn check<'a>(
         return pooled.managed.connection();
     }
     // Whatever becomes of the question, the acquire has not been sent.
-    let info = memory_info(pool, pooled, budget)
+    let info = query_if_allowed(pool, pooled, redis::cmd("INFO").arg("memory"), budget)
         .map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
     let endpoint = pool.endpoint();
-    if let Some(info) = info
+    if let Some(info) = info.and_then(|info| redis::from_redis_value::<InfoDict>(info).ok())
         && info.get::<u64>("maxmemory").is_some_and(|limit| limit > 0)
         && let Some(policy) = info.get::<String>("maxmemory_policy")
         && policy != "noeviction"
@@ -70,30 +71,6 @@ pub(super) fn check<'a>(
 /// Whether `failure` came from a [`check`] that the server has failed.
 pub(super) fn is_refusal(failure: &Failure) -> bool {
     failure.error.remedy() == Some(Remedy::Eviction)
-}
-
-/// Returns the reply to `INFO memory`, or `None` if the server or its proxy does not allow that.
-///
-/// One hangup proves nothing, because the server may have been stopping or the socket may have been
-/// dead. It counts only if it happens again on a new connection that has just answered a `PING`, and
-/// the next connection answers one too.
-fn memory_info(
-    pool: &Pool,
-    pooled: &mut Pooled,
-    budget: Budget,
-) -> Result<Option<InfoDict>, Failure> {
-    let request = redis::cmd("INFO").arg("memory").get_packed_command();
-    for _ in 0..2 {
-        match pooled.managed.connection()?.probe(&request, budget) {
-            Ok(Some(reply)) => return Ok(redis::from_redis_value(reply).ok()),
-            Ok(None) => pool.connect(pooled, budget)?.check_alive(budget)?,
-            Err(failure) if failure.is_transient() || failure.is_turned_away => {
-                return Err(failure);
-            }
-            Err(_) => return Ok(None),
-        }
-    }
-    Ok(None)
 }
 
 fn refusal(address: &str, policy: &str) -> Error {

@@ -115,6 +115,7 @@ impl Request {
         Ok(Reply {
             value: resolve_retry(endpoint, command, earlier, result)?,
             term: self.term,
+            acks: None,
         })
     }
 }

@@ -7,7 +7,7 @@ use super::Primaries;
 use super::failover::Judge;
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
-use crate::backend::node::{BlockingConnection, Node, Notifications};
+use crate::backend::node::{BlockingConnection, Node, Notifications, Shortfall};
 use crate::backend::store::Acquirer;
 use crate::error::Delivery;
 use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Keys};
@@ -16,6 +16,8 @@ pub(crate) struct PrimaryAcquirer<'a> {
     primaries: &'a Primaries,
     /// Set if the next attempt is a blocked claim.
     blocking: Option<Box<(Arc<Node>, BlockingConnection)>>,
+    /// Set if too few replicas have acknowledged the last attempt's grant.
+    shortfall: Option<Shortfall>,
 }
 
 impl<'a> PrimaryAcquirer<'a> {
@@ -23,6 +25,7 @@ impl<'a> PrimaryAcquirer<'a> {
         Self {
             primaries,
             blocking: None,
+            shortfall: None,
         }
     }
 
@@ -44,16 +47,27 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_> {
         _: Option<&Notifications>,
         budget: Budget,
     ) -> Result<AcquireReply<S::Reply>, Failure> {
+        self.shortfall = None;
+        // The waiter holds the grant itself, because it knows when to give up and how to renew.
+        let hold = |shortfall| {
+            self.shortfall = Some(shortfall);
+            Ok(())
+        };
         if let Some(blocking) = self.blocking.take() {
             let (node, connection) = *blocking;
             let judge = Judge::new(self.primaries, &node);
             match connection.claim(acquire, &acquire.wake_key(), || true, budget) {
                 // The ordinary path deals with a missing script or a redirect.
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
-                result => return judge.accept(result?),
+                result => return judge.accept_command(acquire, result?, hold),
             }
         }
-        self.primaries.execute(acquire, budget)
+        self.primaries
+            .send(acquire, Delivery::NotApplied, budget, hold)
+    }
+
+    fn take_shortfall(&mut self) -> Option<Shortfall> {
+        self.shortfall.take()
     }
 
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool {

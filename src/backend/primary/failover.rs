@@ -21,17 +21,21 @@
 //! | A commit or a completion | Held until then, and judged by a fresh answer about the primary |
 //! | A release | Accepted, but the release is repeated in the background |
 //! | Anything else | Accepted. Holding a grant would delay every call after any stall |
+//!
+//! A planned failover causes no stall, but the promoted replica stops acknowledging writes. The judge
+//! reports such a *shortfall* to `node/replicas`, whose verdict the caller then has to await.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
 use super::Primaries;
 use crate::backend::budget::Budget;
-use crate::backend::connection::{Reply, Term};
-use crate::backend::failure::{Cause, Failure};
-use crate::backend::node::{Monitor, Node};
-use crate::error::{Delivery, Error};
-use crate::protocol::PrimaryCheck;
+use crate::backend::connection::{Acks, Reply, Term};
+use crate::backend::failure::Failure;
+use crate::backend::node::{Monitor, Node, Shortfall};
+use crate::error::Delivery;
+use crate::protocol::{Command, Keys};
 use crate::timing::FAILOVER_DELAY;
 
 /// Decides whether the replies to one request count.
@@ -57,6 +61,26 @@ impl<'a> Judge<'a> {
         Ok(reply.value)
     }
 
+    /// Applies every rule that concerns the `reply` to `command`. `hold` gets a shortfall whose
+    /// verdict the caller has to await.
+    pub(super) fn accept_command<C: Command>(
+        &self,
+        command: &C,
+        reply: Reply<C::Reply>,
+        hold: impl FnOnce(Shortfall) -> Result<(), Failure>,
+    ) -> Result<C::Reply, Failure> {
+        let replication = command.replication();
+        let is_needed = replication.needs_all() && replication.is_needed_for(&reply.value);
+        if let Some(shortfall) = self.shortfall(&reply, command.keys(), is_needed)? {
+            hold(shortfall)?;
+        }
+        if command.is_durable() {
+            self.accept_durable(reply)
+        } else {
+            self.accept(reply)
+        }
+    }
+
     /// Like [`accept`](Self::accept), but holds a suspect reply until a failover would be known.
     pub(super) fn accept_durable<T>(&self, reply: Reply<T>) -> Result<T, Failure> {
         if let Some(until) = self.suspect_until() {
@@ -65,6 +89,41 @@ impl<'a> Judge<'a> {
             self.refresh(self.node.timeouts().budget())?;
         }
         self.accept(reply)
+    }
+
+    /// Reports it if too few replicas have acknowledged the write to `keys` that `reply` answers. If
+    /// the caller relies on that write, which `is_needed` says, it must await the result.
+    ///
+    /// A shortfall behind a mere refusal is reported too. A client that is only ever refused would
+    /// otherwise keep waiting for a dead replica.
+    pub(super) fn shortfall<T>(
+        &self,
+        reply: &Reply<T>,
+        keys: &Keys,
+        is_needed: bool,
+    ) -> Result<Option<Shortfall>, Failure> {
+        let Some(replicas) = &self.node.replicas else {
+            return Ok(None);
+        };
+        let acks = match reply.acks {
+            Some(acks) => acks,
+            None if is_needed => Acks::none(),
+            None => return Ok(None),
+        };
+        self.check(reply.term)?;
+        let expected = replicas.expected(reply.term);
+        if expected.is_some_and(|expected| acks.count >= expected) {
+            return Ok(None);
+        }
+        let Some(authority) = self.primaries.authority() else {
+            return Ok(None);
+        };
+        let authority = Arc::downgrade(&authority);
+        let shortfall = replicas.report_shortfall(reply.term, keys, acks.written_at, authority);
+        if !is_needed {
+            return Ok(None);
+        }
+        shortfall.map(Some)
     }
 
     /// Returns when a failover would be known, if a reply that has just arrived is suspect.
@@ -93,26 +152,20 @@ impl Monitor for Judge<'_> {
         if is_primary {
             return Ok(());
         }
-        let error = Error::unavailable("the primary was replaced during the request");
-        Err(Failure {
-            cause: Cause::Disconnected,
-            ..Failure::maybe_applied(error.on_node(&self.node.address()))
-        })
+        Err(Failure::replaced(&self.node.address()))
     }
 
     fn refresh(&self, budget: Budget) -> Result<(), Failure> {
-        let result = match self.primaries {
-            Primaries::Standalone(_) => Ok(()),
-            Primaries::Sentinel(sentinel) => sentinel.check_primary(PrimaryCheck::Always, budget),
-            Primaries::Cluster(cluster) => cluster.primaries(budget).map(drop).map_err(Into::into),
+        let Some(authority) = self.primaries.authority() else {
+            return Ok(());
         };
+        let result = authority.refresh(budget);
         result.map_err(|failure| failure.with_delivery(Delivery::MaybeApplied))
     }
 }
 
 #[cfg(all(test, feature = "testing", unix))]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use super::*;
@@ -131,7 +184,10 @@ mod tests {
         let client = builder.io_timeout(minute).connect_timeout(minute).build()?;
         let backend = &client.inner.backend;
         let cluster = Cluster::new(&[url.to_owned()], &Tls::default(), &backend.config)?;
-        Ok((Primaries::Cluster(cluster), backend.nodes()?.remove(0)))
+        Ok((
+            Primaries::Cluster(Arc::new(cluster)),
+            backend.nodes()?.remove(0),
+        ))
     }
 
     #[test]

@@ -4,7 +4,8 @@
 //!
 //! 1. Find the primary. `sentinel` asks the sentinels, and `cluster` looks up the key's hash slot.
 //! 2. Send the request to that [`Node`].
-//! 3. Have a [`Judge`] check that the reply did not come from a primary that has been replaced.
+//! 3. Have a [`Judge`] check that the reply did not come from a primary that has been replaced, and
+//!    that its replicas have what the caller relies on.
 //!
 //! While a cluster *migrates* a slot, a lock's keys can be split between two nodes, and Redis then
 //! rejects a script that uses them all. Renewals and releases of exclusive locks fall back to
@@ -26,20 +27,21 @@ use super::background::CleanupTarget;
 use super::budget::Budget;
 use super::cleanup::Hazard;
 use super::failure::{Cause, Failure};
-use super::node::{Addressing, Commit, Node, RoundTrips, resolve_retry};
+use super::node::{Addressing, Authority, Commit, Node, RoundTrips, Shortfall, resolve_retry};
 use super::store::{LockStore, PendingReply, TopologyKind};
 use crate::error::{Delivery, Result};
 use crate::protocol::{
     Cleanup, Command, ForceUnlock, GateState, Inspect, Keys, Ownership, PrimaryCheck, Release,
     Renew, Shorten, Snapshot, Transaction,
 };
+use crate::timing::MAX_REPLICA_HOLD;
 use crate::util::oneshot::Oneshot;
 use crate::util::signal::Signal;
 
 pub(crate) enum Primaries {
     Standalone(Arc<Node>),
-    Sentinel(Sentinel),
-    Cluster(Cluster),
+    Sentinel(Arc<Sentinel>),
+    Cluster(Arc<Cluster>),
 }
 
 impl Primaries {
@@ -96,8 +98,23 @@ impl Primaries {
     fn retry<C: Command>(
         &self,
         command: &C,
+        earlier: Delivery,
+        budget: Budget,
+    ) -> Result<C::Reply, Failure> {
+        // Short timeouts say how soon the server answers, which must not make a verdict too late.
+        let give_up_at = budget.deadline().max(Instant::now() + MAX_REPLICA_HOLD);
+        self.send(command, earlier, budget, |shortfall| {
+            shortfall.wait(give_up_at)
+        })
+    }
+
+    /// Like [`retry`](Self::retry), but leaves a shortfall of replicas to `hold`.
+    fn send<C: Command>(
+        &self,
+        command: &C,
         mut earlier: Delivery,
         budget: Budget,
+        mut hold: impl FnMut(Shortfall) -> Result<(), Failure>,
     ) -> Result<C::Reply, Failure> {
         let withdrawn = command.withdrawn();
         let routing = Routing {
@@ -108,11 +125,8 @@ impl Primaries {
         let key = &command.keys().lock;
         self.on_primary(key, routing, budget, |node, addressing| {
             let judge = Judge::new(self, node);
-            let result = match node.execute(addressing, command, budget) {
-                Ok(reply) if command.is_durable() => judge.accept_durable(reply),
-                Ok(reply) => judge.accept(reply),
-                Err(failure) => Err(failure),
-            };
+            let reply = node.execute(addressing, command, &judge, budget);
+            let result = reply.and_then(|reply| judge.accept_command(command, reply, &mut hold));
             let result = resolve_retry(&node.endpoint, command, earlier, result);
             if let Err(failure) = &result {
                 // The next attempt has to know whether this one may have been applied.
@@ -133,6 +147,10 @@ impl Primaries {
         self.on_primary(&keys.lock, Routing::DEFAULT, budget, |node, _| {
             let judge = Judge::new(self, node);
             let reply = node.transact(transaction, round_trips, &judge, budget)?;
+            let is_write = matches!(reply.value, Commit::Committed(_)) && !transaction.is_read();
+            if is_write && let Some(shortfall) = judge.shortfall(&reply, keys, true)? {
+                round_trips.await_verdict(&shortfall)?;
+            }
             match reply.value {
                 Commit::Committed(_) | Commit::Unreplicated(_) => judge.accept_durable(reply),
                 // Nothing was written, so a failover has nothing to lose. `Node::transact` has
@@ -226,8 +244,17 @@ impl Primaries {
         }
     }
 
+    /// Returns whom to ask about a failover, if this client would follow one.
+    fn authority(&self) -> Option<Arc<dyn Authority>> {
+        match self {
+            Self::Standalone(_) => None,
+            Self::Sentinel(sentinel) => Some(sentinel.clone()),
+            Self::Cluster(cluster) => Some(cluster.clone()),
+        }
+    }
+
     /// Whether this client would follow a failover.
-    fn fails_over(&self) -> bool {
+    pub(super) fn fails_over(&self) -> bool {
         !matches!(self, Self::Standalone(_))
     }
 }
@@ -299,9 +326,15 @@ impl LockStore for Primaries {
     }
 
     fn gate_state(&self, inspect: &Inspect, budget: Budget) -> Result<GateState, Failure> {
-        let sent_at = Instant::now();
         let gate = self.execute(inspect, budget)?;
-        Ok(GateState::new(&gate, sent_at.elapsed()))
+        let keys = inspect.keys();
+        // Timing this call would count connecting, which passing the gate does not repeat, and would
+        // miss the wait for replicas, which it does.
+        let round_trip = match self.cached_primary(keys) {
+            Some(node) if !gate.is_idle() => node.grant_time(keys, budget),
+            _ => Duration::ZERO,
+        };
+        Ok(GateState::new(&gate, round_trip))
     }
 
     fn ping(&self, budget: Budget) -> Result<Duration, Failure> {

@@ -627,7 +627,7 @@ impl CleanupTarget for Node {
 
     fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
         let command = RemoveVote(cleanup.clone());
-        Ok(self.requests.execute(&command, budget)?.value)
+        Ok(self.requests.execute(&command, None, budget)?.value)
     }
 
     fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {

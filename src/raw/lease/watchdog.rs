@@ -35,6 +35,7 @@ use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Renew;
 use crate::telemetry::EventKind;
+use crate::timing::PRIMARY_POLL_INTERVAL;
 use crate::util::clock::BootTime;
 use crate::util::random;
 use crate::util::signal::Signal;
@@ -103,6 +104,7 @@ impl Watchdog {
 /// the deadline, and so wakes the threads that are waiting for the lease to end.
 fn run(lease: &LeaseState, stop: &Arc<Signal>) {
     let mut failures = 0;
+    let mut attempted_at = Instant::now();
     let mut restorer = Restorer::new(lease);
     while lease.check().is_ok() {
         let exit = if lease.context.exit.has_begun() {
@@ -121,7 +123,7 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
         let delay = if failures == 0 {
             time_until_due(lease)
         } else {
-            retry_delay(lease, failures)
+            retry_delay(lease, failures, attempted_at)
         };
         sleep(delay.min(MAX_SLEEP), stop, exit, restorer.as_mut());
         if stop.is_sent() {
@@ -130,6 +132,7 @@ fn run(lease: &LeaseState, stop: &Arc<Signal>) {
         if !is_renewal_due(lease) {
             continue;
         }
+        attempted_at = Instant::now();
         match renew_and_emit(lease, stop, LeaseState::report_now) {
             Ok(()) => failures = 0,
             Err(error) if error.is_lost() || stop.is_sent() => return,
@@ -229,9 +232,15 @@ fn renewal_timeout(policy: LeasePolicy, remaining: Duration) -> Duration {
     policy.max_round_trip().min(remaining / 4)
 }
 
-/// Returns how long to wait after `failures` renewals of `lease` have failed in a row.
-fn retry_delay(lease: &LeaseState, failures: u32) -> Duration {
-    jitter(backoff(lease.policy().ttl(), failures, lease.remaining()))
+/// Returns how long to wait after `failures` renewals of `lease` have failed in a row, the last of
+/// which began at `attempted_at`.
+fn retry_delay(lease: &LeaseState, failures: u32, attempted_at: Instant) -> Duration {
+    let delay = backoff(lease.policy().ttl(), failures, lease.remaining());
+    if lease.backend().is_ok_and(|backend| backend.fails_over()) {
+        // A failover with the servers' default settings ends only seconds before the lease does.
+        return jitter(delay.min(PRIMARY_POLL_INTERVAL.saturating_sub(attempted_at.elapsed())));
+    }
+    jitter(delay)
 }
 
 /// Returns the delay after a failed renewal. It doubles from 1/60 to 1/6 of the TTL, and shrinks
@@ -321,12 +330,14 @@ impl Pending {
     fn renew(&mut self) {
         let lease = &self.lease;
         let stop = lease.stop_watchdog.get_or_init(Arc::default);
+        let attempted_at = Instant::now();
         if renew_and_emit(lease, stop, LeaseState::report_later).is_ok() {
             self.failures = 0;
             self.retry_at = None;
         } else {
             self.failures += 1;
-            self.retry_at = Some(lease.context.clock.now() + retry_delay(lease, self.failures));
+            let delay = retry_delay(lease, self.failures, attempted_at);
+            self.retry_at = Some(lease.context.clock.now() + delay);
         }
     }
 }

@@ -159,30 +159,20 @@ fn exposure(op: &Operation, ops: &[&Operation], losses: &[&Loss]) -> Option<Time
     (start <= op.held_until().max(op.acquired)).then_some(start)
 }
 
-/// Returns a loss of data between `earlier` and `time`, and when the writes that it may have
+/// Returns a loss of data between `earlier` and `time`, and since when the writes that it may have
 /// destroyed were acknowledged.
 fn rollback<'a>(
     earlier: &Operation,
     time: Time,
     ops: &[&Operation],
     losses: &'a [&Loss],
-) -> Option<(&'a Loss, Range<Time>)> {
+) -> Option<(&'a Loss, Time)> {
     let losses = losses_after(earlier, ops, losses).iter();
     let mut between = losses.take_while(|loss| loss.window.start <= time);
     between.find_map(|&loss| match loss.damage {
-        Damage::Leases | Damage::ReplacedPrimary => None,
-        Damage::WritesSince(start) => Some((loss, start..Time::MAX)),
-        Damage::WritesBetween(start, end) => Some((loss, start..end)),
-        Damage::Everything => Some((loss, 0..Time::MAX)),
-    })
-}
-
-/// Whether a primary that had been replaced may have granted the lease of `op`.
-fn may_be_stale_grant(op: &Operation, losses: &[&Loss]) -> bool {
-    losses.iter().any(|loss| {
-        loss.damage == Damage::ReplacedPrimary
-            && op.invoked <= loss.window.end
-            && op.acquired >= loss.window.start
+        Damage::Leases => None,
+        Damage::WritesSince(start) => Some((loss, start)),
+        Damage::Everything => Some((loss, 0)),
     })
 }
 
@@ -353,18 +343,8 @@ impl Checker<'_> {
 
     /// Whether the server that granted `op` may not have known of the completion of `done`.
     fn excuses_repetition(&self, done: &Operation, op: &Operation) -> bool {
-        // The completion itself may have followed the grant, on the other primary.
-        let completed_later = done.updated > op.acquired;
-        if may_be_stale_grant(op, self.losses)
-            || (completed_later && may_be_stale_grant(done, self.losses))
-        {
-            return true;
-        }
-        match rollback(done, op.acquired.max(done.updated), self.ops, self.losses) {
-            Some((_, lost)) if done.updated >= lost.end => completed_later,
-            Some((_, lost)) => done.updated >= lost.start,
-            None => false,
-        }
+        let lost = rollback(done, op.acquired.max(done.updated), self.ops, self.losses);
+        lost.is_some_and(|(_, since)| done.updated >= since)
     }
 
     /// Every read of the counter, including the final one, returns what the previous holder or loss
@@ -383,8 +363,7 @@ impl Checker<'_> {
                 continue;
             };
             if let Some(previous) = previous
-                && let Some((loss, lost)) = rollback(previous, op.read_at, self.ops, self.losses)
-                && !previous.committed_after(lost.end)
+                && let Some((loss, _)) = rollback(previous, op.read_at, self.ops, self.losses)
             {
                 destroyed += u64::saturating_sub(min, value);
                 let start = loss.window.start;

@@ -140,7 +140,6 @@ fn only_nested_guards_share_a_token() {
 
 #[rstest]
 #[case::while_held(loss("a", 15, Everything), EXCUSED)]
-#[case::on_a_replaced_primary(loss("a", 15, ReplacedPrimary), EXCUSED)]
 #[case::after_the_overlap(loss("a", 25, Everything), &[Overlap, TooManyUnchecked])]
 #[case::while_waiting(loss("a", 5, Everything), &[Overlap])]
 #[case::after_release(loss("a", 45, Everything), &[Overlap])]
@@ -200,10 +199,7 @@ fn at_most_a_tenth_of_each_workload_is_unchecked() {
 #[case::earlier_occurrence(6, 30, None, &[RepeatedJob])]
 #[case::unreplicated(7, 30, loss("job", 25, WritesSince(19)), EXCUSED)]
 #[case::replicated(7, 30, loss("job", 25, WritesSince(21)), &[RepeatedJob])]
-#[case::confirmed_before_a_freeze(7, 30, loss("job", 25, WritesBetween(19, 27)), EXCUSED)]
-#[case::confirmed_after_a_freeze(7, 30, loss("job", 15, WritesBetween(5, 19)), &[RepeatedJob, TooManyUnchecked])]
-#[case::granted_by_a_replaced_primary(7, 30, loss("job", 30, ReplacedPrimary), EXCUSED)]
-#[case::confirmed_by_a_replaced_primary(7, 30, loss("job", 20, ReplacedPrimary), &[RepeatedJob, TooManyUnchecked])]
+#[case::confirmed_by_a_replaced_primary(7, 30, loss("job", 20, Leases), &[RepeatedJob, TooManyUnchecked])]
 #[case::deleted_lock(7, 30, loss("job", 25, Leases), &[RepeatedJob])]
 #[case::earlier_loss(7, 30, loss("job", 5, Everything), &[RepeatedJob])]
 #[case::later_loss(7, 30, loss("job", 45, Everything), &[RepeatedJob])]
@@ -297,9 +293,7 @@ fn queued_waiter_must_not_be_overtaken_repeatedly(
 #[case::replicated((0, Acknowledged), 1, Some((25, WritesSince(5), 1)), &[LostUpdate])]
 #[case::read_before_failover((1, Acknowledged), 2, Some((35, WritesSince(5), 2)), EXCUSED)]
 #[case::commit_after_failover((1, Acknowledged), 2, Some((35, WritesSince(5), 1)), EXCUSED)]
-#[case::confirmed_before_a_freeze((0, Acknowledged), 1, Some((25, WritesBetween(5, 27), 0)), &[])]
-#[case::confirmed_after_a_freeze((0, Acknowledged), 1, Some((15, WritesBetween(5, 19), 0)), &[LostUpdate, TooManyUnchecked])]
-#[case::confirmed_by_a_replaced_primary((0, Acknowledged), 1, Some((15, ReplacedPrimary, 0)), &[LostUpdate, TooManyUnchecked])]
+#[case::confirmed_by_a_replaced_primary((0, Acknowledged), 1, Some((15, Leases, 0)), &[LostUpdate, TooManyUnchecked])]
 #[case::deleted_lock((0, Acknowledged), 1, Some((25, Leases, 0)), &[LostUpdate])]
 fn counter_must_match_the_commits(
     #[case] second: (u64, Commit),

@@ -7,26 +7,36 @@ use test_support::prelude::*;
 
 use super::node::{Node, admin};
 use super::{Deployment, NEVER_DOWN_MS, Topology, retry, try_connect, wait_until};
-use crate::chaos::history::{Damage, Loss, Time, now};
+use crate::chaos::history::{Damage, Loss, Time, micros, now};
 
 /// How long a primary keeps accepting writes that its replica will never receive.
 const REPLICATION_OUTAGE: Duration = ms(300);
 /// Clients suspect a failover only after a second without a reply, so failure detection must take
 /// longer than that, as it does in any real deployment.
 const MIN_FREEZE: Duration = secs(2);
-/// How long a resumed primary keeps its role under Sentinel. The sentinels would take several
-/// seconds to demote it, and the checker would have to excuse all leases in that time.
+/// How long a resumed primary keeps its role under Sentinel, which is enough to be asked for locks.
 const SPLIT_BRAIN: Duration = ms(500);
+/// Clients of Sentinel and Cluster confirm no write that a replica lacks for this long after its
+/// link has broken. Only a stalled test takes longer to stop the primary.
+const MIN_HOLD: Duration = ms(2900);
 /// Longer than the write pause of a `CLUSTER FAILOVER` that has timed out.
 const RETRY_INTERVAL: Duration = secs(12);
+
+/// The state of a replica that has been partitioned from its primary.
+#[derive(Clone, Copy)]
+struct Cut {
+    /// The time up to which it has all writes.
+    replicated: Time,
+    /// Its value of the counter.
+    counter: u64,
+}
 
 impl Deployment {
     /// Partitions a primary from its replica, and then promotes the replica.
     pub(crate) fn fail_over(&mut self, shard: usize) -> Loss {
-        let (replicated, counter) = self.stop_replication(shard);
+        let cut = self.stop_replication(shard);
         let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
-        let damage = Damage::WritesSince(replicated);
-        let loss = self.lose(shard, damage, || match &self.forwarder {
+        let loss = self.lose_unreplicated(shard, cut, || match &self.forwarder {
             // A brief split brain. Clients stay connected to the demoted primary.
             Some(forwarder) => {
                 new.run("REPLICAOF NO ONE");
@@ -35,6 +45,13 @@ impl Deployment {
             }
             None => old.kill(),
         });
+        self.recover_from_failover(shard);
+        loss
+    }
+
+    /// Waits for the promotion, and makes the old primary a replica.
+    fn recover_from_failover(&mut self, shard: usize) {
+        let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
         match self.topology {
             Topology::Sentinel => {
                 self.wait_for_sentinels_to_promote(new);
@@ -50,50 +67,59 @@ impl Deployment {
             _ => old.run("ACL SETUSER default +@all"),
         }
         self.swap_roles(shard);
-        Loss { counter, ..loss }
     }
 
-    /// Freezes a primary, and resumes it `delay` after its replica has been promoted.
-    ///
-    /// Returns two losses: the writes that were not replicated before the freeze, and the leases
-    /// that the old primary may grant or renew before it steps down.
-    pub(crate) fn replace_frozen_primary(&mut self, shard: usize, delay: Duration) -> [Loss; 2] {
-        let (replicated, counter) = self.stop_replication(shard);
+    /// Freezes a primary, and resumes it `delay` after its replica has been promoted. Nothing that
+    /// it says from then on is excused.
+    pub(crate) fn replace_frozen_primary(&mut self, shard: usize, delay: Duration) -> Loss {
+        let cut = self.stop_replication(shard);
         let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
-        let freeze = self.lose(shard, Damage::WritesSince(replicated), || {
-            retry("pause", || old.server.pause());
-        });
+        let loss = self.lose_unreplicated(shard, cut, || retry("pause", || old.server.pause()));
+        if loss.damage != Damage::Leases {
+            // Clients have stopped waiting for the replica, so they would believe the old primary.
+            old.kill();
+            self.recover_from_failover(shard);
+            return loss;
+        }
         thread::sleep(MIN_FREEZE);
         if self.topology == Topology::Sentinel {
             self.detect_failure_until("the replica is promoted", || new.is_primary());
         } else {
             wait_for_election(new);
         }
-        // Any later confirmation is either from the new primary, or one that clients must reject.
-        let damage = Damage::WritesBetween(replicated, now());
         thread::sleep(delay);
-        let split_brain = self.lose(shard, Damage::ReplacedPrimary, || {
-            old.server.resume().unwrap();
-            if self.topology == Topology::Sentinel {
-                thread::sleep(SPLIT_BRAIN);
-                self.wait_for_sentinels_to_promote(new);
-                old.run(&new.replicaof());
-            }
-            wait_until("the old primary steps down", || !old.is_primary());
-        });
+        old.server.resume().unwrap();
+        if self.topology == Topology::Sentinel {
+            thread::sleep(SPLIT_BRAIN);
+            self.wait_for_sentinels_to_promote(new);
+            old.run(&new.replicaof());
+        }
+        wait_until("the old primary steps down", || !old.is_primary());
         old.run("ACL SETUSER default +@all");
         self.swap_roles(shard);
-        let freeze = Loss {
-            damage,
-            counter,
-            ..freeze
-        };
-        [freeze, split_brain]
+        loss
     }
 
-    /// Partitions a primary from its replica. Returns the time up to which the replica has all
-    /// writes, and its value of the counter.
-    fn stop_replication(&self, shard: usize) -> (Time, u64) {
+    /// Runs `stop`, which ends the service of a primary whose replica has been `cut` off.
+    ///
+    /// On Sentinel and Cluster, that may lose only renewals.
+    fn lose_unreplicated(&self, shard: usize, cut: Cut, stop: impl FnOnce()) -> Loss {
+        let loss = self.lose(shard, Damage::WritesSince(cut.replicated), stop);
+        let awaits_replica = matches!(self.topology, Topology::Sentinel | Topology::Cluster);
+        if awaits_replica && loss.window.end < cut.replicated + micros(MIN_HOLD) {
+            return Loss {
+                damage: Damage::Leases,
+                ..loss
+            };
+        }
+        Loss {
+            counter: cut.counter,
+            ..loss
+        }
+    }
+
+    /// Partitions a primary from its replica.
+    fn stop_replication(&self, shard: usize) -> Cut {
         self.wait_for_gossip();
         let (old, new) = (&self.primaries[shard], &self.replicas[shard]);
         let replicated = now();
@@ -104,7 +130,10 @@ impl Deployment {
         wait_until("the replica is disconnected", || !new.is_replicating());
         let has_counter = self.shard_of("transaction") == shard;
         let counter = if has_counter { new.counter() } else { 0 };
-        (replicated, counter)
+        Cut {
+            replicated,
+            counter,
+        }
     }
 
     /// Promotes a replica without losing writes.

@@ -32,7 +32,8 @@ fn calls_keep_their_default_limits<T: Topology>(#[case] servers: T) -> TestResul
     servers.proxy().disconnect_all();
 
     let waiting = client.mutex("other");
-    let waiter = thread::spawn(move || within(secs(40), || waiting.lock().map(drop)));
+    let waiter =
+        thread::spawn(move || within(T::DEFAULT_TTL + secs(10), || waiting.lock().map(drop)));
     within(secs(4), || guard.unlock())?;
     within(secs(4 + 2), || last_guard.unlock())?;
     assert!(servers.node().exists("held"));

@@ -15,6 +15,8 @@ const ROUND_TRIP: Duration = ms(2);
 enum Store {
     Standalone,
     Redlock,
+    /// A nearby primary, and a replica at the distance of the other stores.
+    DistantReplica,
 }
 
 /// The servers that store a set of mutexes.
@@ -22,6 +24,7 @@ struct Deployment {
     store: Store,
     nodes: Vec<ProxiedServer>,
     set_size: usize,
+    _replica: Option<(Server, Forwarder)>,
 }
 
 impl Deployment {
@@ -29,14 +32,27 @@ impl Deployment {
         let nodes = match store {
             Store::Standalone => vec![ProxiedServer::start()],
             Store::Redlock => RedlockFixture::start(3).nodes,
+            Store::DistantReplica => vec![ProxiedServer::with_args([
+                "--repl-diskless-sync-delay",
+                "0",
+            ])],
         };
-        for node in &nodes {
-            node.proxy.set_latency(round_trip);
+        let mut replica = None;
+        if let Store::DistantReplica = store {
+            let link = Forwarder::with_lag(&nodes[0].server, round_trip);
+            let args = ["--replicaof", "127.0.0.1", &link.port().to_string()];
+            replica = Some((Server::start_with(args).unwrap(), link));
+            wait_for_sync(&nodes[0].server);
+        } else {
+            for node in &nodes {
+                node.proxy.set_latency(round_trip);
+            }
         }
         Self {
             store,
             nodes,
             set_size,
+            _replica: replica,
         }
     }
 
@@ -59,6 +75,7 @@ impl Deployment {
         let builder = match self.store {
             Store::Standalone => Client::builder().url(url(&self.nodes[0])),
             Store::Redlock => Client::builder().redlock(self.nodes.iter().map(url)),
+            Store::DistantReplica => Client::builder().url(url(&self.nodes[0])).min_replicas(1),
         };
         let names = (0..self.set_size).map(|n| format!("gpu:{n}"));
         builder.build().unwrap().multi_mutex(names)
@@ -131,7 +148,7 @@ fn assert_workers_regain_their_rate(store: Store, slowdown: u32) {
 #[rstest]
 #[ignore = "long tier"]
 fn workers_regain_their_rate_after_a_burst(
-    #[values(Store::Standalone, Store::Redlock)] store: Store,
+    #[values(Store::Standalone, Store::Redlock, Store::DistantReplica)] store: Store,
 ) {
     assert_workers_regain_their_rate(store, 10);
 }
@@ -139,7 +156,7 @@ fn workers_regain_their_rate_after_a_burst(
 #[rstest]
 #[ignore = "needs a quiet machine"]
 fn serial_workers_regain_their_rate_at_full_speed(
-    #[values(Store::Standalone, Store::Redlock)] store: Store,
+    #[values(Store::Standalone, Store::Redlock, Store::DistantReplica)] store: Store,
 ) {
     assert_workers_regain_their_rate(store, 1);
 }

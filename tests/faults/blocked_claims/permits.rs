@@ -165,7 +165,6 @@ fn limit_holds_and_every_waiter_is_served(#[case] options: LockOptions) {
     for rule in guide.lines().filter(|line| line.starts_with("ACL SETUSER")) {
         redis.query::<()>(&portable_acl(rule));
     }
-    redis.query::<()>("ACL SETUSER locks +info");
     let builder = redis.builder_as("locks", "PASSWORD").namespace("billing");
     let holder = client_with_long_timeouts(builder.clone());
     let held = hold_all(&holder).unwrap();

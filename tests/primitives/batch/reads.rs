@@ -45,7 +45,10 @@ fn share_one_answer_from_a_distant_sentinel() -> TestResult {
     batch(&host(&server), 10).run(succeed)?;
     let sentinel = start_sentinel(server.server.port(), 1, NEVER_DOWN_MS);
     let link = Proxy::to(&sentinel);
-    let questions = link.always(named("SENTINEL"), Action::DelayReply(ms(600)));
+    let questions = link.always(
+        |request| request.contains("GET-MASTER"),
+        Action::DelayReply(ms(600)),
+    );
     let builder = Client::builder().sentinel(SERVICE_NAME, [link.url()]);
     batch(&client_with_long_timeouts(builder), 10).run(succeed)?;
     // One for the first read, and one for the final check.

@@ -4,6 +4,8 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::AtomicU16;
 
+use parking_lot::Mutex;
+
 use crate::prelude::*;
 use crate::{NO_SYNC_DELAY, start_replica};
 
@@ -12,6 +14,8 @@ pub struct Forwarder {
     port: u16,
     target: Arc<AtomicU16>,
     is_closed: Arc<AtomicBool>,
+    /// `None` once the link has been cut.
+    lag: Arc<Mutex<Option<Duration>>>,
 }
 
 impl Forwarder {
@@ -31,7 +35,9 @@ impl Forwarder {
             port: listener.local_addr().unwrap().port(),
             target: Arc::new(AtomicU16::new(target)),
             is_closed: Arc::default(),
+            lag: Arc::new(Mutex::new(Some(lag))),
         };
+        let current_lag = forwarder.lag.clone();
         let (target, is_closed) = (forwarder.target.clone(), forwarder.is_closed.clone());
         thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
@@ -44,11 +50,21 @@ impl Forwarder {
                 if lag.is_zero() {
                     spawn_copy(server, client);
                 } else {
-                    spawn_delayed_copy(server, client, lag);
+                    spawn_delayed_copy(server, client, current_lag.clone());
                 }
             }
         });
         forwarder
+    }
+
+    /// Changes the lag of a forwarder that has started with one.
+    pub fn set_lag(&self, lag: Duration) {
+        *self.lag.lock() = Some(lag);
+    }
+
+    /// Discards what is still lagging and all that follows, as if the server's machine had died.
+    pub fn cut(&self) {
+        *self.lag.lock() = None;
     }
 
     pub fn switch_to(&self, server: &Server) {
@@ -86,19 +102,23 @@ fn spawn_copy(mut from: TcpStream, mut to: TcpStream) {
 }
 
 /// Reads and writes on separate threads, so that the delays do not add up.
-fn spawn_delayed_copy(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
+fn spawn_delayed_copy(mut from: TcpStream, mut to: TcpStream, lag: Arc<Mutex<Option<Duration>>>) {
     let _ = to.set_nodelay(true);
     let (sender, packets) = std::sync::mpsc::channel();
+    let lag_at_arrival = lag.clone();
     thread::spawn(move || {
         let mut buffer = [0; 16 * 1024];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
+            let delay = lag_at_arrival.lock().unwrap_or_default();
             let _ = sender.send((Instant::now() + delay, buffer[..length].to_vec()));
         }
     });
     thread::spawn(move || {
         for (due, packet) in packets {
             thread::sleep(due.saturating_duration_since(Instant::now()));
-            let _ = to.write_all(&packet);
+            if lag.lock().is_some() {
+                let _ = to.write_all(&packet);
+            }
         }
         let _ = to.shutdown(Shutdown::Both);
     });

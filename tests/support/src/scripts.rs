@@ -75,7 +75,7 @@ impl Request {
 }
 
 /// Preloads the scripts with these prefixes, so that their first call takes one round trip.
-pub(crate) fn load_scripts(connection: &mut Connection, prefixes: &[&str]) {
+pub fn load_scripts(connection: &mut Connection, prefixes: &[&str]) {
     let mut load = redis::pipe();
     for script in lua::ALL {
         if prefixes

@@ -16,6 +16,9 @@ pub trait Topology: Sized + Sync {
     /// Whether this is Redlock, which supports only mutexes and has a coarse clock.
     const IS_REDLOCK: bool = false;
 
+    /// The TTL of a client that sets none.
+    const DEFAULT_TTL: Duration = secs(30);
+
     /// The error reported when no server is reachable.
     const OUTAGE_ERROR: ErrorKind = ErrorKind::Unavailable;
 
@@ -61,7 +64,7 @@ pub trait Topology: Sized + Sync {
 /// The default of [`ClientBuilder::pool_size`].
 pub const DEFAULT_POOL_SIZE: usize = 8;
 
-/// Returns the most connections that a client has to one node, as documented on [`Client`].
+/// Returns the most connections that a client has to a node without replicas, as documented on [`Client`].
 ///
 /// How many of them are open depends on scheduling, so a test cannot rely on a smaller limit.
 pub const fn max_connections(pool_size: usize) -> usize {
@@ -137,6 +140,8 @@ pub struct Sentinel {
 }
 
 impl Topology for Sentinel {
+    const DEFAULT_TTL: Duration = secs(60);
+
     fn with_args<const N: usize>(args: [&str; N]) -> Sentinel {
         let node = ProxiedServer::with_args(args);
         // There is no replica, so the sentinel can't replace this primary.
@@ -190,6 +195,8 @@ impl Cluster {
 }
 
 impl Topology for Cluster {
+    const DEFAULT_TTL: Duration = secs(60);
+
     fn start() -> Cluster {
         let node = {
             let mut nodes = WARM_NODES.lock();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use crate::backend::budget::Budget;
-use crate::backend::connection::{Endpoint, Reply};
+use crate::backend::connection::{Acks, Endpoint, Reply};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::request::Request;
 use crate::error::Delivery;
@@ -56,7 +56,7 @@ pub(super) struct Submission {
 type OnReply = Box<dyn FnOnce(&Request, &Endpoint, Result<Value, Failure>) -> Finished + Send>;
 
 /// Takes the result of a `WAIT`, and reports a reply that counts only if that has succeeded.
-pub(super) type OnReplicated = Box<dyn FnOnce(Result<(), Failure>) + Send>;
+pub(super) type OnReplicated = Box<dyn FnOnce(Result<Option<Acks>, Failure>) + Send>;
 
 /// What is left to do after a submission has been given its reply.
 pub(super) enum Finished {
@@ -69,10 +69,10 @@ pub(super) enum Finished {
 impl Submission {
     pub(super) fn new<C: Command>(
         command: C,
+        route: Route,
         budget: Budget,
         report: impl FnOnce(Result<Reply<C::Reply>, Failure>) + Send + 'static,
     ) -> Self {
-        let route = command.route();
         Self {
             request: Request::new(&command, budget),
             // A cleanup is written even if its caller gives up.
@@ -88,7 +88,9 @@ impl Submission {
             on_reply: Box::new(move |request, endpoint, reply| {
                 match request.conclude(endpoint, &command, reply) {
                     Ok(reply) if command.replication().is_needed_for(&reply.value) => {
-                        Finished::Unreplicated(Box::new(|waited| report(waited.map(|()| reply))))
+                        Finished::Unreplicated(Box::new(move |waited| {
+                            report(waited.map(|acks| Reply { acks, ..reply }));
+                        }))
                     }
                     Err(failure) if failure.cause == Cause::Malformed => {
                         report(Err(failure));

@@ -11,7 +11,7 @@ use crate::timing::SUSPENSION;
 use crate::util::clock::BootTime;
 
 /// How long a reply shows that a primary has not been replaced. A cluster waits for at least its
-/// node timeout, and then for half a second, before it replaces one that has stopped replying.
+/// node timeout before it replaces one that has stopped replying.
 const MAX_REPLY_AGE: Duration = Duration::from_secs(1);
 
 pub(super) struct Member {

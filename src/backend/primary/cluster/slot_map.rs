@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use super::member::Member;
 use super::report::{Address, Report};
-use crate::backend::node::Node;
+use crate::backend::node::{Announcement, Node};
 use crate::util::clock::BootTime;
 
-/// How long a map is good enough for a primary without a recent reply. This is also the least time
-/// that passes between a primary being flagged as failing and its replacement.
+/// How long a map is good enough for a primary without a recent reply, unless it shows a failing
+/// one. Most servers wait this long between flagging a primary and electing another, but Valkey 9.1
+/// may not. Safety does not depend on that, because a promoted replica acknowledges no write.
 const MAX_FRESH_AGE: Duration = Duration::from_millis(500);
 
 /// How many primaries, and how many replicas, may be asked for the next map. This bounds the
@@ -43,6 +44,10 @@ impl SlotMap {
         for (address, slots) in &report.primaries {
             if let Some(primary) = member_at(address) {
                 ranges.extend(slots.iter().map(|slots| (slots.clone(), primary.clone())));
+                primary.node.announce(Announcement {
+                    count: report.replica_counts.get(address).copied().unwrap_or(0),
+                    is_promoting: false,
+                });
                 primaries.push(primary);
             }
         }

@@ -20,18 +20,24 @@
 //! Releases use `BestEffort`. After one of them has found no majority, the others skip the
 //! discovery for as long as the primary answers, so that dropping many guards costs only one
 //! timeout.
+//!
+//! Each discovery also asks for the replicas, in the same round trip, and announces them to the node.
+
+mod replicas;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::unbounded;
 use parking_lot::Mutex;
+use redis::Value;
 
+use self::replicas::ListedReplica;
 use crate::backend::budget::Budget;
 use crate::backend::config::{AddressMapping, NodeConfig};
 use crate::backend::connection::{Endpoint, Tls, invalid_url, join_addresses, parse_voters};
 use crate::backend::failure::{Cause, Failure, Limit};
-use crate::backend::node::Node;
+use crate::backend::node::{Authority, Node};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::PrimaryCheck;
 use crate::timing::{RETRY_DELAY, SUSPENSION};
@@ -65,6 +71,9 @@ pub(crate) struct Sentinel {
 struct SentinelNode {
     node: Arc<Node>,
     worker: Worker<Query>,
+    /// The replicas in its latest answer. A discovery does not wait for every sentinel, but only
+    /// the one that leads a failover knows of it at first, so a late answer counts for the next.
+    replicas: Arc<Mutex<Vec<ListedReplica>>>,
 }
 
 type Query = Box<dyn FnOnce() + Send>;
@@ -135,6 +144,7 @@ impl Sentinel {
         let monitor = |endpoint| SentinelNode {
             node: Arc::new(Node::new(endpoint, &sentinel_config)),
             worker: Worker::new("leasehold-query"),
+            replicas: Arc::default(),
         };
         Ok(Self {
             primary: Arc::new(Node::new(primary.undiscovered(), config)),
@@ -253,8 +263,11 @@ impl Sentinel {
         if self.is_confirmed(called_at, began_at, max_age) {
             return Ok(());
         }
-        let (host, port) = self.find_majority(budget, withdrawn)?;
-        let (host, port) = self.address_mapping.apply(&host, port)?;
+        let primary = self.find_majority(budget, withdrawn)?;
+        let (host, port) = self.address_mapping.apply(&primary.0, primary.1)?;
+        // This goes first, so that no write to a new primary expects too few replicas.
+        let lists = self.sentinels.iter().map(|one| one.replicas.lock().clone());
+        self.primary.announce(replicas::summarize(lists, &primary));
         self.primary.endpoint.move_to(&host, port);
         // The answers are only known to be as recent as the questions. A failure or a check that
         // came while they were on their way must not take them for later news.
@@ -299,8 +312,11 @@ impl Sentinel {
             let sender = sender.clone();
             let service = self.service.clone();
             let node = self.sentinels[index].node.clone();
+            let replicas = self.sentinels[index].replicas.clone();
             self.sentinels[index].submit(Box::new(move || {
-                let _ = sender.send((index, query_primary(&node, &service, budget)));
+                let (answer, listed) = query(&node, &service, budget);
+                *replicas.lock() = listed;
+                let _ = sender.send((index, answer));
             }));
         };
         for index in 0..self.sentinels.len() {
@@ -367,6 +383,12 @@ impl Sentinel {
     }
 }
 
+impl Authority for Sentinel {
+    fn refresh(&self, budget: Budget) -> Result<(), Failure> {
+        self.check_primary(PrimaryCheck::Always, budget)
+    }
+}
+
 impl SentinelNode {
     /// Runs `query` on this sentinel's thread, unless a later one replaces it while it waits.
     fn submit(&self, query: Query) {
@@ -397,12 +419,28 @@ fn has_majority(primary: &(String, u16), answers: &[Option<Answer>]) -> bool {
     answers.iter().filter(agrees).count() > answers.len() / 2
 }
 
-fn query_primary(sentinel: &Node, service: &str, budget: Budget) -> Answer {
-    let request = redis::cmd("SENTINEL")
-        .arg("GET-MASTER-ADDR-BY-NAME")
-        .arg(service)
-        .get_packed_command();
-    redis::from_redis_value(sentinel.query(&request, budget)?).map_err(|_| {
+/// Asks for the primary and its replicas. A sentinel that does not list those lists none.
+fn query(sentinel: &Node, service: &str, budget: Budget) -> (Answer, Vec<ListedReplica>) {
+    let requests = ["GET-MASTER-ADDR-BY-NAME", "REPLICAS"].map(|subcommand| {
+        let mut request = redis::cmd("SENTINEL");
+        request.arg(subcommand).arg(service).get_packed_command()
+    });
+    let replies = sentinel.run_idempotent(budget, |connection| {
+        let mut replies = connection.send_batch(&requests, budget);
+        let replicas = replies.remove(1).ok();
+        Ok((replies.remove(0)?, replicas))
+    });
+    match replies {
+        Ok((primary, replicas)) => (
+            parse_primary(sentinel, service, primary),
+            replicas.map(replicas::parse).unwrap_or_default(),
+        ),
+        Err(failure) => (Err(failure.error), Vec::new()),
+    }
+}
+
+fn parse_primary(sentinel: &Node, service: &str, reply: Value) -> Answer {
+    redis::from_redis_value(reply).map_err(|_| {
         let address = sentinel.address();
         Error::invalid(format!(
             "{address} does not monitor a service named {service:?}"
@@ -448,6 +486,7 @@ mod tests {
             pool_size: 1,
             min_replicas: 0,
             allow_eviction: false,
+            awaits_all_replicas: false,
             max_ttl: None,
             scheduler: Scheduler::spawn().unwrap(),
             reporter: Reporter::new(&Default::default()),
@@ -568,7 +607,7 @@ mod tests {
         let sentinel = confirmed();
         sentinel.clock.advance(TICK);
         let node = sentinel.primary.clone();
-        let primaries = Primaries::Sentinel(sentinel);
+        let primaries = Primaries::Sentinel(Arc::new(sentinel));
         let result = Judge::new(&primaries, &node).refresh(TIMEOUTS.budget());
         assert!(result.is_err_and(|failure| failure.delivery == Delivery::MaybeApplied));
     }

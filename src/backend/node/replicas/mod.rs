@@ -1,0 +1,292 @@
+//! Which replicas are in sync, on Sentinel and Cluster.
+//!
+//! A failover loses what the promoted replica has not received, while the old primary keeps
+//! confirming writes. A grant, an `extend`, a commit or a completion therefore counts only once
+//! every replica that is in sync has acknowledged it. `WAIT` does not say which replicas have, so
+//! all of them count, even one that is never promoted. It could answer for the one that is.
+//!
+//! The `tally` keeps their number, which comes from two lists. Neither is enough alone. A promoted
+//! replica disconnects at once, so the primary omits it during the very second that matters. The
+//! sentinels and the slot map still announce that one, but can omit others, such as a new replica.
+//!
+//! A brief `WAIT` follows the write. If too few replicas acknowledge, that is a *shortfall*, and the
+//! reply is held until the `prober` has found out whether a replica is at fault or has been promoted.
+
+mod prober;
+mod tally;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use redis::{InfoDict, Value};
+
+use self::prober::Prober;
+pub(crate) use self::prober::{Authority, Shortfall};
+use self::tally::Tally;
+use super::optional::query_if_allowed;
+use super::pool::{Pool, Pooled};
+use super::replication::{ReplicaWait, encode_wait};
+use crate::backend::budget::Budget;
+use crate::backend::connection::{Acks, Connection, Term};
+use crate::backend::failure::Failure;
+use crate::error::{Delivery, ErrorKind};
+use crate::protocol::Keys;
+use crate::timing::{MAX_IDLE, MAX_REPLICA_LAG, MIN_TIMEOUT, SUSPENSION};
+
+/// How long the primary's list of replicas is good for. A connection that has been idle for this
+/// long needs a `PING` otherwise, so asking costs an occasional caller no round trip.
+const SURVEY_INTERVAL: Duration = MAX_IDLE;
+
+/// The replicas of one primary.
+pub(crate) struct Replicas {
+    /// The prober's connection.
+    pool: Pool,
+    prober: Prober,
+    announced: Mutex<Announcement>,
+    /// Read it through [`Self::state`].
+    state: Mutex<State>,
+}
+
+/// What the sentinels or the slot map say about the replicas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Announcement {
+    /// The number of those that are not considered down.
+    pub(crate) count: u32,
+    /// Whether one of them has been chosen to replace the primary.
+    pub(crate) is_promoting: bool,
+}
+
+/// What is known about the primary of one term.
+#[derive(Default)]
+struct State {
+    term: Term,
+    tally: Tally,
+    /// The number of replicas that the primary lists as online.
+    online: u32,
+    /// When to ask for that again. `None` before the first answer.
+    survey_due_at: Option<Instant>,
+    wait: Support,
+}
+
+/// Whether `WAIT` works.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Support {
+    #[default]
+    Unknown,
+    Works,
+    MissingUntil(Instant),
+}
+
+/// The result of [`Replicas::time`].
+pub(crate) enum ReplicaTiming {
+    /// All replicas have acknowledged a write this long after the primary.
+    Acknowledged(Duration),
+    /// There are replicas, but `WAIT` does not work.
+    CannotWait,
+    /// There are none to wait for, or one has not acknowledged.
+    Unknown,
+}
+
+impl State {
+    /// Returns how many replicas must acknowledge, or `None` if that takes a survey.
+    fn expected(&self) -> Option<u32> {
+        self.survey_due_at?;
+        match (self.tally.expected(), self.wait) {
+            (0, _) | (_, Support::MissingUntil(_)) => Some(0),
+            (count, Support::Works) => Some(count),
+            (_, Support::Unknown) => None,
+        }
+    }
+}
+
+impl Replicas {
+    /// `pool` must have one connection.
+    pub(super) fn new(pool: Pool) -> Arc<Self> {
+        Arc::new(Self {
+            pool,
+            prober: Prober::new(),
+            announced: Mutex::default(),
+            state: Mutex::default(),
+        })
+    }
+
+    /// Returns the state of `term`, unless that term has ended.
+    fn state(&self, term: Term) -> Option<MappedMutexGuard<'_, State>> {
+        let mut state = self.state.lock();
+        if term != self.pool.endpoint().term() {
+            return None;
+        }
+        if state.term != term {
+            *state = State {
+                term,
+                ..State::default()
+            };
+        }
+        Some(MutexGuard::map(state, |state| state))
+    }
+
+    pub(crate) fn announce(&self, announcement: Announcement) {
+        *self.announced.lock() = announcement;
+    }
+
+    /// Returns how many replicas a write in `term` waits for, or `None` if that is not known.
+    pub(crate) fn expected(&self, term: Term) -> Option<u32> {
+        self.state(term)?.expected()
+    }
+
+    /// Returns the `WAIT` to send behind a write in `term`, whose reply may take `timeout`.
+    pub(super) fn wait(&self, term: Term, timeout: Duration) -> Option<ReplicaWait> {
+        let expected = self.expected(term).unwrap_or(0);
+        ReplicaWait::for_all(&self.pool.config, expected, timeout)
+    }
+
+    /// Brings the number up to date before a write. If that takes a question to the primary, it is
+    /// asked on a connection from `pool`.
+    pub(super) fn survey(&self, pool: &Pool, budget: Budget) -> Result<(), Failure> {
+        let term = pool.endpoint().term();
+        self.count_listed(term);
+        let pooled = if self.expected(term).is_none() {
+            Some(pool.checkout(budget)?)
+        } else if self.is_survey_due(term) {
+            // The last answer is better than waiting for a connection.
+            pool.try_checkout(budget)?
+        } else {
+            None
+        };
+        let Some(mut pooled) = pooled else {
+            return Ok(());
+        };
+        // Whatever becomes of the questions, the write has not been sent.
+        self.ask_primary(pool, &mut pooled, budget)
+            .map_err(|failure| failure.with_delivery(Delivery::NotApplied))
+    }
+
+    /// Measures how long the replicas take to acknowledge a write next to `keys`.
+    pub(super) fn time(
+        &self,
+        pool: &Pool,
+        keys: &Keys,
+        budget: Budget,
+    ) -> Result<ReplicaTiming, Failure> {
+        self.survey(pool, budget)?;
+        let mut pooled = pool.checkout(budget)?;
+        let connection = pool.connect_verified(&mut pooled, budget)?;
+        let (count, support) = match self.state(connection.term()) {
+            Some(state) => (state.tally.expected(), state.wait),
+            None => return Ok(ReplicaTiming::Unknown),
+        };
+        match support {
+            _ if count == 0 => return Ok(ReplicaTiming::Unknown),
+            Support::Unknown => return Ok(ReplicaTiming::Unknown),
+            Support::MissingUntil(_) => return Ok(ReplicaTiming::CannotWait),
+            Support::Works => {}
+        }
+        let probe = self.probe(connection, &keys.probe(), count, budget)?;
+        Ok(match probe {
+            Some(acks) if acks.count >= count => {
+                let health = &pool.endpoint().health;
+                // Unlike one behind a write, this `WAIT` has taken a round trip of its own.
+                let delay = acks.written_at.elapsed().saturating_sub(health.latency());
+                health.record_replica_wait(delay);
+                ReplicaTiming::Acknowledged(delay)
+            }
+            _ => ReplicaTiming::Unknown,
+        })
+    }
+
+    /// Writes `key`, and waits until `count` replicas have it, for at most [`MAX_REPLICA_LAG`].
+    /// Returns `None` if `WAIT` is no longer allowed.
+    fn probe(
+        &self,
+        connection: &mut Connection,
+        key: &str,
+        count: u32,
+        budget: Budget,
+    ) -> Result<Option<Acks>, Failure> {
+        let mut write = redis::Cmd::set(key, 1);
+        write.arg("PX").arg(1);
+        connection.send(&write.get_packed_command(), budget)?;
+        let written_at = Instant::now();
+        let duration = MAX_REPLICA_LAG.min(budget.remaining() / 2);
+        let wait = encode_wait(count, duration.max(MIN_TIMEOUT));
+        match connection.send_slow(&wait, budget.remaining()) {
+            Ok(Value::Int(count)) => Ok(Some(Acks {
+                count: count.try_into().unwrap_or(0),
+                written_at,
+            })),
+            Ok(_) => {
+                connection.close();
+                Err(Failure::malformed(&connection.address(), "WAIT"))
+            }
+            Err(failure) if failure.error.kind() == ErrorKind::Unsupported => {
+                self.record_support(connection.term(), false);
+                Ok(None)
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn count_listed(&self, term: Term) {
+        let announced = self.announced.lock().count;
+        if let Some(mut state) = self.state(term) {
+            let listed = state.online.max(announced);
+            state.tally.on_listed(listed, Instant::now());
+        }
+    }
+
+    fn is_survey_due(&self, term: Term) -> bool {
+        let is_due = |state: &State| state.survey_due_at.is_none_or(|at| Instant::now() >= at);
+        self.state(term).is_some_and(|state| is_due(&state))
+    }
+
+    /// Asks for the online replicas if that is due, and whether `WAIT` works if that is needed.
+    fn ask_primary(&self, pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<(), Failure> {
+        let term = pool.connect(pooled, budget)?.term();
+        if self.is_survey_due(term) {
+            let info =
+                query_if_allowed(pool, pooled, redis::cmd("INFO").arg("replication"), budget)?;
+            self.record_info(term, info);
+            self.count_listed(term);
+        }
+        if self.expected(term).is_none() {
+            // Some proxies hang up on `WAIT`, which behind a write would lose that write's reply.
+            let reply = query_if_allowed(pool, pooled, redis::cmd("WAIT").arg(0).arg(1), budget)?;
+            self.record_support(term, matches!(reply, Some(Value::Int(_))));
+        }
+        Ok(())
+    }
+
+    fn record_info(&self, term: Term, info: Option<Value>) {
+        let Some(mut state) = self.state(term) else {
+            return;
+        };
+        let now = Instant::now();
+        let info = info.and_then(|info| redis::from_redis_value::<InfoDict>(info).ok());
+        state.online = info.as_ref().map_or(0, count_online);
+        state.survey_due_at = Some(match info {
+            Some(_) => now + SURVEY_INTERVAL,
+            None => now + SUSPENSION,
+        });
+        if matches!(state.wait, Support::MissingUntil(until) if now >= until) {
+            state.wait = Support::Unknown;
+        }
+    }
+
+    fn record_support(&self, term: Term, works: bool) {
+        if let Some(mut state) = self.state(term) {
+            state.wait = if works {
+                Support::Works
+            } else {
+                Support::MissingUntil(Instant::now() + SUSPENSION)
+            };
+        }
+    }
+}
+
+/// Counts the replicas that have finished their initial sync.
+fn count_online(info: &InfoDict) -> u32 {
+    let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
+    let online = replicas.filter(|replica| replica.contains("state=online"));
+    online.count() as u32
+}

@@ -1,0 +1,317 @@
+//! Decides whether the replies count that too few replicas have acknowledged.
+//!
+//! To the primary, a replica that has been promoted looks like one that has died. In the first case
+//! the write is lost, and in the second it must not fail. One thread tells them apart for all
+//! callers, in *rounds*:
+//!
+//! 1. It writes a key and waits for the replicas for a whole second, which is a *probe*. They apply
+//!    writes in order, so if all of them acknowledge it, they have the callers' writes too.
+//! 2. Otherwise, it waits until a failover would be known. If there has been none, and the primary
+//!    still answers, the missing replicas are left behind and the replies count.
+//!
+//! Only step 2 lowers the number of replicas to expect. A caller's own `WAIT` may be too brief to
+//! prove anything, and the caller may give up before the round has ended.
+//!
+//! Between rounds, the thread keeps probing for the replicas that it has left behind. Each `WAIT`
+//! ends as soon as one more acknowledges, which matters because an operator who has restarted a
+//! replica may promote it the moment that it has caught up.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::Replicas;
+use crate::backend::budget::Budget;
+use crate::backend::connection::{Connection, Term};
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::pool::Pooled;
+use crate::error::{Delivery, Error};
+use crate::protocol::Keys;
+use crate::timing::{FAILOVER_DELAY, MAX_REPLICA_LAG};
+use crate::util::signal::Signal;
+use crate::util::worker::{Inbox, Worker, recv_parked};
+
+/// How often a round asks who the primary is, so that a failover ends it early.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The sentinels, or a cluster.
+pub(crate) trait Authority: Send + Sync {
+    /// Asks who the primary is. A failover that has happened by now ends the old primary's term.
+    fn refresh(&self, budget: Budget) -> Result<(), Failure>;
+}
+
+pub(super) struct Prober {
+    worker: Worker<Arc<Round>>,
+    /// The round that callers can still join, because its probe has not been written yet.
+    next: Mutex<Option<Arc<Round>>>,
+}
+
+impl Prober {
+    pub(super) fn new() -> Self {
+        Self {
+            worker: Worker::new("leasehold-sync"),
+            next: Mutex::default(),
+        }
+    }
+}
+
+struct Round {
+    term: Term,
+    /// The key that probes write.
+    key: String,
+    authority: Weak<dyn Authority>,
+    /// When the primary had applied the first write that this round is about.
+    written_at: Instant,
+    verdict: OnceLock<Result<(), Failure>>,
+    ended: Signal,
+}
+
+/// A write that counts only once a round has accepted it.
+pub(crate) struct Shortfall {
+    round: Arc<Round>,
+    address: Arc<str>,
+}
+
+impl Shortfall {
+    /// Returns the signal that is sent when there is a verdict.
+    pub(crate) fn ended(&self) -> &Signal {
+        &self.round.ended
+    }
+
+    /// Returns the verdict, or a timeout if there is none yet.
+    pub(crate) fn verdict(&self) -> Result<(), Failure> {
+        if let Some(verdict) = self.round.verdict.get() {
+            return verdict.clone();
+        }
+        let message = format!("a replica of {} has not acknowledged", self.address);
+        let error = Error::unavailable(message)
+            .with_hint("try again in a few seconds; if this recurs, run doctor");
+        Err(Failure {
+            cause: Cause::Unreplicated,
+            ..Failure::maybe_applied(error.on_node(&self.address))
+        })
+    }
+
+    pub(crate) fn wait(&self, deadline: Instant) -> Result<(), Failure> {
+        Signal::wait_for_any(&[self.ended()], deadline);
+        self.verdict()
+    }
+}
+
+impl Replicas {
+    /// Has the next round cover a write to `keys`, which the primary of `term` had applied by
+    /// `written_at`.
+    pub(crate) fn report_shortfall(
+        self: &Arc<Self>,
+        term: Term,
+        keys: &Keys,
+        written_at: Instant,
+        authority: Weak<dyn Authority>,
+    ) -> Result<Shortfall, Failure> {
+        let Prober { worker, next } = &self.prober;
+        let mut next = next.lock();
+        let round = match &*next {
+            Some(round) if round.term == term => round.clone(),
+            _ => {
+                let round = Arc::new(Round {
+                    term,
+                    key: keys.probe(),
+                    authority,
+                    written_at,
+                    verdict: OnceLock::new(),
+                    ended: Signal::default(),
+                });
+                let _ = worker.sender().send(round.clone());
+                next.insert(round).clone()
+            }
+        };
+        drop(next);
+        let replicas = Arc::downgrade(self);
+        worker
+            .start(move |inbox| run(&replicas, &inbox))
+            .map_err(Failure::maybe_applied)?;
+        Ok(Shortfall {
+            round,
+            address: self.pool.endpoint().address(),
+        })
+    }
+
+    fn run_round(&self, round: &Arc<Round>) {
+        // A write that is reported from now on may follow the probe, so it needs another round.
+        let mut next = self.prober.next.lock();
+        next.take_if(|next| Arc::ptr_eq(next, round));
+        drop(next);
+        let verdict = self.judge(round);
+        let verdict = verdict.map_err(|failure| failure.with_delivery(Delivery::MaybeApplied));
+        let _ = round.verdict.set(verdict);
+        round.ended.send();
+    }
+
+    fn judge(&self, round: &Round) -> Result<(), Failure> {
+        let mut pooled = self.connect()?;
+        let state = self.state(round.term).ok_or_else(|| self.replaced())?;
+        let expected = state.expected().unwrap_or(state.tally.expected());
+        drop(state);
+        if expected == 0 {
+            return Ok(());
+        }
+        let connection = pooled.managed.connection()?;
+        let probed_at = Instant::now();
+        let acknowledged = self.probe_in_full(connection, round, expected)?;
+        let Some(acknowledged) = acknowledged.filter(|&count| count < expected) else {
+            return Ok(());
+        };
+        self.rule_out_failover(connection, round, hold_until(round.written_at, probed_at))?;
+
+        let mut state = self.state(round.term).ok_or_else(|| self.replaced())?;
+        state.tally.lower(acknowledged, Instant::now());
+        drop(state);
+        let address = connection.address();
+        self.pool.config.reporter.warn(format!(
+            "only {acknowledged} of {expected} replicas of {address} acknowledge writes; \
+             continuing without the others until they catch up"
+        ));
+        Ok(())
+    }
+
+    /// Returns the prober's connection, with the number of replicas up to date.
+    fn connect(&self) -> Result<Pooled, Failure> {
+        let budget = self.pool.config.timeouts.budget();
+        let mut pooled = self.pool.checkout(budget)?;
+        self.pool.connect_verified(&mut pooled, budget)?;
+        self.ask_primary(&self.pool, &mut pooled, budget)?;
+        Ok(pooled)
+    }
+
+    /// Returns how many of `count` replicas acknowledge a probe, or `None` if `WAIT` is forbidden.
+    fn probe_in_full(
+        &self,
+        connection: &mut Connection,
+        round: &Round,
+        count: u32,
+    ) -> Result<Option<u32>, Failure> {
+        if connection.term() != round.term {
+            return Err(self.replaced());
+        }
+        // However short the timeouts are, this leaves the `WAIT` all of its time.
+        let timeouts = self.pool.config.timeouts;
+        let deadline = Instant::now() + timeouts.io + 2 * MAX_REPLICA_LAG;
+        let budget = timeouts.budget_until(deadline, Duration::MAX);
+        let acks = self.probe(connection, &round.key, count, budget)?;
+        Ok(acks.map(|acks| acks.count))
+    }
+
+    /// Succeeds if the server is still the primary at `until`, and no replica is about to be.
+    fn rule_out_failover(
+        &self,
+        connection: &mut Connection,
+        round: &Round,
+        until: Instant,
+    ) -> Result<(), Failure> {
+        let timeouts = self.pool.config.timeouts;
+        loop {
+            let authority = round.authority.upgrade().ok_or_else(|| self.replaced())?;
+            let is_late_enough = Instant::now() >= until;
+            let refreshed = authority.refresh(timeouts.budget());
+            if self.pool.endpoint().term() != round.term {
+                return Err(self.replaced());
+            }
+            // The sentinels keep naming a dead primary for a long time, and the failover that then
+            // follows would lose the write. Using one socket throughout also rules out a restart.
+            connection.check_alive(timeouts.budget())?;
+            let now = Instant::now();
+            if !is_late_enough {
+                thread::sleep(REFRESH_INTERVAL.min(until.saturating_duration_since(now)));
+            } else if self.announced.lock().is_promoting {
+                refreshed?;
+                thread::sleep(REFRESH_INTERVAL);
+            } else {
+                return refreshed;
+            }
+        }
+    }
+
+    /// Probes for one more replica, if some have been left behind since `round` or before. Returns
+    /// the pause before the next probe, or `None` if none is needed.
+    fn probe_for_return(&self, round: &Round) -> Option<Duration> {
+        self.count_listed(round.term);
+        let state = self.state(round.term)?;
+        if !state.tally.is_probing() {
+            return None;
+        }
+        let backoff = state.tally.backoff(Instant::now());
+        if !backoff.is_zero() {
+            return Some(backoff);
+        }
+        let wanted = state.tally.expected() + 1;
+        drop(state);
+
+        let began_at = Instant::now();
+        let acknowledged = self
+            .connect()
+            .and_then(|mut pooled| self.probe_in_full(pooled.managed.connection()?, round, wanted));
+        let mut state = self.state(round.term)?;
+        let Ok(Some(acknowledged)) = acknowledged else {
+            state.tally.stop_probing();
+            return None;
+        };
+        state.tally.raise(acknowledged, Instant::now());
+        if acknowledged >= wanted {
+            return Some(Duration::ZERO);
+        }
+        // A proxy may answer without waiting.
+        Some(MAX_REPLICA_LAG.saturating_sub(began_at.elapsed()))
+    }
+
+    fn replaced(&self) -> Failure {
+        Failure::replaced(&self.pool.endpoint().address())
+    }
+}
+
+/// The body of the prober's thread. It ends once it is idle, or the node has been dropped.
+fn run(replicas: &Weak<Replicas>, inbox: &Inbox<Arc<Round>>) {
+    let mut latest = None;
+    let mut pause = Duration::ZERO;
+    loop {
+        let round = recv_parked(&inbox.messages, Some(Instant::now() + pause));
+        let Some(replicas) = replicas.upgrade() else {
+            return;
+        };
+        pause = Duration::ZERO;
+        if let Some(round) = round {
+            replicas.run_round(&round);
+            latest = Some(round);
+        } else if let Some(round) = &latest
+            && let Some(next) = replicas.probe_for_return(round)
+        {
+            pause = next;
+        } else if inbox.exit_if(|| inbox.messages.is_empty()) {
+            return;
+        }
+    }
+}
+
+/// Returns when a promotion would be known, if one has caused a shortfall.
+///
+/// A replica that is in sync can be promoted without a write until [`MAX_REPLICA_LAG`] after
+/// `written_at`. If the probe is even later, a promotion just before it explains it too.
+fn hold_until(written_at: Instant, probed_at: Instant) -> Instant {
+    probed_at.max(written_at + MAX_REPLICA_LAG) + FAILOVER_DELAY
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hold_outlasts_a_promotion_before_the_write_or_the_probe() {
+        let written_at = Instant::now();
+        let hold = |probe_delay| {
+            let probed_at = written_at + Duration::from_millis(probe_delay);
+            (hold_until(written_at, probed_at) - written_at).as_millis()
+        };
+        assert_eq!([0, 300, 1000, 1400].map(hold), [3000, 3000, 3000, 3400]);
+    }
+}

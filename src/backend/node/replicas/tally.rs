@@ -1,0 +1,128 @@
+//! How many replicas a write waits for. This performs no I/O and never reads the clock.
+//!
+//! | State | The number rises | Ends |
+//! |---|---|---|
+//! | Steady | With the replicas that the servers list | With a shortfall, which lowers the number |
+//! | Probing | With the replicas that acknowledge a probe | A minute after the last shortfall, once every listed replica is expected again |
+//!
+//! A shorter list never lowers the number, because a promotion shortens the lists too.
+
+use std::time::{Duration, Instant};
+
+/// Callers are held for at most two shortfalls within this time.
+const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Tally {
+    expected: u32,
+    is_probing: bool,
+    /// When the number was last lowered, and the time before that.
+    lowered_at: [Option<Instant>; 2],
+}
+
+impl Tally {
+    pub(super) fn expected(&self) -> u32 {
+        self.expected
+    }
+
+    pub(super) fn is_probing(&self) -> bool {
+        self.is_probing
+    }
+
+    /// Expects the `listed` replicas, unless some have been left behind. Those stay listed.
+    pub(super) fn on_listed(&mut self, listed: u32, now: Instant) {
+        if !self.is_probing {
+            self.raise(listed, now);
+            return;
+        }
+        let is_recent = |at: Instant| now < at + BACKOFF_WINDOW;
+        // A dead replica drops off the lists, and is back on them before it has caught up. Probing
+        // for a while longer keeps its restart from causing a second shortfall.
+        self.is_probing = self.expected < listed || self.lowered_at[0].is_some_and(is_recent);
+    }
+
+    /// Expects at least `count` replicas, except during a backoff.
+    pub(super) fn raise(&mut self, count: u32, now: Instant) {
+        if self.backoff(now).is_zero() {
+            self.expected = self.expected.max(count);
+        }
+    }
+
+    /// Leaves behind all replicas but the `count` that have acknowledged.
+    pub(super) fn lower(&mut self, count: u32, now: Instant) {
+        self.expected = count;
+        self.is_probing = true;
+        self.lowered_at = [Some(now), self.lowered_at[0]];
+    }
+
+    /// Goes back to the lists, because a probe has failed and could not notice a replica's return.
+    pub(super) fn stop_probing(&mut self) {
+        self.is_probing = false;
+    }
+
+    /// Returns for how long the number must not rise, so that a replica that keeps falling behind
+    /// cannot keep holding callers.
+    pub(super) fn backoff(&self, now: Instant) -> Duration {
+        match self.lowered_at[1] {
+            Some(at) => (at + BACKOFF_WINDOW).saturating_duration_since(now),
+            None => Duration::ZERO,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a tally that expects two replicas, and a clock that takes seconds.
+    fn two_replicas() -> (Tally, impl Fn(u64) -> Instant) {
+        let start = Instant::now();
+        let mut tally = Tally::default();
+        tally.on_listed(2, start);
+        (tally, move |secs| start + Duration::from_secs(secs))
+    }
+
+    #[test]
+    fn shorter_list_does_not_lower_the_number() {
+        let (mut tally, at) = two_replicas();
+        tally.on_listed(1, at(1000));
+        assert_eq!(tally.expected(), 2);
+    }
+
+    #[test]
+    fn replica_that_was_left_behind_returns_only_by_acknowledging() {
+        let (mut tally, at) = two_replicas();
+        tally.lower(1, at(0));
+        tally.on_listed(2, at(1000));
+        assert!(tally.expected() == 1 && tally.is_probing());
+        tally.raise(2, at(1001));
+        assert_eq!(tally.expected(), 2);
+        tally.on_listed(2, at(1002));
+        assert!(!tally.is_probing());
+    }
+
+    #[test]
+    fn probing_outlasts_the_restart_of_a_replica() {
+        let (mut tally, at) = two_replicas();
+        tally.lower(1, at(0));
+        tally.on_listed(1, at(59));
+        assert!(tally.is_probing());
+        tally.on_listed(1, at(60));
+        assert!(!tally.is_probing());
+    }
+
+    #[test]
+    fn only_a_second_shortfall_within_a_minute_backs_off() {
+        let (mut tally, at) = two_replicas();
+        for (lowered_at, backoff) in [(0, 0), (60, 0), (70, 50), (125, 5)] {
+            tally.lower(1, at(lowered_at));
+            assert_eq!(tally.backoff(at(lowered_at)).as_secs(), backoff);
+        }
+        tally.stop_probing();
+        tally.on_listed(2, at(129));
+        tally.raise(2, at(129));
+        assert_eq!(tally.expected(), 1);
+        tally.raise(2, at(130));
+        assert_eq!(tally.expected(), 2);
+    }
+}

@@ -1,0 +1,6 @@
+//! On Sentinel and Cluster, a client with default settings waits for the replicas that are in sync.
+
+mod bad_replicas;
+mod failovers;
+mod rules;
+mod traffic;
