@@ -1,0 +1,98 @@
+//! Measures what waiting for a replica costs, against a client with `min_replicas(0)`.
+
+#[allow(dead_code, reason = "shared with the `peers` benchmark")]
+#[path = "peers/link.rs"]
+mod link;
+#[allow(dead_code, reason = "shared with the `peers` benchmark")]
+#[path = "peers/protocol.rs"]
+mod protocol;
+
+use std::time::{Duration, Instant};
+use std::{env, slice, thread};
+
+use leasehold::testing::Server;
+use leasehold::{Client, ClientBuilder};
+use link::{Link, Relay};
+use protocol::Result;
+
+const ROUND_TRIP: Duration = Duration::from_millis(1);
+const ROUNDS: usize = 5;
+const ROUND: Duration = Duration::from_secs(2);
+/// The number of threads, and the share of their rate that they must keep.
+const TARGETS: [(usize, f64); 2] = [(1, 0.8), (64, 0.6)];
+
+fn main() -> Result<()> {
+    // `cargo test --all-targets` runs this program too, but only `cargo bench` appends `--bench`.
+    if !env::args().any(|arg| arg == "--bench") {
+        eprintln!("no tests here; run `cargo bench -p leasehold-benches --bench replicas`");
+        return Ok(());
+    }
+    let primary = Server::start()?;
+    let port = primary.port().to_string();
+    let _replica = Server::start_with(["--replicaof", "127.0.0.1", &port])?;
+    wait_for_replica(&primary)?;
+    let sentinel = Server::start_sentinel(&format!("sentinel monitor main 127.0.0.1 {port} 1"))?;
+
+    let relay = Relay::start()?;
+    relay.set_delay(ROUND_TRIP);
+    let to_sentinel = Link::new(Some(&relay), slice::from_ref(&sentinel), 1)?;
+    let to_primary = Link::new(Some(&relay), slice::from_ref(&primary), 1)?;
+    let relayed_port = port_of(&to_primary.urls[0])?;
+    let builder = Client::builder()
+        .sentinel("main", &to_sentinel.urls)
+        .address_mapping(move |host, _| (host.to_owned(), relayed_port));
+
+    println!("| Threads | Locks a second | With `min_replicas(0)` | Ratio | Target |");
+    println!("|--:|--:|--:|--:|--:|");
+    for (threads, target) in TARGETS {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            let waiting = measure_rate(builder.clone(), threads)?;
+            let not_waiting = measure_rate(builder.clone().min_replicas(0), threads)?;
+            rounds.push((waiting / not_waiting, waiting, not_waiting));
+        }
+        rounds.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let (ratio, waiting, not_waiting) = rounds[ROUNDS / 2];
+        println!("| {threads} | {waiting:.0} | {not_waiting:.0} | {ratio:.2} | {target} |");
+    }
+    Ok(())
+}
+
+fn wait_for_replica(primary: &Server) -> Result<()> {
+    let mut commands = redis::pipe();
+    commands.set("probe", 1).ignore();
+    commands.cmd("WAIT").arg(1).arg(60_000);
+    let mut connection = redis::Client::open(primary.url())?.get_connection()?;
+    match commands.query(&mut connection)? {
+        (1,) => Ok(()),
+        _ => Err("the replica has not connected".into()),
+    }
+}
+
+fn port_of(url: &str) -> Result<u16> {
+    let (_, port) = url.rsplit_once(':').ok_or("no port")?;
+    Ok(port.trim_end_matches('/').parse()?)
+}
+
+/// Returns how often in a second `threads` threads of a new client lock and unlock their own mutexes.
+fn measure_rate(builder: ClientBuilder, threads: usize) -> Result<f64> {
+    let client = builder.build()?;
+    client.mutex("warm-up").lock()?.unlock()?;
+    let start = Instant::now();
+    let repeat = |index: usize| -> leasehold::Result<u32> {
+        let mutex = client.mutex(format!("item:{index}"));
+        let mut count = 0;
+        while start.elapsed() < ROUND {
+            mutex.lock()?.unlock()?;
+            count += 1;
+        }
+        Ok(count)
+    };
+    let total: leasehold::Result<u32> = thread::scope(|scope| {
+        let workers = (0..threads).map(|index| scope.spawn(move || repeat(index)));
+        let workers: Vec<_> = workers.collect();
+        let results = workers.into_iter().map(|worker| worker.join());
+        results.map(|count| count.expect("a worker panicked")).sum()
+    });
+    Ok(f64::from(total?) / start.elapsed().as_secs_f64())
+}
