@@ -27,8 +27,10 @@ fn monitoring_does_not_report_one_shard_as_the_whole(mut cli: Cli) -> TestResult
 fn monitoring_names_a_slot_migration(cli: Cli) -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     let name = cluster.name_on("job", 0);
-    let job = client_with_long_timeouts(cluster.builder()).job(&name);
-    job.begin(TIMEOUT)?.unwrap().complete()?;
+    let client = client_with_long_timeouts(cluster.builder());
+    client.job(&name).begin(TIMEOUT)?.unwrap().complete()?;
+    // `list` skips a finished job, but has to inspect a mutex.
+    client.mutex(&name).lock()?.unlock()?;
     cluster.begin_migration(cluster.slot(&name), 0, 1);
 
     let flag = format!("--cluster {}", cluster.nodes[0].proxy.url());
