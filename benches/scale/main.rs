@@ -25,7 +25,7 @@ const SCENARIOS: [(&str, u32, Scenario); 11] = [
     ("holders", 10, questions::holders),
     ("cooldowns", 10_000, questions::cooldowns),
     ("expired", 10_000, questions::expired),
-    ("names", 100, questions::names),
+    ("names", 50, questions::names),
     ("items", 1_000, questions::items),
     ("threads", 10, crowds::threads),
     ("hosts", 3, crowds::hosts),
