@@ -206,3 +206,37 @@ fn debug_output_shows_names_but_no_password() -> TestResult {
     }
     Ok(())
 }
+
+/// Returns the error of a client that logs in with `userinfo`, which must not reveal the password.
+fn rejection<T: Topology>(userinfo: &str, provided: Option<Credentials>) -> String {
+    let servers = T::start();
+    let rules = portable_acl(&format!("on >{SECRET} ~* &* +@all"));
+    let server = &servers.node().server;
+    server.query::<()>(&format!("ACL SETUSER job {rules}"));
+    let mut builder = builder_from_spec(&with_credentials(&servers.spec(), userinfo));
+    if let Some(credentials) = provided {
+        builder = builder.credentials_provider(move || Ok(credentials.clone()));
+    }
+    assert_fails_fast(builder, ErrorKind::AccessDenied).to_string()
+}
+
+#[rstest]
+#[case::password_without_colon("s3cret", None, "redis://:PASSWORD@host")]
+#[case::space("job:s3cret%20", None, "the password begins or ends with a space")]
+#[case::newline("job", Some(Credentials::new("s3cret\n")), "the password begins")]
+#[case::byte_order_mark("job", Some(Credentials::new("\u{feff}s3cret")), "the password begins")]
+#[case::user("job", Some(Credentials::new(SECRET).with_username("job\r")), "a carriage return")]
+#[case::merely_wrong("job:s3cret1", None, "check the credentials")]
+fn wrong_password_names_its_likely_cause(
+    #[case] userinfo: &str,
+    #[case] provided: Option<Credentials>,
+    #[case] hint: &str,
+    #[values(rejection::<Standalone>, rejection::<Redlock>)] rejection: fn(
+        &str,
+        Option<Credentials>,
+    ) -> String,
+) {
+    let error = rejection(userinfo, provided);
+    assert_contains(&error, "WRONGPASS");
+    assert_contains(&error, hint);
+}

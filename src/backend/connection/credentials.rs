@@ -4,9 +4,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::{fmt, iter};
 
-use redis::ConnectionInfo;
+use redis::{ConnectionInfo, RedisConnectionInfo};
 
+use crate::backend::failure::Failure;
 use crate::error::{BoxError, Error, ErrorKind, Result};
+use crate::util::text::trim;
 
 /// A password or access token, and optionally a username. `Debug` omits both.
 ///
@@ -69,4 +71,28 @@ pub(super) fn ensure_authenticated(info: ConnectionInfo) -> ConnectionInfo {
         return info.set_redis_settings(settings.set_password(""));
     }
     info
+}
+
+/// Adds the likely cause to the `failure` of an `AUTH`, if the credentials look mistyped.
+pub(super) fn explain_rejection(mut failure: Failure, settings: &RedisConnectionInfo) -> Failure {
+    if !failure.error.message().contains("WRONGPASS") {
+        return failure;
+    }
+    let username = settings.username().unwrap_or_default();
+    let password = settings.password().unwrap_or_default();
+    let hint = if password.is_empty() {
+        // redis-cli reads `redis://word@host` as a password, whereas the URL standard says user.
+        "there is a user name but no password; if the word before @ is the password, put a colon \
+         before it, as in redis://:PASSWORD@host"
+    } else if trim(username) != username {
+        "the user name begins or ends with a space, a carriage return or another invisible \
+         character, which is probably not part of it"
+    } else if trim(password) != password {
+        "the password begins or ends with a space, a line ending or another invisible character, \
+         which is probably not part of it"
+    } else {
+        return failure;
+    };
+    failure.error = failure.error.with_hint(hint);
+    failure
 }
