@@ -397,6 +397,20 @@ fn renewal_is_abandoned_when_the_primary_changes() -> TestResult {
     Ok(join_thread(renewal)?)
 }
 
+/// A standalone client would pause for ten seconds each time.
+#[test]
+#[ignore = "long tier"]
+fn failed_renewal_is_retried_every_second() -> TestResult {
+    let servers = Sentinel::start();
+    let ttl = secs(3600);
+    let client = servers.builder().ttl(ttl).build()?;
+    let failures = servers.proxy().always(is_renewal, loading_error());
+    servers.node().suspend_during(is_acquire, &client, ttl / 2);
+    let _guard = client.mutex("job").lock()?;
+    assert!(failures.wait_hits(5, TIMEOUT));
+    Ok(())
+}
+
 #[test]
 fn default_ttl_outlasts_a_stock_failover() -> TestResult {
     let ttl = |builder: ClientBuilder| -> TestResult<u64> {
