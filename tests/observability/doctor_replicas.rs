@@ -710,18 +710,19 @@ fn healthy_deployment_has_no_findings_for_the_documented_users(
     if skip_before((7, 0), "the guide's rules for subcommands") {
         return Ok(());
     }
-    let user = GUIDE.lines().find(|line| line.starts_with("ACL SETUSER"));
-    let user = user.unwrap();
     let (deployment, rules) = match kind {
-        Kind::Sentinel => (Deployment::with_sentinels(3), "+wait +info".to_owned()),
+        Kind::Sentinel => (Deployment::with_sentinels(3), String::new()),
         Kind::Cluster => {
-            let rows = ["| `min_replicas`", "| Cluster", "| [`doctor`]"];
+            let rows = ["| Cluster", "| [`doctor`]"];
             let rules = rows.map(documented_rules).join(" ");
             (Deployment::with_shards(3), rules)
         }
     };
     for node in &deployment.nodes {
-        node.query::<()>(&format!("{user} {rules}"));
+        for command in GUIDE.lines().filter(|line| line.starts_with("ACL SETUSER")) {
+            node.query::<()>(command);
+        }
+        node.query::<()>(&format!("ACL SETUSER locks {rules}"));
         node.query::<()>("CONFIG SET min-replicas-to-write 1");
     }
     let rules = ["On the sentinels", "and `doctor` also"].map(documented_rules);
