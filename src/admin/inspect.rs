@@ -7,7 +7,9 @@ use std::time::Duration;
 use crate::error::{ErrorKind, Result};
 use crate::fencing::FencingToken;
 use crate::participant::Participant;
-use crate::protocol::{Inspect, LeaseEntry, LockKind, MAX_SKEW, Occupant, Snapshot};
+use crate::protocol::{
+    Inspect, LeaseEntry, LockKind, MAX_SKEW, Occupant, Owner, Question, Snapshot,
+};
 use crate::raw::{Predecessor, RawLock};
 
 const MAX_FOREIGN_CHARS: usize = 60;
@@ -48,7 +50,8 @@ pub struct LockInfo {
     /// Threads of one client queue for a `Mutex` within their process, so a thread that is waiting
     /// behind another thread of its client is not listed.
     pub waiters: Vec<Participant>,
-    /// The number of waiters, including those that are not listed.
+    /// The number of waiters, including those that are not listed. A number above
+    /// [`MAX_LISTED`](Self::MAX_LISTED) may include waiters that have died.
     pub waiter_count: u64,
     /// The permit counts, if this is a semaphore that is in use.
     pub permits: Option<Permits>,
@@ -143,12 +146,42 @@ pub struct Permits {
 }
 
 pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
-    describe_lock(lock, super::snapshot(lock))
+    describe_lock(lock, super::snapshot(lock, Question::All))
+}
+
+/// Answers [`LockInfo::is_locked`] at a cost that does not depend on the size of the lock.
+pub(crate) fn is_locked(lock: &RawLock) -> Result<bool> {
+    let info = describe_lock(lock, super::snapshot(lock, Question::First))?;
+    Ok(info.is_locked())
+}
+
+/// Describes a lock at a cost that does not depend on its size. The result has no waiters. Of a
+/// lock with more than a few leases, it has at most one holder, and only readers are counted.
+pub(crate) fn summarize(lock: &RawLock) -> Result<LockInfo> {
+    let snapshot = super::snapshot(lock, Question::Summary);
+    let mut incomplete_use = None;
+    if let Ok(snapshot) = &snapshot {
+        let owners = snapshot.leases.iter().filter_map(LeaseEntry::owner);
+        let listed: u64 = owners.filter_map(Owner::permits).map(u64::from).sum();
+        incomplete_use = (listed < snapshot.used).then_some(snapshot.used);
+    }
+    let mut info = describe_lock(lock, snapshot)?;
+    if let Some(used) = incomplete_use {
+        info.holders.truncate(1);
+        info.holder_count = match info.holders.first() {
+            // Each reader takes one permit.
+            Some(_) if info.kind == LockKind::RwLock => used,
+            Some(_) => 1,
+            None => 0,
+        };
+    }
+    Ok(info)
 }
 
 pub(super) fn describe_lock(lock: &RawLock, snapshot: Result<Snapshot>) -> Result<LockInfo> {
     let keys = lock.keys()?;
     match snapshot {
+        Ok(snapshot) if snapshot.is_unanswered => inspect(lock),
         Ok(snapshot) => {
             let mut info = describe(lock.name(), keys.kind, &snapshot);
             if info.kind == LockKind::Job
@@ -181,7 +214,7 @@ fn is_stuck(lease: &LeaseEntry) -> bool {
 
 /// Returns the waiters for the set that starts with the mutex `first`.
 pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
-    let gate = Inspect(Arc::new(first.keys()?.gate(set_id)));
+    let gate = Inspect::new(Arc::new(first.keys()?.gate(set_id)), Question::All);
     let backend = &first.client.backend;
     let snapshot = backend.store().inspect(&gate, backend.budget());
     let snapshot = snapshot.map_err(|failure| failure.error.for_lock(first.name()))?;

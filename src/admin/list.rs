@@ -9,7 +9,7 @@ use super::inspect::{LockInfo, describe_lock, describe_set};
 use super::{glob, is_cluster, pipeline, query};
 use crate::backend::{Backend, Node, TopologyKind};
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{Inspect, Keys, LockKind, Snapshot};
+use crate::protocol::{Inspect, Keys, LockKind, Question, Snapshot};
 use crate::raw::{ClientHandle, RawLock};
 
 /// The keys per `SCAN`. A step of this size keeps the server busy for a few milliseconds.
@@ -26,7 +26,10 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
     }
     let snapshots = pipeline(backend, &found, |found, budget| {
         match keys_of(client, found) {
-            Ok(keys) => backend.store().begin_inspect(Inspect(keys), budget),
+            Ok(keys) => {
+                let inspect = Inspect::new(keys, Question::All);
+                backend.store().begin_inspect(inspect, budget)
+            }
             Err(error) => Box::new(|| Err(error.into())),
         }
     });

@@ -1,35 +1,40 @@
 //! Operations for inspecting and repairing locks from the outside.
 
 mod doctor;
+mod force_unlock;
 mod glob;
 mod inspect;
 mod list;
 
-use std::collections::HashSet;
-
 pub(crate) use doctor::doctor;
 pub use doctor::{Finding, Severity};
+pub(crate) use force_unlock::force_unlock;
 pub use inspect::{LockInfo, LockState, Permits};
-pub(crate) use inspect::{inspect, inspect_set};
+pub(crate) use inspect::{inspect, inspect_set, is_locked, summarize};
 pub(crate) use list::{list, scan};
 use redis::{FromRedisValue, InfoDict};
 
 use crate::backend::{Backend, Budget, Cause, Failure, Node, PendingReply};
 use crate::error::{Error, ErrorKind, Result};
-use crate::fencing::FencingToken;
-use crate::protocol::{self, ForceUnlock, GetHistory, Inspect, Occupant, Ownership, StoredHistory};
+use crate::protocol::{self, GetHistory, Inspect, Question, StoredHistory};
 use crate::raw::{ClientInner, RawLock};
 
 /// How many requests [`pipeline`] sends before it reads their replies.
 pub(crate) const PIPELINE_DEPTH: usize = 128;
 
 /// Reads a lock's state. Unlike [`inspect()`], this fails if one of its keys holds other data.
-pub(crate) fn snapshot(lock: &RawLock) -> Result<protocol::Snapshot> {
+pub(crate) fn snapshot(lock: &RawLock, question: Question) -> Result<protocol::Snapshot> {
     let backend = &lock.client.backend;
-    backend
-        .store()
-        .inspect(&Inspect(lock.keys()?), backend.budget())
-        .map_err(|failure| failure.error.about(lock.subject()))
+    let inspect = Inspect::new(lock.keys()?, question);
+    loop {
+        let snapshot = backend
+            .store()
+            .inspect(&inspect, backend.budget())
+            .map_err(|failure| failure.error.about(lock.subject()))?;
+        if !snapshot.is_unanswered {
+            return Ok(snapshot);
+        }
+    }
 }
 
 /// Reads a job's completion and its attempts.
@@ -54,39 +59,6 @@ pub(crate) fn pipeline<'a, T, R>(
         .chunks(PIPELINE_DEPTH)
         .flat_map(move |batch| backend.begin_all(batch, backend.budget(), &begin))
         .map(|reply| reply())
-}
-
-/// Revokes all current leases, and returns whether there were any.
-pub(crate) fn force_unlock(lock: &RawLock) -> Result<bool> {
-    let backend = &lock.client.backend;
-    let keys = lock.keys()?;
-    // A lease that predates the snapshot is either about to be revoked or already gone.
-    let leases = lock.client.all_leases();
-    let own = leases.filter(|lease| lease.keys().lock == keys.lock);
-    let mut owners: HashSet<_> = own.map(|lease| lease.holder().owner).collect();
-    let snapshot = snapshot(lock)?;
-    let mut values = Vec::new();
-    for lease in snapshot.leases {
-        // A waiter that loses its reservation keeps its owner ID, so only holders count.
-        if let Occupant::Holder(holder) = lease.occupant {
-            owners.insert(holder.owner);
-        }
-        values.push(lease.value);
-    }
-    let mut ownership = Ownership::NotHeld;
-    if !values.is_empty() {
-        let command = ForceUnlock {
-            keys,
-            values,
-            fencing_token: snapshot.fencing_token.unwrap_or(FencingToken::new(0)),
-        };
-        ownership = backend
-            .store()
-            .force_unlock(&command, backend.budget())
-            .map_err(|failure| failure.into_write_error().about(lock.subject()))?;
-    }
-    lock.client.leases.revoke(&owners);
-    Ok(ownership == Ownership::Held)
 }
 
 /// Ends the restart quarantine of every node.

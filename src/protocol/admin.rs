@@ -8,25 +8,59 @@ use super::command::{Command, Replication, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
+use super::record::Owner;
 use super::reply::{Ownership, Snapshot};
 use super::script::Invocation;
 use crate::fencing::FencingToken;
 
+/// Takes a snapshot of a lock, which is only as complete as the `question` needs.
 #[derive(Clone, Debug)]
-pub(crate) struct Inspect(pub(crate) Arc<Keys>);
+pub(crate) struct Inspect {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) question: Question,
+}
+
+/// What a [`Snapshot`] has to contain. That of an exclusive lock always has its one lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Question {
+    /// The lease of this owner.
+    Lease(Owner),
+    /// Any one lease. For an exclusive lock that has none, the number of waiters up to 1.
+    First,
+    /// The permits in use, and the last few leases to expire.
+    Summary,
+    /// The permits in use, every holder, the last lease to expire, and the waiters.
+    All,
+    /// Some of a counted lock's cooldowns and reservations, from [`Snapshot::next_page`] on.
+    Page(Option<String>),
+}
+
+impl Inspect {
+    pub(crate) fn new(keys: Arc<Keys>, question: Question) -> Self {
+        Self { keys, question }
+    }
+}
 
 impl Command for Inspect {
     type Reply = Snapshot;
 
     fn keys(&self) -> &Keys {
-        &self.0
+        &self.keys
     }
 
     fn invocation(&self) -> Invocation {
-        by_kind(&self.0, &lua::MUTEX_INSPECT, &lua::PERMITS_INSPECT).with_keys(&self.0.all())
+        let script = by_kind(&self.keys, &lua::MUTEX_INSPECT, &lua::PERMITS_INSPECT);
+        let call = script.with_keys(&self.keys.all());
+        match &self.question {
+            Question::Lease(owner) => call.arg("lease").arg(owner),
+            Question::First => call.arg("first"),
+            Question::Summary => call.arg("summary"),
+            Question::All => call.arg("all"),
+            Question::Page(position) => call.arg("page").optional_arg(position.as_ref()),
+        }
     }
 
-    /// It only reads.
+    /// It removes nothing but expired leases.
     fn is_retry_safe(&self) -> bool {
         true
     }
@@ -43,6 +77,11 @@ pub(crate) struct ForceUnlock {
     pub(crate) values: Vec<Vec<u8>>,
     /// The latest token. Redlock's nodes restore no vote of a holder up to this one.
     pub(crate) fencing_token: FencingToken,
+}
+
+impl ForceUnlock {
+    /// How many `values` one command may have, so that its script stays short.
+    pub(crate) const MAX_VALUES: usize = 500;
 }
 
 impl Command for ForceUnlock {

@@ -45,6 +45,8 @@ impl FromRedisValue for Ownership {
 pub(crate) enum AcquireReply<T> {
     Granted(Grant),
     Busy(Busy),
+    /// The script has removed some expired entries, and cannot decide until the rest are gone.
+    Again,
     /// A reply that only one kind of lock has, and that ends the wait.
     Done(T),
 }
@@ -175,6 +177,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                 queued_at: from_redis_value(next())?,
                 sighting: from_redis_value(next())?,
             })),
+            (b"again", _) => Ok(Self::Again),
             _ => from_redis_value(value).map(Self::Done),
         }
     }
@@ -184,7 +187,7 @@ fn parse_owner(value: &[u8]) -> Option<Owner> {
     Owner::parse(str::from_utf8(value).ok()?)
 }
 
-/// Everything that a node knows about a lock.
+/// What a node knows about a lock, as far as a [`Question`](super::Question) has asked for it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) leases: Vec<LeaseEntry>,
@@ -194,19 +197,23 @@ pub(crate) struct Snapshot {
     pub(crate) past: PastHolders,
     /// The limit of the latest grant. Only a counted lock has one.
     pub(crate) limit: Option<u32>,
+    /// The permits that are held, reserved or in cooldown.
+    pub(crate) used: u64,
+    pub(crate) next_page: Option<String>,
+    /// Whether the script has only removed some expired leases. The other fields are then empty,
+    /// and the question must be repeated.
+    pub(crate) is_unanswered: bool,
 }
 
 impl Snapshot {
     /// Returns how much of `limit` is neither held, reserved nor in cooldown.
     pub(crate) fn available_permits(&self, limit: u32) -> u32 {
-        let owners = self.leases.iter().filter_map(LeaseEntry::owner);
-        let used = owners.filter_map(Owner::permits);
-        used.fold(limit, u32::saturating_sub)
+        limit.saturating_sub(self.used.try_into().unwrap_or(u32::MAX))
     }
 
     /// Whether the lock has neither a lease nor a waiter.
     pub(crate) fn is_idle(&self) -> bool {
-        self.leases.is_empty() && self.waiter_count == 0
+        self.leases.is_empty() && self.waiter_count == 0 && !self.is_unanswered
     }
 
     /// Whether the renewal of any lease is overdue.
@@ -244,7 +251,13 @@ pub(crate) struct QueueEntry {
 
 impl FromRedisValue for Snapshot {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        let (leases, waiter_count, waiters, fencing_token, crash, released, limit) =
+        if let Some((b"again", [])) = split_status(&value) {
+            return Ok(Self {
+                is_unanswered: true,
+                ..Self::default()
+            });
+        }
+        let (leases, waiter_count, waiters, fencing_token, crash, released, limit, used, next_page) =
             from_redis_value(value)?;
         let fencing_token: Option<u64> = fencing_token;
         Ok(Self {
@@ -254,6 +267,9 @@ impl FromRedisValue for Snapshot {
             fencing_token: fencing_token.map(FencingToken::new),
             past: PastHolders { crash, released },
             limit,
+            used,
+            next_page,
+            is_unanswered: false,
         })
     }
 }

@@ -7,7 +7,7 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::Result;
 use crate::options::LockOptions;
-use crate::protocol::{LockKind, PermitsSpec};
+use crate::protocol::{LockKind, PermitsSpec, Question};
 use crate::raw::{Lease, Queueing, RawGuard, RawLock};
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -270,7 +270,8 @@ impl Semaphore {
     /// [`ErrorKind::KeyConflict`] if the semaphore's keys hold unrelated data. Other errors are the
     /// same as for [`inspect`](Self::inspect).
     pub fn available_permits(&self) -> Result<u32> {
-        Ok(admin::snapshot(&self.raw)?.available_permits(self.permits))
+        let snapshot = admin::snapshot(&self.raw, Question::Summary)?;
+        Ok(snapshot.available_permits(self.permits))
     }
 
     /// Returns the name of the semaphore.

@@ -5,6 +5,7 @@
 mod acl;
 mod cli;
 mod fixture;
+mod forgotten;
 mod locks;
 mod peer;
 mod stored_data;

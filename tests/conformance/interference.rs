@@ -1,7 +1,5 @@
 //! Other threads and earlier stalls neither delay a call nor fail it.
 
-mod forgotten;
-
 use leasehold::telemetry::EventKind;
 use test_support::Action::*;
 

@@ -11,6 +11,7 @@ mod call_limits;
 mod exit;
 mod fixture;
 mod foreign_holders;
+mod forgotten;
 #[cfg(unix)]
 mod fork;
 mod inspection;

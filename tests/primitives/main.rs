@@ -17,6 +17,7 @@ mod semaphore;
 mod batch;
 mod client;
 mod job;
+mod large_locks;
 mod lease;
 mod local_queue;
 mod quickstart;

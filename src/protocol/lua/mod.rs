@@ -46,6 +46,10 @@
 //! server rejects a write that can allocate, such as `SET` or `HSET`, only if it is the script's
 //! first write. These scripts therefore begin with one that cannot, such as `DEL` or `PEXPIRE`.
 //!
+//! **Long scripts.** No script may take time in proportion to a lock's waiters or cooldowns. It
+//! works on one `STEP` of them. If its answer depends on the rest, it replies with `{'again'}`, and
+//! the client repeats it.
+//!
 //! **Replication.** `WAIT` covers only the writes that were made up to the last one on its own
 //! connection. If a request is applied but its reply is lost, the retry on a new connection may
 //! find nothing left to do, and `WAIT` could succeed although no replica has the first write. A
@@ -86,85 +90,87 @@ macro_rules! scripts {
 
 scripts! {
     MUTEX_ACQUIRE = "mutex/acquire" uses [] then "mutex/acquire_slow" uses [
-        common, quarantine, queue/operations, queue/enqueue, queue/invite, mutex/values,
+        common, quarantine, steps, queue/operations, queue/enqueue, queue/invite, mutex/values,
         mutex/record, mutex/handoff, mutex/grant, sighting, mutex/forgotten, mutex/acquire
     ];
     MUTEX_RENEW = "mutex/renew" uses [common];
     MUTEX_SHORTEN = "mutex/shorten" uses [];
     MUTEX_RELEASE = "mutex/release" uses [] then "mutex/release_slow" uses [
-        common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
+        common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
     ];
     MUTEX_RELEASE_RECORD = "mutex/release_record" uses [common, mutex/ending];
     MUTEX_RELEASE_KEY = "mutex/release_key" uses [common, mutex/values];
     MUTEX_ROLLBACK = "mutex/rollback" uses [
-        common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/rollback
+        common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/rollback
     ];
     MUTEX_INSPECT = "mutex/inspect" uses [
-        common, queue/operations, queue/list, mutex/values, mutex/record
+        common, steps, queue/operations, queue/list, mutex/values, mutex/record
     ];
     MUTEX_FORCE_UNLOCK = "mutex/force_unlock" uses [
-        common, queue/operations, mutex/values, mutex/record, mutex/handoff, mutex/ending
+        common, steps, queue/operations, mutex/values, mutex/record, mutex/handoff, mutex/ending
     ];
     MUTEX_CHECK_QUARANTINE = "mutex/check_quarantine" uses [common, quarantine];
     MUTEX_END_QUARANTINE = "mutex/end_quarantine" uses [common, quarantine];
 
     REDLOCK_ACQUIRE = "redlock/acquire" uses [common, quarantine] then "redlock/acquire_slow" uses [
-        queue/operations, queue/enqueue, queue/invite, redlock/ticket, mutex/values, mutex/record,
-        mutex/ending, mutex/grant, redlock/votes
+        steps, queue/operations, queue/enqueue, queue/invite, redlock/ticket, mutex/values,
+        mutex/record, mutex/ending, mutex/grant, redlock/votes
     ];
     REDLOCK_YIELD = "redlock/yield" uses [
-        common, queue/operations, queue/enqueue, redlock/ticket, mutex/values, mutex/ending,
+        common, steps, queue/operations, queue/enqueue, redlock/ticket, mutex/values, mutex/ending,
         redlock/votes
     ];
     REDLOCK_RELEASE = "redlock/release" uses [] then "redlock/release_slow" uses [
-        common, queue/operations, mutex/values, mutex/ending, redlock/votes, redlock/token
+        common, steps, queue/operations, mutex/values, mutex/ending, redlock/votes, redlock/token
     ];
     REDLOCK_ROLLBACK = "redlock/rollback" uses [
-        common, queue/operations, mutex/values, mutex/ending, redlock/votes
+        common, steps, queue/operations, mutex/values, mutex/ending, redlock/votes
     ];
     REDLOCK_FORCE_UNLOCK = "redlock/force_unlock" uses [
-        common, queue/operations, mutex/values, mutex/record, mutex/ending, redlock/votes,
+        common, steps, queue/operations, mutex/values, mutex/record, mutex/ending, redlock/votes,
         redlock/token
     ];
     REDLOCK_RAISE_TOKEN = "redlock/raise_token" uses [common, redlock/token];
     REDLOCK_RESTORE = "redlock/restore" uses [
-        common, quarantine, queue/operations, mutex/values, mutex/record, redlock/votes,
+        common, quarantine, steps, queue/operations, mutex/values, mutex/record, redlock/votes,
         redlock/token
     ];
 
     PERMITS_ACQUIRE = "permits/acquire" uses [
-        common, quarantine, queue/operations, queue/enqueue, queue/invite, permits/leases,
-        permits/handoff, sighting, permits/forgotten
+        common, quarantine, steps, queue/operations, queue/enqueue, queue/invite, permits/leases,
+        permits/expiry, permits/handoff, sighting, permits/forgotten
     ];
     PERMITS_RENEW = "permits/renew" uses [common, permits/leases];
     PERMITS_SHORTEN = "permits/shorten" uses [common, permits/leases];
     PERMITS_RELEASE = "permits/release" uses [
-        common, queue/operations, permits/leases, permits/handoff
+        common, steps, queue/operations, permits/leases, permits/handoff
     ];
     PERMITS_ROLLBACK = "permits/rollback" uses [
-        common, queue/operations, permits/leases, permits/handoff
+        common, steps, queue/operations, permits/leases, permits/handoff
     ];
     PERMITS_DOWNGRADE = "permits/downgrade" uses [
-        common, queue/operations, permits/leases, permits/handoff
+        common, steps, queue/operations, permits/leases, permits/handoff
     ];
-    PERMITS_INSPECT = "permits/inspect" uses [common, queue/operations, queue/list, permits/leases];
+    PERMITS_INSPECT = "permits/inspect" uses [
+        common, steps, queue/operations, queue/list, permits/leases, permits/expiry
+    ];
     PERMITS_FORCE_UNLOCK = "permits/force_unlock" uses [
-        common, queue/operations, permits/leases, permits/handoff
+        common, steps, queue/operations, permits/leases, permits/expiry, permits/handoff
     ];
 
     JOB_ACQUIRE = "job/acquire" uses [
-        common, quarantine, queue/operations, queue/enqueue, queue/invite, mutex/values,
+        common, quarantine, steps, queue/operations, queue/enqueue, queue/invite, mutex/values,
         mutex/record, mutex/handoff, mutex/grant, sighting, mutex/forgotten, mutex/acquire,
         mutex/ending, mutex/rollback, job/completion, job/history
     ];
     JOB_RELEASE = "job/release" uses [
-        common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release,
+        common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release,
         job/completion, job/history
     ];
     JOB_RELEASE_COMPLETION = "job/release_completion" uses [common, job/completion];
     JOB_RELEASE_HISTORY = "job/release_history" uses [common, job/completion, job/history];
     JOB_ROLLBACK = "job/rollback" uses [
-        common, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/rollback
+        common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/rollback
     ];
     JOB_GET_HISTORY = "job/get_history" uses [common, job/completion, job/history];
     JOB_DISCARD = "job/discard" uses [common];

@@ -70,7 +70,7 @@ fn expired_or_evicted_lease_is_a_crash_only_if_it_took_the_whole_limit() {
             let lock = Lock::new("permits");
             lock.acquire(owner, HOUR_MS);
             lock.server.query::<()>(command);
-            let [leases, _, _, _, crash, ..] = &lock.reply("inspect", &[])[..] else {
+            let [leases, _, _, _, crash, ..] = &lock.reply("inspect", &["all"])[..] else {
                 panic!("the snapshot is incomplete");
             };
             assert_eq!(*leases, Value::Array(Vec::new()), "{command}");

@@ -2,8 +2,8 @@
 
 use clap::ValueEnum;
 use leasehold::connection::TopologyKind;
-use leasehold::inspect::LockInfo;
-use leasehold::{Client, Result};
+use leasehold::inspect::{LockInfo, LockKind};
+use leasehold::{__private, Client, Result};
 
 /// A kind of lock. Locks of different kinds are independent even if they share a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -32,6 +32,19 @@ impl Kind {
             Kind::Job => client.job(name).inspect(),
             Kind::SharedValue => client.shared_value::<()>(name).inspect(),
         }
+    }
+
+    /// Like [`inspect`](Self::inspect), but cheap enough for every waiter to repeat. It leaves out
+    /// the waiters and most holders.
+    pub(super) fn summarize(self, client: &Client, name: &str) -> Result<LockInfo> {
+        let kind = match self {
+            Kind::Mutex => LockKind::Mutex,
+            Kind::RwLock => LockKind::RwLock,
+            Kind::Semaphore => LockKind::Semaphore,
+            Kind::Job => LockKind::Job,
+            Kind::SharedValue => LockKind::SharedValue,
+        };
+        __private::summarize(client, name, kind)
     }
 
     pub(super) fn force_unlock(self, client: &Client, name: &str) -> Result<bool> {

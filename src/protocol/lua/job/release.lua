@@ -37,11 +37,15 @@ if has_succeeded and not is_retry then
   if not is_stored then
     store_completion(completion_key, old, completion, now_us)
   end
-  -- The completion may end the wait of every waiter, not only that of the head.
+  -- The completion may end the wait of every waiter, not only that of the head. Those beyond a step
+  -- find it with their next poll.
   local queue = open_queue(waiters, queue_key, wake)
-  local entries = redis.call('HGETALL', waiters)
-  for i = 1, #entries, 2 do
-    queue.notify(entries[i], entries[i + 1])
+  local owners = redis.call('ZRANGE', queue_key, '0', format_integer(STEP - 1))
+  local entries = #owners > 0 and call_with('HMGET', waiters, owners) or {}
+  for i, waiter in ipairs(entries) do
+    if waiter then
+      queue.notify(owners[i], waiter)
+    end
   end
 end
 end_attempt(history, owner, outcome, completion.retention_ms)

@@ -4,6 +4,7 @@
 --   {'granted', fencing token, last crash or nil}
 --   {'busy', ms left or -1 without a TTL, place in the queue, the lock's value, holder or nil, nil,
 --    sighting or nil}
+--   {'again'}
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
 local quarantine_marker = KEYS[6] -- only with a quarantine
 local owner = ARGV[1]

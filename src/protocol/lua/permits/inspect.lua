@@ -1,35 +1,104 @@
--- Takes a snapshot of a counted lock, without writing.
+-- Takes a snapshot of a counted lock. The question decides which leases it lists:
 --
--- Replies as mutex/inspect.lua does. The last clean release is always nil, and the limit is that of
--- the latest grant.
+-- lease OWNER     that owner's
+-- first           one, if there is any
+-- summary         the last few to expire
+-- all             those of the holders, and the last to expire. Only this lists the waiters.
+-- page [POSITION] a step of those that have no holder. The reply has the position of the next page.
+--
+-- Replies as mutex/inspect.lua does, or with {'again'}. The last clean release is always nil, and
+-- the limit is that of the latest grant. Only 'summary' and 'all' count the permits in use.
 local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEYS[4]}
+local question, argument = ARGV[1], ARGV[2]
 
-local now_ms = clock_us() / 1000
-local waiter_count, listed = list_waiters(keys.waiters, keys.queue)
-local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed', 'limit')
-local token, crash, limit = fields[1], fields[2], fields[3]
-
--- Report the crashes that the next `revoke_expired` will record.
+local state = load_state(keys)
 local leases = {}
-local expiries = redis.call('ZRANGEBYSCORE', keys.leases, MIN_EXPIRY_SCORE, '+inf', 'WITHSCORES')
-for i = 1, #expiries, 2 do
-  local owner, left_ms = expiries[i], tonumber(expiries[i + 1]) - now_ms
-  local holder = redis.call('HGET', keys.record, 'holder:' .. owner)
+
+local function list_lease(owner, expiry_ms, holder)
+  local left_ms = (tonumber(expiry_ms) or 0) - state.now_ms
   if left_ms > 0 then
-    leases[#leases + 1] = {owner, math.floor(left_ms), holder, clock_us()}
-  elseif holder and takes_whole_limit(owner) then
-    crash = 'cause=expired ' .. holder
+    leases[#leases + 1] = {owner, math.floor(left_ms), holder or false, clock_us()}
   end
 end
-if #expiries == 0 then
-  -- The leases may have been evicted.
-  local record = redis.call('HGETALL', keys.record)
-  for i = 1, #record, 2 do
-    local owner = string.match(record[i], '^holder:(%d+/%d+:.*)$')
-    if owner and takes_whole_limit(owner) then
-      crash = 'cause=expired ' .. record[i + 1]
+
+-- Lists those members of a reply WITHSCORES that `is_wanted` accepts, given their holder.
+local function list_range(range, is_wanted)
+  local owners = {}
+  for i = 1, #range, 2 do
+    owners[#owners + 1] = range[i]
+  end
+  for i, holder in ipairs(holders_of(state, owners)) do
+    if not is_wanted or is_wanted(holder) then
+      list_lease(owners[i], range[2 * i], holder)
     end
   end
 end
 
-return {leases, waiter_count, listed, token, crash, false, limit}
+local function last_leases(count)
+  return redis.call('ZRANGE', keys.leases, '-' .. count, '-1', 'WITHSCORES')
+end
+
+local function is_unheld(holder)
+  return not holder
+end
+
+local function list_holders()
+  local record = redis.call('HGETALL', keys.record)
+  for i = 1, #record, 2 do
+    local owner = string.match(record[i], '^holder:(%d+/%d+:.*)$')
+    if owner then
+      list_lease(owner, redis.call('ZSCORE', keys.leases, owner), record[i + 1])
+    end
+  end
+end
+
+-- Returns the position of the next page, or false. A position is a range of expiries. Its end stays
+-- that of the first page, so that new leases cannot keep the caller busy forever. The next page
+-- starts with the last expiry of this one, so the caller must remove what it has been given.
+local function list_page(position)
+  local from, to = string.match(position or '', '^(%S+) (%S+)$')
+  from, to = from or state.now_ms, to or last_leases(1)[2] or '0'
+  local range = redis.call('ZRANGEBYSCORE', keys.leases, from, to, 'WITHSCORES',
+    'LIMIT', '0', format_integer(STEP))
+  list_range(range, is_unheld)
+  if #range < 2 * STEP then
+    return false
+  end
+  local is_stuck = #leases == 0 and range[#range] == range[2]
+  return (is_stuck and '(' or '') .. range[#range] .. ' ' .. to
+end
+
+local used = 0
+if question == 'summary' or question == 'all' then
+  local expired = find_expired(state)
+  if #expired == STEP then
+    -- This is the only write. Without it, every question would have to count them all again.
+    revoke_all(state, expired)
+    return {'again'}
+  end
+  used = (tonumber(redis.call('ZSCORE', keys.leases, 'used')) or 0) - sum_of_permits(expired)
+end
+
+local waiter_count, listed, next_page = 0, {}, false
+if question == 'lease' then
+  list_lease(argument, redis.call('ZSCORE', keys.leases, argument))
+elseif question == 'first' then
+  list_range(last_leases(1))
+elseif question == 'summary' then
+  list_range(last_leases(8))
+elseif question == 'page' then
+  next_page = list_page(argument)
+else
+  list_holders()
+  list_range(last_leases(1), is_unheld)
+  waiter_count, listed = list_waiters(keys.waiters, keys.queue)
+end
+
+local fields = redis.call('HMGET', keys.record, 'fencing', 'crashed', 'limit', 'whole')
+local token, crash, limit, whole = fields[1], fields[2], fields[3], fields[4]
+local holder = whole and redis.call('HGET', keys.record, 'holder:' .. whole)
+if holder and not live_expiry_ms(state, whole) then
+  -- The next acquire will record this.
+  crash = 'cause=expired ' .. holder
+end
+return {leases, waiter_count, listed, token, crash, false, limit, used, next_page}

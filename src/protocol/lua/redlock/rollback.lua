@@ -14,8 +14,9 @@ local value = redis.call('GET', lock)
 local has_vote = attempt_of(value, owner) ~= nil
 if has_vote or is_unclaimed(value) then
   reserve(lock, queue, value)
-elseif was_queued and not is_last_holder(record, value) then
-  -- Nothing announces the end of a cooldown or a foreign lock, so the new head must poll for it.
+elseif was_queued
+  and (not is_last_holder(record, value) or redis.call('PTTL', lock) < POLL_INTERVAL_MS) then
+  -- Nothing announces an expiry, so the new head must poll for it.
   queue.notify_head()
 end
 return has_vote and 'held' or 'not_held'

@@ -238,3 +238,22 @@ fn injected_bugs_are_detected() {
         );
     }
 }
+
+/// Those behind the head poll once a second, which would be too late for the next cooldown.
+#[test]
+fn waiter_that_becomes_the_head_is_notified_of_an_imminent_expiry() {
+    for (kind, share) in [("mutex", ""), ("permits", "1/1:")] {
+        for (ttl, is_notified) in [("500", true), ("5000", false)] {
+            let server = Server::new();
+            for owner in ["holder", "head", "next"] {
+                server.redis().elapsed_ms += 1;
+                let args = [&format!("{share}{owner}"), ttl, "me", "channel=c"];
+                eval(&server, &format!("{kind}/acquire"), &args);
+            }
+            let head = format!("{share}head");
+            eval(&server, &format!("{kind}/rollback"), &[&head]);
+            let next = ("c".to_owned(), format!("{share}next"));
+            assert_eq!(server.redis().published.contains(&next), is_notified);
+        }
+    }
+}

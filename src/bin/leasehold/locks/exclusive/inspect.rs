@@ -19,12 +19,12 @@ pub(crate) fn inspect(client: &Client, name: &str) -> Result<Vec<LockInfo>> {
 /// Inspects the lock that a run of this `kind` waits for. An exclusive run also waits for readers.
 pub(crate) fn inspect_blocker(client: &Client, kind: Kind, name: &str) -> Result<LockInfo> {
     if kind == Kind::Mutex && Kind::RwLock.is_supported(client) {
-        let rw_lock = Kind::RwLock.inspect(client, name)?;
+        let rw_lock = Kind::RwLock.summarize(client, name)?;
         if rw_lock.holder_count > 0 {
             return Ok(rw_lock);
         }
     }
-    kind.inspect(client, name)
+    kind.summarize(client, name)
 }
 
 /// How far the holder of a mutex has come toward an exclusive lock.

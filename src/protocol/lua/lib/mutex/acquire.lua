@@ -13,6 +13,10 @@ local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl
     -- A lock that expires is not handed off, so it can be free while others are waiting. Hand it
     -- off now, or a newcomer would overtake them. The first waiter may be the caller.
     value = hand_off(lock, waiters, queue_key, wake)
+    if has_work_left then
+      -- A live waiter may be behind the remaining dead ones.
+      return {'again'}
+    end
   end
 
   if value and value ~= owner and value ~= RESERVED_PREFIX .. owner then

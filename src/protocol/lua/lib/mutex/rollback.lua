@@ -18,8 +18,10 @@ local function roll_back(lock, record, waiters, queue_key, wake, owner)
     return 'held'
   end
   local is_reserved = value and has_prefix(value, RESERVED_PREFIX)
-  if was_queued and value and not is_reserved and not is_last_holder(record, value) then
-    -- Nothing announces the end of a cooldown or a foreign lock, so the new head must poll for it.
+  -- Nothing announces the end of a cooldown, a foreign lock or a lease, and only the head polls for
+  -- it. The new head must therefore learn of its place, unless its next poll comes soon enough.
+  if was_queued and value and not is_reserved
+    and (not is_last_holder(record, value) or redis.call('PTTL', lock) < POLL_INTERVAL_MS) then
     queue.notify_head()
   end
   return 'not_held'

@@ -11,6 +11,13 @@ local function add_lease(state, owner, expiry_ms)
   redis.call('ZINCRBY', state.keys.leases, permit_count(owner), 'used')
 end
 
+local function ms_until_next_expiry(state)
+  local now_ms = state.now_ms
+  local lease =
+    redis.call('ZRANGEBYSCORE', state.keys.leases, now_ms, '+inf', 'WITHSCORES', 'LIMIT', '0', '1')
+  return math.ceil((tonumber(lease[2]) or now_ms) - now_ms)
+end
+
 -- Reserves the available permits for waiters in FIFO order, and notifies them.
 local function hand_off_permits(state)
   -- Most locks are uncontended.

@@ -46,15 +46,18 @@ local function retain(state)
   redis.call('PEXPIREAT', record, until_ms)
 end
 
+local function return_permits(state, count)
+  if tonumber(redis.call('ZINCRBY', state.keys.leases, -count, 'used')) == 0 then
+    redis.call('DEL', state.keys.leases)
+  end
+end
+
 -- Returns whether `owner` had a lease.
 local function remove_lease(state, owner)
-  local leases = state.keys.leases
-  if redis.call('ZREM', leases, owner) == 0 then
+  if redis.call('ZREM', state.keys.leases, owner) == 0 then
     return false
   end
-  if tonumber(redis.call('ZINCRBY', leases, -permit_count(owner), 'used')) == 0 then
-    redis.call('DEL', leases)
-  end
+  return_permits(state, permit_count(owner))
   return true
 end
 
@@ -67,30 +70,6 @@ local function revoke(state, owner)
   remove_lease(state, owner)
   if holder and takes_whole_limit(owner) then
     redis.call('HSET', record, 'crashed', 'cause=expired ' .. holder)
-  end
-end
-
--- Revokes the leases that have expired.
---
--- Only an acquire does this, once it has checked its caller's sighting. Otherwise, any renewal or
--- rollback could remove a forgotten holder from the record, and with it the evidence. Until then,
--- expired leases still count as used, which at worst leaves a handoff to the next poll.
-local function revoke_expired(state)
-  local keys = state.keys
-  if redis.call('EXISTS', keys.leases) == 1 then
-    local expired = redis.call('ZRANGEBYSCORE', keys.leases, MIN_EXPIRY_SCORE, state.now_ms)
-    for _, owner in ipairs(expired) do
-      revoke(state, owner)
-    end
-  else
-    -- Holders remain in the record if their leases were evicted or deleted.
-    local fields = redis.call('HGETALL', keys.record)
-    for i = 1, #fields, 2 do
-      local owner = string.match(fields[i], '^holder:(%d+/%d+:.*)$')
-      if owner then
-        revoke(state, owner)
-      end
-    end
   end
 end
 

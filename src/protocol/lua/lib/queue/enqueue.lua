@@ -1,6 +1,3 @@
--- The longest time between two polls of a waiter.
-local POLL_INTERVAL_MS = 1000
-
 -- Enqueues a waiter or records its poll. Returns its place: 'head', 'behind', or 'unqueued' if it
 -- has no `contact`, which is the entry that says how to notify it.
 local function enqueue(waiters, queue_key, owner, identity, contact)

@@ -1,20 +1,71 @@
-local MAX_LISTED_WAITERS = 1000
+-- Returns the length of the queue, which is at least `known`. The scripts may not use ZCARD, because
+-- it is not among the permissions that users have been told to grant.
+local function queue_length(queue_key, known)
+  local function has_length(length)
+    local rank = format_integer(length - 1)
+    return redis.call('ZRANGE', queue_key, rank, rank)[1] ~= nil
+  end
+  local low, high = known, 2 * known
+  while has_length(high) do
+    low, high = high, 2 * high
+  end
+  while high - low > 1 do
+    local middle = math.floor((low + high) / 2)
+    if has_length(middle) then
+      low = middle
+    else
+      high = middle
+    end
+  end
+  return low
+end
 
--- Returns the number of live waiters, and {owner ID, arrival (ms), entry} for the first of them.
+-- Returns the number of waiters, and {owner ID, arrival (ms), entry} for the first live ones. A
+-- number above MAX_LISTED may include dead waiters.
 local function list_waiters(waiters, queue_key)
+  local MAX_LISTED = 1000
+  local MAX_SEARCHED = 2000
   local queue = open_queue(waiters, queue_key)
-  local count = 0
-  local listed = {}
-  local arrivals = redis.call('ZRANGE', queue_key, 0, -1, 'WITHSCORES')
-  for i = 1, #arrivals, 2 do
-    local owner, arrival_us = arrivals[i], tonumber(arrivals[i + 1])
-    local waiter = redis.call('HGET', waiters, owner)
-    if queue.is_live(waiter) then
-      count = count + 1
-      if count <= MAX_LISTED_WAITERS then
-        listed[count] = {owner, math.floor(arrival_us / 1000), waiter}
+  local listed, live, searched, length = {}, 0, 0, nil
+  while true do
+    local first, last = format_integer(searched), format_integer(searched + STEP - 1)
+    local arrivals = redis.call('ZRANGE', queue_key, first, last, 'WITHSCORES')
+    local owners = {}
+    for i = 1, #arrivals, 2 do
+      owners[#owners + 1] = arrivals[i]
+    end
+    local entries = #owners > 0 and call_with('HMGET', waiters, owners)
+    for i, owner in ipairs(owners) do
+      if queue.is_live(entries[i]) then
+        live = live + 1
+        if live <= MAX_LISTED then
+          listed[live] = {owner, math.floor(arrivals[2 * i] / 1000), entries[i]}
+        end
+      end
+    end
+    if #owners < STEP then
+      return live, listed
+    end
+
+    searched = searched + STEP
+    if live >= MAX_LISTED or searched >= MAX_SEARCHED then
+      length = length or queue_length(queue_key, searched)
+      local count = live + length - searched
+      if count > MAX_LISTED then
+        return count, listed
       end
     end
   end
-  return count, listed
+end
+
+-- Returns 1 if anybody is waiting, and otherwise 0.
+local function count_first_waiter(waiters, queue_key)
+  local owner = redis.call('ZRANGE', queue_key, '0', '0')[1]
+  if not owner then
+    return 0
+  end
+  if open_queue(waiters, queue_key).is_live(redis.call('HGET', waiters, owner)) then
+    return 1
+  end
+  return math.min((list_waiters(waiters, queue_key)), 1)
 end

@@ -7,6 +7,9 @@
 -- wake       list: at most one element, which ends that BLPOP. Only exclusive locks have it.
 --            For permits and on Redlock, `blocks` is `own`, and each waiter has such a list.
 
+-- The longest time between two polls of a waiter.
+local POLL_INTERVAL_MS = 1000
+
 -- Returns the operations on a queue. They are defined on demand, so that an uncontended lock does
 -- not pay for them.
 local function open_queue(waiters, queue_key, wake)
@@ -27,26 +30,48 @@ local function open_queue(waiters, queue_key, wake)
     redis.call('HDEL', waiters, owner)
   end
 
+  -- Returns up to `limit` owner IDs from the front, or from behind `after_score`.
+  local function owners_from(after_score, limit)
+    local min = after_score and '(' .. after_score or '-inf'
+    return redis.call('ZRANGEBYSCORE', queue_key, min, '+inf', 'LIMIT', '0', limit)
+  end
+
   -- Returns the owner ID and the entry of the first live waiter, or nil. Prunes the dead waiters
   -- that it passes. Starts behind `after_score`, if any.
+  --
+  -- It also returns nil after a step of dead waiters, and sets `has_work_left`. A lock that is freed
+  -- then is not handed off, and the polls of the live waiters continue the search.
   function queue.first(after_score)
-    while true do
-      local owner
-      if after_score then
-        local min = '(' .. after_score
-        owner = redis.call('ZRANGEBYSCORE', queue_key, min, '+inf', 'LIMIT', '0', '1')[1]
-      else
-        owner = redis.call('ZRANGE', queue_key, '0', '0')[1]
-      end
-      if not owner then
+    local owner = owners_from(after_score, '1')[1]
+    if not owner then
+      return nil
+    end
+    local waiter = redis.call('HGET', waiters, owner)
+    if queue.is_live(waiter) then
+      return owner, waiter
+    end
+
+    -- One dead waiter is the usual case, but a process that dies can leave thousands.
+    for _, limit in ipairs({8, STEP}) do
+      local owners = owners_from(after_score, format_integer(limit))
+      if #owners == 0 then
         return nil
       end
-      local waiter = redis.call('HGET', waiters, owner)
-      if queue.is_live(waiter) then
-        return owner, waiter
+      local entries = call_with('HMGET', waiters, owners)
+      local dead = {}
+      while owners[#dead + 1] and not queue.is_live(entries[#dead + 1]) do
+        dead[#dead + 1] = owners[#dead + 1]
       end
-      queue.remove(owner)
+      if #dead > 0 then
+        call_with('ZREM', queue_key, dead)
+        call_with('HDEL', waiters, dead)
+      end
+      if #dead < limit then
+        return owners[#dead + 1], entries[#dead + 1]
+      end
     end
+    has_work_left = true
+    return nil
   end
 
   -- Returns the list that a waiter has to itself. `Keys::own_wake_key` must agree.
