@@ -16,7 +16,8 @@ use crate::telemetry::Reporter;
 #[derive(Clone)]
 pub(crate) struct NodeConfig {
     pub(crate) timeouts: Timeouts,
-    pub(crate) pool_size: u32,
+    /// `None` unless the application has chosen one.
+    pub(crate) pool_size: Option<u32>,
     /// Number of replicas that must acknowledge a lease.
     pub(crate) min_replicas: u32,
     /// Whether to acquire locks even on a server that may evict them.

@@ -19,7 +19,7 @@ fn enable_eviction(server: &Server) {
 }
 
 fn is_question(request: &Request) -> bool {
-    request.name() == "INFO" && request.contains("memory")
+    request.name() == "INFO" && request.args.len() == 1
 }
 
 #[track_caller]

@@ -25,6 +25,7 @@ mod helpers;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod host_names;
 mod managed_servers;
+mod pool_growth;
 mod redis_py;
 mod redlock;
 mod redundancy;

@@ -22,7 +22,7 @@ mod url;
 pub use credentials::Credentials;
 pub(crate) use credentials::CredentialsProvider;
 pub(crate) use endpoint::Endpoint;
-pub(super) use endpoint::{Term, join_addresses, parse_voters};
+pub(super) use endpoint::{ClientLimit, Term, join_addresses, parse_voters};
 pub use managed::{ConnectionManager, ManagedConnection};
 pub(super) use open::{Acks, Connection, Lineage, MAX_AGE, Reply};
 pub(crate) use tls::Tls;

@@ -8,14 +8,12 @@
 //! connections of that [`Lineage`](crate::backend::connection::Lineage), and lasts as long as a
 //! connection does. A refusal is never remembered, so correcting the server takes effect at once.
 
-use redis::InfoDict;
-
-use super::optional::query_if_allowed;
+use super::capacity::query_settings;
 use super::pool::{Pool, Pooled};
 use crate::backend::budget::Budget;
 use crate::backend::connection::{Connection, MAX_AGE};
 use crate::backend::failure::Failure;
-use crate::error::{Delivery, EVICTION_HINT, Error, ErrorKind, Remedy};
+use crate::error::{EVICTION_HINT, Error, ErrorKind, Remedy};
 use crate::protocol::{Command, PROBE_NAME};
 
 /// Whether `command` needs a server that does not evict.
@@ -51,11 +49,8 @@ pub(super) fn check<'a>(
     if !is_check_due(pool, pooled.managed.connection()?) {
         return pooled.managed.connection();
     }
-    // Whatever becomes of the question, the acquire has not been sent.
-    let info = query_if_allowed(pool, pooled, redis::cmd("INFO").arg("memory"), budget)
-        .map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
     let endpoint = pool.endpoint();
-    if let Some(info) = info.and_then(|info| redis::from_redis_value::<InfoDict>(info).ok())
+    if let Some(info) = query_settings(pool, pooled, budget)?
         && info.get::<u64>("maxmemory").is_some_and(|limit| limit > 0)
         && let Some(policy) = info.get::<String>("maxmemory_policy")
         && policy != "noeviction"
