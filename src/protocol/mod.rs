@@ -4,6 +4,7 @@
 
 mod acquire;
 mod admin;
+mod batch;
 mod command;
 mod command_keys;
 mod duration;
@@ -24,6 +25,7 @@ mod transaction;
 
 pub(crate) use acquire::*;
 pub(crate) use admin::*;
+pub(crate) use batch::*;
 pub(crate) use command::*;
 pub(crate) use entry::printable;
 pub(crate) use gate::GateState;

@@ -1,4 +1,6 @@
-//! The encoding of a script call as an `EVAL` or `EVALSHA` request.
+//! The encoding of a script call as an `EVAL` or `EVALSHA` request, or of a plain command.
+
+use std::ops::Range;
 
 use redis::ToRedisArgs;
 
@@ -13,30 +15,45 @@ impl Script {
         let mut evalsha = redis::Cmd::with_capacity(16, 512);
         evalsha.arg("EVALSHA").arg(sha1).arg(keys.len()).arg(keys);
         Invocation {
-            source: self.source,
-            evalsha,
-            key_count: keys.len(),
+            source: Some(self.source),
+            request: evalsha,
+            // The keys follow `EVALSHA`, the hash and their count.
+            keys: 3..3 + keys.len(),
             omitted: 0,
         }
     }
 }
 
-/// A script together with its keys and arguments.
+/// A script or a plain command, together with its keys and arguments.
 pub(crate) struct Invocation {
-    source: &'static str,
-    evalsha: redis::Cmd,
-    key_count: usize,
+    /// `None` for a plain command.
+    source: Option<&'static str>,
+    request: redis::Cmd,
+    /// The positions of the keys in `request`.
+    keys: Range<usize>,
     /// The number of absent arguments since the last one that was present.
     omitted: usize,
 }
 
 impl Invocation {
+    /// Begins a plain command that takes one key.
+    pub(super) fn plain(name: &str, key: &str) -> Self {
+        let mut request = redis::Cmd::with_capacity(8, 128);
+        request.arg(name).arg(key);
+        Self {
+            source: None,
+            request,
+            keys: 1..2,
+            omitted: 0,
+        }
+    }
+
     pub(super) fn arg(mut self, arg: impl ToRedisArgs) -> Self {
         for _ in 0..self.omitted {
-            self.evalsha.arg("none");
+            self.request.arg("none");
         }
         self.omitted = 0;
-        self.evalsha.arg(arg);
+        self.request.arg(arg);
         self
     }
 
@@ -64,8 +81,8 @@ impl Invocation {
         // A pattern that is shorter than the namespace would also allow its neighbors.
         let segments = keys.prefix().matches(':').count().max(1);
         let mut patterns = Vec::new();
-        // The keys follow `EVALSHA`, the hash and their count.
-        for arg in self.evalsha.args_iter().skip(3).take(self.key_count) {
+        let args = self.request.args_iter();
+        for arg in args.take(self.keys.end).skip(self.keys.start) {
             if let redis::Arg::Simple(key) = arg {
                 let key = String::from_utf8_lossy(key);
                 let prefix: String = key.split_inclusive(':').take(segments).collect();
@@ -78,15 +95,18 @@ impl Invocation {
 
     /// Returns the request that names the script by its hash, which fails unless it is cached.
     pub(crate) fn evalsha(&self) -> Vec<u8> {
-        self.evalsha.get_packed_command()
+        self.request.get_packed_command()
     }
 
     /// Returns the request that includes the script's source.
     pub(crate) fn eval(&self) -> Vec<u8> {
+        let Some(source) = self.source else {
+            return self.request.get_packed_command();
+        };
         let mut eval = redis::cmd("EVAL");
-        eval.arg(self.source);
+        eval.arg(source);
         // Everything after `EVALSHA` and the hash is the same in both requests.
-        for arg in self.evalsha.args_iter().skip(2) {
+        for arg in self.request.args_iter().skip(2) {
             if let redis::Arg::Simple(bytes) = arg {
                 eval.arg(bytes);
             }

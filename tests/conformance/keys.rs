@@ -1,8 +1,10 @@
 //! A lock's keys never overwrite foreign data, always expire, and share a hash slot.
 
 use std::collections::BTreeSet;
+use std::time::SystemTime;
 
 use fastrand::Rng;
+use leasehold::Batch;
 
 use crate::conformance::fixture::*;
 
@@ -237,6 +239,20 @@ fn random_name(rng: &mut Rng) -> String {
     (0..length).filter_map(|_| rng.choice(PARTS)).collect()
 }
 
+/// Starts a batch that is long enough to use a counter, and ends it at its second item.
+fn call_counter(client: &Client, first_name: &str) -> Result<()> {
+    let job = |&item: &u32| match item {
+        0 => client.job(first_name),
+        _ => client.job(format!("item:{item}")),
+    };
+    let now = SystemTime::now();
+    let scheduled = job(&1).for_occurrence(now, now + secs(3600));
+    scheduled.run(|run| run.check())?;
+    let result = Batch::new(0..200, job).run(|_, run| run.check());
+    assert_err(result, InvalidOptions);
+    job(&0).forget().map(drop)
+}
+
 fn call_every_script(client: &Client, name: &str) -> Result<()> {
     let mutex = client.mutex(name).with_options(fixed_lease(secs(30)));
     let guard = mutex.try_lock()?;
@@ -252,6 +268,7 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     job.history()?;
     job.begin(Wait::immediate())?.unwrap().complete()?;
     assert!(job.forget()?);
+    call_counter(client, name)?;
     let rw_lock = client.rw_lock(name).with_options(fixed_lease(secs(30)));
     let reader = rw_lock.try_write()?.downgrade()?;
     reader.lease().extend(secs(20))?;

@@ -2,7 +2,8 @@
 //!
 //! - `lib` holds constants and functions. They take parameters and never read `KEYS` or `ARGV`.
 //!   It has a directory for each kind of lock, and one for the wait queue that they share.
-//! - `mutex`, `redlock`, `permits` and `job` hold the scripts. Each names its inputs at the top.
+//! - `mutex`, `redlock`, `permits`, `job` and `batch` hold the scripts. Each names its inputs at the
+//!   top.
 //!
 //! Lua defines a script's functions again on every call, so a script lists only the files of `lib`
 //! that it needs, each after those that it uses itself. `lib/prelude.lua` is always included.
@@ -174,4 +175,6 @@ scripts! {
     ];
     JOB_GET_HISTORY = "job/get_history" uses [common, job/completion, job/history];
     JOB_DISCARD = "job/discard" uses [common];
+
+    BATCH_TAKE = "batch/take" uses [common];
 }

@@ -1,6 +1,8 @@
 //! Each client in these tests stands for a host. The scheduler's unit tests cover the timing.
 
+mod counter;
 mod early_end;
+mod fleet;
 mod outage;
 mod reads;
 mod rerun;
@@ -47,6 +49,15 @@ fn is_completed(server: &ProxiedServer, item: usize) -> bool {
 
 fn is_read(request: &Request) -> bool {
     request.runs("get_history")
+}
+
+/// Whether the request is one of the plain commands with which a host follows the others.
+fn is_poll(request: &Request) -> bool {
+    ["HMGET", "HGET", "PTTL"].contains(&request.name())
+}
+
+fn is_take(request: &Request) -> bool {
+    request.runs("batch/take")
 }
 
 fn succeed<T>(_: &T, _: &JobRun) -> Result<()> {

@@ -29,7 +29,8 @@ fn may_together_take_longer_than_a_timeout() -> TestResult {
     batch(&host(&server), 100).run(succeed)?;
     // These delays add up, as the transfer times do on a slow link.
     let slow_link = Action::DelayReply(REQUEST_LIMIT / 80);
-    server.proxy.always(is_read, slow_link);
+    let is_pipelined = |request: &Request| is_read(request) || is_poll(request);
+    server.proxy.always(is_pipelined, slow_link);
     let client = server.client();
     let start = Instant::now();
     join_thread(thread::spawn(move || batch(&client, 100).run(succeed)))?;
@@ -58,6 +59,8 @@ fn share_one_answer_from_a_distant_sentinel() -> TestResult {
 
 fn freeze_during_each_pipeline(servers: impl Topology) -> TestResult {
     batch(&host(&servers), 20).run(succeed)?;
+    // `list` asks only about the locks that may be in use.
+    let _guard = servers.direct_client().mutex("held").lock()?;
     let token = CancellationToken::new();
     let client = servers.builder().cancelled_by(&token).build()?;
     let is_pipelined = |request: &Request| is_read(request) || is_admin(request);
@@ -96,8 +99,10 @@ fn of_a_waiting_host_do_not_flood_the_server() {
     let (elapsed, result) = timed(|| batch(&client, BUSY).run(succeed));
     assert_err(result, TimedOut);
     // The first five polls come sooner, in case the other hosts are about to finish.
-    let limit = 5 * BUSY + 100 * elapsed.as_secs() as usize;
-    let reads = server.proxy.count(named("EVALSHA"));
+    let limit = 5 * BUSY + 500 * elapsed.as_secs() as usize;
+    let scripts = server.proxy.count(named("EVALSHA"));
+    assert!(scripts <= 2 * BUSY, "{scripts} scripts");
+    let reads = server.proxy.count(named("PTTL"));
     assert!(
         (2 * BUSY..=limit).contains(&reads),
         "{reads} reads in {elapsed:?}"

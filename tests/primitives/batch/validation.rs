@@ -20,8 +20,65 @@ fn bad_input_fails_before_anything_is_sent() {
     }
     let no_threads = batch(&client, 1).with_threads(0);
     assert!(error_text(no_threads.run(succeed), InvalidOptions).starts_with("threads"));
+    let too_many = batch(&client, 9000).with_threads(4097);
+    let text = error_text(too_many.run(succeed), InvalidOptions);
+    assert!(
+        text.starts_with("threads") && text.contains("4096"),
+        "{text}"
+    );
     let overflow = batch(&client, 1).with_retry_delays([Duration::MAX]);
     assert!(error_text(overflow.run(succeed), InvalidOptions).starts_with("retry_delays"));
+    assert_eq!(server.proxy.connections_total(), 0);
+}
+
+#[test]
+fn threads_beyond_the_number_of_items_do_not_count() -> TestResult {
+    let server = ProxiedServer::start();
+    let batch = batch(&host(&server), 1).with_threads(usize::MAX);
+    assert_eq!(items_run_by(batch)?, [0]);
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+fn run_with_limited_memory() -> TestResult {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    let args = child_args();
+    let client = Client::open(&args[0])?;
+    let threads = args[1].parse()?;
+    let batch = batch(&client, threads).with_threads(threads);
+    let current = Some(args[2].parse()?);
+    setrlimit(
+        Resource::As,
+        Rlimit {
+            current,
+            ..getrlimit(Resource::As)
+        },
+    )?;
+    send_line(format!("{:?}", batch.run(succeed).unwrap_err().kind()));
+    Ok(())
+}
+#[cfg(target_os = "linux")]
+entry_point!(run_with_limited_memory);
+
+#[cfg(target_os = "linux")]
+#[test_support::rstest::rstest]
+#[case(1)]
+#[ignore = "long tier"]
+#[case(256)]
+fn too_many_threads_for_the_address_space_are_an_error(#[case] steps: u64) {
+    let server = ProxiedServer::start();
+    let run = |threads: usize, limit: u64, kind| {
+        let builder = Child::builder(run_with_limited_memory).arg(server.proxy.url());
+        let mut process = builder.arg(threads).arg(limit).spawn();
+        process.wait_for(kind, TIMEOUT);
+        process.assert_success(TIMEOUT);
+    };
+    run(9000, 600 << 20, "InvalidOptions");
+    // An abort would need a stack to fit almost exactly, so this tries each part of one.
+    for step in 0..steps {
+        run(4096, (600 << 20) + step * (2 << 20) / steps, "Unavailable");
+    }
     assert_eq!(server.proxy.connections_total(), 0);
 }
 

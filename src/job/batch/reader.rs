@@ -1,0 +1,286 @@
+//! The calling thread's requests to Redis: reads of the items, and calls to the counter.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::supply::BLOCK_LEN;
+use crate::admin::PIPELINE_DEPTH;
+use crate::backend::{Backend, Budget, PendingReply};
+use crate::error::Result;
+use crate::job::Job;
+use crate::job::status::is_completion_postdated;
+use crate::protocol::{
+    AttemptOutcome, Command, CompletionTimes, CounterKeys, Demand, GetCompletionTimes, GetExpiry,
+    GetHistory, GetLockTtl, Keys, LastFailure, MAX_SKEW, Portion, StoredHistory, Take,
+};
+use crate::wait::{CancellationToken, Wait};
+
+/// How many plain commands share a round trip.
+pub(super) const POLL_DEPTH: usize = 4 * PIPELINE_DEPTH;
+
+/// What a read has found for an item.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Stored {
+    Completed,
+    /// Another caller holds the lock. The text says who.
+    Busy(String),
+    Available(LastFailure),
+}
+
+/// What a poll has found for an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Polled {
+    Completed,
+    /// Another caller holds the lock, or the poll has not asked.
+    Unfinished,
+    Available,
+}
+
+pub(super) struct Reader<'a> {
+    /// Not empty, and all of one client.
+    jobs: &'a [Job],
+    /// The keys of each job, at the same index.
+    keys: Vec<Arc<Keys>>,
+    counter: Arc<CounterKeys>,
+    backend: &'a Backend,
+    /// How long a read retries during an outage.
+    wait: Wait,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(jobs: &'a [Job]) -> Result<Self> {
+        let keys = jobs.iter().map(|job| job.raw.keys());
+        let keys = keys.collect::<Result<Vec<_>>>()?;
+        Ok(Self {
+            jobs,
+            counter: Arc::new(CounterKeys::new(&keys, jobs.iter().any(Job::is_permanent))),
+            keys,
+            backend: &jobs[0].raw.client.backend,
+            wait: Wait::default(),
+        })
+    }
+
+    /// Makes `stop` end the wait for an outage.
+    pub(super) fn stop_at(&mut self, stop: Option<CancellationToken>) {
+        self.wait.cancellation = stop;
+    }
+
+    /// Fails unless the nodes of the first block reply, because later requests wait out any outage.
+    ///
+    /// A short batch does that with its first read. That of a long one covers too few items to reach
+    /// every shard of a cluster.
+    pub(super) fn make_contact(&mut self) -> Result<()> {
+        if self.jobs.len() > BLOCK_LEN {
+            let block: Vec<usize> = (0..BLOCK_LEN).collect();
+            self.in_chunks(&block, POLL_DEPTH, Self::check_once)?;
+        }
+        Ok(())
+    }
+
+    /// Fetches all that Redis has for each of the items, with a script for each.
+    pub(super) fn read(&mut self, indexes: &[usize]) -> Result<Vec<(usize, Stored)>> {
+        self.in_chunks(indexes, PIPELINE_DEPTH, Self::read_once)
+    }
+
+    /// Finds out which of the items have completed and, `with_locks`, which others are available.
+    pub(super) fn poll(
+        &mut self,
+        indexes: &[usize],
+        with_locks: bool,
+    ) -> Result<Vec<(usize, Polled)>> {
+        let mut items = self.in_chunks(indexes, POLL_DEPTH, Self::poll_completions)?;
+        if with_locks {
+            let unfinished = items.extract_if(.., |(_, polled)| *polled == Polled::Unfinished);
+            let unfinished: Vec<usize> = unfinished.map(|(index, _)| index).collect();
+            items.extend(self.in_chunks(&unfinished, POLL_DEPTH, Self::poll_locks)?);
+        }
+        Ok(items)
+    }
+
+    /// Returns the items that have no completion now.
+    ///
+    /// It reads as little as it can, because the workers have finished and the caller is waiting.
+    pub(super) fn find_unfinished(&mut self) -> Result<Vec<usize>> {
+        let all: Vec<usize> = (0..self.jobs.len()).collect();
+        let items = self
+            .in_chunks(&all, POLL_DEPTH, Self::check_once)?
+            .into_iter();
+        let unfinished = items.filter(|&(_, has_completed)| !has_completed);
+        Ok(unfinished.map(|(index, _)| index).collect())
+    }
+
+    /// Calls the counter once. Returns `None` if that fails, because a batch can do without it.
+    /// If the cause affects the items too, their own requests report it.
+    pub(super) fn take(&self, demand: Demand) -> Result<Option<Portion>> {
+        let keys = self.counter.clone();
+        let take = Take { keys, demand };
+        self.jobs[0].raw.poll(&self.wait, |budget| {
+            let result = self.backend.execute(&take, budget);
+            if let Err(failure) = &result {
+                log::debug!(target: "leasehold", "a batch's counter failed: {}", failure.error);
+            }
+            Ok(Some(result.ok()))
+        })
+    }
+
+    /// Calls `request` with up to `depth` items at a time, and retries during an outage.
+    fn in_chunks<T>(
+        &mut self,
+        indexes: &[usize],
+        depth: usize,
+        request: impl Fn(&Self, &[usize], Budget) -> Result<Vec<T>>,
+    ) -> Result<Vec<(usize, T)>> {
+        let mut items = Vec::with_capacity(indexes.len());
+        for chunk in indexes.chunks(depth) {
+            // Unlike `RawLock::retry`, this notices a cancellation between two chunks.
+            let attempt = |budget| request(self, chunk, budget).map(Some);
+            let results = self.jobs[chunk[0]].raw.poll(&self.wait, attempt)?;
+            items.extend(chunk.iter().copied().zip(results));
+            // The server has replied, so its address is right, and it is worth waiting for.
+            self.wait = Wait {
+                cancellation: self.wait.cancellation.take(),
+                ..Wait::forever()
+            };
+        }
+        Ok(items)
+    }
+
+    fn read_once(&self, indexes: &[usize], budget: Budget) -> Result<Vec<Stored>> {
+        let replies = self.begin_all(indexes, budget, |keys| GetHistory { keys });
+        let items = indexes.iter().zip(self.receive_all(indexes, replies)?);
+        Ok(items
+            .map(|(&index, history)| classify(&self.jobs[index], &history))
+            .collect())
+    }
+
+    fn poll_completions(&self, indexes: &[usize], budget: Budget) -> Result<Vec<Polled>> {
+        let completions = self.ask(indexes, budget, GetCompletionTimes)?;
+        let mut items = Vec::with_capacity(indexes.len());
+        for (&index, (completion, now)) in indexes.iter().zip(completions) {
+            if is_current(&self.jobs[index], completion, now) {
+                items.push(Polled::Completed);
+            } else {
+                items.push(Polled::Unfinished);
+            }
+        }
+        Ok(items)
+    }
+
+    fn poll_locks(&self, indexes: &[usize], budget: Budget) -> Result<Vec<Polled>> {
+        let ttls = self.receive_all(indexes, self.begin_all(indexes, budget, GetLockTtl))?;
+        // A key without a TTL is left to an attempt, as in `classify`.
+        let classify = |ttl| {
+            if ttl > 0 {
+                Polled::Unfinished
+            } else {
+                Polled::Available
+            }
+        };
+        Ok(ttls.into_iter().map(classify).collect())
+    }
+
+    fn check_once(&self, indexes: &[usize], budget: Budget) -> Result<Vec<bool>> {
+        let expiries = self.ask(indexes, budget, GetExpiry)?.into_iter();
+        let is_valid = |(expires, now): (Option<u64>, Duration)| {
+            expires.is_some_and(|millis| Duration::from_millis(millis) > now)
+        };
+        Ok(expiries.map(is_valid).collect())
+    }
+
+    /// Sends a `command` for each item, and returns each reply with the time on its node.
+    fn ask<C: Command>(
+        &self,
+        indexes: &[usize],
+        budget: Budget,
+        command: impl Fn(Arc<Keys>) -> C,
+    ) -> Result<Vec<(C::Reply, Duration)>> {
+        let replies = self.begin_all(indexes, budget, command);
+        // One item of each node is also read in full. That reply includes `TIME`, and unlike a plain
+        // `TIME`, it has a key by which a proxy can route it.
+        let mut nodes = Vec::new();
+        let mut clocks = Vec::new();
+        let mut node_of_item = Vec::with_capacity(indexes.len());
+        for &index in indexes {
+            let node = self.backend.store().cached_nodes(&self.keys[index]).pop();
+            let node = node.as_ref().map(Arc::as_ptr);
+            let position = nodes.iter().position(|known| *known == node);
+            node_of_item.push(position.unwrap_or(nodes.len()));
+            if position.is_none() {
+                nodes.push(node);
+                clocks.push((index, self.jobs[index].request_history(budget)));
+            }
+        }
+
+        let replies = self.receive_all(indexes, replies)?;
+        let (clock_items, clocks): (Vec<_>, Vec<_>) = clocks.into_iter().unzip();
+        let clocks = self.receive_all(&clock_items, clocks)?;
+        let times = node_of_item.into_iter().map(|node| clocks[node].now);
+        Ok(replies.into_iter().zip(times).collect())
+    }
+
+    fn begin_all<C: Command>(
+        &self,
+        indexes: &[usize],
+        budget: Budget,
+        command: impl Fn(Arc<Keys>) -> C,
+    ) -> Vec<PendingReply<'a, C::Reply>> {
+        self.backend.begin_all(indexes, budget, |&index, budget| {
+            self.backend
+                .begin(command(self.keys[index].clone()), budget)
+        })
+    }
+
+    fn receive_all<T>(
+        &self,
+        indexes: &[usize],
+        replies: Vec<PendingReply<'_, T>>,
+    ) -> Result<Vec<T>> {
+        let receive = |(&index, reply): (&usize, PendingReply<'_, T>)| {
+            reply().map_err(|failure| failure.error.about(self.jobs[index].raw.subject()))
+        };
+        indexes.iter().zip(replies).map(receive).collect()
+    }
+}
+
+fn classify(job: &Job, history: &StoredHistory) -> Stored {
+    if can_skip(job, history) {
+        return Stored::Completed;
+    }
+    let last = history.entries.first();
+    // A key without a TTL would be busy forever, so it is left to an attempt, which reports it.
+    if history.lock_expires_in.is_none_or(|left| left.is_zero()) {
+        // An item whose success has been forgotten or has expired counts as new.
+        let failure = last.filter(|attempt| attempt.outcome != AttemptOutcome::Succeeded);
+        return Stored::Available(failure.map(|attempt| attempt.holder.acquired_at()));
+    }
+    match last.filter(|attempt| attempt.outcome == AttemptOutcome::Running) {
+        Some(attempt) => Stored::Busy(format!("held by {}", attempt.holder.identity)),
+        None => Stored::Busy("another caller is about to run it".into()),
+    }
+}
+
+/// Whether an attempt would do nothing but find that `job` has completed.
+///
+/// `job/acquire.lua` rejects a job that has run with a schedule, and a completion from the future.
+/// It also makes a completion permanent if the job asks for that. Those cases need an attempt.
+fn can_skip(job: &Job, history: &StoredHistory) -> bool {
+    let Some(completion) = history.current_completion() else {
+        return false;
+    };
+    let mut attempts = history.entries.iter();
+    let has_schedule = completion.occurrence.is_some()
+        || attempts.any(|attempt| attempt.occurrence.is_some() && !attempt.is_forgotten);
+    let must_become_permanent = job.is_permanent() && completion.expires_in.is_some();
+    !has_schedule && !must_become_permanent && !is_completion_postdated(history)
+}
+
+/// Like [`can_skip`], from the completion alone. `now` is the time on its node.
+fn is_current(job: &Job, completion: CompletionTimes, now: Duration) -> bool {
+    if completion.has_schedule {
+        return false;
+    }
+    let Some(expires_at) = completion.expires_at else {
+        return true;
+    };
+    !job.is_permanent() && expires_at > now && completion.completed_at <= now + MAX_SKEW
+}

@@ -1,0 +1,219 @@
+//! Hosts that share a batch through its counter.
+
+use std::sync::Barrier;
+
+use test_support::rstest::rstest;
+
+use super::*;
+
+const LEN: usize = 600;
+const HOSTS: usize = 6;
+
+/// Runs the batch on all hosts, none of which finishes an item before each has begun one.
+fn run_fleet(builder: impl Fn() -> ClientBuilder + Sync) -> Calls {
+    let calls = Calls::default();
+    for_each(0..HOSTS, |_| {
+        let mut progress = Vec::new();
+        let result = batch(&client_with_long_timeouts(builder()), LEN)
+            .on_progress(|completed| progress.push(completed))
+            .run(|&item, run| {
+                calls.record(item);
+                eventually("all hosts are at work", || calls.in_order().len() >= HOSTS);
+                run.check()
+            });
+        result.unwrap();
+        assert!(progress.is_sorted() && progress.ends_with(&[LEN as u64]));
+    });
+    calls
+}
+
+/// Without the counter, each host would run a script for each item.
+#[track_caller]
+fn assert_shared(server: &ProxiedServer, unfinished: usize) {
+    let acquires = server.proxy.count(is_acquire);
+    assert!(acquires < unfinished + HOSTS * 128, "{acquires} acquires");
+    let reads = server.proxy.count(is_read);
+    assert!(reads < HOSTS * LEN * 2 / 3, "{reads} reads");
+}
+
+#[test]
+fn hosts_rarely_ask_for_the_same_item() {
+    let server = ProxiedServer::start();
+    run_fleet(|| server.builder()).assert_once_each(0..LEN);
+    assert_shared(&server, LEN);
+}
+
+#[rstest]
+fn rerun_shares_what_is_left(#[values("failed", "forgotten")] cause: &str) -> TestResult {
+    let server = ProxiedServer::start();
+    let client = client_with_long_timeouts(Client::builder().url(server.server.url()));
+    let first = batch(&client, LEN).with_threads(4).with_retry_delays([]);
+    let result = first.run(|item, _| match (cause, item % 2) {
+        ("failed", 1) => Err("down"),
+        _ => Ok(()),
+    });
+    let left = (1..LEN).step_by(2);
+    if cause == "failed" {
+        assert_err(result, Exhausted);
+    } else {
+        for item in left.clone() {
+            assert!(job(&client, item).forget()?);
+        }
+    }
+    run_fleet(|| server.builder()).assert_once_each(left);
+    assert_shared(&server, LEN / 2);
+    Ok(())
+}
+
+#[test]
+fn hosts_share_a_batch_that_spans_the_nodes_of_a_cluster() {
+    let cluster = ClusterFixture::start(3, 0);
+    set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
+    run_fleet(|| cluster.builder()).assert_once_each(0..LEN);
+    for node in &cluster.nodes {
+        assert!(node.proxy.count(is_poll) > 0);
+    }
+    let counter_node = &cluster.nodes[cluster.primary_of("item:0")];
+    assert!(
+        !counter_node
+            .query::<Vec<String>>("KEYS *:batch:*")
+            .is_empty()
+    );
+}
+
+#[test]
+fn hosts_may_have_different_lists() {
+    let server = ProxiedServer::start();
+    let lists: [Vec<usize>; 4] = [
+        (0..300).collect(),
+        (0..300).collect(),
+        (0..300).rev().collect(),
+        (0..400).step_by(2).collect(),
+    ];
+    let calls = Calls::default();
+    let start = Barrier::new(lists.len());
+    for_each(&lists, |list| {
+        let client = host(&server);
+        let batch = Batch::new(list.clone(), |&item| job(&client, item));
+        start.wait();
+        batch.run(|&item, _| calls.succeed(item)).unwrap();
+        let done = calls.in_order();
+        assert!(list.iter().all(|item| done.contains(item)));
+    });
+    calls.assert_once_each((0..300).chain((300..400).step_by(2)));
+}
+
+#[test]
+fn broken_host_leaves_its_items_to_the_others() {
+    let server = ProxiedServer::start();
+    let failures = Calls::default();
+    let successes = Calls::default();
+    for_each(["broken", "healthy", "healthy too"], |name| {
+        let batch = batch(&host(&server), 300).with_retry_delays([]);
+        if name == "broken" {
+            // Its result depends on whether the others finish first.
+            let _ = batch.run(|&item, _| Err(failures.record(item)));
+            return;
+        }
+        let result = batch.run(|&item, _| {
+            eventually_within(secs(90), "most have failed", || failures.in_order().len() >= 200);
+            successes.succeed(item)
+        });
+        result.unwrap();
+    });
+    successes.assert_once_each(0..300);
+}
+
+#[test]
+fn each_host_tries_each_bad_item() {
+    let server = ProxiedServer::start();
+    for_each(0..3, |_| {
+        let calls = Calls::default();
+        let batch = batch(&host(&server), 200).with_retry_delays([]);
+        let error = assert_err(batch.run(|&item, _| Err(calls.record(item))), Exhausted);
+        assert_eq!(error.failed_jobs().len(), 200);
+        calls.assert_once_each(0..200);
+    });
+}
+
+#[test]
+fn progress_follows_the_fleet_during_a_long_item() -> TestResult {
+    let server = ProxiedServer::start();
+    let progress = AtomicUsize::new(0);
+    let other = Mutex::new(None);
+    batch(&host(&server), LEN)
+        .on_progress(|completed| progress.store(completed as usize, Ordering::SeqCst))
+        .run(|_, run| {
+            let client = host(&server);
+            let run_other = move || batch(&client, LEN).with_threads(4).run(succeed);
+            other.lock().get_or_insert_with(|| thread::spawn(run_other));
+            // Two items are with this host's worker.
+            eventually("it catches up", || {
+                progress.load(Ordering::SeqCst) >= LEN - 2
+            });
+            run.check()
+        })?;
+    Ok(join_thread(other.into_inner().unwrap())?)
+}
+
+fn stop_at_item_50() -> TestResult {
+    let builder = Client::builder().url(&child_args()[0]).ttl(HOUR);
+    batch(&client_with_long_timeouts(builder), LEN).run(|&item, run| {
+        assert!(item <= 50, "it has repeated item {item}");
+        if item == 50 {
+            send_line("stopped");
+            recv_line();
+        }
+        run.check()
+    })?;
+    Ok(())
+}
+entry_point!(stop_at_item_50);
+
+/// The victim takes more items while the survivor is at work, so no restart at the survivor's start
+/// can bring those back.
+#[rstest]
+fn items_of_a_dead_host_are_taken_over(#[values("killed", "frozen")] fate: &str) -> TestResult {
+    let server = ProxiedServer::start();
+    let victim = Mutex::new(None);
+    let calls = Calls::default();
+    thread::scope(|scope| {
+        let survivor = scope.spawn(|| {
+            batch(&host(&server), LEN).run(|&item, _| {
+                if item == 0 {
+                    eventually("the survivor has taken its next items", || {
+                        !server
+                            .query::<Vec<String>>("KEYS *:batch:*:queue")
+                            .is_empty()
+                    });
+                    let url = server.server.url();
+                    let mut process = Child::builder(stop_at_item_50).arg(url).spawn();
+                    process.wait_for("stopped", TIMEOUT);
+                    if fate == "killed" {
+                        process.kill();
+                    } else {
+                        process.pause();
+                    }
+                    *victim.lock() = Some(process);
+                }
+                calls.succeed(item)
+            })
+        });
+        eventually_within(secs(90), "only the victim's running item is left", || {
+            calls.in_order().iter().filter(|&&item| item > 50).count() == LEN - 51
+        });
+        assert!(!survivor.is_finished() && !calls.in_order().contains(&50));
+        // Skips the rest of the lease.
+        assert!(server.query::<bool>("PEXPIRE {item:50}:lh:job 0"));
+        survivor.join().unwrap()
+    })?;
+    calls.assert_once_each([0].into_iter().chain(50..LEN));
+
+    if fate == "frozen" {
+        let mut process = victim.into_inner().unwrap();
+        process.resume();
+        process.send_line("continue");
+        process.assert_success(TIMEOUT);
+    }
+    Ok(())
+}
