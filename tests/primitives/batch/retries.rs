@@ -59,6 +59,16 @@ fn default_is_five_retries_in_31_seconds() {
 }
 
 #[test]
+fn reason_loses_the_secrets_of_a_url() {
+    let server = ProxiedServer::start();
+    let failure = "https://bot:s3cret@example.com/v1?key=s3cret";
+    let result = batch(&host(&server), 1).run(|_, _| Err(failure));
+    let error = assert_err(result, Exhausted);
+    assert_eq!(error.failed_jobs()[0].message(), "https://example.com/v1");
+    assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
+}
+
+#[test]
 fn broken_host_uses_no_retries_of_the_others() {
     let server = ProxiedServer::start();
     let successes = Calls::default();
