@@ -1,6 +1,6 @@
 //! The mapping between lock names and Redis keys.
 
-use std::fmt;
+use std::fmt::{self, Write};
 use std::sync::Arc;
 
 use super::record::Owner;
@@ -94,13 +94,15 @@ impl Keys {
     }
 
     /// Validates `name` and derives its keys.
+    ///
+    /// A batch calls this for every item before it starts, and `concat` is faster than `format!`.
     pub(crate) fn new(namespace: &str, name: Arc<str>, kind: LockKind) -> Result<Keys> {
         let full = Keys::qualified(namespace, &name);
         validate_name(&name, &full).map_err(|error| error.about(kind.subject(&name)))?;
         // Preserve an existing hash tag. The `:t` suffix keeps `a` and `{a}` from colliding.
         let base = match hash_tag(&full) {
-            Some(_) => format!("{full}:lh:t"),
-            None => format!("{{{full}}}:lh"),
+            Some(_) => [&full, ":lh:t"].concat(),
+            None => ["{", &full, "}:lh"].concat(),
         };
         let (lock, base, record) = match kind {
             LockKind::Mutex | LockKind::MutexSet => (full, base.clone(), base),
@@ -110,14 +112,14 @@ impl Keys {
             LockKind::SharedValue => suffixed(&base, "value"),
         };
         let wake = if kind.is_exclusive() {
-            Some(format!("{base}:wake"))
+            Some([&base, ":wake"].concat())
         } else {
             None
         };
         let job = if kind == LockKind::Job {
             Some(JobKeys {
-                completion: format!("{base}:completion"),
-                history: format!("{base}:history"),
+                completion: [&base, ":completion"].concat(),
+                history: [&base, ":history"].concat(),
             })
         } else {
             None
@@ -127,8 +129,8 @@ impl Keys {
             kind,
             lock: lock.into(),
             record,
-            waiters: format!("{base}:waiters"),
-            queue: format!("{base}:queue"),
+            waiters: [&base, ":waiters"].concat(),
+            queue: [&base, ":queue"].concat(),
             wake,
             job,
         })
@@ -139,7 +141,7 @@ impl Keys {
         let mut set = String::new();
         for member in members {
             // The length keeps the encoding unambiguous, because a name can contain any separator.
-            set += &format!("{}:{}", member.lock.len(), member.lock);
+            let _ = write!(set, "{}:{}", member.lock.len(), member.lock);
         }
         // This is SHA-1, so all versions and platforms agree on it.
         redis::Script::new(&set).get_hash()[..16].to_owned()
@@ -172,7 +174,7 @@ impl Keys {
 
     /// Returns `name` in its namespace, which is the key of a mutex or of a shared value's data.
     pub(crate) fn qualified(namespace: &str, name: &str) -> String {
-        format!("{}{name}", prefix(namespace))
+        [&prefix(namespace), name].concat()
     }
 
     /// Returns the namespace with its trailing colon, or an empty string.
@@ -268,8 +270,9 @@ fn split_key(key: &str) -> Option<(&str, &str)> {
 
 /// Returns the lock key, queue key prefix and record key for any kind other than a mutex.
 fn suffixed(base: &str, suffix: &str) -> (String, String, String) {
-    let lock = format!("{base}:{suffix}");
-    (lock.clone(), lock.clone(), format!("{lock}:record"))
+    let lock = [base, ":", suffix].concat();
+    let record = [&lock, ":record"].concat();
+    (lock.clone(), lock, record)
 }
 
 fn prefix(namespace: &str) -> String {
