@@ -9,7 +9,6 @@ use leasehold::{
 use parking_lot::Mutex;
 use redis::{Commands, Connection};
 
-use crate::libraries::LARGE_POOL;
 use crate::protocol::{self, Result};
 use crate::target::{Target, stock_key};
 
@@ -17,9 +16,8 @@ pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     if id == "blpop" {
         return serve_token(ports, urls[0]);
     }
-    // The results describe the default settings, unless the label of a row says otherwise.
+    // The results describe the default settings.
     let client = match urls {
-        [url] if id == LARGE_POOL.id => Client::builder().url(url).pool_size(32).build()?,
         [url] => Client::open(url)?,
         _ => Client::builder().redlock(urls).build()?,
     };

@@ -4,8 +4,6 @@ use std::iter;
 
 use crate::target::Target;
 
-/// The number of mutexes from which a set picks its two members.
-const ACCOUNTS: usize = 8;
 /// The number of acquisitions after which a worker's random choices repeat.
 const PERIOD: usize = 100;
 
@@ -14,7 +12,7 @@ pub(crate) enum Primitive {
     Mutex,
     Semaphore { permits: u32 },
     RwLock { percent_writes: usize },
-    MultiMutex,
+    MultiMutex { members: usize, out_of: usize },
     ReentrantMutex,
 }
 
@@ -30,16 +28,17 @@ impl Primitive {
                 fastrand::shuffle(&mut targets);
                 targets
             }
-            Self::MultiMutex => iter::repeat_with(|| random_pair(name))
-                .take(PERIOD)
-                .collect(),
+            Self::MultiMutex { members, out_of } => {
+                let sets = iter::repeat_with(|| random_set(name, members, out_of));
+                sets.take(PERIOD).collect()
+            }
             Self::ReentrantMutex => vec![Target::Nested(name.into())],
         }
     }
 }
 
-fn random_pair(name: &str) -> Target {
-    let mut accounts = fastrand::choose_multiple(0..ACCOUNTS, 2);
+fn random_set(name: &str, members: usize, out_of: usize) -> Target {
+    let mut accounts = fastrand::choose_multiple(0..out_of, members);
     // Redisson locks in the given order, and would otherwise deadlock until it times out.
     accounts.sort_unstable();
     Target::Set(accounts.iter().map(|id| format!("{name}-{id}")).collect())

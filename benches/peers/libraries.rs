@@ -56,19 +56,58 @@ pub(crate) const UNFENCED: Config = Config {
     scenarios: &[STOCK_ONE, STOCK_MANY],
 };
 
-/// The only configuration that changes one of leasehold's settings. A fenced sale occupies a pooled
-/// connection for three round trips, so the default pool limits the rate of many threads.
-pub(crate) const LARGE_POOL: Config = Config {
-    id: "leasehold-pool-32",
-    label: "leasehold, `pool_size(32)`",
-    role: Role::Leasehold,
-    toolchain: Toolchain::Leasehold,
-    scenarios: &[STOCK_MANY],
+pub(crate) const RLOCK: Config = Config {
+    id: "rlock-default",
+    label: "rlock",
+    role: Role::Peer,
+    toolchain: Toolchain::Rust,
+    scenarios: &[
+        CONTENDED,
+        LONG_HOLD,
+        IDLE,
+        UNCONTENDED,
+        NEW_NAMES,
+        RWLOCK,
+        MULTI_MUTEX,
+        MULTI_MUTEX_UNCONTENDED,
+        BATCH_64,
+        BATCH_256,
+        BATCH_WATCHDOG,
+        BATCH_FAR,
+    ],
+};
+
+pub(crate) const RLOCK_1MS: Config = Config {
+    id: "rlock-1ms",
+    label: "rlock, 1 ms retry",
+    role: Role::Peer,
+    toolchain: Toolchain::Rust,
+    scenarios: &[CONTENDED, LONG_HOLD, RWLOCK, MULTI_MUTEX, MULTI_MUTEX_WIDE],
+};
+
+pub(crate) const REDISSON: Config = Config {
+    id: "redisson",
+    label: "Redisson",
+    role: Role::Peer,
+    toolchain: Toolchain::Java,
+    scenarios: &[
+        CONTENDED,
+        UNCONTENDED,
+        NEW_NAMES,
+        BATCH_64,
+        STOCK_ONE,
+        STOCK_MANY,
+        SEMAPHORE,
+        SEMAPHORE_UNCONTENDED,
+        RWLOCK,
+        MULTI_MUTEX,
+        MULTI_MUTEX_UNCONTENDED,
+        REENTRANT,
+    ],
 };
 
 pub(crate) const CONFIGS: &[Config] = &[
     LEASEHOLD,
-    LARGE_POOL,
     UNFENCED,
     Config {
         id: "leasehold-fair",
@@ -129,33 +168,8 @@ pub(crate) const CONFIGS: &[Config] = &[
         toolchain: Toolchain::Rust,
         scenarios: &[BATCH_64, BATCH_256, REDLOCK_THREADS, REDLOCK_FAR],
     },
-    Config {
-        id: "rlock-default",
-        label: "rlock",
-        role: Role::Peer,
-        toolchain: Toolchain::Rust,
-        scenarios: &[
-            CONTENDED,
-            LONG_HOLD,
-            IDLE,
-            UNCONTENDED,
-            NEW_NAMES,
-            RWLOCK,
-            MULTI_MUTEX,
-            MULTI_MUTEX_UNCONTENDED,
-            BATCH_64,
-            BATCH_256,
-            BATCH_WATCHDOG,
-            BATCH_FAR,
-        ],
-    },
-    Config {
-        id: "rlock-1ms",
-        label: "rlock, 1 ms retry",
-        role: Role::Peer,
-        toolchain: Toolchain::Rust,
-        scenarios: &[CONTENDED, LONG_HOLD, RWLOCK, MULTI_MUTEX],
-    },
+    RLOCK,
+    RLOCK_1MS,
     Config {
         id: "redsync-default",
         label: "redsync",
@@ -191,26 +205,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         toolchain: Toolchain::Go,
         scenarios: &[CONTENDED],
     },
-    Config {
-        id: "redisson",
-        label: "Redisson",
-        role: Role::Peer,
-        toolchain: Toolchain::Java,
-        scenarios: &[
-            CONTENDED,
-            UNCONTENDED,
-            NEW_NAMES,
-            BATCH_64,
-            STOCK_ONE,
-            STOCK_MANY,
-            SEMAPHORE,
-            SEMAPHORE_UNCONTENDED,
-            RWLOCK,
-            MULTI_MUTEX,
-            MULTI_MUTEX_UNCONTENDED,
-            REENTRANT,
-        ],
-    },
+    REDISSON,
     Config {
         id: "redisson-fair",
         label: "Redisson, fair lock",

@@ -158,7 +158,7 @@ impl Results {
 
 pub(crate) struct Comparison {
     /// The ratio of the medians. It is not finite if the other median is zero.
-    ratio: f64,
+    pub(crate) ratio: f64,
     pub(crate) verdict: Verdict,
 }
 

@@ -61,6 +61,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     SEMAPHORE_UNCONTENDED,
     RWLOCK,
     MULTI_MUTEX,
+    MULTI_MUTEX_WIDE,
     MULTI_MUTEX_UNCONTENDED,
     REENTRANT,
     BATCH_64,
@@ -160,17 +161,32 @@ pub(crate) const RWLOCK: Scenario = Scenario {
     ..SEMAPHORE
 };
 
+const PAIR: Primitive = Primitive::MultiMutex {
+    members: 2,
+    out_of: 8,
+};
+
 pub(crate) const MULTI_MUTEX: Scenario = Scenario {
     id: "multi-mutex",
     description: "Eight clients each lock two of eight mutexes",
-    workload: Workload::Contended(Primitive::MultiMutex),
+    workload: Workload::Contended(PAIR),
     ..SEMAPHORE
+};
+
+pub(crate) const MULTI_MUTEX_WIDE: Scenario = Scenario {
+    id: "multi-mutex-wide",
+    description: "Eight clients each lock eight of 1,000 mutexes",
+    workload: Workload::Contended(Primitive::MultiMutex {
+        members: 8,
+        out_of: 1000,
+    }),
+    ..MULTI_MUTEX
 };
 
 pub(crate) const MULTI_MUTEX_UNCONTENDED: Scenario = Scenario {
     id: "multi-mutex-uncontended",
     description: "One client locks two free mutexes",
-    workload: Workload::Uncontended(Primitive::MultiMutex),
+    workload: Workload::Uncontended(PAIR),
     ..SEMAPHORE_UNCONTENDED
 };
 
