@@ -12,6 +12,10 @@
 //! # }
 //! ```
 //!
+//! There is no in-memory client. To test without Redis, move the work into a function that takes a
+//! closure instead of a guard. Pass `|| guard.check()` in production, and
+//! `|| Err(ErrorKind::Lost.into())` in the test.
+//!
 //! # Locating the server
 //!
 //! Redis 6.0 or later, or Valkey, must be installed; this crate downloads nothing. The executable

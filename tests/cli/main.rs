@@ -18,6 +18,7 @@ mod connection;
 mod deadlock;
 #[cfg(target_os = "linux")]
 mod descendants;
+mod device_pool;
 mod errors;
 mod exclusive;
 mod help;
