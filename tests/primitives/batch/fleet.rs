@@ -116,7 +116,9 @@ fn broken_host_leaves_its_items_to_the_others() {
             return;
         }
         let result = batch.run(|&item, _| {
-            eventually_within(secs(90), "most have failed", || failures.in_order().len() >= 200);
+            eventually_within(secs(90), "most have failed", || {
+                failures.in_order().len() >= 200
+            });
             successes.succeed(item)
         });
         result.unwrap();
