@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use crate::page;
 use crate::protocol::Result;
 
 pub(crate) const BASELINE_VARIABLE: &str = "LEASEHOLD_BASELINE";
@@ -29,15 +30,7 @@ impl Toolchain {
         fs::create_dir_all(&out)?;
         // The scripts install into $OUT and print one version per line.
         let script = match self {
-            Self::Leasehold => concat!(
-                "echo leasehold ",
-                env!("CARGO_PKG_VERSION"),
-                // Saving results does not make the next run's version dirty.
-                r#" $(git describe --always)$(
-                    git diff --quiet HEAD -- :/ ':(top,exclude)*.md' ':(exclude)results.*' ||
-                    echo -dirty)
-                rustc --version"#
-            ),
+            Self::Leasehold => return page::version(),
             Self::Baseline => {
                 r##"test -x "$LEASEHOLD_BASELINE"; echo Baseline: "${LEASEHOLD_BASELINE##*/}""##
             }

@@ -1,44 +1,119 @@
 //! Measures how the cost of each operation grows with the size of a workload.
 //!
 //! Each scenario runs at a usual size, and at 10 and 100 times that. Arguments of the form
-//! `SCENARIO` or `SCENARIO/OPERATION` select a part, such as `cooldowns/available_permits`.
+//! `SCENARIO` or `SCENARIO/OPERATION` select a part, such as `cooldowns/available_permits`. A run
+//! without any writes `results.md`.
 
 mod crowds;
 mod fill;
+#[path = "../shared/goal.rs"]
+mod goal;
 mod meter;
+#[path = "../shared/page.rs"]
+mod page;
 mod questions;
 mod report;
 
 use std::env;
 
 use meter::Meter;
+use page::Page;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Sets up a workload of the given size, and measures operations on it.
-type Scenario = fn(&mut Meter, u32) -> Result;
-
-/// Each scenario's name, usual size and function.
-const SCENARIOS: [(&str, u32, Scenario); 11] = [
-    ("waiters", 50, questions::waiters),
-    ("holders", 10, questions::holders),
-    ("cooldowns", 10_000, questions::cooldowns),
-    ("expired", 10_000, questions::expired),
-    ("names", 50, questions::names),
-    ("items", 1_000, questions::items),
-    ("threads", 10, crowds::threads),
-    ("hosts", 3, crowds::hosts),
-    ("queue", 50, crowds::queue),
-    ("rate-limit", 10, crowds::rate_limit),
-    ("lock-any", 10, crowds::lock_any),
-];
+const COMMAND: &str = "cargo bench --features cli --bench scale";
+const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/scale/results.md");
 const FACTORS: [u32; 3] = [1, 10, 100];
+
+struct Scenario {
+    name: &'static str,
+    /// Calls the size N.
+    description: &'static str,
+    usual_size: u32,
+    /// Sets up a workload of the given size, and measures operations on it.
+    run: fn(&mut Meter, u32) -> Result,
+}
+
+impl Scenario {
+    fn sizes(&self) -> [u32; 3] {
+        FACTORS.map(|factor| factor * self.usual_size)
+    }
+}
+
+const SCENARIOS: [Scenario; 11] = [
+    Scenario {
+        name: "waiters",
+        description: "Every kind of lock is held, and has N waiters.",
+        usual_size: 50,
+        run: questions::waiters,
+    },
+    Scenario {
+        name: "holders",
+        description: "A read lock and a semaphore each have N holders.",
+        usual_size: 10,
+        run: questions::holders,
+    },
+    Scenario {
+        name: "cooldowns",
+        description: "A quota has N permits in cooldown, and one left.",
+        usual_size: 10_000,
+        run: questions::cooldowns,
+    },
+    Scenario {
+        name: "expired",
+        description: "All N cooldowns of a quota have expired since its last use.",
+        usual_size: 10_000,
+        run: questions::expired,
+    },
+    Scenario {
+        name: "names",
+        description: "N mutexes are held, and as many have been released recently.",
+        usual_size: 50,
+        run: questions::names,
+    },
+    Scenario {
+        name: "items",
+        description: "A batch of N items runs, and leaves its completions and histories behind.",
+        usual_size: 1_000,
+        run: questions::items,
+    },
+    Scenario {
+        name: "threads",
+        description: "N threads of one client contend for a lock.",
+        usual_size: 10,
+        run: crowds::threads,
+    },
+    Scenario {
+        name: "hosts",
+        description: "N clients contend for a lock.",
+        usual_size: 3,
+        run: crowds::hosts,
+    },
+    Scenario {
+        name: "queue",
+        description: "N workers queue for a lock that each holds for 20 ms.",
+        usual_size: 50,
+        run: crowds::queue,
+    },
+    Scenario {
+        name: "rate-limit",
+        description: "N workers share a limit of 100 calls a second.",
+        usual_size: 10,
+        run: crowds::rate_limit,
+    },
+    Scenario {
+        name: "lock-any",
+        description: "N workers share eight resources, and hold one for 20 ms at a time.",
+        usual_size: 10,
+        run: crowds::lock_any,
+    },
+];
 
 fn main() -> Result {
     // `cargo test --all-targets` runs this program too, but only `cargo bench` appends `--bench`.
     if !env::args().any(|arg| arg == "--bench") {
-        eprintln!("no tests here; run `cargo bench --features cli --bench scale`");
+        eprintln!("no tests here; run `{COMMAND}`");
         return Ok(());
     }
     // Hundreds of clients need more descriptors than many shells allow.
@@ -46,15 +121,16 @@ fn main() -> Result {
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit)?;
 
-    let names = SCENARIOS.map(|(name, ..)| name);
+    let names = SCENARIOS.map(|scenario| scenario.name);
     let mut filters: Vec<_> = env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    if filters.is_empty() {
+    let is_complete = filters.is_empty();
+    if is_complete {
         filters.extend(names.map(String::from));
     }
     let mut selected = Vec::new();
     for filter in &filters {
         let (name, operation) = filter.split_once('/').unwrap_or((filter, ""));
-        let Some(scenario) = SCENARIOS.iter().find(|scenario| scenario.0 == name) else {
+        let Some(scenario) = SCENARIOS.iter().find(|scenario| scenario.name == name) else {
             return Err(
                 format!("unknown scenario {name}; choose from {}", names.join(", ")).into(),
             );
@@ -62,18 +138,23 @@ fn main() -> Result {
         selected.push((scenario, operation));
     }
 
-    for (&(name, usual_size, scenario), operation) in selected {
-        let sizes = FACTORS.map(|factor| factor * usual_size);
-        let mut runs = Vec::new();
-        for size in sizes {
-            let mut meter = Meter::start(operation)?;
-            scenario(&mut meter, size)?;
-            runs.push(meter.finish());
-        }
-        if runs[0].is_empty() {
-            return Err(format!("no operation of {name} contains {operation:?}").into());
-        }
-        report::print(name, sizes, &runs);
+    let mut page = Page::new("Results of the `scale` benchmark", COMMAND)?;
+    for (scenario, operation) in selected {
+        page.run(scenario.name, |page| measure(page, scenario, operation));
     }
+    page.finish(RESULTS, is_complete)
+}
+
+fn measure(page: &mut Page, scenario: &Scenario, operation: &str) -> Result {
+    let mut runs = Vec::new();
+    for size in scenario.sizes() {
+        let mut meter = Meter::start(operation)?;
+        (scenario.run)(&mut meter, size)?;
+        runs.push(meter.finish());
+    }
+    if runs[0].is_empty() {
+        return Err(format!("no operation contains {operation:?}").into());
+    }
+    report::add(page, scenario, &runs);
     Ok(())
 }

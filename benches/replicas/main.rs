@@ -1,20 +1,32 @@
 //! Measures what waiting for a replica costs, against a client with `min_replicas(0)`.
+//!
+//! A run writes `results.md`.
 
+#[allow(dead_code, reason = "shared with the other benchmarks")]
+#[path = "../shared/goal.rs"]
+mod goal;
 #[allow(dead_code, reason = "shared with the `peers` benchmark")]
-#[path = "peers/link.rs"]
+#[path = "../peers/link.rs"]
 mod link;
+#[allow(dead_code, reason = "shared with the other benchmarks")]
+#[path = "../shared/page.rs"]
+mod page;
 #[allow(dead_code, reason = "shared with the `peers` benchmark")]
-#[path = "peers/protocol.rs"]
+#[path = "../peers/protocol.rs"]
 mod protocol;
 
 use std::time::{Duration, Instant};
 use std::{env, slice, thread};
 
+use goal::Limit::AtLeast;
 use leasehold::testing::Server;
 use leasehold::{Client, ClientBuilder};
 use link::{Link, Relay};
+use page::Page;
 use protocol::Result;
 
+const COMMAND: &str = "cargo bench -p leasehold-benches --bench replicas";
+const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/replicas/results.md");
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 const ROUNDS: usize = 5;
 const ROUND: Duration = Duration::from_secs(2);
@@ -24,9 +36,10 @@ const TARGETS: [(usize, f64); 2] = [(1, 0.8), (64, 0.6)];
 fn main() -> Result<()> {
     // `cargo test --all-targets` runs this program too, but only `cargo bench` appends `--bench`.
     if !env::args().any(|arg| arg == "--bench") {
-        eprintln!("no tests here; run `cargo bench -p leasehold-benches --bench replicas`");
+        eprintln!("no tests here; run `{COMMAND}`");
         return Ok(());
     }
+    let mut page = Page::new("Results of the `replicas` benchmark", COMMAND)?;
     let primary = Server::start()?;
     let port = primary.port().to_string();
     let _replica = Server::start_with(["--replicaof", "127.0.0.1", &port])?;
@@ -42,8 +55,7 @@ fn main() -> Result<()> {
         .sentinel("main", &to_sentinel.urls)
         .address_mapping(move |host, _| (host.to_owned(), relayed_port));
 
-    println!("| Threads | Locks a second | With `min_replicas(0)` | Ratio | Target |");
-    println!("|--:|--:|--:|--:|--:|");
+    let mut rows = Vec::new();
     for (threads, target) in TARGETS {
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
@@ -53,9 +65,25 @@ fn main() -> Result<()> {
         }
         rounds.sort_by(|a, b| a.0.total_cmp(&b.0));
         let (ratio, waiting, not_waiting) = rounds[ROUNDS / 2];
-        println!("| {threads} | {waiting:.0} | {not_waiting:.0} | {ratio:.2} | {target} |");
+        rows.push([
+            threads.to_string(),
+            format!("{waiting:.0}"),
+            format!("{not_waiting:.0}"),
+        ]);
+        let label = format!("Rate against `min_replicas(0)`, threads: {threads}");
+        page.target(label, ratio, AtLeast(target));
     }
-    Ok(())
+    page.table(
+        "Waiting for a replica",
+        &format!(
+            "Each thread of a Sentinel client locks and unlocks its own mutex over a {} ms \
+            link. The replica is\nbeside the primary. Of {ROUNDS} rounds, each row shows the one with \
+            the median ratio.", ROUND_TRIP.as_millis()
+        ),
+        ["Threads", "Locks/s", "With `min_replicas(0)`"],
+        rows,
+    );
+    page.finish(RESULTS, true)
 }
 
 fn wait_for_replica(primary: &Server) -> Result<()> {
