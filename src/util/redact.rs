@@ -37,26 +37,16 @@ fn redact_word(word: &str) -> String {
 }
 
 /// `url` begins after its scheme.
+///
+/// A password may contain any character unescaped, so every `@` may be the end of one.
 fn without_credentials(url: &str) -> &str {
-    let Some(first_at) = url.find('@') else {
-        return url;
-    };
-    let authority = url.split(['/', '?', '#']).next().unwrap_or_default();
-    // If the authority ends in something other than a port, a password contains one of the
-    // delimiters above. Otherwise, an `@` after them belongs to the path or the query.
-    let is_cut_short = authority.rsplit_once(':').is_some_and(|(_, port)| {
-        let is_port = port.parse::<u16>().is_ok();
-        let is_ipv6 = port.ends_with(']');
-        !is_port && !is_ipv6
-    });
-    if first_at >= authority.len() && !is_cut_short {
-        return url;
+    let has_authority = !url.starts_with('/');
+    match url.rsplit_once('@').filter(|_| has_authority) {
+        // If the `@` belongs to the query instead, the secret may follow it. Keep neither side.
+        Some((before, _)) if before.contains(QUERY_OR_FRAGMENT) => "?",
+        Some((_, address)) => address,
+        None => url,
     }
-    // A password may contain `@` too.
-    let rest = &url[first_at..];
-    let before_query = rest.split(QUERY_OR_FRAGMENT).next().unwrap_or_default();
-    let last_at = before_query.rfind('@').unwrap_or_default();
-    &rest[last_at + 1..]
 }
 
 #[cfg(test)]
@@ -70,10 +60,12 @@ mod tests {
             ("https://secret@host", "https://host"),
             ("redis://:secret@[::1]:6379/0", "redis://[::1]:6379/0"),
             ("https://host/#token=secret", "https://host/"),
-            ("s3://id:se/cr?e#t@bucket/é?secret", "s3://bucket/é"),
+            ("s3://id:se/cret@bucket/é?secret", "s3://bucket/é"),
+            ("s3://id:123/secret@bucket", "s3://bucket"),
+            ("s3://id:123/secret/@bucket", "s3://bucket"),
+            ("https://se/cret@host", "https://host"),
             ("pg://bot:sec@r/et@host/db", "pg://host/db"),
-            ("http://host:80/?to=a@b&key=secret", "http://host:80/"),
-            ("http://a:secret@host?to=a@b&key=secret", "http://host"),
+            ("unix:///socket?pass=se@cret", "unix:///socket"),
             ("http://a/?next=http://b/&key=secret", "http://a/"),
             ("redis://:secret@a,redis://:secret@b", "redis://a,redis://b"),
             ("for (http://a?secret): 503", "for (http://a): 503"),
@@ -84,13 +76,25 @@ mod tests {
     }
 
     #[test]
+    fn only_the_scheme_remains_if_a_password_and_a_query_look_alike() {
+        for url in [
+            "https://bot:p@ss?word@host",
+            "https://id:se/cr?e#t@host/é?secret",
+            "https://bot:80/?secret@host",
+            "https://host:80/?to=a@b&key=secret",
+            "https://a:secret@host?to=a@b&next=http://c/secret",
+        ] {
+            assert_eq!(redact_urls(&format!("({url}): 503")), "(https://): 503");
+        }
+    }
+
+    #[test]
     fn other_text_is_kept() {
         for text in [
             "",
             "why? ask ops@example.com about #7",
             "GET https://example.com/v1 failed: is it up?",
-            "http://localhost:4873/@scope/package",
-            "http://[::1]/users/a@b",
+            "http://[::1]:4873/users/a",
             "file:///srv/a@b ://",
         ] {
             assert_eq!(redact_urls(text), text);
