@@ -1,5 +1,7 @@
 //! A run inside another run's command.
 
+use std::mem;
+
 use crate::prelude::*;
 
 #[rstest]
@@ -22,6 +24,19 @@ fn waiting_for_an_enclosing_run_is_a_deadlock(cli: Cli) {
         let run = format!("{outer} job -- leasehold {inner} job -- true");
         assert_contains_all(&cli.fails(&run, 64, "deadlock"), &["\"job\""]);
     }
+}
+
+#[rstest]
+fn enclosing_reader_is_found_among_many(cli: Cli) {
+    // Their leases outlast that of the enclosing run, so a summary of the lock leaves it out.
+    let lock = cli.rw_lock().with_ttl(secs(3600));
+    let read = || thread::scope(|scope| scope.spawn(|| mem::forget(lock.read().unwrap())).join());
+    for _ in 0..20 {
+        read().unwrap();
+    }
+    assert_eq!(lock.inspect().unwrap().holder_count, 20);
+    let run = "run -s job -- leasehold run -w 20 job -- true";
+    cli.fails(run, 64, "deadlock");
 }
 
 #[rstest]

@@ -6,7 +6,7 @@ mod kind;
 pub(crate) mod policy;
 
 // These work for every kind, and present the two halves of an exclusive lock as one.
-pub(crate) use exclusive::inspect::{inspect, inspect_blocker, list};
+pub(crate) use exclusive::inspect::{inspect, inspect_blocker, list, summarize_blocker};
 pub(crate) use exclusive::revoke::{find_held, revoke};
 
 pub(crate) use kind::{Kind, inspect_each_kind};

@@ -21,11 +21,11 @@ pub(crate) const HEADERS: [&str; 7] = [
 
 /// Returns a phrase such as `held by backup@db1/4711/main since 2026-12-17T03:00:00Z (5m 3s)`.
 pub(crate) fn summary(info: &LockInfo) -> String {
-    if let Some(oldest) = info.holders.first() {
+    if let Some(first) = info.holders.first() {
         return format!(
             "held by {} since {}",
             holders(info),
-            time_and_age(oldest.since)
+            time_and_age(first.since)
         );
     }
     match (info.state, &info.foreign_value) {
@@ -40,10 +40,10 @@ pub(crate) fn summary(info: &LockInfo) -> String {
     }
 }
 
-/// Names the oldest holder and counts the others. Falls back to the state if there is no holder.
+/// Names the first listed holder and counts the others. Without one, falls back to the state.
 fn holders(info: &LockInfo) -> String {
     let mut text = match info.holders.first() {
-        Some(oldest) => escape(oldest),
+        Some(first) => escape(first),
         None => format!("({})", info.state),
     };
     if info.holder_count > 1 {
@@ -53,6 +53,9 @@ fn holders(info: &LockInfo) -> String {
     match overdue.count() {
         0 => {}
         _ if info.holder_count == 1 => text += " (renewal overdue)",
+        count if info.holder_count > info.holders.len() as u64 => {
+            text += &format!(" (renewal overdue for at least {count} of them)");
+        }
         count => text += &format!(" (renewal overdue for {count} of them)"),
     }
     if let Some(permits) = info.permits {

@@ -11,8 +11,8 @@ use super::release::CLEANUP_TIMEOUT;
 use super::{self_deadlock, skipped};
 use crate::args::plan::Mode;
 use crate::failure::{Failure, Result, exit_code};
-use crate::locks::inspect_blocker;
 use crate::locks::policy::WaitPolicy;
+use crate::locks::summarize_blocker;
 use crate::nested;
 use crate::output::info::summary;
 use crate::output::stderr::report;
@@ -99,7 +99,7 @@ impl Runner<'_> {
         if let Mode::Any(_) = plan.mode {
             return Failure::new(code, format!("all of the locks {name:?} are busy; {hint}"));
         }
-        let state = match inspect_blocker(&self.client, plan.kind(), name) {
+        let state = match summarize_blocker(&self.client, plan.kind(), name) {
             // The value may be a secret, and this line may end up in a CI log or in cron's mail.
             Ok(info) if info.state == LockState::Foreign && !is_interactive => {
                 "held by another program, or its name clashes with a key of your data".into()

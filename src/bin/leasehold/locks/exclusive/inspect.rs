@@ -16,15 +16,29 @@ pub(crate) fn inspect(client: &Client, name: &str) -> Result<Vec<LockInfo>> {
     Ok(merge_pairs(locks.into_iter().map(|(_, info)| info)))
 }
 
-/// Inspects the lock that a run of this `kind` waits for. An exclusive run also waits for readers.
+/// Inspects the lock that a run of this `kind` waits for.
 pub(crate) fn inspect_blocker(client: &Client, kind: Kind, name: &str) -> Result<LockInfo> {
+    find_blocker(client, kind, |kind| kind.inspect(client, name))
+}
+
+/// Like [`inspect_blocker`], but leaves out the waiters and most holders.
+pub(crate) fn summarize_blocker(client: &Client, kind: Kind, name: &str) -> Result<LockInfo> {
+    find_blocker(client, kind, |kind| kind.summarize(client, name))
+}
+
+/// An exclusive run also waits for readers.
+fn find_blocker(
+    client: &Client,
+    kind: Kind,
+    describe: impl Fn(Kind) -> Result<LockInfo>,
+) -> Result<LockInfo> {
     if kind == Kind::Mutex && Kind::RwLock.is_supported(client) {
-        let rw_lock = Kind::RwLock.summarize(client, name)?;
+        let rw_lock = describe(Kind::RwLock)?;
         if rw_lock.holder_count > 0 {
             return Ok(rw_lock);
         }
     }
-    kind.summarize(client, name)
+    describe(kind)
 }
 
 /// How far the holder of a mutex has come toward an exclusive lock.
