@@ -77,11 +77,13 @@ pub(crate) struct Portion {
     pub(crate) block: Range<usize>,
     /// The items that other hosts have reported as completed since the `known_version`.
     pub(crate) completed: Vec<usize>,
+    /// The item that the counter has handed out last, to any host.
+    pub(crate) latest: usize,
 }
 
 impl FromRedisValue for Portion {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
-        let (version, has_moved, items, start, end, news): (_, _, _, usize, _, String) =
+        let (version, has_moved, items, start, end, news, latest): (_, _, _, usize, _, String, _) =
             from_redis_value(reply)?;
         let completed = news.split_ascii_whitespace().flat_map(str::parse);
         Ok(Self {
@@ -90,6 +92,7 @@ impl FromRedisValue for Portion {
             items,
             block: start.min(end)..end,
             completed: completed.collect(),
+            latest,
         })
     }
 }

@@ -83,6 +83,10 @@ impl<'a> Coordinator<'a> {
                     let items = self.reader.read(&indexes)?;
                     self.scheduler.on_read(items, Instant::now());
                 }
+                Action::Probe(indexes) => {
+                    let items = self.reader.poll(&indexes, true)?;
+                    self.scheduler.on_probe(&items, Instant::now());
+                }
                 Action::Take(demand) => {
                     let portion = self.reader.take(demand)?;
                     self.scheduler.on_take(portion, Instant::now());

@@ -7,6 +7,10 @@
 //! which saves most of its polls. It hears only of what they report after it has joined, so nothing
 //! from an earlier run can mislead it.
 //!
+//! A host that finds a counter does not know whether an earlier run has left it. It *probes* the
+//! items that were handed out last. If any of them is running, it joins in where the counter is.
+//! Otherwise, it restarts the counter at the first unfinished item.
+//!
 //! **The counter is only a hint.** Each item is granted by its own job, and a host that gets nothing
 //! more from the counter polls the open items itself. That finds whatever the counter has lost, a
 //! dead host has taken, or a live one has failed at. If there are many such items, the host restarts
@@ -16,6 +20,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
+use super::reader::{POLL_DEPTH, Polled};
 use crate::admin::PIPELINE_DEPTH;
 use crate::protocol::{Demand, LastFailure, Portion};
 
@@ -23,8 +28,8 @@ use crate::protocol::{Demand, LastFailure, Portion};
 pub(super) const BLOCK_LEN: usize = PIPELINE_DEPTH;
 /// The most items that one call to the counter takes or adds, which keeps its script short.
 const MAX_TAKE: usize = 1000;
-/// How often a host may restart the counter. If every item fails, each host has to try them all
-/// anyway.
+/// How often a host may restart the counter, or fail to use it. If every item fails, each host has
+/// to try them all anyway.
 const MAX_RESTARTS: usize = 3;
 
 /// Where the items come from.
@@ -32,8 +37,11 @@ const MAX_RESTARTS: usize = 3;
 enum Source {
     /// The host has just started, and has yet to learn the counter's version.
     Joining,
-    /// The host restarts the counter, unless that has moved since the host last saw it. One that
-    /// stands still was left by an earlier run, or its hosts have plenty of time to read again.
+    /// The host looks for a running item, from this one backward.
+    Probing(usize),
+    /// The host has found none, and looks for the first unfinished item.
+    Seeking,
+    /// The host restarts the counter, unless that has moved since the host last saw it.
     Restarting,
     Counter,
     /// The host goes through the items by itself.
@@ -43,6 +51,7 @@ enum Source {
 /// What a [`Supply`] needs before it has another item.
 pub(super) enum Refill {
     Read(Vec<usize>),
+    Probe(Vec<usize>),
     Take(Demand),
 }
 
@@ -141,6 +150,14 @@ impl Supply {
             self.source = Source::Own;
             return None;
         };
+        if let Source::Probing(latest) = self.source {
+            let recent = open.range(..=latest).rev().take(POLL_DEPTH);
+            return Some(Refill::Probe(recent.copied().collect()));
+        }
+        if self.source == Source::Seeking {
+            let first = open.iter().take(POLL_DEPTH);
+            return Some(Refill::Probe(first.copied().collect()));
+        }
         // Other hosts may be waiting for what this one has found, even if it wants nothing itself.
         if !self.uses_counter() || (wanted == 0 && self.found.is_empty()) {
             return None;
@@ -177,20 +194,18 @@ impl Supply {
     /// Handles the reply to a [`Refill::Take`], which is `None` if the call has failed.
     pub(super) fn on_take(&mut self, portion: Option<Portion>, open: &BTreeSet<usize>) {
         let Some(portion) = portion else {
+            self.restarts += 1;
             self.go_through(open.iter().copied().collect());
             return;
         };
         self.version = portion.version;
         match (self.source, portion.has_moved) {
             (Source::Joining, true) => {
-                self.source = Source::Restarting;
+                self.source = Source::Probing(portion.latest);
                 return;
             }
             (Source::Restarting, true) => {
-                // The hosts that are using the counter have read the same items.
-                self.found.clear();
-                self.has_company = true;
-                self.source = Source::Counter;
+                self.join();
                 return;
             }
             (Source::Joining | Source::Restarting, false) => self.restarts += 1,
@@ -205,6 +220,31 @@ impl Supply {
         }
         self.unread.extend(open.range(portion.block));
         self.taken.extend(portion.items);
+    }
+
+    /// Handles the result of a [`Refill::Probe`]. The completed items have left `open` already.
+    pub(super) fn on_probe(&mut self, items: &[(usize, Polled)], open: &BTreeSet<usize>) {
+        let is_available = |&index: &usize| {
+            items.contains(&(index, Polled::Available))
+                || self.found.iter().any(|&(_, found)| found == index)
+        };
+        if items
+            .iter()
+            .any(|&(_, polled)| polled == Polled::Unfinished)
+        {
+            self.join();
+        } else if open.first().is_some_and(is_available) {
+            self.source = Source::Restarting;
+        } else {
+            self.source = Source::Seeking;
+        }
+    }
+
+    /// Continues where the counter is. The hosts that are using it have read the same items.
+    fn join(&mut self) {
+        self.found.clear();
+        self.has_company = true;
+        self.source = Source::Counter;
     }
 
     /// Handles a poll by a host that does not use the counter. The `available` items are in order.

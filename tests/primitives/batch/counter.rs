@@ -24,11 +24,13 @@ fn expires_and_is_not_used_by_a_short_batch() -> TestResult {
     batch(&client, 128).run(succeed)?;
     assert_eq!(server.proxy.count(is_take), 0);
     batch(&client, LEN).run(|&item, run| {
-        if item == 200 {
+        // Until an item has ended, a host takes so few that the queue cannot run empty again.
+        if item == 0 {
             let mut connection = server.connection();
-            let keys = counter_keys(&mut connection);
-            assert_eq!(keys.len(), 2);
-            for key in keys {
+            eventually("the queue exists", || {
+                counter_keys(&mut server.connection()).len() == 2
+            });
+            for key in counter_keys(&mut connection) {
                 assert!(key.starts_with("{item:0}:lh:job:batch:"), "{key}");
                 assert!(server.ttl(&key) <= HOUR);
             }
@@ -66,7 +68,7 @@ fn may_fail() -> TestResult {
         let fault = server.proxy.always(is_take, fault);
         let expected: Vec<_> = (0..LEN).collect();
         assert_eq!(items_run_by(batch(&host(&server), LEN))?, expected);
-        assert!(fault.hits() > 0);
+        assert!((1..=3).contains(&fault.hits()), "{} calls", fault.hits());
     }
     Ok(())
 }
@@ -116,7 +118,8 @@ fn of_an_interrupted_run_does_not_change_the_order_of_the_next() -> TestResult {
     Ok(())
 }
 
-/// A host polls its way to an item only after a pause, and needs the item's lock for that.
+/// A host asks for the item's lock once, to see whether the run is over. It would ask again if it
+/// had to poll its way to the item, which it does only after a pause.
 #[test]
 fn of_a_finished_run_does_not_delay_the_next() -> TestResult {
     let server = ProxiedServer::start();
@@ -125,8 +128,25 @@ fn of_a_finished_run_does_not_delay_the_next() -> TestResult {
     job(&client, 300).forget()?;
     server.proxy.reset_counts();
     assert_eq!(items_run_by(batch(&client, LEN))?, [300]);
-    assert_eq!(server.proxy.count(named("PTTL")), 0);
+    assert_eq!(server.proxy.count(named("PTTL")), 1);
     assert_eq!(server.proxy.count(is_acquire), 1);
+    Ok(())
+}
+
+#[test]
+fn of_a_finished_run_restarts_at_the_first_unfinished_item() -> TestResult {
+    let server = ProxiedServer::start();
+    let client = host(&server);
+    batch(&client, 1200).with_threads(4).run(succeed)?;
+    job(&client, 600).forget()?;
+    server.proxy.reset_counts();
+    let calls = Calls::default();
+    batch(&client, 1200).run(|&item, _| {
+        let is_earlier = |request: &Request| is_read(request) && request.contains("{item:300}");
+        assert_eq!(server.proxy.count(is_earlier), 0);
+        calls.succeed(item)
+    })?;
+    calls.assert_once_each([600]);
     Ok(())
 }
 

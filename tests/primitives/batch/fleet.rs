@@ -1,6 +1,6 @@
 //! Hosts that share a batch through its counter.
 
-use std::sync::Barrier;
+use std::sync::{Barrier, OnceLock};
 
 use test_support::rstest::rstest;
 
@@ -10,7 +10,8 @@ const LEN: usize = 600;
 const HOSTS: usize = 6;
 
 /// Runs the batch on all hosts, none of which finishes an item before each has begun one.
-fn run_fleet(builder: impl Fn() -> ClientBuilder + Sync) -> Calls {
+/// During each item, `work` receives the number of items that have begun.
+fn run_fleet(builder: impl Fn() -> ClientBuilder + Sync, work: impl Fn(usize) + Sync) -> Calls {
     let calls = Calls::default();
     for_each(0..HOSTS, |_| {
         let mut progress = Vec::new();
@@ -19,6 +20,7 @@ fn run_fleet(builder: impl Fn() -> ClientBuilder + Sync) -> Calls {
             .run(|&item, run| {
                 calls.record(item);
                 eventually("all hosts are at work", || calls.in_order().len() >= HOSTS);
+                work(calls.in_order().len());
                 run.check()
             });
         result.unwrap();
@@ -27,20 +29,71 @@ fn run_fleet(builder: impl Fn() -> ClientBuilder + Sync) -> Calls {
     calls
 }
 
-/// Without the counter, each host would run a script for each item.
-#[track_caller]
-fn assert_shared(server: &ProxiedServer, unfinished: usize) {
+/// Runs the batch on all hosts. Without the counter, each would run a script for each item.
+fn run_shared(server: &ProxiedServer, unfinished: usize) -> Calls {
+    // The hosts may collide on the last block, and on the quick items that they take in advance.
+    // Until then, each has one acquire under way, and repeats a few if the start is a close race.
+    let work = |begun| {
+        if begun <= unfinished / 2 {
+            let acquires = server.proxy.count(is_acquire);
+            let completions = server.query::<Vec<String>>("KEYS *:completion").len();
+            let wasted = acquires.saturating_sub(completions - (LEN - unfinished));
+            assert!(wasted <= 4 * HOSTS, "{wasted} of {acquires} acquires");
+            thread::sleep(ms(30));
+        }
+    };
+    let calls = run_fleet(|| server.builder(), work);
     let acquires = server.proxy.count(is_acquire);
     assert!(acquires < unfinished + HOSTS * 128, "{acquires} acquires");
     let reads = server.proxy.count(is_read);
     assert!(reads < HOSTS * LEN * 2 / 3, "{reads} reads");
+    calls
 }
 
 #[test]
 fn hosts_rarely_ask_for_the_same_item() {
     let server = ProxiedServer::start();
-    run_fleet(|| server.builder()).assert_once_each(0..LEN);
-    assert_shared(&server, LEN);
+    run_shared(&server, LEN).assert_once_each(0..LEN);
+}
+
+/// The counter stands still during the long item, but it is in use.
+#[test]
+fn late_host_continues_where_the_fleet_is() -> TestResult {
+    const LONG_ITEM: usize = 400;
+    let server = ProxiedServer::start();
+    let calls = Calls::default();
+    let late_calls = Calls::default();
+    let reads = OnceLock::new();
+    thread::scope(|scope| {
+        let late_host = scope.spawn(|| {
+            eventually_within(secs(90), "the long item has begun", || {
+                calls.in_order().contains(&LONG_ITEM)
+            });
+            let client = host(&server);
+            server.proxy.reset_counts();
+            batch(&client, 2 * LEN).run(|&item, _| {
+                reads.get_or_init(|| server.proxy.count(is_read));
+                late_calls.record(item);
+                calls.succeed(item)
+            })
+        });
+        batch(&host(&server), 2 * LEN).run(|&item, run| {
+            calls.record(item);
+            if item == LONG_ITEM {
+                eventually("the late host is at work", || {
+                    !late_calls.in_order().is_empty()
+                });
+            }
+            run.check()
+        })?;
+        late_host.join().unwrap()
+    })?;
+    calls.assert_once_each(0..2 * LEN);
+    // Each host may have read a block by then. A restart would read the earlier ones too.
+    assert!(*reads.wait() < 3 * 128, "{reads:?} reads");
+    // The first host has taken the next item in advance, and a restart would hand it out again.
+    assert!(late_calls.in_order()[0] > LONG_ITEM + 1);
+    Ok(())
 }
 
 #[rstest]
@@ -60,8 +113,7 @@ fn rerun_shares_what_is_left(#[values("failed", "forgotten")] cause: &str) -> Te
             assert!(job(&client, item).forget()?);
         }
     }
-    run_fleet(|| server.builder()).assert_once_each(left);
-    assert_shared(&server, LEN / 2);
+    run_shared(&server, LEN / 2).assert_once_each(left);
     Ok(())
 }
 
@@ -69,7 +121,7 @@ fn rerun_shares_what_is_left(#[values("failed", "forgotten")] cause: &str) -> Te
 fn hosts_share_a_batch_that_spans_the_nodes_of_a_cluster() {
     let cluster = ClusterFixture::start(3, 0);
     set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
-    run_fleet(|| cluster.builder()).assert_once_each(0..LEN);
+    run_fleet(|| cluster.builder(), drop).assert_once_each(0..LEN);
     for node in &cluster.nodes {
         assert!(node.proxy.count(is_poll) > 0);
     }
@@ -172,8 +224,7 @@ fn stop_at_item_50() -> TestResult {
 }
 entry_point!(stop_at_item_50);
 
-/// The victim takes more items while the survivor is at work, so no restart at the survivor's start
-/// can bring those back.
+/// The victim joins while the survivor is at work, which has taken items 1 and 2 in advance.
 #[rstest]
 fn items_of_a_dead_host_are_taken_over(#[values("killed", "frozen")] fate: &str) -> TestResult {
     let server = ProxiedServer::start();
@@ -209,7 +260,7 @@ fn items_of_a_dead_host_are_taken_over(#[values("killed", "frozen")] fate: &str)
         assert!(server.query::<bool>("PEXPIRE {item:50}:lh:job 0"));
         survivor.join().unwrap()
     })?;
-    calls.assert_once_each([0].into_iter().chain(50..LEN));
+    calls.assert_once_each((0..3).chain(50..LEN));
 
     if fate == "frozen" {
         let mut process = victim.into_inner().unwrap();

@@ -151,6 +151,25 @@ fn busy_item_holds_up_no_other_and_is_taken_over_after_a_failure() -> TestResult
 }
 
 #[test]
+fn busy_item_is_taken_over_although_its_expired_completion_still_has_a_key() -> TestResult {
+    let server = ProxiedServer::start();
+    let brief = job(&server.direct_client(), 0).with_retention(ms(50));
+    brief.run(|run| run.check())?;
+    eventually("the completion has expired", || {
+        brief.inspect().unwrap().state != LockState::Completed
+    });
+    let run = begin_elsewhere(&server, 0);
+    let polls = server.watch(named("HMGET"));
+    let client = host(&server);
+    let waiting_host = thread::spawn(move || items_run_by(batch(&client, 1)));
+    assert!(polls.wait_hit(TIMEOUT));
+    run.fail("down")?;
+    assert!(is_completed(&server, 0));
+    assert_eq!(join_thread(waiting_host)?, [0]);
+    Ok(())
+}
+
+#[test]
 fn progress_includes_other_hosts_and_runs_on_the_calling_thread() -> TestResult {
     let server = ProxiedServer::start();
     begin_elsewhere(&server, 0).complete()?;

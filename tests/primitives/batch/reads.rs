@@ -99,10 +99,11 @@ fn of_a_waiting_host_do_not_flood_the_server() {
     let (elapsed, result) = timed(|| batch(&client, BUSY).run(succeed));
     assert_err(result, TimedOut);
     // The first five polls come sooner, in case the other hosts are about to finish.
-    let limit = 5 * BUSY + 500 * elapsed.as_secs() as usize;
+    let limit = 5 * BUSY + 100 * elapsed.as_secs() as usize;
     let scripts = server.proxy.count(named("EVALSHA"));
     assert!(scripts <= 2 * BUSY, "{scripts} scripts");
-    let reads = server.proxy.count(named("PTTL"));
+    // Reading an item takes two plain commands, one for its completion and one for its lock.
+    let reads = server.proxy.count(is_poll) / 2;
     assert!(
         (2 * BUSY..=limit).contains(&reads),
         "{reads} reads in {elapsed:?}"

@@ -19,8 +19,9 @@ use crate::wait::Outages;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How many unfinished items those intervals are meant for. With more, they grow in proportion.
-const ITEMS_PER_INTERVAL: usize = 250;
+/// How many unfinished items each of those is meant for. With more, it grows in proportion.
+const ITEMS_PER_MIN_INTERVAL: usize = 250;
+const ITEMS_PER_MAX_INTERVAL: usize = 50;
 /// For how long a host's threads can work from the items that it takes in advance.
 const RESERVE: Duration = Duration::from_millis(50);
 
@@ -40,6 +41,8 @@ pub(super) enum Action {
     Attempt(usize, Outages),
     /// Read these items, and call `on_read`.
     Read(Vec<usize>),
+    /// Poll these items and their locks, and call `on_probe`.
+    Probe(Vec<usize>),
     /// Call the counter, and then `on_take`.
     Take(Demand),
     /// Poll these items, and call `on_poll`.
@@ -155,6 +158,7 @@ impl Scheduler {
         }
         match self.supply.refill(self.wanted(), &self.open) {
             Some(Refill::Read(indexes)) => return Action::Read(indexes),
+            Some(Refill::Probe(indexes)) => return Action::Probe(indexes),
             Some(Refill::Take(demand)) => return Action::Take(demand),
             None => {}
         }
@@ -250,16 +254,17 @@ impl Scheduler {
     /// run out of work, and the other hosts are probably about to finish too.
     ///
     /// Every host polls the running items of all the others, so fixed intervals would make the load
-    /// grow with the square of the fleet. Scaling them limits a long wait to 500 items a second.
+    /// grow with the square of the fleet. Scaling them limits a long wait to 100 items a second.
     fn poll_interval(&self) -> Duration {
-        let scale = (self.unfinished_at_last_poll as f64 / ITEMS_PER_INTERVAL as f64).max(1.0);
-        let min = MIN_POLL_INTERVAL.mul_f64(scale);
-        let max = MAX_POLL_INTERVAL.mul_f64(scale);
+        let scale = |items| (self.unfinished_at_last_poll as f64 / items as f64).max(1.0);
+        let min = MIN_POLL_INTERVAL.mul_f64(scale(ITEMS_PER_MIN_INTERVAL));
+        let max = MAX_POLL_INTERVAL.mul_f64(scale(ITEMS_PER_MAX_INTERVAL));
         if self.submitted >= self.threads || !self.supply.is_exhausted() {
             return max;
         }
         let idle_for = self.last_poll.saturating_duration_since(self.last_outcome);
-        idle_for.clamp(min, max)
+        let pause = idle_for.mul_f64(scale(ITEMS_PER_MAX_INTERVAL));
+        pause.clamp(min, max)
     }
 
     /// Takes the open items that other hosts have reached, and then one block of the rest.
@@ -312,6 +317,15 @@ impl Scheduler {
                 Stored::Available(last_failure) => self.supply.on_available(index, last_failure),
             }
         }
+    }
+
+    pub(super) fn on_probe(&mut self, items: &[(usize, Polled)], now: Instant) {
+        for &(index, polled) in items {
+            if polled == Polled::Completed {
+                self.on_completed_elsewhere(index, now);
+            }
+        }
+        self.supply.on_probe(items, &self.open);
     }
 
     pub(super) fn on_take(&mut self, portion: Option<Portion>, now: Instant) {

@@ -2,11 +2,13 @@ use std::iter;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use super::Action::{Attempt, Finish, LogWait, Read, Take, TimeOut, Wait};
+use super::Action::{Attempt, Finish, LogWait, Probe, Read, Take, TimeOut, Wait};
 use super::Polled::*;
 use super::*;
 
 const NEW: Stored = Stored::Available(None);
+/// The item that the counter has handed out last.
+const LATEST: usize = 1500;
 
 fn at(millis: u64) -> Instant {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -89,20 +91,82 @@ fn take(scheduler: &mut Scheduler, has_moved: bool, items: Range<usize>) -> Dema
         items: items.collect(),
         block: 0..0,
         completed: Vec::new(),
+        latest: LATEST,
     };
     scheduler.on_take(Some(portion), at(0));
     demand
 }
 
-/// Returns a scheduler with two threads that has joined other hosts at their counter.
-fn join(len: usize) -> Scheduler {
+/// Answers the next action, which must be a probe, and returns its first and its last item.
+#[track_caller]
+fn probe(scheduler: &mut Scheduler, found: impl Fn(usize) -> Polled) -> [usize; 2] {
+    let Probe(indexes) = scheduler.next(at(0)) else {
+        panic!("expected a probe");
+    };
+    let items: Vec<_> = indexes.iter().map(|&index| (index, found(index))).collect();
+    scheduler.on_probe(&items, at(0));
+    [indexes[0], indexes[indexes.len() - 1]]
+}
+
+/// Returns a scheduler with two threads that has read its `first` items, and found a counter.
+fn arrive(len: usize, first: Stored) -> Scheduler {
     let mut scheduler = Scheduler::new(len, 2, Vec::new(), None, at(0));
     assert_eq!(scheduler.next(at(0)), Read(vec![0, 1]));
-    scheduler.on_read(vec![(0, held()), (1, held())], at(0));
-    for _ in 0..2 {
-        assert!(take(&mut scheduler, true, 0..0).restarts);
-    }
+    scheduler.on_read(vec![(0, first.clone()), (1, first)], at(0));
+    assert!(take(&mut scheduler, true, 0..0).restarts);
     scheduler
+}
+
+/// Returns a scheduler with two threads that has joined other hosts at their counter.
+fn join(len: usize) -> Scheduler {
+    let mut scheduler = arrive(len, held());
+    probe(&mut scheduler, |_| Unfinished);
+    scheduler
+}
+
+#[test]
+fn counter_is_not_restarted_while_a_recent_item_is_running() {
+    let mut scheduler = arrive(2000, NEW);
+    let found = |index| if index == 1000 { Unfinished } else { Completed };
+    assert_eq!(
+        probe(&mut scheduler, found),
+        [LATEST, LATEST + 1 - POLL_DEPTH]
+    );
+    let demand = take(&mut scheduler, false, 0..0);
+    assert!(!demand.restarts && demand.found.is_empty());
+}
+
+#[test]
+fn idle_counter_is_restarted_at_the_first_unfinished_item() {
+    let mut scheduler = arrive(2000, Stored::Completed);
+    let found = |index| if index == 600 { Available } else { Completed };
+    for first in [LATEST, 2, 2 + POLL_DEPTH] {
+        assert_eq!(probe(&mut scheduler, found)[0], first);
+    }
+    let demand = take(&mut scheduler, false, 0..0);
+    assert_eq!((demand.restarts, demand.first_open), (true, 600));
+
+    let mut scheduler = arrive(2000, NEW);
+    probe(&mut scheduler, |_| Completed);
+    let demand = take(&mut scheduler, false, 0..0);
+    assert_eq!((demand.restarts, demand.first_open), (true, 0));
+}
+
+#[test]
+fn failing_counter_is_called_only_a_few_times() {
+    let mut scheduler = join(1000);
+    for now in [10_000, 20_000, 30_000] {
+        assert!(matches!(scheduler.next(at(0)), Take(_)));
+        scheduler.on_take(None, at(0));
+        while let Read(indexes) = scheduler.next(at(0)) {
+            let items = indexes.into_iter().map(|index| (index, held()));
+            scheduler.on_read(items.collect(), at(0));
+        }
+        scheduler.record_progress(at(now));
+        poll(&mut scheduler, now, 0..BLOCK_LEN, |_| Available);
+        poll(&mut scheduler, now, BLOCK_LEN..2 * BLOCK_LEN, |_| Available);
+    }
+    assert_eq!(scheduler.next(at(0)), Read((0..BLOCK_LEN).collect()));
 }
 
 #[test]
@@ -253,19 +317,19 @@ fn poll_times(len: usize, millis: u64) -> Vec<Instant> {
 }
 
 #[test]
-fn long_wait_polls_at_most_500_items_a_second() {
-    for (len, per_second) in [(200, 400), (250, 500), (1000, 500), (2000, 500)] {
+fn long_wait_polls_at_most_100_items_a_second() {
+    for len in [200, 250, 1000, 2000] {
         let times = poll_times(len, 120_000);
         let late = times.iter().filter(|&&time| time >= at(40_000));
-        assert_eq!(late.count(), per_second * 80, "{len} items");
+        assert_eq!(late.count(), 100 * 80, "{len} items");
     }
 }
 
 #[test]
 fn polls_speed_up_as_the_fleet_finishes() {
-    let mut scheduler = join(2 * ITEMS_PER_INTERVAL);
+    let mut scheduler = join(500);
     take(&mut scheduler, true, 0..0);
-    for (now, busy, next) in [(1000, 500, 2000), (2000, 1, 2500)] {
+    for (now, busy, next) in [(1000, 500, 6000), (6000, 1, 6500)] {
         scheduler.record_progress(at(now));
         while let Action::Poll { indexes, .. } = scheduler.next(at(now)) {
             let found = |index| if index < busy { Unfinished } else { Completed };
@@ -285,7 +349,7 @@ fn poll_looks_further_ahead_while_it_finds_mostly_completions() {
     poll(&mut scheduler, 500, 2..second, |_| Completed);
     let half = |index| [Unfinished, Completed][index % 2];
     poll(&mut scheduler, 500, second..second + BLOCK_LEN, half);
-    assert_eq!(scheduler.next(at(500)), Wait(Some(at(1000))));
+    assert_eq!(scheduler.next(at(500)), Wait(Some(at(1140))));
 }
 
 #[test]
@@ -321,15 +385,15 @@ fn host_that_cannot_use_the_counter_starts_at_once_and_failures_still_go_last() 
 fn counter_that_never_gives_an_item_is_restarted_only_a_few_times() {
     let mut scheduler = join(1000);
     take(&mut scheduler, true, 0..0);
-    for now in [1000, 2000, 3000, 4000] {
+    for now in [10_000, 20_000, 30_000, 40_000] {
         poll(&mut scheduler, now, 0..BLOCK_LEN, |_| Available);
         poll(&mut scheduler, now, BLOCK_LEN..2 * BLOCK_LEN, |_| Available);
-        if now < 4000 {
+        if now < 40_000 {
             assert!(take(&mut scheduler, false, 0..0).restarts);
             scheduler.record_progress(at(now));
         }
     }
-    assert_eq!(scheduler.next(at(4000)), Read((0..BLOCK_LEN).collect()));
+    assert_eq!(scheduler.next(at(40_000)), Read((0..BLOCK_LEN).collect()));
 }
 
 #[test]
