@@ -151,31 +151,29 @@ pub(crate) fn inspect(lock: &RawLock) -> Result<LockInfo> {
 
 /// Answers [`LockInfo::is_locked`] at a cost that does not depend on the size of the lock.
 pub(crate) fn is_locked(lock: &RawLock) -> Result<bool> {
-    let info = describe_lock(lock, super::snapshot(lock, Question::First))?;
+    let info = describe_lock(lock, super::snapshot(lock, Question::Last))?;
     Ok(info.is_locked())
 }
 
-/// Describes a lock at a cost that does not depend on its size. The result has no waiters. Of a
-/// lock with more than a few leases, it has at most one holder, and only readers are counted.
+/// Describes a lock without reading all of it. The result has no waiters. Of a lock with more than
+/// a few leases, it counts the holders, and lists any one of them.
 pub(crate) fn summarize(lock: &RawLock) -> Result<LockInfo> {
-    let snapshot = super::snapshot(lock, Question::Summary);
-    let mut incomplete_use = None;
-    if let Ok(snapshot) = &snapshot {
-        let owners = snapshot.leases.iter().filter_map(LeaseEntry::owner);
-        let listed: u64 = owners.filter_map(Owner::permits).map(u64::from).sum();
-        incomplete_use = (listed < snapshot.used).then_some(snapshot.used);
-    }
-    let mut info = describe_lock(lock, snapshot)?;
-    if let Some(used) = incomplete_use {
-        info.holders.truncate(1);
-        info.holder_count = match info.holders.first() {
-            // Each reader takes one permit.
-            Some(_) if info.kind == LockKind::RwLock => used,
-            Some(_) => 1,
-            None => 0,
-        };
-    }
-    Ok(info)
+    let mut snapshot = match super::snapshot(lock, Question::Summary) {
+        Ok(snapshot) if omits_leases(&snapshot) => snapshot,
+        result => return describe_lock(lock, result),
+    };
+    let holders = super::snapshot(lock, Question::Holders)?;
+    snapshot.leases = holders.leases;
+    Ok(LockInfo {
+        holder_count: holders.used,
+        ..describe_lock(lock, Ok(snapshot))?
+    })
+}
+
+fn omits_leases(snapshot: &Snapshot) -> bool {
+    let owners = snapshot.leases.iter().filter_map(LeaseEntry::owner);
+    let listed: u64 = owners.filter_map(Owner::permits).map(u64::from).sum();
+    listed < snapshot.used
 }
 
 pub(super) fn describe_lock(lock: &RawLock, snapshot: Result<Snapshot>) -> Result<LockInfo> {

@@ -25,13 +25,18 @@ pub(crate) struct Inspect {
 pub(crate) enum Question {
     /// The lease of this owner.
     Lease(Owner),
-    /// Any one lease. For an exclusive lock that has none, the number of waiters up to 1.
+    /// The last lease to expire.
+    Last,
+    /// Of an exclusive lock that has no lease, the number of waiters up to 1.
     First,
     /// The permits in use, and the last few leases to expire.
     Summary,
+    /// One holder of a counted lock, and the last lease to expire. In the reply, [`Snapshot::used`]
+    /// counts the holders instead of the permits.
+    Holders,
     /// The permits in use, every holder, the last lease to expire, and the waiters.
     All,
-    /// Some of a counted lock's cooldowns and reservations, from [`Snapshot::next_page`] on.
+    /// Some of the leases that existed at the first page, from [`Snapshot::next_page`] on.
     Page(Option<String>),
 }
 
@@ -53,8 +58,10 @@ impl Command for Inspect {
         let call = script.with_keys(&self.keys.all());
         match &self.question {
             Question::Lease(owner) => call.arg("lease").arg(owner),
+            Question::Last => call.arg("last"),
             Question::First => call.arg("first"),
             Question::Summary => call.arg("summary"),
+            Question::Holders => call.arg("holders"),
             Question::All => call.arg("all"),
             Question::Page(position) => call.arg("page").optional_arg(position.as_ref()),
         }
@@ -75,13 +82,9 @@ impl Command for Inspect {
 pub(crate) struct ForceUnlock {
     pub(crate) keys: Arc<Keys>,
     pub(crate) values: Vec<Vec<u8>>,
-    /// The latest token. Redlock's nodes restore no vote of a holder up to this one.
+    /// The latest token. A holder of permits with a later one is spared, and Redlock's nodes restore
+    /// no vote of a holder up to this one.
     pub(crate) fencing_token: FencingToken,
-}
-
-impl ForceUnlock {
-    /// How many `values` one command may have, so that its script stays short.
-    pub(crate) const MAX_VALUES: usize = 500;
 }
 
 impl Command for ForceUnlock {
@@ -99,6 +102,7 @@ impl Command for ForceUnlock {
         )
         .with_keys(&self.keys.all())
         .arg(&self.values)
+        .arg(self.fencing_token.get())
     }
 
     fn is_retry_safe(&self) -> bool {

@@ -80,6 +80,7 @@ fn add_leases(server: &ProxiedServer, keys: &[&str], limit: u32, count: u32, sec
           redis.call('ZADD', KEYS[1], ends .. '000', owner)
           if KEYS[2] then
             redis.call('HSET', KEYS[2], 'holder:' .. owner, 'token=1 owner=' .. owner)
+            redis.call('HSET', KEYS[2], 'fencing', '1')
           end
         end
         redis.call('ZINCRBY', KEYS[1], ARGV[2], 'used')",
@@ -154,6 +155,52 @@ fn status_line_counts_readers_without_reading_them() {
 }
 
 #[test]
+fn status_line_counts_only_the_live_holders() -> TestResult {
+    let kinds = [
+        (LockKind::Semaphore, LEASES, 100),
+        (LockKind::RwLock, "{a}:lh:rw", 1_000_000),
+    ];
+    // The cooldowns end before the holders' leases, or after them.
+    let cases = [600, 7200].map(|seconds| kinds.map(|kind| (kind, seconds)));
+    for ((kind, leases, limit), cooldown_seconds) in cases.concat() {
+        let (server, client) = setup();
+        let record = format!("{leases}:record");
+        add_leases(&server, &[leases, &record], limit, 50, 3600);
+        add_leases(&server, &[leases], limit + 1, 20, cooldown_seconds);
+        add_leases(&server, &[leases, &record], limit + 2, 3, -1);
+        for permission in ["+hlen", "-hlen"] {
+            server.query::<()>(&format!("ACL SETUSER default {permission}"));
+            let info = summarize(&client, "a", kind)?;
+            let summary = (info.state, info.holders.len(), info.holder_count);
+            let case = format!("{kind}, {cooldown_seconds} s, {permission}");
+            assert_eq!(summary, (LockState::Held, 1, 50), "{case}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn status_line_reads_no_cooldowns_to_find_a_holder_among_them() {
+    let fill = |server: &_, client: &Client, count| {
+        add_cooldowns(server, count, 7200);
+        let semaphore = client.semaphore("a", count + 1);
+        semaphore.with_options(fixed_lease(HOUR)).acquire().unwrap()
+    };
+    assert_flat(fill, |client, _| {
+        let info = summarize(client, "a", LockKind::Semaphore).unwrap();
+        assert_eq!((info.holders.len(), info.holder_count), (1, 1));
+    });
+}
+
+#[test]
+fn is_locked_reads_no_waiters_of_a_free_mutex() {
+    let (server, client) = setup();
+    add_waiters(&server, "{a}:lh", "", 10, -10);
+    assert!(!client.mutex("a").is_locked().unwrap());
+    assert_eq!(command_calls(&mut server.connection(), "zrange"), 0);
+}
+
+#[test]
 fn verify_looks_at_the_lease_and_not_at_the_record() -> TestResult {
     let (server, client) = setup();
     let permit = client.semaphore("a", 2).with_ttl(HOUR).acquire()?;
@@ -166,16 +213,49 @@ fn verify_looks_at_the_lease_and_not_at_the_record() -> TestResult {
     Ok(())
 }
 
+/// Returns the prefix of the keys of the gate to the mutexes `a` and `b`.
+fn gate() -> String {
+    format!("{{a}}:lh:any:{}", &Script::new("1:a1:b").get_hash()[..16])
+}
+
+/// The members are free, so only the waiters at the gate can keep this caller out.
+fn pass_gate(client: &Client) -> leasehold::Result<()> {
+    let set = client.multi_mutex(["a", "b"]);
+    set.lock_any_with(Duration::ZERO).map(drop)
+}
+
 #[test]
-fn look_at_a_gate_reads_one_waiter() {
-    let set = "1:a1:b";
-    let gate = format!("{{a}}:lh:any:{}", &Script::new(set).get_hash()[..16]);
-    let fill = |server: &_, _: &_, count| add_waiters(server, &gate, "", count, 3600);
-    assert_flat(fill, |client, ()| {
-        // The members are free, so only the waiters at the gate can keep this caller out.
-        let result = client.multi_mutex(["a", "b"]).lock_any_with(Duration::ZERO);
-        assert_err(result, TimedOut);
-    });
+fn look_at_a_gate_stops_at_the_first_live_waiter() {
+    for dead in [0, 1] {
+        let fill = |server: &_, _: &_, count| {
+            add_waiters(server, &gate(), "", count, 3600);
+            add_waiters(server, &gate(), "", dead, -10);
+        };
+        assert_flat(fill, |client, ()| {
+            drop(assert_err(pass_gate(client), TimedOut))
+        });
+        // One command can read hundreds of waiters, which the total would hide.
+        let [small, large] = [20, 2000].map(|count| {
+            let (server, client) = setup();
+            fill(&server, &client, count);
+            assert_err(pass_gate(&client), TimedOut);
+            command_calls(&mut server.connection(), "zrange")
+        });
+        assert_eq!(small, large, "{dead} dead");
+    }
+}
+
+#[test]
+fn look_at_a_gate_finds_a_live_waiter_behind_dead_ones() -> TestResult {
+    for dead in [1, 9, 700] {
+        let (server, client) = setup();
+        add_waiters(&server, &gate(), "", dead, -10);
+        pass_gate(&client)?;
+        add_waiters(&server, &gate(), "", dead + 1, 3600);
+        add_waiters(&server, &gate(), "", dead, -10);
+        assert_err(pass_gate(&client), TimedOut);
+    }
+    Ok(())
 }
 
 #[test]
@@ -228,6 +308,57 @@ fn force_unlock_clears_cooldowns_and_holders_in_steps() -> TestResult {
 
     add_readers(&server, 1200);
     assert_eq!(client.rw_lock("a").inspect()?.holder_count, 1200);
+    assert!(client.rw_lock("a").force_unlock()?);
+    assert!(!server.exists("{a}:lh:rw"));
+    Ok(())
+}
+
+#[test]
+fn force_unlock_reads_holders_in_steps() {
+    let (server, client) = setup();
+    add_readers(&server, 1200);
+    let looks = server.watch(|request: &Request| request.runs("permits/inspect"));
+    assert!(client.rw_lock("a").force_unlock().unwrap());
+    assert!(looks.hits() as u64 > 1200 / STEP);
+    assert_eq!(command_calls(&mut server.connection(), "hgetall"), 0);
+}
+
+#[test]
+fn force_unlock_spares_a_waiter_that_claims_its_reservation_meanwhile() -> TestResult {
+    let (server, client) = setup();
+    // These are reservations too. The first claim is in the step under way, and the second is not.
+    add_cooldowns(&server, 600, 3600);
+    let claims = [1, 600].map(|i| format!("1/600:{i:032x}"));
+    let mut claim = redis::pipe();
+    for owner in &claims {
+        let holder = format!("token=2 owner={owner}");
+        claim.hset("{a}:lh:sem:record", format!("holder:{owner}"), holder);
+    }
+    let url = server.server.url();
+    let _claims = server.watch(move |request: &Request| {
+        if request.runs("permits/force_unlock") {
+            claim.exec(&mut connect(&url)).unwrap();
+        }
+        false
+    });
+    assert!(client.semaphore("a", 600).force_unlock()?);
+    let left: Vec<String> = server.query(&format!("ZRANGE {LEASES} 1 -1"));
+    assert_eq!(left, claims);
+    Ok(())
+}
+
+#[test]
+fn force_unlock_revokes_a_holder_that_renews_meanwhile() -> TestResult {
+    let (server, client) = setup();
+    add_readers(&server, 600);
+    let url = server.server.url();
+    let renew = format!("ZADD {{a}}:lh:rw XX 8000000000000 1/1000000:{:032x}", 600);
+    let _renewals = server.watch(move |request: &Request| {
+        if request.runs("permits/force_unlock") {
+            query::<()>(&mut connect(&url), &renew);
+        }
+        false
+    });
     assert!(client.rw_lock("a").force_unlock()?);
     assert!(!server.exists("{a}:lh:rw"));
     Ok(())
@@ -316,9 +447,9 @@ fn only_the_head_polls_for_the_end_of_each_cooldown() -> TestResult {
 fn waiter_behind_a_dead_head_gets_its_permit() -> TestResult {
     let (server, client) = setup();
     add_cooldowns(&server, 1, 1);
-    add_waiters(&server, LEASES, "1/1:", 1, -2);
+    // The head still seems alive when the cooldown ends, so it gets a reservation of three seconds.
+    add_waiters(&server, LEASES, "1/1:", 1, 0);
     let semaphore = client.semaphore("a", 1);
-    // At worst, the dead head gets a reservation of three seconds first.
     within(secs(6), || semaphore.acquire())?.release()?;
     Ok(())
 }

@@ -98,14 +98,20 @@ const PERMIT_CALLS: &[Call] = &[
     ("permits/renew", "lock,record", "3/3:a,100", HELD),
     ("permits/shorten", "lock,record", "3/3:a,100", HELD),
     ("permits/inspect", LOCK, "all", SNAPSHOT),
-    ("permits/inspect", LOCK, "first", SNAPSHOT),
+    ("permits/inspect", LOCK, "last", SNAPSHOT),
+    ("permits/inspect", LOCK, "holders", SNAPSHOT),
     ("permits/inspect", LOCK, "summary", SNAPSHOT),
     ("permits/inspect", LOCK, "lease,3/3:a", SNAPSHOT),
     ("permits/downgrade", LOCK, "3/3:a,1/3:a,owner=1/3:a", HELD),
     ("permits/acquire", LOCK, "1/3:b,500,me,channel=c", GRANTED),
     ("permits/release", LOCK, "1/3:b,none,100", HELD),
     ("permits/inspect", LOCK, "page", SNAPSHOT),
-    ("permits/force_unlock", LOCK, "1/3:a,1/3:b", HELD),
+    (
+        "permits/force_unlock",
+        LOCK,
+        "1/3:a,1/3:b,1890000000000000",
+        HELD,
+    ),
     ("permits/acquire", LOCK, "1/3:c,500,me", GRANTED),
     ("permits/rollback", LOCK, "1/3:c", HELD),
 ];
@@ -129,7 +135,43 @@ const JOB_CALLS: &[Call] = &[
     ("job/discard", "completion,history", "2,2", "Int(1)"),
 ];
 
-const SEQUENCES: [&[Call]; 4] = [MUTEX_CALLS, REDLOCK_CALLS, PERMIT_CALLS, JOB_CALLS];
+const COUNTER: &str = "counter,queue";
+const BATCH_CALLS: &[Call] = &[
+    // The first host starts the counter, gets a block to read, and then takes one of its items.
+    (
+        "batch/take",
+        COUNTER,
+        "300,1,128,0,0,0,1,",
+        "List([Int(1), Int(0), List([]), Int(0), Int(128)",
+    ),
+    (
+        "batch/take",
+        COUNTER,
+        "300,1,128,0,128,1,0,0,-299,1,-298,2",
+        r#"List([Int(2), Int(0), List([Text("1")])"#,
+    ),
+    // The second one cannot restart it.
+    (
+        "batch/take",
+        COUNTER,
+        "300,1,128,0,0,0,1,",
+        "List([Int(2), Int(1), List([])",
+    ),
+    (
+        "batch/take",
+        COUNTER,
+        "300,1,128,0,0,2,0,",
+        r#"List([Int(3), Int(0), List([Text("2")])"#,
+    ),
+];
+
+const SEQUENCES: [&[Call]; 5] = [
+    MUTEX_CALLS,
+    REDLOCK_CALLS,
+    PERMIT_CALLS,
+    JOB_CALLS,
+    BATCH_CALLS,
+];
 
 #[test]
 fn every_script_runs() {

@@ -149,6 +149,7 @@ impl Redis {
             "HGET" => get(&args[0]),
             "HMGET" => Reply::List(args.iter().map(get).collect()),
             "HGETALL" => Reply::List(hash.iter().flat_map(|(k, v)| [text(k), text(v)]).collect()),
+            "HLEN" => Reply::Int(hash.len() as i64),
             "HDEL" => count(args, |field| hash.remove(field).is_some()),
             "HSET" => {
                 let len = hash.len();

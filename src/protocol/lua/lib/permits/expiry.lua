@@ -22,20 +22,15 @@ local function revoke_all(state, owners)
   if #owners == 0 then
     return
   end
-  local names, crash = {}, nil
-  for i, holder in ipairs(holders_of(state, owners)) do
-    if holder then
-      names[#names + 1] = 'holder:' .. owners[i]
-      if takes_whole_limit(owners[i]) then
-        crash = 'cause=expired ' .. holder
-      end
-    end
-  end
   -- Delete first: Redis allows that when out of memory, and then the writes that follow.
   call_with('ZREM', state.keys.leases, owners)
   return_permits(state, sum_of_permits(owners))
-  if crash then
-    redis.call('HSET', state.keys.record, 'crashed', crash)
+  local names = {}
+  for i, holder in ipairs(holders_of(state, owners)) do
+    if holder then
+      names[#names + 1] = 'holder:' .. owners[i]
+      record_loss(state, owners[i], holder)
+    end
   end
   if #names > 0 then
     call_with('HDEL', state.keys.record, names)

@@ -9,6 +9,7 @@
 --              `crashed`, and an entry `holder:OWNER` for each holder. For lib/permits/forgotten.lua,
 --              `reserved` has the owner ID and the expiry of the latest reservation, and the entry
 --              `blocked` names the `lease` of the latest block and the `owner` that may end it.
+--              permits/inspect.lua counts the holders, so it must know every other field.
 --
 -- The functions take the `state` that `load_state` returns.
 
@@ -61,16 +62,21 @@ local function remove_lease(state, owner)
   return true
 end
 
--- Reclaims a holder's permits, and records a crash if it held its whole limit.
+-- Records a crash if `owner` had the entry `holder` for its whole limit when it lost its lease.
+local function record_loss(state, owner, holder)
+  if holder and takes_whole_limit(owner) then
+    redis.call('HSET', state.keys.record, 'crashed', 'cause=expired ' .. holder)
+  end
+end
+
+-- Reclaims a holder's permits.
 local function revoke(state, owner)
   local record = state.keys.record
   local holder = redis.call('HGET', record, 'holder:' .. owner)
   -- Delete first: Redis allows that when out of memory, and then the writes that follow.
   redis.call('HDEL', record, 'holder:' .. owner)
   remove_lease(state, owner)
-  if holder and takes_whole_limit(owner) then
-    redis.call('HSET', record, 'crashed', 'cause=expired ' .. holder)
-  end
+  record_loss(state, owner, holder)
 end
 
 -- Returns when the lease of `owner` expires, or nil unless it has one that is still valid.

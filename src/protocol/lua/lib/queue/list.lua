@@ -58,14 +58,24 @@ local function list_waiters(waiters, queue_key)
   end
 end
 
--- Returns 1 if anybody is waiting, and otherwise 0.
+-- Returns 1 if anybody is waiting, and otherwise 0. The rest of a very long queue counts as live.
 local function count_first_waiter(waiters, queue_key)
-  local owner = redis.call('ZRANGE', queue_key, '0', '0')[1]
-  if not owner then
-    return 0
+  local MAX_SEARCHED = 3000
+  local searched, size = 0, 1
+  while true do
+    local first, last = format_integer(searched), format_integer(searched + size - 1)
+    local owners = redis.call('ZRANGE', queue_key, first, last)
+    if #owners == 0 then
+      return 0
+    elseif searched >= MAX_SEARCHED then
+      return 1
+    end
+    local queue = open_queue(waiters, queue_key)
+    for _, waiter in ipairs(call_with('HMGET', waiters, owners)) do
+      if queue.is_live(waiter) then
+        return 1
+      end
+    end
+    searched, size = searched + size, math.min(8 * size, STEP)
   end
-  if open_queue(waiters, queue_key).is_live(redis.call('HGET', waiters, owner)) then
-    return 1
-  end
-  return math.min((list_waiters(waiters, queue_key)), 1)
 end
