@@ -109,3 +109,24 @@ fn failures_count_from_the_latest_success_whatever_the_order_of_the_history() ->
     assert_eq!(lock.run("acquire", &fourth), "granted");
     Ok(())
 }
+
+#[test]
+fn completion_notifies_one_step_of_waiters_and_the_others_find_it_by_polling() -> TestResult {
+    let lock = Lock::new("job");
+    lock.acquire("runner", HOUR_MS);
+    let entry = format!("polled={} channel=c", FUTURE_US / 1000);
+    let mut add = redis::pipe();
+    for waiter in 1..=600 {
+        add.zadd("queue", waiter, waiter);
+        add.hset("waiters", waiter, &entry);
+    }
+    add.exec(&mut lock.server.connection())?;
+    let release = ["runner", NONE, NONE, "outcome=succeeded"];
+    let completion = ["token=1 owner=runner", NONE, HOUR_MS];
+    lock.run("release", &[&release[..], &completion].concat());
+    // The head is notified of its reservation, and has left the queue with it.
+    assert_eq!(lock.notifications(), 1 + 500);
+    let last = attempt("600", HOUR_MS, NONE);
+    assert_eq!(lock.run("acquire", &last), "completed");
+    Ok(())
+}

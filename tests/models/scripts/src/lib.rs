@@ -20,6 +20,7 @@ mod lua;
 mod properties;
 mod redis;
 mod redlock;
+mod rollback;
 mod server;
 mod simulation;
 #[allow(dead_code)]
