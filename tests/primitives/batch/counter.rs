@@ -23,9 +23,10 @@ fn expires_and_is_not_used_by_a_short_batch() -> TestResult {
     let client = host(&server);
     batch(&client, 128).run(succeed)?;
     assert_eq!(server.proxy.count(is_take), 0);
-    batch(&client, LEN).run(|&item, run| {
+    let calls = Calls::default();
+    batch(&client, LEN).run(|&item, _| {
         // Until an item has ended, a host takes so few that the queue cannot run empty again.
-        if item == 0 {
+        if item == 128 {
             let mut connection = server.connection();
             eventually("the queue exists", || {
                 counter_keys(&mut server.connection()).len() == 2
@@ -36,8 +37,9 @@ fn expires_and_is_not_used_by_a_short_batch() -> TestResult {
             }
             assert_eq!(keys_without_ttl(&mut connection), [""; 0]);
         }
-        run.check()
+        calls.succeed(item)
     })?;
+    calls.assert_once_each(128..LEN);
     Ok(())
 }
 

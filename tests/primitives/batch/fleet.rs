@@ -56,7 +56,8 @@ fn hosts_rarely_ask_for_the_same_item() {
     run_shared(&server, LEN).assert_once_each(0..LEN);
 }
 
-/// The counter stands still during the long item, but it is in use.
+/// The counter stands still during the long item, but it is in use. The first item has failed, so
+/// a restart would go back to the very beginning.
 #[test]
 fn late_host_continues_where_the_fleet_is() -> TestResult {
     const LONG_ITEM: usize = 400;
@@ -77,18 +78,20 @@ fn late_host_continues_where_the_fleet_is() -> TestResult {
                 calls.succeed(item)
             })
         });
-        batch(&host(&server), 2 * LEN).run(|&item, run| {
-            calls.record(item);
+        batch(&host(&server), 2 * LEN).run(|&item, _| {
+            if (item, calls.record(item)) == (0, 1) {
+                return Err("flaky");
+            }
             if item == LONG_ITEM {
                 eventually("the late host is at work", || {
                     !late_calls.in_order().is_empty()
                 });
             }
-            run.check()
+            Ok(())
         })?;
         late_host.join().unwrap()
     })?;
-    calls.assert_once_each(0..2 * LEN);
+    calls.assert_once_each([0].into_iter().chain(0..2 * LEN));
     // Each host may have read a block by then. A restart would read the earlier ones too.
     assert!(*reads.wait() < 3 * 128, "{reads:?} reads");
     // The first host has taken the next item in advance, and a restart would hand it out again.
