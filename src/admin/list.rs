@@ -7,6 +7,7 @@ use redis::{InfoDict, Value};
 
 use super::inspect::{LockInfo, describe_lock, describe_set};
 use super::{glob, is_cluster, pipeline, query};
+use crate::backend::pipeline::failed;
 use crate::backend::{Backend, Node, TopologyKind};
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Inspect, Keys, LockKind, Question, Snapshot};
@@ -24,13 +25,13 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
     if backend.is_redlock() {
         found.retain(|(_, kind, _)| matches!(kind, LockKind::Mutex | LockKind::MutexSet));
     }
-    let snapshots = pipeline(backend, &found, |found, budget| {
+    let snapshots = pipeline(backend, &found, |found, budget, pipeline| {
         match keys_of(client, found) {
             Ok(keys) => {
                 let inspect = Inspect::new(keys, Question::All);
-                backend.store().begin_inspect(inspect, budget)
+                backend.store().begin_inspect(inspect, budget, pipeline)
             }
-            Err(error) => Box::new(|| Err(error.into())),
+            Err(error) => failed(error),
         }
     });
     let mut locks = Vec::new();

@@ -14,7 +14,8 @@ pub(crate) use inspect::{inspect, inspect_set, is_locked, summarize};
 pub(crate) use list::{list, scan};
 use redis::{FromRedisValue, InfoDict};
 
-use crate::backend::{Backend, Budget, Cause, Failure, Node, PendingReply};
+use crate::backend::pipeline::{PendingReply, Pipeline, begin_all};
+use crate::backend::{Backend, Budget, Cause, Failure, Node};
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{self, GetHistory, Inspect, Question, StoredHistory};
 use crate::raw::{ClientInner, RawLock};
@@ -53,12 +54,15 @@ pub(crate) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
 pub(crate) fn pipeline<'a, T, R>(
     backend: &'a Backend,
     items: &'a [T],
-    begin: impl Fn(&'a T, Budget) -> PendingReply<'a, R>,
+    begin: impl Fn(&'a T, Budget, &mut Pipeline) -> PendingReply<'a, R>,
 ) -> impl Iterator<Item = Result<R, Failure>> {
-    items
-        .chunks(PIPELINE_DEPTH)
-        .flat_map(move |batch| backend.begin_all(batch, backend.budget(), &begin))
-        .map(|reply| reply())
+    items.chunks(PIPELINE_DEPTH).flat_map(move |batch| {
+        let budget = backend.budget();
+        let replies = begin_all(batch, |item, pipeline| begin(item, budget, pipeline));
+        replies
+            .into_iter()
+            .map(move |reply| reply(budget.restarted()))
+    })
 }
 
 /// Ends the restart quarantine of every node.

@@ -25,6 +25,7 @@ use super::budget::{Budget, Timeouts};
 use super::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use super::config::NodeConfig;
 use super::failure::Failure;
+use super::pipeline::{PendingReply, Pipeline, begin_all};
 use crate::protocol::{Cleanup, Keys, Ownership};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};
 use crate::util::counter::{Counted, Counter, wait_until};
@@ -44,13 +45,22 @@ pub(crate) trait CleanupTarget: Send + Sync + 'static {
     /// Returns the address of the node that serves `keys`, without any I/O.
     fn node_address(&self, keys: &Keys) -> Arc<str>;
 
-    /// Sends a release or a rollback. A whole backend reports `Held` for a rollback, whether or not
-    /// that finds the lock.
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure>;
+    /// Begins a release or a rollback. A whole backend reports `Held` for a rollback, whether or
+    /// not that finds the lock.
+    fn begin_cleanup(
+        &self,
+        cleanup: &Cleanup,
+        budget: Budget,
+        pipeline: &mut Pipeline,
+    ) -> PendingReply<'_, Ownership>;
 
-    /// Pipelines `cleanups` to a node that has just confirmed one. Returns how many succeeded
-    /// before the first failure.
-    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize;
+    /// Sends one cleanup, and waits for the result.
+    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
+        let mut replies = begin_all([cleanup], |cleanup, pipeline| {
+            self.begin_cleanup(cleanup, budget, pipeline)
+        });
+        replies.remove(0)(budget)
+    }
 
     /// Returns what could undo `cleanup` after the worker has had it confirmed.
     fn deferred_hazard(&self, cleanup: &Cleanup) -> Hazard;
@@ -110,8 +120,7 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
     pub(crate) fn submit(&self, mut cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
         // The server may be receiving our requests although its replies are lost. This flag makes a
         // release independent of any reply, as a rollback always is: it carries its whole script,
-        // and skips the `PING` that checks an idle connection. Only the pipeline that follows a
-        // confirmation relies on the script cache.
+        // and skips the `PING` that checks an idle connection.
         if let Cleanup::Release(release) = &mut cleanup {
             release.is_deferred = true;
         }
@@ -172,41 +181,36 @@ fn run(target: &impl CleanupTarget, timeouts: Timeouts, inbox: &Inbox<Pending>) 
 
 /// Sends the cleanups that are `due` on one node, and returns those that must be sent again.
 ///
-/// One cleanup goes first, which locates the node and shows that it works. Others then follow in a
-/// pipeline. If one of those fails, for example because of a redirect, it is the next to go first.
+/// One cleanup goes first, which shows that the node works. The others follow in pipelines.
 fn send_all(
     target: &impl CleanupTarget,
     timeouts: Timeouts,
     mut due: VecDeque<Pending>,
 ) -> Vec<Pending> {
-    let budget = || timeouts.budget_within(REQUEST_TIMEOUT);
     let mut later = Vec::new();
-    while let Some(first) = due.pop_front() {
-        let result = target.clean_up(&first.cleanup, budget());
-        let hazard = target.deferred_hazard(&first.cleanup);
-        match follow_up(Origin::Unattended, &result, hazard) {
-            FollowUp::Done => {}
-            FollowUp::Repeat(delay) => later.extend(first.repeat_once(delay)),
-            FollowUp::Retry => {
-                // The others would probably fail too, so they wait for the next round. This one
-                // goes last, because the fault may be its own, as in a slot that is being migrated.
-                // If it always went first, the others would never be sent.
-                due.push_back(first);
-                thread::sleep(retry_delay(&result));
-                break;
-            }
-        }
-        if result.is_err() || due.is_empty() {
-            continue;
-        }
-        let batch = due.iter().take(MAX_PIPELINE);
-        let batch: Vec<_> = batch.map(|next| &next.cleanup).collect();
-        let confirmed = target.pipeline_cleanups(&batch, budget());
-        for pending in due.drain(..confirmed) {
+    let mut depth = 1;
+    'round: while !due.is_empty() {
+        let budget = timeouts.budget_within(REQUEST_TIMEOUT);
+        let replies = begin_all(due.iter().take(depth), |pending, pipeline| {
+            target.begin_cleanup(&pending.cleanup, budget, pipeline)
+        });
+        for reply in replies {
+            let pending = due.pop_front().expect("each reply has its cleanup");
+            let result = reply(budget);
             let hazard = target.deferred_hazard(&pending.cleanup);
-            if let FollowUp::Repeat(delay) = follow_up(Origin::Unattended, &Ok(()), hazard) {
-                later.extend(pending.repeat_once(delay));
+            match follow_up(Origin::Unattended, &result, hazard) {
+                FollowUp::Done => {}
+                FollowUp::Repeat(delay) => later.extend(pending.repeat_once(delay)),
+                FollowUp::Retry => {
+                    // The others would probably fail too, so they wait for the next round. This one
+                    // goes last, because the fault may be its own, as in a slot that is being
+                    // migrated. If it always went first, the others would never be sent.
+                    due.push_back(pending);
+                    thread::sleep(retry_delay(&result));
+                    break 'round;
+                }
             }
+            depth = if result.is_ok() { MAX_PIPELINE } else { 1 };
         }
     }
     later.extend(due);

@@ -81,6 +81,15 @@ impl Budget {
         }
     }
 
+    /// Returns a budget of the same length that starts now.
+    ///
+    /// This is for the replies to a pipeline of reads, which on a slow link may never all fit into
+    /// one budget. The times do not add up on a frozen server, if the caller stops at a timeout.
+    pub(crate) fn restarted(self) -> Self {
+        let deadline = Instant::now() + self.length();
+        self.timeouts.budget_until(deadline, self.max_round_trip)
+    }
+
     /// Takes half of the remaining time, so that an unresponsive node leaves time for the next.
     pub(super) fn half(self) -> Self {
         self.capped_at(Instant::now() + self.remaining() / 2)
@@ -103,6 +112,11 @@ impl Budget {
 
     pub(crate) fn deadline(self) -> Instant {
         self.deadline
+    }
+
+    /// Returns the time from the start to the deadline.
+    pub(super) fn length(self) -> Duration {
+        self.deadline.saturating_duration_since(self.began_at)
     }
 
     pub(crate) fn remaining(self) -> Duration {

@@ -11,6 +11,7 @@ use super::budget::Budget;
 use super::cleanup::Hazard;
 use super::failure::Failure;
 use super::node::{Node, Notifications, Shortfall};
+use super::pipeline::{PendingReply, Pipeline};
 use crate::error::Result;
 use crate::protocol::{
     Acquire, AcquireReply, AcquireSpec, ForceUnlock, GateState, Inspect, Keys, Ownership, Renew,
@@ -33,9 +34,6 @@ pub enum TopologyKind {
     Redlock,
 }
 
-/// A request that has been sent through a multiplexer. Calling it waits for the reply.
-pub(crate) type PendingReply<'a, R> = Box<dyn FnOnce() -> Result<R, Failure> + 'a>;
-
 /// The operations that every deployment supports, other than acquiring. Releases and rollbacks are
 /// in [`CleanupTarget`].
 pub(crate) trait LockStore: CleanupTarget {
@@ -52,8 +50,13 @@ pub(crate) trait LockStore: CleanupTarget {
 
     fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure>;
 
-    /// Like [`inspect`](Self::inspect), but does not wait for the reply.
-    fn begin_inspect(&self, inspect: Inspect, budget: Budget) -> PendingReply<'_, Snapshot>;
+    /// Like [`inspect`](Self::inspect), but as part of a `pipeline`.
+    fn begin_inspect(
+        &self,
+        inspect: Inspect,
+        budget: Budget,
+        pipeline: &mut Pipeline,
+    ) -> PendingReply<'_, Snapshot>;
 
     /// Inspects the gate of `lock_any`, and classifies it by the time that a grant takes.
     fn gate_state(&self, inspect: &Inspect, budget: Budget) -> Result<GateState, Failure>;

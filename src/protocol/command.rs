@@ -109,6 +109,11 @@ impl<R> Replication<R> {
         }
     }
 
+    /// Whether the command can share a connection that has no `WAIT`.
+    pub(crate) fn can_share(&self) -> bool {
+        matches!(self, Self::None | Self::Renewal { .. })
+    }
+
     /// Whether a reply that needs replicas needs all of those that are in sync.
     pub(crate) fn needs_all(&self) -> bool {
         matches!(self, Self::Wait { .. } | Self::Renewal { .. })

@@ -48,6 +48,10 @@ impl Invocation {
         }
     }
 
+    pub(crate) fn has_script_of(&self, other: &Self) -> bool {
+        self.source.map(str::as_ptr) == other.source.map(str::as_ptr)
+    }
+
     pub(super) fn arg(mut self, arg: impl ToRedisArgs) -> Self {
         for _ in 0..self.omitted {
             self.request.arg("none");

@@ -144,7 +144,8 @@ fn fails_if_an_earlier_lease_expires_before_the_last_is_granted() {
     let multi = client
         .multi_mutex(["a", "b"])
         .with_options(fixed_lease(3 * HOUR));
-    assert_err(multi.lock(), Lost);
+    // Unlike `lock`, this sends the second attempt only after the first.
+    assert_err(multi.try_lock(), Lost);
     assert!(!server.exists("b"));
 }
 
@@ -178,15 +179,16 @@ fn unlock_continues_after_an_error() -> TestResult {
 
 #[test]
 fn unlock_reports_the_most_serious_error() -> TestResult {
-    for (deleted, expected) in [("b", AccessDenied), ("b c", Lost)] {
+    for (deleted, expected) in [("c", AccessDenied), ("b c", Lost)] {
         let (server, client) = setup();
         let guard = client.multi_mutex(NAMES).with_ttl(HOUR).lock()?;
         server.query::<()>(&format!("DEL {deleted}"));
+        load_scripts(&mut server.connection(), &["mutex/"]);
         let fail = |name, action| server.proxy.once(runs_on("release", name), action);
         fail("a", reply_with("-NOPERM denied"));
-        fail("b", Action::DisconnectBeforeReply);
+        fail("c", Action::DisconnectBeforeReply);
         assert_err(guard.unlock(), expected);
-        assert!(!server.exists("c"));
+        assert!(!server.exists("b"));
     }
     Ok(())
 }

@@ -59,6 +59,8 @@ pub(super) struct Request {
     pub(super) needs_ping: bool,
     pub(super) needs_eviction_check: bool,
     invocation: Invocation,
+    /// See [`Command::is_blind`].
+    is_blind: bool,
     /// Whether to send the script itself rather than its hash.
     includes_source: bool,
     resend: Resend,
@@ -75,12 +77,20 @@ impl Request {
             needs_ping: !command.is_blind() && command.route() != Route::Renewals,
             needs_eviction_check: eviction::applies_to(command),
             invocation: command.invocation(),
+            is_blind: command.is_blind(),
             includes_source: command.is_blind(),
             resend: Resend {
                 is_safe: command.is_retry_safe(),
                 earlier: None,
             },
             term: Term::default(),
+        }
+    }
+
+    /// Omits the script if the `previous` request on the same connection has just loaded it.
+    pub(super) fn follow(&mut self, previous: &Self) {
+        if previous.is_blind && self.invocation.has_script_of(&previous.invocation) {
+            self.includes_source = false;
         }
     }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::Node;
 use super::direct::{self, Addressing};
+use super::multiplexer::{InFlight, Outbox};
 use super::pool::Pooled;
 use super::replicas::{ReplicaTiming, Replicas};
 use super::replication::OPTIONAL_WAIT;
@@ -13,6 +14,13 @@ use crate::backend::connection::{Acks, Reply};
 use crate::backend::failure::Failure;
 use crate::error::{Delivery, Error};
 use crate::protocol::{Command, Keys, Ownership, Renew, Replication, Route};
+
+/// A request of a pipeline, between [`Node::begin`] and [`Node::finish`].
+pub(crate) struct Begun<R> {
+    in_flight: InFlight<R>,
+    /// Whether a `WAIT` follows it.
+    is_replicated: bool,
+}
 
 impl Node {
     /// Executes `command`, and waits for replicas if its reply needs that.
@@ -45,6 +53,41 @@ impl Node {
             (None, Some(_)) => self.replicated.execute(command, None, budget),
             (None, None) => self.multiplex(command, monitor, budget),
         }
+    }
+
+    /// Adds `command` to `outbox`. It must be one that [can be pipelined](Replication::can_share).
+    pub(in crate::backend) fn begin<C: Command>(
+        &self,
+        command: &C,
+        budget: Budget,
+        outbox: &mut Outbox,
+    ) -> Result<Begun<C::Reply>, Failure> {
+        let is_replicated =
+            command.replication().needs_all() && self.replicas_to_await(budget)?.is_some();
+        let multiplexer = if is_replicated {
+            &self.replicated
+        } else {
+            &self.requests
+        };
+        Ok(Begun {
+            in_flight: multiplexer.begin(command.clone(), budget, outbox),
+            is_replicated,
+        })
+    }
+
+    /// Returns what [`execute`](Self::execute) would have, for a `command` that has been `begun`.
+    pub(in crate::backend) fn finish<C: Command>(
+        &self,
+        begun: Begun<C::Reply>,
+        command: &C,
+        monitor: &dyn Monitor,
+        budget: Budget,
+    ) -> Result<Reply<C::Reply>, Failure> {
+        let reply = begun.in_flight.wait(&self.endpoint, budget)?;
+        if begun.is_replicated {
+            return Ok(reply);
+        }
+        self.replicate_grant(command, reply, monitor, budget)
     }
 
     /// Returns the replicas, if a write has to wait for all of them and there are any.
@@ -126,7 +169,18 @@ impl Node {
         if command.route() == Route::Renewals {
             return self.renewals.execute(command, Some(monitor), budget);
         }
-        let mut reply = self.requests.execute(command, None, budget)?;
+        let reply = self.requests.execute(command, None, budget)?;
+        self.replicate_grant(command, reply, monitor, budget)
+    }
+
+    /// Waits for replicas if `reply`, which no `WAIT` has followed, is a grant.
+    fn replicate_grant<C: Command>(
+        &self,
+        command: &C,
+        mut reply: Reply<C::Reply>,
+        monitor: &dyn Monitor,
+        budget: Budget,
+    ) -> Result<Reply<C::Reply>, Failure> {
         if let Replication::Renewal {
             when,
             keys,

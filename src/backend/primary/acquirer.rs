@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Primaries;
+use super::delivery::Progress;
 use super::failover::Judge;
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
@@ -63,7 +64,7 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_> {
             }
         }
         self.primaries
-            .send(acquire, Delivery::NotApplied, budget, hold)
+            .complete_with(acquire, Progress::default(), budget, hold)
     }
 
     fn take_shortfall(&mut self) -> Option<Shortfall> {

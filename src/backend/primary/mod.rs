@@ -2,8 +2,8 @@
 //!
 //! A request takes three steps:
 //!
-//! 1. Find the primary. `sentinel` asks the sentinels, and `cluster` looks up the key's hash slot.
-//! 2. Send the request to that [`Node`].
+//! 1. Find its `route`. `sentinel` asks the sentinels, and `cluster` looks up the key's hash slot.
+//! 2. Send the request to that [`Node`]. For a command, `delivery` does all three steps.
 //! 3. Have a [`Judge`] check that the reply did not come from a primary that has been replaced, and
 //!    that its replicas have what the caller relies on.
 //!
@@ -13,7 +13,9 @@
 
 mod acquirer;
 mod cluster;
+mod delivery;
 mod failover;
+mod route;
 mod sentinel;
 
 use std::sync::Arc;
@@ -21,22 +23,24 @@ use std::time::{Duration, Instant};
 
 pub(super) use self::acquirer::PrimaryAcquirer;
 pub(crate) use self::cluster::Cluster;
+use self::delivery::Progress;
 use self::failover::Judge;
+use self::route::Routing;
 pub(crate) use self::sentinel::Sentinel;
 use super::background::CleanupTarget;
 use super::budget::Budget;
 use super::cleanup::Hazard;
 use super::failure::{Cause, Failure};
-use super::node::{Addressing, Authority, Commit, Node, RoundTrips, Shortfall, resolve_retry};
-use super::store::{LockStore, PendingReply, TopologyKind};
-use crate::error::{Delivery, Result};
+use super::node::{Authority, Commit, Node, RoundTrips};
+use super::pipeline::{PendingReply, Pipeline};
+use super::store::{LockStore, TopologyKind};
+#[cfg(feature = "serde")]
+use crate::error::Delivery;
+use crate::error::Result;
 use crate::protocol::{
     Cleanup, Command, ForceUnlock, GateState, Inspect, Keys, Ownership, PrimaryCheck, Release,
     Renew, Shorten, Snapshot, Transaction,
 };
-use crate::timing::MAX_REPLICA_HOLD;
-use crate::util::oneshot::Oneshot;
-use crate::util::signal::Signal;
 
 pub(crate) enum Primaries {
     Standalone(Arc<Node>),
@@ -51,89 +55,18 @@ impl Primaries {
         command: &C,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        self.retry(command, Delivery::NotApplied, budget)
+        self.complete(command, Progress::default(), budget)
     }
 
-    /// Brings the cached primaries up to date, before a series of calls to [`begin`](Self::begin).
-    ///
-    /// A dead machine sends no redirect, so without this, a caller that only reads would never find
-    /// its successor.
-    pub(super) fn prepare_pipeline(&self, budget: Budget) -> Result<(), Failure> {
-        match self {
-            Self::Standalone(_) => Ok(()),
-            Self::Sentinel(sentinel) => sentinel.check_primary(PrimaryCheck::Recent, budget),
-            Self::Cluster(cluster) => Ok(cluster.check_map(budget)?),
-        }
-    }
-
-    /// Sends a read-only `command` to its cached primary, without waiting for the reply.
+    /// Like [`execute`](Self::execute), but as part of a `pipeline`.
     pub(super) fn begin<C: Command>(
         &self,
         command: C,
         budget: Budget,
+        pipeline: &mut Pipeline,
     ) -> PendingReply<'_, C::Reply> {
-        let Some(node) = self.cached_primary(command.keys()) else {
-            return Box::new(move || self.execute(&command, budget));
-        };
-        let result = Arc::new(Oneshot::new());
-        let sender = result.clone();
-        node.requests
-            .submit(command.clone(), budget, move |reply| sender.send(reply));
-        // On a slow link, the replies to a whole pipeline may never fit into one budget, so each
-        // one's time starts when the caller has the previous one. These times do not add up on a
-        // frozen server, because the caller stops at the first timeout.
-        let timeout = budget.remaining();
-        Box::new(move || match result.recv(Instant::now() + timeout) {
-            Some(Ok(reply)) => Judge::new(self, &node).accept(reply),
-            Some(Err(failure)) if failure.cause == Cause::TimedOut => Err(failure),
-            // Retry through `execute`, which follows redirects and failovers. The caller collects
-            // replies one at a time, so earlier retries may have used up `budget`. Start a new one.
-            Some(Err(_)) => self.execute(&command, node.timeouts().budget()),
-            None => Err(node.endpoint.timed_out(Delivery::NotApplied)),
-        })
-    }
-
-    /// Executes `command`. `earlier` says whether a previous attempt may have been applied, which
-    /// can change the meaning of this attempt's result.
-    fn retry<C: Command>(
-        &self,
-        command: &C,
-        earlier: Delivery,
-        budget: Budget,
-    ) -> Result<C::Reply, Failure> {
-        // Short timeouts say how soon the server answers, which must not make a verdict too late.
-        let give_up_at = budget.deadline().max(Instant::now() + MAX_REPLICA_HOLD);
-        self.send(command, earlier, budget, |shortfall| {
-            shortfall.wait(give_up_at)
-        })
-    }
-
-    /// Like [`retry`](Self::retry), but leaves a shortfall of replicas to `hold`.
-    fn send<C: Command>(
-        &self,
-        command: &C,
-        mut earlier: Delivery,
-        budget: Budget,
-        mut hold: impl FnMut(Shortfall) -> Result<(), Failure>,
-    ) -> Result<C::Reply, Failure> {
-        let withdrawn = command.withdrawn();
-        let routing = Routing {
-            check: command.primary_check(),
-            is_retry_safe: command.is_retry_safe(),
-            withdrawn: withdrawn.as_deref(),
-        };
-        let key = &command.keys().lock;
-        self.on_primary(key, routing, budget, |node, addressing| {
-            let judge = Judge::new(self, node);
-            let reply = node.execute(addressing, command, &judge, budget);
-            let result = reply.and_then(|reply| judge.accept_command(command, reply, &mut hold));
-            let result = resolve_retry(&node.endpoint, command, earlier, result);
-            if let Err(failure) = &result {
-                // The next attempt has to know whether this one may have been applied.
-                earlier = failure.delivery;
-            }
-            result
-        })
+        let progress = self.start(&command, budget, pipeline);
+        Box::new(move |budget| self.complete(&command, progress, budget))
     }
 
     /// Makes one attempt at a fenced transaction.
@@ -144,7 +77,8 @@ impl Primaries {
         budget: Budget,
     ) -> Result<Commit, Failure> {
         let keys = transaction.keys();
-        self.on_primary(&keys.lock, Routing::DEFAULT, budget, |node, _| {
+        let route = self.route(&keys.lock, Routing::DEFAULT, budget)?;
+        route.follow(budget, |node, _| {
             let judge = Judge::new(self, node);
             let reply = node.transact(transaction, round_trips, &judge, budget)?;
             let is_write = matches!(reply.value, Commit::Committed(_)) && !transaction.is_read();
@@ -163,44 +97,22 @@ impl Primaries {
     /// Reads the string at `key`, without a fence.
     #[cfg(feature = "serde")]
     pub(super) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
-        self.on_primary(key, Routing::DEFAULT, budget, |node, addressing| {
+        let route = self.route(key, Routing::DEFAULT, budget)?;
+        route.follow(budget, |node, addressing| {
             let judge = Judge::new(self, node);
             let result = judge.accept(node.get(addressing, key, budget)?);
             result.map_err(|failure| failure.with_delivery(Delivery::NotApplied))
         })
     }
 
-    /// Calls `request` with the primary that serves `key`. After a failover or a redirect, it may
-    /// call `request` again with the new primary.
-    fn on_primary<T>(
+    /// Completes a release. An exclusive lock is released one key at a time during a migration.
+    fn release(
         &self,
-        key: &str,
-        routing: Routing<'_>,
+        release: &Release,
+        progress: Progress<'_, Ownership>,
         budget: Budget,
-        mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        match self {
-            Self::Standalone(node) => request(node, Addressing::Plain),
-            Self::Sentinel(sentinel) => {
-                let request = |node: &Node| request(node, Addressing::Plain);
-                sentinel.on_primary(routing.check, budget, routing.withdrawn, request)
-            }
-            Self::Cluster(cluster) => {
-                let may_resend = |failure: &Failure| routing.may_resend(failure);
-                cluster.on_slot(
-                    Keys::slot_of(key),
-                    routing.check,
-                    budget,
-                    may_resend,
-                    request,
-                )
-            }
-        }
-    }
-
-    /// Releases a lock. An exclusive lock is released one key at a time during a migration.
-    fn release(&self, release: &Release, budget: Budget) -> Result<Ownership, Failure> {
-        let failure = match self.execute(release, budget) {
+    ) -> Result<Ownership, Failure> {
+        let failure = match self.complete(release, progress, budget) {
             Err(failure) if self.needs_single_keys(&release.keys, &failure) => failure,
             result => return result,
         };
@@ -216,7 +128,8 @@ impl Primaries {
         for step in release.other_keys() {
             self.execute(&step, budget)?;
         }
-        self.retry(&release.lock_key_only(), failure.delivery, budget)
+        let progress = Progress::Unsent(failure.delivery);
+        self.complete(&release.lock_key_only(), progress, budget)
     }
 
     /// Whether `failure` says that a cluster is migrating `keys`, and they can be used one by one.
@@ -259,29 +172,6 @@ impl Primaries {
     }
 }
 
-/// The properties of a request that affect its routing. See [`Command`] for the fields.
-#[derive(Clone, Copy)]
-struct Routing<'a> {
-    check: PrimaryCheck,
-    is_retry_safe: bool,
-    withdrawn: Option<&'a Signal>,
-}
-
-impl Routing<'_> {
-    /// For a request that is not a script.
-    const DEFAULT: Self = Self {
-        check: PrimaryCheck::Recent,
-        is_retry_safe: false,
-        withdrawn: None,
-    };
-
-    /// Whether the request may go to a new primary after `failure`.
-    fn may_resend(self, failure: &Failure) -> bool {
-        let is_safe = self.is_retry_safe || failure.delivery == Delivery::NotApplied;
-        is_safe && !self.withdrawn.is_some_and(Signal::is_sent)
-    }
-}
-
 impl LockStore for Primaries {
     fn kind(&self) -> TopologyKind {
         match self {
@@ -303,7 +193,8 @@ impl LockStore for Primaries {
     fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
         match self.execute(renew, budget) {
             Err(failure) if self.needs_single_keys(&renew.keys, &failure) => {
-                self.retry(&renew.lock_key_only(), failure.delivery, budget)
+                let progress = Progress::Unsent(failure.delivery);
+                self.complete(&renew.lock_key_only(), progress, budget)
             }
             result => result,
         }
@@ -321,15 +212,20 @@ impl LockStore for Primaries {
         self.execute(inspect, budget)
     }
 
-    fn begin_inspect(&self, inspect: Inspect, budget: Budget) -> PendingReply<'_, Snapshot> {
-        self.begin(inspect, budget)
+    fn begin_inspect(
+        &self,
+        inspect: Inspect,
+        budget: Budget,
+        pipeline: &mut Pipeline,
+    ) -> PendingReply<'_, Snapshot> {
+        self.begin(inspect, budget, pipeline)
     }
 
     fn gate_state(&self, inspect: &Inspect, budget: Budget) -> Result<GateState, Failure> {
         let gate = self.execute(inspect, budget)?;
         let keys = inspect.keys();
-        // Timing this call would count connecting, which passing the gate does not repeat, and would
-        // miss the wait for replicas, which it does.
+        // Timing this call would count connecting, which passing the gate does not repeat, and
+        // would miss the wait for replicas, which it does.
         let round_trip = match self.cached_primary(keys) {
             Some(node) if !gate.is_idle() => node.grant_time(keys, budget),
             _ => Duration::ZERO,
@@ -338,9 +234,9 @@ impl LockStore for Primaries {
     }
 
     fn ping(&self, budget: Budget) -> Result<Duration, Failure> {
-        let ping = |node: &Node, _| node.ping(budget);
         // On a cluster, the empty key selects slot 0.
-        self.on_primary("", Routing::DEFAULT, budget, ping)
+        let route = self.route("", Routing::DEFAULT, budget)?;
+        route.follow(budget, |node, _| node.ping(budget))
     }
 
     fn nodes(&self, budget: Budget) -> Result<Vec<Arc<Node>>> {
@@ -398,27 +294,22 @@ impl CleanupTarget for Primaries {
         self.description()
     }
 
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
-        match cleanup {
-            Cleanup::Release(release) => self.release(release, budget),
+    fn begin_cleanup(
+        &self,
+        cleanup: &Cleanup,
+        budget: Budget,
+        pipeline: &mut Pipeline,
+    ) -> PendingReply<'_, Ownership> {
+        match cleanup.clone() {
+            Cleanup::Release(release) => {
+                let progress = self.start(&release, budget, pipeline);
+                Box::new(move |budget| self.release(&release, progress, budget))
+            }
             Cleanup::Rollback(rollback) => {
-                self.execute(rollback, budget)?;
-                Ok(Ownership::Held)
+                let reply = self.begin(rollback, budget, pipeline);
+                Box::new(|budget| reply(budget).map(|_| Ownership::Held))
             }
         }
-    }
-
-    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {
-        let Some(node) = self.cached_primary(cleanups[0].keys()) else {
-            return 0;
-        };
-        let scripts = cleanups.iter().map_while(|cleanup| match cleanup {
-            // A completion has to wait for replicas, which this pipeline does not.
-            Cleanup::Release(release) if release.is_completion() => None,
-            Cleanup::Release(release) => Some(release.invocation()),
-            Cleanup::Rollback(rollback) => Some(rollback.invocation()),
-        });
-        node.pipeline(scripts, budget)
     }
 
     fn deferred_hazard(&self, cleanup: &Cleanup) -> Hazard {

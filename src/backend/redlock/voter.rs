@@ -34,6 +34,7 @@ use crate::backend::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node};
+use crate::backend::pipeline::{PendingReply, Pipeline};
 use crate::error::Delivery;
 use crate::protocol::{
     Acquire, AcquireReply, AcquireSpec, Cleanup, Command, Keys, NoReply, Owner, Ownership,
@@ -625,14 +626,15 @@ impl CleanupTarget for Node {
         self.address()
     }
 
-    fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
+    fn begin_cleanup(
+        &self,
+        cleanup: &Cleanup,
+        budget: Budget,
+        pipeline: &mut Pipeline,
+    ) -> PendingReply<'_, Ownership> {
         let command = RemoveVote(cleanup.clone());
-        Ok(self.requests.execute(&command, None, budget)?.value)
-    }
-
-    fn pipeline_cleanups(&self, cleanups: &[&Cleanup], budget: Budget) -> usize {
-        let script = |cleanup: &&Cleanup| RemoveVote(Cleanup::clone(cleanup)).invocation();
-        self.pipeline(cleanups.iter().map(script), budget)
+        let in_flight = self.requests.begin(command, budget, &mut pipeline.outbox);
+        Box::new(|budget| Ok(in_flight.wait(&self.endpoint, budget)?.value))
     }
 
     /// Even if a cleanup has removed a vote, another attempt may still be on its way, as described

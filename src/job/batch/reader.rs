@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::supply::BLOCK_LEN;
 use crate::admin::PIPELINE_DEPTH;
-use crate::backend::{Backend, Budget, PendingReply};
+use crate::backend::pipeline::{PendingReply, Pipeline};
+use crate::backend::{Backend, Budget};
 use crate::error::Result;
 use crate::job::Job;
 use crate::job::status::is_completion_postdated;
@@ -146,8 +147,8 @@ impl<'a> Reader<'a> {
     }
 
     fn read_once(&self, indexes: &[usize], budget: Budget) -> Result<Vec<Stored>> {
-        let replies = self.begin_all(indexes, budget, |keys| GetHistory { keys });
-        let items = indexes.iter().zip(self.receive_all(indexes, replies)?);
+        let histories = self.request_all(indexes, budget, |keys| GetHistory { keys })?;
+        let items = indexes.iter().zip(histories);
         Ok(items
             .map(|(&index, history)| classify(&self.jobs[index], &history))
             .collect())
@@ -167,7 +168,7 @@ impl<'a> Reader<'a> {
     }
 
     fn poll_locks(&self, indexes: &[usize], budget: Budget) -> Result<Vec<Polled>> {
-        let ttls = self.receive_all(indexes, self.begin_all(indexes, budget, GetLockTtl))?;
+        let ttls = self.request_all(indexes, budget, GetLockTtl)?;
         // A key without a TTL is left to an attempt, as in `classify`.
         let classify = |ttl| {
             if ttl > 0 {
@@ -194,11 +195,12 @@ impl<'a> Reader<'a> {
         budget: Budget,
         command: impl Fn(Arc<Keys>) -> C,
     ) -> Result<Vec<(C::Reply, Duration)>> {
-        let replies = self.begin_all(indexes, budget, command);
-        // One item of each node is also read in full. That reply includes `TIME`, and unlike a plain
-        // `TIME`, it has a key by which a proxy can route it.
+        let mut pipeline = Pipeline::new(indexes.len() + 1);
+        let replies = self.begin_all(indexes, budget, &mut pipeline, command);
+        // One item of each node is also read in full. That reply includes `TIME`, and unlike a
+        // plain `TIME`, it has a key by which a proxy can route it.
         let mut nodes = Vec::new();
-        let mut clocks = Vec::new();
+        let mut clock_items = Vec::new();
         let mut node_of_item = Vec::with_capacity(indexes.len());
         for &index in indexes {
             let node = self.backend.store().cached_nodes(&self.keys[index]).pop();
@@ -207,36 +209,54 @@ impl<'a> Reader<'a> {
             node_of_item.push(position.unwrap_or(nodes.len()));
             if position.is_none() {
                 nodes.push(node);
-                clocks.push((index, self.jobs[index].request_history(budget)));
+                clock_items.push(index);
             }
         }
+        let clocks = self.begin_all(&clock_items, budget, &mut pipeline, |keys| GetHistory {
+            keys,
+        });
+        drop(pipeline);
 
-        let replies = self.receive_all(indexes, replies)?;
-        let (clock_items, clocks): (Vec<_>, Vec<_>) = clocks.into_iter().unzip();
-        let clocks = self.receive_all(&clock_items, clocks)?;
+        let replies = self.receive_all(indexes, budget, replies)?;
+        let clocks = self.receive_all(&clock_items, budget, clocks)?;
         let times = node_of_item.into_iter().map(|node| clocks[node].now);
         Ok(replies.into_iter().zip(times).collect())
+    }
+
+    fn request_all<C: Command>(
+        &self,
+        indexes: &[usize],
+        budget: Budget,
+        command: impl Fn(Arc<Keys>) -> C,
+    ) -> Result<Vec<C::Reply>> {
+        let replies = self.begin_all(indexes, budget, &mut Pipeline::new(indexes.len()), command);
+        self.receive_all(indexes, budget, replies)
     }
 
     fn begin_all<C: Command>(
         &self,
         indexes: &[usize],
         budget: Budget,
+        pipeline: &mut Pipeline,
         command: impl Fn(Arc<Keys>) -> C,
     ) -> Vec<PendingReply<'a, C::Reply>> {
-        self.backend.begin_all(indexes, budget, |&index, budget| {
-            self.backend
-                .begin(command(self.keys[index].clone()), budget)
-        })
+        let commands = indexes
+            .iter()
+            .map(|&index| command(self.keys[index].clone()));
+        commands
+            .map(|command| self.backend.begin(command, budget, pipeline))
+            .collect()
     }
 
     fn receive_all<T>(
         &self,
         indexes: &[usize],
+        budget: Budget,
         replies: Vec<PendingReply<'_, T>>,
     ) -> Result<Vec<T>> {
         let receive = |(&index, reply): (&usize, PendingReply<'_, T>)| {
-            reply().map_err(|failure| failure.error.about(self.jobs[index].raw.subject()))
+            reply(budget.restarted())
+                .map_err(|failure| failure.error.about(self.jobs[index].raw.subject()))
         };
         indexes.iter().zip(replies).map(receive).collect()
     }

@@ -12,7 +12,7 @@ use super::cutoff::hurried;
 use super::lock::RawLock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Mode, MutexSpec};
-use crate::raw::guard::{RawGuard, as_group, send_all};
+use crate::raw::guard::{RawGuard, send_all};
 use crate::raw::lease::Lease;
 use crate::raw::request::{AcquireRequest, Admission, Queueing};
 use crate::util::signal::Signal;
@@ -54,21 +54,19 @@ impl RawMultiGuard {
         })
     }
 
-    /// Rolls back the locks of a call that has failed, for as long as the server answers.
-    fn roll_back_after(mut self, error: &Error, call: &Call) {
-        let next_cutoff = || match error.kind() {
+    /// Rolls back the locks of a call that has failed.
+    fn roll_back_after(self, error: &Error, call: &Call) {
+        let cutoff = match error.kind() {
             ErrorKind::Cancelled => Some(hurried(call.cutoff.get())),
             _ => call.cutoff.get(),
         };
-        let mut cutoff = next_cutoff();
+        let _ = self.roll_back_until(cutoff);
+    }
+
+    fn roll_back_until(mut self, cutoff: Option<Instant>) -> Result<()> {
         let mut guards = mem::take(&mut self.guards);
-        let releases: Vec<_> = guards.iter_mut().map(RawGuard::end_unused).collect();
-        for release in as_group(releases) {
-            if release.send(cutoff).confirmation.is_ok() {
-                call.cutoff.extend(Instant::now());
-                cutoff = next_cutoff();
-            }
-        }
+        let releases = guards.iter_mut().map(RawGuard::end_unused);
+        send_all(releases.collect(), cutoff)
     }
 
     /// Acquires one more lock, and checks that the earlier ones are still held.
@@ -108,9 +106,8 @@ impl RawMultiGuard {
         RawGuard::unlock_all(mem::take(&mut self.guards))
     }
 
-    pub(crate) fn rollback(mut self) -> Result<()> {
-        let mut guards = mem::take(&mut self.guards);
-        send_all(guards.iter_mut().map(RawGuard::end_unused).collect())
+    pub(crate) fn rollback(self) -> Result<()> {
+        self.roll_back_until(None)
     }
 }
 
@@ -118,7 +115,7 @@ impl Drop for RawMultiGuard {
     fn drop(&mut self) {
         if !self.guards.is_empty() {
             let guards = self.guards.iter_mut();
-            let _ = send_all(guards.map(|guard| guard.end_used(None)).collect());
+            let _ = send_all(guards.map(|guard| guard.end_used(None)).collect(), None);
         }
     }
 }

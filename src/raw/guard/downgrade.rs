@@ -66,7 +66,7 @@ impl RawGuard {
         release.watchdog = unjoined;
         release.departure.cap_at(Instant::now());
         if release.ended.is_err() {
-            return release.send(Some(budget.deadline())).result;
+            return release.send(Some(budget.deadline()));
         }
         let command = Downgrade {
             keys: state.request.keys.clone(),

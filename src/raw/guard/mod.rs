@@ -20,7 +20,7 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use self::release::PendingRelease;
-pub(super) use self::release::{as_group, send_all};
+pub(super) use self::release::send_all;
 use super::client::ClientHandle;
 use super::deadlock;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
@@ -95,7 +95,7 @@ impl RawGuard {
         if !self.client.context.exit.is_requested() {
             return Ok(self);
         }
-        self.end_unused().send(None);
+        let _ = self.end_unused().send(None);
         Err(Error::new(ErrorKind::Cancelled, "the process is exiting"))
     }
 
@@ -114,19 +114,20 @@ impl RawGuard {
 
     /// Releases the lock, and records the `reason` why the run of a job has failed.
     pub(crate) fn unlock_with(mut self, reason: Option<String>) -> Result<()> {
-        let result = send_all(vec![self.end_used(reason)]);
+        let result = self.end_used(reason).send(None);
         self.lease.delay_error(result)
     }
 
     /// Releases locks that were held together. There must be at least one.
     pub(crate) fn unlock_all(mut guards: Vec<Self>) -> Result<()> {
-        let result = send_all(guards.iter_mut().map(|one| one.end_used(None)).collect());
+        let releases = guards.iter_mut().map(|guard| guard.end_used(None));
+        let result = send_all(releases.collect(), None);
         guards[0].lease.delay_error(result)
     }
 
     /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
     pub(crate) fn rollback(mut self) -> Result<()> {
-        send_all(vec![self.end_unused()])
+        self.end_unused().send(None)
     }
 
     pub(super) fn end_used(&mut self, reason: Option<String>) -> PendingRelease<'_> {
@@ -175,7 +176,7 @@ impl RawGuard {
 impl Drop for RawGuard {
     fn drop(&mut self) {
         if self.held.is_some() {
-            let _ = send_all(vec![self.end_used(None)]);
+            let _ = self.end_used(None).send(None);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The two steps of a release: ending the lease, and sending the script.
+//! The steps of a release: ending the lease, sending the script, and judging its reply.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::departure::Departure;
 use super::verdict::{Verdict, interpret};
 use super::{RawGuard, handoff};
+use crate::backend::pipeline::{PendingReply, Pipeline, begin_all};
 use crate::backend::{Budget, Cause, Failure, FollowUp, Hazard};
 use crate::error::{Error, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Ownership};
@@ -29,6 +30,22 @@ pub(in crate::raw) struct PendingRelease<'a> {
     _unfinished: Unfinished,
     /// Declared last, so that nobody waits for the other fields while this one waits for retries.
     pub(super) departure: Departure<'a>,
+}
+
+/// A release that has been begun as part of a pipeline.
+struct BegunRelease<'a> {
+    release: PendingRelease<'a>,
+    budget: Budget,
+    script: Script<'a>,
+}
+
+/// What has become of a release's script.
+enum Script<'a> {
+    Sent(PendingReply<'a, Ownership>),
+    /// This result stands in for its reply.
+    Skipped(Result<Ownership, Failure>),
+    /// After a fork, the lock still belongs to the parent.
+    Forked,
 }
 
 impl RawGuard {
@@ -61,71 +78,106 @@ impl RawGuard {
     }
 }
 
-/// Sends each of one client's `releases`, even after an error. Returns a loss if there is one, and
-/// otherwise the first error.
+/// Frees the locks of one client's `releases` together. Whatever is unfinished at `cutoff` is left
+/// to the background. Returns a loss if there is one, and otherwise the first error.
 ///
-/// Every lease has ended by now. One could otherwise expire while an earlier release waits for the
-/// server, and would be recorded as a crash.
-pub(in crate::raw) fn send_all(releases: Vec<PendingRelease<'_>>) -> Result<()> {
-    let mut errors = Vec::new();
-    for release in as_group(releases) {
-        errors.extend(release.send(None).result.err());
+/// Every lease has ended by now. One could otherwise expire while an earlier release waits for its
+/// watchdog, and would be recorded as a crash.
+pub(in crate::raw) fn send_all(
+    mut releases: Vec<PendingRelease<'_>>,
+    cutoff: Option<Instant>,
+) -> Result<()> {
+    // Only the last one waits for retries, so that an outage costs one such wait.
+    for release in releases.iter_mut().rev().skip(1) {
+        release.departure.cap_at(Instant::now());
     }
+    let begun = begin_all(releases, |release, pipeline| {
+        release.begin(cutoff, pipeline)
+    });
+    let results = begun.into_iter().map(BegunRelease::finish);
+    let errors: Vec<_> = results.filter_map(Result::err).collect();
     let loss = errors.iter().find(|error| error.is_lost());
     loss.or(errors.first()).cloned().map_or(Ok(()), Err)
 }
 
-/// Lets only the last of `releases` wait for retries, so that an outage costs one such wait.
-pub(in crate::raw) fn as_group(mut releases: Vec<PendingRelease<'_>>) -> Vec<PendingRelease<'_>> {
-    for release in releases.iter_mut().rev().skip(1) {
-        release.departure.cap_at(Instant::now());
+impl BegunRelease<'_> {
+    fn finish(self) -> Result<()> {
+        let release = self.release;
+        let RawGuard { client, lease, .. } = release.guard;
+        let state = &lease.state;
+        let loss = release.ended.as_ref().err().cloned();
+        let mut hazard = Hazard::None;
+        let reply = match self.script {
+            Script::Sent(reply) => {
+                let reply = reply(self.budget);
+                release.record_timeout(&reply, self.budget);
+                hazard = client.backend.store().release_hazard(&state.request.keys);
+                reply
+            }
+            Script::Skipped(result) => result,
+            Script::Forked => return loss.map_or(Ok(()), Err),
+        };
+        let revoked = || (!state.remaining().is_zero()).then(|| state.lost(LossReason::Revoked));
+        let verdict = release.conclude(interpret(reply, hazard, revoked));
+        loss.map_or(verdict.result, Err)
     }
-    releases
 }
 
-impl PendingRelease<'_> {
-    /// Frees the lock. Whatever is unfinished at `cutoff` is left to the background.
-    pub(in crate::raw) fn send(mut self, cutoff: Option<Instant>) -> Verdict {
+impl<'a> PendingRelease<'a> {
+    /// Frees this lock alone. See [`send_all`].
+    pub(in crate::raw) fn send(self, cutoff: Option<Instant>) -> Result<()> {
+        send_all(vec![self], cutoff)
+    }
+
+    fn begin(mut self, cutoff: Option<Instant>, pipeline: &mut Pipeline) -> BegunRelease<'a> {
         self.departure.cap_at(cutoff);
+        let backend = &self.guard.client.backend;
+        let (budget, script) = if self.guard.client.context.is_forked() {
+            (backend.budget(), Script::Forked)
+        } else {
+            let budget = self.budget(cutoff);
+            (budget, self.begin_script(budget, pipeline))
+        };
+        BegunRelease {
+            release: self,
+            budget,
+            script,
+        }
+    }
+
+    /// Joins the watchdog, and then hands the lock off or begins the script.
+    fn begin_script(&mut self, budget: Budget, pipeline: &mut Pipeline) -> Script<'a> {
         let guard = self.guard;
         let state = &guard.lease.state;
-        let loss = self.ended.as_ref().err().cloned();
-        // After a fork, the lock still belongs to the parent.
-        if guard.client.context.is_forked() {
-            return interpret(Ok(Ownership::NotHeld), Hazard::None, || loss);
-        }
         // If the critical section has outlasted its lease, the release reports a crash. The next
         // holder then checks the work, as it would if the lease had simply expired.
-        if loss.is_some() && matches!(self.command, Cleanup::Release(_)) {
+        if self.ended.is_err() && matches!(self.command, Cleanup::Release(_)) {
             let crash = Outcome::Crashed(Crash::Expired(state.acquisition.holder.clone()));
             self.command = guard.release_command(crash, state.mandatory_cooldown());
         }
 
-        let backend = &guard.client.backend;
-        let budget = self.budget(cutoff);
-        let mut hazard = Hazard::None;
-        let reply = self.join_watchdog(budget.io_timeout()).and_then(|()| {
-            if self.try_hand_off() {
-                return Ok(Ownership::Held);
+        let result = match self.join_watchdog(budget.io_timeout()) {
+            Err(failure) => Err(failure),
+            Ok(()) if self.try_hand_off() => Ok(Ownership::Held),
+            Ok(()) if budget.remaining().is_zero() => Err(self.unresponsive()),
+            Ok(()) => {
+                let store = guard.client.backend.store();
+                return Script::Sent(store.begin_cleanup(&self.command, budget, pipeline));
             }
-            if budget.remaining().is_zero() {
-                return Err(self.unresponsive());
-            }
-            let reply = backend.store().clean_up(&self.command, budget);
-            hazard = backend.store().release_hazard(&state.request.keys);
-            reply
-        });
-        let has_timed_out = matches!(&reply, Err(failure) if failure.cause == Cause::TimedOut);
-        if has_timed_out && budget.began_with_full_io_timeout() {
-            backend.record_timeout(&state.request.keys);
-        }
+        };
+        self.record_timeout(&result, budget);
+        Script::Skipped(result)
+    }
 
-        let revoked = || (!state.remaining().is_zero()).then(|| state.lost(LossReason::Revoked));
-        let mut verdict = self.conclude(interpret(reply, hazard, revoked));
-        if let Some(loss) = loss {
-            verdict.result = Err(loss);
+    /// Marks the server as unresponsive if `result` is a timeout that was not merely a short one.
+    fn record_timeout(&self, result: &Result<Ownership, Failure>, budget: Budget) {
+        let has_timed_out = matches!(result, Err(failure) if failure.cause == Cause::TimedOut);
+        if has_timed_out && budget.began_with_full_io_timeout() {
+            self.guard
+                .client
+                .backend
+                .record_timeout(self.command.keys());
         }
-        verdict
     }
 
     /// Whether the lease was lost and has run out. Its release is then not worth waiting for.

@@ -5,12 +5,12 @@ use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::Ownership;
 
 /// How a release has ended.
-pub(in crate::raw) struct Verdict {
+pub(super) struct Verdict {
     /// Whether the server has confirmed the release. This decides which event is emitted.
-    pub(in crate::raw) confirmation: Result<()>,
+    pub(super) confirmation: Result<()>,
     /// What `unlock` returns. A release that is merely unconfirmed is a success, because the
     /// critical section was protected to its end. A caller that saw an error would repeat its work.
-    pub(in crate::raw) result: Result<()>,
+    pub(super) result: Result<()>,
     pub(super) follow_up: FollowUp,
 }
 

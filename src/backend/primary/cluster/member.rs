@@ -14,8 +14,8 @@ use crate::util::clock::BootTime;
 /// node timeout before it replaces one that has stopped replying.
 const MAX_REPLY_AGE: Duration = Duration::from_secs(1);
 
-pub(super) struct Member {
-    pub(super) node: Arc<Node>,
+pub(crate) struct Member {
+    pub(crate) node: Arc<Node>,
     /// Whether the application has configured this address.
     pub(super) is_seed: bool,
     standing: Mutex<Standing>,

@@ -175,11 +175,11 @@ impl Sentinel {
         Ok(self.primary.endpoint.at(&host, port))
     }
 
-    /// Calls `request` with the primary.
+    /// Calls `request` with the primary, which the caller has just checked.
     ///
     /// If it was not applied because the connection is broken or leads to a replica, the primary
     /// may have changed, so the request gets one more attempt after a new discovery.
-    pub(crate) fn on_primary<T>(
+    pub(super) fn on_primary<T>(
         &self,
         check: PrimaryCheck,
         budget: Budget,
@@ -187,7 +187,6 @@ impl Sentinel {
         mut request: impl FnMut(&Node) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut attempt = || {
-            self.check_unless_withdrawn(check, budget, withdrawn)?;
             let result = request(&self.primary);
             if result.as_ref().is_err_and(Failure::is_transient) {
                 *self.failed_at.lock() = Some(self.clock.now());
@@ -199,30 +198,38 @@ impl Sentinel {
                 cause: Cause::Disconnected,
                 delivery: Delivery::NotApplied,
                 ..
-            }) => attempt(),
+            }) => {
+                self.check_unless_withdrawn(check, Duration::ZERO, budget, withdrawn)?;
+                attempt()
+            }
             result => result,
         }
     }
 
     pub(crate) fn check_primary(&self, check: PrimaryCheck, budget: Budget) -> Result<(), Failure> {
-        self.check_unless_withdrawn(check, budget, None)
+        self.check_unless_withdrawn(check, Duration::ZERO, budget, None)
     }
 
     /// A guard withdraws its renewal before it joins the watchdog. If the renewal kept waiting for
     /// the sentinels, so would the release.
-    fn check_unless_withdrawn(
+    ///
+    /// `age` is the time since the request's pipeline began. An answer that was recent then will
+    /// do, or a distant client would ask again for each request.
+    pub(super) fn check_unless_withdrawn(
         &self,
         check: PrimaryCheck,
+        age: Duration,
         budget: Budget,
         withdrawn: Option<&Signal>,
     ) -> Result<(), Failure> {
+        let max_age = MAX_DISCOVERY_AGE + age;
         match check {
             PrimaryCheck::Always => self.discover(Duration::ZERO, budget, withdrawn)?,
-            PrimaryCheck::Recent => self.discover(MAX_DISCOVERY_AGE, budget, withdrawn)?,
+            PrimaryCheck::Recent => self.discover(max_age, budget, withdrawn)?,
             PrimaryCheck::BestEffort if self.has_given_up() => {}
             PrimaryCheck::BestEffort => {
                 // Unresponsive sentinels must leave time for the request itself.
-                let result = self.discover(MAX_DISCOVERY_AGE, budget.half(), withdrawn);
+                let result = self.discover(max_age, budget.half(), withdrawn);
                 if result.is_err() {
                     *self.gave_up_at.lock() = Some(self.clock.now());
                 }

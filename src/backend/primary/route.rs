@@ -1,0 +1,118 @@
+//! Finds the primary of a key, and follows it through redirects and failovers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::cluster::Member;
+use super::{Cluster, Primaries, Sentinel};
+use crate::backend::budget::Budget;
+use crate::backend::failure::Failure;
+use crate::backend::node::{Addressing, Node};
+use crate::error::Delivery;
+use crate::protocol::{Command, Keys, PrimaryCheck};
+use crate::util::signal::Signal;
+
+/// The properties of a request that affect its routing. See [`Command`] for the fields.
+pub(super) struct Routing {
+    check: PrimaryCheck,
+    is_retry_safe: bool,
+    withdrawn: Option<Arc<Signal>>,
+    /// The time since the request's pipeline began, if it has one.
+    age: Duration,
+}
+
+impl Routing {
+    /// For a request that is not a script.
+    pub(super) const DEFAULT: Self = Self {
+        check: PrimaryCheck::Recent,
+        is_retry_safe: false,
+        withdrawn: None,
+        age: Duration::ZERO,
+    };
+
+    pub(super) fn of(command: &impl Command, age: Duration) -> Self {
+        Self {
+            check: command.primary_check(),
+            is_retry_safe: command.is_retry_safe(),
+            withdrawn: command.withdrawn(),
+            age,
+        }
+    }
+
+    /// Whether the request may go to a new primary after `failure`.
+    fn may_resend(&self, failure: &Failure) -> bool {
+        let is_safe = self.is_retry_safe || failure.delivery == Delivery::NotApplied;
+        is_safe && !self.withdrawn.as_deref().is_some_and(Signal::is_sent)
+    }
+}
+
+/// The way of one request, whose primary has been found.
+pub(super) struct Route<'a> {
+    routing: Routing,
+    target: Target<'a>,
+}
+
+enum Target<'a> {
+    Standalone(&'a Node),
+    Sentinel(&'a Sentinel),
+    /// With the key's slot, and its primary.
+    Cluster(&'a Cluster, u16, Arc<Member>),
+}
+
+impl Primaries {
+    /// Finds the primary that serves `key`.
+    pub(super) fn route(
+        &self,
+        key: &str,
+        routing: Routing,
+        budget: Budget,
+    ) -> Result<Route<'_>, Failure> {
+        let target = match self {
+            Self::Standalone(node) => Target::Standalone(node),
+            Self::Sentinel(sentinel) => {
+                let withdrawn = routing.withdrawn.as_deref();
+                sentinel.check_unless_withdrawn(routing.check, routing.age, budget, withdrawn)?;
+                Target::Sentinel(sentinel)
+            }
+            Self::Cluster(cluster) => {
+                let slot = Keys::slot_of(key);
+                let primary = cluster.locate(slot, routing.check, routing.age, budget)?;
+                Target::Cluster(cluster, slot, primary)
+            }
+        };
+        Ok(Route { routing, target })
+    }
+}
+
+impl Route<'_> {
+    /// Returns the node that [`follow`](Self::follow) begins with.
+    pub(super) fn node(&self) -> &Node {
+        match &self.target {
+            Target::Standalone(node) => node,
+            Target::Sentinel(sentinel) => &sentinel.primary,
+            Target::Cluster(_, _, primary) => &primary.node,
+        }
+    }
+
+    /// Calls `request` with the primary. After a failover or a redirect, it may call `request`
+    /// again with the new primary.
+    pub(super) fn follow<T>(
+        self,
+        budget: Budget,
+        mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let routing = self.routing;
+        match self.target {
+            Target::Standalone(node) => request(node, Addressing::Plain),
+            Target::Sentinel(sentinel) => {
+                let request = |node: &Node| request(node, Addressing::Plain);
+                let withdrawn = routing.withdrawn.as_deref();
+                sentinel.on_primary(routing.check, budget, withdrawn, request)
+            }
+            Target::Cluster(cluster, slot, primary) => {
+                let may_resend = |failure: &Failure| routing.may_resend(failure);
+                cluster.on_slot(slot, primary, budget, may_resend, request)
+            }
+        }
+    }
+}
