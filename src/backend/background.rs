@@ -2,8 +2,8 @@
 //!
 //! A *cleanup* is a release, or the rollback of an acquire. If it never reaches the server, the
 //! lock stays unavailable until its lease expires. A caller cannot wait out an outage, so it
-//! submits the cleanup here and returns. The table in [`cleanup`](super::cleanup) says when that
-//! happens, and what the worker does after each attempt.
+//! submits the cleanup here and returns. The table in `follow_up.rs` says when that happens, and
+//! what the worker does after each attempt.
 //!
 //! One thread serves all cleanups, and exits when it is idle. Each cleanup passes these states:
 //!
@@ -22,9 +22,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::budget::{Budget, Timeouts};
-use super::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use super::config::NodeConfig;
 use super::failure::Failure;
+use super::follow_up::{FollowUp, Hazard, Origin, follow_up};
 use super::pipeline::{PendingReply, Pipeline, begin_all};
 use crate::protocol::{Cleanup, Keys, Ownership};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};

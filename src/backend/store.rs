@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::background::CleanupTarget;
 use super::budget::Budget;
-use super::cleanup::Hazard;
 use super::failure::Failure;
+use super::follow_up::Hazard;
 use super::node::{Node, Notifications, Shortfall};
 use super::pipeline::{PendingReply, Pipeline};
 use crate::error::Result;

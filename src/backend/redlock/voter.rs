@@ -30,9 +30,9 @@ use parking_lot::Mutex;
 
 use crate::backend::background::{BackgroundWorker, CleanupTarget};
 use crate::backend::budget::{Budget, Timeouts};
-use crate::backend::cleanup::{FollowUp, Hazard, Origin, follow_up};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
+use crate::backend::follow_up::{FollowUp, Hazard, Origin, follow_up};
 use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node};
 use crate::backend::pipeline::{PendingReply, Pipeline};
 use crate::error::Delivery;
