@@ -14,7 +14,7 @@ use super::missing_ttl::MissingTtls;
 use super::notice::Notice;
 use super::sightings::Sightings;
 use super::wait_state::{Action, Setback, WaitState};
-use crate::backend::{Cause, Failure};
+use crate::backend::{Budget, Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::Keys;
@@ -32,7 +32,7 @@ pub(super) struct Call {
     pub(super) deadline: Deadline,
     /// When the next occurrence of a job is due.
     pub(super) obsolete_at: Option<Instant>,
-    pub(super) cutoff: Rc<Cutoff>,
+    cutoff: Rc<Cutoff>,
     pub(super) seen: RefCell<LastSeen>,
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
@@ -90,6 +90,22 @@ impl Call {
     /// thread holds, and times out instead of reporting a deadlock.
     pub(super) fn has_timeout(&self) -> bool {
         self.deadline.timeout_at.is_some()
+    }
+
+    /// Returns the time by which the requests of this call must have ended, unless one is answered.
+    pub(super) fn cutoff(&self) -> Option<Instant> {
+        self.cutoff.get()
+    }
+
+    /// Calls `send` with as much of `limit` as the cutoff allows. An answer moves the cutoff.
+    pub(super) fn request<T, E>(
+        &self,
+        limit: Budget,
+        send: impl FnOnce(Budget) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let answer = send(limit.capped_at(self.cutoff()))?;
+        self.cutoff.extend(Instant::now());
+        Ok(answer)
     }
 
     pub(super) fn check_cancelled(&self) -> Result<()> {

@@ -42,10 +42,8 @@ impl RawLock {
         let call = self.start(&self.request(Mode::Exclusive)?, wait);
         let keys = self.keys()?;
         let result = self.run(call, |call| {
-            let attempt = || {
-                let budget = self.client.backend.budget().capped_at(call.cutoff.get());
-                Ok(attempt(call, budget)?)
-            };
+            let backend = &self.client.backend;
+            let attempt = || Ok(call.request(backend.budget(), |budget| attempt(call, budget))?);
             call.poll(&self.client, &keys, Obstacle::Condition, backoff, attempt)
         });
         result.map_err(|error| error.or_about(self.subject()))

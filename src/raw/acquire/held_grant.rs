@@ -53,8 +53,8 @@ impl HeldGrant<'_> {
             ..self.renew.clone()
         };
         let sent_at = self.client.context.clock.now();
-        let budget = backend.budget().capped_at(self.call.cutoff.get());
-        let failure = match backend.store().renew(&renew, budget) {
+        let send = |budget| backend.store().renew(&renew, budget);
+        let failure = match self.call.request(backend.budget(), send) {
             Ok(Ownership::Held) => return Ok(sent_at),
             Ok(Ownership::NotHeld) => {
                 Error::unavailable("the lock disappeared before it was replicated").into()

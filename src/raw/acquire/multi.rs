@@ -57,8 +57,8 @@ impl RawMultiGuard {
     /// Rolls back the locks of a call that has failed.
     fn roll_back_after(self, error: &Error, call: &Call) {
         let cutoff = match error.kind() {
-            ErrorKind::Cancelled => Some(hurried(call.cutoff.get())),
-            _ => call.cutoff.get(),
+            ErrorKind::Cancelled => Some(hurried(call.cutoff())),
+            _ => call.cutoff(),
         };
         let _ = self.roll_back_until(cutoff);
     }
