@@ -88,8 +88,22 @@ pub(crate) trait LockStore: CleanupTarget {
 
 /// Makes the attempts of one call, and keeps what the deployment must remember between them.
 pub(crate) trait Acquirer<S: AcquireSpec> {
-    /// Makes one attempt. After [`prepare_to_block`](Self::prepare_to_block), the server first
-    /// waits for the lock to be released.
+    /// Sends the next [`attempt`](Self::attempt) as part of a `pipeline`.
+    fn begin(
+        &mut self,
+        acquire: &Acquire<S>,
+        notifications: Option<&Notifications>,
+        budget: Budget,
+        pipeline: &mut Pipeline,
+    );
+
+    /// Sends the second round of an attempt that has been begun, if the first shows that it needs
+    /// one. Calling this for all attempts of a pipeline lets their second rounds overlap too.
+    fn advance(&mut self, _: &Acquire<S>, _: Option<&Notifications>, _: Budget) {}
+
+    /// Makes one attempt, or finishes the one that has been begun. After
+    /// [`prepare_to_block`](Self::prepare_to_block), the server first waits for the lock to be
+    /// released.
     fn attempt(
         &mut self,
         acquire: &Acquire<S>,

@@ -29,16 +29,15 @@ const MAX_LOCKS: usize = 64;
 /// acquire just one of the mutexes, whichever is available, use [`lock_any`](Self::lock_any). To
 /// process more than 64 items, lock them in chunks, or protect all of them with one coarser mutex.
 ///
-/// The mutexes are acquired one at a time, sorted by the bytes of their names, and each is held
-/// while waiting for the next. Because every `MultiMutex` uses the same order, overlapping sets
-/// cannot deadlock with each other. If your code also locks several of these mutexes individually,
-/// it must follow that order too.
+/// A free set is locked in one round trip, or two with [`try_lock`](Self::try_lock), and released
+/// in one. Otherwise, the caller waits for the mutexes in the order of their names' bytes, and
+/// holds only those that precede the one that it is waiting for. Because every `MultiMutex` uses
+/// the same order, overlapping sets cannot deadlock with each other. If your code also locks
+/// several of these mutexes individually, it must follow that order too.
 ///
-/// If one of the mutexes cannot be acquired, the earlier ones are released as
-/// [unused](MutexGuard::release_unused).
-///
-/// A timeout limits only the wait for other holders. Whatever the timeout, locking a set takes one
-/// round trip for each mutex, and so does releasing it.
+/// If one of the mutexes cannot be acquired, the others are released as
+/// [unused](MutexGuard::release_unused). A caller may hold any mutex of its set for a moment, which
+/// can make another caller's `try_lock` fail.
 ///
 /// # Fairness
 ///
@@ -99,7 +98,7 @@ impl MultiMutex {
         self
     }
 
-    /// Acquires all mutexes in order, blocking the current thread until it holds every one.
+    /// Acquires all mutexes, blocking the current thread until it holds every one.
     ///
     /// Each lease starts when its own mutex is acquired, so time spent waiting for later ones
     /// counts toward a fixed lease or maximum hold time.

@@ -1,5 +1,6 @@
 //! The attempts of one call to acquire a lock from its primary.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,22 +10,26 @@ use super::failover::Judge;
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
 use crate::backend::node::{BlockingConnection, Node, Notifications, Shortfall};
+use crate::backend::pipeline::Pipeline;
 use crate::backend::store::Acquirer;
 use crate::error::Delivery;
 use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Keys};
 
-pub(crate) struct PrimaryAcquirer<'a> {
+pub(crate) struct PrimaryAcquirer<'a, S: AcquireSpec> {
     primaries: &'a Primaries,
+    /// How far a pipeline has taken the next attempt.
+    progress: Progress<'a, AcquireReply<S::Reply>>,
     /// Set if the next attempt is a blocked claim.
     blocking: Option<Box<(Arc<Node>, BlockingConnection)>>,
     /// Set if too few replicas have acknowledged the last attempt's grant.
     shortfall: Option<Shortfall>,
 }
 
-impl<'a> PrimaryAcquirer<'a> {
+impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
     pub(crate) fn new(primaries: &'a Primaries) -> Self {
         Self {
             primaries,
+            progress: Progress::default(),
             blocking: None,
             shortfall: None,
         }
@@ -41,7 +46,17 @@ impl<'a> PrimaryAcquirer<'a> {
     }
 }
 
-impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_> {
+impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
+    fn begin(
+        &mut self,
+        acquire: &Acquire<S>,
+        _: Option<&Notifications>,
+        budget: Budget,
+        pipeline: &mut Pipeline,
+    ) {
+        self.progress = self.primaries.start(acquire, budget, pipeline);
+    }
+
     fn attempt(
         &mut self,
         acquire: &Acquire<S>,
@@ -63,8 +78,9 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_> {
                 result => return judge.accept_command(acquire, result?, hold),
             }
         }
+        let progress = mem::take(&mut self.progress);
         self.primaries
-            .complete_with(acquire, Progress::default(), budget, hold)
+            .complete_with(acquire, progress, budget, hold)
     }
 
     fn take_shortfall(&mut self) -> Option<Shortfall> {

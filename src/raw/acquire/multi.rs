@@ -10,11 +10,13 @@ use crossbeam_channel::Receiver;
 use super::call::Call;
 use super::cutoff::hurried;
 use super::lock::RawLock;
+use super::round::Round;
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::{Mode, MutexSpec};
+use crate::protocol::Mode;
 use crate::raw::guard::{RawGuard, send_all};
 use crate::raw::lease::Lease;
-use crate::raw::request::{AcquireRequest, Admission, Queueing};
+use crate::raw::local_queue::Turn;
+use crate::raw::request::AcquireRequest;
 use crate::util::signal::Signal;
 use crate::wait::Wait;
 
@@ -43,8 +45,13 @@ impl RawMultiGuard {
         // Losing an earlier lock interrupts the wait for the next.
         call.cancellations.push(all.ended.clone());
         locks[0].run(call, |call| {
-            for (lock, request) in locks.iter().zip(requests) {
-                if let Err(error) = all.add(lock, request, call) {
+            for (lock, request) in locks.iter().zip(&requests) {
+                let ready = lock.check_ready(request, call);
+                ready.map_err(|error| lock.report_failure(error, call))?;
+            }
+            while all.guards.len() < locks.len() {
+                if let Err(error) = all.add_round(locks, &requests, call) {
+                    let lock = &locks[all.guards.len().min(locks.len() - 1)];
                     let error = lock.report_failure(error, call);
                     all.roll_back_after(&error, call);
                     return Err(error);
@@ -52,6 +59,46 @@ impl RawMultiGuard {
             }
             Ok(all)
         })
+    }
+
+    /// Acquires at least one more of `locks`, and checks that the earlier ones are still held.
+    fn add_round(
+        &mut self,
+        locks: &[RawLock],
+        requests: &[AcquireRequest],
+        call: &Call,
+    ) -> Result<()> {
+        let start = self.guards.len();
+        let waits = call.deadline.waits_for_holder() && !call.deadline.has_passed(Instant::now());
+        // Two callers that do not wait could each get half of the same set, and would both fail.
+        // The first mutex decides between them.
+        let end = if start == 0 && !waits { 1 } else { locks.len() };
+        let turn = Turn::unqueued();
+        let round = Round::begin(&locks[0].client, &requests[start..end], call, &turn);
+        for (index, result) in (start..).zip(round) {
+            let guard = result.map_err(Error::from).and_then(|acquisition| {
+                let request = requests[index].clone();
+                locks[index].guard(request, acquisition, None, call, self.ended.clone())
+            });
+            let guard = match guard {
+                Ok(guard) => guard,
+                // The loss of an earlier lock cancels the wait. The caller needs to hear of the
+                // loss, rather than of a cancellation that it never asked for.
+                Err(error) => return self.check_promptly().and(Err(error)),
+            };
+            self.leases.push(guard.lease().clone());
+            self.guards.push(guard);
+        }
+        self.check_promptly()?;
+        if self.guards.len() < locks.len() {
+            call.check_cancelled()?;
+        }
+        Ok(())
+    }
+
+    /// A plain `check` would wait for an exit, which in turn waits for the call that acquires.
+    fn check_promptly(&self) -> Result<()> {
+        self.leases.iter().try_for_each(Lease::check_promptly)
     }
 
     /// Rolls back the locks of a call that has failed.
@@ -67,23 +114,6 @@ impl RawMultiGuard {
         let mut guards = mem::take(&mut self.guards);
         let releases = guards.iter_mut().map(RawGuard::end_unused);
         send_all(releases.collect(), cutoff)
-    }
-
-    /// Acquires one more lock, and checks that the earlier ones are still held.
-    fn add(&mut self, lock: &RawLock, request: AcquireRequest, call: &Call) -> Result<()> {
-        // What the call has seen so far concerns the earlier locks.
-        call.seen.take();
-        let ended = self.ended.clone();
-        let result = lock.acquire(request, MutexSpec, Queueing::Server, call, ended);
-        let result = result.map(|Admission::Granted(guard)| {
-            self.leases.push(guard.lease().clone());
-            self.guards.push(guard);
-        });
-        // The loss of an earlier lock cancels the wait. The caller needs to hear of the loss,
-        // rather than of a cancellation that it never asked for. A plain `check` would wait for an
-        // exit, which in turn waits for this call.
-        self.leases.iter().try_for_each(Lease::check_promptly)?;
-        Ok(result?)
     }
 
     pub(crate) fn leases(&self) -> &[Lease] {

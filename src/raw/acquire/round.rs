@@ -1,0 +1,83 @@
+//! One attempt at each of several mutexes, all sent together.
+//!
+//! The caller keeps the grants up to the first mutex that is not granted, and waits for that one.
+//! Before it does, it rolls back the attempts at all later ones. Keeping their grants would risk a
+//! deadlock:
+//!
+//! 1. Two callers want the mutexes `a` and `b`. The first gets `a`, and the second gets `b`.
+//! 2. Each waits for the mutex that the other holds.
+//!
+//! A grant that is rolled back never gets a guard. It therefore emits no event and starts no
+//! cooldown, and the next holder sees the predecessor that this one would have seen.
+
+use std::collections::VecDeque;
+
+use super::call::Call;
+use super::rollback::roll_back;
+use super::waiter::Waiter;
+use crate::backend::Failure;
+use crate::backend::pipeline::begin_all;
+use crate::protocol::MutexSpec;
+use crate::raw::client::ClientInner;
+use crate::raw::local_queue::Turn;
+use crate::raw::request::{AcquireRequest, Acquisition, Admission};
+
+/// Yields the result of each mutex in order, and ends after the first that has had to wait.
+/// Dropping it rolls back the attempts that are left.
+pub(super) struct Round<'a> {
+    client: &'a ClientInner,
+    call: &'a Call,
+    waiters: VecDeque<Waiter<'a, MutexSpec>>,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn begin(
+        client: &'a ClientInner,
+        requests: &'a [AcquireRequest],
+        call: &'a Call,
+        turn: &'a Turn,
+    ) -> Self {
+        let mut waiters = begin_all(requests, |request, pipeline| {
+            let mut waiter = Waiter::new(client, request, MutexSpec, call, turn);
+            waiter.begin(pipeline);
+            waiter
+        });
+        waiters.iter_mut().for_each(Waiter::advance);
+        Self {
+            client,
+            call,
+            waiters: waiters.into(),
+        }
+    }
+
+    fn withdraw_the_rest(&mut self) {
+        let Some(first) = self.waiters.front() else {
+            return;
+        };
+        let cutoff = first.cutoff;
+        let leftovers: Vec<_> = self
+            .waiters
+            .drain(..)
+            .filter_map(Waiter::withdraw)
+            .collect();
+        roll_back(self.client, self.call, leftovers, cutoff);
+    }
+}
+
+impl Iterator for Round<'_> {
+    type Item = Result<Acquisition, Failure>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let waiter = self.waiters.pop_front()?;
+        // What the call has seen so far concerns the earlier mutexes.
+        self.call.seen.take();
+        let result = waiter.run(|| self.withdraw_the_rest());
+        Some(result.map(|Admission::Granted(acquisition)| acquisition))
+    }
+}
+
+impl Drop for Round<'_> {
+    fn drop(&mut self) {
+        self.withdraw_the_rest();
+    }
+}
