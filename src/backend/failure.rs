@@ -111,6 +111,11 @@ impl Failure {
         }
     }
 
+    pub(crate) fn unreplicated_grant_is_gone() -> Self {
+        let message = "the lock disappeared before it was replicated";
+        Self::maybe_applied(Error::unavailable(message))
+    }
+
     /// The message does not quote the reply, which may hold a secret.
     pub(super) fn malformed(address: &str, request: &str) -> Self {
         let message = format!("{address} sent an unexpected reply to {request}");

@@ -12,7 +12,7 @@ use super::transaction::Monitor;
 use crate::backend::budget::Budget;
 use crate::backend::connection::{Acks, Reply};
 use crate::backend::failure::Failure;
-use crate::error::{Delivery, Error};
+use crate::error::Delivery;
 use crate::protocol::{Command, Keys, Ownership, Renew, Replication, Route};
 
 /// A request of a pipeline, between [`Node::begin`] and [`Node::finish`].
@@ -153,8 +153,9 @@ impl Node {
             // On its own connection, a grant can use `WAIT`, and needs no renewal to confirm it.
             (_, Replication::Renewal { .. }) => self.pool.try_checkout(budget),
             // Joining a busy multiplexer shares its system calls. It also keeps a rollback from
-            // overtaking an acquire whose caller has given up, because that acquire is outstanding
-            // until it has a reply or its socket is closed.
+            // overtaking an acquire there whose caller has given up, because that acquire is
+            // outstanding until it has a reply or its socket is closed. One that has overtaken an
+            // acquire on another connection is repeated; see `Hazard::LateAcquire`.
             _ if self.requests.outstanding() > 0 => Ok(None),
             _ => self.pool.try_checkout(budget),
         }
@@ -211,7 +212,7 @@ impl Node {
         match self.execute(Addressing::Plain, renew, monitor, budget) {
             Ok(reply) if reply.value == Ownership::Held => Ok(reply.acks),
             Err(failure) if !failure.is_redirect() => Err(failure),
-            _ => Err(Error::unavailable("the lock disappeared before it was replicated").into()),
+            _ => Err(Failure::unreplicated_grant_is_gone()),
         }
     }
 }

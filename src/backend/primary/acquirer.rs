@@ -35,6 +35,12 @@ impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
         }
     }
 
+    fn is_in_doubt(&self, keys: &Keys) -> bool {
+        let node = self.primaries.cached_primary(keys);
+        let replicas = node.as_ref().and_then(|node| node.replicas.as_ref());
+        replicas.is_some_and(|replicas| replicas.is_in_doubt())
+    }
+
     fn connect_for_blocking(
         &self,
         keys: &Keys,
@@ -79,8 +85,17 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
             }
         }
         let progress = mem::take(&mut self.progress);
-        self.primaries
-            .complete_with(acquire, progress, budget, hold)
+        let mut reply = self
+            .primaries
+            .complete_with(acquire, progress, budget, hold)?;
+        // A primary that is being replaced grants locks that their callers never get. Its successor
+        // would seem to have forgotten those, and would block the lock for nobody's sake.
+        if let AcquireReply::Busy(busy) = &mut reply
+            && self.is_in_doubt(&acquire.keys)
+        {
+            busy.sighting = acquire.sighting.clone();
+        }
+        Ok(reply)
     }
 
     fn take_shortfall(&mut self) -> Option<Shortfall> {

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use super::call::Call;
 use crate::backend::{Failure, Shortfall};
-use crate::error::{Delivery, Error};
+use crate::error::Delivery;
 use crate::protocol::{Ownership, Renew};
 use crate::raw::client::ClientInner;
 use crate::timing::MAX_REPLICA_LAG;
@@ -56,9 +56,7 @@ impl HeldGrant<'_> {
         let send = |budget| backend.store().renew(&renew, budget);
         let failure = match self.call.request(backend.budget(), send) {
             Ok(Ownership::Held) => return Ok(sent_at),
-            Ok(Ownership::NotHeld) => {
-                Error::unavailable("the lock disappeared before it was replicated").into()
-            }
+            Ok(Ownership::NotHeld) => Failure::unreplicated_grant_is_gone(),
             Err(failure) => failure,
         };
         Err(failure.with_delivery(Delivery::MaybeApplied))

@@ -297,6 +297,140 @@ fn commit_is_not_confirmed_if_the_primary_dies_during_the_hold() -> TestResult {
     Ok(())
 }
 
+/// A change of the address mapping stands in for a failover that is announced only after the probe.
+#[test]
+fn commit_is_held_until_a_failover_would_be_known() {
+    let result = repeat_if_stalled(ms(500), || {
+        let servers = Deployment::start();
+        let ports = [servers.proxy.port(), servers.primary().port()];
+        let is_known = Arc::new(AtomicBool::new(false));
+        let mapping = {
+            let is_known = is_known.clone();
+            move |host: &str, _| {
+                let port = ports[usize::from(is_known.load(Ordering::SeqCst))];
+                (host.to_owned(), port)
+            }
+        };
+        let client = client_with_long_timeouts(servers.fixture.builder().address_mapping(mapping));
+        let guard = client.mutex("job").lock().unwrap();
+        servers.replica().pause().unwrap();
+        let has_probed = AtomicBool::new(false);
+        // A `PING` follows each question to the sentinels.
+        let announce = move |request: &Request| {
+            if has_probed.fetch_or(is_probe(request), Ordering::SeqCst) && request.name() == "PING"
+            {
+                is_known.store(true, Ordering::SeqCst);
+            }
+            false
+        };
+        servers.proxy.always(announce, Action::Ignore);
+        commit(&guard)
+    });
+    assert_fails(result, ErrorKind::Indeterminate);
+}
+
+/// The probe's key belongs to whichever caller came first, so its slot can move at any time.
+#[test]
+fn redirect_of_the_probe_does_not_repeat_a_commit() -> TestResult {
+    let cluster = ClusterFixture::start(1, 1);
+    let [primary, replica] = &cluster.nodes[..] else {
+        unreachable!()
+    };
+    let port = primary.proxy.port();
+    let direct = primary.server.port();
+    let mapping = move |host: &str, to| (host.to_owned(), if to == direct { port } else { to });
+    let builder = Client::builder().cluster([primary.proxy.url()]);
+    let client = client_with_long_timeouts(builder.address_mapping(mapping));
+    let guard = client.mutex("{job}").lock()?;
+    replica.server.pause()?;
+    let moved = reply_with(&format!(
+        "-MOVED {} 127.0.0.1:{direct}",
+        cluster.slot("job")
+    ));
+    let redirect = primary.proxy.once(named("SET"), moved);
+    let result = guard.transaction::<()>(redis::pipe().incr("{job}:count", 1));
+    assert_eq!(redirect.hits(), 1);
+    assert_eq!(primary.query::<u32>("GET {job}:count"), 1);
+    assert_fails(result, ErrorKind::Indeterminate);
+    Ok(())
+}
+
+#[test]
+fn set_shares_one_wait_and_its_round_trip() -> TestResult {
+    let servers = Deployment::start();
+    let set = servers.client().multi_mutex((0..64).map(|i| i.to_string()));
+    let withheld = servers.proxy.always(is_acquire, Action::WithholdReply);
+    let caller = thread::spawn(move || set.lock().map(drop));
+    eventually("everything is sent before a reply arrives", || {
+        servers.proxy.count(is_acquire) == 64 && servers.waits() == 1
+    });
+    withheld.remove();
+    join_thread(caller)?;
+    assert_eq!(servers.waits(), 1);
+    Ok(())
+}
+
+/// The address mapping stands in for a failover, to a primary that has all of the first attempts.
+#[test]
+fn failover_in_the_middle_of_a_set_leaves_nothing_held() -> TestResult {
+    let servers = Deployment::start();
+    let ports = [servers.proxy.port(), servers.primary().port()];
+    let index = Arc::new(AtomicUsize::new(0));
+    let mapping = {
+        let index = index.clone();
+        move |host: &str, _| (host.to_owned(), ports[index.load(Ordering::SeqCst)])
+    };
+    let client = client_with_long_timeouts(servers.fixture.builder().address_mapping(mapping));
+    let withheld = servers
+        .proxy
+        .always(runs_on("acquire", "b"), Action::WithholdReply);
+    let set = client.multi_mutex(["a", "b", "c"]);
+    let caller = thread::spawn(move || {
+        let guard = set.lock()?;
+        let is_clean = |lease: &Lease| *lease.predecessor() == Predecessor::Clean;
+        assert!(guard.leases().iter().all(is_clean));
+        guard.unlock()
+    });
+    let mut primary = servers.primary().connection();
+    eventually("the attempts are granted", || exists(&mut primary, "c"));
+    index.store(1, Ordering::SeqCst);
+    eventually("the client follows the failover", || {
+        let before = servers.proxy.count(named("PING"));
+        client.ping().unwrap();
+        servers.proxy.count(named("PING")) == before
+    });
+    withheld.remove();
+    join_thread(caller)?;
+    assert!(client.flush(TIMEOUT));
+    assert_eq!(query::<u32>(&mut primary, "EXISTS a b c"), 0);
+    Ok(())
+}
+
+/// The holders that an old primary names may never have been told of their grants.
+#[test]
+fn refusal_during_a_shortfall_does_not_block_the_lock_on_the_next_primary() -> TestResult {
+    let servers = Deployment::start();
+    let client = servers.client();
+    let other = servers
+        .primary()
+        .client()
+        .semaphore("job", 2)
+        .with_ttl(secs(3600));
+    let _unconfirmed = [other.acquire()?, other.acquire()?];
+    servers.proxy.always(is_callers_wait, reply_with(":0"));
+    let verdict = servers.proxy.always(is_probe, Action::WithholdReply);
+    let semaphore = client.semaphore("job", 2);
+    let waiter = thread::spawn(move || semaphore.acquire().map(drop));
+    let is_attempt = |request: &Request| request.runs("permits/acquire");
+    eventually("the waiter polls", || servers.proxy.count(is_attempt) >= 2);
+    servers.primary().query::<()>("FLUSHALL");
+    eventually("the waiter has tried again", || {
+        servers.primary().query::<u32>("EXISTS {job}:lh:sem:record") == 1
+    });
+    verdict.remove();
+    Ok(join_thread(waiter)?)
+}
+
 #[rstest]
 #[case::unblocked(reply_with("-UNBLOCKED force unblock from blocking operation"))]
 #[case::disconnected(Action::DisconnectBeforeReply)]

@@ -16,6 +16,7 @@
 //! ends as soon as one more acknowledges, which matters because an operator who has restarted a
 //! replica may promote it the moment that it has caught up.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -46,6 +47,8 @@ pub(super) struct Prober {
     worker: Worker<Arc<Round>>,
     /// The round that callers can still join, because its probe has not been written yet.
     next: Mutex<Option<Arc<Round>>>,
+    /// The number of rounds that have no verdict yet.
+    undecided: AtomicUsize,
 }
 
 impl Prober {
@@ -53,6 +56,7 @@ impl Prober {
         Self {
             worker: Worker::new("leasehold-sync"),
             next: Mutex::default(),
+            undecided: AtomicUsize::new(0),
         }
     }
 }
@@ -110,7 +114,11 @@ impl Replicas {
         written_at: Instant,
         authority: Weak<dyn Authority>,
     ) -> Result<Shortfall, Failure> {
-        let Prober { worker, next } = &self.prober;
+        let Prober {
+            worker,
+            next,
+            undecided,
+        } = &self.prober;
         let mut next = next.lock();
         let round = match &*next {
             Some(round) if round.term == term => round.clone(),
@@ -123,6 +131,7 @@ impl Replicas {
                     verdict: OnceLock::new(),
                     ended: Signal::default(),
                 });
+                undecided.fetch_add(1, Ordering::SeqCst);
                 let _ = worker.sender().send(round.clone());
                 next.insert(round).clone()
             }
@@ -143,10 +152,15 @@ impl Replicas {
         let mut next = self.prober.next.lock();
         next.take_if(|next| Arc::ptr_eq(next, round));
         drop(next);
-        let verdict = self.judge(round);
-        let verdict = verdict.map_err(|failure| failure.with_delivery(Delivery::MaybeApplied));
+        let verdict = self.judge(round).map_err(as_lost_reply);
         let _ = round.verdict.set(verdict);
+        self.prober.undecided.fetch_sub(1, Ordering::SeqCst);
         round.ended.send();
+    }
+
+    /// Whether a replica may have been promoted, so that this primary's latest grants are void.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.prober.undecided.load(Ordering::SeqCst) > 0
     }
 
     fn judge(&self, round: &Round) -> Result<(), Failure> {
@@ -268,6 +282,18 @@ impl Replicas {
     fn replaced(&self) -> Failure {
         Failure::replaced(&self.pool.endpoint().address())
     }
+}
+
+/// Turns the failure of a round into that of the writes that it was about.
+///
+/// Their callers must not take the probe's problem for their own. After a redirect of its key, for
+/// example, they would follow that redirect, and commit a second time.
+fn as_lost_reply(failure: Failure) -> Failure {
+    if matches!(failure.cause, Cause::Disconnected | Cause::TimedOut) {
+        return failure.with_delivery(Delivery::MaybeApplied);
+    }
+    let message = format!("failed to probe the replicas: {}", failure.error.message());
+    Failure::maybe_applied(Error::unavailable(message).with_nodes_of(&failure.error))
 }
 
 /// The body of the prober's thread. It ends once it is idle, or the node has been dropped.
