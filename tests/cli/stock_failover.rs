@@ -52,3 +52,18 @@ fn serial_job_survives_a_stock_failover_in_the_worst_phase() {
         }
     });
 }
+
+/// Every new process has to wait for its own verdict on the replica, which outlasts this `--wait`.
+#[test]
+#[ignore = "long tier"]
+fn short_wait_does_not_skip_a_free_job_beside_a_frozen_replica() {
+    let cli = cli();
+    let fixture = SentinelFixture::start();
+    let sentinels: Vec<_> = fixture.proxies.iter().map(|proxy| proxy.url()).collect();
+    fixture.servers[1].pause().unwrap();
+    let servers = format!("--sentinel {SERVICE_NAME},{}", sentinels.join(","));
+    let mut job = cli.spawn(&format!(
+        "once {servers} --wait 100ms -E 0 job -c 'echo ran'"
+    ));
+    job.finish().success().stdout("ran\n");
+}
