@@ -37,6 +37,13 @@ local function decode_sighting(text)
   return {text = text, token = token, left_ms = left_ms - age_ms, share = share, holder = holder}
 end
 
+-- Returns the head of the queue, if that is not the `caller`, and a cooldown that ends in `left_ms`
+-- would admit it before the caller polls again.
+local function imminent_head(queue_key, caller, left_ms)
+  local head = left_ms < POLL_INTERVAL_MS and redis.call('ZRANGE', queue_key, '0', '0')[1]
+  return head ~= caller and head
+end
+
 -- The first case above. `token` is the record's, if it has one.
 local function is_behind(token, seen)
   return (tonumber(token) or 0) < tonumber(seen.token)

@@ -396,6 +396,52 @@ fn cooldown_is_no_holder() {
 }
 
 #[test]
+fn waiter_protects_the_head_that_a_cooldown_is_about_to_admit() {
+    for lock in Lock::each() {
+        let mut head = lock.contend();
+        lock.run("release", "a", &["none", "2000", "outcome=failed"]);
+        lock.advance(1500);
+        head.poll();
+        let mut waiter = lock.watch("x");
+        lock.advance(500);
+        assert!(!matches!(head.poll(), BusyFor(_)));
+        lock.erase();
+        assert_eq!(waiter.poll(), BusyFor(TTL));
+        lock.release("w", "none");
+        assert_eq!(waiter.poll(), Clean);
+    }
+}
+
+#[test]
+fn cooldown_that_outlasts_the_next_poll_is_no_holder_for_later_waiters_either() {
+    for lock in Lock::each() {
+        lock.contend();
+        lock.run("release", "a", &["none", "2000", "outcome=failed"]);
+        let mut waiter = lock.watch("x");
+        lock.erase();
+        assert_eq!(waiter.poll(), Clean);
+    }
+}
+
+/// The waiter describes the holder whose lease ends last, and that lease is intact.
+#[test]
+fn snapshot_from_before_the_renewal_of_a_shorter_lease_is_blocked_once() {
+    let lock = Lock::new("permits", "1/2:");
+    assert_eq!(lock.caller("a").poll(), Clean);
+    assert!(lock.renew("a", 3 * TTL));
+    assert_eq!(lock.caller("b").poll(), Clean);
+    let snapshot = lock.save();
+    lock.advance(TTL - 1);
+    assert!(lock.renew("b", TTL));
+    let mut waiter = lock.watch("w");
+    lock.advance(2);
+    lock.restore(&snapshot);
+    assert!(matches!(waiter.poll(), BusyFor(left) if left >= TTL));
+    lock.advance(2 * TTL);
+    assert_eq!(waiter.poll(), Clean);
+}
+
+#[test]
 fn shortened_lease_blocks_nobody() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();

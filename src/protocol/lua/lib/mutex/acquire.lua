@@ -24,7 +24,7 @@ local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl
     clock_us()
     local left_ms = redis.call('PTTL', lock)
     local place = enqueue(waiters, queue_key, owner, identity, contact)
-    local sighting = sight(record, value, left_ms, last_token, holder, seen, ttl_ms)
+    local sighting = sight(record, queue_key, owner, value, left_ms, last_token, holder, seen, ttl_ms)
     return {'busy', left_ms, place, value, holder, false, sighting}
   end
 

@@ -4,6 +4,15 @@
 -- the number of permits that the block takes, followed by '!' if no other holder can exist. Only
 -- then may that holder's release end the block.
 
+-- Returns the token of a sighting, given the record's `fencing` and `renewed`. Any holder's renewal
+-- raises it, so a lost one is noticed even if the sighting describes another holder.
+local function progress(token, renewed)
+  if token and renewed and tonumber(renewed) > tonumber(token) then
+    return renewed
+  end
+  return token
+end
+
 -- Whether the sighting `seen` shows that the server has forgotten the lock. This must precede
 -- `revoke_expired`, which removes the evidence.
 local function has_forgotten(state, seen)
@@ -11,8 +20,8 @@ local function has_forgotten(state, seen)
     return false
   end
   local owner = field(seen.holder, 'owner') or ''
-  local fields = redis.call('HMGET', state.keys.record, 'fencing', 'holder:' .. owner)
-  local token, holder = fields[1], fields[2]
+  local fields = redis.call('HMGET', state.keys.record, 'fencing', 'renewed', 'holder:' .. owner)
+  local token, holder = progress(fields[1], fields[2]), fields[3]
   if is_behind(token, seen) then
     return true
   end
@@ -27,8 +36,8 @@ local function block(state, seen)
   local permits, is_alone = string.match(seen.share, '^(%d+)(!?)$')
   is_alone = is_alone == '!'
   local expiry_ms = state.now_ms + block_duration_ms(seen)
-  local fields = redis.call('HMGET', record, 'fencing', 'blocked', 'holder:' .. owner)
-  local token, blocked, holder = fields[1], fields[2], fields[3]
+  local fields = redis.call('HMGET', record, 'fencing', 'renewed', 'blocked', 'holder:' .. owner)
+  local token, blocked, holder = progress(fields[1], fields[2]), fields[3], fields[4]
 
   if is_behind(token, seen) then
     redis.call('HSET', record, 'fencing', seen.token)
@@ -72,8 +81,9 @@ local function sight(state, caller, place, seen, ttl_ms)
   local MAX_SEARCHED = 8
   local leases, record = state.keys.leases, state.keys.record
   local last = redis.call('ZRANGE', leases, '-' .. MAX_SEARCHED, '-1', 'WITHSCORES')
-  local fields = redis.call('HMGET', record, 'fencing', 'limit', 'blocked', 'reserved')
-  local token, limit, blocked, reserved = fields[1], fields[2], fields[3], fields[4]
+  local fields = redis.call('HMGET', record, 'fencing', 'renewed', 'limit', 'blocked', 'reserved')
+  local token = progress(fields[1], fields[2])
+  local limit, blocked, reserved = fields[3], fields[4], fields[5]
   if not token then
     return false
   end
@@ -81,25 +91,33 @@ local function sight(state, caller, place, seen, ttl_ms)
     return seen and seen.text or false
   end
 
+  local function describe(owner, holder, expiry_ms)
+    -- Nobody can join the only holder before the head of the queue does.
+    local is_only_lease = #last == 4 -- the other member is `used`
+    local is_alone = takes_whole_limit(owner) or (is_only_lease and place == 'head')
+    local permits = math.max(tonumber(limit) or 0, permit_limit(owner), permit_limit(caller))
+    local share = format_integer(permits) .. (is_alone and '!' or '')
+    local left_ms = math.max(math.floor(expiry_ms - state.now_ms), 0)
+    return encode_sighting(token, left_ms, CLEAN_RETENTION_MS, share, holder)
+  end
+
+  -- Describes a waiter that will hold its permits before the caller polls again. Its TTL is
+  -- unknown, and most likely the caller's.
+  local function describe_successor(owner)
+    local holder = 'token=' .. token .. ' owner=' .. owner .. ' term=' .. format_integer(ttl_ms)
+    return describe(owner, holder, state.now_ms)
+  end
+
   local reserved_owner, reserved_ms = string.match(reserved or '', '^(%S+) (%d+)$')
   for i = #last - 1, 1, -2 do
     local owner, expiry_ms = last[i], tonumber(last[i + 1])
     local holder = redis.call('HGET', record, 'holder:' .. owner)
-    if not holder and owner == reserved_owner and expiry_ms == tonumber(reserved_ms) then
-      -- That waiter will hold its permits before the caller polls again. Its TTL is unknown, and
-      -- most likely the caller's.
-      holder = 'token=' .. token .. ' owner=' .. owner .. ' term=' .. format_integer(ttl_ms)
-      expiry_ms = state.now_ms
-    end
     if holder then
-      -- Nobody can join the only holder before the head of the queue does.
-      local is_only_lease = #last == 4 -- the other member is `used`
-      local is_alone = takes_whole_limit(owner) or (is_only_lease and place == 'head')
-      local permits = math.max(tonumber(limit) or 0, permit_limit(owner), permit_limit(caller))
-      local share = format_integer(permits) .. (is_alone and '!' or '')
-      local left_ms = math.max(math.floor(expiry_ms - state.now_ms), 0)
-      return encode_sighting(token, left_ms, CLEAN_RETENTION_MS, share, holder)
+      return describe(owner, holder, expiry_ms)
+    elseif owner == reserved_owner and expiry_ms == tonumber(reserved_ms) then
+      return describe_successor(owner)
     end
   end
-  return false
+  local head = imminent_head(state.keys.queue, caller, ms_until_next_expiry(state))
+  return head and describe_successor(head) or false
 end

@@ -6,9 +6,10 @@
 --              use. A lease without a holder in the record is a reservation or a cooldown.
 -- keys.record  hash: `fencing` (the latest token), `limit` (that of the latest grant, only for
 --              inspection), `whole` (the latest owner that was granted its whole limit), the entry
---              `crashed`, and an entry `holder:OWNER` for each holder. For lib/permits/forgotten.lua,
---              `reserved` has the owner ID and the expiry of the latest reservation, and the entry
---              `blocked` names the `lease` of the latest block and the `owner` that may end it.
+--              `crashed`, and an entry `holder:OWNER` for each holder. For forgotten.lua, `renewed`
+--              has the time of the latest renewal (us), `reserved` the owner ID and the expiry of
+--              the latest reservation, and the entry `blocked` names the `lease` of the latest
+--              block and the `owner` that may end it.
 --              permits/inspect.lua counts the holders, so it must know every other field.
 --
 -- The functions take the `state` that `load_state` returns.
