@@ -121,6 +121,8 @@ fn release_fails_if_a_node_is_down_and_another_has_lost_the_vote() -> TestResult
         .with_options(fixed_lease(secs(60)))
         .lock()?;
     wait_for_copies(&redlock, 3);
+    // The client may not have read the last vote yet.
+    assert!(client.flush(TIMEOUT));
     redlock.nodes[1].query::<()>("SET job other PX 600000");
     redlock.nodes[0].server.kill()?;
     assert_fails(guard.lease().extend(secs(60)), ErrorKind::Quorum);
