@@ -355,6 +355,7 @@ impl<'a> Worker<'a> {
         let mut names = ["mutex:a", "mutex:b", "mutex:c"];
         fastrand::shuffle(&mut names);
         match fastrand::u8(..4) {
+            0 if fastrand::bool() => self.multi_mutex(names),
             0 => self.multi_mutex([names[0], names[1]]),
             1 => self.lock(LockType::Reentrant, names[0]),
             2 => self.lock(LockType::Fair, names[0]),
@@ -362,12 +363,16 @@ impl<'a> Worker<'a> {
         }
     }
 
-    fn multi_mutex(&mut self, names: [&str; 2]) -> Result<()> {
+    fn multi_mutex<const N: usize>(&mut self, names: [&str; N]) -> Result<()> {
         let mutex = self.process.client.multi_mutex(names);
-        let guard = mutex.lock_with(random_wait())?;
-        let mut both = [0, 1].map(|n| self.acquired(&guard.leases()[n], Mode::Exclusive, None));
-        both.iter_mut().for_each(|held| self.work(held));
-        self.release(both.each_mut(), || guard.unlock());
+        let guard = match fastrand::u8(..8) {
+            0 => mutex.try_lock()?,
+            _ => mutex.lock_with(random_wait())?,
+        };
+        let mut all: [_; N] =
+            std::array::from_fn(|n| self.acquired(&guard.leases()[n], Mode::Exclusive, None));
+        all.iter_mut().for_each(|held| self.work(held));
+        self.release(all.each_mut(), || guard.unlock());
         Ok(())
     }
 

@@ -27,6 +27,7 @@ mod resource_usage;
 mod retention;
 mod run;
 mod server_limits;
+mod sets;
 mod shared_value;
 mod timeouts;
 mod transactions;

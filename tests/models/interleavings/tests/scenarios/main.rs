@@ -133,3 +133,28 @@ fn timed_out_waiter_promotes_the_next() {
         join_all(&client, [timed, blocking]);
     });
 }
+
+/// The harness follows `name`, whose grant the first set has to roll back whenever `first` is busy.
+#[test]
+fn overlapping_sets_preserve_mutual_exclusion_and_leave_nothing() {
+    explore(|client, name| {
+        let first = format!("!{name}");
+        let last = format!("~{name}");
+        let section = CriticalSection::default();
+        let sets = [[&*first, name], [name, &*last], [&*first, &*last]];
+        let threads = sets.map(|names| {
+            let set = client.multi_mutex(names);
+            let (name, section) = (name.to_owned(), section.clone());
+            thread::spawn(move || {
+                let hurried = set.try_lock_for(Duration::from_millis(5));
+                drop(hurried);
+                let guard = set.lock().unwrap();
+                match guard.leases().iter().find(|lease| lease.name() == name) {
+                    Some(lease) => section.run(lease, yield_randomly),
+                    None => yield_randomly(),
+                }
+            })
+        });
+        join_all(&client, threads);
+    });
+}
