@@ -77,8 +77,8 @@ local function count_holders(expired)
     end
     return count
   end
-  local other_fields =
-    redis.call('HMGET', keys.record, 'fencing', 'limit', 'whole', 'crashed', 'reserved', 'blocked')
+  local other_fields = redis.call('HMGET', keys.record,
+    'fencing', 'renewed', 'limit', 'whole', 'crashed', 'reserved', 'blocked')
   return length - count_present(other_fields) - count_present(holders_of(state, expired))
 end
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::lua;
+use crate::redis::{Reply, Value};
 use crate::server::Server;
 
 const LOCK: &str = "lock,record,waiters,queue,wake";
@@ -189,6 +190,26 @@ fn every_script_runs() {
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");
+}
+
+/// The count is the size of the record, less the other fields, so it must know all of them.
+#[test]
+fn holders_are_counted_exactly_after_every_script() {
+    let server = Server::new();
+    for &(script, keys, args, _) in PERMIT_CALLS {
+        server.redis().elapsed_ms += 1;
+        let keys: Vec<_> = keys.split(',').collect();
+        let args: Vec<_> = args.split(',').map(String::from).collect();
+        server.eval_on(script, &keys, &args).unwrap();
+        let Some(Value::Hash(record)) = server.redis().get("record").cloned() else {
+            panic!("no record after {script}");
+        };
+        let holders = record.keys().filter(|name| name.starts_with("holder:"));
+        let Ok(Reply::List(reply)) = server.eval("permits/inspect", &["holders".into()]) else {
+            panic!("no snapshot after {script}");
+        };
+        assert_eq!(reply[7], Reply::Int(holders.count() as i64), "{record:?}");
+    }
 }
 
 #[test]
