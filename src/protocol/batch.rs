@@ -152,6 +152,13 @@ pub(crate) struct CompletionTimes {
     pub(crate) has_schedule: bool,
 }
 
+impl CompletionTimes {
+    /// Whether there is a completion that has not expired. `now` is the time on its node.
+    pub(crate) fn is_valid(&self, now: Duration) -> bool {
+        self.expires_at.is_none_or(|expires_at| expires_at > now)
+    }
+}
+
 impl FromRedisValue for CompletionTimes {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
         let (expires, completed, occurrence): (Option<u64>, Option<u64>, Option<u64>) =
@@ -177,31 +184,6 @@ impl Command for GetCompletionTimes {
 
     fn invocation(&self) -> Invocation {
         Invocation::plain("HMGET", self.0.completion()).arg(&["expires", "completed", "occurrence"])
-    }
-
-    /// It only reads.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
-}
-
-/// Asks only when a job's completion expires, in Unix milliseconds.
-#[derive(Clone, Debug)]
-pub(crate) struct GetExpiry(pub(crate) Arc<Keys>);
-
-impl Command for GetExpiry {
-    type Reply = Option<u64>;
-
-    fn keys(&self) -> &Keys {
-        &self.0
-    }
-
-    fn invocation(&self) -> Invocation {
-        Invocation::plain("HGET", self.0.completion()).arg("expires")
     }
 
     /// It only reads.

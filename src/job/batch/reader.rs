@@ -9,10 +9,9 @@ use crate::backend::pipeline::{PendingReply, Pipeline};
 use crate::backend::{Backend, Budget};
 use crate::error::Result;
 use crate::job::Job;
-use crate::job::status::is_completion_postdated;
 use crate::protocol::{
-    AttemptOutcome, Command, CompletionTimes, CounterKeys, Demand, GetCompletionTimes, GetExpiry,
-    GetHistory, GetLockTtl, Keys, LastFailure, MAX_SKEW, Portion, StoredHistory, Take,
+    AttemptOutcome, Command, CompletionTimes, CounterKeys, Demand, GetCompletionTimes, GetHistory,
+    GetLockTtl, Keys, LastFailure, MAX_SKEW, Portion, StoredHistory, Take,
 };
 use crate::wait::{CancellationToken, Wait};
 
@@ -99,8 +98,6 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the items that have no completion now.
-    ///
-    /// It reads as little as it can, because the workers have finished and the caller is waiting.
     pub(super) fn find_unfinished(&mut self) -> Result<Vec<usize>> {
         let all: Vec<usize> = (0..self.jobs.len()).collect();
         let items = self
@@ -155,10 +152,10 @@ impl<'a> Reader<'a> {
     }
 
     fn poll_completions(&self, indexes: &[usize], budget: Budget) -> Result<Vec<Polled>> {
-        let completions = self.ask(indexes, budget, GetCompletionTimes)?;
+        let completions = self.get_completions(indexes, budget)?;
         let mut items = Vec::with_capacity(indexes.len());
         for (&index, (completion, now)) in indexes.iter().zip(completions) {
-            if is_current(&self.jobs[index], completion, now) {
+            if is_current(completion, now, self.jobs[index].is_permanent()) {
                 items.push(Polled::Completed);
             } else {
                 items.push(Polled::Unfinished);
@@ -181,22 +178,20 @@ impl<'a> Reader<'a> {
     }
 
     fn check_once(&self, indexes: &[usize], budget: Budget) -> Result<Vec<bool>> {
-        let expiries = self.ask(indexes, budget, GetExpiry)?.into_iter();
-        let is_valid = |(expires, now): (Option<u64>, Duration)| {
-            expires.is_some_and(|millis| Duration::from_millis(millis) > now)
-        };
-        Ok(expiries.map(is_valid).collect())
+        let completions = self.get_completions(indexes, budget)?.into_iter();
+        Ok(completions
+            .map(|(times, now)| times.is_valid(now))
+            .collect())
     }
 
-    /// Sends a `command` for each item, and returns each reply with the time on its node.
-    fn ask<C: Command>(
+    /// Returns the completion of each item, with the time on its node.
+    fn get_completions(
         &self,
         indexes: &[usize],
         budget: Budget,
-        command: impl Fn(Arc<Keys>) -> C,
-    ) -> Result<Vec<(C::Reply, Duration)>> {
+    ) -> Result<Vec<(CompletionTimes, Duration)>> {
         let mut pipeline = Pipeline::new(indexes.len() + 1);
-        let replies = self.begin_all(indexes, budget, &mut pipeline, command);
+        let replies = self.begin_all(indexes, budget, &mut pipeline, GetCompletionTimes);
         // One item of each node is also read in full. That reply includes `TIME`, and unlike a
         // plain `TIME`, it has a key by which a proxy can route it.
         let mut nodes = Vec::new();
@@ -279,28 +274,64 @@ fn classify(job: &Job, history: &StoredHistory) -> Stored {
     }
 }
 
-/// Whether an attempt would do nothing but find that `job` has completed.
-///
-/// `job/acquire.lua` rejects a job that has run with a schedule, and a completion from the future.
-/// It also makes a completion permanent if the job asks for that. Those cases need an attempt.
+/// Like [`is_current`], but also notices a schedule that only the attempts in the history have.
 fn can_skip(job: &Job, history: &StoredHistory) -> bool {
-    let Some(completion) = history.current_completion() else {
+    let Some(completion) = &history.completion else {
         return false;
     };
     let mut attempts = history.entries.iter();
-    let has_schedule = completion.occurrence.is_some()
-        || attempts.any(|attempt| attempt.occurrence.is_some() && !attempt.is_forgotten);
-    let must_become_permanent = job.is_permanent() && completion.expires_in.is_some();
-    !has_schedule && !must_become_permanent && !is_completion_postdated(history)
+    let times = CompletionTimes {
+        expires_at: completion.expires_in.map(|left| history.now + left),
+        completed_at: completion.completed_at,
+        has_schedule: completion.occurrence.is_some()
+            || attempts.any(|attempt| attempt.occurrence.is_some() && !attempt.is_forgotten),
+    };
+    is_current(times, history.now, job.is_permanent())
 }
 
-/// Like [`can_skip`], from the completion alone. `now` is the time on its node.
-fn is_current(job: &Job, completion: CompletionTimes, now: Duration) -> bool {
-    if completion.has_schedule {
+/// Whether an attempt would do nothing but find this completion. `now` is the time on its node.
+///
+/// `job/acquire.lua` rejects a job that has run with a schedule, and a completion from the future.
+/// It also makes a completion permanent if the job `keeps_forever`. Those cases need an attempt.
+fn is_current(completion: CompletionTimes, now: Duration, keeps_forever: bool) -> bool {
+    if completion.has_schedule || !completion.is_valid(now) {
         return false;
     }
-    let Some(expires_at) = completion.expires_at else {
-        return true;
-    };
-    !job.is_permanent() && expires_at > now && completion.completed_at <= now + MAX_SKEW
+    let is_permanent = completion.expires_at.is_none();
+    is_permanent || (!keeps_forever && completion.completed_at <= now + MAX_SKEW)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ZERO: Duration = Duration::ZERO;
+    const NOW: Duration = Duration::from_secs(1_800_000_000);
+    const MOMENT: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn completion_is_current_only_if_an_attempt_would_add_nothing() {
+        let later = Some(NOW + MOMENT);
+        let future = NOW + MAX_SKEW + MOMENT;
+        // The last column is for a job that keeps its completion for a while, and forever.
+        for (case, expires_at, completed_at, has_schedule, expected) in [
+            ("missing", Some(ZERO), ZERO, false, [false; 2]),
+            ("expired", Some(NOW), NOW, false, [false; 2]),
+            ("temporary", later, NOW, false, [true, false]),
+            ("skewed", later, NOW + MAX_SKEW, false, [true, false]),
+            ("postdated", later, future, false, [false; 2]),
+            ("permanent", None, NOW, false, [true; 2]),
+            ("permanent and postdated", None, future, false, [true; 2]),
+            ("scheduled", later, NOW, true, [false; 2]),
+            ("permanent and scheduled", None, NOW, true, [false; 2]),
+        ] {
+            let completion = CompletionTimes {
+                expires_at,
+                completed_at,
+                has_schedule,
+            };
+            let actual = [false, true].map(|forever| is_current(completion, NOW, forever));
+            assert_eq!(actual, expected, "{case}");
+        }
+    }
 }

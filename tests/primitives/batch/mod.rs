@@ -53,7 +53,7 @@ fn is_read(request: &Request) -> bool {
 
 /// Whether the request is one of the plain commands with which a host follows the others.
 fn is_poll(request: &Request) -> bool {
-    ["HMGET", "HGET", "PTTL"].contains(&request.name())
+    ["HMGET", "PTTL"].contains(&request.name())
 }
 
 fn is_take(request: &Request) -> bool {
