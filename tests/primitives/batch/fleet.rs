@@ -2,8 +2,6 @@
 
 use std::sync::{Barrier, OnceLock};
 
-use test_support::rstest::rstest;
-
 use super::*;
 
 const LEN: usize = 600;
@@ -99,8 +97,17 @@ fn late_host_continues_where_the_fleet_is() -> TestResult {
     Ok(())
 }
 
-#[rstest]
-fn rerun_shares_what_is_left(#[values("failed", "forgotten")] cause: &str) -> TestResult {
+#[test]
+fn rerun_shares_the_failed_items() -> TestResult {
+    rerun_shares_what_is_left("failed")
+}
+
+#[test]
+fn rerun_shares_the_forgotten_items() -> TestResult {
+    rerun_shares_what_is_left("forgotten")
+}
+
+fn rerun_shares_what_is_left(cause: &str) -> TestResult {
     let server = ProxiedServer::start();
     let client = client_with_long_timeouts(Client::builder().url(server.server.url()));
     let first = batch(&client, LEN).with_threads(4).with_retry_delays([]);
@@ -227,9 +234,18 @@ fn stop_at_item_50() -> TestResult {
 }
 entry_point!(stop_at_item_50);
 
+#[test]
+fn items_of_a_killed_host_are_taken_over() -> TestResult {
+    take_over_from_a_dead_host("killed")
+}
+
+#[test]
+fn items_of_a_frozen_host_are_taken_over() -> TestResult {
+    take_over_from_a_dead_host("frozen")
+}
+
 /// The victim joins while the survivor is at work, which has taken items 1 and 2 in advance.
-#[rstest]
-fn items_of_a_dead_host_are_taken_over(#[values("killed", "frozen")] fate: &str) -> TestResult {
+fn take_over_from_a_dead_host(fate: &str) -> TestResult {
     let server = ProxiedServer::start();
     let victim = Mutex::new(None);
     let calls = Calls::default();

@@ -62,11 +62,20 @@ fn run_with_limited_memory() -> TestResult {
 entry_point!(run_with_limited_memory);
 
 #[cfg(target_os = "linux")]
-#[test_support::rstest::rstest]
-#[case(1)]
+#[test]
+fn too_many_threads_for_the_address_space_are_an_error() {
+    exhaust_address_space(1);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
 #[ignore = "long tier"]
-#[case(256)]
-fn too_many_threads_for_the_address_space_are_an_error(#[case] steps: u64) {
+fn too_many_threads_are_an_error_wherever_the_address_space_ends() {
+    exhaust_address_space(256);
+}
+
+#[cfg(target_os = "linux")]
+fn exhaust_address_space(steps: u64) {
     let server = ProxiedServer::start();
     let run = |threads: usize, limit: u64, kind| {
         let builder = Child::builder(run_with_limited_memory).arg(server.proxy.url());
