@@ -50,6 +50,37 @@ fn unacknowledged_acquire_is_rolled_back() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn set_shares_one_wait_and_its_round_trip() -> TestResult {
+    let servers = Replicated::start();
+    let client = client_with_long_timeouts(servers.builder());
+    let set = client.multi_mutex((0..64).map(|i| i.to_string()));
+    // This loads the scripts.
+    set.lock()?.unlock()?;
+    let proxy = servers.proxy();
+    proxy.reset_counts();
+    let withheld = proxy.always(is_acquire, Action::WithholdReply);
+    let caller = thread::spawn(move || set.lock().map(drop));
+    eventually("everything is sent before a reply arrives", || {
+        proxy.count(is_acquire) == 64 && proxy.count(named("WAIT")) == 1
+    });
+    withheld.remove();
+    join_thread(caller)?;
+    assert_eq!(proxy.count(named("WAIT")), 1);
+    Ok(())
+}
+
+#[test]
+fn unacknowledged_set_is_rolled_back() -> TestResult {
+    let (servers, client) = start();
+    servers.replica.pause()?;
+    let result = client.multi_mutex(["a", "b", "c"]).try_lock_for(secs(1));
+    assert_fails(result, ErrorKind::Replication);
+    let is_free = |name: &&str| LockType::Mutex.is_free(&servers, name);
+    eventually("all are free", || ["a", "b", "c"].iter().all(is_free));
+    Ok(())
+}
+
 /// The last attempts before the deadline have so little time that their requests time out.
 #[test]
 fn loss_is_blamed_on_the_replica_that_caused_it() -> TestResult {

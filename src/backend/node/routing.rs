@@ -62,8 +62,7 @@ impl Node {
         budget: Budget,
         outbox: &mut Outbox,
     ) -> Result<Begun<C::Reply>, Failure> {
-        let is_replicated =
-            command.replication().needs_all() && self.replicas_to_await(budget)?.is_some();
+        let is_replicated = command.replication().needs_all() && self.needs_wait(budget)?;
         let multiplexer = if is_replicated {
             &self.replicated
         } else {
@@ -97,6 +96,12 @@ impl Node {
         };
         replicas.survey(&self.pool, budget)?;
         Ok(self.awaits_replicas().then_some(replicas))
+    }
+
+    /// Like [`awaits_replicas`](Self::awaits_replicas), but first brings their number up to date.
+    fn needs_wait(&self, budget: Budget) -> Result<bool, Failure> {
+        self.replicas_to_await(budget)?;
+        Ok(self.awaits_replicas())
     }
 
     /// Whether a grant would wait for any replica now.
@@ -206,7 +211,7 @@ impl Node {
         monitor: &dyn Monitor,
         budget: Budget,
     ) -> Result<Option<Acks>, Failure> {
-        if self.replicas_to_await(budget)?.is_none() && !self.awaits_replicas() {
+        if !self.needs_wait(budget)? {
             return Ok(None);
         }
         match self.execute(Addressing::Plain, renew, monitor, budget) {
