@@ -18,9 +18,9 @@ pub(super) enum Progress<'a, R> {
     /// It has yet to be sent. The field says whether a previous attempt may have been applied,
     /// which can change the meaning of this attempt's result.
     Unsent(Delivery),
-    /// A pipeline has sent it to the first node of its route.
-    Sent(Route<'a>, Begun<R>),
-    /// A pipeline has failed to send it.
+    /// A pipeline has taken it to the first node of its route, which may have failed to send it.
+    Routed(Route<'a>, Result<Begun<R>, Failure>),
+    /// A pipeline has found no route for it, or has failed to send an earlier command.
     Failed(Failure),
 }
 
@@ -44,26 +44,17 @@ impl Primaries {
         if let Some(failure) = &pipeline.failure {
             return Progress::Failed(failure.clone());
         }
-        self.send(command, budget, pipeline)
-            .unwrap_or_else(|failure| {
+        let routing = Routing::of(command, pipeline.began_at.elapsed());
+        match self.route(&command.keys().lock, routing, budget) {
+            Ok(route) => {
+                let begun = route.node().begin(command, budget, &mut pipeline.outbox);
+                pipeline.failure = begun.as_ref().err().cloned();
+                Progress::Routed(route, begun)
+            }
+            Err(failure) => {
                 pipeline.failure = Some(failure.clone());
                 Progress::Failed(failure)
-            })
-    }
-
-    fn send<C: Command>(
-        &self,
-        command: &C,
-        budget: Budget,
-        pipeline: &mut Pipeline,
-    ) -> Result<Progress<'_, C::Reply>, Failure> {
-        let routing = Routing::of(command, pipeline.began_at.elapsed());
-        let route = self.route(&command.keys().lock, routing, budget)?;
-        match route.node().begin(command, budget, &mut pipeline.outbox) {
-            Ok(begun) => Ok(Progress::Sent(route, begun)),
-            // Following the route records the failure, so that the next request looks for a new
-            // primary.
-            Err(failure) => route.follow(budget, |_, _| Err(failure.clone())),
+            }
         }
     }
 
@@ -95,13 +86,13 @@ impl Primaries {
                 let route = self.route(&command.keys().lock, routing, budget)?;
                 (route, None, earlier)
             }
-            Progress::Sent(route, begun) => (route, Some(begun), Delivery::NotApplied),
+            Progress::Routed(route, begun) => (route, Some(begun), Delivery::NotApplied),
             Progress::Failed(failure) => return Err(failure),
         };
         route.follow(budget, |node, addressing| {
             let judge = Judge::new(self, node);
             let reply = match begun.take() {
-                Some(begun) => node.finish(begun, command, &judge, budget),
+                Some(begun) => begun.and_then(|begun| node.finish(begun, command, &judge, budget)),
                 None => node.execute(addressing, command, &judge, budget),
             };
             let result = reply.and_then(|reply| judge.accept_command(command, reply, &mut hold));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cluster::Member;
+use super::cluster::Destination;
 use super::{Cluster, Primaries, Sentinel};
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
@@ -55,8 +55,7 @@ pub(super) struct Route<'a> {
 enum Target<'a> {
     Standalone(&'a Node),
     Sentinel(&'a Sentinel),
-    /// With the key's slot, and its primary.
-    Cluster(&'a Cluster, u16, Arc<Member>),
+    Cluster(&'a Cluster, Destination),
 }
 
 impl Primaries {
@@ -76,8 +75,8 @@ impl Primaries {
             }
             Self::Cluster(cluster) => {
                 let slot = Keys::slot_of(key);
-                let primary = cluster.locate(slot, routing.check, routing.age, budget)?;
-                Target::Cluster(cluster, slot, primary)
+                let destination = cluster.locate(slot, routing.check, routing.age, budget)?;
+                Target::Cluster(cluster, destination)
             }
         };
         Ok(Route { routing, target })
@@ -90,7 +89,7 @@ impl Route<'_> {
         match &self.target {
             Target::Standalone(node) => node,
             Target::Sentinel(sentinel) => &sentinel.primary,
-            Target::Cluster(_, _, primary) => &primary.node,
+            Target::Cluster(_, destination) => &destination.member.node,
         }
     }
 
@@ -109,9 +108,9 @@ impl Route<'_> {
                 let withdrawn = routing.withdrawn.as_deref();
                 sentinel.on_primary(routing.check, budget, withdrawn, request)
             }
-            Target::Cluster(cluster, slot, primary) => {
+            Target::Cluster(cluster, destination) => {
                 let may_resend = |failure: &Failure| routing.may_resend(failure);
-                cluster.on_slot(slot, primary, budget, may_resend, request)
+                cluster.on_slot(destination, budget, may_resend, request)
             }
         }
     }
