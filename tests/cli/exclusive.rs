@@ -159,3 +159,16 @@ fn cooldown_keeps_out_readers(cli: Cli, #[values("run", "run --any")] mode: &str
     cli.ok("unlock --force --yes job");
     cli.ok("run -n job -- true");
 }
+
+/// A second connection would cost several round trips, and more with TLS.
+#[rstest]
+fn both_locks_are_released_on_the_connection_that_took_them(mut cli: Cli) {
+    let proxy = Proxy::to(&cli.server);
+    cli.set("LEASEHOLD_URL", proxy.url());
+    let mut run = cli.hold("run --lease 1h");
+    let connections = proxy.connections_total();
+    run.send("\n");
+    run.finish().success();
+    assert_eq!(proxy.count(is_release), 2);
+    assert_eq!(proxy.connections_total(), connections);
+}

@@ -125,6 +125,12 @@ impl RawGuard {
         guards[0].lease.delay_error(result)
     }
 
+    /// Releases this lock, and then the `next`.
+    pub(crate) fn unlock_before(mut self, mut next: Self) -> Result<()> {
+        let result = release::send_in_turn(vec![self.end_used(None), next.end_used(None)]);
+        self.lease.delay_error(result)
+    }
+
     /// Releases a lock that was never used: no cooldown starts, and the predecessor is preserved.
     pub(crate) fn rollback(mut self) -> Result<()> {
         self.end_unused().send(None)

@@ -87,14 +87,29 @@ pub(in crate::raw) fn send_all(
     mut releases: Vec<PendingRelease<'_>>,
     cutoff: Option<Instant>,
 ) -> Result<()> {
-    // Only the last one waits for retries, so that an outage costs one such wait.
-    for release in releases.iter_mut().rev().skip(1) {
-        release.departure.cap_at(Instant::now());
-    }
+    depart_together(&mut releases);
     let begun = begin_all(releases, |release, pipeline| {
         release.begin(cutoff, pipeline)
     });
-    let results = begun.into_iter().map(BegunRelease::finish);
+    worst(begun.into_iter().map(BegunRelease::finish))
+}
+
+/// Like [`send_all`], but one after the other. That needs no multiplexer, whose connection would
+/// cost a program that releases two locks once more than a second round trip does.
+pub(super) fn send_in_turn(mut releases: Vec<PendingRelease<'_>>) -> Result<()> {
+    depart_together(&mut releases);
+    worst(releases.into_iter().map(|release| release.send(None)))
+}
+
+/// Lets only the last of `releases` wait for retries, so that an outage costs one such wait.
+fn depart_together(releases: &mut [PendingRelease<'_>]) {
+    for release in releases.iter_mut().rev().skip(1) {
+        release.departure.cap_at(Instant::now());
+    }
+}
+
+/// Consumes all `results`. Returns a loss if there is one, and otherwise the first error.
+fn worst(results: impl Iterator<Item = Result<()>>) -> Result<()> {
     let errors: Vec<_> = results.filter_map(Result::err).collect();
     let loss = errors.iter().find(|error| error.is_lost());
     loss.or(errors.first()).cloned().map_or(Ok(()), Err)
