@@ -55,7 +55,7 @@ impl UserCommand {
     }
 
     /// Returns the program for display. Arguments are omitted because they may contain secrets,
-    /// and a quoting mistake makes them, or a `PASSWORD=…`, part of the program's name.
+    /// and a quoting mistake makes them, a URL or a `PASSWORD=…` part of the program's name.
     fn display(&self) -> String {
         match self.first_word_if_quoted() {
             Some(word) => format!("{word}…"),
@@ -67,7 +67,7 @@ impl UserCommand {
     /// as in `-- 'make all'`. The path of an existing file is not one, even if it contains a space.
     fn first_word_if_quoted(&self) -> Option<String> {
         let program = self.program.to_string_lossy();
-        let (word, _) = program.split_once([' ', '\t', '\n', '='])?;
+        let (word, _) = program.split_once([' ', '\t', '\n', '=', ':'])?;
         if Path::new(&self.program).exists() {
             return None;
         }
