@@ -168,8 +168,15 @@ fn grant_that_is_rolled_back_starts_no_cooldown_and_keeps_the_predecessor(env: E
     let _busy = env.direct.mutex("a").lock()?;
     let options = LockOptions::new().hold_at_least(secs(50));
     let set = env.client.multi_mutex(["a", "b"]).with_options(options);
-    assert_err(set.try_lock_for(ms(500)), TimedOut);
-    assert!(env.client.flush(TIMEOUT) && env.calls("rollback", "b") > 0);
+    let token = CancellationToken::new();
+    let wait = Wait::from(TIMEOUT).cancelled_by(&token);
+    let caller = thread::spawn(move || set.lock_with(wait).map(drop));
+    eventually("the grant is rolled back", || {
+        env.calls("rollback", "b") > 0
+    });
+    token.cancel();
+    assert_err(join_thread(caller), Cancelled);
+    assert!(env.client.flush(TIMEOUT));
     assert_eq!(env.client.metrics().acquired, 0);
     let guard = env.direct.mutex("b").try_lock()?;
     assert_ne!(*guard.predecessor(), Predecessor::Clean);
